@@ -15,24 +15,24 @@ use crate::run::StartError;
 pub(crate) struct Usage {
     /// Memory that is not backed by files.
     pub(crate) memory_bytes: u64,
-    /// Memory present, files included.
+    /// Resident memory, including file-backed pages.
     pub(crate) resident_bytes: u64,
-    /// The most there ever was of it.
+    /// Peak resident memory.
     pub(crate) peak_bytes: u64,
     pub(crate) user_time: Duration,
     pub(crate) system_time: Duration,
 }
 
-/// More than these two files ever hold.
+/// The read buffer size, larger than `/proc/self/status` and `/proc/self/stat` ever get.
 const TEXT_BYTES: usize = 8 << 10;
 
-/// Files that a server has open beside those of its buckets, and some room.
+/// The number of files that a server keeps open besides those of its buckets, plus a margin.
 const FILES_BESIDE_SEGMENTS: u64 = 40;
 
 /// The unit of processor times in /proc, the same on all architectures of Linux that we support.
 const MILLIS_PER_TICK: u64 = 10;
 
-/// Looks it up.
+/// Reads the current usage from `/proc`.
 pub(crate) async fn usage(io: &Io) -> Usage {
     let status = text(io, "/proc/self/status").await;
     let stat = text(io, "/proc/self/stat").await;
@@ -46,13 +46,13 @@ pub(crate) async fn usage(io: &Io) -> Usage {
     }
 }
 
-/// Files and connections that this process has open; `None` if the machine does not say.
+/// Returns the number of open file descriptors of this process, or `None` if `/proc` is unavailable.
 pub(crate) async fn open_files(io: &Io) -> Option<u64> {
     let open = io.disk().list(Path::new("/proc/self/fd")).await.ok()?;
     u64::try_from(open.len()).ok()
 }
 
-/// Why a start failed, with what to do about it if that was for want of open files.
+/// If startup ran out of file descriptors, replaces `error` with one that states how many are needed.
 pub(crate) async fn explain(io: &Io, config: &Config, error: StartError) -> StartError {
     if !lacks_handles(&error) {
         return error;
@@ -72,7 +72,7 @@ pub(crate) async fn explain(io: &Io, config: &Config, error: StartError) -> Star
 fn lacks_handles(error: &StartError) -> bool {
     match error {
         StartError::Open(OpenError::Disk(error)) => error.lacks_handles(),
-        other => other.to_string().contains("(os error 24)"), // told by a part of the server that has its own words
+        other => other.to_string().contains("(os error 24)"), // other error types expose EMFILE only as text
     }
 }
 
@@ -97,14 +97,15 @@ pub(crate) fn unescape_mount_path(escaped: &str) -> String {
     path
 }
 
-/// Bytes behind `name` in a text with lines such as `VmRSS:   1234 kB`.
+/// Returns the value of `name` in bytes, from text with lines such as `VmRSS:   1234 kB`.
 fn kib(status: &str, name: &str) -> u64 {
     let line = status.lines().find_map(|line| line.strip_prefix(name));
     let number = line.and_then(|line| line.split_whitespace().next());
     number.and_then(|number| number.parse::<u64>().ok()).map_or(0, |kib| kib * 1024)
 }
 
-/// User and system time: fields 14 and 15, counted behind the name in parentheses, which is field 2.
+/// Returns user and system time from fields 14 and 15 of `stat`. Counting starts after field 2, the process name in
+/// parentheses.
 fn ticks(stat: &str) -> [u64; 2] {
     let behind = stat.rsplit_once(')').map_or("", |(_, behind)| behind);
     let field = |at: usize| {
@@ -118,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_are_found_in_what_the_kernel_writes() {
+    fn memory_and_cpu_usage_are_parsed_from_proc_files() {
         let status = "Name:\tx\nVmHWM:\t    2048 kB\nVmRSS:\t    1024 kB\nRssAnon:\t 512 kB\n";
         assert_eq!((kib(status, "VmHWM:"), kib(status, "RssAnon:")), (2 << 20, 512 << 10));
         assert_eq!(kib(status, "VmSwap:"), 0);

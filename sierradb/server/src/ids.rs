@@ -4,7 +4,7 @@ use sierradb_io::{Io, Prng};
 use sierradb_protocol::id;
 use uuid::Uuid;
 
-/// Makes ids. Each connection has its own, so nobody shares a lock.
+/// An id generator. Each connection has its own, so no lock is needed.
 #[derive(Debug)]
 pub(crate) struct Ids {
     events: Prng,
@@ -12,7 +12,7 @@ pub(crate) struct Ids {
 }
 
 impl Ids {
-    /// The ids of connection number `connection`.
+    /// Creates the generator for the connection with the given number.
     pub(crate) fn new(io: &Io, connection: u64) -> Self {
         Self {
             events: io.entropy().stream("server.event_id", connection),
@@ -20,7 +20,7 @@ impl Ids {
         }
     }
 
-    /// A version 7 id of `unix_ms` that carries `partition_hash`.
+    /// Returns a version 7 UUID with the timestamp `unix_ms` that embeds `partition_hash`.
     pub(crate) fn event_id(&mut self, unix_ms: u64, partition_hash: u16) -> Uuid {
         let (high, low) = (self.events.next_u64(), self.events.next_u64());
         let [first, second, ..] = high.to_be_bytes();
@@ -28,7 +28,7 @@ impl Ids {
         id::uuid_v7_with_partition_hash_from(unix_ms, random_a, low, partition_hash)
     }
 
-    /// A random version 4 id.
+    /// Returns a random version 4 UUID.
     pub(crate) fn subscription_id(&mut self) -> Uuid {
         let mut bytes = [0; 16];
         self.subscriptions.fill(&mut bytes);

@@ -53,12 +53,12 @@ pub use cli::{bundle, flags, hints, offline, process, recover, repair, tool};
 pub use run::{Server, StartError, run};
 pub use users::UsersError;
 
-/// The README's Rust examples compile.
+/// Compiles the README's Rust examples as doctests.
 #[cfg(doctest)]
 #[doc = include_str!("../../../README.md")]
 struct Readme;
 
-/// So do those of the pages for users.
+/// Compiles the Rust examples of the user guide as doctests.
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/index.md")]
 #[doc = include_str!("../../docs/guide/clients.md")]

@@ -1,116 +1,121 @@
-//! Named bounds of this crate.
+//! The size limits, timeouts and intervals of this crate.
 
 use std::time::Duration;
 
-/// Requests of one connection in work; beyond it no more are read.
+/// Maximum requests in flight per connection. At the limit, no more are read.
 pub const MAX_REQUESTS_IN_FLIGHT: usize = 1_024;
 
-/// Bytes of appends in work on the whole node; beyond it no connection is read until some ended.
+/// Maximum bytes of in-flight appends on the node. At the limit, no connection is read until some appends finish.
 pub const MAX_APPEND_BYTES_IN_WORK: usize = 512 << 20;
 
-/// The least that it may be, in the simulation.
+/// The smallest append budget that the simulator may choose.
 pub const APPENDS_LEAST_BYTES: u64 = 64 << 10;
 
-/// Commands that wait for EXEC have this part of it: their clients may never send it, and appends must go on.
+/// Commands queued in `MULTI` may use only the append budget divided by this. Their clients may never send `EXEC`, and
+/// must not block other appends.
 pub const QUEUED_PART: usize = 4;
 
-/// The least memory for output, in the simulation.
+/// The smallest output budget that the simulator may choose.
 pub const OUTPUT_LEAST_BYTES: u64 = 64 << 10;
 
-/// What a command that waits for EXEC counts beside its words.
+/// The overhead charged for a command queued in `MULTI`, in addition to its arguments.
 pub const QUEUED_COMMAND_BYTES: usize = 128;
 
-/// Of a request that is not complete, each connection may hold so much: what it also may send ahead of its turn.
+/// Bytes of an incomplete request that a connection may buffer without an upload slot. Equal to the read-ahead limit.
 pub const OWN_REQUEST_BYTES: usize = READ_AHEAD_BYTES;
 
-/// Longer ones up to this many bytes have places of their own.
+/// Maximum size of a medium request. Medium requests have their own pool of upload slots.
 pub const MEDIUM_REQUEST_BYTES: usize = 1 << 20;
 
-/// Places for them; a further one is not received until another is complete.
+/// The number of upload slots for medium requests. A further request is not received until a slot is free.
 pub const MEDIUM_REQUESTS: usize = 128;
 
-/// Requests longer than that, as long as they may be, take so many bytes while they are received.
+/// Total memory for receiving requests above the medium size. Each counts as the maximum request size.
 pub const MAX_UPLOAD_BYTES: usize = 512 << 20;
 
-/// Who sends nothing for so long in the middle of a long request is closed if others wait for its place.
+/// A client that stalls this long in the middle of a long request is disconnected if others are waiting for its upload
+/// slot.
 pub const UPLOAD_PATIENCE: Duration = Duration::from_secs(10);
 
-/// Words of a request that another thread looks through; fewer take less than a millisecond.
+/// The argument count above which a request is parsed on another thread. Fewer take less than a millisecond.
 pub const LONG_REQUEST_WORDS: usize = 4_096;
 
-/// Events of an append that another thread makes and judges.
+/// The event count above which an append is built and validated on another thread.
 pub const LARGE_APPEND_EVENTS: usize = 1_024;
 
-/// The same by the bytes of their data.
+/// The size of payloads and metadata above which an append is built and validated on another thread.
 pub const LARGE_APPEND_BYTES: usize = 1 << 20;
 
-/// Event data of finished reads that wait for their turn on one connection; beyond it no more requests are run.
+/// Maximum event bytes in finished reads that wait for earlier replies on one connection. At the limit, no more
+/// requests start.
 pub const MAX_HELD_REPLY_BYTES: usize = 8 << 20;
 
-/// Reads of one connection that wait for the disk; a further request waits for one of them.
+/// Maximum reads per connection that wait for the disk. A further request waits for one to finish.
 pub const MAX_ACTIVE_READS: usize = 16;
 
-/// Event data that reads of one connection bring before the others have their turn: some 0.1 ms of work.
+/// Event bytes that a connection reads before it yields: about 0.1 ms of work.
 pub const MAX_TURN_READ_BYTES: usize = 32 << 10;
 
-/// A reply that is built from memory at once counts this many times less towards [`MAX_TURN_READ_BYTES`].
+/// The size of a reply that is built directly from memory is divided by this before it counts towards
+/// [`MAX_TURN_READ_BYTES`].
 pub(crate) const IMMEDIATE_REPLY_SPEEDUP: usize = 4;
 
-/// Users in the file, and again in the settings; one more is refused.
+/// Maximum users in the users file, and separately in the settings. More are refused.
 pub const MAX_USERS: usize = 1_000;
 
-/// Longest file of users that is read or written.
+/// Maximum size of the users file, for both reading and writing.
 pub const MAX_USERS_FILE_BYTES: usize = 4 << 20;
 
-/// Longest name of a user.
+/// Maximum length of a user name.
 pub const MAX_USER_NAME_BYTES: usize = 128;
 
-/// Rules in one `ACL SETUSER`.
+/// Maximum rules in one `ACL SETUSER`.
 pub const MAX_RULES: usize = 512;
 
-/// Longest rule, a password included.
+/// Maximum length of an ACL rule, including any password in it.
 pub const MAX_RULE_BYTES: usize = 1_024;
 
-/// Passwords of one user: each may cost a login one hash.
+/// Maximum passwords per user. A login may compute one hash for each.
 pub const MAX_PASSWORDS: usize = 8;
 
-/// Patterns of one user: each stream of a request may be held against all of them.
+/// Maximum stream patterns per user. Each stream of a request may be matched against all of them.
 pub const MAX_STREAM_RULES: usize = 256;
 
-/// A longer password of a login is wrong without a look.
+/// Maximum password length in a login. A longer password is rejected without being checked.
 pub const MAX_LOGIN_BYTES: usize = 64 << 10;
 
-/// Most memory that a stored hash may ask for, in KiB.
+/// Maximum memory cost of a stored password hash, in KiB.
 pub const HASH_MAX_KIB: u32 = 256 << 10;
 
-/// Most passes over it.
+/// Maximum number of passes (time cost) of a stored password hash.
 pub const HASH_MAX_PASSES: u32 = 16;
 
-/// Wrong guesses that are remembered for a stored password until it is known. An older one is hashed again.
+/// Wrong guesses cached per stored password until the correct one is seen. An evicted guess is hashed again.
 pub const WRONG_GUESSES_KEPT: usize = 32;
 
-/// Failed password hashes that decide which login is hashed next. The oldest one is forgotten first.
+/// The number of recent failed password hashes that are kept to prioritise waiting logins. The oldest is evicted first.
 pub const FAILED_HASHES_KEPT: usize = 64;
 
 /// After a failed password hash, logins of clients that have closed their connection wait this long.
 pub const CLOSED_LOGIN_PAUSE: Duration = Duration::from_secs(2);
 
-/// During that time, other logins wait this long before their hash, in case their clients close too.
+/// During `CLOSED_LOGIN_PAUSE`, other logins wait this long before hashing, in case their clients disconnect too.
 pub const LOGIN_GRACE: Duration = Duration::from_millis(5);
 
 /// How long a change of users waits for another server that changes the same file. It is then refused.
 pub const USERS_LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Time between two attempts to lock that file.
+/// The pause between attempts to lock the users file.
 pub const USERS_LOCK_PAUSE: Duration = Duration::from_millis(5);
 
-/// How long a change retries if it may not open that lock file, whose creator may be about to grant access. Then it is refused.
+/// How long a change of users retries when access to the lock file is denied, since the file's creator may be about to
+/// grant it. The change is then refused.
 pub(crate) const USERS_LOCK_DENIED_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// How long a change of shared users waits for earlier changes, and again how long it retries after changes on other nodes.
 pub const USERS_CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The longest random pause before such a retry, in milliseconds.
+/// The longest random pause before a change of shared users is retried, in milliseconds.
 pub const USERS_RETRY_PAUSE_MS: u64 = 20;
 
 /// Time between two comparisons of a node's users with the shared ones. A change also waits this long for the other nodes.
@@ -119,10 +124,10 @@ pub const USERS_TICK: Duration = Duration::from_secs(1);
 /// How long a starting node that has a copy of the shared users tries to update it.
 pub const USERS_STARTUP_WAIT: Duration = Duration::from_secs(2);
 
-/// Time between two such attempts.
+/// The pause between attempts to update the shared users at startup.
 pub const USERS_STARTUP_PAUSE: Duration = Duration::from_millis(20);
 
-/// The most text in one note of the shared users.
+/// Maximum bytes of text in one log note of the shared users.
 pub const USERS_NOTE_MAX_BYTES: usize = 64 << 10;
 
 /// All shared users are written again after this many changes, or after as many changes as there are users if that is more.
@@ -131,34 +136,35 @@ pub const USERS_CHANGES_PER_REPLACEMENT: u64 = 64;
 /// Symbolic links that are followed to the users file. More are refused as a loop.
 pub const MAX_LINKS: usize = 40;
 
-/// Entries of `ACL LOG`; the oldest makes room.
+/// Maximum entries in `ACL LOG`. The oldest is evicted first.
 pub const DENIALS_KEPT: usize = 128;
 
-/// A refusal is counted with one that is alike and no older than this.
+/// A denial is merged into a matching `ACL LOG` entry that is no older than this.
 pub const DENIALS_GROUPED_MS: u64 = 60_000;
 
-/// How long the answer to a wrong password waits; each further one waits twice as long.
+/// The delay of the reply to the first wrong password. It doubles with each further failure.
 pub const LOGIN_DELAY_FIRST: Duration = Duration::from_millis(50);
 
-/// The longest such wait: clients give up after some five seconds and would not see the reason.
+/// Maximum delay of the reply to a wrong password. Clients time out after about five seconds and would miss the error.
 pub const LOGIN_DELAY_MAX: Duration = Duration::from_secs(2);
 
-/// After so long without a wrong password the next one waits as the first.
+/// The login delay resets after this long without a wrong password.
 pub const LOGIN_CALM: Duration = Duration::from_secs(60);
 
-/// Time between two lines of the log about wrong passwords.
+/// Minimum interval between log messages about wrong passwords.
 pub const LOGIN_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Smallest ring of requests for debug bundles.
+/// Minimum size of the ring buffer that records requests for debug bundles.
 pub const OP_LOG_MIN_BYTES: u64 = 1 << 20;
 
-/// The ring of events for debug bundles.
+/// The size of the ring buffer that records server events for debug bundles.
 pub const EVENT_RING_BYTES: u64 = 1 << 20;
 
-/// Lines of a ring that wait to be written, but at most a quarter of it; further ones are dropped and counted.
+/// Maximum unwritten bytes of a debug ring, also capped at a quarter of its size. Further lines are dropped and
+/// counted.
 pub const DEBUG_PENDING_BYTES: usize = 4 << 20;
 
-/// How long lines of a ring wait for each other: what a crash takes away of them.
+/// How long lines of a debug ring are batched before a write. A crash can lose the lines of this period.
 pub const DEBUG_GATHER_TIME: Duration = Duration::from_millis(10);
 
 /// How long a starting server waits for the files of a ring to be opened. After that it accepts clients anyway.
@@ -167,31 +173,32 @@ pub const DEBUG_OPEN_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a stopping server waits for the last lines of a ring.
 pub const DEBUG_CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How often the server looks at itself for what belongs into a debug bundle.
+/// How often the server samples its own state for debug bundles.
 pub const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How many of these looks in a row find buckets without appends before the log tells: an election is shorter.
+/// The number of consecutive samples in which buckets refuse appends before an outage is logged. An election takes less
+/// time.
 pub const OUTAGE_TOLD_AFTER: u32 = 5;
 
-/// A task that is woken so late tells that all of them waited.
+/// A task that wakes up this late indicates that the whole runtime stalled.
 pub const STALL_MIN: Duration = Duration::from_millis(500);
 
-/// The wall clock was set if it runs apart from the other by so much between two looks.
+/// The wall clock counts as stepped if it diverges from the monotonic clock by this much between two samples.
 pub const CLOCK_STEP_MIN: Duration = Duration::from_secs(1);
 
 /// How long `debug-bundle` waits for each answer of a server.
 pub const ASK_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The longest answer it takes.
+/// Maximum size of a reply that `debug-bundle` accepts.
 pub const ASK_REPLY_BYTES: usize = 16 << 20;
 
-/// Filler of more bytes is not made for its hash alone; no request is longer.
+/// Maximum filler that is generated only to compute its hash. No request is longer.
 pub const MAX_HASHED_BYTES: usize = 1 << 30;
 
-/// Compressed bytes of a bundle that collect before they are written.
+/// Compressed bytes of a debug bundle that are buffered before a write.
 pub const BUNDLE_WRITE_BYTES: usize = 1 << 20;
 
-/// Subscriptions of one connection; a further one is refused.
+/// Maximum subscriptions per connection. More are refused.
 pub const MAX_SUBSCRIPTIONS: usize = 1_024;
 
 /// Events a subscription reads at a time.
@@ -200,123 +207,124 @@ pub const SUBSCRIPTION_BATCH_EVENTS: usize = 256;
 /// Bytes of events a subscription reads at a time, but at least one event.
 pub const SUBSCRIPTION_BATCH_BYTES: usize = 1 << 20;
 
-/// A client that has not finished its TLS handshake after so long is hung up on.
+/// A client that has not finished its TLS handshake within this time is disconnected.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// So often the files of TLS are looked at.
+/// How often the TLS files are checked for changes.
 pub const TLS_FILES_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Subscriptions whose lag is a metric; one that begins while there are so many has none.
+/// Maximum subscriptions with lag metrics. A subscription that starts at the limit gets none.
 pub const LAG_SUBSCRIPTIONS: usize = 1_000;
 
-/// So long their lags are looked up for one request; the rest is left out.
+/// The time limit for measuring subscription lags in one request. The remaining subscriptions are omitted.
 pub const LAG_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Buckets of a latency histogram: eight per power of two, up to about a minute.
 pub const LATENCY_BUCKETS: usize = 200;
 
-/// Who reads nothing for so long is closed if others need the memory that its output takes.
+/// A client that reads nothing for this long is disconnected if other connections need its output memory.
 pub const OUTPUT_PATIENCE: Duration = Duration::from_secs(10);
 
-/// Smallest memory for the output of all connections: two replies of usual size.
+/// Minimum output budget for all connections together: two replies of the usual size.
 pub const OUTPUT_MIN_BYTES: u64 = 32 << 20;
 
-/// How long a stopping server waits for requests under way.
+/// How long a stopping server waits for in-flight requests.
 pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Seconds without traffic before the system asks whether the other end is there.
+/// Idle seconds before the operating system sends TCP keepalive probes.
 pub const KEEP_ALIVE_SECS: u32 = 300;
 
-/// Batches that subscriptions read before others have their turn: some milliseconds of work.
+/// Batches that subscriptions read before they yield: a few milliseconds of work.
 pub const SUBSCRIPTION_READS_PER_ROUND: usize = 4;
 
 /// Subscriptions of one connection that hold a batch in memory at a time; others wait their turn.
 pub const SUBSCRIPTION_READERS: usize = 4;
 
-/// How long a connection stays open behind the last message of a channel that cannot go on. Libraries connect and subscribe
-/// again at once, and would do nothing else.
+/// How long a connection stays open after the last message of a failed channel. Client libraries reconnect and
+/// resubscribe immediately, so they would otherwise spin.
 pub const BROKEN_CHANNEL_PAUSE: Duration = Duration::from_secs(2);
 
-/// How long a connection that ends with an answer is read on, so that the answer arrives.
+/// How long a closing connection keeps reading input, so that its final reply reaches the client.
 pub const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// While a request waits for others, so much is received behind it.
+/// Bytes that a connection reads ahead while a request waits for earlier ones.
 pub const READ_AHEAD_BYTES: usize = 64 << 10;
 
-/// Bytes that a connection receives before others have their turn: about a millisecond, if they are many short words.
+/// Bytes that a connection receives before it yields: about a millisecond of parsing if the arguments are short.
 pub const RECEIVE_TURN_BYTES: u64 = 256 << 10;
 
 /// Rounds of reading, working and writing before a connection lets others run.
 pub const ROUNDS_PER_WAKE: usize = 32;
 
-/// Turns that few replies wait for those of further appends of the same connection, to be written with them.
+/// The number of times a connection yields before it writes a small batch of replies, so that replies to further
+/// appends can share the write.
 pub const GATHER_TURNS: usize = 16;
 
-/// Replies of so many bytes do not wait for company: one write of them is large enough.
+/// Pending replies of this size are written at once, without waiting for more.
 pub const GATHER_REPLY_BYTES: usize = 8 << 10;
 
-/// Damaged places that INFO lists; of more it tells the number.
+/// Maximum corrupt ranges that `INFO` lists. Further ones are only counted.
 pub const INFO_DAMAGED_PLACES: usize = 16;
 
-/// A scan of fewer events is done before another thread would have begun it.
+/// Minimum events for a scan to run on another thread. A shorter scan takes less time than the handoff.
 pub const LONG_SCAN_EVENTS: u64 = 16;
 
-/// Bytes that the reply to a scan gets at once; a longer one grows step by step.
+/// Maximum bytes preallocated for the reply to a scan. A longer reply grows incrementally.
 pub const SCAN_ROOM_MAX_BYTES: usize = 256 << 10;
 
-/// Events that a search by time reads at first; then twice as many each time, up to a run.
+/// The size of the first read of a timestamp search, in events. It doubles with each read, up to `TIME_RUN_EVENTS`.
 pub(crate) const FIRST_TIMES_READ: u64 = 16;
 
-/// Of so many events, ESEEK and EPSEEK keep the latest time.
+/// The number of events in a run. `ESEEK` and `EPSEEK` cache one latest timestamp per run.
 pub const TIME_RUN_EVENTS: u64 = 4_096;
 
-/// Of so many runs of events they keep it, 8 bytes each; beyond it, what was asked for longest ago is forgotten.
+/// Maximum runs in the timestamp cache, at 8 bytes each. The least recently used are evicted.
 pub const TIME_RUNS_KEPT: usize = 1 << 20;
 
-/// An EREAD whose position lies beyond the next event is answered within so many milliseconds.
+/// Maximum milliseconds that an `EREAD` blocks if its position is beyond the next event.
 pub const AHEAD_WAIT_MS: u64 = 1_000;
 
-/// How long a server looks for what it tells beside an answer: the event that has an id already, or that a subscription
-/// begins beyond the next event. Then it does without.
+/// The timeout for looking up optional details of a reply: the event that already has an id, or whether a subscription
+/// starts beyond the next event. On timeout, the details are omitted.
 pub const EXPLAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Bytes that a long reply grows by before others have their turn: about 0.1 ms of work.
+/// Bytes written to a long reply before its task yields: about 0.1 ms of work.
 pub const PAGE_TURN_BYTES: usize = 64 << 10;
 
-/// Events that ESTREAMS looks at before it asks whether that was enough.
+/// Events that `ESTREAMS` reads between checks of its limits.
 pub const LIST_BATCH_EVENTS: usize = 4_096;
 
-/// Bytes of events that one ESTREAMS looks through, and a little more.
+/// Soft limit on the event bytes that one `ESTREAMS` scans.
 pub const LIST_SCANNED_BYTES: usize = 256 << 20;
 
 /// Bytes that `import` reads at a time.
 pub const IMPORT_READ_BYTES: usize = 1 << 20;
 
-/// Bytes of a packed file that are unpacked at a time: at most a thousand times as many come out.
+/// Bytes of a compressed file that are decompressed at a time. They expand at most a thousandfold.
 pub const UNPACK_PIECE_BYTES: usize = 4 << 10;
 
-/// Room for what comes out of a file packed by zstd; it is used again and again.
+/// The size of the reusable output buffer for zstd decompression.
 pub const UNPACKED_PIECE_BYTES: usize = 128 << 10;
 
 /// The longest JSON object, and the largest transaction, that `import` takes: more than 16 MiB with each byte escaped.
 pub const IMPORT_MAX_BYTES: usize = 256 << 20;
 
-/// Events in a row that may have the same transaction: as many as a server stores together.
+/// Maximum consecutive events with the same transaction id in an import. Equal to the server's limit per transaction.
 pub const IMPORT_TRANSACTION_EVENTS: usize = 65_535;
 
-/// Appends that `import` sees through before it begins the next ones.
+/// Maximum appends in an `import` batch. A batch completes before the next one starts.
 pub const IMPORT_BATCH_APPENDS: usize = 8_192;
 
-/// Bytes of such appends. One batch is under way, one waits, one is read.
+/// Maximum bytes in an `import` batch. At any time, one batch is in flight, one is queued and one is being read.
 pub const IMPORT_BATCH_BYTES: usize = 8 << 20;
 
-/// Appends sent and not answered; a server reads no more than 1,024 requests ahead.
+/// Maximum unacknowledged appends of `import`. A server reads at most 1,024 requests ahead.
 pub const IMPORT_WINDOW: usize = 1_000;
 
-/// Their events: few enough that the answers fit what a server holds back for a slow reader.
+/// Maximum unacknowledged events of `import`, so that the replies fit in the server's buffer for a slow reader.
 pub const IMPORT_WINDOW_EVENTS: usize = 16_384;
 
-/// Their bytes: few enough to be sent and answered in time on a slow line.
+/// Maximum unacknowledged bytes of `import`, so that appends do not time out on a slow link.
 pub const IMPORT_WINDOW_BYTES: usize = 4 << 20;
 
 /// An ordered read fetches events from this many partitions at a time.
@@ -334,13 +342,13 @@ pub(crate) const ORDERED_RETRY_PAUSE: Duration = Duration::from_millis(10);
 /// The most events that one step of an erasure, a trim or a retention rule examines. The next step goes on from there.
 pub(crate) const REMOVAL_STEP_EVENTS: u64 = 1_024;
 
-/// The same for their size, unless the first event is larger.
+/// Maximum event bytes that one removal step examines, unless its first event is larger.
 pub(crate) const REMOVAL_STEP_BYTES: usize = 1 << 20;
 
 /// A step of many lookups ends after this time, well before a request between nodes times out.
 pub(crate) const REMOVAL_STEP_TIME: Duration = Duration::from_millis(100);
 
-/// The pause before a step is repeated. After the append timeout, its command gets `CLUSTERDOWN`.
+/// The pause before a removal step is retried. After the append timeout, its command gets `CLUSTERDOWN`.
 pub(crate) const REMOVAL_RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 /// How often a node checks its feature flags, its clock, the grace period of trims, and its request log.
@@ -352,7 +360,8 @@ pub(crate) const REMOVAL_INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// The largest `trim.grace_ms`, which is ten years. A larger one is refused.
 pub(crate) const TRIM_GRACE_MAX_MS: u64 = 315_360_000_000;
 
-/// A leader checks this often in each grace period whether to save its progress, within those two intervals.
+/// How many times per grace period a leader checks whether to save its progress. The interval is clamped between
+/// `REMOVAL_INTERVAL_MIN` and `REMOVAL_TICK`.
 pub(crate) const GRACE_CHECKS: u32 = 32;
 
 /// How often a node compares its `trim.grace_ms` with that of the other nodes, if no trim makes it ask earlier.
@@ -361,7 +370,7 @@ pub(crate) const GRACE_SURVEY_INTERVAL: Duration = Duration::from_secs(5);
 /// A warning about a lasting state of trims or retention is repeated after this time.
 pub(crate) const REMOVAL_WARNING_INTERVAL: Duration = Duration::from_secs(3600);
 
-/// The most such warnings in that time. Further ones are left out.
+/// Maximum warnings about trims and retention per `REMOVAL_WARNING_INTERVAL`. Further ones are dropped.
 pub(crate) const REMOVAL_WARNINGS_MAX: usize = 1_024;
 
 /// The name of the user in a removal note is cut to this length.
@@ -379,7 +388,7 @@ pub(crate) const ERASURE_NOTICE_IDS: usize = 1_000;
 /// `EERASURE` ends its page after this time, and `EERASE STREAM` gives up a lookup of its stream id in another partition.
 pub(crate) const ERASURE_LOOKUP_TIME: Duration = Duration::from_secs(2);
 
-/// The most lookups that these commands have in flight for one bucket. The others wait.
+/// Maximum lookups that `EERASURE` and `EERASE` have in flight for one bucket. Further ones wait.
 pub(crate) const ERASURE_LOOKUPS: usize = 32;
 
 /// The most events that are tried for the partition key of a stream with corrupt events. Then its command gets `READERR`.
@@ -391,7 +400,7 @@ pub(crate) const AUDIT_REQUEST_MAX_BYTES: usize = 1_024;
 /// The most retention rules of a database. Another one is refused.
 pub(crate) const RETENTION_RULES_MAX: usize = 256;
 
-/// The most rules times partitions, which lowers that limit for a database with many partitions.
+/// Maximum product of retention rules and partitions. It lowers the rule limit of a database with many partitions.
 pub(crate) const RETENTION_CURSORS_MAX: usize = 1 << 18;
 
 /// How often a change of the rules is tried while others change them too. Then it gets `TRYAGAIN`.
@@ -418,13 +427,14 @@ pub(crate) const RETENTION_STEP_GROWTH: usize = 8;
 /// A group that holds a rule back is logged once the rule lags by this much.
 pub(crate) const RETENTION_HELD_LAG: Duration = Duration::from_secs(1);
 
-/// Shorter pauses are added up.
+/// The shortest retention pause. Shorter ones accumulate until they reach it.
 pub(crate) const RETENTION_PAUSE_MIN: Duration = Duration::from_millis(1);
 
-/// Longer pauses are cut, because such a slice has mostly waited for the disk or for other requests.
+/// The longest retention pause. A slice that would earn a longer one has mostly waited for the disk or for other
+/// requests.
 pub(crate) const RETENTION_PAUSE_MAX: Duration = Duration::from_millis(50);
 
-/// After a large slice, pauses are cut only at this time for each event that it has read.
+/// For a large slice, the cap on the retention pause rises to this much per event read.
 pub(crate) const RETENTION_PAUSE_MAX_PER_EVENT: Duration = Duration::from_micros(200);
 
 /// The most groups that one bucket names as holding a rule back. The others are left out.
@@ -436,7 +446,7 @@ pub(crate) const CLOCK_JUMP_MIN: Duration = Duration::from_secs(1);
 /// The most consumer groups of a database. Another `EGROUP CREATE` is refused.
 pub(crate) const GROUPS_MAX: usize = 10_000;
 
-/// The most groups times partitions, which lowers that limit for a database with many partitions.
+/// Maximum product of consumer groups and partitions. It lowers the group limit of a database with many partitions.
 pub(crate) const GROUP_CURSORS_MAX: usize = 1 << 20;
 
 /// The memory that one value of a filter takes besides its text.
@@ -457,7 +467,7 @@ pub(crate) const MISTAKE_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// How long a founder of a new cluster tries to enable the first feature flags. After that, their first use enables them.
 pub(crate) const FIRST_FEATURES_WAIT: Duration = Duration::from_secs(10);
 
-/// The time between two such attempts.
+/// The pause between attempts to enable the first feature flags.
 pub(crate) const FIRST_FEATURES_PAUSE: Duration = Duration::from_millis(20);
 
 /// The most parked streams of a group in one partition. Another `EGROUP PARK` is refused.
@@ -466,7 +476,7 @@ pub(crate) const PARKED_MAX: usize = 1_000;
 /// The most streams in the reply of `EGROUP PARKED`. The others are left out.
 pub(crate) const PARKED_LISTED_MAX: usize = 10_000;
 
-/// The reason of a park is cut to this length.
+/// The reason given to `EGROUP PARK` is truncated to this length.
 pub(crate) const PARK_REASON_MAX_BYTES: usize = 1_000;
 
 /// A batch of a group ends before the event that would exceed this size, unless that is its first.
@@ -475,10 +485,11 @@ pub(crate) const GROUP_BATCH_MAX_BYTES: usize = 1 << 20;
 /// A note of progress ends with the item that exceeds this size, or a quarter of the transaction limit.
 pub(crate) const PROGRESS_NOTE_BYTES: usize = 256 << 10;
 
-/// All progress of a bucket is written again once a new leader would replay this many items more than twice that.
+/// A bucket's group progress is rewritten in full once the items that a new leader would replay exceed twice the full
+/// size plus this margin.
 pub(crate) const PROGRESS_SPARE_ITEMS: u64 = 1_024;
 
-/// A position that has only passed unwanted events is saved once it has passed this many.
+/// A group position that has only skipped non-matching events is saved after this many.
 pub(crate) const GROUP_SKIPS_UNSAVED: u64 = 10_000;
 
 /// How often a node reads new definitions of groups and checks which buckets it leads. It is also the longest wait of a

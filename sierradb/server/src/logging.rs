@@ -17,24 +17,24 @@ use tracing_subscriber::registry::LookupSpan;
 use crate::config::ConfigError;
 use crate::ops::log_filter;
 
-/// Whether a line begins with its time.
+/// Whether log lines begin with a timestamp.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Times {
-    /// It does: in UTC, as `2026-01-31T12:00:00.000000Z`.
+    /// Lines begin with the UTC time, as in `2026-01-31T12:00:00.000000Z`.
     Written,
-    /// Whoever takes the lines adds it.
+    /// Lines have no timestamp, because the log collector adds one.
     LeftOut,
 }
 
-/// Starts logging to stdout with `filter`. What libp2p says below a warning is left out unless the filter names it. Later
-/// calls of the same process change nothing.
+/// Starts logging to stdout with `filter`. Messages from libp2p below warning level are hidden unless the filter names
+/// libp2p. Later calls in the same process have no effect.
 ///
 /// # Errors
-/// [`ConfigError`] if `filter` cannot be read.
+/// Fails with [`ConfigError`] if `filter` is invalid.
 pub fn start(filter: &str, times: Times) -> Result<LogControl, ConfigError> {
     let names_libp2p = filter.contains("libp2p");
     let filter = parse(filter)?;
-    // libp2p tells of every connection and address it tries: of that, only what is wrong is shown.
+    // libp2p logs every connection and address that it tries, so show only its warnings and errors.
     let is_shown = move |meta: &Metadata<'_>| {
         names_libp2p || *meta.level() <= Level::WARN || !meta.target().starts_with("libp2p")
     };
@@ -53,12 +53,13 @@ pub fn start(filter: &str, times: Times) -> Result<LogControl, ConfigError> {
     Ok(LogControl(Arc::new(reload)))
 }
 
-/// Says why the server did not start, also where the filter lets nothing through: an exit code alone helps nobody.
+/// Reports why the server failed to start. Falls back to stderr if the log filter hides errors, because an exit code
+/// alone explains nothing.
 pub fn last_words(text: &str) {
     if tracing::enabled!(target: "sierradb", Level::ERROR) {
         tracing::error!(target: "sierradb", "{text}");
     } else {
-        // Nobody reads it: then there is nothing left to try.
+        // If stderr is closed, there is nowhere left to report the error.
         drop(writeln!(std::io::stderr(), "ERROR sierradb: {text}"));
     }
 }
@@ -68,10 +69,10 @@ pub fn last_words(text: &str) {
 pub struct LogControl(Arc<dyn Fn(EnvFilter) -> Result<(), ConfigError> + Send + Sync>);
 
 impl LogControl {
-    /// From now on `filter` holds.
+    /// Replaces the log filter.
     ///
     /// # Errors
-    /// [`ConfigError`] if it cannot be read; then nothing changes.
+    /// Fails with [`ConfigError`] if `filter` is invalid. The current filter then stays in effect.
     pub fn set(&self, filter: &str) -> Result<(), ConfigError> {
         (self.0)(parse(filter)?)
     }

@@ -2,7 +2,8 @@
 
 use std::process::ExitCode;
 
-/// Requests come and go on some threads and their events are freed on others, thousands of times a second.
+/// mimalloc suits the server, which allocates events on some threads and frees them on others thousands of times a
+/// second.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

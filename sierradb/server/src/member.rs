@@ -38,8 +38,11 @@ use crate::node_key::{self, IdentityError};
 use crate::run::StartError;
 use crate::users::follow::{is_new, mark_if_new};
 
-/// Starts the node that the settings or the directory describe, and returns it with its peer id; `None` for a single server.
-/// The first start of a cluster waits for all of its nodes, and an empty directory in a member's place for an operator.
+/// Starts the node that the settings or the directory describe, and returns it with its peer id. Returns `None` for a
+/// single-node server.
+///
+/// The first start of a cluster waits for all of its nodes. An empty directory that replaces a member waits for an
+/// operator.
 pub(crate) async fn start(
     io: &Io,
     config: &mut Config,
@@ -71,7 +74,7 @@ pub(crate) async fn start(
     }
     let started = loop {
         match start_on(io, (config, &mut cluster), (&port, client_port)).await {
-            // The member that it stood in for was removed meanwhile, so it is a new node.
+            // The member that this directory was to replace has been removed, so retry as a new node.
             Err(StartError::Join(JoinError::NoPlace { .. }))
                 if cluster.join.is_some() && cluster.index.is_none() =>
             {
@@ -158,7 +161,7 @@ async fn start_on(
     Ok(Some((node, peer_id)))
 }
 
-/// The sizes that are fixed in a cluster count, whatever is configured here.
+/// Overrides the local settings with the cluster's fixed sizes.
 fn take_sizes(config: &mut Config, charter: &Charter) {
     config.database = with_sizes(&config.database, charter);
     let most = config.database.max_transaction_bytes.unwrap_or(0);
@@ -173,7 +176,7 @@ fn take_sizes(config: &mut Config, charter: &Charter) {
 }
 
 fn with_sizes(options: &DatabaseOptions, charter: &Charter) -> DatabaseOptions {
-    // What other nodes take must fit here.
+    // This node must be able to store any transaction that the other nodes accept.
     let most = options.max_transaction_bytes.unwrap_or(0).max(charter.max_transaction_bytes);
     DatabaseOptions {
         partition_count: charter.partition_count,
@@ -184,7 +187,7 @@ fn with_sizes(options: &DatabaseOptions, charter: &Charter) -> DatabaseOptions {
     }
 }
 
-/// The secret key of the data directory, and what follows from it.
+/// Returns the secret key of the data directory and the peer id derived from it.
 async fn identity(io: &Io, dir: &Path) -> Result<([u8; 32], String), StartError> {
     let (sender, receiver) = oneshot::channel();
     let (world, dir) = (io.clone(), dir.to_owned());
@@ -197,18 +200,18 @@ async fn identity(io: &Io, dir: &Path) -> Result<([u8; 32], String), StartError>
             dir: dir.clone(),
             cause: error.to_string(),
         };
-        drop(sender.send(read.map_err(failed))); // nobody waits if the start was given up
+        drop(sender.send(read.map_err(failed))); // fails only if startup was cancelled
     };
     io.spawner().dedicated(TaskName { role: "start", key: 0 }, Box::pin(body));
     receiver.await.unwrap_or(Err(StartError::Interrupted))
 }
 
-/// The node with this index.
+/// Converts a zero-based node index to a `NodeId`.
 pub(crate) fn node_of(index: u16) -> NodeId {
     NodeId(u32::from(index) + 1)
 }
 
-/// Equal on all nodes with the same name, fixed sizes and key rule, and on no others.
+/// Derives the cluster id. Nodes get the same id exactly if they have the same cluster name, fixed sizes and key rule.
 fn cluster_id(config: &Config, cluster: &ClusterConfig) -> u128 {
     let sizes = &config.database;
     let numbers = [

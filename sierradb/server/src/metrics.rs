@@ -24,17 +24,17 @@ pub(crate) struct Metrics {
     pub(crate) throttled: Counter,
     /// Connections closed because they did not read while memory was short.
     pub(crate) closed_slow: Counter,
-    /// The same in the middle of a long request, which others waited to send.
+    /// Connections closed because they stalled in a long request while others waited for an upload slot.
     pub(crate) closed_uploads: Counter,
-    /// Requests that wait for events now.
+    /// The number of requests currently blocked waiting for events.
     blocked: AtomicU64,
     errors: [Counter; ErrorCode::ALL.len()],
-    /// In the order of [`COMMANDS`].
+    /// Per-command statistics, in the order of [`COMMANDS`].
     per_command: Vec<CommandStats>,
     rate: Rate,
 }
 
-/// A number that many threads count up.
+/// An atomic counter shared between threads.
 #[derive(Debug, Default)]
 pub(crate) struct Counter(AtomicU64);
 
@@ -56,7 +56,7 @@ impl Counter {
     }
 }
 
-/// A request that waits for events, for as long as this lives.
+/// A guard that counts a request as blocked until it is dropped.
 #[derive(Debug)]
 pub(crate) struct Blocked<'a>(&'a AtomicU64);
 
@@ -69,13 +69,13 @@ impl Drop for Blocked<'_> {
 /// Counters of one command.
 #[derive(Debug)]
 pub(crate) struct CommandStats {
-    /// Its name in upper case.
+    /// The command name in upper case.
     pub(crate) name: &'static str,
     pub(crate) calls: Counter,
     pub(crate) micros: Counter,
-    /// Refused before it ran.
+    /// Requests that were refused before they ran.
     pub(crate) rejected: Counter,
-    /// Answered with an error.
+    /// Requests that ran and returned an error.
     pub(crate) failed: Counter,
     latency: [Counter; LATENCY_BUCKETS],
 }
@@ -83,27 +83,27 @@ pub(crate) struct CommandStats {
 /// How a request ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Ended {
-    /// With a reply.
+    /// The request succeeded.
     Well,
-    /// With an error of this code.
+    /// The request ran and failed with this code.
     Failed(ErrorCode),
-    /// With an error of this code, before it ran.
+    /// The request was refused with this code before it ran.
     Rejected(ErrorCode),
 }
 
-/// What is counted of a request.
+/// The details of a finished request that the metrics record.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Outcome {
-    /// `None` for what is none.
+    /// The command, or `None` if the request named no known command.
     pub(crate) command: Option<&'static Spec>,
-    /// When it was started.
+    /// The time at which the request started.
     pub(crate) started: Mono,
-    /// How it ended.
     pub(crate) ended: Ended,
 }
 
 impl Outcome {
-    /// Whether both are surely counted alike. Commands are not compared by their letters: each request would pay.
+    /// Whether both outcomes update the same counters. Commands are compared by pointer, because comparing names would
+    /// slow down every request.
     fn is_like(&self, other: &Self) -> bool {
         let is_same_command = match (self.command, other.command) {
             (Some(one), Some(other)) => std::ptr::eq(one, other),
@@ -114,7 +114,8 @@ impl Outcome {
     }
 }
 
-/// Outcomes of one moment not yet counted: requests of one pipeline are mostly alike, and are counted together.
+/// Batches the outcomes of requests that end at the same time. Pipelined requests mostly have identical outcomes, which
+/// are recorded in one update.
 #[derive(Debug)]
 pub(crate) struct Tally {
     now: Mono,
@@ -123,12 +124,12 @@ pub(crate) struct Tally {
 }
 
 impl Tally {
-    /// For requests that end `now`.
+    /// Creates a tally for requests that end at `now`.
     pub(crate) fn new(now: Mono) -> Self {
         Self { now, alike: None, requests: 0 }
     }
 
-    /// Adds one.
+    /// Adds an outcome, first flushing the current batch if the outcome differs from it.
     pub(crate) fn add(&mut self, metrics: &Metrics, outcome: Outcome) {
         if self.alike.is_none_or(|alike| !alike.is_like(&outcome)) {
             self.count(metrics);
@@ -137,7 +138,7 @@ impl Tally {
         self.requests += 1;
     }
 
-    /// Counts what was added.
+    /// Flushes the current batch to `metrics`.
     pub(crate) fn count(&mut self, metrics: &Metrics) {
         if let Some(outcome) = self.alike.take() {
             metrics.count(outcome, self.now, std::mem::take(&mut self.requests));
@@ -154,7 +155,7 @@ struct Rate {
 }
 
 impl Metrics {
-    /// All zero.
+    /// Creates metrics with all counters at zero.
     pub(crate) fn new(started: Mono) -> Self {
         Self {
             started,
@@ -173,18 +174,18 @@ impl Metrics {
         }
     }
 
-    /// Counts a request that waits.
+    /// Counts a request as blocked until the returned guard is dropped.
     pub(crate) fn block(&self) -> Blocked<'_> {
         self.blocked.fetch_add(1, Ordering::Relaxed);
         Blocked(&self.blocked)
     }
 
-    /// Requests that wait for events now.
+    /// Returns the number of requests currently blocked waiting for events.
     pub(crate) fn blocked(&self) -> u64 {
         self.blocked.load(Ordering::Relaxed)
     }
 
-    /// All counters begin again.
+    /// Resets all counters to zero.
     pub(crate) fn reset(&self) {
         let totals = [
             &self.commands,
@@ -205,7 +206,7 @@ impl Metrics {
         self.rate.at_start.store(0, Ordering::Relaxed);
     }
 
-    /// Counts `requests` that were alike and ended `now`.
+    /// Records a number of `requests` that had the same outcome and ended at `now`.
     fn count(&self, outcome: Outcome, now: Mono, requests: u64) {
         let Outcome { command, started, ended } = outcome;
         self.commands.add(requests);
@@ -255,7 +256,7 @@ impl Metrics {
 }
 
 impl CommandStats {
-    /// All zero.
+    /// Creates empty statistics for the command `name`.
     pub(crate) fn new(name: &'static str) -> Self {
         Self {
             name,
@@ -267,7 +268,7 @@ impl CommandStats {
         }
     }
 
-    /// Counts one request that ended well.
+    /// Records one successful request.
     pub(crate) fn note(&self, took: Duration) {
         self.count(took, Ended::Well, 1);
     }
@@ -286,7 +287,8 @@ impl CommandStats {
         }
     }
 
-    /// How many calls took at most so many microseconds, by powers of two, as far as it rises.
+    /// Returns the cumulative latency histogram as `(upper bound in µs, calls)`. Bounds are powers of two, and steps
+    /// that add no calls are omitted.
     pub(crate) fn histogram(&self) -> Vec<(u64, u64)> {
         let mut steps: Vec<(u64, u64)> = Vec::new();
         let mut sum = 0;
@@ -303,8 +305,8 @@ impl CommandStats {
         steps
     }
 
-    /// How many calls took less than each power of two from 32 µs to 17 s and no less than the one before; last, all
-    /// others. The steps are always the same, so that those of several servers can be added up.
+    /// Returns a non-cumulative latency histogram with an exclusive upper bound at each power of two from 32 µs to 17
+    /// s, and a final unbounded step. The bounds are fixed, so that histograms of several servers can be summed.
     #[cfg(feature = "http")]
     pub(crate) fn fixed_steps(&self) -> Vec<(Option<Duration>, u64)> {
         let (mut counts, mut taken) = (self.latency.iter().map(Counter::get), 0);
@@ -333,7 +335,7 @@ impl CommandStats {
     }
 }
 
-/// Eight buckets per power of two.
+/// Returns the histogram bucket for a latency. There are eight buckets per power of two.
 fn bucket_of(micros: u64) -> usize {
     let number = if micros < 8 {
         micros
@@ -361,7 +363,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_value_lies_below_the_top_of_its_bucket_and_above_the_one_before() {
+    fn every_latency_is_within_the_bounds_of_its_histogram_bucket() {
         for micros in (0..5_000).chain([65_535, 65_536, 10_000_000]) {
             let bucket = bucket_of(micros);
             assert!(micros <= top_of(bucket), "{micros}");
@@ -370,7 +372,7 @@ mod tests {
         assert_eq!(bucket_of(u64::MAX), LATENCY_BUCKETS - 1);
     }
 
-    /// A command that ends at `END`.
+    /// Builds the outcome of a command that ends at `END`.
     fn outcome(name: &str, took: Duration, ended: Ended) -> Outcome {
         let nanos = u64::try_from(took.as_nanos()).unwrap();
         Outcome { command: find(name.as_bytes()), started: Mono(END.0 - nanos), ended }
@@ -396,7 +398,7 @@ mod tests {
 
     #[test]
     #[cfg(feature = "http")]
-    fn each_call_is_in_the_first_fixed_step_above_it() {
+    fn fixed_histogram_counts_each_call_under_the_next_higher_bound() {
         let stats = CommandStats::new("PING");
         for micros in [0, 31, 32, 63, 64, (1 << 24) - 1, 1 << 24, 1 << 40] {
             stats.note(Duration::from_micros(micros));
@@ -410,7 +412,7 @@ mod tests {
     }
 
     #[test]
-    fn the_rate_is_that_of_the_last_sample() {
+    fn request_rate_covers_only_the_last_sampling_interval() {
         let metrics = Metrics::new(Mono(0));
         metrics.commands.add(300);
         metrics.sample_rate(Mono(1_500_000_000));
@@ -420,7 +422,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_that_are_alike_are_counted_as_if_one_by_one() {
+    fn batched_counting_matches_counting_requests_individually() {
         let [together, single] = [0; 2].map(|_| Metrics::new(Mono(0)));
         let (short, long) = (Duration::from_micros(5), Duration::from_micros(500));
         let (well, failed) = (Ended::Well, Ended::Failed(ErrorCode::WrongVer));

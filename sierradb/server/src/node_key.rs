@@ -18,7 +18,7 @@ const PEER_ID_PREFIX: [u8; 6] = [0x00, 0x24, 0x08, 0x01, 0x12, 0x20];
 
 const BASE58: &[u8; 58] = b"123456789ABCDEFGHJKLMNPQRSTUVWXYZabcdefghijkmnopqrstuvwxyz";
 
-/// Why there is no peer id.
+/// An error while loading or creating the node key.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum IdentityError {
     #[error(transparent)]
@@ -29,10 +29,10 @@ pub(crate) enum IdentityError {
     Zeros { file: &'static str },
 }
 
-/// The secret key of `dir`, which must exist; made durable at the first call.
+/// Returns the secret key of `dir`, which must exist. The first call generates the key and makes it durable.
 ///
 /// # Errors
-/// [`IdentityError`].
+/// Fails with [`IdentityError`] on a disk error or a corrupt key file.
 pub(crate) async fn secret(io: &Io, dir: &Path) -> Result<[u8; SECRET_LEN], IdentityError> {
     match read(io, dir).await? {
         Some(secret) => Ok(secret),
@@ -43,15 +43,15 @@ pub(crate) async fn secret(io: &Io, dir: &Path) -> Result<[u8; SECRET_LEN], Iden
 /// Whether a server has created a key in `dir`.
 ///
 /// # Errors
-/// The disk's.
+/// Fails if the directory cannot be listed.
 pub(crate) async fn exists(io: &Io, dir: &Path) -> Result<bool, DiskError> {
     Ok(io.disk().list(dir).await?.iter().any(|entry| entry.name == FILE))
 }
 
-/// The peer id that follows from the secret key.
+/// Returns the peer id derived from the secret key of `dir`.
 ///
 /// # Errors
-/// [`IdentityError`].
+/// Fails with [`IdentityError`] on a disk error or a corrupt key file.
 pub(crate) async fn peer_id(io: &Io, dir: &Path) -> Result<String, IdentityError> {
     peer_id_of(secret(io, dir).await?)
 }
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn the_peer_id_of_a_secret_never_changes_its_shape() {
+    fn peer_ids_have_a_fixed_length_and_prefix() {
         assert_eq!(peer_id_of([0; 32]), Err(IdentityError::Zeros { file: FILE }));
         for secret in [[1; 32], [7; 32], [255; 32]] {
             let id = peer_id_of(secret).unwrap();
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn the_public_key_is_that_of_rfc_8032() {
+    fn public_key_matches_the_rfc_8032_test_vector() {
         // RFC 8032, section 7.1, test 1.
         let secret = [
             0x9d, 0x61, 0xb1, 0x9d, 0xef, 0xfd, 0x5a, 0x60, 0xba, 0x84, 0x4a, 0xf4, 0x92, 0xec,

@@ -6,10 +6,10 @@ pub(crate) const STUCK_REPLICA: &str = "a replica on this node is stuck, because
 /// Why a bucket has no leader although a majority of its voters is up.
 pub(crate) const NO_ELECTED_LEADER: &str = "an election is in progress, replicas are suspended, or the other nodes refuse this one; check their logs";
 
-/// Longer lists end with the count of the rest.
+/// Maximum numbers in a list. Longer lists end with the count of the rest.
 const LISTED: usize = 8;
 
-/// `node 1`, `nodes 1 and 2`, `nodes 1, 2 and 3`.
+/// Formats a list such as `node 1`, `nodes 1 and 2` or `nodes 1, 2 and 3`.
 pub(crate) fn numbered(noun: &str, numbers: &[u64]) -> String {
     let mut words: Vec<String> = numbers.iter().take(LISTED).map(u64::to_string).collect();
     if numbers.len() > LISTED {
@@ -22,7 +22,7 @@ pub(crate) fn numbered(noun: &str, numbers: &[u64]) -> String {
     }
 }
 
-/// `node 1 is`, `nodes 1 and 2 are`.
+/// Formats a list of nodes with its verb, such as `node 1 is` or `nodes 1 and 2 are`.
 pub(crate) fn nodes_are(nodes: &[u64]) -> String {
     format!("{} {}", numbered("node", nodes), if nodes.len() > 1 { "are" } else { "is" })
 }
@@ -37,7 +37,7 @@ pub(crate) fn has_wildcard(value: &[u8]) -> bool {
     value.contains(&b'*')
 }
 
-/// The warning for such a value of `option`, which is `PREFIX`, `NAME` or `TAG`.
+/// Returns the warning for a wildcard in the value of `option`, which is `PREFIX`, `NAME` or `TAG`.
 pub(crate) fn no_wildcards(option: &str) -> String {
     let remedy = match option {
         "PREFIX" => "give only the text that the stream ids begin with",

@@ -104,7 +104,8 @@ pub enum StartError {
 }
 
 impl StartError {
-    /// Whether only other settings help. What may pass, as a port that is taken, does not count.
+    /// Whether the error can only be fixed by changing the settings. Transient errors, such as a port in use, do not
+    /// count.
     pub(crate) fn is_of_settings(&self) -> bool {
         match self {
             Self::Config { .. }
@@ -123,7 +124,7 @@ impl StartError {
                     | OpenError::Clustered { .. }
                     | OpenError::OtherMembers { .. }
             ),
-            // A certificate may be on its way.
+            // Disk errors may be transient: the certificate may not have been provisioned yet.
             Self::Tls(error) => !matches!(error, TlsError::Disk(_)),
             Self::Users(error) => !matches!(error, UsersError::Disk(_)),
             Self::Join(_)
@@ -141,11 +142,11 @@ impl StartError {
 /// A running server.
 pub struct Server {
     shared: Arc<Shared>,
-    /// Open until the server has stopped.
+    /// The HTTP port, which stays open until the server has stopped.
     http: Option<HttpPort>,
 }
 
-/// Where a server is reached, and by whom.
+/// The listeners of a server, and the users and TLS settings that control access to them.
 struct Ports {
     listener: Box<dyn Listener>,
     users: Arc<Users>,
@@ -154,10 +155,11 @@ struct Ports {
 }
 
 impl Server {
-    /// Opens the data directory, which recovers it, then the client port. Requests are served when this returns.
+    /// Opens and recovers the data directory, then opens the client port. The server is serving requests when this
+    /// returns.
     ///
     /// # Errors
-    /// [`StartError`]; nothing is left running.
+    /// Fails with a [`StartError`] if any step of startup fails. Nothing is left running.
     pub async fn start(io: Io, mut config: Config) -> Result<Self, StartError> {
         let dir = config.dir.display();
         tracing::info!(target: "sierradb", "SierraDB {}, data directory {dir}", env!("CARGO_PKG_VERSION"));
@@ -270,7 +272,7 @@ impl Server {
         let owner = Arc::clone(&shared);
         let body = async move {
             tokio::select! {
-                biased; // the end first: nobody reads any more
+                biased; // check for shutdown first, which ends all subscriptions
                 () = owner.stopping.cancelled() => {}
                 () = owner.turns.go_round() => {}
             }
@@ -305,13 +307,13 @@ impl Server {
         Self { shared, http }
     }
 
-    /// Where clients connect, with the real port.
+    /// Returns the address of the client listener, with the port that was actually bound.
     pub fn local_addr(&self) -> SocketAddr {
         self.shared.addr
     }
 
-    /// Takes no more connections and requests, ends subscriptions, lets requests under way finish (at most five
-    /// seconds), syncs and gives the data directory free.
+    /// Stops accepting connections and requests, ends subscriptions, waits up to five seconds for in-flight requests,
+    /// syncs, and releases the data directory.
     pub async fn stop(self) {
         self.shared.stopping.cancel();
         let shared = &self.shared;
@@ -324,7 +326,7 @@ impl Server {
         groups::stop(shared).await;
         removal::save_elapsed(shared).await;
         shared.debug.note(&shared.io, "stop", json!({}));
-        shared.debug.close(&shared.io).await; // before the directory may have another owner
+        shared.debug.close(&shared.io).await; // must finish before the directory lock is released
         shared.database.close().await;
         #[cfg_attr(
             not(feature = "http"),
@@ -336,15 +338,15 @@ impl Server {
     }
 }
 
-/// Serves until `stop` is cancelled or the node is removed from its cluster, then stops in order.
+/// Serves until `stop` is cancelled or the node is removed from its cluster, then shuts down gracefully.
 ///
 /// # Errors
-/// [`StartError`].
+/// Fails with a [`StartError`] if the server cannot start, or if its cluster rejects the data directory later.
 pub async fn run(io: Io, config: Config, stop: Shutdown) -> Result<(), StartError> {
     run_and_tell(io, config, stop, |_| {}).await
 }
 
-/// The same; calls `ready` once requests are served.
+/// Like `run`, but calls `ready` once the server is serving requests.
 pub(crate) async fn run_and_tell(
     io: Io,
     config: Config,
@@ -352,7 +354,7 @@ pub(crate) async fn run_and_tell(
     ready: impl FnOnce(&Arc<Shared>),
 ) -> Result<(), StartError> {
     let server = tokio::select! {
-        biased; // a cluster may wait for long until all of its nodes are there
+        biased; // allow a stop during startup, which may wait long for other nodes
         () = stop.cancelled() => return Ok(()),
         server = Server::start(io, config) => server?,
     };
@@ -360,7 +362,7 @@ pub(crate) async fn run_and_tell(
     let excluded = async {
         let Some(node) = server.shared.database.node() else { return std::future::pending().await };
         tokio::select! {
-            biased; // the error first
+            biased; // the error takes priority
             () = node.outrun() => {
                 let dir = server.shared.config.dir.clone();
                 Err(JoinError::Outrun { dir, node: node.id().0 - 1 }.into())
@@ -376,7 +378,7 @@ pub(crate) async fn run_and_tell(
     ended.unwrap_or(Ok(()))
 }
 
-/// Where to listen for `host:port`.
+/// Resolves `host:port` to the address to listen on.
 pub(crate) async fn resolve(io: &Io, address: &str) -> Result<SocketAddr, StartError> {
     let invalid = || StartError::Config { text: format!("invalid address: {address}") };
     let (host, port) = split_address(address).ok_or_else(invalid)?;
@@ -408,14 +410,14 @@ async fn open_store(
     Ok((store, peer_id))
 }
 
-/// Opens what is on disk, on a thread that may wait for the disk.
+/// Opens the single-node database on a dedicated thread, which may block on the disk.
 async fn open(io: &Io, config: &Config) -> Result<(Store, String), StartError> {
     key_rule::create(io, config).await?;
     let ((sender, receiver), rule) = (oneshot::channel(), config.key_rule);
     let (world, dir, options) = (io.clone(), config.dir.clone(), config.database.clone());
     let body = async move {
         let opened = open_here(world, &dir, options, rule).await;
-        // Nobody to tell only if the start was given up meanwhile; dropping the database is then what is left.
+        // The send fails only if startup was cancelled, in which case the database is dropped.
         drop(sender.send(opened));
     };
     io.spawner().dedicated(TaskName { role: "start", key: 0 }, Box::pin(body));
@@ -479,7 +481,7 @@ fn announce(database: &Store, peer_id: &str) {
 
 fn output_budget(io: &Io, config: &Config) -> OutputBudget {
     let bytes = config.network.output_max_bytes;
-    // What every connection may have without asking is taken off first.
+    // Subtract the allowance that every connection may use without a lease.
     let own = config.network.max_clients.saturating_mul(OWN_OUTPUT_BYTES).min(bytes / 2);
     let shared = u64::try_from(bytes - own).unwrap_or(u64::MAX);
     let shared = io.knob(site!("output.max_bytes"), shared, OUTPUT_LEAST_BYTES);

@@ -30,71 +30,71 @@ use crate::users::Users;
 use crate::users::denials::Denials;
 use crate::users::logins::Logins;
 
-/// One server.
+/// The server state that all connections and background tasks share.
 pub(crate) struct Shared {
     pub(crate) io: Io,
     pub(crate) config: Config,
     pub(crate) database: Store,
-    /// If it was restored from a backup.
+    /// The fork point, if the database was restored from a backup.
     pub(crate) fork: Option<Fork>,
     pub(crate) clients: Clients,
-    /// How many connections there are and were.
+    /// The counts of open, accepted and rejected connections.
     pub(crate) counts: Arc<ClientCounts>,
     pub(crate) metrics: Metrics,
-    /// Requests that took long.
+    /// The slow log and the latency spikes.
     pub(crate) slow: Slow,
-    /// Who may do what.
+    /// The users and their permissions.
     pub(crate) users: Arc<Users>,
-    /// What was refused to them.
+    /// The denied requests that `ACL LOG` shows.
     pub(crate) denials: Denials,
-    /// Wrong passwords.
+    /// The throttle for failed logins.
     pub(crate) logins: Logins,
-    /// What CONFIG SET changes.
+    /// The settings that `CONFIG SET` can change.
     pub(crate) tuning: Tuning,
-    /// Subscriptions of pub/sub.
+    /// The registry of pub/sub subscriptions.
     pub(crate) bridge: Bridge,
     pub(crate) groups: Groups,
     pub(crate) removals: Removals,
-    /// Who scanned last.
+    /// The connection that ran the most recent scan.
     pub(crate) last_scan: LastScan,
-    /// Where times lie, as far as somebody has looked.
+    /// The timestamp cache of `ESEEK` and `EPSEEK`.
     pub(crate) times: Times,
-    /// Bytes of appends in work.
+    /// The memory budget for in-flight appends.
     pub(crate) budget: Budget,
-    /// Places for long requests that are being received.
+    /// The slots for long requests that are being received.
     pub(crate) uploads: Uploads,
     /// The memory for the large filters of subscriptions and reads.
     pub(crate) filters: Filters,
     /// The probable mistakes in requests that the log has reported.
     pub(crate) mistakes: Mistakes,
-    /// Memory for what connections have yet to send.
+    /// The memory budget for unsent output.
     pub(crate) output: OutputBudget,
-    /// Whose turn it is among subscriptions that have events to read.
+    /// The scheduler for subscriptions that have events to read.
     pub(crate) turns: Turns,
-    /// Where they are.
+    /// The positions of subscriptions, for lag metrics.
     pub(crate) positions: Positions,
-    /// If clients may or must encrypt.
+    /// The TLS state, if TLS is enabled for clients.
     pub(crate) tls: Option<Arc<Tls>>,
-    /// What is written down for debug bundles.
+    /// The recorder of requests and events for debug bundles.
     pub(crate) debug: Debug,
-    /// Who this data directory is.
+    /// The peer id that identifies this data directory.
     pub(crate) peer_id: String,
-    /// Random for each start: 40 hex digits.
+    /// A random id of 40 hex digits, generated at each start.
     pub(crate) run_id: String,
-    /// Where clients connect, with the real port.
+    /// The address of the client listener, with the port that was actually bound.
     pub(crate) addr: SocketAddr,
     /// Cancelled when the server begins to stop.
     pub(crate) stopping: Shutdown,
 }
 
-/// The connection that scanned last: a hint of whether several do.
+/// The id of the connection that ran the most recent scan, used to guess whether several connections are scanning.
 #[derive(Debug, Default)]
 pub(crate) struct LastScan(AtomicU64);
 
 impl LastScan {
-    /// Notes a scan of connection `client`; whether the scan before it was another's.
+    /// Records a scan by connection `client`, and returns whether the previous scan came from another connection.
     pub(crate) fn is_shared_by(&self, client: u64) -> bool {
-        // Relaxed: it guards nothing.
+        // `Relaxed` is enough, because the value is only a hint.
         self.0.swap(client, Ordering::Relaxed) != client
     }
 }

@@ -54,7 +54,7 @@ impl Signals {
     /// Installs the handlers. From here on, these signals no longer end the process by themselves.
     ///
     /// # Errors
-    /// If the system refuses.
+    /// Fails if a signal handler cannot be registered.
     pub fn install() -> std::io::Result<Self> {
         let installed = HANDLED.iter().map(|handled| Ok((*handled, signal(handled.kind)?)));
         installed.collect::<Result<_, _>>().map(Self)
@@ -93,11 +93,11 @@ impl Signals {
     }
 }
 
-/// A write beyond the largest size that a file may have (`ulimit -f`) is an error like that of a full disk, for the rest
-/// of this process. Unless it is handled, the signal that comes with it ends the process.
+/// Ignores SIGXFSZ for the rest of the process. A write beyond the file size limit (`ulimit -f`) then fails like a
+/// write to a full disk, instead of killing the process.
 ///
 /// # Errors
-/// If the system refuses.
+/// Fails if the signal handler cannot be registered.
 pub fn outlive_file_size_limit() -> std::io::Result<()> {
     ignore([FILE_TOO_LARGE])
 }

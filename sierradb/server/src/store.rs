@@ -24,7 +24,8 @@ use uuid::Uuid;
 
 use crate::{errors, prose};
 
-/// What is asked of the database directly needs no other node: sizes, figures, and what is visible here.
+/// The local database and, in a cluster, its node. Methods reached through `Deref` use only local state, such as sizes
+/// and statistics.
 #[derive(Clone)]
 pub(crate) struct Store {
     database: Database,
@@ -52,28 +53,28 @@ impl From<Node> for Store {
 }
 
 impl Store {
-    /// What this node has itself.
+    /// Returns this node's local database.
     pub(crate) fn local(&self) -> &Database {
         &self.database
     }
 
-    /// Names the database, on all nodes of a cluster alike.
+    /// Returns the database id, which is the same on all nodes of a cluster.
     pub(crate) fn identity(&self) -> Uuid {
         self.node.as_ref().map_or_else(|| self.database.identity(), Node::identity)
     }
 
-    /// The member of a cluster.
+    /// Returns the cluster node, or `None` on a single-node server.
     pub(crate) fn node(&self) -> Option<&Node> {
         self.node.as_ref()
     }
 
-    /// Why buckets take no appends through this node, one cause for each. `stats` are those of this store.
+    /// Returns one reason for each bucket that refuses appends through this node. `stats` must come from this store.
     pub(crate) fn refusing(&self, stats: &Stats) -> Vec<String> {
         let Some(node) = &self.node else {
             return stats.buckets.iter().filter_map(|bucket| bucket.refusing.clone()).collect();
         };
         let nodes = node.nodes();
-        // What this node's disk refuses, another leader takes.
+        // A local disk problem matters only for the buckets that this node leads.
         let causes = node.buckets().into_iter().filter_map(|bucket| match bucket.leader {
             None => Some(format!(
                 "bucket {} has no leader: {}",
@@ -133,7 +134,7 @@ impl Store {
         }
     }
 
-    /// The way through a cluster is boxed: else each scan of a node that is alone would copy its future around.
+    /// Reads a stream. The cluster future is boxed so that it does not enlarge the future of every single-node scan.
     pub(crate) async fn visit_stream(
         &self,
         partition: PartitionId,
@@ -233,7 +234,7 @@ impl Store {
         }
     }
 
-    /// Closes the time of the newest committed event for an ordered read.
+    /// Establishes the horizon of an ordered read at the time of the newest committed event.
     pub(crate) async fn horizon(&self) -> Result<Horizon, Refusal> {
         let Some(node) = &self.node else {
             return self.database.horizon().await.map_err(errors::of_read);
@@ -281,14 +282,14 @@ impl Store {
         }
     }
 
-    /// Whether all events that a follower was woken for are here. To be asked before they are read.
+    /// Whether the local replica has all events that a subscriber was woken for. Call this before reading them.
     fn is_level(&self, partition: PartitionId) -> bool {
         self.node.as_ref().is_none_or(|node| {
             self.database.is_level(partition) && node.has_known_removals(partition)
         })
     }
 
-    /// Whether positions can have gaps.
+    /// Whether events may have been trimmed, which leaves gaps in the positions.
     pub(crate) fn may_have_trims(&self) -> bool {
         self.features().contains(Feature::Trim)
     }
@@ -298,7 +299,7 @@ impl Store {
         self.may_have_trims() || self.features().contains(Feature::Redaction)
     }
 
-    /// Makes the reads for followers see the erasures and trims that a bucket has committed by now.
+    /// Makes subscription reads reflect all erasures and trims that a bucket has committed so far.
     pub(crate) async fn learn_removals(&self, bucket_id: u16) -> Result<(), ReadError> {
         match &self.node {
             Some(node) => node.learn_removals(bucket_id).await,
@@ -324,7 +325,7 @@ impl Store {
             .is_ok_and(|last| last < Some(next))
     }
 
-    /// Events of a stream for a follower: those up to the watermark that woke it. Read here if they are here.
+    /// Reads a stream for a subscriber, up to the watermark that woke it. Uses the local replica if it has the events.
     pub(crate) async fn read_stream(
         &self,
         partition: PartitionId,
@@ -341,7 +342,7 @@ impl Store {
         }
     }
 
-    /// The same of a partition.
+    /// Reads a partition for a subscriber, like `read_stream`.
     pub(crate) async fn read_partition(
         &self,
         partition: PartitionId,
@@ -376,7 +377,7 @@ impl Store {
         Box::pin(node.search(partition, search, range)).await
     }
 
-    /// Finishes what is in work and gives the directory free.
+    /// Finishes in-flight appends and releases the directory lock.
     pub(crate) async fn close(&self) {
         match &self.node {
             Some(node) => node.close().await,

@@ -1,9 +1,9 @@
 //! Caches the timestamp ranges of the streams and partitions that ESEEK and EPSEEK have searched.
 //!
-//! Times that clients give need not rise, so only who knows the latest time of all events before a place can say that none
-//! of them is as late as the one asked for. That is kept for every [`RUN`](TIME_RUN_EVENTS) of events, a number each: a
-//! search reads one run, and goes on reading only where nobody has looked before. Times never change, so neither does
-//! what is kept; with too much of it, what was asked for longest ago is forgotten.
+//! Client-supplied timestamps need not be monotonic, so a search can skip the events before a position only if it knows
+//! their maximum timestamp. The cache keeps that running maximum for every [run](TIME_RUN_EVENTS) of events. A search
+//! then reads one run, plus any events that no search has read before. Timestamps never change, so entries never become
+//! stale. When the cache is full, the least recently used stream or partition is evicted.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -13,25 +13,25 @@ use sierradb_protocol::PartitionId;
 
 use crate::limits::{TIME_RUN_EVENTS, TIME_RUNS_KEPT};
 
-/// What is searched: a stream by version, or a partition by sequence.
+/// The subject of a search: a stream by version, or a partition by sequence.
 pub(crate) type Searched = (PartitionId, Subject);
 
-/// Where to read on, and the latest time before that place, in milliseconds.
+/// The position at which a search starts, and the latest timestamp before it in milliseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Start {
     pub(crate) next: u64,
     pub(crate) latest_ms: u64,
 }
 
-/// What is known of all that was searched.
+/// The timestamp cache for all searched streams and partitions.
 #[derive(Debug)]
 pub(crate) struct Times(Mutex<Known>);
 
 #[derive(Debug)]
 struct Known {
-    /// Per run, the latest time up to its end; it never falls. What was asked for last stands last.
+    /// The running maximum timestamp at the end of each run. The most recently used entry is last.
     latest: Map<Searched, Vec<u64>>,
-    /// Runs of all of them.
+    /// The total number of cached runs.
     runs: usize,
 }
 
@@ -40,8 +40,8 @@ impl Times {
         Self(Mutex::new(Known { latest: map(0), runs: 0 }))
     }
 
-    /// Before `start.next` every event is earlier than `time_ms`; and if a later run is known, the one that begins there has
-    /// an event that is not.
+    /// Returns where to start a search for `time_ms`. All events before `start.next` are earlier than `time_ms`. If the
+    /// run that begins there is cached, it contains an event that is not.
     pub(crate) fn start(&self, searched: &Searched, time_ms: u64) -> Start {
         let mut known = self.lock();
         let Some(latest) = known.latest.shift_remove(searched) else { return Start::default() };
@@ -52,14 +52,14 @@ impl Times {
         Start { next: runs.saturating_mul(TIME_RUN_EVENTS), latest_ms: before.unwrap_or(0) }
     }
 
-    /// The run that ends before `next` was read: `latest_ms` is the latest time up to there.
+    /// Caches the run that ends before `next`. `latest_ms` is the maximum timestamp of all events before `next`.
     pub(crate) fn learn(&self, searched: &Searched, next: u64, latest_ms: u64) {
         let mut known = self.lock();
         let Known { latest, runs } = &mut *known;
         let kept = latest.entry(searched.clone()).or_default();
         let is_next = u64::try_from(kept.len()).ok() == (next / TIME_RUN_EVENTS).checked_sub(1);
         if !next.is_multiple_of(TIME_RUN_EVENTS) || !is_next {
-            return; // another search was here first
+            return; // another search has already cached this run
         }
         kept.push(latest_ms);
         *runs += 1;
@@ -70,7 +70,7 @@ impl Times {
         }
     }
 
-    /// What is under the lock is changed in one step, so a panic elsewhere leaves nothing half done.
+    /// Locks the cache, ignoring poisoning. It changes in a single step, so a panic cannot leave it inconsistent.
     fn lock(&self) -> MutexGuard<'_, Known> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_asked_for_longest_ago_is_forgotten_first() {
+    fn least_recently_used_entry_is_evicted_first() {
         let times = Times::new();
         let half = u64::try_from(TIME_RUNS_KEPT / 2).unwrap();
         for run in 1..=half {

@@ -11,7 +11,7 @@ use crate::session::{Reply, Work};
 use crate::users::denials::{Denial, Object};
 use crate::users::{Change, Edit, User, apply_change, find_category, rights, share_users};
 
-/// What `ACL LOG` shows in place of a stream that the caller may not read.
+/// The placeholder that `ACL LOG` shows for a stream that the caller may not read.
 const REDACTED: &str = "(redacted)";
 
 /// Runs an ACL subcommand.
@@ -44,7 +44,7 @@ pub(crate) fn run(caller: &Caller<'_>, command: Acl) -> Work {
     })
 }
 
-/// Changes users. Nothing else of this connection runs meanwhile.
+/// Applies a change to the users. No other request of this connection runs concurrently.
 fn change(caller: &Caller<'_>, change: Change) -> Work {
     let counts = matches!(change, Change::Write(Edit::Remove(_)));
     let changed = apply_change(caller.shared, change, Some(caller.client));
@@ -58,14 +58,14 @@ fn change(caller: &Caller<'_>, change: Change) -> Work {
     Work::Alone { future: Box::pin(future) }
 }
 
-/// ACL SHARE. Nothing else of this connection runs meanwhile.
+/// Runs `ACL SHARE`. No other request of this connection runs concurrently.
 pub(crate) fn share(caller: &Caller<'_>) -> Work {
     let shared = share_users(caller.shared, caller.client);
     let future = async { shared.await.map_or_else(|it| Refusal::from(it).into(), |()| Reply::OK) };
     Work::Alone { future: Box::pin(future) }
 }
 
-/// ACL GENPASS.
+/// Runs `ACL GENPASS`, which returns random hexadecimal digits.
 pub(crate) fn generate_password(caller: &Caller<'_>, command: AclGenPass) -> Reply {
     let mut random = vec![0; usize::from(command.bits.div_ceil(4))];
     caller.shared.io.entropy().fill_secret(&mut random);
@@ -73,7 +73,7 @@ pub(crate) fn generate_password(caller: &Caller<'_>, command: AclGenPass) -> Rep
     Reply::bulk(digits.collect::<String>())
 }
 
-/// ACL DRYRUN. As in Redis, a request that would be denied gets the text of its denial, and that is no error.
+/// Runs `ACL DRYRUN`. As in Redis, a denial is returned as a string, not as an error.
 pub(crate) fn dry_run(caller: &Caller<'_>, command: &AclDryRun) -> Reply {
     let Some(user) = caller.shared.users.get(&command.user) else {
         return Refusal::NoSuchUser { user: Quoted::new(&command.user) }.into();
@@ -97,7 +97,7 @@ pub(crate) fn dry_run(caller: &Caller<'_>, command: &AclDryRun) -> Reply {
     verdict.map_or_else(|refusal| Reply::bulk(refusal.to_string()), |()| Reply::OK)
 }
 
-/// The entry of a request for `spec` whose first argument is `first`.
+/// Returns the command table entry for `spec`, or for its subcommand if the argument `first` names one.
 fn entry_of(spec: &'static Spec, first: Option<&Bytes>) -> Entry {
     match first.and_then(|word| spec.subcommand(&word.to_ascii_uppercase())) {
         Some(subcommand) => Entry { parent: Some(spec), spec: subcommand },

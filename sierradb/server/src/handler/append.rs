@@ -15,15 +15,14 @@ use crate::ids::Ids;
 use crate::session::{Answer, Work};
 use crate::shared::Shared;
 
-/// Milliseconds to nanoseconds.
 const NANOS_PER_MILLI: u64 = 1_000_000;
 
 /// The partition key of an append.
 #[derive(Debug, Clone)]
 pub(crate) enum AppendKey {
-    /// The client's, or one that comes from a part of a name.
+    /// A key that the client supplied, or that the key rule derived from part of the stream id.
     Chosen(Uuid),
-    /// The key of a whole name.
+    /// The default key, derived from the whole stream id.
     Default(DefaultKey),
 }
 
@@ -51,7 +50,7 @@ impl AppendKey {
     }
 }
 
-/// Queues an EAPPEND with this key to its partition.
+/// Queues an `EAPPEND` on its partition.
 pub(crate) fn one(
     caller: &mut Caller<'_>,
     key: &AppendKey,
@@ -108,7 +107,7 @@ pub(crate) fn queue(
     Work::Append { pending, partition, size_bytes, answer, given }
 }
 
-/// The transaction of these events, with what their client left open.
+/// Builds a transaction from `events`, generating the event ids that the client omitted.
 pub(crate) fn transaction(
     caller: &mut Caller<'_>,
     key: &AppendKey,
@@ -118,11 +117,11 @@ pub(crate) fn transaction(
     drafting.transaction(key, events, || drafting.event_id(caller.ids))
 }
 
-/// How events of clients become those of the store.
+/// The context for validating a client's events and converting them to `EventDraft`s.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Drafting {
     arrival: Arrival,
-    /// What their ids tell of the partition key.
+    /// The hash of the partition key, which is embedded in generated event ids.
     partition_hash: u16,
     is_strict: bool,
     needs_id: bool,
@@ -154,7 +153,7 @@ impl Drafting {
         self.arrival
     }
 
-    /// Whether `event` gets an id here.
+    /// Whether the server generates the id of `event`.
     pub(crate) fn assigns_id(self, event: &AppendEvent) -> bool {
         event.event_id.is_none() || self.forgets_ids.is_on()
     }
@@ -169,7 +168,7 @@ impl Drafting {
         events: impl ExactSizeIterator<Item = AppendEvent>,
         mut next_id: impl FnMut() -> Uuid,
     ) -> Result<Transaction, Refusal> {
-        // Not collected: that would make room for four events where there is one nearly always.
+        // `collect` would allocate room for four events, but there is nearly always only one.
         let mut drafts = Vec::with_capacity(events.len());
         for event in events {
             drafts.push(self.draft(event, &mut next_id)?);
@@ -197,7 +196,7 @@ impl Drafting {
         Ok(draft(event, event_id, id_origin))
     }
 
-    /// Makes the transaction of `drafts`.
+    /// Checks the partition key and builds a transaction from `drafts`.
     #[inline]
     pub(crate) fn finish(
         self,
@@ -234,7 +233,7 @@ impl Drafting {
     }
 }
 
-/// The event as the store takes it.
+/// Converts a client's event to the store's `EventDraft`.
 fn draft(event: AppendEvent, event_id: Uuid, id_origin: IdOrigin) -> EventDraft {
     EventDraft {
         event_id,

@@ -44,7 +44,7 @@ fn is_destructive(command: &AnyCommand) -> bool {
 #[cold]
 fn log(caller: &Caller<'_>, command: &AnyCommand) {
     let words = match command {
-        // A value can be a password that was meant for a setting of Redis.
+        // Log only the names: a value may be a password intended for a Redis setting.
         AnyCommand::Base(Command::Config(ConfigQuery::Set(settings))) => {
             let names = settings.iter().map(|(name, _)| name.clone());
             [Bytes::from_static(b"CONFIG SET")].into_iter().chain(names).collect()

@@ -12,7 +12,7 @@ use crate::shared::Shared;
 use crate::subscription::registry::Subscriptions;
 use crate::users::Access;
 
-/// The connection a command came from, for the time of starting it.
+/// The connection that sent a command, borrowed while the command is being started.
 pub(crate) struct Caller<'a> {
     pub(crate) shared: &'a Arc<Shared>,
     pub(crate) client: &'a Arc<Client>,
@@ -20,19 +20,19 @@ pub(crate) struct Caller<'a> {
     pub(crate) ids: &'a mut Ids,
     pub(crate) subscriptions: &'a mut Subscriptions,
     pub(crate) now: Mono,
-    /// The last one that was asked for.
+    /// The cached result of the last call to `Caller::arrival`.
     pub(crate) arrival: &'a mut Option<Arrival>,
     /// Set by a command after which the connection is closed.
     pub(crate) asks_close: bool,
 }
 
 impl Caller<'_> {
-    /// Whether its user may read a stream, and so may be told its id.
+    /// Whether the connection's user may read a stream, and therefore may see its id.
     pub(crate) fn may_read(&self, stream_id: &[u8]) -> bool {
         self.state.user.as_ref().is_some_and(|user| user.may(Access::Read, stream_id))
     }
 
-    /// When the command came. The wall clock is read once for all commands that came together.
+    /// Returns the command's arrival time. The wall clock is read once for all commands that arrived together.
     pub(crate) fn arrival(&mut self) -> Arrival {
         let now = self.now;
         match *self.arrival {

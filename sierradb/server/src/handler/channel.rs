@@ -16,7 +16,7 @@ use crate::store::Store;
 use crate::subscription::window::Window;
 use crate::subscription::{ahead, starts};
 
-/// SUBSCRIBE: all channels or none.
+/// Runs `SUBSCRIBE`. If any channel is refused, no subscription is created.
 pub(crate) fn subscribe(caller: &mut Caller<'_>, channels: Vec<Channel>) -> Work {
     let joined = channels.into_iter().map(|channel| {
         let name = channel.name.clone();
@@ -25,7 +25,7 @@ pub(crate) fn subscribe(caller: &mut Caller<'_>, channels: Vec<Channel>) -> Work
     join(caller, joined.collect())
 }
 
-/// PSUBSCRIBE: all globs or none.
+/// Runs `PSUBSCRIBE`. If any pattern is refused, no subscription is created.
 pub(crate) fn subscribe_patterns(caller: &mut Caller<'_>, globs: Vec<Bytes>) -> Work {
     let joined = globs.into_iter().map(|name| {
         let Pattern { name, glob, from_start } = Pattern::from_word(name)?;
@@ -72,7 +72,7 @@ fn join(caller: &mut Caller<'_>, channels: Vec<(Form, Channel)>) -> Work {
     Work::Alone { future }
 }
 
-/// A channel in the words of ESUB and EPSUB: what they promise holds here, too.
+/// Resolves a channel through the equivalent `ESUB` or `EPSUB`, so that it has the same guarantees.
 async fn sources(io: &Io, database: &Store, channel: Channel) -> Result<Sources, Refusal> {
     let (window, push) = (None, PushKind::default());
     let partitions = match channel.topic {
@@ -97,7 +97,8 @@ fn has_key_option(name: &[u8], stream_id: &StreamId) -> bool {
     options.windows(OPTION.len()).any(|it| it.eq_ignore_ascii_case(OPTION))
 }
 
-/// A message cannot say that events will be passed over, so a channel that begins beyond the next one is refused.
+/// Refuses a channel that starts beyond the next event, because a pub/sub message cannot warn that events will be
+/// skipped.
 async fn refuse_ahead(database: &Store, form: &Form, sources: &Sources) -> Result<(), Refusal> {
     match (ahead::find(database, sources.iter()).await.first(), form.channel()) {
         (Some(ahead), Some(channel)) => {
@@ -108,13 +109,13 @@ async fn refuse_ahead(database: &Store, form: &Form, sources: &Sources) -> Resul
     }
 }
 
-/// UNSUBSCRIBE: these channels, or all if none is named.
+/// Unsubscribes from the named channels, or from all channels if `names` is empty.
 pub(crate) fn unsubscribe(caller: &mut Caller<'_>, names: Vec<Bytes>) -> Reply {
     let form = |name| Form::Channel { name, has_window: false };
     leave(caller, names, &form)
 }
 
-/// PUNSUBSCRIBE: these globs, or all if none is named.
+/// Unsubscribes from the given patterns, or from all patterns if `globs` is empty.
 pub(crate) fn unsubscribe_patterns(caller: &mut Caller<'_>, globs: Vec<Bytes>) -> Reply {
     leave(caller, globs, &|name| Form::Pattern { glob: name.clone(), name })
 }
@@ -145,7 +146,7 @@ fn confirm(word: &str, form: &Form, name: Option<Bytes>, count: usize) -> Value 
     Value::Push(vec![Value::Bulk(word.into()), name.map_or(Value::Null, Value::Bulk), count])
 }
 
-/// PUBSUB.
+/// Runs a `PUBSUB` subcommand.
 pub(crate) fn pubsub(caller: &Caller<'_>, query: &PubSub) -> Reply {
     let bridge = &caller.shared.bridge;
     let number = |count: usize| Value::Integer(i64::try_from(count).unwrap_or(i64::MAX));

@@ -95,7 +95,7 @@ fn kill(caller: &mut Caller<'_>, asked: &ClientFilter) -> Reply {
     Reply::integer(end(caller, &filter))
 }
 
-/// Ends those that match; the caller itself only after its answer.
+/// Closes the matching connections and returns their number. The caller's own connection is closed after its reply.
 fn end(caller: &mut Caller<'_>, filter: &Filter) -> u64 {
     let clients = caller.shared.clients.matching(filter);
     for client in &clients {

@@ -1,4 +1,4 @@
-//! CONFIG GET: our settings, and those of Redis that clients ask for.
+//! CONFIG GET: returns SierraDB's settings, and the Redis settings that clients commonly query.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use crate::handler::Caller;
 use crate::session::Reply;
 use crate::shared::Shared;
 
-/// Settings whose names match one of `patterns`.
+/// Returns the settings whose names match any of `patterns`.
 pub(crate) fn get(caller: &Caller<'_>, patterns: &[Bytes]) -> Reply {
     let known = settings(caller.shared);
     let wanted = known

@@ -14,15 +14,15 @@ use crate::ops::tuning::{Change, Unchangeable};
 use crate::session::{Reply, Work};
 use crate::users::{User, find_category, rights};
 
-/// The only kind of spike there is.
+/// The name of the only `LATENCY` event that the server records.
 const COMMAND: &str = "command";
 
-/// SLOWLOG.
+/// Runs a `SLOWLOG` subcommand.
 pub(crate) fn slowlog(caller: &Caller<'_>, query: SlowLog) -> Reply {
     let slow = &caller.shared.slow;
     match query {
         SlowLog::Get(count) => {
-            let count = usize::try_from(count).unwrap_or(usize::MAX); // −1 is all
+            let count = usize::try_from(count).unwrap_or(usize::MAX); // −1 means all entries
             let requests = slow.requests(count).into_iter().map(|it| request(caller, it));
             Reply::Tree(Value::Array(requests.collect()))
         }
@@ -35,8 +35,8 @@ pub(crate) fn slowlog(caller: &Caller<'_>, query: SlowLog) -> Reply {
     }
 }
 
-/// As Redis tells it: id, time, microseconds, words, address and name of the connection. Of the words only the stream is
-/// kept: payloads are nobody's business here.
+/// Formats a slow log entry as Redis does: id, time, microseconds, arguments, client address and client name. The only
+/// argument kept is the stream id, so that payloads are not disclosed.
 fn request(caller: &Caller<'_>, request: SlowRequest) -> Value {
     let words = [Some(Value::Bulk(Bytes::from_static(request.command.as_bytes())))];
     let stream_id = Some(request.stream_id).filter(|id| !id.is_empty() && caller.may_read(id));
@@ -51,7 +51,7 @@ fn request(caller: &Caller<'_>, request: SlowRequest) -> Value {
     ])
 }
 
-/// LATENCY.
+/// Runs a `LATENCY` subcommand.
 pub(crate) fn latency(caller: &Caller<'_>, query: &Latency) -> Reply {
     let slow = &caller.shared.slow;
     let is_command = |event: &Bytes| event.eq_ignore_ascii_case(COMMAND.as_bytes());
@@ -97,7 +97,7 @@ fn histogram(caller: &Caller<'_>, commands: &[Bytes]) -> Reply {
     Reply::Tree(Value::Map(entries.collect()))
 }
 
-/// MEMORY STATS.
+/// Runs `MEMORY STATS`.
 pub(crate) fn memory_stats(caller: &Caller<'_>) -> Work {
     let shared = Arc::clone(caller.shared);
     let future = Box::pin(async move {
@@ -129,7 +129,7 @@ pub(crate) fn memory_stats(caller: &Caller<'_>) -> Work {
     Work::Read { future, partition: None }
 }
 
-/// CONFIG SET: all of it, or nothing.
+/// Runs `CONFIG SET`. If any setting is refused, none is changed.
 pub(crate) fn config_set(caller: &Caller<'_>, settings: &[(Bytes, Bytes)]) -> Reply {
     let is_fixed = |name: &str| config_get::is_known(caller.shared, name);
     let text = |word: &Bytes| String::from_utf8_lossy(word).into_owned();
@@ -151,7 +151,7 @@ pub(crate) fn config_set(caller: &Caller<'_>, settings: &[(Bytes, Bytes)]) -> Re
         return refusal.into();
     }
     let changed = changes.and_then(|changes| {
-        // Only the log filter can still be refused, by a process that does not log.
+        // Set the log filter first: it is the only change that can still fail, if logging is disabled.
         for change in &changes {
             if let Change::Log(filter) = change {
                 set_log(caller, filter)?;
@@ -173,7 +173,8 @@ pub(crate) fn config_set(caller: &Caller<'_>, settings: &[(Bytes, Bytes)]) -> Re
     }
 }
 
-/// A short grace period makes the trims of all users final. The permission for `CONFIG SET` alone must not allow that.
+/// Requires the whole `admin` category for changing `trim.grace_ms`. A short grace period makes the trims of all users
+/// final, so the permission for `CONFIG SET` is not enough.
 fn judge_grace(user: Option<&User>) -> Result<(), Refusal> {
     let user = user.ok_or(Refusal::NotLoggedIn)?;
     find_category("admin").into_iter().flatten().try_for_each(|it| rights::judge_name(user, it))
@@ -187,7 +188,7 @@ fn set_log(caller: &Caller<'_>, filter: &str) -> Result<(), Unchangeable> {
     }
 }
 
-/// CONFIG RESETSTAT.
+/// Runs `CONFIG RESETSTAT`.
 pub(crate) fn reset_stats(caller: &Caller<'_>) -> Reply {
     caller.shared.metrics.reset();
     Reply::OK

@@ -19,26 +19,26 @@ use crate::session::order::Touches;
 use crate::session::{Reply, Work};
 use crate::shared::Shared;
 
-/// Where a command goes, found out once.
+/// The data that a command accesses, computed once and used for both ordering and dispatch.
 pub(crate) enum Target {
     /// An append with this key, to this partition.
     Append(AppendKey, PartitionId),
-    /// What was queued since MULTI; where its appends go, if it has some.
+    /// The commands queued since `MULTI`, and the partition of their appends, if any.
     Transaction(Box<Multi>, Option<PartitionId>),
     /// A read of this partition.
     Read(PartitionId),
     /// A read of any partition.
     ReadAny,
-    /// Nothing others could notice.
+    /// The command does not affect other requests.
     Nothing,
-    /// Changes or shows what everything else depends on.
+    /// The command reads or changes state that all other requests depend on.
     Everything,
-    /// Nowhere.
+    /// The command is refused and will not run.
     Refused(Refusal),
 }
 
 impl Target {
-    /// What must not be in work beside it.
+    /// Returns the kind of access, which determines the requests that may run concurrently.
     pub(crate) fn touches(&self) -> Touches {
         match self {
             Self::Append(_, partition) => Touches::Write(*partition),
@@ -52,7 +52,7 @@ impl Target {
     }
 }
 
-/// Where `command` goes.
+/// Returns the target of `command`.
 #[deny(clippy::wildcard_enum_match_arm)]
 pub(crate) fn target(shared: &Shared, command: &AnyCommand) -> Target {
     let database = &shared.database;
@@ -132,7 +132,7 @@ fn base_target(database: &Database, command: &Command) -> Target {
         Command::Ping(_) | Command::Echo(_) | Command::Time | Command::Select(_) => Target::Nothing,
         Command::EAck(_) | Command::Client(_) | Command::Command(_) => Target::Nothing,
         Command::Multi | Command::Discard | Command::Watch(_) | Command::Unwatch => Target::Nothing,
-        Command::Exec // its target is that of what was queued
+        Command::Exec // the session takes its real target from the queued commands
         | Command::ESub(_)
         | Command::EPSub(_)
         | Command::EUnsub(_)
@@ -158,7 +158,7 @@ fn base_target(database: &Database, command: &Command) -> Target {
     }
 }
 
-/// Starts `command`, whose target was found before.
+/// Starts `command` with its previously computed `target`.
 #[deny(clippy::wildcard_enum_match_arm)]
 pub(crate) fn run(caller: &mut Caller<'_>, command: AnyCommand, target: Target) -> Work {
     if let Target::Refused(refusal) = target {
@@ -285,7 +285,7 @@ fn run_base(caller: &mut Caller<'_>, command: Command, target: Target) -> Work {
     }
 }
 
-/// Runs what is about a single partition.
+/// Calls the handler of a single-partition command with the partition of `target`.
 fn at_one(
     caller: &mut Caller<'_>,
     target: &Target,
@@ -297,7 +297,8 @@ fn at_one(
     }
 }
 
-/// [`target`] said something that does not fit the command: a fault of ours, which must not end the process.
+/// Returns an internal error when the result of [`target`] does not match the command. That is a server bug, but it
+/// must not crash the process.
 fn misled(command: &'static str) -> Work {
     Work::Done(errors::internal(&format!("{command} was dispatched with the wrong target")).into())
 }

@@ -44,7 +44,7 @@ pub(crate) fn run(caller: &Caller<'_>, command: EBackup) -> Work {
     Work::Read { future, partition: None }
 }
 
-/// Reads frames.
+/// An `EBACKUP READ` request, which reads log frames from `place`.
 struct Copy {
     store: Store,
     place: LogPlace,
@@ -54,7 +54,7 @@ struct Copy {
 impl LongRead for Copy {
     async fn read(&self, meter: &mut Meter) -> Reply {
         match self.store.clone().frames(self.place).await {
-            Ok(Frames { bytes, .. }) if !meter.allows(bytes.len()) => Reply::OK, // never sent
+            Ok(Frames { bytes, .. }) if !meter.allows(bytes.len()) => Reply::OK, // placeholder, never sent
             Ok(Frames { segment, bytes }) => encoded(self.dialect, |sink| {
                 sink.array(2);
                 sink.integer(segment);

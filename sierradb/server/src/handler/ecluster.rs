@@ -17,14 +17,14 @@ use crate::session::{Reply, Work};
 use crate::shared::Shared;
 use crate::store::{Store, no_leader};
 
-/// What is known of the cluster.
+/// A snapshot of this node's view of the cluster.
 struct Cluster<'a> {
     shared: &'a Shared,
     nodes: Vec<NodeView>,
     buckets: Vec<BucketView>,
 }
 
-/// ECLUSTER.
+/// Runs an `ECLUSTER` subcommand.
 pub(crate) fn run(caller: &Caller<'_>, query: ECluster) -> Work {
     let shared = caller.shared;
     let cluster = Cluster::new(shared);
@@ -93,7 +93,7 @@ fn transfer(shared: &Shared, bucket: u16, node: u16) -> Work {
     Work::Read { future, partition: None }
 }
 
-/// Changes the table of nodes.
+/// Runs a subcommand that changes the cluster's membership table.
 fn change(shared: &Shared, query: ECluster) -> Work {
     let Some(member) = shared.database.node().cloned() else {
         let rule = "this is a single-node server; restart it with --allow-join and --cluster-address to let other nodes join";
@@ -127,12 +127,12 @@ async fn amend(member: &Node, query: ECluster) -> Result<Reply, AmendError> {
         ECluster::Remove(node) => member.remove(node_of(node)).await?,
         ECluster::MovesPause => member.pause_moves().await?,
         ECluster::MovesResume => member.resume_moves().await?,
-        _ => {} // they change nothing
+        _ => {} // the other subcommands do not change the membership
     }
     Ok(Reply::OK)
 }
 
-/// One bucket, after its voters were asked whether they are caught up.
+/// Describes one bucket, after asking its voters whether they are caught up.
 fn checked_bucket(store: Store, view: BucketView) -> Work {
     let future = Box::pin(async move {
         let caught_up = match store.node() {
@@ -199,7 +199,7 @@ fn map<const N: usize>(entries: [(&str, Value); N]) -> Value {
     Value::Map(entries.into_iter().map(|(name, value)| (key(name), value)).collect())
 }
 
-/// Nodes are told by index, as they are configured.
+/// Converts a node id to the zero-based index that replies and the configuration use.
 fn index(node: NodeId) -> Value {
     number(node.0.saturating_sub(1))
 }

@@ -16,17 +16,17 @@ use crate::users::{Access, User};
 
 const NANOS_PER_MILLI: u64 = 1_000_000;
 
-/// The events of an append whose ids the client gave, until it is answered.
+/// The events of an append with client-supplied ids, kept until the reply in order to explain a duplicate id.
 pub(crate) struct Given {
     shared: Arc<Shared>,
-    /// Is told nothing of an event that it may not read.
+    /// The requesting user. The error omits the details of an event that this user may not read.
     user: Arc<User>,
     partition_key: Uuid,
     events: Vec<WriteEvent>,
 }
 
 impl Given {
-    /// `None` if the client gave no id: then none can be taken.
+    /// Returns `None` if the client supplied no event id, because then no duplicate is possible.
     pub(super) fn of(
         (shared, user): (&Arc<Shared>, Option<&Arc<User>>),
         partition_key: Uuid,
@@ -49,7 +49,7 @@ impl Given {
         Some(Box::new(Self { shared, user, partition_key, events }))
     }
 
-    /// The refusal, with what is known of the event that has the id.
+    /// Builds the duplicate-id error, with details of the stored event if they are available.
     pub(crate) async fn refuse(self, event_id: Uuid, partition: PartitionId) -> Reply {
         let read = self.shared.database.read_event(event_id);
         let stored = self.shared.io.timeout(EXPLAIN_TIMEOUT, read).await;
@@ -70,7 +70,7 @@ impl Given {
     }
 }
 
-/// Names of what the client sent otherwise than it is stored.
+/// Returns the names of the fields that differ between the sent and the stored event.
 fn differences(stored: &EventRecord, sent: &WriteEvent, partition_key: Uuid) -> Vec<&'static str> {
     let tags: BTreeSet<&[u8]> = sent.tags.iter().map(|tag| &**tag).collect();
     let sent = &sent.event;

@@ -12,12 +12,12 @@ use crate::session::{Prepared, Reply, Work};
 use crate::subscription::starts;
 use crate::subscription::window::Window;
 
-/// Libraries that take a `subscribe` or `message` push for pub/sub, whoever it is from: node-redis ends its program, and
-/// ioredis gives replies to the wrong requests. redis-rs errs too, but is all that sierradb-client 0.3.1 says of itself,
-/// and that wants `message`.
+/// Client libraries that treat every `subscribe` or `message` push as pub/sub: node-redis crashes, and ioredis matches
+/// replies to the wrong requests. redis-rs is affected too, but is not listed because sierradb-client 0.3.1 identifies
+/// itself only as redis-rs and expects `message`.
 const EVENT_LIBRARIES: [&str; 2] = ["node-redis", "ioredis"];
 
-/// What the frames of a subscription are called.
+/// Chooses the push type of a subscription from the request and the client's library.
 fn kind(caller: &Caller<'_>, asked: PushKind) -> PushKind {
     let is_one = |name: &str| EVENT_LIBRARIES.iter().any(|library| name.starts_with(library));
     match asked {
@@ -29,7 +29,7 @@ fn kind(caller: &Caller<'_>, asked: PushKind) -> PushKind {
     }
 }
 
-/// ESUB. Where a stream ends may have to be read from disk, so this takes a while.
+/// Runs `ESUB`. It is asynchronous because the end of a stream may have to be read from disk.
 pub(crate) fn streams(caller: &mut Caller<'_>, command: ESub) -> Work {
     if let Err(refusal) = one_more(caller) {
         return Work::Done(refusal.into());
@@ -50,7 +50,7 @@ pub(crate) fn streams(caller: &mut Caller<'_>, command: ESub) -> Work {
     Work::Alone { future }
 }
 
-/// EPSUB. With a `search`, only matching events are sent.
+/// Runs `EPSUB`. With a `search`, only matching events are sent.
 pub(crate) fn partitions(
     caller: &mut Caller<'_>,
     command: EPSub,
@@ -81,7 +81,7 @@ fn one_more(caller: &mut Caller<'_>) -> Result<(), Refusal> {
     Err(Refusal::TooManySubscriptions { limit: MAX_SUBSCRIPTIONS })
 }
 
-/// EACK. For channels any connection of this node may do it.
+/// Runs `EACK`. Any connection to this node may acknowledge for a pub/sub channel.
 pub(crate) fn acknowledge(caller: &Caller<'_>, command: EAck) -> Reply {
     let EAck { subscription_id, cursor } = command;
     let done = match caller.subscriptions.acknowledge(subscription_id, cursor) {
@@ -96,7 +96,7 @@ pub(crate) fn acknowledge(caller: &Caller<'_>, command: EAck) -> Reply {
     }
 }
 
-/// EUNSUB.
+/// Runs `EUNSUB`.
 pub(crate) fn end(caller: &mut Caller<'_>, command: EUnsub) -> Reply {
     match caller.subscriptions.end(command.subscription_id) {
         Ok(()) => Reply::OK,

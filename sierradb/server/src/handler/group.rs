@@ -18,9 +18,10 @@ use crate::session::{Reply, Work};
 use crate::shared::Shared;
 use crate::users::{User, rights};
 
-/// Whether a request may run beside the other reads of its connection, and may be run again if its reply finds no memory.
+/// Whether a request may run concurrently with the other reads of its connection, and may be retried if there is no
+/// memory for its reply.
 ///
-/// A `READ` is among them, because its consumer gets the same batch again.
+/// `READ` qualifies because a retry gives the consumer the same batch.
 pub(super) fn only_reads(command: &EGroup) -> bool {
     matches!(
         command,
@@ -143,7 +144,7 @@ impl Request {
         rights::judge_filter(&self.shared.io, &self.user, &group.create.filter)
     }
 
-    /// The same, but a refusal appears in `ACL LOG`.
+    /// Checks the permissions like `judge`, and records a denial in `ACL LOG`.
     fn permit(&self, group: &Definition) -> Result<(), Refusal> {
         self.judge(group).inspect_err(|refusal| {
             let spec = AnyCommand::from(EGroup::Help).spec();

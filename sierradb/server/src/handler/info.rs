@@ -17,14 +17,14 @@ use crate::session::{Reply, Work};
 use crate::shared::Shared;
 use crate::subscription::lag;
 
-/// The level of Redis whose conventions we follow; clients decide by it.
+/// The Redis version whose conventions the server follows. Clients use it to detect features.
 const REDIS_VERSION: &str = "7.4.0";
 
 /// How long INFO waits for the streams to be counted, which reads index files after a restart. Then it leaves the number
 /// out, because health checks and scrapers must not wait. The next request continues the count.
 const STREAM_COUNT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Sections in their order.
+/// The sections of `INFO`, in output order.
 const SECTIONS: [&str; 18] = [
     "Server",
     "Clients",
@@ -46,7 +46,7 @@ const SECTIONS: [&str; 18] = [
     "Index",
 ];
 
-/// INFO with the sections asked for.
+/// Runs `INFO` for the requested sections.
 pub(crate) fn info(caller: &Caller<'_>, sections: &[Bytes]) -> Work {
     let asked = InfoSelection::of(sections);
     let (shared, now) = (Arc::clone(caller.shared), caller.now);
@@ -57,7 +57,7 @@ pub(crate) fn info(caller: &Caller<'_>, sections: &[Bytes]) -> Work {
         let stats = shared.database.stats();
         let report = Report { shared: &shared, now, usage, stats, streams };
         let mut text = report.text(&asked);
-        // This section reads the store, so it follows the figures of the caches.
+        // This section reads from the store, so it is built after the cache statistics.
         if asked.includes("Subscribers") {
             subscribers(&shared, &mut text).await;
         }
@@ -289,7 +289,7 @@ impl Report<'_> {
         text.line("live_events", buckets.iter().map(|b| b.live_events).sum::<u64>());
         text.line("live_index_bytes", buckets.iter().map(|b| b.live_index_bytes).sum::<u64>());
         text.line("disk_free_bytes", self.stats.disk_free_bytes);
-        // A node may hold only some buckets, so a bucket's place in `buckets` is not its number.
+        // A node may hold only some buckets, so an index into `buckets` is not a bucket id.
         let places = self.shared.database.damaged_places();
         text.line("quarantined", places.len());
         for (nth, (bucket_id, place)) in places.iter().take(INFO_DAMAGED_PLACES).enumerate() {
@@ -326,7 +326,7 @@ impl Report<'_> {
         text.line("throttled", metrics.throttled.get());
     }
 
-    /// Buckets that this node leads, and those that it holds.
+    /// Returns how many buckets this node leads and how many it holds.
     fn shares(&self) -> (u64, u64) {
         let Some(node) = self.shared.database.node() else {
             let all = self.shared.database.bucket_count().into();
@@ -375,7 +375,7 @@ impl Report<'_> {
     }
 }
 
-/// `part / whole` with three decimals; 0.000 of nothing.
+/// Formats `part / whole` with three decimals. `0 / 0` gives `0.000`.
 fn thousandths(part: u64, whole: u64) -> String {
     let scaled = u128::from(part) * 1000 / u128::from(whole.max(1));
     format!("{}.{:03}", scaled / 1000, scaled % 1000)

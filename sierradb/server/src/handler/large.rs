@@ -17,7 +17,7 @@ use crate::limits::{LARGE_APPEND_BYTES, LARGE_APPEND_EVENTS};
 use crate::session::{Answer, Reply, Work, reply_to_append};
 use crate::shared::Shared;
 
-/// Whether these events are many, or long.
+/// Whether `events` exceed the count or the size above which an append is prepared on another thread.
 pub(crate) fn is_large(events: &[AppendEvent]) -> bool {
     let bytes = |of: &Bytes| of.len();
     events.len() > LARGE_APPEND_EVENTS
@@ -25,7 +25,7 @@ pub(crate) fn is_large(events: &[AppendEvent]) -> bool {
             > LARGE_APPEND_BYTES
 }
 
-/// Queues these events to their partition. Without an `answer` they get that of EMAPPEND.
+/// Queues a large append on its partition. If `answer` is `None`, the reply has the format of `EMAPPEND`.
 pub(crate) fn append(
     caller: &mut Caller<'_>,
     (key, partition): (AppendKey, PartitionId),
@@ -77,7 +77,7 @@ pub(super) fn start(
     Work::LargeAppend { future: Box::pin(future), partition, size_bytes }
 }
 
-/// An append that has its place among those of its partition.
+/// An append that is queued on its partition and awaits its result.
 pub(super) struct Begun {
     pub(super) pending: PendingAppend,
     pub(super) answer: Answer,

@@ -8,23 +8,23 @@ use sierradb_protocol::reply::write_listed_stream;
 
 use crate::handler::page::Page;
 
-/// Streams found so far, each written as it is found.
+/// A visitor that encodes each matching stream into the reply as soon as it is found.
 pub(super) struct Listing<'a> {
     prefix: Bytes,
     max: usize,
     encoder: Encoder<'a>,
     found: &'a mut usize,
-    /// The next sequence of the partition that is looked through.
+    /// The next sequence to examine in the current partition.
     next: u64,
     scanned_bytes: usize,
-    /// The partition in which the reply ends before the last one does.
+    /// The partition at which the page stopped early, if any.
     stopped_at: Option<usize>,
-    /// Deliberate bug: what did not fit any more is not told later.
+    /// Deliberate bug: streams that do not fit in this page are skipped instead of left for the next one.
     pub(super) passes_over: MutantFlag,
 }
 
 impl<'a> Listing<'a> {
-    /// At most `max` streams whose ids begin with `prefix`.
+    /// Creates a listing of at most `max` streams whose ids begin with `prefix`.
     pub(super) fn new(prefix: Bytes, max: usize, page: &'a mut Page) -> Self {
         let (encoder, found) = page.writer();
         Self {
@@ -39,12 +39,12 @@ impl<'a> Listing<'a> {
         }
     }
 
-    /// What is shown from here on begins with the event of this sequence.
+    /// Sets the sequence at which the next read starts.
     pub(super) fn begin(&mut self, next: u64) {
         self.next = next;
     }
 
-    /// The sequence behind the last event that was looked at.
+    /// Returns the sequence after the last examined event.
     pub(super) fn next(&self) -> u64 {
         self.next
     }
@@ -61,7 +61,7 @@ impl<'a> Listing<'a> {
         self.scanned_bytes
     }
 
-    /// The reply ends here; there may be more.
+    /// Ends the page at partition `turn`. More streams may follow.
     pub(super) fn stop_at(&mut self, turn: usize) {
         self.stopped_at = Some(turn);
     }
@@ -70,7 +70,7 @@ impl<'a> Listing<'a> {
         self.stopped_at.is_some()
     }
 
-    /// The partition in which the reply ends, if that is not behind the last one.
+    /// Returns the partition at which the page stopped early, if any.
     pub(super) fn stopped_at(&self) -> Option<usize> {
         self.stopped_at
     }
@@ -84,7 +84,7 @@ impl EventVisitor for Listing<'_> {
             if self.passes_over.is_on() {
                 self.next = event.partition_sequence + 1;
             }
-            return; // the next page begins with it
+            return; // the next page starts with this event
         }
         self.next = event.partition_sequence + 1;
         self.scanned_bytes += event.data_len();

@@ -12,7 +12,7 @@ use crate::store::Store;
 
 const NANOS_PER_MILLI: u64 = 1_000_000;
 
-/// ESINFO.
+/// Runs `ESINFO`, which describes a stream from its first and last events.
 pub(crate) fn describe(caller: &Caller<'_>, partition: PartitionId, command: ESInfo) -> Work {
     let database = caller.shared.database.clone();
     answer(partition, async move {
@@ -41,7 +41,7 @@ pub(crate) fn describe(caller: &Caller<'_>, partition: PartitionId, command: ESI
     })
 }
 
-/// MEMORY USAGE: the number of visible events times what the newest ones take on average.
+/// Runs `MEMORY USAGE`. The estimate is the number of visible events times the average size of the newest ones.
 pub(crate) fn memory_usage(
     caller: &Caller<'_>,
     partition: PartitionId,
@@ -90,7 +90,7 @@ impl EventVisitor for Sizes {
     }
 }
 
-/// The first event of a stream, or read backwards the last. It may be trimmed.
+/// Returns the first event of a stream, or the last if `direction` is backward. The event may be trimmed.
 async fn edge(
     database: &Store,
     partition: PartitionId,

@@ -14,14 +14,14 @@ use crate::limits::SUBSCRIPTION_BATCH_EVENTS;
 
 /// The state of one ordered read.
 pub(super) struct Merge {
-    /// Later events are left for a later read.
+    /// Events appended after this time are left for a later read.
     horizon_ns: u64,
     partitions: Vec<Partition>,
     /// The append time of the next event, for each partition in which it is known and within the horizon.
     heads: BinaryHeap<Reverse<(u64, u16)>>,
     /// The partitions that must be read before another event can be returned.
     unread: Vec<u16>,
-    /// The bytes that each partition may hold.
+    /// The number of event bytes that each partition may buffer.
     share_bytes: usize,
 }
 
@@ -33,23 +33,24 @@ struct Partition {
     end: u64,
     /// The events from `next` on.
     events: VecDeque<TimedEvent>,
-    /// The number of events that its last read asked for.
+    /// The number of events that the last read of this partition requested.
     asked: usize,
-    /// Its next event exceeds its share. Only the time was kept, and the event is read again when its turn comes.
+    /// Whether the next event exceeds `share_bytes`. If so, only its time is kept, and the event is read again when it
+    /// is due.
     is_large: bool,
 }
 
-/// What a merge needs or has next.
+/// The outcome of one merge step: an event, reads to perform, or the end.
 #[expect(clippy::large_enum_variant, reason = "a box would cost an allocation per event")]
 pub(super) enum Step {
     Event(EventRecord),
-    /// These reads must be passed to [`Merge::add`].
+    /// The caller must perform these reads and pass the results to [`Merge::add`].
     Read(Vec<(PartitionId, ReadRange)>),
     End,
 }
 
 impl Merge {
-    /// Begins at the sequences `next`, and holds about `max_bytes` of events at most.
+    /// Creates a merge that starts at the sequences `next` and buffers at most about `max_bytes` of events.
     pub(super) fn new(
         horizon: &Horizon,
         next: impl Iterator<Item = u64>,

@@ -1,8 +1,8 @@
 //! Accounts for the memory of a reply while it is built.
 //!
-//! A long reply leases it from the budget of all output, step by step. If there is none, what was read is let go of, and the
-//! rest is only counted. The read is then begun again when it is the oldest of its connection and its turn has come, with
-//! as much as it needs.
+//! A long reply leases memory in steps from the server-wide output budget. If the budget is exhausted, the data read so
+//! far is dropped and the rest is only measured. The read is retried once it is the oldest request of its connection
+//! and the budget has granted the measured size.
 
 use std::fmt;
 use std::future::Future;
@@ -15,20 +15,21 @@ use sierradb_protocol::Refusal;
 
 use crate::session::Reply;
 
-/// A read whose reply may be long, and that can be begun again.
+/// A read that may produce a long reply and is safe to retry.
 pub(crate) trait LongRead: Send + Sync + 'static {
-    /// Reads. What `meter` does not allow is not kept.
+    /// Performs the read, discarding any data that `meter` does not allow.
     fn read(&self, meter: &mut Meter) -> impl Future<Output = Reply> + Send;
 }
 
-/// A reply with the memory it takes.
+/// An encoded reply and the leases for its memory.
 #[derive(Debug)]
 pub(crate) struct Long {
     pub(crate) bytes: BytesMut,
     pub(crate) leases: Vec<OutputLease>,
 }
 
-/// A read that found no memory: the same again, to be driven once nothing earlier is in work on its connection.
+/// The retry of a read that ran out of output memory. Poll it only after all earlier requests of its connection have
+/// finished.
 pub(crate) struct Postponed(pub(crate) Fut<'static, Reply>);
 
 impl fmt::Debug for Postponed {
@@ -37,7 +38,7 @@ impl fmt::Debug for Postponed {
     }
 }
 
-/// Carries out `read` within `budget`.
+/// Runs `read` within `budget`, or returns a postponed retry if the budget is exhausted.
 pub(crate) async fn measured(budget: OutputBudget, read: impl LongRead) -> Reply {
     let mut meter = Meter::new(budget.clone(), None);
     let reply = read.read(&mut meter).await;
@@ -63,13 +64,14 @@ pub(crate) fn measured_now(
     (!meter.is_short).then(|| meter.finish(reply))
 }
 
-/// Asks for the memory of one reply.
+/// Leases output memory for one reply as it grows.
 pub(crate) struct Meter {
     budget: OutputBudget,
     leases: Vec<OutputLease>,
     allowed: usize,
     needed: usize,
-    /// It has waited for what it needs. Events that came meanwhile are few.
+    /// Whether this is a retry that has already waited for its memory. A retry may exceed its lease, because few events
+    /// arrive during the wait.
     has_waited: bool,
     is_short: bool,
 }
@@ -97,7 +99,7 @@ impl Meter {
         }
     }
 
-    /// Whether there was no memory for it.
+    /// Whether the budget refused memory for this reply.
     pub(crate) fn is_short(&self) -> bool {
         self.is_short
     }
@@ -137,7 +139,7 @@ mod tests {
 
     use super::*;
 
-    /// A reply of so many bytes.
+    /// A read whose reply is the given number of zero bytes.
     struct Zeros(usize);
 
     impl LongRead for Zeros {
@@ -151,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_reply_without_memory_is_made_when_its_turn_comes() {
+    fn long_reply_is_postponed_until_memory_is_available() {
         let budget = OutputBudget::new(4 << 20);
         let read =
             |bytes| -> Fut<'static, Reply> { Box::pin(measured(budget.clone(), Zeros(bytes))) };

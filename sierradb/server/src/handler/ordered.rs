@@ -1,8 +1,9 @@
 //! `EALL … ORDERED`: reads all partitions in the order of their append times.
 //!
-//! The read first closes the time of the newest event in every bucket, and then [merges](super::merge) the events up to
-//! that time. Unlike a plain `EALL` it cannot go on without a partition, so it ends at the first one that it cannot read.
-//! A blocking read that finds nothing waits for new events, and then closes a new time.
+//! The read first establishes a horizon: the time of the newest event, up to which no bucket will append any more. It
+//! then [merges](super::merge) the events up to that time. Unlike a plain `EALL` it cannot skip a partition, so it ends
+//! at the first one that it cannot read. A blocking read that finds nothing waits for new events, and then establishes
+//! a new horizon.
 
 use std::sync::Arc;
 
@@ -61,7 +62,8 @@ struct Part {
     events: Vec<TimedEvent>,
     /// The sequence at which to continue.
     read_to: u64,
-    /// The trimmed events that a search has passed. Without a filter, the gaps in the sequences show them instead.
+    /// The number of trimmed events that a search skipped. Without a filter, they are counted from the gaps in the
+    /// sequences instead.
     trimmed: u64,
 }
 
@@ -95,7 +97,7 @@ impl Ordered {
             if meter.is_short() {
                 break (next, has_more);
             }
-            // After some events, the next request meets the error again.
+            // If the page has events, return them. The next request will hit the error again.
             if page.items() == 0 {
                 filled.map_err(errors::of_read)?;
             }

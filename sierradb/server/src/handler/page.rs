@@ -1,7 +1,7 @@
 //! Encodes a long reply incrementally, without keeping the events in memory.
 //!
-//! How many items there are, and where to go on behind them, stands before them and is known last. So room is left for it
-//! in front.
+//! The item count and the resume position precede the items but are known only at the end, so space is reserved for
+//! them at the front of the buffer.
 
 use bytes::{Buf, BytesMut};
 use sierradb::EventRecord;
@@ -12,7 +12,7 @@ use sierradb_protocol::reply::{write_trimmed, write_trimmed_page_head};
 use crate::limits::PAGE_TURN_BYTES;
 use crate::session::{Reply, write_record};
 
-/// Bytes kept free in front: enough for a count, and for the place to go on in some dozen partitions.
+/// Bytes reserved for the reply header: enough for a count and the resume positions of a few dozen partitions.
 const HEAD_ROOM: usize = 512;
 
 /// The items of a reply that were read so far.
@@ -20,9 +20,9 @@ pub(super) struct Page {
     bytes: BytesMut,
     dialect: Dialect,
     items: usize,
-    /// The trimmed events that the read has passed.
+    /// The number of trimmed events that the read has skipped.
     pub(super) trimmed: u64,
-    /// Where others had their turn last.
+    /// The length of `bytes` when the task last yielded.
     turn: usize,
 }
 
@@ -31,7 +31,6 @@ impl Page {
         Self { bytes: BytesMut::zeroed(HEAD_ROOM), dialect, items: 0, trimmed: 0, turn: HEAD_ROOM }
     }
 
-    /// How many items there are.
     pub(super) fn items(&self) -> usize {
         self.items
     }
@@ -41,19 +40,19 @@ impl Page {
         self.bytes.len()
     }
 
-    /// Adds events.
+    /// Encodes `events` at the end of the page.
     pub(super) fn add(&mut self, events: &[EventRecord]) {
         let mut encoder = Encoder::new(&mut self.bytes, self.dialect);
         events.iter().for_each(|event| write_record(&mut encoder, event, None));
         self.items += events.len();
     }
 
-    /// Where further items are written, and counted.
+    /// Returns an encoder for further items, and the item count that the caller must update.
     pub(super) fn writer(&mut self) -> (Encoder<'_>, &mut usize) {
         (Encoder::new(&mut self.bytes, self.dialect), &mut self.items)
     }
 
-    /// Lets others run on this thread once much was written.
+    /// Yields to other tasks if at least `PAGE_TURN_BYTES` were written since the last yield.
     pub(super) async fn take_turn(&mut self) {
         if self.bytes.len() - self.turn >= PAGE_TURN_BYTES {
             self.turn = self.bytes.len();

@@ -15,7 +15,7 @@ use crate::store::Store;
 /// The trimmed events of one merge.
 #[derive(Default)]
 pub(super) struct Passed {
-    /// Those that lie before the positions of the merge.
+    /// The number of trimmed events before the merge's current positions.
     pub(super) trimmed: u64,
     /// The sequences and the count of the last search in each partition, if it met trimmed events.
     searched: BTreeMap<PartitionId, (Range<u64>, u64)>,

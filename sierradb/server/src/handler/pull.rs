@@ -1,9 +1,9 @@
 //! EREAD, EALL and ESTREAMS: reads over several streams or partitions that return positions to resume from.
 //!
-//! They read as subscriptions do, from positions that the client keeps. What was committed when the request came is seen:
-//! the ends of the partitions are asked for first.
+//! These commands read as subscriptions do, but the client keeps the positions. They look up the ends of the partitions
+//! first, so they see everything that was committed before the request arrived.
 //!
-//! Where a source cannot be read, the others are: the error comes once nothing else is left to tell.
+//! If one source fails, the others are still read. The error is returned only when there is nothing else to return.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -34,17 +34,17 @@ use crate::subscription::ahead::{self, Ahead};
 use crate::subscription::read::{find_on, read_on, wait_for_events};
 use crate::subscription::starts;
 
-/// EREAD.
+/// Starts an `EREAD`.
 pub(crate) fn read(caller: &Caller<'_>, command: ERead) -> Work {
     pulled(caller, Asked::Read(command))
 }
 
-/// EALL.
+/// Starts an `EALL`.
 pub(crate) fn all(caller: &Caller<'_>, command: EAll) -> Work {
     pulled(caller, Asked::All(command))
 }
 
-/// ESTREAMS.
+/// Starts an `ESTREAMS`.
 pub(crate) fn streams(caller: &Caller<'_>, command: EStreams) -> Work {
     pulled(caller, Asked::Streams(command))
 }
@@ -56,11 +56,11 @@ fn pulled(caller: &Caller<'_>, asked: Asked) -> Work {
     Work::Read { future, partition: None }
 }
 
-/// A read to be done.
+/// A pending `EREAD`, `EALL` or `ESTREAMS` request.
 struct Pull {
     shared: Arc<Shared>,
     dialect: Dialect,
-    /// When it was asked for.
+    /// The time at which the request arrived.
     now: Mono,
     asked: Asked,
 }
@@ -119,7 +119,7 @@ impl Pull {
     }
 }
 
-/// A page that is written as far as there is memory for it.
+/// A page together with the meter that limits its memory.
 pub(super) struct Metered<'a> {
     pub(super) page: Page,
     pub(super) meter: &'a mut Meter,
@@ -132,7 +132,8 @@ impl Metered<'_> {
     }
 }
 
-/// Writes what EREAD finds to `page`. Returns how far its sources are read, and those that end before their position.
+/// Writes the events of an `EREAD` to `page`. Returns the advanced sources, and the sources whose position is beyond
+/// their end.
 async fn pull(
     shared: &Shared,
     command: &ERead,
@@ -158,7 +159,7 @@ async fn pull(
     loop {
         gather(shared, &mut sources, room, page).await;
         if page.meter.is_short() {
-            return Ok((sources, Vec::new())); // it is read again
+            return Ok((sources, Vec::new())); // the read is retried when there is memory
         }
         let is_empty = page.page.items() == 0;
         if std::mem::take(&mut is_first) {
@@ -167,15 +168,15 @@ async fn pull(
         if is_empty && let Some(error) = sources.take_error() {
             return Err(errors::of_read(error));
         }
-        // A source of which something came is not ahead.
+        // A source that has advanced cannot be beyond its end.
         let waiting = sources.iter().zip(&begun).filter(|(source, begun)| source.next == **begun);
         let ahead = ahead::find(database, waiting.map(|(source, _)| source)).await;
-        // Who waits for what may never come is told soon.
+        // A position beyond the end may never be reached, so shorten the wait and report it soon.
         let wait = if ahead.is_empty() { wait } else { wait.map(shortened) };
         let Some(left) = time_left(io, wait, now).filter(|_| is_empty && count > 0) else {
             return Ok((sources, ahead));
         };
-        // Only the wait may be given up: what is read has already moved the positions.
+        // Only the wait may be cancelled, not the read, which has already advanced the positions.
         if !wait_at_most(shared, &sources, left).await.map_err(errors::of_read)? {
             return Ok((sources, ahead));
         }
@@ -192,7 +193,7 @@ pub(super) fn first_source(sources: &Sources) -> usize {
     if progress == 0 { 0 } else { usize::try_from(hash >> 32).unwrap_or(0) }
 }
 
-/// How long an EREAD waits whose position lies beyond the next event; 0 is as long as it takes.
+/// Caps the `BLOCK` time of an `EREAD` whose position is beyond the next event. A `wait_ms` of 0 means unlimited.
 pub(super) fn shortened(wait_ms: u64) -> u64 {
     if wait_ms == 0 { AHEAD_WAIT_MS } else { wait_ms.min(AHEAD_WAIT_MS) }
 }
@@ -206,7 +207,7 @@ pub(crate) fn time_left(io: &Io, block_ms: Option<u64>, received: Mono) -> Optio
     (!left.is_zero()).then_some(left)
 }
 
-/// False if the time was over, or the server stops.
+/// Waits up to `left` for new events in `sources`. Returns false on timeout or shutdown.
 pub(super) async fn wait_at_most(
     shared: &Shared,
     sources: &Sources,
@@ -215,7 +216,7 @@ pub(super) async fn wait_at_most(
     let feed = shared.database.watch_all();
     let news = wait_for_events(&shared.database, sources, &feed);
     tokio::select! {
-        biased; // the end first: nobody is kept waiting by a server that stops
+        biased; // check for shutdown first, so that blocked clients get a reply
         () = shared.stopping.cancelled() => Ok(false),
         found = async {
             match left {
@@ -243,7 +244,7 @@ async fn read_all(
     }
 }
 
-/// All partitions from where `cursor` says.
+/// Returns a source for each partition, positioned at `cursor`.
 pub(super) async fn sources_at(shared: &Shared, cursor: &Cursor) -> Result<Sources, Refusal> {
     let count = shared.database.partition_count();
     let next = match cursor.positions(shared.database.identity(), count) {
@@ -261,7 +262,8 @@ pub(super) async fn sources_at(shared: &Shared, cursor: &Cursor) -> Result<Sourc
     Ok(Sources::new(all.collect()).beginning_with(cursor.turn.into()))
 }
 
-/// The positions of a cursor of the database that this one was restored from, if they lie before the two have parted.
+/// Returns the positions of a cursor issued by the database that this one was restored from. Fails if any position is
+/// past the fork point.
 async fn inherited<'a>(shared: &Shared, cursor: &'a Cursor) -> Result<&'a [u64], Refusal> {
     let fork = match (&shared.fork, shared.database.node()) {
         (None, Some(node)) => node.fork().await,
@@ -279,8 +281,8 @@ async fn inherited<'a>(shared: &Shared, cursor: &'a Cursor) -> Result<&'a [u64],
     Err(Refusal::CursorUndone { back: back.to_string() })
 }
 
-/// A cursor is made of positions that were reached. One that is not yet comes from before a restored copy, or from a
-/// database that cursors of earlier releases do not name.
+/// Refuses a cursor that points beyond the end of a partition. Such a cursor predates a restore, or belongs to another
+/// database and has the older format without a database id.
 pub(super) async fn refuse_ahead(shared: &Shared, sources: &Sources) -> Result<(), Refusal> {
     match ahead::find(&shared.database, sources.iter()).await.into_iter().next() {
         Some(Ahead { name, end, next }) => {
@@ -291,8 +293,8 @@ pub(super) async fn refuse_ahead(shared: &Shared, sources: &Sources) -> Result<(
     }
 }
 
-/// In a cluster, this node may not have heard yet of what others have answered. Cuts the sources of which it cannot be
-/// known.
+/// Updates the watermarks of `sources`, because a cluster node may not yet know of appends that other nodes have
+/// acknowledged. Marks a source as cut if its lookup fails.
 pub(super) async fn learn_ends(shared: &Shared, sources: &mut Sources) {
     if shared.database.node().is_none() || mutant!(shared.io, pull_stale) {
         return;
@@ -331,7 +333,7 @@ pub(super) async fn learn_ends(shared: &Shared, sources: &mut Sources) {
     }
 }
 
-/// A source that seems to be read to its end may end there because the disk is damaged: a read at that place says so.
+/// Probes each source that appears fully read, and marks it as cut if it ends only because of corruption.
 pub(super) async fn look_for_cuts(shared: &Shared, sources: &mut Sources) {
     let mut why = None;
     let feed = shared.database.watch_all();
@@ -347,7 +349,7 @@ pub(super) async fn look_for_cuts(shared: &Shared, sources: &mut Sources) {
     why.into_iter().for_each(|error| sources.note_error(error));
 }
 
-/// How much a reply may still take.
+/// The number of events and bytes that still fit in a reply.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Room {
     pub(super) events: usize,
@@ -356,7 +358,7 @@ pub(super) struct Room {
 
 impl Room {
     pub(super) fn new(count: u64, bytes: usize) -> Self {
-        // The first event comes however large it is: with room for none, a read would never get on.
+        // Allow at least one byte, so that the first event is returned whatever its size and the read makes progress.
         Self { events: usize::try_from(count).unwrap_or(usize::MAX), bytes: bytes.max(1) }
     }
 
@@ -367,7 +369,7 @@ impl Room {
     }
 }
 
-/// Writes what there is to `page`, source by source in turn, until `room` is taken.
+/// Writes available events to `page`, reading the sources round-robin until `room` is used up.
 async fn gather(shared: &Shared, sources: &mut Sources, mut room: Room, page: &mut Metered<'_>) {
     let feed = shared.database.watch_all();
     let whole = room.bytes;
@@ -391,7 +393,7 @@ async fn gather(shared: &Shared, sources: &mut Sources, mut room: Room, page: &m
         page.page.trimmed += batch.trimmed;
         room.take(&batch.events);
         if !page.allows(&batch.events) {
-            page.meter.allows(whole); // so much it will ask for
+            page.meter.allows(whole); // the read is retried with this much memory
             return;
         }
         page.page.add(&batch.events);
@@ -406,8 +408,10 @@ pub(super) fn repeat_turn(sources: &mut Sources) {
     *sources = std::mem::replace(sources, Sources::new(Vec::new())).beginning_with(last);
 }
 
-/// Looks through the partitions for events that begin a stream, also trimmed ones.
-/// Returns where to go on, and whether there is more: at the end, with streams that will begin later.
+/// Scans the partitions for the first events of streams, including trimmed events.
+///
+/// Returns the next cursor and whether more streams may follow. The final cursor can be used to list streams that are
+/// created later.
 async fn list(
     shared: &Shared,
     command: &EStreams,
@@ -455,7 +459,7 @@ async fn list(
         Some((_, error)) if listing.is_empty() && !listing.is_stopped() => {
             return Err(errors::of_read(error));
         }
-        Some((turn, _)) => listing.stop_at(turn), // the next page begins with the error's place
+        Some((turn, _)) => listing.stop_at(turn), // the next page starts at the failed partition
         None => {}
     }
     let turn = listing.stopped_at().and_then(|turn| u16::try_from(turn).ok());

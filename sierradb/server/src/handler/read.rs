@@ -21,7 +21,7 @@ use crate::session::{Reply, Work};
 use crate::shared::Shared;
 use crate::users::{Access, User};
 
-/// EGET.
+/// Starts an `EGET`.
 pub(crate) fn event(caller: &Caller<'_>, command: EGet) -> Work {
     let read = Find {
         shared: Arc::clone(caller.shared),
@@ -34,7 +34,7 @@ pub(crate) fn event(caller: &Caller<'_>, command: EGet) -> Work {
     Work::Read { future, partition: None }
 }
 
-/// Looks for one event.
+/// A pending `EGET` request.
 struct Find {
     shared: Arc<Shared>,
     client: Arc<Client>,
@@ -44,7 +44,7 @@ struct Find {
 }
 
 impl Find {
-    /// The event with the id; of several, one that the user may read. To the user, the other events do not exist.
+    /// Returns an event that has the requested id and that the user may read. Other events are treated as missing.
     async fn find(&self) -> Result<Option<EventRecord>, ReadError> {
         let Shared { io, database, .. } = &*self.shared;
         match (database.read_event(self.command.event_id).await?, &self.user) {
@@ -57,7 +57,8 @@ impl Find {
         }
     }
 
-    /// Looks at all events with the id, in the order of [`sierradb::Database::read_event`].
+    /// Searches all events with the requested id for one that `user` may read, in the order of
+    /// [`sierradb::Database::read_event`].
     async fn find_another(&self, user: &User) -> Result<Option<EventRecord>, ReadError> {
         let Shared { io, database, denials, .. } = &*self.shared;
         if mutant!(io, own_event_hidden) {
@@ -104,7 +105,7 @@ impl LongRead for Find {
     }
 }
 
-/// ESCAN. With `fields`, the reply has rows instead of event maps.
+/// Starts an `ESCAN`. With `fields`, the reply has rows instead of event maps.
 pub(crate) fn stream(
     caller: &Caller<'_>,
     partition: PartitionId,
@@ -126,7 +127,7 @@ pub(crate) fn stream(
     }
 }
 
-/// EPSCAN.
+/// Starts an `EPSCAN`.
 pub(crate) fn partition(caller: &Caller<'_>, partition: PartitionId, command: EPScan) -> Work {
     let range = range_of(caller, (command.range, command.is_reversed), command.count());
     scan(caller, Source::Partition(partition), range, command.count(), None)
@@ -162,7 +163,7 @@ fn scan(
         hides_trimmed: mutant_flag!(caller.shared.io, trimmed_not_reported),
     };
     let is_shared = caller.shared.last_scan.is_shared_by(caller.client.id);
-    let reply = Box::pin(scan.reply()); // large: each future around it would hold a copy
+    let reply = Box::pin(scan.reply()); // boxed, or every enclosing future would be as large
     if count < LONG_SCAN_EVENTS || !is_shared {
         return Work::Read { future: reply, partition };
     }
@@ -171,7 +172,7 @@ fn scan(
     Work::Read { future, partition }
 }
 
-/// ESVER.
+/// Runs `ESVER`, which returns the current version of a stream.
 pub(crate) fn version(caller: &Caller<'_>, partition: PartitionId, command: ESVer) -> Work {
     let database = caller.shared.database.clone();
     let read = async move {
@@ -183,7 +184,7 @@ pub(crate) fn version(caller: &Caller<'_>, partition: PartitionId, command: ESVe
     Work::Read { future: Box::pin(read), partition: Some(partition) }
 }
 
-/// EPSEQ.
+/// Runs `EPSEQ`, which returns the last sequence of a partition.
 pub(crate) fn sequence(caller: &Caller<'_>, partition: PartitionId) -> Work {
     let store = &caller.shared.database;
     let reply = |sequence: Result<Option<u64>, ReadError>| match sequence {

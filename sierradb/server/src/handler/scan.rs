@@ -22,16 +22,16 @@ use crate::shared::Shared;
 use crate::store::Store;
 use crate::subscription::ahead::{self, Ahead};
 
-/// Bytes kept free for what stands before the events, since that is known last.
+/// Bytes reserved for the reply header, which is known only after the events are written.
 const HEAD_ROOM: usize = 64;
 
-/// About what a reply has of an event beside its data.
+/// The approximate encoding overhead of one event in a reply.
 const EVENT_WORDS_BYTES: usize = 256;
 
-/// The span of no positions. The first event replaces both of its bounds.
+/// The initial, empty range of seen positions. The first event replaces both bounds.
 const NOTHING_SEEN: Range<u64> = Range { start: u64::MAX, end: 0 };
 
-/// What is scanned.
+/// The stream or partition to scan.
 pub(super) enum Source {
     Stream(PartitionId, StreamId),
     Partition(PartitionId),
@@ -51,14 +51,14 @@ impl Source {
         }
     }
 
-    /// Whether it ends before the event that `start` would be.
+    /// Returns the end of the source if `start` is beyond its next event.
     async fn find_ahead(&self, database: &Store, start: u64) -> Option<Ahead> {
         let source = sierradb::Source::new(self.partition(), self.subject(), start);
         ahead::find(database, std::iter::once(&source)).await.pop()
     }
 }
 
-/// A scan to be done.
+/// A pending `ESCAN` or `EPSCAN` request.
 pub(super) struct Scan {
     pub(super) database: Store,
     pub(super) output: OutputBudget,
@@ -67,14 +67,14 @@ pub(super) struct Scan {
     /// The values of each row, or `None` for event maps.
     pub(super) fields: Option<FieldList>,
     pub(super) dialect: Dialect,
-    /// What is left out is not told.
+    /// Deliberate bug: a truncated reply reports `has_more` as false.
     pub(super) ends_early: MutantFlag,
     /// Deliberate bug: the reply lacks the entry `trimmed`.
     pub(super) hides_trimmed: MutantFlag,
 }
 
 impl Scan {
-    /// Reads, and writes the reply meanwhile.
+    /// Runs the scan, encoding the reply as events are read.
     pub(super) fn reply(self) -> impl Future<Output = Reply> {
         measured(self.output.clone(), self)
     }
@@ -198,10 +198,10 @@ struct Writer<'a> {
     encoder: Encoder<'a>,
     /// The values of each row, or `None` for event maps.
     fields: Option<FieldList>,
-    /// How many come, until the first is there.
+    /// The expected number of events. The first event uses it to size the buffer, and resets it.
     expected: usize,
     meter: &'a mut Meter,
-    /// Bytes of events that there was no memory for.
+    /// The size of the events that were dropped for lack of output memory.
     left_out: usize,
     /// Whether positions are versions instead of sequences.
     is_stream: bool,

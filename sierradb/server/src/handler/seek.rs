@@ -1,11 +1,12 @@
 //! ESEEK and EPSEEK: find the first event at or after a timestamp.
 //!
-//! Times that clients give need not rise. So what lies before the answer is read once, run by run on the second thread, and
-//! [remembered](crate::times): the next search reads one run, and what came since.
+//! Client-supplied timestamps need not be monotonic, so all events before the result must be read once. They are read
+//! on another thread in fixed-size runs, and the latest timestamp up to each run is [cached](crate::times). A later
+//! search reads only one run, and the events appended since.
 //!
-//! The remembered times include trimmed events, so they stay true after a trim or its undo. A second pass then continues
-//! from the event that was found to the first visible one that is late enough. That pass also skips the streams that the
-//! user may not read, so the reply never depends on their times.
+//! The cached times include trimmed events, so they stay valid after a trim or its undo. A second pass then continues
+//! from the event that was found to the first visible one that is late enough. That pass also skips the streams that
+//! the user may not read, so the reply never depends on their times.
 
 use std::sync::Arc;
 
@@ -26,13 +27,13 @@ use crate::users::{Access, User};
 
 const NANOS_PER_MILLI: u64 = 1_000_000;
 
-/// ESEEK.
+/// Starts an `ESEEK`.
 pub(crate) fn version(caller: &Caller<'_>, partition: PartitionId, command: ESeek) -> Work {
     let searched = (partition, Subject::Stream(command.stream_id.detached()));
     seek(caller, searched, command.timestamp_ms, None)
 }
 
-/// EPSEEK.
+/// Starts an `EPSEEK`.
 pub(crate) fn sequence(caller: &Caller<'_>, partition: PartitionId, command: EPSeek) -> Work {
     let Some(user) = &caller.state.user else { return Work::Done(Refusal::NotLoggedIn.into()) };
     let reads_all = user.prefixes(Access::Read).any(<[u8]>::is_empty)
@@ -53,7 +54,7 @@ fn seek(caller: &Caller<'_>, searched: Searched, time_ms: u64, reader: Option<Ar
     Work::Read { future, partition: Some(partition) }
 }
 
-/// Reads on run by run until an event is late enough, or there is none.
+/// Returns the position of the first event at or after `time_ms`, reading one run at a time.
 async fn find(
     shared: &Shared,
     searched: Searched,
@@ -66,7 +67,7 @@ async fn find(
     let is_limited = reader.is_some();
     let mut look =
         Look { by_version, reader, time_ms, next, latest_ms, with_trimmed: true, found: None };
-    // What is asked for often lies near, and each event may cost a read.
+    // Start with a small batch: the result is often near, and each event may cost a disk read.
     let mut count = FIRST_TIMES_READ;
     loop {
         let begin = look.next;
@@ -91,7 +92,7 @@ async fn find(
     }
 }
 
-/// Looks through `count` events, or the rest of one run.
+/// Examines up to `count` more events, stopping at the end of the current run.
 async fn look_on(
     database: Store,
     (partition, subject): Searched,
@@ -108,17 +109,17 @@ async fn look_on(
     visited.map(|visited| (visited, look))
 }
 
-/// Looks at times, up to the first that is late enough.
+/// A visitor that finds the first event at or after `time_ms`.
 struct Look {
     by_version: bool,
-    /// The user, unless it may read all events that are searched.
+    /// The user whose permissions filter the events, or `None` if all searched events are readable.
     reader: Option<Arc<User>>,
     /// Whether this is the first pass, which also looks at trimmed events and at those that the user may not read.
     with_trimmed: bool,
     time_ms: u64,
-    /// The place behind all that was looked at.
+    /// The position after the last examined event.
     next: u64,
-    /// The latest time there.
+    /// The latest timestamp of the events before `next`.
     latest_ms: u64,
     found: Option<u64>,
 }

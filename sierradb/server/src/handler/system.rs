@@ -1,4 +1,4 @@
-//! PING, AUTH, RESET, TIME and the like: commands about the connection and the server as such.
+//! General connection and server commands, such as PING, AUTH, RESET and TIME.
 
 use bytes::Bytes;
 use sierradb_io::mutant;
@@ -13,7 +13,7 @@ use crate::session::state::State;
 use crate::session::{Reply, Work};
 use crate::users::{Access, DEFAULT_USER};
 
-/// PING. In the subscriber mode of RESP2 the answer looks like a frame, as clients expect.
+/// Runs `PING`. In RESP2 subscriber mode the reply is an array like a pub/sub message, as clients expect.
 pub(crate) fn ping(caller: &mut Caller<'_>, message: Option<Bytes>) -> Reply {
     if caller.state.is_subscriber(caller.subscriptions) {
         let pong = Value::Bulk(Bytes::from_static(b"pong"));
@@ -29,7 +29,7 @@ pub(crate) fn time(caller: &Caller<'_>) -> Reply {
     Reply::Tree(Value::Array(vec![part(micros / 1_000_000), part(micros % 1_000_000)]))
 }
 
-/// AUTH.
+/// Runs `AUTH`.
 pub(crate) fn auth(caller: &mut Caller<'_>, auth: &Auth) -> Work {
     match log_in(caller, "AUTH", auth) {
         Ok(()) => Work::Done(Reply::OK),
@@ -37,7 +37,8 @@ pub(crate) fn auth(caller: &mut Caller<'_>, auth: &Auth) -> Work {
     }
 }
 
-/// The answer to a login that failed. To a wrong password it comes late, and nothing else of this connection runs before.
+/// Replies to a failed login. The reply to a wrong password is delayed, and the connection runs nothing else until
+/// then.
 fn refuse(caller: &Caller<'_>, refusal: Refusal) -> Work {
     if refusal != Refusal::WrongLogin {
         return Work::Done(refusal.into());
@@ -65,8 +66,8 @@ fn log_in(caller: &mut Caller<'_>, command: &str, auth: &Auth) -> Result<(), Ref
     Ok(())
 }
 
-/// HELLO: all of its clauses or none. A client that expects another database is disconnected, so that requests which it
-/// has pipelined after HELLO do not run.
+/// Runs `HELLO`, applying all of its options or none. A client that expects another database is disconnected, so that
+/// requests pipelined after `HELLO` do not run.
 pub(crate) fn hello(caller: &mut Caller<'_>, hello: &Hello, expected: Option<Uuid>) -> Work {
     if let Some(auth) = &hello.auth
         && let Err(refusal) = log_in(caller, "HELLO", auth)
@@ -121,7 +122,7 @@ pub(crate) fn hello(caller: &mut Caller<'_>, hello: &Hello, expected: Option<Uui
     Work::Done(Reply::Tree(reply))
 }
 
-/// RESET: as after connecting. Subscriptions end without a frame.
+/// Runs `RESET`, which restores the state of a new connection. Subscriptions end without a notification.
 pub(crate) fn reset(caller: &mut Caller<'_>) -> Reply {
     if !mutant!(caller.shared.io, reset_keeps_subscriptions) {
         caller.subscriptions.end_all();
@@ -137,13 +138,13 @@ pub(crate) fn reset(caller: &mut Caller<'_>) -> Reply {
     Reply::Word("RESET")
 }
 
-/// QUIT.
+/// Runs `QUIT`, which closes the connection after the reply.
 pub(crate) fn quit(caller: &mut Caller<'_>) -> Reply {
     caller.asks_close = true;
     Reply::OK
 }
 
-/// ROLE, as a Redis server without replicas answers.
+/// Replies to `ROLE` like a Redis server without replicas.
 pub(crate) fn role() -> Reply {
     let master = Value::Bulk(Bytes::from_static(b"master"));
     Reply::Tree(Value::Array(vec![master, Value::Integer(0), Value::Array(vec![])]))

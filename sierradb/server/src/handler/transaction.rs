@@ -14,7 +14,7 @@ use crate::session::multi::{Multi, What};
 use crate::session::state::State;
 use crate::session::{Answer, Part, Reply, Work};
 
-/// MULTI.
+/// Runs `MULTI`, which starts queuing commands.
 pub(crate) fn begin(caller: &mut Caller<'_>) -> Reply {
     if caller.state.multi.is_some() {
         return Refusal::NestedMulti.into();
@@ -23,7 +23,7 @@ pub(crate) fn begin(caller: &mut Caller<'_>) -> Reply {
     Reply::OK
 }
 
-/// DISCARD.
+/// Runs `DISCARD`, which drops the queued commands.
 pub(crate) fn discard(caller: &mut Caller<'_>) -> Reply {
     match caller.state.multi.take() {
         Some(_) => Reply::OK,
@@ -31,7 +31,7 @@ pub(crate) fn discard(caller: &mut Caller<'_>) -> Reply {
     }
 }
 
-/// What an EXEC is about. The transaction leaves the connection with it, whatever becomes of it.
+/// Returns the target of an `EXEC`. The transaction is removed from the connection even if it is refused.
 pub(crate) fn taken(state: &mut State) -> Target {
     let Some(mut multi) = state.multi.take() else {
         return Target::Refused(Refusal::WithoutMulti { command: "EXEC" });
@@ -45,7 +45,7 @@ pub(crate) fn taken(state: &mut State) -> Target {
     }
 }
 
-/// EXEC: all events as one transaction.
+/// Runs `EXEC`, which appends all queued events as one transaction.
 pub(crate) fn execute(
     caller: &mut Caller<'_>,
     mut multi: Multi,
@@ -89,7 +89,7 @@ pub(crate) fn execute(
     }
 }
 
-/// A deliberate bug: what is not in `work` is a transaction of its own, which may be refused alone.
+/// Deliberate bug: appends `rest` as a separate transaction, which can fail independently of `work`.
 fn in_halves(caller: &mut Caller<'_>, key: &AppendKey, work: Work, rest: Vec<AppendEvent>) -> Work {
     let Work::Append { pending: first, partition, size_bytes, answer, given } = work else {
         return work;

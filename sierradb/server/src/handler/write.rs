@@ -37,7 +37,7 @@ pub(super) fn key_of(rule: KeyRule, command: &EWrite) -> Result<AppendKey, Refus
     }
 }
 
-/// Queues a write with this key to its partition.
+/// Queues an `EWRITE` on its partition.
 pub(super) fn run(
     caller: &mut Caller<'_>,
     key: AppendKey,

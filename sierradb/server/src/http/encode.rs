@@ -1,4 +1,4 @@
-//! A snapshot as text, in the format that the scraper accepts.
+//! Encodes a metrics snapshot in the text format that the scraper accepts.
 
 use std::fmt;
 
@@ -76,7 +76,7 @@ impl Collector for Snapshot {
                 Kind::Gauge => MetricType::Gauge,
                 Kind::Histogram => MetricType::Histogram,
             };
-            // The encoder adds that ending to the samples of a counter.
+            // The encoder appends `_total` to the samples of a counter.
             let name = metric.name.trim_end_matches("_total");
             let mut family = encoder.encode_descriptor(name, metric.help, None, kind)?;
             for (values, value) in (metric.read)(self) {

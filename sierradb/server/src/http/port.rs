@@ -21,26 +21,26 @@ use super::table::Snapshot;
 use crate::run::{StartError, resolve};
 use crate::shared::Shared;
 
-/// Connections at a time; another one closes the oldest that is idle.
+/// Maximum concurrent connections. A further one evicts the oldest idle connection.
 const CONNECTIONS: usize = 64;
 
-/// Snapshots at a time: clients must not pay for many. Other requests wait.
+/// Maximum concurrent metrics snapshots, so that scrapes do not slow down clients. Other scrapes wait.
 const SNAPSHOTS: usize = 1;
 
-/// So long a connection may take, from its first moment to its last byte.
+/// Maximum lifetime of a connection, from accept to the last byte.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Longest head of a request; a longer one gets 431.
+/// Maximum size of the request headers. Larger ones get status 431.
 const HEAD_BYTES: usize = 16 << 10;
 
 const TEXT: &str = "text/plain; charset=utf-8";
 
-/// Open until it is dropped.
+/// A handle to the HTTP listener, which closes when the handle is dropped.
 pub(crate) struct HttpPort(Arc<Site>);
 
 struct Site {
     io: Io,
-    /// Leads nowhere until the server serves.
+    /// The server to report on. Unset until startup completes.
     server: Mutex<Weak<Shared>>,
     snapshots: Semaphore,
     closed: Shutdown,
@@ -62,7 +62,7 @@ impl HttpPort {
         Ok(Self(site))
     }
 
-    /// From now on it tells of this server.
+    /// Attaches the server whose metrics and readiness the port reports.
     pub(crate) fn show(&self, shared: &Arc<Shared>) {
         *self.0.server() = Arc::downgrade(shared);
     }
@@ -97,7 +97,7 @@ impl Site {
                 let served = site.io.timeout(CONNECTION_TIMEOUT, site.serve(stream, &slot));
                 slot.evicted.run_until_cancelled(served).await;
             });
-            tokio::task::yield_now().await; // lets it read its request before later ones can evict it
+            tokio::task::yield_now().await; // let the connection read its request before it can be evicted
         }
     }
 
@@ -112,7 +112,7 @@ impl Site {
             async move { Ok::<_, Infallible>(self.answer(&method, &uri, format).await) }
         });
         let mut builder = http1::Builder::new();
-        // Neither its clock nor its timers: those come from `Io`.
+        // Disable hyper's use of the clock and timers, because time must come from `Io`.
         builder.auto_date_header(false).header_read_timeout(None);
         builder.keep_alive(false).half_close(true).max_buf_size(HEAD_BYTES);
         if let Err(error) = builder.serve_connection(TokioIo::new(stream), service).await {
@@ -143,7 +143,7 @@ impl Site {
     }
 }
 
-/// As `sierradb ping` judges: a server that takes some appends is of use.
+/// Answers `/readyz`. As with `sierradb ping`, a server counts as ready even if only some buckets accept appends.
 fn readiness(shared: &Shared) -> Response<Full<Bytes>> {
     if shared.stopping.is_cancelled() {
         return line(StatusCode::SERVICE_UNAVAILABLE, "stopping");

@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_oldest_connection_without_a_request_makes_room() {
+    fn oldest_connection_without_a_request_is_evicted_first() {
         let slots = Slots::new(3);
         let [busy, idle, newer] =
             [1, 2, 3].map(|number| slots.take(number).now_or_never().unwrap());

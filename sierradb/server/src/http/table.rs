@@ -1,6 +1,7 @@
 //! The single definition of every metric: its name, labels, description and source.
 //!
-//! Labels are numbers, ids, addresses, words of ours, names of groups and prefixes of retention rules. The encoder escapes them.
+//! Label values are numbers, ids, addresses, fixed strings, group names and prefixes of retention rules. The encoder
+//! escapes them.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Display};
@@ -20,15 +21,15 @@ use crate::removal::report::{self, RuleLag};
 use crate::shared::Shared;
 use crate::subscription::lag::{self, Lag};
 
-/// One metric.
+/// The definition of a metric.
 pub struct Metric {
-    /// As a query names it.
+    /// The metric name, as used in queries.
     pub name: &'static str,
     /// Shown as `counter`, `gauge` or `histogram`.
     pub kind: Kind,
     /// Names of its labels.
     pub labels: &'static [&'static str],
-    /// One line for people.
+    /// A one-line description.
     pub help: &'static str,
     pub(super) read: fn(&Snapshot) -> Samples,
 }
@@ -36,15 +37,15 @@ pub struct Metric {
 /// How the values of a metric behave.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
-    /// They rise from the start of the server, or from `CONFIG RESETSTAT`.
+    /// A value that only increases, counted since startup or `CONFIG RESETSTAT`.
     Counter,
-    /// They rise and fall.
+    /// A value that can increase and decrease.
     Gauge,
-    /// Counters of how many took at most so long.
+    /// Cumulative counts of durations up to each bucket's bound.
     Histogram,
 }
 
-/// Values, each behind those of its labels.
+/// The samples of a metric, as pairs of label values and value.
 type Samples = Vec<(Vec<String>, Value)>;
 
 pub(super) enum Value {
@@ -53,7 +54,7 @@ pub(super) enum Value {
     Latencies { sum: Duration, steps: Vec<(Option<Duration>, u64)> },
 }
 
-/// What is looked up once for all metrics.
+/// The server statistics that are collected once per scrape and shared by all metrics.
 pub(super) struct Snapshot {
     server: Arc<Shared>,
     usage: Usage,
@@ -62,7 +63,7 @@ pub(super) struct Snapshot {
     streams: StreamCacheStats,
     scrub: ScrubStats,
     removals: RemovalStats,
-    /// Empty for a server that is alone, as `buckets` is.
+    /// Empty on a single-node server, like `buckets`.
     nodes: Vec<NodeView>,
     buckets: Vec<BucketView>,
     lags: Vec<Lag>,
@@ -87,7 +88,7 @@ impl Metric {
 /// The labels of a consumer. The last two are `id` and `addr` in `CLIENT LIST`.
 const CONSUMER: &[&str] = &["subscription", "client_id", "client_address"];
 
-/// All that `/metrics` shows.
+/// All metrics that `/metrics` exposes.
 pub const METRICS: &[Metric] = &[
     gauge("sierradb_build_info", "Always 1.", |_| vec![labelled(env!("CARGO_PKG_VERSION"), 1_u64)])
         .by(&["version"]),
@@ -331,17 +332,17 @@ fn replication_lags(bucket: &BucketView) -> Samples {
     // A node that has lost its disk has a voter and a learner for a while. Its label must appear once, so the learner counts.
     let by_node: BTreeMap<_, _> = bucket.replicas.iter().chain(&bucket.learners).copied().collect();
     let replicas = || by_node.iter();
-    // Not what is applied: that is of another moment.
+    // Compare with the longest log, not with `applied`, which was sampled at a different time.
     let longest = replicas().filter_map(|(_, has)| *has).max();
     let lag = |(node, has): (&NodeId, &Option<u64>)| {
         let labels = vec![bucket.bucket.to_string(), index(*node).to_string()];
-        // A new leader begins with 0 for those that it has not heard of.
+        // Skip a match index of 0: a new leader assigns it to replicas that have not responded yet.
         Some((labels, Value::Number(longest? - has.filter(|has| *has > 0)?)))
     };
     replicas().filter_map(lag).collect()
 }
 
-/// As operators count nodes: from 0.
+/// Converts a node id to the zero-based index that operators see.
 fn index(node: NodeId) -> u32 {
     node.0.saturating_sub(1)
 }

@@ -1,7 +1,7 @@
-//! The slow log as OpenTelemetry spans: OTLP in JSON, over HTTP, to a collector.
+//! Exports the slow log to an OpenTelemetry collector, as OTLP spans in JSON over HTTP.
 //!
-//! Requests pay nothing for it: a task looks at what the slow log has anyway. What that has dropped in between, or what the
-//! collector does not take, is not sent.
+//! A background task polls the slow log, so requests incur no extra cost. Entries that the slow log evicts between
+//! polls, or that the collector does not accept, are lost.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,23 +20,23 @@ use crate::config::split_address;
 use crate::ops::slow::SlowRequest;
 use crate::shared::Shared;
 
-/// Time between two looks at the slow log.
+/// The interval between polls of the slow log.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Spans that are sent at once, at most: the newest.
+/// Maximum spans per export. The newest are kept.
 const SPANS: usize = 1_024;
 
-/// So long the collector may take.
+/// The timeout of one export to the collector.
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// `SPAN_KIND_SERVER`.
+/// The OTLP value of `SPAN_KIND_SERVER`.
 const KIND: u8 = 2;
 
 /// `STATUS_CODE_UNSET`, which is the status of a request that succeeds, and `STATUS_CODE_ERROR`.
 const STATUS_UNSET: u8 = 0;
 const STATUS_ERROR: u8 = 2;
 
-/// Begins to send, if the settings name a collector.
+/// Starts the export task if a collector is configured.
 pub(crate) fn send_traces(shared: &Arc<Shared>) {
     let Some(address) = shared.config.traces_address.clone() else { return };
     let (server, stopping) = (Arc::clone(shared), shared.stopping.clone());
@@ -72,7 +72,7 @@ async fn follow(shared: &Shared, address: &str) {
     }
 }
 
-/// Each is a trace of its own: requests carry no context.
+/// Converts a slow request to a span. Each span has its own trace, because requests carry no trace context.
 fn span(request: &SlowRequest, ids: &mut Prng) -> Value {
     let began_ns = request.at_ns.saturating_sub(request.micros.saturating_mul(1_000));
     // The text of an error can quote the request, so a span has only its code.
@@ -97,7 +97,7 @@ fn span(request: &SlowRequest, ids: &mut Prng) -> Value {
     })
 }
 
-/// Those that have a value.
+/// Encodes OTLP attributes, omitting those with empty values.
 fn attributes<const N: usize>(all: [(&str, &str); N]) -> Value {
     let all = all.into_iter().filter(|(_, value)| !value.is_empty());
     all.map(|(key, value)| json!({"key": key, "value": {"stringValue": value}})).collect()
@@ -115,11 +115,11 @@ async fn post(
         Request::post("/v1/traces").header(HOST, address).header(CONTENT_TYPE, "application/json");
     let response = sender.send_request(request.body(Full::new(Bytes::from(body)))?);
     let driven = async {
-        drop(connection.await); // the response says what became of it
+        drop(connection.await); // connection errors surface through `response`
         std::future::pending().await
     };
     let status = tokio::select! {
-        biased; // the other never ends
+        biased; // `driven` never completes
         response = response => response?.status(),
         never = driven => never,
     };

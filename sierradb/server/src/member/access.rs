@@ -1,8 +1,8 @@
-//! Keeps a node from being more open than the rest of its cluster.
+//! Keeps a node from allowing more anonymous access than the rest of its cluster.
 //!
-//! Users in the settings are never shared, and an upgraded cluster shares none. So before a new directory serves, it asks the other nodes. If
-//! they need a login and this node would not, it stores the users of one of them and needs a login too. A node that has served
-//! before is left as it is, with a warning.
+//! Users defined in the settings are never shared, and an upgraded cluster shares no users. So a new node asks its
+//! peers before it serves. If they require a login and this node would not, it copies the users of one peer and
+//! requires a login too. A node that has served before is left unchanged, and logs a warning.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -16,27 +16,27 @@ use crate::run::StartError;
 use crate::shared::Shared;
 use crate::users::Users;
 
-/// Time between two looks at the other nodes while a new directory waits for them.
+/// The polling interval while a new node waits for its peers.
 const LOOK: Duration = Duration::from_millis(50);
 
-/// Once one node is known to be open, the others have this long to say that they are not.
+/// Once one peer is known to allow anonymous access, the others have this long to report that they do not.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// A node of a released version whose client port cannot be reached for this long counts as closed.
+/// A peer of an older release is assumed to require a login if its client port is unreachable for this long.
 const PROBE_PATIENCE: Duration = Duration::from_secs(10);
 
-/// Time between two looks at the users of a running server.
+/// How often a running server checks its users for changes.
 const FOLLOW: Duration = Duration::from_secs(1);
 
-/// The logins of this server, as other nodes are told of them.
+/// The login policy that this server publishes to other nodes.
 struct Logins {
     users: Arc<Users>,
     wants_certificates: bool,
-    /// The digest of the users, and the generation that it was made of.
+    /// The cached digest of the users, as `(generation, digest)`.
     digest: Mutex<Option<(u64, u64)>>,
 }
 
-/// What a new directory does about its logins.
+/// A new node's next action: wait for its peers, serve clients, or first copy a stricter peer's login policy.
 #[derive(Debug, PartialEq, Eq)]
 enum Decision {
     Wait,
@@ -44,17 +44,18 @@ enum Decision {
     CloseLike(NodeId),
 }
 
-/// Returns once this node may serve clients, and tells the other nodes of its logins.
+/// Waits until this node may serve clients, and publishes its login policy to the other nodes.
 ///
 /// # Errors
-/// The node would be open by settings that the server cannot change, or its users cannot be saved.
+/// Fails if settings that the server cannot change would leave it more permissive than its peers, or if its users
+/// cannot be saved.
 pub(crate) async fn check_access(
     io: &Io,
     config: &Config,
     (node, users): (&Node, &Arc<Users>),
 ) -> Result<(), StartError> {
     let logins = Logins::of(config, users);
-    // The first nodes of a cluster have nobody to wait for but each other.
+    // Founders wait for each other, so they must publish before they wait.
     if node.is_founder() {
         node.publish_access(logins.clone());
     }
@@ -71,7 +72,7 @@ pub(crate) async fn check_access(
     Ok(())
 }
 
-/// Waits for the other nodes. Returns one that is less open than `own`, with its users if it can tell them.
+/// Waits for the other nodes. Returns one that is stricter than `own`, with its users if it can send them.
 async fn closed_peer(io: &Io, node: &Node, own: Anonymous) -> Option<(NodeId, String)> {
     let (began, mut is_told) = (io.clock().now(), false);
     loop {
@@ -127,7 +128,7 @@ async fn close(
             "node {peer} refuses or limits clients that have not logged in, but this new node would not: {cause}"
         ),
     };
-    // Other nodes may share that file.
+    // Do not modify a configured users file, because other nodes may share it.
     if let Some(path) = &config.users_file {
         return Err(refused(format!(
             "set auth.password, or add the line `user default off` to {}",
@@ -151,7 +152,8 @@ async fn close(
     Ok(())
 }
 
-/// Tells the other nodes when users change, and warns while this node is more open than they are. Never ends.
+/// Publishes changes of the users to the other nodes, and warns if this node is more permissive than they are. Never
+/// returns.
 pub(crate) async fn follow_access(shared: &Shared, node: &Node) {
     let logins = Logins::of(&shared.config, &shared.users);
     // The users may have changed since startup published them.
@@ -209,7 +211,7 @@ mod tests {
     use crate::config::{self, ConfigFile, Machine};
 
     #[test]
-    fn a_new_node_is_open_only_if_it_has_heard_that_its_cluster_is() {
+    fn new_node_allows_anonymous_clients_only_if_its_peers_do() {
         let (now, late) = (Duration::ZERO, PATIENCE);
         let cases = [
             (Unlimited, [None, None], late, Decision::Wait),
@@ -229,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_node_with_a_shared_users_file_refuses_to_start_open_and_leaves_the_file_unchanged() {
+    fn new_node_fails_to_start_rather_than_edit_a_permissive_shared_users_file() {
         const USERS: &[u8] = b"user default on nopass ~* +@all\n";
         sierradb_io::sim::run(0, |host| async move {
             let io = host.boot();

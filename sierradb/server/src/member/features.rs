@@ -19,7 +19,8 @@ pub(super) async fn enable_first(io: &Io, node: &Node) {
         for feature in FIRST_FEATURES {
             while let Err(error) = node.enable(feature).await {
                 match error {
-                    // A founder runs an older release, or the database cannot have notes. The first use explains that.
+                    // A founder runs an older release, or the database cannot store notes. The first use of the feature
+                    // reports the error.
                     EnableError::Unsupported(_) | EnableError::TooManyPartitions => return,
                     EnableError::Unconfirmed(_) | EnableError::Unavailable => {
                         io.sleep(FIRST_FEATURES_PAUSE).await

@@ -28,11 +28,11 @@ fn check(configured: KeyRule, database: &Database) -> Result<(), StartError> {
     Err(StartError::KeyRule { configured: configured.name(), stored: stored.name() })
 }
 
-/// Checks the key rule of a node that `has_own_rule`, and copies that of any other node into `config`. Then it makes sure that
-/// the log records the rule.
+/// Checks the key rule of a node that `has_own_rule`, and copies the cluster's rule into `config` otherwise. Then makes
+/// sure that the log records the rule.
 ///
 /// # Errors
-/// [`StartError::KeyRule`]; the node is closed.
+/// Closes the node and fails with [`StartError::KeyRule`] if the configured and stored rules differ.
 pub(super) async fn settle_node(
     config: &mut Config,
     node: &Node,

@@ -10,7 +10,8 @@ use sierradb_net::{LinkOptions, LinkPort, Links, multiaddr};
 use crate::config::{ClusterConfig, Config, LooksAround, Transport};
 use crate::run::StartError;
 
-/// The cluster port of this server. It stays bound from before the first lasting step until the node stops.
+/// The cluster port of this server. It is bound before startup makes any persistent change, and stays bound until the
+/// node stops.
 pub(super) struct Port {
     io: Io,
     port: LinkPort,
@@ -42,7 +43,7 @@ impl Port {
         self.call_wait
     }
 
-    /// The links of a node that has its number and its `key`.
+    /// Creates the links of a cluster member, identified by its node id and secret `key`.
     pub(super) fn links_of_node(
         &self,
         settings: &ClusterConfig,
@@ -54,7 +55,7 @@ impl Port {
         self.links(options, key, settings.looks_around)
     }
 
-    /// Links that dial nobody and have a throwaway key, for a directory that has no place yet.
+    /// Creates links with no seeds and a throwaway key, for a server that is not a member yet.
     pub(super) fn links_of_visitor(
         &self,
         node: NodeId,

@@ -1,8 +1,9 @@
-//! Decides the role of a directory that is not a member: a new node, a replacement for a member, or the founder of a cluster.
+//! Decides the role of a directory that is not a member: a new node, a replacement for a member, or the founder of a
+//! cluster.
 //!
-//! An empty directory may be a lost disk, or one that is not mounted, and its command line does not tell. So the cluster
-//! decides: the node that is asked to join knows the addresses of all members, and members keep calling those addresses.
-//! A new number is the last step, after everything that can fail was tried.
+//! An empty directory may be a lost or unmounted disk, which the command line does not reveal. So the cluster decides:
+//! the node that receives the join request knows the addresses of all members, and members keep dialling those
+//! addresses. A new node index is requested last, after every step that can fail.
 
 use std::time::Duration;
 
@@ -19,13 +20,13 @@ use crate::client_port::ClientPort;
 use crate::config::{ClusterConfig, Config};
 use crate::run::StartError;
 
-/// Pause between two attempts.
+/// The pause between attempts to join.
 pub(super) const AGAIN: Duration = Duration::from_secs(1);
 
-/// How often a waiting server repeats what it waits for.
+/// How often a waiting server logs the reason for its wait.
 const TELL_AGAIN: Duration = Duration::from_secs(30);
 
-/// A directory that is no member of a cluster.
+/// Finds the cluster role of a data directory that is not a member.
 pub(super) struct Seeker<'a> {
     io: &'a Io,
     config: &'a Config,
@@ -47,11 +48,11 @@ impl<'a> Seeker<'a> {
         Self { io, config, cluster, port, client_port, known, incarnation }
     }
 
-    /// Its welcome to an existing cluster. `None` if it begins as its settings say.
+    /// Returns the `Welcome` from an existing cluster, or `None` if the server should start as configured.
     pub(super) async fn find_place(&self) -> Result<Option<Welcome>, StartError> {
         match &self.cluster.join {
             Some(address) => self.join(address).await.map(Some),
-            // Nodes that begin together know their cluster by their settings, and greet its members themselves.
+            // Co-founders identify their cluster from their settings, and contact its members themselves.
             None if self.cluster.count > 1 || !self.is_empty().await? => Ok(None),
             None if mutant!(self.io, empty_first_node_serves) => Ok(None),
             None => self.listen().await,
@@ -63,12 +64,13 @@ impl<'a> Seeker<'a> {
         if Database::sizes_of(io, dir).await?.is_none() {
             return Ok(true);
         }
-        // A single server is not opened twice at every start.
+        // Skip the check for a single-node server, which would otherwise open its database twice at every start.
         let may_be_expected = self.cluster.is_wanted || self.known.is_some_and(|it| it.is_stand_in);
         Ok(may_be_expected && Node::require_empty(io, dir).await.is_ok())
     }
 
-    /// Listens for a member of an earlier cluster. Once one has called, this directory begins no database.
+    /// Listens for a member of an existing cluster. Once one has connected, no new database is created in this
+    /// directory.
     async fn listen(&self) -> Result<Option<Welcome>, StartError> {
         let (dir, wait) = (self.config.dir.display(), self.port.call_wait());
         let mut is_expected = self.known.is_some_and(|known| known.is_stand_in);
@@ -76,7 +78,8 @@ impl<'a> Seeker<'a> {
             "data directory {dir} is empty; waiting {} s in case an existing cluster expects a member at this address",
             wait.as_secs()
         );
-        // A member that has this address only as a seed expects the first node, if this is one.
+        // A member that knows this address only as a seed names no node. Its call counts as one for node 0 if
+        // clustering is enabled here.
         let is_wanted = |call: &Call| matches!(call, Call::ForMember { node, .. } if node.is_some() || self.cluster.is_wanted);
         let mut links = self.port.links_of_visitor(Links::UNASSIGNED, 0)?;
         loop {
@@ -97,7 +100,8 @@ impl<'a> Seeker<'a> {
         }
     }
 
-    /// Learns of the cluster whose member has called. `None` if no member greets in time, or the number is no member's.
+    /// Obtains a `Welcome` from the cluster whose member has connected. Returns `None` if no member sends a greeting in
+    /// time, or if the node id belongs to no member.
     async fn answer(&self, call: Call) -> Result<Option<Welcome>, StartError> {
         let Call::ForMember { cluster, node, from } = call else { return Ok(None) };
         let node = node.unwrap_or(node_of(0));
@@ -110,8 +114,9 @@ impl<'a> Seeker<'a> {
         Ok(Some(welcome))
     }
 
-    /// Asks the node at `address` for a place, until it gives one or refuses for good. If it cannot be asked, a member that
-    /// calls does as well: that node may have left the cluster, or its password may have changed.
+    /// Asks the node at `address` for admission until it accepts or refuses permanently. If the request cannot be made,
+    /// a connection from any member is accepted instead, because that node may have left the cluster or changed its
+    /// password.
     async fn join(&self, address: &str) -> Result<Welcome, StartError> {
         if self.known.is_none() {
             Node::require_empty(self.io, &self.config.dir).await?;
@@ -151,8 +156,8 @@ impl<'a> Seeker<'a> {
         }
     }
 
-    /// Checks the way to the cluster of `preview`, the data directory and the client port, and only then asks for a number, if
-    /// it needs one.
+    /// Checks connectivity to the cluster of `preview`, the data directory and the client port. Only then requests
+    /// admission, with a new node index if needed.
     async fn ask_for_place(
         &self,
         host: &Host<'_>,
@@ -189,7 +194,7 @@ impl<'a> Seeker<'a> {
         Ok(welcome)
     }
 
-    /// The index of the member that this directory is or stands in for; `None` if it needs a new one.
+    /// Returns the index of the member that this directory belongs to or replaces, or `None` if it needs a new index.
     async fn own_number(&self, preview: &Preview, links: &Links) -> Result<Option<u16>, NotJoined> {
         let Preview { welcome, name, may_lack_member } = preview;
         let (at, own_cluster) = (&welcome.address, welcome.charter().cluster.as_u128());
@@ -202,7 +207,7 @@ impl<'a> Seeker<'a> {
         if let Some(node) = welcome.member_at(&own_address) {
             return Ok(self.cluster.index.or(index_of(node)));
         }
-        // The host may not know the address of the member that is down, but another node may call it.
+        // The contacted node may not know the address of the member that is down, but another node may still dial it.
         if *may_lack_member && self.cluster.index.is_none() {
             let is_wanted = |call: &Call| match call {
                 Call::ForMember { cluster, node, .. } => *cluster == own_cluster && node.is_some(),
@@ -217,7 +222,7 @@ impl<'a> Seeker<'a> {
                 None => {}
             }
         }
-        // A node without a name of its own takes that of the cluster.
+        // A node without a configured `cluster.name` adopts the cluster's name.
         let own = &self.cluster.name;
         let is_checked = self.cluster.is_name_chosen && !mutant!(self.io, other_name_joins);
         if let Some(theirs) = name.as_ref().filter(|it| is_checked && *it != own) {

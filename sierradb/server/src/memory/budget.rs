@@ -1,7 +1,8 @@
-//! Counts the bytes of in-flight appends on this node. Above the limit, no connection is read until some appends finish.
+//! Counts the bytes of in-flight appends on this node. Above the limit, no connection is read until some appends
+//! finish.
 //!
-//! Connections settle what they hold once per wake-up, not once per append, so the limit is passed by at most what
-//! their receive buffers held at that moment.
+//! Connections update their usage once per wake-up, not once per append, so the limit can be exceeded by at most the
+//! contents of their receive buffers.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -12,12 +13,12 @@ use tokio::sync::futures::OwnedNotified;
 
 use crate::limits::{APPENDS_LEAST_BYTES, MAX_APPEND_BYTES_IN_WORK, QUEUED_PART};
 
-/// Bytes of appends in work.
+/// The node-wide memory budget for in-flight appends.
 #[derive(Debug)]
 pub(crate) struct Budget {
     max_bytes: usize,
     used: AtomicUsize,
-    /// How many of them wait for EXEC.
+    /// The part of `used` that is queued for `EXEC`.
     queued: AtomicUsize,
     freed: Arc<Notify>,
 }
@@ -34,22 +35,23 @@ impl Budget {
         Self { max_bytes, used, queued, freed: Arc::default() }
     }
 
-    /// Bytes of appends that are in work or wait for EXEC.
+    /// Returns the bytes of appends that are in flight or queued for `EXEC`.
     pub(crate) fn used_bytes(&self) -> usize {
         self.used.load(Ordering::Acquire)
     }
 
-    /// Whether no more requests are to be read.
+    /// Whether the budget is used up, so that connections must stop reading requests.
     pub(crate) fn is_exhausted(&self) -> bool {
         self.used.load(Ordering::Acquire) >= self.max_bytes
     }
 
-    /// Ready after some bytes were freed; made before [`Budget::is_exhausted`] is asked, it misses none.
+    /// Returns a future that completes when bytes are freed. Create it before calling [`Budget::is_exhausted`] to avoid
+    /// a lost wake-up.
     pub(crate) fn freed(&self) -> OwnedNotified {
         Arc::clone(&self.freed).notified_owned()
     }
 
-    /// Counts `bytes` that wait for EXEC; false, and nothing is counted, if that is too much.
+    /// Reserves `bytes` for commands queued for `EXEC`. Returns false and reserves nothing if they do not fit.
     pub(crate) fn hold(&self, bytes: usize) -> bool {
         let queued = self.queued.fetch_add(bytes, Ordering::AcqRel);
         let has_room = queued.saturating_add(bytes) <= self.max_bytes / QUEUED_PART;
@@ -61,13 +63,13 @@ impl Budget {
         has_room
     }
 
-    /// So many of them wait no more.
+    /// Releases `bytes` that were reserved with `hold`.
     pub(crate) fn give_back(&self, bytes: usize) {
         self.queued.fetch_sub(bytes, Ordering::AcqRel);
         self.settle(bytes, 0);
     }
 
-    /// What was counted as `before` bytes is `now` as many.
+    /// Updates a connection's usage from `before` to `now` bytes.
     pub(crate) fn settle(&self, before: usize, now: usize) {
         if now > before {
             self.used.fetch_add(now - before, Ordering::AcqRel);
@@ -89,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whoever_waits_for_bytes_is_told_when_some_are_freed() {
+    fn waiters_are_woken_when_bytes_are_freed() {
         let budget = Budget::of(MAX_APPEND_BYTES_IN_WORK);
         budget.settle(0, MAX_APPEND_BYTES_IN_WORK);
         let mut freed = pin!(budget.freed());
@@ -103,11 +105,11 @@ mod tests {
         assert_eq!(budget.used.load(Ordering::Relaxed), 0);
     }
 
-    /// What may wait for EXEC.
+    /// The limit for commands queued for `EXEC`.
     const MAX_QUEUED_BYTES: usize = MAX_APPEND_BYTES_IN_WORK / QUEUED_PART;
 
     #[test]
-    fn what_waits_for_exec_leaves_room_for_appends() {
+    fn commands_queued_for_exec_cannot_exhaust_the_append_budget() {
         let budget = Budget::of(MAX_APPEND_BYTES_IN_WORK);
         assert!(budget.hold(MAX_QUEUED_BYTES));
         assert!(!budget.hold(1) && !budget.is_exhausted());

@@ -11,19 +11,20 @@ use crate::clients::{Client, Filter};
 use crate::limits::{OUTPUT_PATIENCE, UPLOAD_PATIENCE};
 use crate::shared::Shared;
 
-/// What is remembered from one look to the next.
+/// Tracks the progress of each client's output and upload between checks.
 #[derive(Debug, Default)]
 pub(crate) struct SlowClients {
     outputs: Moved,
     uploads: Moved,
 }
 
-/// How many bytes had moved for each connection at the last look, and since when that is so.
+/// For each connection id, the bytes transferred at the last check and the time when that count last changed.
 #[derive(Debug, Default)]
 struct Moved(BTreeMap<u64, (u64, Mono)>);
 
 impl Moved {
-    /// Clients of whom `bytes` has said the same for so long. Where it says nothing, nothing is expected of them.
+    /// Returns the clients whose `bytes` count has not changed for `patience`. Clients for which it is `None` are
+    /// exempt.
     fn still(
         &mut self,
         shared: &Shared,
@@ -44,7 +45,7 @@ impl Moved {
 }
 
 impl SlowClients {
-    /// Looks whether memory is short, and closes those who hold it in vain.
+    /// Disconnects stalled clients if output memory or upload slots are scarce.
     pub(crate) fn look(&mut self, shared: &Shared) {
         match shared.output.is_short() {
             true => self.free_output(shared),
@@ -56,7 +57,7 @@ impl SlowClients {
         }
     }
 
-    /// Whoever holds most is closed first, until enough will be free.
+    /// Disconnects stalled readers, largest backlog first, until enough output memory will be free.
     fn free_output(&mut self, shared: &Shared) {
         let sent = |client: &Client| (client.waiting_bytes() > 0).then(|| client.sent_bytes());
         let slow = self.outputs.still(shared, OUTPUT_PATIENCE, sent).into_iter();

@@ -17,7 +17,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::limits::{MAX_UPLOAD_BYTES, MEDIUM_REQUEST_BYTES, MEDIUM_REQUESTS, OWN_REQUEST_BYTES};
 
-/// The places of a node.
+/// The upload slots of a node.
 #[derive(Debug)]
 pub(crate) struct Uploads {
     medium: Arc<Semaphore>,
@@ -25,7 +25,7 @@ pub(crate) struct Uploads {
     waiting: Arc<AtomicUsize>,
 }
 
-/// How much of a request a connection may hold.
+/// The size class of a request, which determines the slot that it needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 enum Size {
     #[default]
@@ -47,7 +47,7 @@ impl Size {
 }
 
 impl Uploads {
-    /// For requests of at most `max_request_bytes`.
+    /// Creates the slots for requests of at most `max_request_bytes`.
     pub(crate) fn new(io: &Io, max_request_bytes: usize) -> Self {
         let large = (MAX_UPLOAD_BYTES / max_request_bytes.max(1)).max(2);
         let places = |count: usize, site| {
@@ -61,28 +61,29 @@ impl Uploads {
         }
     }
 
-    /// Whether somebody waits for a place.
+    /// Whether any connection is waiting for a slot.
     pub(crate) fn is_short(&self) -> bool {
         self.waiting.load(Ordering::Relaxed) > 0
     }
 }
 
-/// What one connection has of them.
+/// The upload slot state of one connection.
 #[derive(Default)]
 pub(crate) struct Upload {
     size: Size,
     place: Option<OwnedSemaphorePermit>,
-    /// A larger one that it waits for.
+    /// The pending acquisition of a larger slot.
     asked: Option<(Size, Fut<'static, OwnedSemaphorePermit>)>,
 }
 
 impl Upload {
-    /// Whether it has a place.
+    /// Whether the connection holds a slot.
     pub(crate) fn has_place(&self) -> bool {
         self.place.is_some()
     }
 
-    /// Ready if a request of `bytes`, as far as they are known, may be received; if not, `context` is woken when it may.
+    /// Polls for permission to receive a request that is known to have at least `bytes`. If pending, `context` is woken
+    /// when a slot is free.
     pub(crate) fn poll(
         &mut self,
         (io, uploads): (&Io, &Uploads),
@@ -126,7 +127,7 @@ impl Uploads {
     }
 }
 
-/// Counts somebody who waits.
+/// A guard that counts a connection as waiting for a slot.
 struct Waiting(Arc<AtomicUsize>);
 
 impl Waiting {
@@ -158,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn long_requests_take_turns_and_short_ones_wait_for_nobody() {
+    fn large_requests_wait_for_a_slot_without_blocking_smaller_ones() {
         let io = Io::os();
         let node = Asking(Uploads::new(&io, MAX_UPLOAD_BYTES / 2), io);
         let mut uploads: [Upload; 3] = Default::default();
@@ -173,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn who_grows_keeps_what_it_has_and_who_leaves_waits_no_more() {
+    fn upload_keeps_its_slot_while_awaiting_a_larger_one_and_frees_it_on_drop() {
         let io = Io::os();
         let node = Asking(Uploads::new(&io, MAX_UPLOAD_BYTES), io);
         let (mut one, mut two, mut three) = Default::default();

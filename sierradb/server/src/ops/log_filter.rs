@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whitespace_is_removed_and_good_filters_stay() {
+    fn valid_filters_are_unchanged_except_for_whitespace() {
         for (given, expected) in [
             ("info ", "info"),
             ("\tDEBUG\r\n", "DEBUG"),
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn a_word_that_is_no_level_is_refused() {
+    fn unknown_log_levels_are_rejected() {
         for word in ["inof", "info.", "info debug", "info;warn", "'info'", "sierradb.", "sierradbb"]
         {
             let error = normalize(&format!("warn, {word}")).unwrap_err().0;

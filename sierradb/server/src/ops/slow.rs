@@ -8,38 +8,37 @@ use sierradb_protocol::{ErrorCode, StreamId};
 
 use crate::clients::Client;
 
-/// Seconds with a spike that are remembered.
+/// Maximum latency spikes in the history, which has at most one per second.
 const SPIKES_KEPT: usize = 160;
 
-/// One request.
+/// An entry of the slow log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct SlowRequest {
-    /// Rises by one with each.
+    /// The sequential id of the entry.
     pub(crate) id: u64,
-    /// When it was answered, in ns since 1970.
+    /// The time of the reply, in nanoseconds since the Unix epoch.
     pub(crate) at_ns: u64,
     pub(crate) micros: u64,
-    /// The command.
     pub(crate) command: &'static str,
-    /// The stream it was about; empty if it was about none.
+    /// The stream that the request accessed, or empty if there was none.
     pub(crate) stream_id: Vec<u8>,
-    /// The code of its reply, if that was an error.
+    /// The error code, if the request failed.
     pub(crate) error: Option<ErrorCode>,
-    /// Where it came from.
+    /// The client's address.
     pub(crate) addr: SocketAddr,
-    /// What that connection is called.
+    /// The client's connection name.
     pub(crate) name: String,
 }
 
 impl SlowRequest {
-    /// To be filled in.
+    /// Creates a blank entry for the caller to fill in.
     fn about_nothing(addr: SocketAddr) -> Self {
         let (stream_id, name) = (Vec::new(), String::new());
         Self { id: 0, at_ns: 0, micros: 0, command: "", stream_id, error: None, addr, name }
     }
 }
 
-/// The worst request of a second.
+/// The highest request latency within one second.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Spike {
     /// Seconds since 1970.
@@ -47,7 +46,7 @@ pub(crate) struct Spike {
     pub(crate) millis: u64,
 }
 
-/// All that is remembered.
+/// The slow log and the history of latency spikes.
 #[derive(Debug, Default)]
 pub(crate) struct Slow {
     inner: Mutex<Inner>,
@@ -64,8 +63,8 @@ struct Inner {
 }
 
 impl Slow {
-    /// Keeps a request, and of all at most `kept`. It takes the place and the memory of the oldest: under a heavy load all
-    /// requests may be slow, and must not be slower for it.
+    /// Adds a request to the slow log, which keeps at most `kept` entries. The oldest entry's memory is reused, because
+    /// under heavy load every request may be slow and logging must not make that worse.
     pub(crate) fn keep(
         &self,
         client: &Client,
@@ -91,7 +90,7 @@ impl Slow {
         request.stream_id.extend_from_slice(stream_id.map_or(b"", StreamId::as_bytes));
     }
 
-    /// Notes a spike.
+    /// Records a latency spike, keeping only the highest of each second.
     pub(crate) fn spike(&self, at_secs: u64, millis: u64) {
         let mut inner = self.lock();
         inner.worst_millis = inner.worst_millis.max(millis);
@@ -119,13 +118,13 @@ impl Slow {
         self.lock().requests.clear();
     }
 
-    /// Spikes, oldest first, and the worst there ever was in milliseconds.
+    /// Returns the spikes, oldest first, and the all-time maximum in milliseconds.
     pub(crate) fn spikes(&self) -> (Vec<Spike>, u64) {
         let inner = self.lock();
         (inner.spikes.iter().copied().collect(), inner.worst_millis)
     }
 
-    /// Whether there were any.
+    /// Clears the spikes, and returns whether there were any.
     pub(crate) fn forget_spikes(&self) -> bool {
         let mut inner = self.lock();
         inner.worst_millis = 0;
@@ -142,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_second_is_remembered_by_its_worst() {
+    fn latency_history_keeps_the_highest_spike_of_each_second() {
         let slow = Slow::default();
         for (at, millis) in [(1, 5), (1, 9), (1, 7), (3, 2)] {
             slow.spike(at, millis);

@@ -9,20 +9,20 @@ use sierradb_protocol::parse_number;
 use crate::limits::TRIM_GRACE_MAX_MS;
 use crate::ops::log_filter;
 
-/// Their values now.
+/// The current values of the settings that can change at run time.
 #[derive(Debug)]
 pub(crate) struct Tuning {
-    /// Requests that take more microseconds are kept; below 0 none is, at 0 each.
+    /// The slow log threshold in microseconds. A negative value disables the log, and 0 logs every request.
     slower_than_us: AtomicI64,
-    /// So many of them.
+    /// Maximum entries in the slow log.
     slowlog_len: AtomicU64,
-    /// Requests that take at least so many milliseconds are spikes; 0 is off.
+    /// The threshold for latency spikes in milliseconds. 0 disables them.
     latency_threshold_ms: AtomicU64,
     log: Mutex<String>,
     trim_grace_ms: AtomicU64,
 }
 
-/// The names by which CONFIG knows them: the first three are those of Redis.
+/// The names of these settings in `CONFIG`. The first three are the same as in Redis.
 const NAMES: [&str; 5] = [
     "slowlog-log-slower-than",
     "slowlog-max-len",
@@ -40,7 +40,7 @@ pub(crate) enum Unchangeable {
     Refused { name: String, why: String },
 }
 
-/// A change that was found to be possible.
+/// A validated change of one setting.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Change {
     SlowerThan(i64),
@@ -51,7 +51,7 @@ pub(crate) enum Change {
 }
 
 impl Tuning {
-    /// `log` is the filter of the log.
+    /// Creates the default settings, with the log filter `log` and the given grace period.
     pub(crate) fn new(log: &str, trim_grace: Duration) -> Self {
         Self {
             slower_than_us: AtomicI64::new(10_000),
@@ -69,18 +69,18 @@ impl Tuning {
         Duration::from_millis(self.trim_grace_ms.load(Ordering::Relaxed))
     }
 
-    /// Whether a request that took so long belongs into the slow log.
+    /// Whether a request of this duration belongs in the slow log.
     pub(crate) fn is_slow(&self, took_ns: u64) -> bool {
         let limit = self.slower_than_us.load(Ordering::Relaxed);
         u64::try_from(limit).is_ok_and(|limit| took_ns >= limit.saturating_mul(1_000))
     }
 
-    /// Whether it is one of both: asked for every request.
+    /// Whether a request of this duration is slow or a latency spike. Called for every request.
     pub(crate) fn is_noted(&self, took_ns: u64) -> bool {
         self.is_slow(took_ns) || self.is_spike(took_ns)
     }
 
-    /// Whether it is a spike.
+    /// Whether a request of this duration is a latency spike.
     pub(crate) fn is_spike(&self, took_ns: u64) -> bool {
         let limit = self.latency_threshold_ms.load(Ordering::Relaxed);
         limit > 0 && took_ns >= limit.saturating_mul(1_000_000)
@@ -105,7 +105,7 @@ impl Tuning {
         named
     }
 
-    /// Applies a change. That of the log filter is told to the log by the caller.
+    /// Applies a change. The caller must also pass a new log filter to the logger.
     pub(crate) fn apply(&self, change: Change) {
         match change {
             Change::SlowerThan(limit) => self.slower_than_us.store(limit, Ordering::Relaxed),
@@ -122,7 +122,7 @@ impl Tuning {
 }
 
 impl Change {
-    /// What `CONFIG SET name value` asks for. `is_fixed` tells names that exist and cannot be changed.
+    /// Parses `CONFIG SET name value`. `is_fixed` identifies settings that exist but are immutable.
     pub(crate) fn of(
         name: &str,
         value: &str,
@@ -153,7 +153,7 @@ impl Change {
     }
 }
 
-/// The longest slow log; its entries are small.
+/// The upper limit of `slowlog-max-len`. It is high because entries are small.
 const MAX_SLOWLOG_LEN: u64 = 100_000;
 
 #[cfg(test)]
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn what_can_be_changed_is_checked() {
+    fn config_set_validates_names_and_values() {
         assert_eq!(change("SLOWLOG-log-slower-than", "-1"), Ok(Change::SlowerThan(-1)));
         assert_eq!(change("slowlog-max-len", "5"), Ok(Change::SlowLogLen(5)));
         assert_eq!(change("log", "debug "), Ok(Change::Log("debug".into())));
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_are_those_set() {
+    fn slow_log_and_spike_thresholds_follow_the_settings() {
         let tuning = Tuning::new("info", Duration::ZERO);
         assert!(!tuning.is_slow(9_999_999) && tuning.is_slow(10_000_000));
         assert!(!tuning.is_spike(u64::MAX), "off by default");

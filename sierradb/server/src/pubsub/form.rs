@@ -9,7 +9,7 @@ use uuid::Uuid;
 
 use crate::pubsub::json;
 
-/// One of the ways.
+/// The format in which a subscription delivers events.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Form {
     /// Frames of ESUB and EPSUB.
@@ -21,7 +21,7 @@ pub(crate) enum Form {
 }
 
 impl Form {
-    /// The channel or glob; `None` for what is not pub/sub.
+    /// Returns the channel name or pattern, or `None` for `ESUB` and `EPSUB`.
     pub(crate) fn channel(&self) -> Option<&Bytes> {
         match self {
             Self::Push(_) => None,
@@ -29,7 +29,8 @@ impl Form {
         }
     }
 
-    /// The dialect in which a connection that speaks `dialect` gets it: pub/sub in RESP2 is as old as RESP2.
+    /// Returns the dialect of this form's frames on a connection that uses `dialect`. Pub/sub on RESP2 always uses
+    /// plain RESP2.
     pub(crate) fn dialect(&self, dialect: Dialect) -> Dialect {
         match self {
             Self::Channel { .. } | Self::Pattern { .. } => of_channels(dialect),
@@ -37,7 +38,7 @@ impl Form {
         }
     }
 
-    /// Whether `event` is shown at all.
+    /// Whether `event` is delivered. Only patterns filter events.
     pub(crate) fn shows(&self, event: &EventFields<'_>) -> bool {
         match self {
             Self::Push(_) | Self::Channel { .. } => true,
@@ -47,7 +48,7 @@ impl Form {
         }
     }
 
-    /// Writes the frames of an event that is shown.
+    /// Writes the frames for an event that `shows` has accepted.
     pub(crate) fn write<'t, S: Sink>(
         &self,
         sink: &mut S,
@@ -76,7 +77,7 @@ impl Form {
         }
     }
 
-    /// Writes the last message of a channel that cannot go on: `why`.
+    /// Writes the final message of a failed channel, with the error text `why`.
     pub(crate) fn write_error<S: Sink>(&self, sink: &mut S, why: &str) {
         let payload = json::error(why);
         match self {
@@ -167,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_says_why_and_nothing_else_is_written() {
+    fn channel_error_is_a_single_message_with_the_reason() {
         let mut sink = ValueBuilder::default();
         let form = Form::Channel { name: "es:all".into(), has_window: false };
         form.write_error(&mut sink, "READERR \"x\"");

@@ -7,7 +7,7 @@ use uuid::Uuid;
 
 use crate::debug::line::Line;
 
-/// The names and values of the event map; with a window also the subscription, and the cursor that EACK wants.
+/// Encodes the fields of the event map as JSON. `to_acknowledge` adds the subscription id and cursor that `EACK` needs.
 pub(crate) fn event<'t>(
     event: &EventFields<'_>,
     tags: impl IntoIterator<Item = &'t [u8]>,
@@ -50,14 +50,14 @@ pub(crate) fn event_line<'t>(
     line
 }
 
-/// Why nothing follows.
+/// Encodes the error that ends a subscription.
 pub(crate) fn error(why: &str) -> String {
     let mut line = Line::new();
     line.text("error", why);
     line.finish()
 }
 
-/// Bytes that are no text have another name, so that nobody takes one for the other.
+/// Writes UTF-8 as text, and other bytes as base64 under a different field name, so that the two cannot be confused.
 fn put_bytes(line: &mut Line, [name, in_base64]: [&str; 2], bytes: &[u8]) {
     match std::str::from_utf8(bytes) {
         Ok(text) => line.text(name, text),
@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_that_are_no_text_are_told_apart() {
+    fn non_utf8_bytes_are_encoded_in_a_separate_base64_field() {
         let fields = EventFields {
             event_id: Uuid::from_u128(1),
             partition_key: Uuid::from_u128(2),

@@ -11,7 +11,7 @@ use uuid::Uuid;
 use crate::pubsub::Form;
 use crate::subscription::handle::Subscription;
 
-/// By id.
+/// The registry of this node's pub/sub subscriptions, keyed by subscription id.
 #[derive(Debug, Default)]
 pub(crate) struct Bridge {
     subscriptions: Mutex<BTreeMap<Uuid, Arc<Subscription>>>,
@@ -26,14 +26,14 @@ impl Bridge {
         self.lock().remove(&id);
     }
 
-    /// EACK of a subscription that is not the caller's own.
+    /// Handles an `EACK` for a subscription of another connection.
     pub(crate) fn acknowledge(&self, id: Uuid, cursor: u64) -> Result<(), Refusal> {
         let subscription =
             self.lock().get(&id).filter(|subscription| !subscription.is_over()).cloned();
         subscription.ok_or(Refusal::NoSuchSubscription)?.acknowledge(cursor)
     }
 
-    /// Channels that somebody has subscribed to by name, of those that match.
+    /// Returns the channels that match `glob` and have a subscriber, not counting pattern subscriptions.
     pub(crate) fn channels(&self, glob: Option<&Bytes>) -> BTreeSet<Bytes> {
         let is_wanted = |name: &Bytes| glob.is_none_or(|glob| glob_matches_exactly(glob, name));
         self.names(|form| matches!(form, Form::Channel { .. }))
@@ -48,7 +48,7 @@ impl Bridge {
         names.into_iter().filter(|name| name == channel).count()
     }
 
-    /// How many different globs there are.
+    /// Returns the number of distinct subscribed patterns.
     pub(crate) fn patterns(&self) -> usize {
         let names = self.names(|form| matches!(form, Form::Pattern { .. }));
         names.into_iter().collect::<BTreeSet<_>>().len()

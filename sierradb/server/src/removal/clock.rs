@@ -18,7 +18,7 @@ pub(super) struct SteadyClock(Mutex<Readings>);
 
 struct Readings {
     last: Arrival,
-    /// The sum of the jumps that are ignored, and the end of that.
+    /// The total of the forward jumps that are ignored until the time `until`.
     jumped_ns: u64,
     until: Mono,
 }

@@ -44,8 +44,8 @@ impl Tally {
     }
 }
 
-/// Runs the command on the node that a client has asked. Also returns the other keys of its stream id, if the user may
-/// know them.
+/// Runs `EERASE` on the node that received it. Also returns the other partition keys under which the stream id exists,
+/// if the user may read the stream.
 pub(crate) async fn run(
     shared: &Shared,
     user: &User,
@@ -204,7 +204,7 @@ async fn erase_stream(
             }
             outcome => ids.extend(tally.add(outcome?)?),
         }
-        // The lists must not depend on the size of the steps, or a repeated command would store other ones.
+        // The ids in each notice must not depend on the step size, or a retried command would store different notices.
         let rest = ids.split_off(ids.len() - ids.len() % notice::capacity(shared));
         notice::send(shared, found.key, &ids, &tally.new_ids).await?;
         std::mem::replace(&mut ids, rest).iter().for_each(|it| _ = tally.new_ids.remove(it));

@@ -99,7 +99,7 @@ impl Cursors {
         }
     }
 
-    /// Has the sums that include an erased event measured again.
+    /// Invalidates the byte totals that may include an erased event, so that they are measured again.
     pub(super) fn erased(&mut self, partition: PartitionId, stream_id: &[u8]) {
         self.covering(partition, stream_id).for_each(Cursor::measure_again);
     }
@@ -128,24 +128,24 @@ fn size_bytes(event: &EventRecord) -> u64 {
 pub(super) struct Slice {
     /// The events to trim. They fit into one note.
     pub(super) expired: Trims,
-    /// The time at which the last of them exceeded `AGE`, if it has.
+    /// The time at which the last expired event exceeded `AGE`, if it has.
     pub(super) due_ns: Option<u64>,
     /// The sequence of an expired event that a group needs, and the time since which it has waited.
     pub(super) held: Option<(u64, u64)>,
-    /// The size of the events that were read by their streams.
+    /// The size of the older events that were fetched through stream reads.
     older_bytes: usize,
     /// For each unreadable frame of several streams, by its first sequence, the stream of each event that has expired.
     shared: BTreeMap<u64, Vec<Bytes>>,
 }
 
-/// The state of a stream once a slice has its older expired events.
+/// The outcome of adding a stream's older expired events to a slice.
 #[derive(PartialEq, Eq)]
 enum Older {
-    /// The slice has all of them.
+    /// All older expired events were added.
     Complete,
     /// The slice must end, and the next one finds the rest.
     Partial,
-    /// The same, but the next one must read the whole page again, because other streams are no longer blocked.
+    /// Like `Partial`, but the next slice must reread the whole page, because other streams are no longer blocked.
     Unblocked,
     /// The rest begins in an unreadable frame that the stream shares with others.
     Blocked,
@@ -175,7 +175,7 @@ pub(super) struct Scan<'a> {
     stage: Stage,
     /// The most events of a slice.
     pub(super) capacity: usize,
-    /// The append time of the last event that was read, which tells its place in the log.
+    /// The append time of the last event that was read, which indicates the scan's position in the log.
     pub(super) reached_ns: u64,
     /// The number of events that were read so far.
     pub(super) read_events: usize,
@@ -276,7 +276,7 @@ impl<'a> Scan<'a> {
     async fn read(&mut self, start: u64, max_events: usize) -> Result<Page, Fault> {
         let page = match self.search(start, max_events.min(self.capacity)).await {
             Err(error) if is_unreadable(&error) => {
-                // A search fails only at its first visible event, and one for no events stops there.
+                // A search fails only at its first visible event, and a search for zero events stops at that sequence.
                 let sequence = self.search(start, 0).await?.next;
                 self.leader.report_unreadable(self.partition, sequence, &error);
                 return Ok(Page::Unreadable(sequence));
@@ -421,7 +421,7 @@ impl<'a> Scan<'a> {
         slice.expired.len() >= self.capacity || slice.older_bytes >= REMOVAL_STEP_BYTES
     }
 
-    /// Adds the visible events in the stream of `event` before a version to a slice that is not full.
+    /// Adds the visible events of `event`'s stream with versions below `before` to `slice`, which must not be full.
     async fn add_older(
         &self,
         slice: &mut Slice,

@@ -24,7 +24,7 @@ use crate::shared::Shared;
 /// The first version of the protocol between nodes that has the requests of this command.
 const SINCE_PROTOCOL: u32 = 2;
 
-/// Runs the command on the node that a client has asked.
+/// Runs `EERASURE FIND` on the node that received it.
 pub(crate) async fn run(
     shared: &Shared,
     tag: &str,

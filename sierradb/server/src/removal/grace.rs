@@ -24,11 +24,11 @@ use crate::shared::Shared;
 /// The settings of the other nodes that have replied. Release 0.6.0 replies without one.
 type Replies = BTreeMap<NodeId, Option<Duration>>;
 
-/// The last replies, and their time.
+/// The cached `trim.grace_ms` values of the other nodes, and the time at which they were fetched.
 #[derive(Default)]
 pub(super) struct Survey(tokio::sync::Mutex<Option<(Mono, Replies)>>);
 
-/// Answers the survey of another node.
+/// Returns this node's grace period to another node that asks for it.
 pub(crate) fn answer_survey(shared: &Shared) -> Added<Duration> {
     Added(Some(shared.tuning.trim_grace()))
 }
@@ -77,7 +77,7 @@ async fn agreed(leader: Leader<'_>) -> Result<Duration, Fault> {
     Ok(replies.into_values().flatten().fold(shared.tuning.trim_grace(), Duration::max))
 }
 
-/// Reports different settings even if nothing is trimmed yet.
+/// Periodically compares `trim.grace_ms` with the other nodes, so that a mismatch is logged even before the first trim.
 pub(super) async fn keep_comparing(shared: &Shared) {
     while shared.database.node().is_some() {
         shared.io.sleep(GRACE_SURVEY_INTERVAL).await;

@@ -16,7 +16,7 @@ use crate::shared::Shared;
 
 const NANOS_PER_MILLI: u64 = 1_000_000;
 
-/// Runs the command on the node that a client has asked.
+/// Runs `EERASURE LIST` on the node that received it.
 pub(crate) async fn run(shared: &Shared, cursor: ErasureCursor) -> Result<ErasurePage, Refusal> {
     let (store, clock) = (&shared.database, shared.io.clock());
     check_cursor(cursor, store.bucket_count())?;

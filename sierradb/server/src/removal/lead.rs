@@ -1,4 +1,4 @@
-//! The leader's state for each bucket, and the turns in which it commits removal notes.
+//! The leader's removal state for each bucket, and the lock (`Turn`) under which it commits removal notes.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -28,7 +28,8 @@ use crate::shared::Shared;
 pub(crate) struct Removals {
     buckets: Vec<BucketState>,
     pub(super) clock: SteadyClock,
-    /// The pauses of retention take turns, so that its share of the time does not grow with the number of buckets.
+    /// Serialises the retention pauses of all buckets, so that retention's share of the time does not grow with the
+    /// bucket count.
     pub(super) pause: tokio::sync::Mutex<()>,
     pub(super) survey: Survey,
     pub(super) warnings: Warnings,
@@ -164,7 +165,7 @@ impl<'a> Leader<'a> {
         Ok(self.database().outline_stream(partition, stream_id, range).await?.pop())
     }
 
-    /// Waits until the notes of all earlier turns have an outcome.
+    /// Acquires the bucket's `Turn`, waiting until the notes of all earlier turns have committed or failed.
     pub(super) async fn turn(self) -> Result<Turn<'a>, Fault> {
         let mut state = self.state.turn.lock().await;
         if state.term != self.term {

@@ -29,13 +29,13 @@ pub(super) enum Request {
 /// A bounded piece of work in one bucket. `audit` is the metadata of its notes.
 #[derive(Serialize, Deserialize)]
 pub(super) enum Step {
-    /// Finds the events with the first of these ids.
+    /// Finds the events for as many of the leading ids as fit in one step.
     Locate(Vec<Uuid>),
     /// Returns the key and the length of a stream.
     Describe(Stream),
-    /// Erases the first of these events.
+    /// Erases as many of the leading events as fit in one step.
     EraseEvents { events: Vec<Located>, audit: Bytes },
-    /// Erases the first of the versions from `from` to `last`.
+    /// Erases as many versions from `from` to `last` as fit in one step.
     EraseStream { stream: Stream, from: u64, last: u64, audit: Bytes },
     /// Trims the oldest of the versions before `before`.
     Trim { stream: Stream, before: u64, audit: Bytes },
@@ -112,7 +112,7 @@ pub(super) struct Located {
 #[derive(Serialize, Deserialize)]
 pub(super) struct ErasedPage {
     pub(super) event_ids: Vec<Uuid>,
-    /// How many of them are too short to be overwritten.
+    /// The number of these events whose content is too short to be overwritten.
     pub(super) skipped: u64,
     pub(super) mark: Mark,
     /// The ids whose tombstones this step has committed. Release 0.6.0 neither sends nor reads this field.
@@ -140,7 +140,7 @@ pub(super) struct Hits {
     pub(super) hits: Vec<Hit>,
     /// The first place that was not searched, or `None` at the end of the bucket.
     pub(super) next: Option<Place>,
-    /// The number of all notes of the bucket, if it has finally trimmed events.
+    /// The bucket's total number of notes, or `None` if none of its trims is final.
     pub(super) noted: Option<u64>,
 }
 

@@ -8,7 +8,7 @@ use crate::limits::{
 };
 use crate::shared::Shared;
 
-/// How many times as long as it works a rule pauses in one bucket.
+/// The ratio of pause time to work time for one rule in one bucket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Pace(u32);
 
@@ -40,7 +40,7 @@ impl Pace {
     }
 }
 
-/// Whether this node will soon refuse appends, or does so already.
+/// Whether disk space is so low that this node refuses appends, or soon will.
 pub(super) fn is_disk_low(shared: &Shared) -> bool {
     shared.database.local().is_near_reserve()
 }
@@ -67,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn the_appends_of_one_interval_are_caught_up_within_the_next() {
+    fn retention_clears_the_backlog_of_one_interval_within_the_next() {
         assert_eq!(run(60 * 50_000, 50_000).0, 0);
     }
 

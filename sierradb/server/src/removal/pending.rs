@@ -23,9 +23,9 @@ pub(super) async fn count(shared: &Shared, marks: Vec<Mark>) -> u64 {
     replies.iter().filter(|it| !matches!(it, Some(Ok(Outcome::Done)))).count() as u64
 }
 
-/// Waits for the store and the request log of this node, and returns whether both are done.
+/// Waits until erased content is gone from this node's store and request log. Returns whether both finished in time.
 pub(super) async fn wait_here(shared: &Shared, marks: &[Mark]) -> bool {
-    // The rest of the time is for the reply.
+    // Leave a tenth of the timeout for sending the reply.
     let (database, patience) = (shared.database.local(), ERASURE_WAIT * 9 / 10);
     let buckets = join_all(
         marks.iter().map(|it| database.wait_until_redacted(it.bucket_id, it.notes, patience)),

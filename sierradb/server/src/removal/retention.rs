@@ -92,11 +92,11 @@ struct Pass<'a> {
     held_ns: Option<u64>,
     held_by: BTreeSet<String>,
     pace: Pace,
-    /// The pause that is due for the work since the last one.
+    /// The pause owed for the work done since the last pause.
     pause: Duration,
     /// The number of events in the bucket after the last turn.
     appended: u64,
-    /// The number of sequences that the positions of the rule have passed since then.
+    /// The number of sequences that the rule's positions have advanced since the last turn.
     passed: u64,
 }
 

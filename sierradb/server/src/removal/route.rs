@@ -58,7 +58,7 @@ async fn describe(leader: Leader<'_>, stream: &Stream) -> Result<Outcome, Fault>
     let last_version = leader.database().stream_version(partition, &id).await?;
     let unknown = || Refusal::NoSuchStream { stream_id: Quoted::new(&stream.id) };
     let last_version = last_version.ok_or_else(unknown)?;
-    // Every event has the key, so corrupt ones need not keep a command from the others.
+    // Every event of the stream has the key, so try another event if one is corrupt.
     let mut probes = 0;
     loop {
         let version = last_version - last_version * probes / (STREAM_KEY_PROBES - 1);
@@ -90,7 +90,7 @@ pub(super) async fn on_leader(
     retry(shared, bucket_id, attempt).await
 }
 
-/// Repeats an attempt on a bucket until the append timeout. Its argument says whether it is a repetition.
+/// Retries `attempt` on a bucket until the append timeout. The closure's argument is true on a retry.
 pub(super) async fn retry<T, F: Future<Output = Result<T, Fault>>>(
     shared: &Shared,
     bucket_id: u16,

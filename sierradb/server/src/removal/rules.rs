@@ -66,7 +66,7 @@ impl Rule {
     }
 }
 
-/// The newest note.
+/// The rules as stored in the newest note.
 #[derive(Default)]
 pub(super) struct Stored {
     version: Option<u64>,
@@ -172,7 +172,8 @@ async fn stop(
     if existed {
         tracing::info!(user = user.name, prefix, undo = rest.is_some(), "deleted a retention rule");
     }
-    // Each step of an undo waits for its turn anyway. An unknown rule may be that of an attempt which failed here.
+    // An undo need not settle, because each of its steps waits for a turn. Settle even for an unknown rule, because an
+    // earlier attempt may have deleted it and then failed here.
     if rest.is_none() && shared.database.features().contains(Feature::Trim) {
         settle(shared).await?;
     }

@@ -19,7 +19,7 @@ use crate::limits::REMOVAL_STEP_TIME;
 use crate::shared::Shared;
 use crate::users::User;
 
-/// Runs the command on the node that a client has asked, and returns the first version of the stream.
+/// Runs `ETRIM` on the node that received it, and returns the first visible version of the stream.
 pub(crate) async fn run(shared: &Shared, user: &User, command: &ETrim) -> Result<u64, Refusal> {
     check_support(shared, Feature::Trim)?;
     let (stream, found) = find_stream(shared, &command.stream_id, command.partition_key).await?;
@@ -102,7 +102,7 @@ pub(super) async fn restore_prefix(
     failure.map_or(Ok(events), |text| Err(Refusal::Relayed { code: ErrorCode::ReadErr, text }))
 }
 
-/// Adds the restored events to `events`, and returns the error of one that it has left out.
+/// Restores one partition and adds the count to `events`. Returns the error of a skipped unreadable event, if any.
 async fn restore_partition(
     shared: &Shared,
     partition: PartitionId,
@@ -181,7 +181,8 @@ pub(super) async fn restore_prefix_step(
         (Vec::new(), BTreeMap::new(), Restored::default());
     'step: while let Some(next) = left.first() {
         let page = match outline_run(leader, partition, left).await {
-            // The step ends, because the unreadable event may belong to one of `streams`. Its predecessor will tell.
+            // End the step, because the unreadable event may belong to one of `streams`. That is resolved when its
+            // predecessor is examined.
             Err(error) if is_unreadable(&error) && !has_copies(leader.shared, leader.bucket_id) => {
                 (position, restored.skipped) = (*next, Some(errors::of_read(error).to_string()));
                 break;
@@ -236,7 +237,7 @@ async fn restore_unreadable(
     Ok(newest.targets.len() as u64)
 }
 
-/// Reads the first of the descending `sequences`, up to their first gap.
+/// Reads the leading run of consecutive values in the descending `sequences`.
 async fn outline_run(
     leader: Leader<'_>,
     partition: PartitionId,
@@ -248,8 +249,8 @@ async fn outline_run(
     leader.database().outline_partition(partition, range).await
 }
 
-/// This is false if the stream was trimmed again after an earlier step. Restoring the event would then leave a gap. It is
-/// `None` if the next event of the stream cannot be read.
+/// Whether `event` is the newest trimmed event of its stream. If the stream was trimmed again after an earlier step, it
+/// is not, and restoring it would leave a gap. Returns `None` if the next event of the stream cannot be read.
 async fn is_newest_trimmed(
     leader: Leader<'_>,
     partition: PartitionId,

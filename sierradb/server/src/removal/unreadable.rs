@@ -18,7 +18,7 @@ pub(super) fn is_unreadable(error: &ReadError) -> bool {
     matches!(error, ReadError::Damaged { .. } | ReadError::Disk { .. })
 }
 
-/// An event of which only the place is known.
+/// An event identified only by its stream and sequence.
 pub(super) struct Target {
     pub(super) stream_id: Bytes,
     pub(super) sequence: u64,
@@ -56,11 +56,11 @@ impl Trims {
 #[derive(Default)]
 pub(super) struct Oldest {
     pub(super) trims: Trims,
-    /// The version after the last of them.
+    /// The version after the last event in `trims`.
     pub(super) next_version: u64,
     /// Whether another step can find more.
     pub(super) has_more: bool,
-    /// The shared frame that follows them, and the reason why it cannot be read.
+    /// The unreadable shared frame that follows `trims`, and its read error.
     pub(super) obstacle: Option<(FrameOutline, ReadError)>,
 }
 
@@ -68,10 +68,10 @@ pub(super) struct Oldest {
 #[derive(Default)]
 pub(super) struct Newest {
     pub(super) targets: Vec<Target>,
-    /// The first version of the stream once they are restored.
+    /// The first visible version of the stream once `targets` are restored.
     pub(super) first_version: u64,
     pub(super) has_more: bool,
-    /// The error of a shared frame that is next.
+    /// The read error of a shared frame that blocks further restores.
     pub(super) obstacle: Option<ReadError>,
 }
 
@@ -115,7 +115,7 @@ impl StreamReader<'_> {
             match frame.sequence_of(version) {
                 Some(sequence) => return Ok(!frame.visible.contains(&sequence)),
                 None if frame.visible.is_empty() => return Ok(true),
-                // The trimmed events of a stream are its oldest ones, so a later one can tell.
+                // Trims remove the oldest events first, so if a later version is trimmed, this one is too.
                 None => version = frame.versions.end,
             }
         }
@@ -160,7 +160,7 @@ impl StreamReader<'_> {
         let page = self.leader.database().read_stream(self.partition, self.id, range).await?;
         let next_version = page.events.last().map_or(before, |it| it.stream_version + 1);
         let mut oldest = Oldest { next_version, has_more: page.has_more, ..Oldest::default() };
-        // The copies keep no blocks of the cache in memory.
+        // Copy the events, so that they do not pin cache blocks in memory.
         page.show(&mut oldest.trims.events);
         Ok(oldest)
     }

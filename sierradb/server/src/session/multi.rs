@@ -1,10 +1,10 @@
 //! The commands queued between MULTI and EXEC: the events of one transaction, and the form of each reply.
 //!
-//! Nothing of it reaches the store before EXEC, so a connection that ends first leaves no trace. Events are kept in
-//! memory of their own, since a request shares its memory with all that was received beside it. Three bounds hold: the
-//! size of a transaction, its number of events, and what may wait on the whole node.
+//! Nothing reaches the store before EXEC, so a connection that closes first leaves no trace. Events are copied, because
+//! a request would otherwise pin the whole receive buffer. Three limits apply: the size of a transaction, its number of
+//! events, and the bytes queued on the whole node.
 //!
-//! Invariant: once there is a fault nothing is kept, and EXEC says what it was.
+//! Invariant: after an error the queue stays empty, and EXEC returns that error.
 
 use std::sync::Arc;
 
@@ -19,36 +19,36 @@ use crate::clients::Client;
 use crate::limits::QUEUED_COMMAND_BYTES;
 use crate::shared::Shared;
 
-/// The queue of one connection.
+/// The open `MULTI` transaction of one connection.
 pub(crate) struct Multi {
     /// The partition key of all appends.
     pub(crate) key: Option<Uuid>,
-    /// Their events, in order.
+    /// The events of all queued appends, in order.
     pub(crate) events: Vec<AppendEvent>,
-    /// Command by command.
+    /// The queued commands, in order.
     pub(crate) queued: Vec<Queued>,
-    /// Why EXEC will refuse.
+    /// The error that `EXEC` will return, if any.
     fault: Option<Refusal>,
     place: Place,
 }
 
-/// One command that waits.
+/// A command queued for `EXEC`.
 pub(crate) struct Queued {
     pub(crate) command: &'static Spec,
     pub(crate) what: What,
 }
 
-/// What is left of it beside its events.
+/// The data that a queued command keeps besides its events.
 pub(crate) enum What {
-    /// EAPPEND.
+    /// An `EAPPEND`.
     One,
-    /// EMAPPEND: the stream ids as written.
+    /// An `EMAPPEND`, with its stream ids in request order.
     Many(Box<[StreamId]>),
-    /// A command about the connection; it runs at EXEC.
+    /// A connection command, which runs at `EXEC`.
     Other(Box<AnyCommand>),
 }
 
-/// What a queue takes of the node and shows to others, for as long as it lives.
+/// A guard for the queue's share of the append budget and its length in `CLIENT LIST`. Dropping it clears both.
 struct Place {
     shared: Arc<Shared>,
     client: Arc<Client>,
@@ -56,7 +56,7 @@ struct Place {
 }
 
 impl Multi {
-    /// Nothing queued.
+    /// Creates an empty transaction.
     pub(crate) fn new(shared: &Arc<Shared>, client: &Arc<Client>) -> Self {
         client.set_queued(Some(0));
         let (shared, client) = (Arc::clone(shared), Arc::clone(client));
@@ -64,10 +64,10 @@ impl Multi {
         Self { key: None, events: Vec::new(), queued: Vec::new(), fault: None, place }
     }
 
-    /// Queues a command. One that does not belong here spoils the transaction.
+    /// Queues a command. A command that cannot be queued aborts the transaction.
     pub(crate) fn queue(&mut self, command: AnyCommand) -> Result<(), Refusal> {
         if self.fault.is_some() {
-            return Ok(()); // as Redis answers; EXEC will tell
+            return Ok(()); // reply QUEUED as Redis does; EXEC reports the error
         }
         let added = self.add(command);
         if let Err(refusal) = &added {
@@ -76,7 +76,7 @@ impl Multi {
         added
     }
 
-    /// EXEC will answer with `fault`, if nothing was wrong before.
+    /// Aborts the transaction. `EXEC` will return `fault`, unless there was an earlier error.
     pub(crate) fn spoil(&mut self, fault: Refusal) {
         self.fault.get_or_insert(fault);
         self.events = Vec::new();
@@ -84,17 +84,17 @@ impl Multi {
         self.place.give_back();
     }
 
-    /// Why it cannot be executed.
+    /// Takes the error that aborted the transaction, if any.
     pub(crate) fn fault(&mut self) -> Option<Refusal> {
         self.fault.take()
     }
 
-    /// The partition that it writes, if it has appends.
+    /// Returns the partition that the transaction writes, or `None` if it has no appends.
     pub(crate) fn partition(&self) -> Option<PartitionId> {
         self.key.map(|key| self.place.shared.database.partition_of_key(key))
     }
 
-    /// Whether it consists of appends.
+    /// Whether all queued commands are appends.
     pub(crate) fn has_appends_only(&self) -> bool {
         !self.queued.iter().any(|queued| matches!(queued.what, What::Other(_)))
     }
@@ -128,7 +128,7 @@ impl Multi {
         Ok(())
     }
 
-    /// All appends have one partition key.
+    /// Records the partition key, and fails if an earlier append used a different one.
     fn share(&mut self, key: Uuid) -> Result<(), Refusal> {
         if *self.key.get_or_insert(key) == key { Ok(()) } else { Err(Refusal::NotInTransaction) }
     }
@@ -145,7 +145,7 @@ impl Multi {
 }
 
 impl Place {
-    /// Takes room for `bytes` more.
+    /// Reserves `bytes` more, within the transaction size limit and the node's budget.
     fn take(&mut self, bytes: usize) -> Result<(), Refusal> {
         let limit_bytes = self.shared.database.max_transaction_bytes();
         let size_bytes = u64::try_from(self.bytes + bytes).unwrap_or(u64::MAX);
@@ -173,7 +173,7 @@ impl Drop for Place {
     }
 }
 
-/// The event in memory of its own.
+/// Copies an event out of the receive buffer.
 fn detached(event: AppendEvent) -> AppendEvent {
     AppendEvent {
         stream_id: event.stream_id.detached(),

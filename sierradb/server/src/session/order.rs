@@ -1,22 +1,23 @@
 //! Keeps replies in request order, whatever the order in which their work finishes.
 //!
-//! Each request takes a slot. Appends and reads of one connection are in work at the same time; a slot that ended
-//! waits until all before it are written. Only the first append is polled: those behind it end with it or later, so
-//! a connection wakes once for all appends of a sync.
+//! Each request takes a slot. The appends and reads of a connection run concurrently, and a finished slot waits until
+//! all earlier replies are written. Only the first append is polled, because later ones cannot be answered before it.
+//! So a connection wakes once for all appends of a sync.
 //!
-//! What may run at once keeps the replies those of running requests one after another:
+//! Concurrency is limited so that the replies are the same as if the requests had run one after another:
 //!
-//! | request | waits until nothing earlier is in work that is |
+//! | Request | Waits for earlier in-flight |
 //! |---|---|
-//! | append to p | a read of p |
-//! | read of p | an append to p |
-//! | read of all partitions | an append |
-//! | everything else marked so ([`Touches::Everything`]) | anything |
+//! | append to p | reads of p |
+//! | read of p | appends to p |
+//! | read of all partitions | appends |
+//! | exclusive ([`Touches::Everything`]) | requests of any kind |
 //!
-//! Requests are started in order: one that waits holds up those behind it. A large append counts as a read as well: nobody
-//! but its own future knows when it has its place in the partition, so a further append waits for its end.
-//! Invariants: `reads` names exactly the slots whose work has a future to be driven, in order; `appends` counts those that
-//! are appends.
+//! Requests start in order, so a waiting request blocks all later ones. A large append also counts as a read: only its
+//! own future knows when it has been queued on the partition, so a later append waits for it to finish.
+//!
+//! Invariants: `reads` lists, in order, exactly the slots that have a future to poll, and `appends` counts the slots
+//! with an in-flight append.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -36,10 +37,10 @@ use crate::limits::{
 };
 use crate::session::{Answer, Reply};
 
-/// What a request reads or writes.
+/// The data that a request reads or writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Touches {
-    /// Nothing others could notice.
+    /// Does not conflict with other requests.
     Nothing,
     /// Writes this partition.
     Write(PartitionId),
@@ -47,93 +48,93 @@ pub(crate) enum Touches {
     Read(PartitionId),
     /// Reads any partition.
     ReadAny,
-    /// Must be alone.
+    /// Must wait for all earlier requests to finish.
     Everything,
 }
 
-/// The work behind a reply.
+/// The work that produces a reply.
 pub(crate) enum Work {
-    /// Done.
+    /// A reply that is already complete.
     Done(Reply),
     /// An append that was queued.
     Append {
-        /// Its answer.
+        /// The pending result of the append.
         pending: PendingAppend,
-        /// Where it goes.
+        /// The target partition.
         partition: PartitionId,
-        /// Its size by the rule of the transaction limit.
+        /// The size as counted for the transaction limit.
         size_bytes: usize,
-        /// What its client is told then.
+        /// The format of the reply.
         answer: Answer,
-        /// Its events with ids of the client's, to tell what is different if one is taken.
+        /// The events with client-supplied ids, kept to explain a duplicate-id error.
         given: Option<Box<Given>>,
     },
-    /// The same for one that another thread judges: it is queued later than the request is taken.
+    /// An append that is validated on another thread, and so is queued some time after the request starts.
     LargeAppend {
-        /// What its client is told.
+        /// The future that produces the reply.
         future: Fut<'static, Reply>,
-        /// Where it goes.
+        /// The target partition.
         partition: PartitionId,
-        /// Its size by the rule of the transaction limit.
+        /// The size as counted for the transaction limit.
         size_bytes: usize,
     },
-    /// A read in work.
+    /// An in-flight read.
     Read {
-        /// Its result.
+        /// The future that produces the reply.
         future: Fut<'static, Reply>,
-        /// What it reads; `None` for any partition.
+        /// The partition that is read, or `None` if it may be any.
         partition: Option<PartitionId>,
     },
-    /// What later requests must find done: a subscription is made, or users are changed. Nothing else is in work meanwhile.
+    /// Exclusive work whose effect later requests must see, such as creating a subscription or changing users.
     Alone {
-        /// Its result.
+        /// The future that produces the reply.
         future: Fut<'static, Reply>,
     },
 }
 
-/// What is remembered of a request until its reply is written.
+/// The details of a request that are kept until its reply is written.
 #[derive(Debug, Clone)]
 pub(crate) struct Ticket {
-    /// The command; `None` for what is none.
+    /// The command, or `None` if the request named no known command.
     pub(crate) command: Option<&'static Spec>,
-    /// When it was started.
+    /// The time at which the request started.
     pub(crate) started: Mono,
-    /// How its reply is written.
+    /// The RESP dialect of the reply.
     pub(crate) dialect: Dialect,
-    /// Its reply is not sent.
+    /// Whether `CLIENT REPLY` suppresses the reply.
     pub(crate) is_muted: bool,
-    /// The client asked it to wait, so it is left out of SLOWLOG.
+    /// Whether this is a blocking request, which is excluded from `SLOWLOG`.
     pub(crate) may_block: bool,
-    /// The stream it is about, should it turn out slow.
+    /// The stream that the request accesses, for the slow log.
     pub(crate) stream_id: Option<StreamId>,
 }
 
 struct Slot {
     ticket: Ticket,
     work: Work,
-    /// Its read found no memory: it goes on as the first.
+    /// Whether the read ran out of output memory. It is retried when this slot is first in the queue.
     is_postponed: bool,
 }
 
-/// The slots of one connection.
+/// The reply queue of one connection, with a slot for each unanswered request.
 #[derive(Default)]
 pub(crate) struct Order {
     slots: VecDeque<Slot>,
     /// Number of the first slot.
     first: u64,
-    /// Numbers of slots with a future in work.
+    /// The numbers of the slots that have a future to poll.
     reads: Vec<u64>,
     appends: usize,
-    /// Bytes of those appends.
+    /// The total size of the in-flight appends.
     append_bytes: usize,
-    /// Event data in finished reads that wait for their turn.
+    /// Event bytes in finished reads that wait for earlier replies.
     held_bytes: usize,
-    /// Event data read since the task's turn began.
+    /// Event bytes read since the connection task last yielded.
     turn_bytes: usize,
 }
 
 impl Order {
-    /// No reply is due.
+    /// Whether no request is awaiting its reply.
     pub(crate) fn is_empty(&self) -> bool {
         self.slots.is_empty()
     }
@@ -143,12 +144,12 @@ impl Order {
         self.first + u64::try_from(self.slots.len()).unwrap_or(u64::MAX)
     }
 
-    /// Whether the slot with this number has given up its reply.
+    /// Whether the reply of the slot with this number has left the queue.
     pub(crate) fn is_answered(&self, number: u64) -> bool {
         number < self.first
     }
 
-    /// Bytes of the appends in work.
+    /// Returns the total size of the in-flight appends.
     pub(crate) fn append_bytes(&self) -> usize {
         self.append_bytes
     }
@@ -163,7 +164,7 @@ impl Order {
             Touches::Write(partition) => {
                 self.reads.is_empty() || !self.works().any(|work| work.reads(partition))
             }
-            // A read may be answered as soon as it starts, so it waits for the next turn.
+            // A read may do all of its work as it starts, so it must wait if this turn's read budget is spent.
             Touches::Read(partition) => {
                 !self.is_turn_over()
                     && self.reads.len() < MAX_ACTIVE_READS
@@ -178,7 +179,7 @@ impl Order {
         self.slots.iter().map(|slot| &slot.work)
     }
 
-    /// Takes the next slot.
+    /// Adds a request to the end of the queue.
     pub(crate) fn push(&mut self, ticket: Ticket, work: Work) {
         let number = self.next_number();
         match &work {
@@ -200,8 +201,8 @@ impl Order {
         self.slots.push_back(Slot { ticket, work, is_postponed: false });
     }
 
-    /// The next reply that is due, in order; `None` if it is not there yet. `context` is woken when it may be, once
-    /// reads were [driven](Self::poll_reads).
+    /// Returns the next reply in request order, or `None` if it is not ready. `context` is woken when it may be ready,
+    /// provided that the reads were [polled](Self::poll_reads).
     pub(crate) fn next_due(&mut self, context: &mut Context<'_>) -> Option<(Ticket, Reply)> {
         let Slot { work, .. } = self.slots.front_mut()?;
         let reply = match work {
@@ -212,7 +213,8 @@ impl Order {
                 if let (Err(AppendError::Duplicate { event_id, .. }), Some(given)) =
                     (&result, given.take())
                 {
-                    // The slot becomes the read that says more. It is the first, and driven in the next turn.
+                    // Turn the slot into a read that looks up the duplicate for the error message. It stays first, and
+                    // is polled in the next turn.
                     let (partition, future) = (*partition, given.refuse(*event_id, *partition));
                     *work = Work::Read { future: Box::pin(future), partition: Some(partition) };
                     self.reads.insert(0, self.first);
@@ -233,17 +235,17 @@ impl Order {
         Some((slot.ticket, reply))
     }
 
-    /// The task's turn begins: it may read again.
+    /// Resets the read budget at the start of the connection task's turn.
     pub(crate) fn begin_turn(&mut self) {
         self.turn_bytes = 0;
     }
 
-    /// Whether the task has read so much in this turn that others come first. Reads may be left that were not driven.
+    /// Whether the task has spent this turn's read budget and must yield. Some reads may not have been polled.
     pub(crate) fn is_turn_over(&self) -> bool {
         self.turn_bytes >= MAX_TURN_READ_BYTES
     }
 
-    /// Drives reads in work, until the [turn is over](Self::is_turn_over).
+    /// Polls the in-flight reads until the [turn is over](Self::is_turn_over).
     pub(crate) fn poll_reads(&mut self, context: &mut Context<'_>) {
         if self.reads.is_empty() {
             return;
@@ -286,7 +288,7 @@ impl Order {
     }
 }
 
-/// What the client of an append is told.
+/// Converts the result of an append to its reply.
 pub(crate) fn reply_to_append(result: Result<AppendResult, AppendError>, answer: Answer) -> Reply {
     match (result, answer) {
         (Ok(result), Answer::One) => Reply::Appended(result),

@@ -20,61 +20,62 @@ use crate::subscription::window::Window;
 /// Event times are kept in nanoseconds and shown in milliseconds.
 const NANOS_PER_MILLI: u64 = 1_000_000;
 
-/// What a request is answered with.
+/// The reply to a request.
 #[derive(Debug)]
 pub(crate) enum Reply {
-    /// A word such as `OK`.
+    /// A simple string such as `OK`.
     Word(&'static str),
-    /// Anything small.
+    /// Any small RESP value.
     Tree(Value),
     /// A command that ran and failed.
     Failed(ErrorCode, String),
-    /// A request that was not run.
+    /// A request that was refused before it ran.
     Rejected(ErrorCode, String),
-    /// EAPPEND was stored.
+    /// The result of a successful `EAPPEND`.
     Appended(AppendResult),
-    /// EMAPPEND was stored; the stream ids as the client wrote them, in order.
+    /// The result of a successful `EMAPPEND`, with its stream ids in request order.
     AppendedMany(AppendResult, Box<[StreamId]>),
-    /// EWRITE was stored; its stream ids, in order.
+    /// The result of a successful `EWRITE`, with its stream ids in request order.
     Written(AppendResult, Box<[StreamId]>),
     /// A long reply to EMAPPEND or EWRITE that is already encoded.
     AppendedLong(Box<(AppendResult, BytesMut)>),
-    /// EXEC: where its events stand, if it has some, and how each command is answered.
+    /// The reply to `EXEC`: the append result, if there were events, and the reply format of each queued command.
     Executed(Option<AppendResult>, Vec<Part>),
-    /// The command waits for EXEC.
+    /// The command was queued for `EXEC`.
     Queued,
-    /// EGET.
+    /// The event that `EGET` found, if any.
     Event(Option<Box<EventRecord>>),
-    /// ESCAN, EPSCAN: one value in the dialect of its request.
+    /// One value that is already encoded in the request's dialect, as for `ESCAN` and `EPSCAN`.
     Encoded(BytesMut),
-    /// The same where it is long.
+    /// An encoded value that is long enough to hold leases on the output budget.
     Long(Box<Long>),
-    /// A read that found no memory for its reply; never written.
+    /// A read that must be retried because there was no memory for its reply. This variant is never written.
     Postponed(Postponed),
-    /// ESVER, EPSEQ.
+    /// The version or sequence that `ESVER` or `EPSEQ` returns.
     Position(Option<u64>),
-    /// ESUB, EPSUB: the session answers with the id once the subscription is entered.
+    /// The reply to `ESUB` or `EPSUB`. The session writes the id and starts the subscription.
     Subscribed(Box<Prepared>),
-    /// SUBSCRIBE, UNSUBSCRIBE: a frame for each channel, then those that are new begin.
+    /// The reply to `SUBSCRIBE` or `UNSUBSCRIBE`: a confirmation for each channel, and the new subscriptions to start
+    /// afterwards.
     Joined(Vec<Value>, Vec<Prepared>),
-    /// COMMAND.
+    /// The reply to `COMMAND`.
     Commands(CommandQuery),
-    /// Help of this command.
+    /// The help text of the named command.
     Help(&'static str),
 }
 
-/// How an append is answered once it is stored.
+/// The format of the reply to a successful append.
 #[derive(Debug)]
 pub(crate) enum Answer {
-    /// As EAPPEND.
+    /// The reply format of `EAPPEND`.
     One,
-    /// As EMAPPEND; the stream ids as the client wrote them, in order.
+    /// The reply format of `EMAPPEND`, with its stream ids in request order.
     Many(Box<[StreamId]>),
-    /// As EWRITE; its stream ids, in order.
+    /// The reply format of `EWRITE`, with its stream ids in request order.
     Written(Box<[StreamId]>),
-    /// As EXEC.
+    /// The reply format of `EXEC`, with one part per queued command.
     Parts(Vec<Part>),
-    /// It was none, and has run.
+    /// The finished reply of a queued command that is not an append.
     Ready(Box<Reply>),
 }
 
@@ -90,17 +91,17 @@ pub(crate) struct Part {
 pub(crate) struct Prepared {
     pub(crate) id: Uuid,
     pub(crate) sources: Sources,
-    /// Its filter, if it has one.
+    /// The subscription's filter, if any.
     pub(crate) search: Option<HeldSearch>,
     pub(crate) window: Window,
     pub(crate) form: Form,
 }
 
 impl Reply {
-    /// `+OK`.
+    /// The reply `+OK`.
     pub(crate) const OK: Self = Self::Word("OK");
 
-    /// EMAPPEND was stored; `streams` are its stream ids, in order.
+    /// Pre-encodes the reply to a large `EMAPPEND`. `streams` are its stream ids, in order.
     pub(crate) fn appended_long(result: AppendResult, streams: &[StreamId], to: Dialect) -> Self {
         let mut bytes = BytesMut::new();
         many(&result, 0, streams).write_to(&mut Encoder::new(&mut bytes, to));
@@ -114,17 +115,17 @@ impl Reply {
         Self::AppendedLong(Box::new((result, bytes)))
     }
 
-    /// A bulk string.
+    /// Creates a bulk string reply.
     pub(crate) fn bulk(bytes: impl Into<Bytes>) -> Self {
         Self::Tree(Value::Bulk(bytes.into()))
     }
 
-    /// A number.
+    /// Creates an integer reply, saturating at `i64::MAX`.
     pub(crate) fn integer(number: u64) -> Self {
         Self::Tree(Value::Integer(i64::try_from(number).unwrap_or(i64::MAX)))
     }
 
-    /// How the request ended, for counters.
+    /// Returns the outcome of the request, for metrics.
     pub(crate) fn ended(&self) -> Ended {
         match self {
             Self::Failed(code, _) => Ended::Failed(*code),
@@ -133,7 +134,7 @@ impl Reply {
         }
     }
 
-    /// Bytes of event data it holds in memory.
+    /// Returns the bytes of event data that the reply holds in memory.
     pub(crate) fn held_bytes(&self) -> usize {
         match self {
             Self::Event(Some(event)) => event.data_len(),
@@ -144,7 +145,7 @@ impl Reply {
         }
     }
 
-    /// Writes it: one value. A long one is taken out of it rather than copied, so this is done once.
+    /// Encodes the reply. Pre-encoded bytes are moved out rather than copied, so call this only once.
     pub(crate) fn write(&mut self, sink: &mut Encoder<'_>) {
         match self {
             Self::Encoded(bytes) => sink.encoded(std::mem::take(bytes)),
@@ -186,7 +187,7 @@ pub(crate) fn write_record(sink: &mut Encoder<'_>, event: &EventRecord, row: Opt
     }
 }
 
-/// An event as the wire shows it.
+/// Converts an event to its wire representation.
 pub(crate) fn fields(event: &EventRecord) -> EventFields<'_> {
     EventFields {
         event_id: event.event_id,
@@ -203,7 +204,7 @@ pub(crate) fn fields(event: &EventRecord) -> EventFields<'_> {
     }
 }
 
-/// The same of one that is only looked at.
+/// Converts a borrowed event to its wire representation.
 pub(crate) fn fields_in_place<'a>(event: &EventRef<'a>) -> EventFields<'a> {
     EventFields {
         event_id: event.event_id,
@@ -220,7 +221,7 @@ pub(crate) fn fields_in_place<'a>(event: &EventRef<'a>) -> EventFields<'a> {
     }
 }
 
-/// The commands of a transaction, each with its events.
+/// Writes the reply to `EXEC`, giving each queued append its share of the transaction's events.
 fn write_parts(sink: &mut Encoder<'_>, result: Option<&AppendResult>, parts: &mut [Part]) {
     sink.array(parts.len());
     let mut first = 0;
@@ -242,9 +243,9 @@ fn write_parts(sink: &mut Encoder<'_>, result: Option<&AppendResult>, parts: &mu
     }
 }
 
-/// Event number `at` of a transaction, as EAPPEND answers.
+/// Writes the event at index `at` of a transaction as an `EAPPEND` reply.
 fn write_appended<S: Sink>(sink: &mut S, result: &AppendResult, at: usize) {
-    // An answered append has an event: a transaction without any is never made.
+    // The event always exists, because empty transactions are never created.
     let Some(event) = result.events.get(at) else { return sink.null() };
     let appended = Appended {
         event_id: event.event_id,
@@ -257,7 +258,7 @@ fn write_appended<S: Sink>(sink: &mut S, result: &AppendResult, at: usize) {
     appended.write_to(sink);
 }
 
-/// Events of a transaction from number `at` on, as EMAPPEND answers.
+/// Builds an `EMAPPEND` reply from the events of a transaction, starting at index `at`.
 fn many(result: &AppendResult, at: usize, streams: &[StreamId]) -> MultiAppended {
     let first_partition_sequence = result.first_partition_sequence + to_u64(at);
     let events =

@@ -12,30 +12,31 @@ use crate::users::User;
 /// Whether replies are sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ReplyMode {
-    /// All.
+    /// All replies are sent.
     On,
-    /// None, until switched on.
+    /// No replies are sent until `CLIENT REPLY ON`.
     Off,
-    /// All but the one to the next request.
+    /// Only the reply to the next request is suppressed.
     SkipNext,
 }
 
-/// The agreements of one connection.
+/// The protocol state of one connection.
 pub(crate) struct State {
-    /// How replies and frames are written.
+    /// The RESP dialect of replies and push frames.
     pub(crate) dialect: Dialect,
-    /// Who it is; `None` until it has logged in, if it must.
+    /// The authenticated user, or `None` if a login is still required.
     pub(crate) user: Option<Arc<User>>,
-    /// The [generation](crate::users::Users::generation) of users that this one is from, or an earlier one.
+    /// The [generation](crate::users::Users::generation) of the user table from which `user` was read, or an earlier
+    /// one.
     pub(crate) generation: u64,
     /// Whether replies are sent.
     pub(crate) replies: ReplyMode,
-    /// What waits for EXEC.
+    /// The open `MULTI` transaction, if any.
     pub(crate) multi: Option<Box<Multi>>,
 }
 
 impl State {
-    /// As after connecting.
+    /// Creates the state of a new connection.
     pub(crate) fn new(shared: &Shared) -> Self {
         let is_resp3 = shared.config.network.default_resp3;
         Self {
@@ -47,7 +48,7 @@ impl State {
         }
     }
 
-    /// Called once per request: whether its reply is sent.
+    /// Returns whether the next reply is suppressed, and consumes `SkipNext`. Call it once per request.
     pub(crate) fn next_is_muted(&mut self) -> bool {
         match self.replies {
             ReplyMode::On => false,
@@ -59,7 +60,7 @@ impl State {
         }
     }
 
-    /// The RESP2 mode in which a connection with subscriptions runs only what belongs to them.
+    /// Whether the connection is in RESP2 subscriber mode, which allows only subscription commands.
     pub(crate) fn is_subscriber(&self, subscriptions: &mut Subscriptions) -> bool {
         match self.dialect {
             Dialect::Resp2 => subscriptions.count() > 0,

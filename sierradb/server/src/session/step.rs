@@ -1,8 +1,8 @@
 //! Drives the requests of one connection from parsing to their replies.
 //!
-//! A request is understood, checked against login and mode, and started as soon as [`Order`] admits it; one that must
-//! wait is kept, and no further request is taken until it has started. Whoever owns the session polls it: replies
-//! that are due are encoded into the buffer given.
+//! A request is parsed, checked against the login and the connection mode, and started as soon as [`Order`] admits it.
+//! While a request waits for admission, no further request is accepted. The connection task polls the session, which
+//! encodes finished replies into the output buffer.
 
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -40,29 +40,30 @@ pub(crate) struct Session {
     client: Arc<Client>,
     state: State,
     ids: Ids,
-    /// When the last append came.
+    /// The cached arrival time of the last append.
     arrival: Option<Arrival>,
     order: Order,
     subscriptions: Subscriptions,
-    /// A long request that another thread looks through, or a login whose password it hashes.
+    /// A request that waits for another thread, which is parsing it or hashing its password.
     unread: Option<Unread>,
-    /// Understood, but must wait until something earlier has ended.
+    /// A parsed request that must wait for earlier requests to finish.
     waiting: Option<Waiting>,
-    /// A subscription is being made, or users are changed: what follows must find it.
+    /// Whether exclusive work, such as creating a subscription or changing users, is blocking later requests.
     is_alone: bool,
-    /// No further request is taken.
+    /// Whether the connection is closing and accepts no further requests.
     is_closing: bool,
-    /// While the client has [lasting](crate::clients::Named::lasting) users: the slot of the last request that needs them.
+    /// The slot of the last request that relies on the client's [lasting](crate::clients::Named::lasting) users, while
+    /// there are any.
     last_lasting: Option<u64>,
-    /// The command started last.
+    /// The most recently started command.
     ran: Option<&'static Spec>,
-    /// Requests for debug bundles, if they are kept.
+    /// The request log for debug bundles, if enabled.
     journal: Option<Journal>,
 }
 
 struct Unread {
     command: Fut<'static, Result<AnyCommand, ParseError>>,
-    /// Its first word.
+    /// The command name.
     name: Bytes,
     received: Mono,
 }
@@ -73,7 +74,7 @@ struct Waiting {
 }
 
 impl Session {
-    /// The session of a new connection.
+    /// Creates the session of a new connection.
     pub(crate) fn new(shared: Arc<Shared>, client: Arc<Client>) -> Self {
         let state = State::new(&shared);
         client.named(|named| {
@@ -97,14 +98,14 @@ impl Session {
         }
     }
 
-    /// Ends all subscriptions without a frame: nobody reads them any more.
+    /// Ends all subscriptions without a final frame, because the client is no longer reading.
     pub(crate) fn end_subscriptions(&mut self) {
         self.subscriptions.end_all();
     }
 
     /// Whether all subscriptions have sent their last frame; if not, `context` is woken when one has.
     pub(crate) fn subscriptions_ended(&mut self, context: &Context<'_>) -> bool {
-        self.subscriptions.lane().wake_at_end(context); // before the look: an end in between is not missed
+        self.subscriptions.lane().wake_at_end(context); // register first, to avoid a lost wake-up
         self.subscriptions.count() == 0
     }
 
@@ -119,40 +120,40 @@ impl Session {
         self.is_closing
     }
 
-    /// Whether every request taken is answered.
+    /// Whether every accepted request has been answered.
     pub(crate) fn is_idle(&self) -> bool {
         self.unread.is_none() && self.waiting.is_none() && self.order.is_empty()
     }
 
-    /// The task's turn begins.
+    /// Resets the read budget at the start of the connection task's turn.
     pub(crate) fn begin_turn(&mut self) {
         self.order.begin_turn();
     }
 
-    /// Whether others come first, since much was read in this turn; the task must wake itself then.
+    /// Whether this turn's read budget is spent. The task must then wake itself and yield.
     pub(crate) fn is_turn_over(&self) -> bool {
         self.order.is_turn_over()
     }
 
-    /// Bytes of the appends in work.
+    /// Returns the total size of the in-flight appends.
     pub(crate) fn append_bytes(&self) -> usize {
         self.order.append_bytes()
     }
 
-    /// Whether full-size requests are allowed.
+    /// Whether the client is logged in, which allows full-size requests.
     pub(crate) fn is_authenticated(&self) -> bool {
         self.state.user.is_some()
     }
 
-    /// The server stops: no further request is taken, those that wait are dropped, those in work are answered, and
-    /// subscriptions end with a frame.
+    /// Begins shutdown: accepts no further requests, drops those that have not started, and ends subscriptions with a
+    /// final frame. In-flight requests are still answered.
     pub(crate) fn stop(&mut self) {
         self.is_closing = true;
         (self.unread, self.waiting) = (None, None);
         self.subscriptions.announce_end();
     }
 
-    /// Takes one request.
+    /// Accepts one request. A long request is parsed on another thread.
     pub(crate) fn request(&mut self, request: &Request<'_>, now: Mono) {
         let name = request.words().next().map(Word::as_bytes).unwrap_or_default();
         if request.len() < LONG_REQUEST_WORDS {
@@ -165,7 +166,7 @@ impl Session {
         self.unread = Some(Unread { command: Box::pin(command), name, received: now });
     }
 
-    /// Takes a long request once it is understood; true if it did.
+    /// Resumes the request in `unread` once the other thread has finished with it. Returns whether it was resumed.
     fn take_long(&mut self, context: &mut Context<'_>) -> bool {
         let Some(unread) = &mut self.unread else { return false };
         let Poll::Ready(command) = unread.command.as_mut().poll(context) else { return false };
@@ -175,7 +176,7 @@ impl Session {
         true
     }
 
-    /// Takes a request of which another thread may have found out what it asks; `name` is its first word.
+    /// Rejects, queues or admits a request after parsing. `name` is its first word.
     fn understood(&mut self, command: Result<AnyCommand, ParseError>, name: &[u8], now: Mono) {
         match command {
             Ok(command) => match self.refuse(&command) {
@@ -217,7 +218,7 @@ impl Session {
         }
     }
 
-    /// Keeps a request for EXEC.
+    /// Queues a command for `EXEC`.
     fn queue(&mut self, command: AnyCommand, now: Mono) {
         let spec = command.spec();
         let queued = self.state.multi.as_mut().map_or(Ok(()), |multi| multi.queue(command));
@@ -231,7 +232,7 @@ impl Session {
         }
     }
 
-    /// Answers bytes that are no request, and closes.
+    /// Replies to malformed RESP input, and marks the connection as closing.
     pub(crate) fn protocol_error(&mut self, error: ProtocolError, now: Mono) {
         self.is_closing = true;
         if let Some(text) = error.reply() {
@@ -241,7 +242,7 @@ impl Session {
         }
     }
 
-    /// Before the login, faults of other commands are not told apart.
+    /// Returns the reply to a parse error. Before login, most argument errors are replaced by `NOAUTH`.
     fn hide(&self, error: &ParseError, name: &[u8]) -> (ErrorCode, String) {
         let is_open =
             matches!(error, ParseError::UnknownCommand { .. } | ParseError::WrongArity { .. })
@@ -254,7 +255,8 @@ impl Session {
 
     fn refuse(&mut self, command: &AnyCommand) -> Option<Refusal> {
         let spec = command.spec();
-        // Noted first: a change of users then finds this connection, or this request finds the change.
+        // Register before checking permissions, so that either a concurrent change of users sees this connection, or
+        // this request sees the change.
         if rights::lasts(command) && self.is_authenticated() {
             self.last_lasting = Some(self.order.next_number());
             self.client.named(|named| {
@@ -296,7 +298,8 @@ impl Session {
         }
     }
 
-    /// Goes by what the user may do now. A connection that has changed its own user ends here as others do by the change.
+    /// Reloads the connection's user if the users have changed. A connection that deleted or restricted its own user is
+    /// closed here, under the same rules by which the change closes other connections.
     fn follow_users(&mut self) {
         let users = &self.shared.users;
         let generation = users.generation();
@@ -320,7 +323,8 @@ impl Session {
         if command.is_some_and(|spec| matches!(spec.name, "EXEC" | "DISCARD"))
             && !mutant!(self.shared.io, denied_exec_keeps_queue)
         {
-            // The client takes the transaction for ended. Its next append would be queued and never stored.
+            // The client considers the transaction ended. If it stayed open, the next append would be queued and never
+            // stored.
             self.state.multi = None;
         } else if let Some(multi) = &mut self.state.multi {
             multi.spoil(Refusal::Discarded);
@@ -350,7 +354,8 @@ impl Session {
         }
     }
 
-    /// Starts the request that waits once it is its turn, if its user still may; true if it waits no more.
+    /// Starts the waiting request once it is admitted, or rejects it if its user has lost the permission. Returns
+    /// whether either happened.
     fn start_waiting(&mut self, now: Mono) -> bool {
         let order = &self.order;
         let Some(waiting) = self.waiting.take_if(|it| order.admits(it.target.touches())) else {
@@ -369,7 +374,7 @@ impl Session {
         true
     }
 
-    /// Starts a request that may be in work beside those before it.
+    /// Starts a request that does not conflict with those in flight.
     fn start(&mut self, command: AnyCommand, target: Target, now: Mono) {
         if let Some(auth) = login_of(&command)
             && let Some(hashed) = self.shared.users.prepare(&self.client, auth)
@@ -409,7 +414,8 @@ impl Session {
             self.client.set_subscriptions(self.subscriptions.counts());
         }
         self.is_alone |= matches!(work, Work::Alone { .. });
-        // HELLO answers in the version it switched to; CLIENT REPLY is itself answered as it says.
+        // The reply to `HELLO` uses the new protocol version, and the reply to `CLIENT REPLY` follows the new reply
+        // mode.
         let is_muted = if self.state.replies == replies_before && !sets_replies {
             before.is_muted
         } else {
@@ -422,7 +428,7 @@ impl Session {
         self.order.push(Ticket { dialect, is_muted, ..before }, work);
     }
 
-    /// Drives requests in work and writes replies that are due; true if anything moved.
+    /// Polls the in-flight requests and writes the replies that are ready. Returns whether any progress was made.
     pub(crate) fn poll(&mut self, context: &mut Context<'_>, out: &mut Outgoing) -> bool {
         let has_taken = self.take_long(context);
         self.order.poll_reads(context);
@@ -440,7 +446,7 @@ impl Session {
         self.start_waiting(now) || has_replied || has_taken
     }
 
-    /// Writes `first` and the replies that are due behind it, as far as there is room.
+    /// Writes `first` and the finished replies that follow it, until the output buffer is full.
     fn deliver(
         &mut self,
         first: (Ticket, Reply),
@@ -465,7 +471,8 @@ impl Session {
             }
             let is_lost =
                 mutant!(self.shared.io, refusal_lost) && matches!(reply, Reply::Failed(..));
-            // As in Redis, the confirmations of SUBSCRIBE and UNSUBSCRIBE count as frames.
+            // As in Redis, the confirmations of `SUBSCRIBE` and `UNSUBSCRIBE` count as push frames, so they are never
+            // suppressed.
             if (!is_muted || matches!(reply, Reply::Joined(..))) && !is_lost {
                 reply.write(replies.to(dialect));
             }
@@ -498,7 +505,7 @@ impl Session {
         }
     }
 
-    /// Counts a request; one that waits for EXEC is counted with it.
+    /// Records a request in the metrics. Queued commands are recorded when their `EXEC` finishes.
     fn tally(&self, tally: &mut Tally, outcome: Outcome, reply: &Reply) {
         match reply {
             Reply::Queued => return,
@@ -543,7 +550,7 @@ impl Session {
         }
     }
 
-    /// Lets the frames of a subscription begin, behind the reply with its id.
+    /// Starts the task of a subscription. Its frames follow the reply that contains its id.
     fn subscribe(&mut self, prepared: Prepared, out: &Outgoing) {
         let Prepared { id, sources, search, window, form } = prepared;
         let lane = Arc::clone(self.subscriptions.lane());
@@ -551,7 +558,7 @@ impl Session {
         sender.leaves_no_waker = mutant_flag!(self.shared.io, end_wakes_nobody);
         let subscription = Arc::new(Subscription::new(id, form, window, lane, sender));
         if self.is_closing {
-            subscription.ends.cancel(); // the server began to stop while this was being made
+            subscription.ends.cancel(); // shutdown began while the subscription was being created
         }
         self.subscriptions.enter(Arc::clone(&subscription));
         if subscription.form.channel().is_some() {
@@ -613,7 +620,7 @@ fn may_block(command: &AnyCommand) -> bool {
     }
 }
 
-/// The stream that a command is about, if it is about one.
+/// Returns the stream that a command accesses, if any, for the slow log.
 fn stream_of(command: &AnyCommand) -> Option<&StreamId> {
     if let AnyCommand::EScanFields(it) = command {
         return Some(&it.scan.stream_id);

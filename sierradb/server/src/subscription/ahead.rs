@@ -8,25 +8,25 @@ use sierradb::{ReadError, Source, Subject};
 use crate::store::Store;
 use crate::subscription::read::read_on;
 
-/// A source that ends before its position.
+/// A source whose requested position is beyond its end.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Ahead {
-    /// Its stream id, or the number of its partition.
+    /// The stream id or the partition number.
     pub(crate) name: Bytes,
-    /// The version or sequence that comes next there.
+    /// The version or sequence that the source's next event will get.
     pub(crate) end: u64,
-    /// The one that is waited for.
+    /// The position that the client requested.
     pub(crate) next: u64,
 }
 
 impl Ahead {
-    /// As replies and frames have it.
+    /// Returns the `(name, end)` pairs that replies and frames report.
     pub(crate) fn told(ahead: &[Self]) -> impl ExactSizeIterator<Item = (Bytes, u64)> {
         ahead.iter().map(|it| (it.name.clone(), it.end))
     }
 }
 
-/// The name by which `FROM MAP` knows a source.
+/// Returns the name that identifies a source in `FROM MAP`.
 pub(crate) fn name(source: &Source) -> Bytes {
     match &source.subject {
         Subject::Stream(stream_id) => stream_id.to_bytes(),
@@ -34,7 +34,7 @@ pub(crate) fn name(source: &Source) -> Bytes {
     }
 }
 
-/// Those of `sources` that end before their position. Where nobody can say, nothing is told.
+/// Returns the sources whose position is beyond their end. Sources whose lookup fails are omitted.
 pub(crate) async fn find<'a>(
     database: &Store,
     sources: impl Iterator<Item = &'a Source>,
@@ -46,7 +46,7 @@ pub(crate) async fn find<'a>(
 
 async fn look_at(database: &Store, source: &Source) -> Result<Option<Ahead>, ReadError> {
     let (partition, next) = (source.partition, source.next);
-    // Nearly always this node has heard of the event before: then nobody else is asked.
+    // This node nearly always knows the preceding event, which avoids asking another node.
     let here = match &source.subject {
         Subject::Stream(id) => after(database.local().stream_version(partition, id).await),
         Subject::Partition => Ok(database.watch_all().watermark(partition)),
@@ -62,7 +62,7 @@ async fn look_at(database: &Store, source: &Source) -> Result<Option<Ahead>, Rea
     if end >= next {
         return Ok(None);
     }
-    // It may end there because the disk is damaged: a read at that place says so, here and to who goes on from it.
+    // The source may end early because of corruption. Then this read fails, as will the client's read at that position.
     read_on(database, source, 1, 1).await?;
     Ok(Some(Ahead { name: name(source), end, next }))
 }

@@ -15,36 +15,36 @@ use crate::limits::SUBSCRIPTION_READERS;
 use crate::pubsub::Form;
 use crate::subscription::window::Window;
 
-/// What all subscriptions of one connection share.
+/// The state that all subscriptions of one connection share.
 #[derive(Debug)]
 pub(crate) struct Lane {
-    /// How frames are written.
+    /// The RESP dialect of push frames.
     dialect: Mutex<Dialect>,
-    /// Places for those that hold a batch of events in memory.
+    /// Limits how many subscriptions hold a batch of events in memory at once.
     pub(crate) readers: Semaphore,
-    /// The connection's task, if it waits for the last of them to end.
+    /// Wakes the connection task while it waits for the subscriptions to end.
     closing: AtomicWaker,
     /// Cancelled to end the connection.
     pub(crate) kill: Shutdown,
 }
 
-/// One subscription.
+/// The state of one subscription, shared by its connection and its task.
 #[derive(Debug)]
 pub(crate) struct Subscription {
     pub(crate) id: Uuid,
-    /// How its events are shown.
+    /// The format in which events are delivered.
     pub(crate) form: Form,
     pub(crate) lane: Arc<Lane>,
-    /// Its way into the connection.
+    /// Queues frames on the connection.
     pub(crate) sender: PushSender,
-    /// Cancelled when the server ends it: an `end` frame follows.
+    /// Cancelled when the server ends the subscription. An `end` frame follows.
     pub(crate) ends: Shutdown,
     window: Mutex<Window>,
-    /// Told after each acknowledgement.
+    /// Notified after each acknowledgement.
     pub(crate) acknowledged: Notify,
-    /// Events whose frames are on their way: what a last frame calls the next cursor.
+    /// The number of events queued for sending so far. A final frame reports it as the next cursor.
     queued: AtomicU64,
-    /// Its last frame is queued.
+    /// Whether the subscription has ended and will queue no more frames.
     is_over: AtomicBool,
 }
 
@@ -58,12 +58,12 @@ impl Lane {
         }
     }
 
-    /// How frames are written.
+    /// Returns the RESP dialect of push frames.
     pub(crate) fn dialect(&self) -> Dialect {
         *lock(&self.dialect)
     }
 
-    /// Has the task of `context` woken whenever a subscription ended.
+    /// Registers the task of `context` to be woken when a subscription ends.
     pub(crate) fn wake_at_end(&self, context: &Context<'_>) {
         self.closing.register(context.waker());
     }
@@ -95,12 +95,12 @@ impl Subscription {
         }
     }
 
-    /// Whether it ended by itself.
+    /// Whether the subscription has ended.
     pub(crate) fn is_over(&self) -> bool {
         self.is_over.load(Ordering::Acquire)
     }
 
-    /// It ended: the client has been, or need not be, told.
+    /// Marks the subscription as ended. Its final frame, if it needs one, must already be queued.
     pub(crate) fn set_over(&self) {
         self.is_over.store(true, Ordering::Release);
         self.lane.closing.wake();
@@ -111,17 +111,17 @@ impl Subscription {
         lock(&self.window).room()
     }
 
-    /// Takes the next cursor; there must be room. From here on it may be acknowledged.
+    /// Allocates the next cursor, which the client may then acknowledge. The window must have room.
     pub(crate) fn take_cursor(&self) -> u64 {
         lock(&self.window).send()
     }
 
-    /// The frame of this cursor is on its way.
+    /// Records that the frame with this cursor is queued.
     pub(crate) fn queued(&self, cursor: u64) {
         self.queued.store(cursor + 1, Ordering::Release);
     }
 
-    /// The cursor of the first event whose frame is not on its way.
+    /// Returns the cursor of the first event that is not queued yet.
     pub(crate) fn next_cursor(&self) -> u64 {
         self.queued.load(Ordering::Acquire)
     }
@@ -141,7 +141,8 @@ impl Subscription {
     }
 }
 
-/// What is under these locks is changed in one step, so a panic elsewhere leaves nothing half done.
+/// Locks `mutex`, ignoring poisoning. The guarded values change in a single step, so a panic cannot leave them
+/// inconsistent.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -154,7 +154,7 @@ async fn measure_one(shared: &Shared, tracked: &Tracked) -> Result<Lag, ReadErro
     let (store, feed) = (&shared.database, shared.database.watch_all());
     let (mut unsent_events, mut worst) = (0, (0, None));
     for source in &sources {
-        tokio::task::consume_budget().await; // all of it may be in memory, and clients wait
+        tokio::task::consume_budget().await; // cached lookups never yield, which would starve clients
         let end = match &source.subject {
             Subject::Partition => feed.watermark(source.partition),
             Subject::Stream(stream) => {
@@ -201,7 +201,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stalled_consumer_takes_bounded_memory_and_never_looks_younger() {
+    fn lag_tracking_uses_bounded_memory_and_never_underestimates_age() {
         let mut batches = SentBatches::default();
         for cursor in 0..1_000 {
             batches.push(SentBatch { next_cursor: cursor + 1, oldest_timestamp_ns: cursor }, 10);

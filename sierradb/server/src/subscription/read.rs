@@ -13,7 +13,7 @@ use crate::store::Store;
 /// The result of one read of a source, with or without a filter.
 pub(crate) struct Found {
     pub(crate) events: Vec<EventRecord>,
-    /// The position after the read. With a filter it can be far behind the last event.
+    /// The position after the read. With a filter it can be far past the last returned event.
     pub(crate) next: u64,
     pub(crate) has_more: bool,
     /// The trimmed events between the old position and `next`.
@@ -86,7 +86,7 @@ pub(crate) async fn search_partition(
     Ok(matches)
 }
 
-/// The next events of a source, up to the watermark known here.
+/// Reads the next events of a source, up to the watermark that this node knows.
 pub(crate) async fn read_on(
     database: &Store,
     source: &Source,

@@ -12,17 +12,17 @@ use uuid::Uuid;
 use crate::pubsub::Form;
 use crate::subscription::handle::{Lane, Subscription};
 
-/// By id; those that ended by themselves are forgotten when next asked.
+/// The subscriptions of one connection, keyed by id. Ended ones are removed lazily when they are counted.
 #[derive(Debug)]
 pub(crate) struct Subscriptions {
     by_id: BTreeMap<Uuid, Arc<Subscription>>,
     lane: Arc<Lane>,
 }
 
-/// How many there are of each form.
+/// The number of subscriptions of each form.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Counts {
-    /// ESUB and EPSUB.
+    /// Subscriptions created by `ESUB` and `EPSUB`.
     pub(crate) events: usize,
     /// Channels of SUBSCRIBE.
     pub(crate) channels: usize,
@@ -31,40 +31,40 @@ pub(crate) struct Counts {
 }
 
 impl Counts {
-    /// Those of pub/sub.
+    /// Returns the number of channel and pattern subscriptions.
     pub(crate) fn pub_sub(self) -> usize {
         self.channels + self.patterns
     }
 
-    /// All of them.
+    /// Returns the number of subscriptions of all forms.
     pub(crate) fn total(self) -> usize {
         self.events + self.pub_sub()
     }
 }
 
 impl Subscriptions {
-    /// None yet. Whoever cancels `kill` ends their connection.
+    /// Creates an empty registry. Cancelling `kill` closes the connection.
     pub(crate) fn new(dialect: Dialect, kill: Shutdown) -> Self {
         Self { by_id: BTreeMap::new(), lane: Arc::new(Lane::new(dialect, kill)) }
     }
 
-    /// What they share.
+    /// Returns the state that the subscriptions share.
     pub(crate) fn lane(&self) -> &Arc<Lane> {
         &self.lane
     }
 
-    /// How many there are.
+    /// Removes ended subscriptions, and returns the number that remain.
     pub(crate) fn count(&mut self) -> usize {
         self.by_id.retain(|_, subscription| !subscription.is_over());
         self.by_id.len()
     }
 
-    /// Whether one has not ended yet.
+    /// Whether any subscription is still active.
     pub(crate) fn has_open(&self) -> bool {
         self.by_id.values().any(|subscription| !subscription.is_over())
     }
 
-    /// How many there are of each form.
+    /// Counts the active subscriptions of each form.
     pub(crate) fn counts(&mut self) -> Counts {
         let mut counts = Counts::default();
         if self.count() > 0 {
@@ -79,19 +79,19 @@ impl Subscriptions {
         counts
     }
 
-    /// Enters one.
+    /// Registers a subscription.
     pub(crate) fn enter(&mut self, subscription: Arc<Subscription>) {
         self.by_id.insert(subscription.id, subscription);
     }
 
-    /// EACK.
+    /// Applies an `EACK` to the subscription `id`.
     pub(crate) fn acknowledge(&self, id: Uuid, cursor: u64) -> Result<(), Refusal> {
         let subscription = self.by_id.get(&id).filter(|subscription| !subscription.is_over());
         let subscription = subscription.ok_or(Refusal::NoSuchSubscription)?;
         subscription.acknowledge(cursor)
     }
 
-    /// Ends one without a frame, and forgets its waiting ones.
+    /// Ends a subscription without a final frame, and discards its queued frames.
     pub(crate) fn end(&mut self, id: Uuid) -> Result<(), Refusal> {
         let subscription = self.by_id.remove(&id).filter(|subscription| !subscription.is_over());
         let subscription = subscription.ok_or(Refusal::NoSuchSubscription)?;
@@ -104,7 +104,7 @@ impl Subscriptions {
         self.find(form).is_some()
     }
 
-    /// Channels, or globs if `form` is one.
+    /// Returns the subscribed patterns if `form` is a pattern, and otherwise the subscribed channels.
     pub(crate) fn names_like(&mut self, form: &Form) -> Vec<Bytes> {
         let alike = self.by_id.values().filter(|subscription| is_like(&subscription.form, form));
         alike.filter_map(|subscription| subscription.form.channel().cloned()).collect()
@@ -127,12 +127,12 @@ impl Subscriptions {
         self.by_id.values().find(is_it)
     }
 
-    /// Ends all without a frame.
+    /// Ends all subscriptions without a final frame.
     pub(crate) fn end_all(&mut self) {
         std::mem::take(&mut self.by_id).values().for_each(discard);
     }
 
-    /// Has all of them end with an `end` frame behind what waits.
+    /// Tells all subscriptions to end. Each sends an `end` frame after its queued frames.
     pub(crate) fn announce_end(&self) {
         self.by_id.values().for_each(|subscription| subscription.ends.cancel());
     }
@@ -142,7 +142,7 @@ fn is_like(one: &Form, other: &Form) -> bool {
     std::mem::discriminant(one) == std::mem::discriminant(other)
 }
 
-/// Its task notices that nobody takes its frames, wherever it waits.
+/// Ends a subscription silently, waking its task wherever it is waiting.
 fn discard(subscription: &Arc<Subscription>) {
     subscription.set_over();
     subscription.sender.close();

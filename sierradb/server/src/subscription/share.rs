@@ -1,9 +1,9 @@
 //! Decides how much memory a subscription may use for its next batch.
 //!
-//! Usually a whole batch. Where the memory for output is short, or its connection has much waiting already, what was read is let
-//! go of. The subscription then waits until its client has read everything, and goes on with what every connection may have;
-//! only an event larger than that waits for memory of its own. So clients that do not read hold little, and those that do
-//! are held up by nobody.
+//! A subscription normally reads a full batch. If output memory is scarce, or its connection already has a large
+//! backlog, the batch is dropped. The subscription then waits until its client has read everything, and continues
+//! within the allowance that every connection has. Only an event larger than that allowance waits for a lease. So
+//! clients that do not read hold little memory, and do not delay those that do.
 
 use std::sync::Arc;
 
@@ -16,28 +16,28 @@ use crate::limits::{SUBSCRIPTION_BATCH_BYTES, SUBSCRIPTION_BATCH_EVENTS};
 use crate::shared::Shared;
 use crate::subscription::handle::Subscription;
 
-/// What the next batch may take.
+/// The memory that the next batch may use.
 #[derive(Debug)]
 pub(super) enum Share {
-    /// As much as there is.
+    /// A full batch, as far as free memory allows.
     Usual,
-    /// What every connection may have, once its client has read what was sent.
+    /// Only the per-connection allowance, after the client has read all pending output.
     Little,
-    /// One event of so many bytes, once there is room for it.
+    /// A single event of this size, which must wait for a lease.
     Event(usize),
-    /// The same, and there is.
+    /// A single event whose lease has been granted.
     Leased(Arc<OutputLease>),
 }
 
-/// Beside its data, an event takes about so much while it waits.
+/// The approximate overhead of a queued event, in addition to its data.
 const FRAME_BYTES: usize = 512;
 
-/// Events that fit into what every connection may have, if they are small.
+/// The number of small events that fit in the per-connection allowance.
 const LITTLE_EVENTS: usize = 4;
 const _: () = assert!(LITTLE_EVENTS * FRAME_BYTES + OWN_OUTPUT_BYTES / 4 <= OWN_OUTPUT_BYTES);
 
 impl Share {
-    /// Waits for what it takes. Nothing may be held meanwhile that others need.
+    /// Waits until the share is available. The caller must not hold resources that other subscriptions need.
     pub(super) async fn wait(
         self,
         shared: &Shared,
@@ -49,7 +49,7 @@ impl Share {
         }
         match self {
             Self::Event(bytes) => tokio::select! {
-                biased; // the end first: nobody waits for what nobody reads
+                biased; // a closed subscription must not wait for a lease
                 () = subscription.sender.closed() => Err(PushClosed),
                 lease = shared.output.take(bytes) => Ok(Self::Leased(Arc::new(lease))),
             },
@@ -57,11 +57,12 @@ impl Share {
         }
     }
 
-    /// How many events to read, and how many bytes of them; the first one comes however large it is.
+    /// Returns the event and byte limits of the next read. The first event is read regardless of its size.
     pub(super) fn batch(&self, output: &OutputBudget) -> (usize, usize) {
         match self {
             Self::Usual if !output.is_short() => {
-                // No more than there is memory for: else all of it would be read again for each few events.
+                // Read only as much as fits in free memory. A larger batch would be dropped and reread for every few
+                // events sent.
                 let half = output.open_bytes() / 2;
                 (
                     (half / FRAME_BYTES).clamp(1, SUBSCRIPTION_BATCH_EVENTS),
@@ -73,7 +74,8 @@ impl Share {
         }
     }
 
-    /// Memory for `events`, or what to wait for.
+    /// Leases memory for `events` unless they fit in the per-connection allowance. On failure, returns the share to
+    /// wait for.
     pub(super) fn lease(
         &self,
         shared: &Shared,
@@ -87,7 +89,8 @@ impl Share {
             return Ok(Some(Arc::clone(lease)));
         }
         let waiting = subscription.sender.waiting_bytes();
-        // After a wait there was nothing else: what others of this connection have sent since is as little.
+        // `Little` has waited for the output to drain, so ignore the small amount that other subscriptions have queued
+        // since.
         let others = if matches!(self, Self::Little) { 0 } else { waiting };
         if others + bytes <= OWN_OUTPUT_BYTES {
             return Ok(None);

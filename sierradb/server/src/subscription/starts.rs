@@ -11,7 +11,7 @@ use uuid::Uuid;
 use crate::errors;
 use crate::store::Store;
 
-/// Sources of an ESUB. What starts at the latest event starts strictly behind the stream's last one now.
+/// Resolves the sources of an `ESUB`. A stream without a start position starts after its current last event.
 pub(crate) async fn streams(io: &Io, database: &Store, command: &ESub) -> Result<Sources, Refusal> {
     let mut sources = Vec::with_capacity(command.sources.len());
     for (source, start) in command.starts() {
@@ -34,7 +34,7 @@ pub(crate) async fn streams(io: &Io, database: &Store, command: &ESub) -> Result
     Ok(Sources::new(sources))
 }
 
-/// Sources of an EPSUB. What starts at the latest event starts at the watermark of now.
+/// Resolves the sources of an `EPSUB`. A partition without a start position starts at its current watermark.
 pub(crate) async fn partitions(database: &Store, command: &EPSub) -> Result<Sources, Refusal> {
     let mut sources = Vec::new();
     for (partition, start) in command.starts(database.partition_count())? {

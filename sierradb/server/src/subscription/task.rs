@@ -25,7 +25,8 @@ use crate::subscription::lag::Position;
 use crate::subscription::read::{Found, find_on, read_on, wait_for_events};
 use crate::subscription::share::Share;
 
-/// Runs until the subscription ended or cannot go on. `count` is how many its connection has with it.
+/// Runs a subscription until it ends or fails. `count` is the number of subscriptions on its connection, including this
+/// one.
 pub(crate) async fn follow(
     shared: Arc<Shared>,
     subscription: Arc<Subscription>,
@@ -48,7 +49,7 @@ async fn follow_to_the_end(
     count: u64,
 ) {
     let ended = tokio::select! {
-        biased; // the end first: what is read after it has nobody to go to
+        biased; // check for cancellation first, to avoid a useless read
         () = subscription.ends.cancelled() => Ended::ByServer(Refusal::ShuttingDown),
         ended = run(shared, subscription, (&mut sources, search), position, count) => ended,
     };
@@ -71,8 +72,10 @@ async fn follow_to_the_end(
     subscription.set_over();
 }
 
-/// Pub/sub has no frame for the end of a channel: libraries take an `unsubscribe` that they did not ask for to be over and
-/// done with, or for the reply of another request. All of them know what to do when their connection closes.
+/// Ends a pub/sub subscription, and closes the connection if it failed.
+///
+/// Pub/sub has no frame for the end of a channel. Client libraries treat an unsolicited `unsubscribe` as final, or as
+/// the reply to another request, but all of them handle a closed connection.
 async fn end_channel(shared: &Shared, subscription: &Subscription, ended: Ended) {
     if let (Ended::ByServer(_), Some(name)) = (&ended, subscription.form.channel())
         && mutant!(shared.io, unsubscribed_unasked)
@@ -91,20 +94,20 @@ async fn end_channel(shared: &Shared, subscription: &Subscription, ended: Ended)
         return subscription.set_over();
     }
     tokio::select! {
-        biased; // the end first: who has left is not disconnected
+        biased; // do not disconnect a client that has unsubscribed
         () = subscription.ends.cancelled() => {}
         () = shared.io.sleep(BROKEN_CHANNEL_PAUSE) => subscription.lane.kill.cancel(),
     }
     subscription.set_over();
 }
 
-/// How a subscription came to its end.
+/// The reason why a subscription ended.
 enum Ended {
-    /// Nobody reads its frames.
+    /// The connection no longer accepts the subscription's frames.
     Unread,
-    /// By the server, for this reason.
+    /// The server ended the subscription for this reason.
     ByServer(Refusal),
-    /// It cannot go on.
+    /// A read failed with this error.
     Failed(Refusal),
 }
 
@@ -174,14 +177,14 @@ async fn deliver(
             {
                 Ok(batch) => batch,
                 Err(error) => {
-                    turn.failed(error); // who subscribes again gets on with the others
+                    turn.failed(error); // deliver the other sources before reporting the error
                     continue;
                 }
             };
         let lease = match share.lease(shared, subscription, &batch.events) {
             Ok(lease) => lease,
             Err(later) => {
-                share = later; // what was read is let go of, and read again then
+                share = later; // drop the batch, and reread it when there is memory
                 continue;
             }
         };
@@ -233,9 +236,10 @@ async fn deliver(
     }
 }
 
-/// What is read to its end may end there because the log is damaged, and more lies behind it: a read at that place says so.
-/// One of several sources of which nothing was read, since it began at the end, holds up no other: what is damaged takes no
-/// events.
+/// Probes the end of each caught-up source, and fails if corruption hides later events.
+///
+/// With several sources, those that have not advanced are skipped, so that they cannot fail the others. No new events
+/// are missed, because a corrupt log accepts no appends.
 async fn look_for_damage(
     shared: &Shared,
     sources: &Sources,
@@ -255,8 +259,8 @@ async fn look_for_damage(
     Ok(())
 }
 
-/// Tells of sources that begin beyond the next event: nothing comes of them until they have got there. Channels with such
-/// a beginning are refused.
+/// Notifies the client of sources that start beyond their next event, which deliver nothing until they reach that
+/// position. Pub/sub channels with such a start are refused earlier.
 async fn tell_ahead(
     shared: &Shared,
     subscription: &Subscription,
@@ -286,7 +290,7 @@ async fn wait_for_room(shared: &Shared, subscription: &Subscription) -> Result<(
     }
 }
 
-/// Frames have about so many bytes beside the data of their event.
+/// The approximate size of a frame, excluding its event's data.
 const FRAME_OVERHEAD: usize = 512;
 
 fn encode(
@@ -300,7 +304,7 @@ fn encode(
     frame.freeze()
 }
 
-/// Reads on. While nobody knows what is committed, the subscription waits: it has no deadline.
+/// Reads the next batch. Retries indefinitely while the bucket has no leader, because subscriptions have no deadline.
 async fn read(
     shared: &Shared,
     subscription: &Subscription,

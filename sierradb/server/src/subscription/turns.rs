@@ -1,7 +1,7 @@
 //! Schedules the reads of subscriptions so that they do not starve requests.
 //!
-//! Where everything shares one thread, a thousand subscriptions that all have much to catch up with would each read once
-//! before a request is looked at. So only a few of them read per round; between two rounds the thread looks for requests.
+//! On a single thread, a thousand subscriptions that are catching up would each read a batch before the next request is
+//! served. So only a few of them read per round, and the thread serves requests between rounds.
 
 use sierradb_net::WaitCount;
 use tokio::sync::{Notify, Semaphore};
@@ -9,13 +9,13 @@ use tokio::task::yield_now;
 
 use crate::limits::SUBSCRIPTION_READS_PER_ROUND;
 
-/// The rounds of a node.
+/// The node-wide scheduler of subscription reads.
 #[derive(Debug)]
 pub(crate) struct Turns {
-    /// Reads left of this round.
+    /// Permits for the reads that remain in this round.
     left: Semaphore,
     waiting: WaitCount,
-    /// Somebody waits for the next round.
+    /// Notified when a subscription starts waiting for the next round.
     wanted: Notify,
 }
 
@@ -25,7 +25,7 @@ impl Turns {
         Self { left, waiting: WaitCount::default(), wanted: Notify::new() }
     }
 
-    /// Ready when it is the caller's turn to read. Who waits longest comes first.
+    /// Waits for the caller's turn to read. Turns are granted in FIFO order.
     pub(crate) async fn next(&self) {
         if let Ok(turn) = self.left.try_acquire() {
             return turn.forget();
@@ -35,7 +35,7 @@ impl Turns {
         self.left.acquire().await.expect("it is never closed").forget();
     }
 
-    /// Begins rounds for as long as somebody waits for them. Never ends.
+    /// Starts new rounds while any subscription is waiting. Never returns.
     pub(crate) async fn go_round(&self) {
         loop {
             self.wanted.notified().await;
@@ -57,9 +57,9 @@ mod tests {
 
     use super::*;
 
-    /// Others that always have something to do see how many turns there were between two of theirs.
+    /// An always-ready task counts the subscription reads that happen between two of its polls.
     #[test]
-    fn others_have_their_turn_between_few_reads() {
+    fn subscription_reads_do_not_starve_other_tasks() {
         let (turns, read, most) = (Turns::new(), Cell::new(0), Cell::new(0));
         let readers = join_all((0..100).map(|_| async {
             for _ in 0..3 {

@@ -5,7 +5,7 @@
 
 use sierradb_protocol::Refusal;
 
-/// Positions and limit of one subscription.
+/// The flow-control window of one subscription.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Window {
     limit: Option<u64>,
@@ -14,7 +14,7 @@ pub(crate) struct Window {
 }
 
 impl Window {
-    /// Nothing sent; at most `limit` events beyond the acknowledged cursor may be, or any number.
+    /// Creates a window that allows `limit` unacknowledged events, or any number if `limit` is `None`.
     pub(crate) fn new(limit: Option<u64>) -> Self {
         Self { limit, sent_next: 0, acked_next: 0 }
     }
@@ -41,7 +41,8 @@ impl Window {
         cursor
     }
 
-    /// Moves the acknowledged cursor to `cursor`, inclusive. Repeating the last one is fine; refused, nothing changes.
+    /// Acknowledges all events up to and including `cursor`. Repeating the last acknowledgement is allowed, and an
+    /// error leaves the window unchanged.
     pub(crate) fn acknowledge(&mut self, cursor: u64) -> Result<(), Refusal> {
         if cursor >= self.sent_next {
             let last_sent = self.sent_next.checked_sub(1);
@@ -71,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn refusals_have_their_texts_and_change_nothing() {
+    fn invalid_acknowledgements_are_explained_and_leave_the_window_unchanged() {
         let mut window = Window::new(None);
         let text = |result: Result<(), Refusal>| result.unwrap_err().to_string();
         assert_eq!(
@@ -94,7 +95,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]
         #[test]
-        fn never_more_than_the_limit_is_open(limit in 1..5_u64, acks in prop::collection::vec(0..40_u64, 0..40)) {
+        fn unacknowledged_events_never_exceed_the_limit(limit in 1..5_u64, acks in prop::collection::vec(0..40_u64, 0..40)) {
             let mut window = Window::new(Some(limit));
             let (mut sent, mut acked) = (0, None);
             for cursor in acks {

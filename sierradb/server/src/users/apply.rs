@@ -53,13 +53,13 @@ pub(crate) fn share_users(
     }
 }
 
-/// What a change of users affects. During startup, that is nothing.
+/// The context for logging a change of users and closing the affected connections. Empty during startup.
 #[derive(Clone, Default)]
 pub(super) struct Effects {
     shared: Option<Arc<Shared>>,
     /// The connection that asked for the change. It is not closed here, because it must get its reply first.
     own: Option<u64>,
-    /// The user of that connection.
+    /// The name of the user who requested the change.
     by: Option<String>,
 }
 

@@ -11,18 +11,18 @@ use crate::clients::Client;
 use crate::limits::{DENIALS_GROUPED_MS, DENIALS_KEPT};
 use crate::metrics::Counter;
 
-/// The newest refusals.
+/// The most recent denials, and counters of all denials.
 #[derive(Debug, Default)]
 pub(crate) struct Denials {
-    /// For lack of a command, since the server started.
+    /// Requests denied for a missing command permission since startup.
     pub(crate) commands: Counter,
-    /// For lack of a stream.
+    /// Requests denied for a missing stream permission since startup.
     pub(crate) streams: Counter,
     /// The number of the next entry, and the entries, newest first.
     log: Mutex<(u64, VecDeque<Denial>)>,
 }
 
-/// Refusals that are alike.
+/// An `ACL LOG` entry, which groups similar denials.
 #[derive(Debug, Clone)]
 pub(crate) struct Denial {
     pub(crate) id: u64,
@@ -33,13 +33,13 @@ pub(crate) struct Denial {
     pub(crate) context: &'static str,
     pub(crate) object: Object,
     pub(crate) user: String,
-    /// The connection of the last one, as `CLIENT LIST` shows it.
+    /// The connection of the latest denial, as `CLIENT LIST` shows it.
     pub(crate) client: String,
-    /// Of the first and the last, in ms since 1970.
+    /// The times of the first and the latest denial, in milliseconds since the Unix epoch.
     pub(crate) times_ms: (u64, u64),
 }
 
-/// What was refused.
+/// The command or stream to which access was denied.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Object {
     Command(String),
@@ -53,7 +53,7 @@ impl Denials {
         self.note(io, client, what, Quoted::new(user).as_str());
     }
 
-    /// Notes the refusal of `command`, if it is for lack of a right.
+    /// Records the refusal of `command` if it is due to a missing permission.
     pub(crate) fn request(&self, io: &Io, client: &Client, command: &Spec, refusal: &Refusal) {
         let (counter, what, user) = match refusal {
             Refusal::CommandDenied { user, command } => {
@@ -74,7 +74,7 @@ impl Denials {
         self.note(io, client, what, user);
     }
 
-    /// The newest `count`, newest first.
+    /// Returns up to `count` entries, newest first.
     pub(crate) fn newest(&self, count: usize) -> Vec<Denial> {
         self.lock().1.iter().take(count).cloned().collect()
     }

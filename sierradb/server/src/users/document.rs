@@ -20,7 +20,7 @@ const HEAD: &str = "# The users of SierraDB. After you have edited this file, se
 /// The comment that marks the user after it as a copy.
 const COPIED: &str = "# The next user was copied from another node. A user with the same name in auth.users replaces it.";
 
-/// The room that a file keeps for a stamp.
+/// Bytes of the file size limit that are reserved for the `Stamp` line.
 const STAMP_BYTES: usize = 256;
 
 /// Users by name.
@@ -114,7 +114,7 @@ impl Document {
         self.lines.iter().filter(|line| line.is_copied).filter_map(|line| line.user.as_ref())
     }
 
-    /// The lines of all other users.
+    /// Returns the lines of all users except those that `copies` returns.
     pub(super) fn own_lines(&self) -> Lines {
         let own =
             self.lines.iter().filter(|line| !line.is_copied).filter_map(|it| it.user.as_ref());
@@ -130,7 +130,7 @@ impl Document {
         self.stamp.map(|stamp| stamp.position)
     }
 
-    /// Whether it is a copy of the shared users that nobody has edited.
+    /// Whether the document is an unedited copy of the shared users.
     pub(super) fn is_exact_copy(&self) -> bool {
         self.stamp.is_some_and(|stamp| stamp.digest == self.digest())
     }
@@ -173,7 +173,7 @@ impl Document {
         self.put_line(Line::of(user));
     }
 
-    /// The same for a user that nobody has defined on this node.
+    /// Like `put`, but marks the user as copied from another node.
     pub(super) fn put_copy(&mut self, user: User) {
         self.put_line(Line { is_copied: true, ..Line::of(user) });
     }

@@ -7,7 +7,7 @@ use sierradb_protocol::Refusal;
 
 use crate::limits::{MAX_USERS, MAX_USERS_FILE_BYTES};
 
-/// Why users cannot be read, or not changed.
+/// An error while reading or changing users.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 #[expect(missing_docs, reason = "each message names its fields")]
@@ -57,7 +57,7 @@ impl UsersError {
 /// Why a change of users was not acknowledged.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ChangeError {
-    /// Nothing has changed.
+    /// The change was rejected, and the users are unchanged.
     #[error(transparent)]
     Users(#[from] UsersError),
     /// The log could not be read or written.

@@ -15,7 +15,7 @@ use crate::limits::{
     USERS_LOCK_TIMEOUT,
 };
 
-/// The text of a file.
+/// Reads a users file as UTF-8 text.
 pub(super) async fn read(io: &Io, path: &Path) -> Result<String, UsersError> {
     let file = io.disk().open(path, OpenOptions::READ).await?;
     let len = usize::try_from(file.len().await?).ok().filter(|len| *len <= MAX_USERS_FILE_BYTES);
@@ -25,7 +25,7 @@ pub(super) async fn read(io: &Io, path: &Path) -> Result<String, UsersError> {
     text.map(str::to_owned).ok_or_else(|| UsersError::NotText { path: path.to_owned() })
 }
 
-/// The same; `None` if the file does not exist.
+/// Like `read`, but returns `None` if the file does not exist.
 pub(super) async fn read_if_present(io: &Io, path: &Path) -> Result<Option<String>, UsersError> {
     match read(io, path).await {
         Err(UsersError::Disk(error)) if error.kind == DiskErrorKind::NotFound => Ok(None),
@@ -33,7 +33,7 @@ pub(super) async fn read_if_present(io: &Io, path: &Path) -> Result<Option<Strin
     }
 }
 
-/// The file that `path` leads to. It need not exist.
+/// Follows symbolic links from `path`, and returns the final target, which need not exist.
 pub(super) async fn follow_links(io: &Io, path: &Path) -> Result<PathBuf, UsersError> {
     let mut target = path.to_owned();
     for _ in 0..MAX_LINKS {

@@ -18,10 +18,10 @@ use crate::shared::Shared;
 use crate::store::Store;
 use crate::{compute, node_key};
 
-/// Marks the database as new if no server has used its directory yet. To be called before the node key is created.
+/// Marks the database as new if no server has used its directory yet. Call this before the node key is created.
 ///
 /// # Errors
-/// If the disk fails.
+/// Fails on a disk error.
 pub(crate) async fn mark_if_new(
     io: &Io,
     dir: &Path,
@@ -43,15 +43,16 @@ pub(crate) async fn mark_if_new(
 /// Whether [`mark_if_new`] has marked the database, and it has not begun to share its users.
 ///
 /// # Errors
-/// If the disk fails.
+/// Fails on a disk error.
 pub(crate) async fn is_new(io: &Io, dir: &Path) -> Result<bool, UsersError> {
     Ok(marker::NEW.exists(io, dir).await?)
 }
 
-/// Returns once this node has the users with which it may serve clients. A node that has no copy waits for the log.
+/// Waits until this node has the users that it needs to serve clients. A node without a local copy waits for the log.
 ///
 /// # Errors
-/// If a server without peers has no users file and cannot read its users from the log, or if the node is excluded meanwhile.
+/// Fails if a server without peers has no users file and cannot read its users from the log, or if the node is excluded
+/// from its cluster while it waits.
 pub(crate) async fn settle(users: &Arc<Users>, store: &Store) -> Result<(), StartError> {
     let (io, dir) = (&users.sources.io, &users.sources.dir);
     let sharing = Sharing { users, store, effects: &Effects::default() };
@@ -78,7 +79,7 @@ pub(crate) async fn settle(users: &Arc<Users>, store: &Store) -> Result<(), Star
         wait_for_users(sharing, is_newcomer).await
     };
     tokio::select! {
-        biased; // the error first
+        biased; // errors take priority
         () = node.outrun() => Err(JoinError::Outrun { dir: dir.clone(), node: node.id().0 - 1 }.into()),
         () = node.removed() => Err(JoinError::Removed { dir: dir.clone(), node: node.id().0 - 1 }.into()),
         settled = wait => settled,

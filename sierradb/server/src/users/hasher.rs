@@ -65,7 +65,7 @@ enum Next {
 }
 
 impl Hasher {
-    /// Returns once the user knows whether the password is right.
+    /// Queues a login, and waits until its password has been verified. The result is cached in the `User`.
     pub(super) async fn check(self: Arc<Self>, io: Io, login: Login) {
         let (done, wait) = oneshot::channel();
         let had_thread = {
@@ -83,7 +83,7 @@ impl Hasher {
     async fn work(self: Arc<Self>, io: Io) {
         loop {
             if self.lock().has_just_failed(io.clock().now()) {
-                // A connection that sends its login and closes gets the time to be seen as closed.
+                // Pause, so that a client that disconnects right after sending its login is detected as closed.
                 let is_held = mutant!(io, right_login_waits);
                 io.sleep(if is_held { CLOSED_LOGIN_PAUSE } else { LOGIN_GRACE }).await;
             }
@@ -132,7 +132,7 @@ impl Queue {
     fn rank(&self, login: &Login) -> Rank {
         let mut rank = Rank { is_closed: login.client.has_closed(), ..Rank::default() };
         if rank.is_closed {
-            return rank; // these are ranked again and again while they wait
+            return rank; // skip the counting, because closed logins are re-ranked often
         }
         for failure in &self.failures {
             rank.address_failures += usize::from(failure.address == login.client.addr.ip());
@@ -156,7 +156,7 @@ impl Queue {
     }
 }
 
-/// The lowest rank goes first. The fields count in their order.
+/// The priority of a waiting login. The lowest goes first, and fields are compared in declaration order.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
     is_closed: bool,
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn a_login_passes_wrong_ones_before_and_after_it() {
+    fn login_overtakes_a_burst_of_wrong_passwords() {
         let (mut scene, ann, bob) = (Scene::default(), user("ann"), user("bob"));
         (0..30).for_each(|nth| drop(scene.push(&ann, 1, &format!("before {nth}"))));
         scene.push(&bob, 1, "other user");
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn closed_connections_wait_after_a_failure_and_those_that_are_gone_cost_nothing() {
+    fn half_closed_logins_wait_after_a_failure_and_dropped_ones_are_not_hashed() {
         let (mut scene, ann) = (Scene::default(), user("ann"));
         (0..60).for_each(|nth| scene.push(&ann, 1, &format!("closed {nth}")).set_closed());
         scene.push(&ann, 1, "open");

@@ -1,7 +1,7 @@
 //! Throttles failed logins with a growing delay, and rate-limits their log lines.
 //!
-//! They are counted for all connections together, so that a new connection brings no new patience. A right password
-//! never waits for that. After a minute without a wrong one the count begins anew.
+//! Failures are counted across all connections, so reconnecting does not reset the delay. A correct password is never
+//! delayed. The count resets after a minute without a failure.
 
 use std::net::SocketAddr;
 use std::sync::{Mutex, PoisonError};
@@ -12,27 +12,27 @@ use sierradb_io::Mono;
 use crate::limits::{LOGIN_CALM, LOGIN_DELAY_FIRST, LOGIN_DELAY_MAX, LOGIN_LOG_INTERVAL};
 use crate::metrics::Counter;
 
-/// What is known of wrong passwords.
+/// The server-wide state for throttling failed logins.
 #[derive(Debug, Default)]
 pub(crate) struct Logins {
-    /// Since the server started.
+    /// Failed logins since startup.
     pub(crate) refused: Counter,
     recent: Mutex<Recent>,
 }
 
 #[derive(Debug, Default)]
 struct Recent {
-    /// Since the last calm minute.
+    /// Failures since the delay was last reset.
     count: u32,
     last: Option<Mono>,
-    /// Not told in the log yet.
+    /// Failures that have not been logged yet.
     untold: u64,
-    /// When it was told last.
+    /// The time of the last log message.
     told: Option<Mono>,
 }
 
 impl Logins {
-    /// Notes a wrong password from `addr`; returns how long its answer waits.
+    /// Records a wrong password from `addr`, and returns how long to delay the reply.
     pub(crate) fn refuse(&self, addr: SocketAddr, now: Mono) -> Duration {
         self.refused.add(1);
         let (delay, untold) = self.note(now);
@@ -46,7 +46,7 @@ impl Logins {
         delay
     }
 
-    /// The delay, and how many wrong passwords a line of the log should tell of.
+    /// Records a failure. Returns the delay, and the number of failures to log now (0 if no message is due).
     fn note(&self, now: Mono) -> (Duration, u64) {
         let mut recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
         if recent.last.is_none_or(|last| now.since(last) >= LOGIN_CALM) {
@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn each_wrong_password_waits_longer_until_nobody_tries_for_a_minute() {
+    fn failed_login_delay_doubles_and_resets_after_a_quiet_minute() {
         let logins = Logins::default();
         let delays: Vec<u128> =
             (0..7).map(|nth| logins.note(at(100_000 + nth)).0.as_millis()).collect();
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn many_wrong_passwords_make_few_lines() {
+    fn failed_login_log_messages_are_rate_limited() {
         let logins = Logins::default();
         let told: Vec<u64> = (0..=60_000).map(|nth| logins.note(at(nth)).1).collect();
         assert_eq!(told.first(), Some(&1));

@@ -4,19 +4,20 @@ use std::path::Path;
 
 use sierradb_io::{DiskError, DiskErrorKind, Io, OpenOptions};
 
-/// One of these files.
+/// The name and explanatory text of a marker file.
 pub(super) struct Marker {
     name: &'static str,
     text: &'static str,
 }
 
-/// The users require a login. A server without users is open, and one that has lost its users would look the same at startup.
+/// Marks that the server requires a login. Without it, a server that has lost its users would look like an
+/// intentionally open one at startup.
 pub(super) const REQUIRED: Marker = Marker {
     name: "users.required",
     text: "This server requires a login. While this file exists, the server refuses to start if losing its users would give everyone access.\n",
 };
 
-/// The database is new, so it shares its users without `ACL SHARE`. It has not begun to do that.
+/// Marks a new database that will share its users without `ACL SHARE`, but has not started to yet.
 pub(super) const NEW: Marker = Marker {
     name: "users.new",
     text: "This database will store its users in its log. Delete this file while the server is stopped to prevent that.\n",

@@ -42,7 +42,7 @@ pub(super) struct Snapshot {
     start: u64,
 }
 
-/// What the stream holds.
+/// The result of reading the `users` note stream.
 pub(super) enum Found {
     /// No replacement was completed. The stream has this many notes.
     Nothing(u64),
@@ -51,7 +51,7 @@ pub(super) enum Found {
     Damaged,
 }
 
-/// The stream, as one node reaches it.
+/// A handle for reading and writing the `users` note stream through this node.
 #[derive(Clone, Copy)]
 pub(super) struct Notes<'a> {
     pub(super) io: &'a Io,

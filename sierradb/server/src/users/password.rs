@@ -1,7 +1,8 @@
-//! Passwords: stored as Argon2id, or as SHA-256 where they come so from Redis.
+//! Passwords, stored as Argon2id hashes, or as SHA-256 hashes if they were imported from Redis.
 //!
-//! Argon2id takes long on purpose. So the SHA-256 of a password stays in memory once it is known, and later logins, right or
-//! wrong, cost next to nothing. Until then the latest wrong guesses are kept too, because clients repeat an old password.
+//! Argon2id is deliberately slow. So once a password has been verified, its SHA-256 is cached in memory, which makes
+//! later logins cheap whether they succeed or fail. Until then the latest wrong guesses are cached too, because clients
+//! keep retrying an old password.
 
 use std::collections::VecDeque;
 use std::fmt::Write;
@@ -17,19 +18,19 @@ type Digest = [u8; 32];
 /// One password of a user.
 #[derive(Clone)]
 pub(super) struct Password {
-    /// As it is stored; `None` for that of the settings, which never is.
+    /// The stored hash, or `None` for `auth.password`, which is never stored.
     hash: Option<String>,
     known: Arc<Mutex<Known>>,
 }
 
-/// What is known of a password without a slow hash.
+/// Cached results that allow checking a password without a slow hash.
 enum Known {
     Is(Digest),
     /// The latest wrong guesses, newest last.
     IsNot(VecDeque<Digest>),
 }
 
-/// What somebody gives as a password.
+/// The SHA-256 of a password that a client has supplied.
 pub(super) struct Guess(Digest);
 
 impl Guess {
@@ -39,19 +40,19 @@ impl Guess {
 }
 
 impl Password {
-    /// `auth.password`.
+    /// Creates the password for the setting `auth.password`.
     pub(super) fn of_settings(text: &str) -> Self {
         Self { hash: None, known: Arc::new(Mutex::new(Known::Is(Guess::of(text.as_bytes()).0))) }
     }
 
-    /// One that is given as it is typed. Takes long.
+    /// Hashes a clear-text password. This is slow.
     pub(super) fn new(io: &Io, text: &[u8]) -> Self {
         let Guess(digest) = Guess::of(text);
         let hash = slow::hash(io, text).unwrap_or_else(|| hex(&digest));
         Self { hash: Some(hash), known: Arc::new(Mutex::new(Known::Is(digest))) }
     }
 
-    /// One that is given as it is stored; `None` if that is no hash that can be used.
+    /// Creates a password from a stored hash. Returns `None` if the hash is invalid or unsupported.
     pub(super) fn of_hash(hash: &str) -> Option<Self> {
         let (hash, known) = match unhex(hash) {
             Some(digest) => (hex(&digest), Known::Is(digest)),
@@ -77,7 +78,7 @@ impl Password {
         (!checked.needs_hash(&guess)).then(|| checked.is(&guess))
     }
 
-    /// Whether it is stored as SHA-256, which can always be compared.
+    /// Whether the password is stored as SHA-256, which can be compared without a slow hash.
     pub(super) fn is_sha256(&self) -> bool {
         self.hash().and_then(unhex).is_some()
     }
@@ -89,12 +90,12 @@ impl Password {
         }
     }
 
-    /// Whether [`Self::is`] cannot tell before [`Self::learn`] has run.
+    /// Whether [`Self::learn`] must run before [`Self::is`] can check this guess.
     pub(super) fn needs_hash(&self, Guess(given): &Guess) -> bool {
         matches!(&*self.known(), Known::IsNot(wrong) if !wrong.contains(given))
     }
 
-    /// Finds out whether it is `text`. Takes long.
+    /// Verifies `text` against the stored hash, and caches the result. This is slow.
     pub(super) fn learn(&self, text: &[u8]) {
         let guess = Guess::of(text);
         if !self.needs_hash(&guess) {
@@ -113,7 +114,7 @@ impl Password {
         }
     }
 
-    /// Compares in a time that does not tell how many bytes agree.
+    /// Compares a guess with the cached digest in constant time.
     pub(super) fn is(&self, Guess(given): &Guess) -> bool {
         let differs = |own: &Digest| own.iter().zip(given).fold(0, |sum, (a, b)| sum | (a ^ b));
         matches!(&*self.known(), Known::Is(own) if differs(own) == 0)
@@ -145,7 +146,7 @@ mod slow {
 
     use crate::limits::{HASH_MAX_KIB, HASH_MAX_PASSES};
 
-    /// With the library's parameters: 19 MiB, two passes.
+    /// Hashes `text` with the default parameters of the `argon2` crate: 19 MiB and two passes.
     pub(super) fn hash(io: &Io, text: &[u8]) -> Option<String> {
         let mut salt = [0; 16];
         io.entropy().fill_secret(&mut salt);
@@ -165,7 +166,7 @@ mod slow {
     }
 }
 
-/// The simulator is built without it, and stores passwords as Redis does.
+/// Stubs for builds without Argon2id, such as the simulator, which store SHA-256 hashes as Redis does.
 #[cfg(not(feature = "argon2"))]
 mod slow {
     pub(super) fn hash(_: &sierradb_io::Io, _: &[u8]) -> Option<String> {

@@ -1,4 +1,4 @@
-//! All users of a server: logins, and changes, one at a time.
+//! The user table of a server. It authenticates logins and serialises changes.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -21,21 +21,21 @@ use crate::compute::on_own_thread;
 use crate::config::Config;
 use crate::limits::MAX_LOGIN_BYTES;
 
-/// The users.
+/// The users of a server, from both the settings and the users file.
 pub(crate) struct Users {
     pub(super) sources: Arc<Sources>,
     pub(super) sharing: State,
     /// The file as it was last read or written. Held while it is changed.
     pub(super) stored: Arc<tokio::sync::Mutex<Document>>,
-    /// All together.
+    /// The merged table of all users in effect.
     current: Mutex<Arc<Table>>,
-    /// Rises after `current` has changed.
+    /// Incremented after each change of `current`.
     generation: AtomicU64,
     hasher: Arc<Hasher>,
 }
 
 impl Users {
-    /// Those of the settings and of the file. This writes nothing.
+    /// Loads the users from the settings and the users file. This writes nothing.
     pub(crate) async fn load(io: &Io, config: &Config) -> Result<Self, UsersError> {
         let sources = Sources::new(io, config)?;
         let (stored, has_file) = sources.read_first().await?;
@@ -62,12 +62,13 @@ impl Users {
         .await;
     }
 
-    /// Another number after each change. To be asked before the users are.
+    /// Returns a counter that increases with each change. Read it before reading the users, so that no change is
+    /// missed.
     pub(crate) fn generation(&self) -> u64 {
         self.generation.load(Ordering::SeqCst)
     }
 
-    /// All of them, by name.
+    /// Returns all users, keyed by name.
     pub(crate) fn all(&self) -> Arc<Table> {
         Arc::clone(&self.current.lock().unwrap_or_else(PoisonError::into_inner))
     }
@@ -87,7 +88,7 @@ impl Users {
         self.sharing.version()
     }
 
-    /// The state of the shared users, as other nodes are told of it.
+    /// Returns the state of the shared users that this node publishes to its peers.
     pub(crate) fn shared(&self) -> SharedUsers {
         self.sharing.summary()
     }
@@ -103,14 +104,14 @@ impl Users {
         self.all().values().filter(is_local).map(|user| user.line() + "\n").collect()
     }
 
-    /// Closes a new cluster node that would otherwise be open. The data directory must exist.
+    /// Makes a new cluster node require a login. The data directory must exist.
     ///
     /// This durably stores the users of another node's [`Self::export`] that this node does not define itself. If
-    /// `default` would still be open, it loses `nopass`: nobody can log in as `default` until `auth.password` is set.
-    /// A user with the same name in `auth.users` later replaces such a copy.
+    /// `default` would still be open, it loses `nopass`: nobody can log in as `default` until `auth.password` is set. A
+    /// user with the same name in `auth.users` later replaces such a copy.
     ///
     /// # Errors
-    /// If `auth.users` makes `default` open, if `lines` cannot be parsed, or if the file cannot be written.
+    /// Fails if `auth.users` makes `default` open, if `lines` cannot be parsed, or if the file cannot be written.
     pub(crate) async fn close_like(self: Arc<Self>, lines: String) -> Result<(), UsersError> {
         self.change(Change::Write(Edit::Adopt(lines)), |_, _| ()).await.map(drop)
     }
@@ -120,12 +121,13 @@ impl Users {
         self.change(Change::Write(Edit::AdoptLimited(lines)), |_, _| ()).await.map(drop)
     }
 
-    /// Who a new connection is; `None` if it must log in.
+    /// Returns the user of a new connection, or `None` if a login is required.
     pub(crate) fn without_login(&self) -> Option<Arc<User>> {
         self.get(DEFAULT_USER.as_bytes()).filter(|user| user.is_open())
     }
 
-    /// What must be done before [`Self::log_in`] can judge this; mostly nothing.
+    /// Returns a future that hashes the password, if that must happen before [`Self::log_in`] can check `auth`. Usually
+    /// returns `None`.
     pub(crate) fn prepare(
         &self,
         client: &Arc<Client>,
@@ -140,7 +142,7 @@ impl Users {
         Some(Arc::clone(&self.hasher).check(self.sources.io.clone(), login))
     }
 
-    /// Who logs in with this.
+    /// Checks the credentials, and returns the authenticated user.
     pub(crate) fn log_in(&self, auth: &Auth) -> Result<Arc<User>, Refusal> {
         if auth.user.is_none() && self.without_login().is_some() {
             return Err(Refusal::NoPasswordConfigured);
@@ -154,7 +156,8 @@ impl Users {
         user.filter(|_| auth.password.len() <= MAX_LOGIN_BYTES)
     }
 
-    /// Carries out a change of the file alone, as [`Self::update`] does, and returns how many users it was asked to remove and did.
+    /// Applies a change to the local file only, through [`Self::update`]. Returns the number of users that it deleted
+    /// on request.
     pub(super) async fn change(
         self: Arc<Self>,
         change: Change,
@@ -163,8 +166,8 @@ impl Users {
         Ok(self.update(Update::Local(change), follow).await?.removed)
     }
 
-    /// Carries out an update, whole or not at all. Durable on return. `follow` is given the users before and after it, whether
-    /// or not anybody still waits.
+    /// Applies an update atomically. Durable on return. `follow` receives the users before and after the update, even
+    /// if the caller has stopped waiting.
     pub(super) async fn update(
         self: Arc<Self>,
         update: Update,

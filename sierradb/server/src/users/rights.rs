@@ -13,13 +13,13 @@ use sierradb_protocol::{Condition, Filter, Quoted, Refusal, Selector, StreamId};
 
 use super::user::{Access, User, plain_head};
 
-/// What channels of streams begin with.
+/// The prefix of stream channel names.
 const STREAM_CHANNEL: &[u8] = b"es:stream:";
 
-/// Whether `user` may ask this.
+/// Checks that `user` may run `command`.
 ///
 /// # Errors
-/// What it lacks.
+/// Fails with a refusal that names the missing permission.
 #[deny(clippy::wildcard_enum_match_arm)]
 pub(crate) fn judge(io: &Io, user: &User, command: &AnyCommand) -> Result<(), Refusal> {
     if user.is_unlimited() {
@@ -194,7 +194,8 @@ fn judge_streams(io: &Io, user: &User, command: &Command) -> Result<(), Refusal>
     }
 }
 
-/// Whether a request uses its user's rights for longer than it takes to answer it at once.
+/// Whether a request keeps relying on its user's permissions after it starts, as subscriptions, blocking reads and
+/// transactions do.
 pub(crate) fn lasts(command: &AnyCommand) -> bool {
     let command = match command {
         AnyCommand::Base(command) => command,

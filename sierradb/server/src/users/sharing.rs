@@ -30,7 +30,7 @@ use crate::errors;
 use crate::limits::{USERS_CHANGE_TIMEOUT, USERS_RETRY_PAUSE_MS};
 use crate::store::Store;
 
-/// A node's part in sharing users.
+/// A node's state for synchronising its users with the log.
 pub(super) struct State {
     /// Held while the log is compared with the file, or either is changed.
     turn: Mutex<()>,
@@ -147,7 +147,7 @@ impl<'a> Sharing<'a> {
         !self.state().is_external && self.store.features().contains(Feature::Users)
     }
 
-    /// Whether the log is to be consulted.
+    /// Whether this node must compare its users with the log.
     pub(super) fn is_active(self) -> bool {
         self.is_enabled() || self.state().is_new()
     }
@@ -324,7 +324,7 @@ impl<'a> Sharing<'a> {
     async fn replace(self, epoch: u64, expected: ExpectedVersion) -> Result<Snapshot, Stop> {
         let mut known = self.known().await;
         if known.stamp.is_none() && !self.state().is_new() {
-            // Until now, copies from other nodes were stored users like any other.
+            // Before sharing starts, users copied from other nodes count as ordinary stored users, so share them too.
             let copies: Vec<_> = known.copies().map(|user| user.as_ref().clone()).collect();
             copies.into_iter().for_each(|user| known.put(user));
         }
@@ -347,7 +347,7 @@ impl<'a> Sharing<'a> {
         Ok(shared)
     }
 
-    /// Repeats an attempt for as long as other nodes get ahead of it, within a time limit.
+    /// Retries `attempt` while it conflicts with changes by other nodes, up to a time limit.
     async fn retry<T, F: Future<Output = Result<T, Stop>>>(
         self,
         attempt: impl Fn() -> F,

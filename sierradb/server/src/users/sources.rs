@@ -22,13 +22,13 @@ use crate::limits::MAX_RULES;
 mod copy;
 pub(super) mod fuzz;
 
-/// Who a connection is before it logs in, if that needs no password; and who logs in without a name.
+/// The user for logins without a user name, and for unauthenticated connections if it needs no password.
 pub(crate) const DEFAULT_USER: &str = "default";
 
 /// Name of the file inside the data directory, unless the settings name another.
 const FILE_NAME: &str = "users.acl";
 
-/// What does not change while a server runs.
+/// The settings that determine where users come from. They are fixed while the server runs.
 pub(super) struct Sources {
     pub(super) io: Io,
     pub(super) dir: PathBuf,
@@ -37,16 +37,16 @@ pub(super) struct Sources {
     is_named: bool,
     /// The users of `auth.users`.
     fixed: Table,
-    /// `auth.password`.
+    /// The value of `auth.password`.
     password: Option<String>,
 }
 
-/// What is to be done with the file.
+/// An operation on the users file.
 #[derive(Clone)]
 pub(crate) enum Change {
-    /// `ACL LOAD`.
+    /// Reads the file again, for `ACL LOAD`.
     Load,
-    /// The same for a signal. A server that has no stored users needs no file.
+    /// Reads the file again, for SIGHUP. The file may be missing if the server has no stored users.
     Reload,
     Write(Edit),
 }
@@ -63,7 +63,7 @@ pub(crate) enum Edit {
     Save,
     /// Adds the users of these lines that are not defined here, and makes `default` need a login.
     Adopt(String),
-    /// The same, but `default` may stay open if it has only some permissions.
+    /// Like `Adopt`, but `default` may stay open if its permissions are limited.
     AdoptLimited(String),
 }
 
@@ -129,7 +129,7 @@ impl Sources {
         self.is_named || self.io.disk().read_link(&self.path).await.is_ok_and(|it| it.is_some())
     }
 
-    /// All users, if the file holds `stored`.
+    /// Merges the users of `stored` with those of the settings.
     pub(super) fn with(&self, stored: &Document) -> Arc<Table> {
         let mut all = stored.table();
         all.extend(self.fixed.clone());
@@ -219,7 +219,7 @@ impl Sources {
             Some(text) if is_save && is_blank(text) => known.clone(),
             Some(_) if mutant!(self.io, users_edit_lost) => known.clone(),
             Some(text) => self.parse(text, known)?,
-            // Another node may have changed users that this one would bring back.
+            // Recreating a shared file from memory could undo changes that another node has made.
             None if self.is_named && !is_save => {
                 return Err(UsersError::Missing { path: path.to_owned() });
             }

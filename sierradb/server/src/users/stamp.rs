@@ -17,7 +17,7 @@ pub(super) struct Position {
     pub(super) epoch: u64,
 }
 
-/// The origin of a copy.
+/// Identifies the version of the shared users that a users file was copied from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Stamp {
     pub(super) position: Position,
@@ -26,7 +26,7 @@ pub(super) struct Stamp {
 }
 
 impl Stamp {
-    /// Returns `None` for any other line.
+    /// Parses a stamp comment. Returns `None` for any other line.
     pub(super) fn parse(line: &str) -> Option<Self> {
         let words: Vec<&str> = line.strip_prefix(START)?.split_whitespace().collect();
         let ["version", version, "note", id, "epoch", epoch, "digest", digest] = words[..] else {

@@ -12,7 +12,8 @@ use crate::limits::{MAX_PASSWORDS, MAX_RULE_BYTES, MAX_STREAM_RULES, MAX_USER_NA
 
 mod effect;
 
-/// Categories of Redis that have no commands here. Recipes written for Redis often take them away.
+/// Redis categories that have no commands in SierraDB. They are accepted because ACLs written for Redis often revoke
+/// them.
 const EMPTY_CATEGORIES: [&str; 10] = [
     "array",
     "bitmap",
@@ -26,14 +27,14 @@ const EMPTY_CATEGORIES: [&str; 10] = [
     "string",
 ];
 
-/// What is done with a stream.
+/// The kind of access to a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Access {
     Read,
     Write,
 }
 
-/// Why a rule cannot be applied. No text repeats what may be a password.
+/// The reason why a rule cannot be applied. Messages never quote text that may be a password.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum RuleError {
     #[error("a user name must be 1 to {MAX_USER_NAME_BYTES} bytes of UTF-8 without whitespace")]
@@ -76,15 +77,15 @@ pub(super) enum RuleError {
     Sanitize,
 }
 
-/// Streams that a user may use.
+/// A pattern of streams that a user may access.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct StreamRule {
     glob: String,
-    /// `None` for both.
+    /// The only access that the rule grants, or `None` for both reading and writing.
     only: Option<Access>,
 }
 
-/// A user. A new one is off, and may do nothing.
+/// An ACL user. A new user is disabled and has no permissions.
 #[derive(Clone)]
 pub(crate) struct User {
     pub(crate) name: String,
@@ -92,11 +93,11 @@ pub(crate) struct User {
     takes_any_password: bool,
     passwords: Vec<Password>,
     streams: Vec<StreamRule>,
-    /// As they were given, so that `+@read` also means what a later version adds.
+    /// The command rules as given, so that `+@read` also covers commands that a later release adds.
     command_rules: Vec<String>,
-    /// What follows from them: names of commands, and of their subcommands.
+    /// The commands and subcommands that `command_rules` allow, as `(parent, name)`.
     commands: BTreeSet<(&'static str, &'static str)>,
-    /// Whether it may do all there is.
+    /// Whether the user may run all commands on all streams.
     is_unlimited: bool,
 }
 
@@ -127,7 +128,7 @@ impl User {
         Ok(())
     }
 
-    /// Applies one rule. One with a password takes long.
+    /// Applies one rule. A rule with a clear-text password is slow, because it is hashed.
     pub(super) fn apply(&mut self, io: &Io, rule: &[u8]) -> Result<(), RuleError> {
         if rule.len() > MAX_RULE_BYTES {
             return Err(RuleError::TooLong);
@@ -167,7 +168,7 @@ impl User {
             b"allcommands" => self.add_commands(b"+@all")?,
             b"nocommands" => self.add_commands(b"-@all")?,
             b"reset" => *self = Self::new(self.name.as_bytes())?,
-            // Files of Redis have them.
+            // Accepted without effect, because Redis ACL files contain these rules.
             b"allchannels" | b"resetchannels" | b"clearselectors" => {}
             b"sanitize-payload" | b"skip-sanitize-payload" => {}
             _ => return Err(RuleError::Unknown),
@@ -202,7 +203,7 @@ impl User {
     /// Removes the password that has this hash, in every form that can be recognized.
     fn remove_hash(&mut self, hash: &[u8]) -> Result<(), RuleError> {
         let given = word(hash).and_then(Password::of_hash).ok_or(RuleError::Hash)?;
-        // The stored one may know its password from a login.
+        // Prefer the stored entry, which may have cached its password's digest during a login.
         let stored = self.passwords.iter().find(|it| it.hash() == given.hash()).cloned();
         let given = stored.unwrap_or(given);
         self.remove_password(|it| it.is_same_as(&given) == Some(true))?;
@@ -242,17 +243,17 @@ impl User {
         Ok(())
     }
 
-    /// `rule` begins with its sign.
+    /// Applies a command rule, which begins with `+` or `-`.
     fn add_commands(&mut self, rule: &[u8]) -> Result<(), RuleError> {
         let rule = String::from_utf8_lossy(rule).to_ascii_lowercase();
         apply_command_rule(&mut self.commands, &rule)?;
         let undoes_read = rule == "+@read" && self.command_rules.iter().any(|it| it == "-@read");
-        // What an earlier rule said of the same commands counts no more.
+        // This rule supersedes earlier rules with the same target.
         let target = rule.get(1..);
         self.command_rules.retain(|earlier| target != Some("@all") && earlier.get(1..) != target);
         self.command_rules.push(rule);
         if undoes_read {
-            // `-@read` took more than `+@read` grants. The permissions must follow from the rules that are left.
+            // `-@read` revoked more than `+@read` grants, so recompute the permissions from the remaining rules.
             self.commands.clear();
             self.command_rules
                 .iter()
@@ -261,7 +262,7 @@ impl User {
         Ok(())
     }
 
-    /// The same user with the password of the settings, and no other.
+    /// Returns a copy of the user whose only password is `text`, from `auth.password`.
     pub(super) fn with_password(&self, text: &str) -> Self {
         Self {
             passwords: vec![Password::of_settings(text)],
@@ -274,24 +275,24 @@ impl User {
         self.is_enabled
     }
 
-    /// Whether everybody is let in.
+    /// Whether the user is enabled and needs no password.
     pub(super) fn is_open(&self) -> bool {
         self.is_enabled && self.takes_any_password
     }
 
-    /// Whether it logs in with this, as far as its passwords are known.
+    /// Whether `guess` authenticates the user, judging only by cached results.
     pub(super) fn admits(&self, guess: &Guess) -> bool {
         self.is_open() || (self.is_enabled && self.passwords.iter().any(|it| it.is(guess)))
     }
 
-    /// Whether [`Self::learn`] may make it admit `guess`.
+    /// Whether [`Self::learn`] must run to decide if `guess` authenticates the user.
     pub(super) fn needs_hash(&self, guess: &Guess) -> bool {
         self.is_enabled
             && !self.admits(guess)
             && self.passwords.iter().any(|it| it.needs_hash(guess))
     }
 
-    /// Makes a password known if it is `text`. Takes long.
+    /// Verifies `text` against each password, and caches the results. This is slow.
     pub(super) fn learn(&self, text: &[u8]) {
         self.passwords.iter().for_each(|password| password.learn(text));
     }
@@ -308,12 +309,13 @@ impl User {
         self.is_unlimited || self.globs(access).any(|glob| glob_matches_exactly(glob, stream_id))
     }
 
-    /// Whether one of its patterns is a beginning of `prefix` and a star: then it has all streams that begin so.
+    /// Whether the user has `access` to all streams that begin with `prefix`, through a pattern `<head>*` where
+    /// `prefix` starts with `<head>`.
     pub(super) fn has_all_from(&self, access: Access, prefix: &[u8]) -> bool {
         self.prefixes(access).any(|head| prefix.starts_with(head))
     }
 
-    /// The plain text of each pattern that consists of plain text and a star.
+    /// Returns the literal prefix of each pattern of the form `<prefix>*` that grants `access`.
     pub(crate) fn prefixes(&self, access: Access) -> impl Iterator<Item = &[u8]> {
         let heads = self.globs(access).filter_map(|glob| glob.strip_suffix(b"*"));
         heads.filter(|head| plain_head(head) == *head)
@@ -324,7 +326,7 @@ impl User {
         rules.map(|rule| rule.glob.as_bytes())
     }
 
-    /// Whether it can be shown to have all that `other` has.
+    /// Whether this user provably has every permission that `other` has.
     pub(crate) fn covers(&self, other: &Self) -> bool {
         let has = |access, glob| {
             self.globs(access).any(|own| own == glob) || self.has_all_from(access, plain_head(glob))
@@ -336,7 +338,7 @@ impl User {
             && has_all(Access::Write)
     }
 
-    /// `on` or `off`, and `nopass` if it is so.
+    /// Returns `on` or `off`, followed by `nopass` if the user needs no password.
     pub(crate) fn flags(&self) -> impl Iterator<Item = &'static str> {
         let state = if self.is_enabled { "on" } else { "off" };
         [state].into_iter().chain(self.takes_any_password.then_some("nopass"))
@@ -346,12 +348,12 @@ impl User {
         self.passwords.iter().filter_map(Password::hash)
     }
 
-    /// Its rules about streams.
+    /// Returns the stream rules, separated by spaces.
     pub(crate) fn stream_rules(&self) -> String {
         self.streams.iter().map(StreamRule::text).collect::<Vec<_>>().join(" ")
     }
 
-    /// Its rules about commands, beginning with one about all.
+    /// Returns the command rules, always starting with `+@all` or `-@all`.
     pub(crate) fn command_rules(&self) -> String {
         let is_based = self.command_rules.first().is_some_and(|rule| rule.ends_with("@all"));
         let base = (!is_based).then_some("-@all");
@@ -372,7 +374,7 @@ impl User {
         words.join(" ")
     }
 
-    /// The line that makes it again.
+    /// Returns the ACL line that recreates this user.
     pub(crate) fn line(&self) -> String {
         let mut words = vec!["user".to_owned(), self.name.clone()];
         words.extend(self.flags().map(str::to_owned));
@@ -384,7 +386,7 @@ impl User {
 }
 
 impl StreamRule {
-    /// `None` if `rule` is not about streams.
+    /// Parses a stream rule. Returns `None` for any other kind of rule.
     fn parse(rule: &[u8]) -> Result<Option<Self>, RuleError> {
         let (glob, only) = match rule {
             [b'~', glob @ ..] => (glob, None),
@@ -445,7 +447,7 @@ fn apply_command_rule(
     Ok(())
 }
 
-/// What all texts begin with that match a glob.
+/// Returns the literal prefix of a glob, before its first special character.
 pub(super) fn plain_head(glob: &[u8]) -> &[u8] {
     glob.split(|byte| b"*?[\\".contains(byte)).next().unwrap_or_default()
 }
@@ -454,7 +456,8 @@ fn key(entry: Entry) -> (&'static str, &'static str) {
     (entry.parent.map_or("", |parent| parent.name), entry.spec.name)
 }
 
-/// What stays one word in a line of a file.
+/// Returns `bytes` as text if they form one word of an ACL line: non-empty UTF-8 without whitespace or control
+/// characters.
 fn word(bytes: &[u8]) -> Option<&str> {
     let text = std::str::from_utf8(bytes).ok().filter(|text| !text.is_empty())?;
     (!text.contains(|it: char| it.is_whitespace() || it.is_control())).then_some(text)

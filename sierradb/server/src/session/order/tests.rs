@@ -15,7 +15,7 @@ fn done(number: u64) -> Work {
     Work::Done(Reply::Position(Some(number)))
 }
 
-/// A read of `partition` that ends when the sender says with what.
+/// Creates a read of `partition` that completes with the value sent through the returned sender.
 fn read(partition: Option<u16>) -> (oneshot::Sender<u64>, Work) {
     let (sender, receiver) = oneshot::channel();
     let future = Box::pin(async move { Reply::Position(receiver.await.ok()) });
@@ -34,7 +34,7 @@ fn poll(order: &mut Order) -> Vec<u64> {
 }
 
 #[test]
-fn replies_keep_the_order_of_requests_whatever_ends_first() {
+fn replies_keep_request_order_regardless_of_completion_order() {
     let mut order = Order::default();
     let (first, work) = read(Some(1));
     order.push(ticket(), work);
@@ -50,7 +50,7 @@ fn replies_keep_the_order_of_requests_whatever_ends_first() {
 }
 
 #[test]
-fn an_append_waits_for_reads_of_its_partition_alone() {
+fn append_waits_only_for_reads_of_its_partition() {
     let mut order = Order::default();
     let (sender, work) = read(Some(1));
     order.push(ticket(), work);
@@ -69,7 +69,7 @@ fn an_append_waits_for_reads_of_its_partition_alone() {
 }
 
 #[test]
-fn what_is_in_work_is_bounded() {
+fn in_flight_reads_and_requests_are_limited() {
     let mut order = Order::default();
     let mut senders = Vec::new();
     for _ in 0..MAX_ACTIVE_READS {
@@ -86,7 +86,7 @@ fn what_is_in_work_is_bounded() {
 }
 
 #[test]
-fn replies_that_nobody_took_stay_in_order() {
+fn remaining_replies_stay_in_order_after_a_partial_drain() {
     let mut order = Order::default();
     (0..5).for_each(|number| order.push(ticket(), done(number)));
     let mut context = Context::from_waker(Waker::noop());
@@ -97,7 +97,7 @@ fn replies_that_nobody_took_stay_in_order() {
 }
 
 #[test]
-fn reads_that_bring_much_leave_the_rest_to_the_next_turn() {
+fn reads_beyond_the_byte_budget_are_deferred_to_the_next_turn() {
     let mut order = Order::default();
     for _ in 0..5 {
         let reply = Reply::Encoded(bytes::BytesMut::zeroed(MAX_TURN_READ_BYTES / 2));

@@ -10,14 +10,14 @@ fn line(name: &str, patterns: u64) -> (String, String) {
 }
 
 #[test]
-fn a_reader_finds_what_was_written_and_needs_few_notes() {
+fn written_users_are_read_back_from_a_bounded_number_of_notes() {
     run(0, |host| async move {
         let (io, mut random) = (host.boot(), Prng::new(1));
         let notes = Notes { io: &io, store: &open(&io, "/data".as_ref()).await };
         let mut model = Lines::new();
         let mut written = notes.replace((model.clone(), 1), after(0)).await.unwrap();
         for round in 0..200 {
-            // One change exceeds a transaction.
+            // Round 150 makes a change that is too large for one transaction.
             let (name, text) =
                 line(&format!("u{}", random.below(8)), if round == 150 { 4_000 } else { 2 });
             let text = Some(text).filter(|_| round == 150 || random.below(3) > 0);

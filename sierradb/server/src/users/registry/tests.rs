@@ -56,7 +56,7 @@ fn a_new_node_adopts_users_until_its_own_settings_define_them() {
 }
 
 #[test]
-fn a_node_that_was_closed_without_a_password_takes_one_from_its_settings() {
+fn node_that_adopted_a_login_requirement_later_accepts_auth_password() {
     run(0, |host| async move {
         let io = host.boot();
         let exported = start(&io, "/a", "auth.password = 'hush'").await.unwrap().export();
@@ -86,7 +86,7 @@ fn users_that_vanish_from_the_settings_do_not_open_the_server() {
 }
 
 #[test]
-fn reset_is_refused_if_it_would_leave_default_enabled_with_the_password_of_the_settings() {
+fn reset_is_refused_if_default_would_stay_enabled_with_auth_password() {
     run(0, |host| async move {
         let io = host.boot();
         let users = start(&io, "/a", "auth.password = 'hush'").await.unwrap();

@@ -30,7 +30,7 @@ impl Sources {
         removed.chain(set).collect()
     }
 
-    /// Whether a user is local to this node by its settings.
+    /// Whether a user is defined in `auth.users`, and so is local to this node.
     pub(in crate::users) fn is_fixed(&self, name: &str) -> bool {
         self.fixed.contains_key(name)
     }
@@ -70,7 +70,8 @@ impl Sources {
         }
         new.into_values().for_each(|user| stored.put(Arc::unwrap_or_clone(user)));
         if let Some(default) = before.get(DEFAULT_USER) {
-            // A copy has closed this node because a peer is closed by its settings, which are not shared.
+            // Keep a stricter local `default`: it may have been copied from a peer whose settings require a login, and
+            // settings are not shared.
             let is_local =
                 !own.contains_key(DEFAULT_USER) || !shared.lines.contains_key(DEFAULT_USER);
             let other =

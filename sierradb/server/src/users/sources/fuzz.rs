@@ -17,9 +17,9 @@ pub struct UsersInput<'a> {
     pub file: &'a [u8],
     /// `set <name> <rule> …`, `remove <name> …`, `adopt <lines>` or `limit <lines>`. Anything else is `ACL SAVE`.
     pub change: &'a str,
-    /// `auth.users`.
+    /// The value of `auth.users`.
     pub users: &'a str,
-    /// `auth.password`.
+    /// The value of `auth.password`.
     pub password: Option<&'a str>,
 }
 

@@ -58,7 +58,7 @@ impl User {
 }
 
 impl StreamRule {
-    /// Whether it can be shown to allow all that `other` allows.
+    /// Whether this rule provably allows everything that `other` allows.
     fn includes(&self, other: &Self) -> bool {
         let head = self.glob.strip_suffix('*').map(str::as_bytes);
         let is_above = |head| plain_head(head) == head && other.glob.as_bytes().starts_with(head);

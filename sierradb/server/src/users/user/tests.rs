@@ -7,7 +7,7 @@ use super::*;
 /// SHA-256 of `foobar`.
 const FOOBAR: &str = "#c3ab8ff13720e8ad9047dd39466b3c8974e592c2fa383d4a3960714caef0c4f2";
 
-/// A user by these rules, or by those of them that can be applied.
+/// Builds a user from the valid ones of `rules`, and also returns the first error.
 fn made(rules: &str) -> (User, Result<(), RuleError>) {
     run(0, |host| async move {
         let (io, mut user) = (host.boot(), User::new(b"ann").unwrap());
@@ -24,7 +24,7 @@ fn user(rules: &str) -> User {
 }
 
 #[test]
-fn a_line_of_redis_makes_the_same_user() {
+fn redis_acl_line_defines_an_equivalent_user() {
     let user = user(&format!(
         "on sanitize-payload {FOOBAR} ~order-* %R~invoice-? resetchannels &* -@all +@read -eall"
     ));
@@ -40,7 +40,7 @@ fn a_line_of_redis_makes_the_same_user() {
 }
 
 #[test]
-fn wrong_rules_say_why() {
+fn invalid_rules_return_specific_errors() {
     let wrong = [
         ("hunter2", RuleError::Unknown),
         (">", RuleError::EmptyPassword),
@@ -61,7 +61,7 @@ fn wrong_rules_say_why() {
 }
 
 #[test]
-fn taking_read_away_takes_subscriptions_and_granting_it_does_not_grant_them() {
+fn revoking_read_revokes_subscriptions_but_granting_it_does_not_grant_them() {
     let delivering = ["esub", "epsub", "subscribe", "psubscribe", "ebackup|read"];
     let allowed = |rules| {
         let user = user(rules);
@@ -82,7 +82,7 @@ fn requested(stored: &str, rules: &str) -> Result<(), String> {
 }
 
 #[test]
-fn a_request_refuses_rules_without_effect_and_a_stored_line_loads_them() {
+fn ineffective_rules_are_refused_by_setuser_but_accepted_in_stored_lines() {
     let refused = [
         ("~*", "~order-*", "rule 1: adding a pattern after ~* "),
         ("on", "allkeys ~order-*", "rule 2: adding a pattern after ~* "),
@@ -128,7 +128,7 @@ proptest! {
     #![proptest_config(Config { cases: 200, rng_seed: RngSeed::Fixed(45), failure_persistence: None, ..Config::default() })]
 
     #[test]
-    fn the_line_of_a_user_makes_it_again(rules in rules()) {
+    fn user_round_trips_through_its_acl_line(rules in rules()) {
         let (first, _) = made(&rules);
         let again = user(first.line().strip_prefix("user ann ").unwrap());
         prop_assert_eq!(again.line(), first.line());
@@ -136,7 +136,7 @@ proptest! {
     }
 
     #[test]
-    fn who_covers_another_has_each_of_its_streams(own in rules(), other in rules(), stream in "[ab*]{1,3}") {
+    fn user_that_covers_another_can_access_all_of_its_streams(own in rules(), other in rules(), stream in "[ab*]{1,3}") {
         let ((own, _), (other, _), stream) = (made(&own), made(&other), stream.as_bytes());
         for access in [Access::Read, Access::Write] {
             prop_assert!(own.may(access, stream) || !own.covers(&other) || !other.may(access, stream));
