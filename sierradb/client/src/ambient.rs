@@ -11,7 +11,7 @@ use sierradb_protocol::id::{uuid_to_partition_hash, uuid_v7_with_partition_hash_
 use tokio::runtime::Handle;
 use uuid::Uuid;
 
-/// A new event id that belongs to `partition_key`, so that it is found fast.
+/// Generates an event id that embeds the partition hash of `partition_key`, which makes lookups by id fast.
 pub(crate) fn event_id(partition_key: Uuid) -> Uuid {
     let since_1970 = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     let unix_ms = u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX);
@@ -21,12 +21,12 @@ pub(crate) fn event_id(partition_key: Uuid) -> Uuid {
     uuid_v7_with_partition_hash_from(unix_ms, u16::from_le_bytes([a, b]), low, hash)
 }
 
-/// The runtime that the caller runs in: for what is to be done after it has gone.
+/// Returns the current Tokio runtime, for spawning tasks that outlive the caller.
 pub(crate) fn runtime() -> Handle {
     Handle::current()
 }
 
-/// Gives up `work` after `limit`.
+/// Runs `work` with a timeout of `limit`.
 pub(crate) async fn within<T>(
     limit: Duration,
     work: impl Future<Output = T>,
@@ -48,10 +48,11 @@ impl Stopwatch {
     }
 }
 
-/// How long somebody has tried, and when to try again.
+/// The backoff state and time limit of a retry loop.
 #[derive(Debug)]
 pub(crate) struct Attempts {
-    /// When the first attempt had failed: it may have waited long on purpose.
+    /// When the first attempt failed. That attempt does not count towards the time limit, because it may have been a
+    /// long blocking read.
     since: Option<Instant>,
     give_up_after: Duration,
     pause: Duration,
@@ -65,7 +66,7 @@ impl Attempts {
         Self { since: None, give_up_after, pause: FIRST_PAUSE }
     }
 
-    /// Waits before the next attempt, each time longer and never as long as others; false if there is to be none.
+    /// Sleeps before the next attempt, with exponential backoff and jitter. Returns false if the time limit has passed.
     pub(crate) async fn next(&mut self) -> bool {
         let left = self
             .give_up_after
@@ -86,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_carry_the_hash_of_their_key_and_differ() {
+    fn event_ids_are_unique_and_embed_the_partition_hash() {
         let key = Uuid::from_u128(0x550e_8400_e29b_41d4_a716_4466_5544_0000);
         let [one, other] = [(); 2].map(|()| event_id(key));
         assert_ne!(one, other);
@@ -95,7 +96,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn without_time_there_is_one_attempt() {
+    async fn retries_stop_at_the_time_limit() {
         assert!(!Attempts::new(Duration::ZERO).next().await);
         let mut attempts = Attempts::new(Duration::from_millis(30));
         let mut count = 0;

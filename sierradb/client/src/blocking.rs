@@ -67,7 +67,7 @@ pub struct Messages {
     has_failed: bool,
 }
 
-/// A runtime that may be dropped anywhere, also by a task of another.
+/// A Tokio runtime that is safe to drop anywhere, even inside a task of another runtime.
 #[derive(Debug)]
 struct OwnRuntime(Option<Runtime>);
 
@@ -101,7 +101,7 @@ impl SierraClient {
     ///
     /// Fails in the same cases as [`ClientOptions::connect`], or if the runtime cannot be started.
     pub fn connect_with(options: ClientOptions) -> Result<Self, ClientError> {
-        // One thread of its own serves the connection also while nobody waits here.
+        // A dedicated worker thread keeps driving the connection between calls.
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build();
         let runtime = Arc::new(OwnRuntime(Some(runtime.map_err(redis::RedisError::from)?)));
         let client = runtime.block_on(options.connect())?;

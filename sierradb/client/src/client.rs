@@ -54,7 +54,7 @@ pub struct SierraClient {
 }
 
 struct Shared {
-    /// At least one.
+    /// The configured nodes. Never empty.
     nodes: Vec<redis::Client>,
     dialer: Option<Arc<Dialer>>,
     retry_for: Duration,
@@ -65,9 +65,9 @@ struct Shared {
 /// The connection that all requests share.
 struct Link {
     connection: Option<MultiplexedConnection>,
-    /// Rises with each connection, so that who fails late does not close the next one.
+    /// Incremented for each new connection, so that a late failure on an old connection does not close the current one.
     number: u64,
-    /// Which node is asked first.
+    /// The index of the node to try first.
     node: usize,
 }
 
@@ -175,7 +175,7 @@ fn node(url: &str) -> Result<redis::Client, ClientError> {
     // CLIENT SETINFO needs a permission that most limited users lack, and each denial is recorded in ACL LOG.
     let redis =
         info.redis_settings().clone().set_protocol(ProtocolVersion::RESP3).set_skip_set_lib_name();
-    // A machine that is gone says nothing: whoever only listens has to ask whether it is still there.
+    // A dead host sends nothing, so a connection that only receives needs keepalives to detect the failure.
     let alive = TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE).with_retries(3);
     let tcp = TcpSettings::default().set_nodelay(true).set_keepalive(alive);
     Ok(redis::Client::open(info.set_redis_settings(redis).set_tcp_settings(tcp))?)
@@ -218,7 +218,7 @@ impl SierraClient {
         Self { shared: Arc::clone(&self.shared), waiting: Arc::default() }
     }
 
-    /// A connection of its own whose pushes go to `push`, to the node that is asked for everything else.
+    /// Opens a dedicated connection that passes its pushes to `push`. It tries the node of the shared connection first.
     pub(crate) async fn open_with_pushes(
         &self,
         push: impl Fn(PushInfo) -> Result<(), std::convert::Infallible> + Clone + Send + Sync + 'static,
@@ -227,7 +227,7 @@ impl SierraClient {
         self.open(first, || config().set_push_sender(push.clone())).await.map(|(_, it)| it)
     }
 
-    /// The connection, and its number.
+    /// Returns the shared connection and its number, and connects first if necessary.
     async fn connection(&self) -> Result<(u64, MultiplexedConnection), ClientError> {
         let mut link = self.shared.link.lock().await;
         if let Some(connection) = &link.connection {
@@ -240,7 +240,7 @@ impl SierraClient {
         Ok((link.number, connection))
     }
 
-    /// Connects to the first node that can be reached, beginning with number `first`.
+    /// Connects to the first reachable node, starting at index `first`.
     async fn open(
         &self,
         first: usize,
@@ -270,7 +270,7 @@ impl SierraClient {
         Err(foreign.or(failed).expect("a client has at least one node"))
     }
 
-    /// Has the next request open a new connection, to the next node, if connection `number` is still the one in use.
+    /// Drops connection `number` if it is still the shared one, so that the next request connects to the next node.
     async fn leave(&self, number: u64) {
         let mut link = self.shared.link.lock().await;
         if link.number == number {
@@ -294,7 +294,7 @@ impl SierraClient {
         reply
     }
 
-    /// A read that may wait long, on a connection that nobody else uses meanwhile.
+    /// Runs a blocking read on a dedicated connection.
     async fn wait_for_events(
         &self,
         command: &AnyCommand,
@@ -322,7 +322,7 @@ impl SierraClient {
 
 impl std::fmt::Debug for SierraClient {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        // The addresses alone: the rest holds a password.
+        // Print only the addresses, because the other connection settings include the password.
         let address = |node: &redis::Client| node.get_connection_info().addr().to_string();
         let nodes: Vec<_> = self.shared.nodes.iter().map(address).collect();
         formatter.debug_struct("SierraClient").field("nodes", &nodes).finish_non_exhaustive()
@@ -340,7 +340,7 @@ impl SierraAnyCommandExt for SierraClient {
         let command = with_event_ids(command);
         let is_append = is_append(&command);
         let mut attempts = Attempts::new(self.shared.retry_for);
-        // What an attempt left open stays so, whatever those behind it say.
+        // The first error that left the outcome of the append unknown. A later transient error must not hide it.
         let mut open = None;
         loop {
             let error = match self.attempt(&command).await {
@@ -363,7 +363,7 @@ impl SierraAnyCommandExt for SierraClient {
 }
 
 impl ClientError {
-    /// Whether it is worth while to send the same request again and again.
+    /// Returns true if the error is transient, so the client should retry the request automatically.
     pub(crate) fn passes_by_itself(&self) -> bool {
         match self.code() {
             Some(code) => {
@@ -373,7 +373,7 @@ impl ClientError {
         }
     }
 
-    /// Whether another node may do better.
+    /// Returns true if the request may succeed on another node.
     fn is_about_the_node(&self) -> bool {
         match self {
             Self::Connection(error) => is_transient(error),

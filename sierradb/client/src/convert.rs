@@ -18,11 +18,11 @@ pub(crate) async fn run(
     reply(connection.send_packed_command(&packed).await?)
 }
 
-/// A reply as a tree of ours; a refusal is an error.
+/// Converts a `redis` reply to a protocol `Value`, and an error reply to `Err`.
 ///
 /// # Errors
 ///
-/// If the server refused, or sent what SierraDB never sends.
+/// Fails if the server rejected the request, or sent a RESP type that SierraDB never uses.
 pub(crate) fn reply(reply: redis::Value) -> Result<Value, ClientError> {
     match value(reply)? {
         Value::Error { code, text } => Err(ClientError::Refused { code, text }),
@@ -30,11 +30,11 @@ pub(crate) fn reply(reply: redis::Value) -> Result<Value, ClientError> {
     }
 }
 
-/// A reply as a tree of ours.
+/// Converts a `redis` value to a protocol `Value`.
 ///
 /// # Errors
 ///
-/// If it is, or holds, what SierraDB never sends.
+/// Fails if the value contains a RESP type or an error code that SierraDB never uses.
 pub(crate) fn value(reply: redis::Value) -> Result<Value, ClientError> {
     let values = |items: Vec<redis::Value>| {
         items.into_iter().map(value).collect::<Result<Vec<_>, ClientError>>()
@@ -70,7 +70,7 @@ pub(crate) fn value(reply: redis::Value) -> Result<Value, ClientError> {
     })
 }
 
-/// First word of a push.
+/// Returns the name of a push kind, which is the first element of the push on the wire.
 pub(crate) fn push_word(kind: &redis::PushKind) -> String {
     match kind {
         redis::PushKind::Message => "message".to_owned(),
@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_type_we_send_is_taken() {
+    fn converts_every_resp_type_that_the_server_sends() {
         let text = |text: &str| redis::Value::SimpleString(text.into());
         let reply = redis::Value::Map(vec![
             (text("has_more"), redis::Value::Boolean(true)),
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn other_types_are_refused() {
+    fn unsupported_resp_types_are_rejected() {
         assert!(matches!(value(redis::Value::Double(1.0)), Err(ClientError::Reply(_))));
         assert!(value(redis::Value::Array(vec![redis::Value::Set(vec![])])).is_err());
     }

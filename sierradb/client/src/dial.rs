@@ -30,7 +30,7 @@ pub type Dial = Arc<
 pub(crate) struct Dialer {
     /// The wrapper keeps [`ClientOptions`] unwind safe.
     dial: AssertUnwindSafe<Dial>,
-    /// Nothing is sent. The connections wait for it to be dropped.
+    /// Dropping this sender closes the connections. No value is ever sent on it.
     alive: AssertUnwindSafe<watch::Sender<()>>,
 }
 
@@ -46,7 +46,7 @@ impl ClientOptions {
 }
 
 impl Dialer {
-    /// Opens a stream, and logs in as the URL of `node` says.
+    /// Opens a stream, and logs in with the credentials from the URL of `node`.
     pub(crate) async fn connect(
         &self,
         node: &redis::Client,
@@ -61,7 +61,7 @@ impl Dialer {
         let mut alive = self.alive.subscribe();
         ambient::runtime().spawn(async move {
             tokio::select! {
-                biased; // once the client is gone, nobody reads the replies
+                biased; // check shutdown first: a dropped client reads no more replies
                 _ = alive.changed() => {}
                 () = driver => {}
             }

@@ -108,7 +108,7 @@ impl ClientError {
         match self {
             Self::Refused { code, .. } => code.is_outcome_unknown(),
             Self::Connection(error) => !error.is_connection_refusal(),
-            // Whatever it was, it was the answer to a request that was carried out.
+            // The reply could not be decoded, but it was not an error, so the server executed the request.
             Self::Reply(_) => true,
             Self::UnknownCode { .. }
             | Self::StreamId(_)
@@ -152,7 +152,7 @@ impl ClientError {
     }
 }
 
-/// Trouble with the connection, not with what was sent over it.
+/// Returns true for I/O errors, timeouts and dropped connections, as opposed to protocol errors.
 pub(crate) fn is_transient(error: &RedisError) -> bool {
     error.is_io_error() || error.is_timeout() || error.is_connection_dropped()
 }
@@ -190,7 +190,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn refusals_keep_code_and_text() {
+    fn error_replies_keep_their_code_and_text() {
         let error = ClientError::refused("WRONGVER", "current stream version is 0");
         assert_eq!(error.code(), Some(ErrorCode::WrongVer));
         assert_eq!(error.to_string(), "WRONGVER current stream version is 0");
@@ -199,14 +199,14 @@ mod tests {
     }
 
     #[test]
-    fn only_what_may_pass_by_itself_is_retryable() {
+    fn only_transient_errors_are_retryable() {
         let retryable = |word| ClientError::refused(word, "").is_retryable();
         assert!(retryable("TRYAGAIN") && retryable("TIMEOUT"));
         assert!(!retryable("WRONGVER") && !retryable("INVALIDARG") && !retryable("OTHER"));
     }
 
     #[test]
-    fn a_timeout_leaves_the_outcome_open_and_a_refusal_does_not() {
+    fn the_outcome_is_unknown_after_timeout_but_not_after_tryagain() {
         assert!(ClientError::refused("TIMEOUT", "").is_outcome_unknown());
         assert!(!ClientError::refused("TRYAGAIN", "").is_outcome_unknown());
     }

@@ -14,10 +14,10 @@ use uuid::Uuid;
 use crate::convert;
 use crate::error::ClientError;
 
-/// The database of one client.
+/// The id of the database that a client is bound to.
 #[derive(Debug)]
 pub(crate) struct Identity {
-    /// Given by the application, or else learned from the first server that tells it.
+    /// The id that the application configured, or else the first one that a server reported.
     expected: Mutex<Option<Uuid>>,
     is_given: bool,
 }
@@ -31,7 +31,7 @@ impl Identity {
         *self.lock()
     }
 
-    /// Refuses a connection that leads to another database.
+    /// Fails if `connection` leads to a different database, or if a configured id cannot be verified.
     pub(crate) async fn check(
         &self,
         connection: &mut MultiplexedConnection,
@@ -50,7 +50,7 @@ impl Identity {
     }
 }
 
-/// The id of the server's database; `None` if the server is too old to tell it to this user.
+/// Returns the server's database id, or `None` if the server is too old to report it to this user.
 async fn ask(connection: &mut MultiplexedConnection) -> Result<Option<Uuid>, ClientError> {
     let hello = convert::run(connection, &Command::Hello(Hello::default()).into()).await?;
     let id = HelloReply::read_database_id(&hello)?;

@@ -20,8 +20,8 @@ pub const RETRY_FOR: Duration = Duration::from_secs(30);
 /// acknowledgement.
 pub const SUBSCRIPTION_WINDOW: NonZeroU32 = NonZeroU32::new(1024).expect("1024 is not zero");
 
-/// How long a connection may be silent before the other machine is asked whether it is still there, and between the three
-/// questions after which it is given up.
+/// The idle time before the first TCP keepalive probe, and the interval between probes. The connection is dropped after
+/// three unanswered probes.
 pub(crate) const KEEPALIVE: Duration = Duration::from_secs(10);
 
 /// The additional time for an erasure, and for the dry run or undo of a retention rule. They can cover millions of events.

@@ -7,7 +7,7 @@ use uuid::Uuid;
 
 use crate::error::ClientError;
 
-/// What may be said about an event besides its stream and name.
+/// The optional fields of an event: everything except its stream and name.
 #[derive(Debug, Clone, Default)]
 struct EventParts {
     event_id: Option<Uuid>,

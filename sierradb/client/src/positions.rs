@@ -15,7 +15,7 @@ use sierradb_protocol::{
 
 use crate::error::ClientError;
 
-/// What is followed, and from where. `from` of the request is what was asked for at first.
+/// A subscription request and the next position of each source. `request.from` keeps the original start.
 #[derive(Debug, Clone)]
 pub(crate) enum Positions {
     Streams { request: ESub, next: BTreeMap<StreamId, u64> },
@@ -46,8 +46,8 @@ impl Positions {
         Self::Partitions { request, filter, next: BTreeMap::new() }
     }
 
-    /// What asks where the latest event is now, if somebody must know: a subscription that begins again must not begin
-    /// later than the first time.
+    /// Returns a read that resolves "latest" to fixed positions, or `None` if all start positions are known. Without
+    /// it, a resumed subscription would start later than the original one and skip events.
     pub(crate) fn question(&self) -> Option<AnyCommand> {
         let (window, push, count) = (None, PushKind::default(), Some(0));
         match self {
@@ -74,7 +74,7 @@ impl Positions {
         }
     }
 
-    /// Takes the answer: positions of all sources.
+    /// Stores the positions of all sources from the reply to `question`.
     pub(crate) fn answer(&mut self, answer: &PulledEvents) {
         for (name, position) in &answer.next {
             match self {
@@ -92,8 +92,8 @@ impl Positions {
         }
     }
 
-    /// `ends` are what the server says of sources that end before their position. An error if that position was meant for
-    /// this very source; one that was given for many at once may lie beyond the end of some.
+    /// Checks `ends`, the sources that the server reports as ending before their start position. Returns an error only
+    /// if that position was specific to the source, because one that many sources share may be past the end of some.
     pub(crate) fn beyond(&self, ends: &[(Bytes, u64)]) -> Option<ClientError> {
         let ahead = ends.iter().find_map(|(name, end)| Some((name, *end, self.meant_for(name)?)));
         ahead.map(|(name, end, next)| {
@@ -121,7 +121,7 @@ impl Positions {
         }
     }
 
-    /// The event was handed out. False if it had been before.
+    /// Advances the position past `event`. Returns false if the event was already delivered.
     pub(crate) fn pass(&mut self, event: &Event) -> bool {
         match self {
             Self::Streams { next, .. } => {
@@ -134,8 +134,8 @@ impl Positions {
         }
     }
 
-    /// The request that goes on from here. `PUSH event`: the redis crate takes a `subscribe` push for the reply of
-    /// whatever request is under way.
+    /// Returns the request that subscribes from the current positions. It uses `PUSH event`, because the `redis` crate
+    /// mistakes a `subscribe` push for the reply to the request in flight.
     pub(crate) fn command(&self) -> AnyCommand {
         let push = PushKind::Event;
         match self {
@@ -146,7 +146,7 @@ impl Positions {
             }
             Self::Partitions { request, filter, next } => {
                 let entries = next.iter().map(|(id, at)| (PartitionSelector::Id(*id), *at));
-                // Of several entries for one partition the last counts.
+                // If a partition has several entries, the server uses the last one.
                 let entries = request.from.entries().iter().copied().chain(entries);
                 let from = go_on(&request.from, entries.collect());
                 let request = EPSub { from, push, ..request.clone() };
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn it_goes_on_behind_what_was_handed_out() {
+    fn a_subscription_resumes_after_the_last_delivered_event() {
         let mut streams = parsed("ESUB a b FROM 0 WINDOW 5");
         assert_eq!(streams.question(), None);
         assert_eq!(words(&streams.command()), "ESUB a b FROM 0 WINDOW 5 PUSH event");
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn a_position_beyond_the_end_is_an_error_if_it_was_meant_for_that_source() {
+    fn a_position_past_the_end_fails_only_if_it_is_specific_to_the_source() {
         let told = |line: &str, name: &'static str| {
             parsed(line).beyond(&[(name.into(), 3)]).map(|error| error.to_string())
         };
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn latest_is_found_out_once() {
+    fn latest_is_resolved_to_fixed_positions_once() {
         let mut streams = parsed("ESUB a b WINDOW 5");
         let question = streams.question().expect("nobody knows yet");
         assert_eq!(words(&question), "EREAD STREAMS a b FROM LATEST COUNT 0");

@@ -50,7 +50,7 @@ pub struct KeyEvents {
     pub next: u64,
     /// Whether there may be more matching events. This can be true even if `events` is empty.
     pub has_more: bool,
-    /// The trimmed events that the read has passed in the partition, whether or not they would have matched.
+    /// The number of trimmed events that the read skipped in the partition, whether or not they would have matched.
     pub trimmed: u64,
 }
 

@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn events_without_an_id_get_one_of_their_partition() {
+    fn missing_event_ids_are_generated_with_the_partition_hash() {
         let AnyCommand::Base(Command::EAppend(append)) =
             with_event_ids(parsed("EAPPEND user-123 E"))
         else {
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn only_reads_that_block_wait_long() {
+    fn only_blocking_reads_extend_the_timeout() {
         assert_eq!(blocks_for(&parsed("EREAD STREAMS s")), None);
         let wait = blocks_for(&parsed("EREAD STREAMS s BLOCK 50"));
         assert_eq!(wait, Some(Duration::from_millis(50)));

@@ -15,7 +15,7 @@ use uuid::Uuid;
 
 use crate::convert;
 
-/// A frame, and what it says about its event beyond the fields of `Event`.
+/// A frame, with the tags and the erased flag of its event.
 pub(crate) type TaggedFrame = (Frame, Extras);
 
 #[derive(Debug, PartialEq, Eq)]
@@ -24,14 +24,15 @@ pub(crate) struct Extras {
     pub(crate) is_erased: bool,
 }
 
-/// Where frames go; clones share it.
+/// Maps subscription ids to their frame queues. Clones share the table.
 #[derive(Debug, Clone)]
 pub(crate) struct Routes {
     capacity: usize,
     table: Arc<Mutex<Table>>,
 }
 
-/// The end of the connection that pushes go into. When a write fails, the redis crate drops it without a word.
+/// Receives the pushes of a connection, and closes all queues when dropped. After a failed write, the `redis` crate
+/// drops its push handler without sending a disconnection push.
 #[derive(Debug)]
 pub(crate) struct Sink(pub(crate) Routes);
 
@@ -44,7 +45,7 @@ impl Drop for Sink {
 #[derive(Debug, Default)]
 struct Table {
     by_id: BTreeMap<Uuid, Route>,
-    /// The connection has ended: no queue gets anything any more.
+    /// Whether the connection is closed, so that no more frames will arrive.
     is_closed: bool,
 }
 
@@ -52,20 +53,20 @@ struct Table {
 struct Route {
     /// None once the connection has ended.
     sender: Option<mpsc::Sender<TaggedFrame>>,
-    /// The other end until somebody asks for it.
+    /// The receiver, until the subscription claims it.
     unclaimed: Option<mpsc::Receiver<TaggedFrame>>,
-    /// The sum of the frames `trimmed`. The window does not limit them, so they must not take room in the queue.
+    /// The total count from `trimmed` frames. The window does not limit those frames, so they must not be queued.
     trimmed: u64,
 }
 
 impl Routes {
-    /// Queues with room for `capacity` frames each, and one more for the frame that ends a subscription.
+    /// Creates a table whose queues hold `capacity` frames each, plus the frame that ends the subscription.
     pub(crate) fn new(capacity: usize) -> Self {
         Self { capacity: capacity.saturating_add(1), table: Arc::default() }
     }
 
-    /// The queue of a subscription; what came for it before is in there. If the connection has ended meanwhile, so
-    /// does the queue behind that.
+    /// Takes the queue of a subscription, including the frames that have already arrived. If the connection is closed,
+    /// the queue ends after those frames.
     pub(crate) fn claim(&self, id: Uuid) -> Option<mpsc::Receiver<TaggedFrame>> {
         let mut table = self.lock();
         let is_closed = table.is_closed;
@@ -76,17 +77,17 @@ impl Routes {
         route.unclaimed.take()
     }
 
-    /// The trimmed events that the server has reported for a subscription.
+    /// Returns the number of trimmed events that the server has reported for a subscription.
     pub(crate) fn trimmed(&self, id: Uuid) -> u64 {
         self.lock().by_id.get(&id).map_or(0, |route| route.trimmed)
     }
 
-    /// Forgets a subscription.
+    /// Removes the queue of a subscription.
     pub(crate) fn remove(&self, id: Uuid) {
         self.lock().by_id.remove(&id);
     }
 
-    /// Takes a push of the connection. Its end closes all queues.
+    /// Routes a push to the queue of its subscription. A disconnection push closes all queues.
     pub(crate) fn push(&self, info: PushInfo) {
         let PushInfo { kind, data } = info;
         if kind == PushKind::Disconnection {
@@ -120,8 +121,8 @@ impl Routes {
             .sender
             .as_ref()
             .map(|sender| sender.try_send((frame, Extras { tags, is_erased })));
-        // Full: the server broke its window, and a gap would go unnoticed, so the queue ends here. Closed: nobody
-        // listens any more; the entry stays, or the next frame would open a queue again.
+        // A full queue means that the server exceeded the window. Close the queue rather than leave a silent gap. If
+        // the receiver was dropped, keep the entry, or the next frame would create a new queue.
         if let Some(Err(mpsc::error::TrySendError::Full(_))) = sent {
             route.sender = None;
         }
@@ -132,7 +133,7 @@ impl Routes {
         self.lock().is_closed
     }
 
-    /// The connection has ended, or is given up.
+    /// Closes all queues, because the connection was lost or abandoned.
     pub(crate) fn close(&self) {
         let mut table = self.lock();
         table.is_closed = true;
@@ -162,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_that_comes_first_waits_for_its_subscription() {
+    fn an_early_frame_is_buffered_until_its_queue_is_claimed() {
         let routes = Routes::new(1);
         let id = Uuid::from_u128(1);
         routes.push(end_frame(id));
@@ -182,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn a_queue_claimed_after_the_end_of_the_connection_holds_what_came_and_ends() {
+    fn a_queue_claimed_after_a_disconnect_yields_its_frames_and_then_closes() {
         let routes = Routes::new(1);
         let id = Uuid::from_u128(1);
         routes.push(end_frame(id));
@@ -205,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn pushes_of_others_are_ignored() {
+    fn unrelated_and_malformed_pushes_are_ignored() {
         let routes = Routes::new(1);
         routes.push(PushInfo { kind: PushKind::Invalidate, data: vec![redis::Value::Nil] });
         routes.push(PushInfo { kind: PushKind::Other("end".into()), data: vec![] });

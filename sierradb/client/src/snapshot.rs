@@ -87,7 +87,7 @@ pub(crate) async fn load<C: SierraAnyCommandExt + ?Sized>(
     let recent = client.escan(stream_id, 0, None, Some(interval.saturating_add(1))).reversed();
     let (newest, recent) = tokio::join!(biased; newest.execute(), recent.execute_fields(FIELDS));
     let recent = recent?;
-    // A scan without events has passed the whole stream.
+    // If the scan returned no events, the stream is empty or fully trimmed.
     let first = recent.rows.last().and_then(|row| row.stream_version).unwrap_or(recent.trimmed);
     let mut tail = Tail { client, stream_id, first, events: with_ids(recent)? };
     tail.events.reverse();
@@ -155,7 +155,7 @@ impl<C: SierraAnyCommandExt + ?Sized> Tail<'_, C> {
         Ok(())
     }
 
-    /// Leaves out the first `included` events, which `state` includes.
+    /// Builds the result, without the first `included` events, which are already part of `state`.
     fn into_loaded(self, state: Option<Bytes>, included: usize) -> Loaded {
         let last = self.events.last().map(|(event, _)| *event);
         let events = self.events.into_iter().skip(included).map(|(_, event)| event).collect();

@@ -42,10 +42,10 @@ pub struct SubscriptionManager {
     hub: Arc<Hub>,
 }
 
-/// The connection that the subscriptions of a manager share, made again when it is lost.
+/// Owns the connection that a manager's subscriptions share, and reopens it when it is lost.
 struct Hub {
     client: SierraClient,
-    /// Where subscriptions end that were dropped.
+    /// The runtime on which dropped subscriptions send their `EUNSUB`.
     runtime: Handle,
     lane: Mutex<Option<Lane>>,
 }
@@ -67,25 +67,26 @@ pub struct Subscription {
     window: NonZeroU32,
     positions: Positions,
     feed: Option<Feed>,
-    /// A new feed under way: kept here, so that [`Subscription::next_message`] may be dropped at any time.
+    /// The subscribe request in flight. It is stored here so that [`Subscription::next_message`] is cancel safe.
     coming: Option<ComingFeed>,
-    /// How many events were handed out.
+    /// The number of events delivered to the application.
     handed_out: u64,
-    /// The trimmed events that earlier feeds have passed.
+    /// The number of trimmed events that earlier feeds skipped.
     trimmed: u64,
 }
 
 type ComingFeed = Pin<Box<dyn Future<Output = Result<Feed, ClientError>> + Send>>;
 
-/// The subscription as one server knows it.
+/// One server-side subscription on one connection. A reconnect replaces it.
 struct Feed {
     id: Uuid,
     frames: mpsc::Receiver<TaggedFrame>,
     lane: Lane,
-    /// Cursor of the last event handed out, and how many since the last acknowledgement.
+    /// The cursor of the last event taken from the queue.
     last: Option<u64>,
     unacknowledged: u32,
-    /// An acknowledgement under way, and what it acknowledges: kept here for the same reason as [`Subscription::coming`].
+    /// The acknowledgement in flight and its cursor. It is stored here for cancel safety, like
+    /// [`Subscription::coming`].
     acking: Option<(u64, Acking)>,
 }
 
@@ -102,7 +103,7 @@ pub struct SierraMessage {
 }
 
 impl Hub {
-    /// The connection; a new one if that has ended.
+    /// Returns the shared connection, and reconnects first if it is closed.
     async fn lane(&self) -> Result<Lane, ClientError> {
         let mut current = self.lane.lock().await;
         if let Some(lane) = current.as_ref().filter(|lane| !lane.routes.is_closed()) {
@@ -119,7 +120,7 @@ impl Hub {
         Ok(current.insert(Lane { connection, routes }).clone())
     }
 
-    /// Subscribes, for as long as it may yet succeed.
+    /// Subscribes, and retries transient errors until the client's retry period ends.
     async fn feed(&self, command: AnyCommand) -> Result<Feed, ClientError> {
         let mut attempts = Attempts::new(self.client.retry_for());
         loop {
@@ -211,15 +212,15 @@ impl Subscription {
         }
     }
 
-    /// Returns the number of trimmed events that the server has passed for this subscription. A gap is counted before the
-    /// event after it is returned. After a reconnect, gaps after the last returned event are counted again.
+    /// Returns the number of trimmed events that the server has skipped for this subscription. A gap is counted before
+    /// the event after it is returned. After a reconnect, gaps after the last returned event are counted again.
     #[must_use]
     pub fn trimmed(&self) -> u64 {
         self.trimmed
             .saturating_add(self.feed.as_ref().map_or(0, |feed| feed.lane.routes.trimmed(feed.id)))
     }
 
-    /// The feed, made again if there is none.
+    /// Returns the current feed, and subscribes again first if there is none.
     async fn feed(&mut self) -> Result<&mut Feed, ClientError> {
         if self.feed.is_none() {
             let (hub, command) = (Arc::clone(&self.hub), self.positions.command());
@@ -259,12 +260,12 @@ impl Subscription {
             let (cursor, outcome) = (*cursor, acking.await);
             feed.acking = None;
             match outcome {
-                // What was handed out is known, so the next connection goes on behind it.
+                // The positions are tracked locally, so the next connection resumes after the last delivered event.
                 Err(ClientError::Connection(_)) => self.lose_feed(),
                 Err(error) if !error.passes_by_itself() && !error.is_unknown_subscription() => {
                     return Err(error);
                 }
-                // If it has ended, that is in the queue, behind events that may still be handed out.
+                // If the server ended the subscription, the end frame is queued after the events still to be delivered.
                 _ if cursor == last => {
                     feed.unacknowledged = 0;
                     return Ok(());
@@ -285,12 +286,12 @@ impl Subscription {
         let Some(feed) = &mut self.feed else { return Ok(()) };
         let end = Command::EUnsub(EUnsub { subscription_id: feed.id });
         run(&mut feed.lane.connection, end).await?;
-        // The server sends nothing behind its reply, so the id can be forgotten.
+        // The server sends no frames after its reply, so the queue can be removed.
         self.end_feed();
         Ok(())
     }
 
-    /// The server has forgotten it; its connection may be good.
+    /// Discards a feed that the server has ended, but keeps the connection.
     fn end_feed(&mut self) {
         self.trimmed = self.trimmed();
         if let Some(feed) = self.feed.take() {
@@ -298,7 +299,7 @@ impl Subscription {
         }
     }
 
-    /// Its connection is of no use any more, for others neither.
+    /// Discards the feed and marks its connection as closed, so that the other subscriptions reconnect too.
     fn lose_feed(&mut self) {
         if let Some(feed) = &self.feed {
             feed.lane.routes.close();
@@ -321,7 +322,7 @@ impl Drop for Subscription {
             };
             let Some(mut feed) = feed else { return };
             let end = Command::EUnsub(EUnsub { subscription_id: feed.id });
-            // If it fails, the connection has ended, and the subscription with it.
+            // A failure means that the connection is closed, which also ends the subscription.
             drop(run(&mut feed.lane.connection, end).await);
             feed.lane.routes.remove(feed.id);
         });

@@ -6,7 +6,7 @@ use rustls::crypto::{CryptoProvider, ring};
 use crate::client::ClientOptions;
 use crate::error::ClientError;
 
-/// None means the authorities of the system, and no certificate of its own.
+/// The trusted CAs and the client certificate. The defaults are the system's CAs and no client certificate.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Certificates {
     authorities: Option<Vec<u8>>,
@@ -34,7 +34,7 @@ impl ClientOptions {
 }
 
 impl Certificates {
-    /// The same node with these certificates. Who names some and a URL without TLS is refused.
+    /// Applies these certificates to `node`. Fails if any are set but the URL does not use TLS.
     #[expect(
         deprecated,
         reason = "as the server: aws-lc has post-quantum key exchange, and a long C build"
@@ -44,7 +44,8 @@ impl Certificates {
         if matches!(info.addr(), ConnectionAddr::TcpTls { .. })
             && CryptoProvider::get_default().is_none()
         {
-            // Where a program has two providers, rustls would not choose. Another thread may have been first: as good.
+            // rustls picks no default if the program links two providers. An error only means that another thread
+            // installed one first.
             drop(ring::default_provider().install_default());
         }
         if self.authorities.is_none() && self.own.is_none() {

@@ -136,7 +136,7 @@ where
     E: Display,
 {
     async fn next_batch(&mut self) -> Result<(), ClientError> {
-        // The client's own retries would delay a stop.
+        // Make a single attempt, because the client's retries would delay a request to stop.
         let reply = self.client.attempt(&self.read).await?;
         let Some(batch) = GroupBatch::read(&reply)? else { return Ok(()) };
         match self.process(batch).await {
@@ -168,7 +168,8 @@ where
     }
 }
 
-/// A `&str` cannot borrow from the event, which the handler owns, so its text is as safe to store as the name of a type.
+/// Returns the name of the error's type, or the text of a `&str` error. That text is safe to store, because it cannot
+/// borrow from the event, which the handler owns.
 fn park_reason<E: Display>(error: &E) -> String {
     match type_name::<E>() {
         name if name == type_name::<&str>() => error.to_string(),
@@ -198,7 +199,7 @@ async fn park(
     Err(error)
 }
 
-/// `WRITEERR` ends when another node leads the bucket, or when the server is restarted.
+/// Returns true if the worker should retry. That includes `WRITEERR`, which a leader change or a server restart clears.
 fn is_temporary(error: &ClientError) -> bool {
     error.is_retryable() || error.code() == Some(ErrorCode::WriteErr)
 }

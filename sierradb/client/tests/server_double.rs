@@ -1,4 +1,4 @@
-//! The client against a server that is told what to answer, over real sockets and the real redis crate.
+//! Tests the client against a scripted mock server, using real sockets and the real `redis` crate.
 #![expect(
     clippy::disallowed_types,
     clippy::disallowed_methods,
@@ -21,10 +21,10 @@ const EVENT: &str = "%11\r\n+event_id\r\n+01929f2d-5040-71a2-bb95-4a1b2c3d4e5f\r
 const ID: &str = "17c974b9-da4e-49d9-84c3-ba537f911e12";
 const OTHER_ID: &str = "2ac974b9-da4e-49d9-84c3-ba537f911e12";
 
-/// Requests in the order expected, each with its answer; then the connection is closed.
+/// The expected requests in order, each with its reply. The mock closes the connection after the last one.
 type Script = Vec<(&'static str, String)>;
 
-/// Serves one script per connection, in the order in which they come, handshakes aside.
+/// Starts a mock server that runs one script per connection, in accept order. It answers handshakes automatically.
 async fn serve(scripts: Vec<Script>) -> (String, tokio::task::JoinHandle<()>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let url = format!("redis://{}", listener.local_addr().expect("it is bound"));
@@ -59,7 +59,7 @@ async fn talk(stream: TcpStream, script: Script) {
     }
 }
 
-/// The next request as one line. The redis crate sends arrays of bulk strings and nothing else.
+/// Reads the next request and joins its arguments with spaces. The `redis` crate sends only arrays of bulk strings.
 async fn request(stream: &mut BufReader<TcpStream>) -> String {
     let mut words = Vec::new();
     for _ in 0..length(stream, '*').await {
@@ -70,7 +70,7 @@ async fn request(stream: &mut BufReader<TcpStream>) -> String {
     words.join(" ")
 }
 
-/// Event ids that the client made begin with the time of day; they are shown as `-`.
+/// Replaces event ids with `-`, because the ids that the client generates differ between runs.
 fn without_made_ids(line: &str) -> String {
     let is_behind_keyword = |at: usize| at > 0 && line.split(' ').nth(at - 1) == Some("EVENT_ID");
     let words = line.split(' ').enumerate();
@@ -97,7 +97,7 @@ fn frame_of(id: &str, cursor: u64, version: u64) -> String {
 }
 
 #[tokio::test]
-async fn appends_and_reads_are_typed() {
+async fn appends_and_reads_return_typed_replies() {
     let appended = "%6\r\n+event_id\r\n+01929f2d-5040-71a2-bb95-4a1b2c3d4e5f\r\n+partition_key\r\n+7e124fe8-fe28-5398-bb95-53973100148f\r\n+partition_id\r\n:21\r\n+partition_sequence\r\n:0\r\n+stream_version\r\n:0\r\n+timestamp\r\n:1729247400000\r\n";
     let multi = "%5\r\n+partition_key\r\n+550e8400-e29b-41d4-a716-446655440000\r\n+partition_id\r\n:25\r\n+first_partition_sequence\r\n:0\r\n+last_partition_sequence\r\n:0\r\n+events\r\n*1\r\n%4\r\n+event_id\r\n+01929f2d-5040-72b3-a716-511111111111\r\n+stream_id\r\n+stream1\r\n+stream_version\r\n:0\r\n+timestamp\r\n:1729247400000\r\n";
     let key = Uuid::from_u128(0x550e_8400_e29b_41d4_a716_4466_5544_0000);
@@ -155,7 +155,7 @@ async fn appends_and_reads_are_typed() {
 }
 
 #[tokio::test]
-async fn arguments_out_of_limits_are_not_sent() {
+async fn invalid_arguments_are_rejected_before_sending() {
     let (url, served) = serve(vec![vec![("PING", "+PONG\r\n".into())]]).await;
     let client = SierraClient::connect(&url).await.expect("the double answers");
     let refused = client.eappend("", "E", EAppendOptions::new()).await;
@@ -169,7 +169,7 @@ async fn arguments_out_of_limits_are_not_sent() {
 }
 
 #[tokio::test]
-async fn a_lost_connection_is_made_again() {
+async fn the_client_reconnects_after_a_lost_connection() {
     let ping = || vec![("PING", "+PONG\r\n".to_owned())];
     let (url, served) = serve(vec![ping(), ping()]).await;
     let client = SierraClient::connect(&url).await.expect("the double answers");
@@ -201,8 +201,8 @@ async fn an_append_is_sent_again_with_its_id_until_its_outcome_is_known() {
 }
 
 #[tokio::test]
-async fn subscriptions_deliver_in_order_and_acknowledge_in_bundles() {
-    // The first frames come in one piece with the reply, before anybody can have looked at the id.
+async fn subscriptions_deliver_in_order_and_acknowledge_in_batches() {
+    // The first frames arrive in the same write as the reply, before the client knows the subscription id.
     let first = format!("+{ID}\r\n{}{}", frame(0), frame(1));
     let rest = format!("+OK\r\n{}", frame(2));
     let end = ">4\r\n+end\r\n+17c974b9-da4e-49d9-84c3-ba537f911e12\r\n:3\r\n$32\r\nTRYAGAIN server is shutting down\r\n";
@@ -238,14 +238,14 @@ async fn subscriptions_deliver_in_order_and_acknowledge_in_bundles() {
         assert_eq!(message.event.stream_id, "user-123");
     }
     subscription.acknowledge().await.expect("acknowledged");
-    // The server ended it: it goes on by itself, from behind the last event.
+    // The server ended the subscription, so the client resubscribes after the last event.
     let message = subscription.next_message().await.expect("no error").expect("an event");
     assert_eq!((message.cursor, message.event.stream_version), (3, 3));
     served.await.expect("the scripts were followed");
 }
 
 #[tokio::test]
-async fn a_subscription_to_the_latest_events_knows_where_it_began() {
+async fn a_subscription_from_latest_keeps_its_start_across_reconnects() {
     let positions = "%2\r\n+events\r\n*0\r\n+next\r\n%2\r\n$1\r\n0\r\n:4\r\n$1\r\n1\r\n:0\r\n";
     let again = "EPSUB * FROM MAP 0=4 1=0 WINDOW 1024 PUSH event";
     let (url, served) = serve(vec![
@@ -263,7 +263,7 @@ async fn a_subscription_to_the_latest_events_knows_where_it_began() {
 }
 
 #[tokio::test]
-async fn a_read_begins_at_positions_that_the_program_has_kept() {
+async fn a_read_starts_at_saved_positions() {
     let nothing = || "%2\r\n+events\r\n*0\r\n+next\r\n%0\r\n".to_owned();
     let (url, served) = serve(vec![vec![
         ("EREAD PARTITIONS * FROM MAP 3=7 5=1 DEFAULT 0", nothing()),
@@ -282,9 +282,9 @@ async fn a_read_begins_at_positions_that_the_program_has_kept() {
 }
 
 #[tokio::test]
-async fn a_server_that_starts_again_is_waited_for() {
+async fn connect_retries_while_the_server_restarts() {
     let ping = vec![("PING", "+PONG\r\n".to_owned())];
-    // An empty script takes the connection and closes it.
+    // An empty script accepts the connection and closes it.
     let (url, served) = serve(vec![vec![], vec![], ping, vec![]]).await;
     let client = SierraClient::connect(&url).await.expect("the third connection");
     client.ping().await.expect("it answers");
@@ -294,7 +294,7 @@ async fn a_server_that_starts_again_is_waited_for() {
 }
 
 #[tokio::test]
-async fn an_older_server_tells_its_database_in_info_or_not_at_all() {
+async fn the_database_id_of_an_older_server_is_read_from_info_if_permitted() {
     let hello = "%5\r\n+version\r\n+0.4.0\r\n+proto\r\n:3\r\n+id\r\n:1\r\n+peer_id\r\n+p\r\n+num_partitions\r\n:32\r\n";
     let older = |info: String| vec![("HELLO", hello.to_owned()), ("INFO server", info)];
     let telling = |id| older(format!("$50\r\ndatabase_id:{id}\r\n\r\n"));

@@ -64,7 +64,7 @@ impl Console {
     /// Creates a console, without contacting the server.
     ///
     /// # Errors
-    /// If the public URL is invalid.
+    /// Fails if the public URL is invalid.
     pub fn new(options: ConsoleOptions) -> Result<Arc<Self>, StartError> {
         Ok(Arc::new(Self {
             guard: Guard::new(options.public_url.as_deref())?,
@@ -98,7 +98,7 @@ impl Console {
         self.serve_after(std::future::ready(Some(socket)).boxed())
     }
 
-    /// The same for a connection that begins with a handshake, which returns `None` if it fails. The console can close the
+    /// Like `serve`, but first awaits `handshake`, which returns `None` if it fails. The console can close the
     /// connection during the handshake, to make room for another.
     pub fn serve_after(
         self: Arc<Self>,
@@ -112,7 +112,7 @@ impl Console {
                 }
             };
             tokio::select! {
-                // A displaced connection gets no further work.
+                // Check for eviction first, so that an evicted connection does no more work.
                 biased;
                 () = connection.displaced() => {}
                 () = served => {}
@@ -134,7 +134,7 @@ impl Console {
         socket.set_timeout(Some(STALL_TIMEOUT));
         let mut builder = http1::Builder::new();
         builder.timer(TokioTimer::new()).header_read_timeout(REQUEST_TIMEOUT);
-        // An error means that the browser has left, which ends every live view.
+        // Ignore errors. They mean that the browser disconnected, which is how live views normally end.
         builder.serve_connection(TokioIo::new(Box::pin(socket)), service).map(drop).boxed()
     }
 }

@@ -1,10 +1,10 @@
-//! The errors of the console. Those of a page are sentences for its visitor.
+//! The error types of the console. Page errors are full sentences, because visitors read them.
 
 use hyper::StatusCode;
 use sierradb_client::{ClientError, ErrorCode};
 use sierradb_protocol::reply::ReplyError;
 
-/// Why the console does not start.
+/// An error that prevents the console from starting.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 #[expect(missing_docs, reason = "each message names its fields")]
@@ -21,7 +21,7 @@ pub enum StartError {
     Unchecked { cause: String },
 }
 
-/// Why a page cannot be shown, or a change was not made.
+/// An error from rendering a page or submitting a form.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum PageError {
     #[error("The server requires a login.")]

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-/// Connections of browsers. The last one displaces a connection without a login. If there is none, further ones wait.
+/// The maximum number of browser connections. The last one evicts a connection without a login. If there is none, new
+/// connections wait.
 pub const MAX_CONNECTIONS: usize = 128;
 
 /// A connection is closed if the head or the body of a request takes longer to arrive.
@@ -11,98 +12,99 @@ pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// A connection is closed if the browser reads nothing of a response for this long.
 pub(crate) const STALL_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// A larger form is refused.
+/// The maximum size of a form body.
 pub(crate) const FORM_MAX_BYTES: usize = 1 << 20;
 
-/// A further login ends the one that has been idle for longest.
+/// The maximum number of logins. At the limit, a new login evicts the least recently used one.
 pub(crate) const MAX_LOGINS: usize = 256;
 
-/// A longer user name or password is refused.
+/// The maximum length of a user name or password.
 pub(crate) const LOGIN_MAX_BYTES: usize = 4_096;
 
 /// A login ends after this time without a request.
 pub(crate) const LOGIN_IDLE: Duration = Duration::from_hours(12);
 
-/// Pages that read events at the same time. Further ones wait, but pages about the server never do.
+/// The maximum number of pages that read events concurrently. Others wait. Pages about the server are exempt.
 pub(crate) const MAX_PAGES: usize = 16;
 
-/// Live views. A further page is shown without updates.
+/// The maximum number of live views. Beyond it, pages are shown without updates.
 pub(crate) const MAX_LIVE_VIEWS: usize = 32;
 
-/// Downloads in flight. Further ones are refused.
+/// The maximum number of downloads in flight. Further ones are refused.
 pub(crate) const MAX_DOWNLOADS: usize = 8;
 
-/// A page that takes longer shows its progress.
+/// The render time after which a page starts to show progress reports.
 pub(crate) const PAGE_PATIENCE: Duration = Duration::from_millis(120);
 
 /// The time between two reports of progress.
 pub(crate) const PROGRESS_INTERVAL: Duration = Duration::from_millis(400);
 
-/// A page that takes longer fails.
+/// The time limit for rendering a page.
 pub(crate) const PAGE_TIMEOUT: Duration = Duration::from_mins(5);
 
 /// The pause between two updates of a live view.
 pub(crate) const LIVE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A live view whose update takes longer says that it is out of date.
+/// How long an update may take before the live view warns that it is out of date.
 pub(crate) const LIVE_PATIENCE: Duration = Duration::from_secs(4);
 
 /// A live view logs in again after this many updates, so that it notices a changed password.
 pub(crate) const LIVE_UPDATES_PER_CONNECTION: u32 = 10;
 
-/// The rows of a table. Further ones are on the next page.
+/// The number of table rows per page.
 pub(crate) const PAGE_ROWS: usize = 50;
 
-/// The most events of one read.
+/// The maximum number of events per read.
 pub(crate) const READ_EVENTS: u64 = 128;
 
-/// The most bytes of one read without payloads. Its first event may be larger.
+/// The byte limit of one read without payloads. The first event may exceed it.
 pub(crate) const READ_BYTES: u64 = 256 << 10;
 
-/// Requests that one page has in flight.
+/// The maximum number of requests that one page has in flight.
 pub(crate) const REQUESTS_IN_FLIGHT: usize = 32;
 
-/// The same for requests that return a payload.
+/// The maximum number of requests for payloads that one page has in flight.
 pub(crate) const PAYLOADS_IN_FLIGHT: usize = 4;
 
 /// Once a list has fetched this many bytes of events, its other rows get no preview.
 pub(crate) const PREVIEW_BUDGET_BYTES: usize = 4 << 20;
 
-/// The length of a preview.
+/// The maximum length of a payload preview.
 pub(crate) const PREVIEW_CHARS: usize = 200;
 
-/// The bytes of a payload that its page shows as text or decodes. The download has all of them.
+/// How many bytes of a payload the event page shows as text or decodes. The download has all of them.
 pub(crate) const SHOWN_BYTES: usize = 64 << 10;
 
-/// The same for the hex view.
+/// How many bytes of a payload the hex view shows.
 pub(crate) const SHOWN_HEX_BYTES: usize = 16 << 10;
 
-/// Deeper JSON is not indented further, and deeper binary data is not decoded.
+/// The nesting limit. Deeper JSON is not indented further, and deeper binary data is not decoded.
 pub(crate) const MAX_DEPTH: usize = 32;
 
-/// A list reads every partition. With more of them, the page Events is refused.
+/// The maximum number of partitions that the Events page supports, since it reads all of them.
 pub(crate) const MAX_PARTITIONS: usize = 4_096;
 
-/// A longer cursor is replaced by a bookmark. A URL can have two cursors, and by default nginx accepts a redirect of 4 KiB.
+/// The maximum length of a cursor in a URL. Longer ones are replaced by bookmarks. A URL can have two cursors, and by
+/// default nginx accepts a redirect of 4 KiB.
 pub(crate) const URL_CURSOR_MAX_BYTES: usize = 1_000;
 
-/// The cursors of the bookmarks that pages offer, and again of those that visitors have opened. The least recently used
-/// ones expire.
+/// The capacity of each of the two LRU bookmark caches: one for cursors that pages link to, and one for cursors that
+/// visitors have opened.
 pub(crate) const BOOKMARKS_BYTES: usize = 8 << 20;
 
-/// A time that is further ahead of the console's clock is not taken as the time of an append.
+/// How far an event's time may be ahead of the console's clock and still be trusted as its append time.
 pub(crate) const CLOCK_TOLERANCE: Duration = Duration::from_hours(24);
 
 /// The list of streams searches this long for further streams once it has found one.
 pub(crate) const LISTING_PATIENCE: Duration = Duration::from_secs(1);
 
-/// The newest events from which the categories are taken.
+/// The number of recent events that are sampled to find stream categories.
 pub(crate) const CATEGORY_SAMPLE: usize = 500;
 
-/// The samples of a chart. Older ones are dropped.
+/// The number of samples that a chart keeps.
 pub(crate) const CHART_SAMPLES: usize = 120;
 
-/// The page Cluster waits this long to learn whether followers have caught up, and otherwise leaves that out.
+/// How long the Cluster page waits to learn whether followers have caught up, before it omits that information.
 pub(crate) const REPLICA_PATIENCE: Duration = Duration::from_millis(500);
 
 /// A live list reads its rows again after this many updates, because their events may have been erased or trimmed.

@@ -28,14 +28,14 @@ impl Link {
         Self { page, parameters: parameters.filter(|(_, value)| !value.is_empty()).collect() }
     }
 
-    /// A page about a stream. The key is left out if it follows from the id under both key rules.
+    /// Creates a link to a page about a stream. The key is omitted if both key rules derive it from the stream id.
     pub(crate) fn to_stream(page: &'static str, stream: &str, key: Uuid) -> Self {
         let link = Self::to(page).with("stream", stream);
         let is_implied = !stream.contains('{') && key == default_partition_key(stream.as_bytes());
         if is_implied { link } else { link.with("key", key) }
     }
 
-    /// The same parameters for another page.
+    /// Returns a link to `page` with the same parameters.
     pub(crate) fn on(&self, page: &'static str) -> Self {
         Self { page, ..self.clone() }
     }

@@ -18,7 +18,7 @@ use crate::http::logins::Login;
 /// The name of the console's connections in `CLIENT LIST`.
 const CLIENT_NAME: &str = "console";
 
-/// A connection. Clones share it, and it is closed with the last of them.
+/// A connection to the server. Clones share it, and dropping the last one closes it.
 #[derive(Clone)]
 pub(crate) struct Server {
     client: SierraClient,

@@ -1,4 +1,4 @@
-//! The input and the output of a page.
+//! The request state that page functions receive, and the content that they return.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -33,7 +33,7 @@ pub(crate) struct Visit {
 /// The content of a page, without the frame.
 pub(crate) enum Content {
     Fixed(Markup),
-    /// The browser asks this URL for updates.
+    /// Content that updates live, and the URL from which the browser gets the updates.
     Live(Markup, Link),
     Redirect(Link),
 }
@@ -104,7 +104,7 @@ impl Progress {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some((done.min(total), total));
     }
 
-    /// The same for a cursor of the server. It has a checksum after the positions of the partitions.
+    /// Sets the progress from a server cursor, ignoring the checksum that follows its partition positions.
     pub(crate) fn set_cursor(&self, cursor: &Cursor, ends: &[u64]) {
         self.set(cursor.next.iter().take(ends.len()).sum(), ends.iter().sum());
     }

@@ -1,6 +1,6 @@
 //! A cursor over the arguments of a request, and the value parsers that all commands share.
 //!
-//! Words are looked at in place: a payload that is kept is a slice of the request, not a copy.
+//! Parsing is zero-copy: the payload of a parsed command is a slice of the request.
 
 use uuid::Uuid;
 
@@ -12,7 +12,7 @@ use crate::quote::Quoted;
 use crate::request::{RequestWords, Word};
 use crate::stream_id::{EventName, StreamId};
 
-/// The words of a request behind the command name, taken from the front.
+/// A cursor over the arguments that follow the command name.
 #[derive(Debug)]
 pub struct Args<'a> {
     command: &'static str,
@@ -20,7 +20,7 @@ pub struct Args<'a> {
     words: RequestWords<'a>,
 }
 
-/// A word in upper case on the stack; empty if the word is too long for a keyword.
+/// An upper-case copy of an argument, stored on the stack. It is empty if the argument is too long to be a keyword.
 #[derive(Debug, Clone, Copy)]
 pub struct Upper {
     bytes: [u8; KEYWORD_MAX_BYTES],
@@ -28,55 +28,55 @@ pub struct Upper {
 }
 
 impl<'a> Args<'a> {
-    /// A cursor before the first of `words`; errors speak of `command`.
+    /// Creates a cursor at the start of `words`. Error messages name `command`.
     pub fn new(command: &'static str, words: RequestWords<'a>) -> Self {
         Self { command, subcommand: None, words }
     }
 
-    /// From here on, errors speak of this subcommand.
+    /// Sets the subcommand that later error messages name.
     pub fn enter(&mut self, subcommand: &'static str) {
         self.subcommand = Some(subcommand);
     }
 
-    /// The command these are the words of, in upper case.
+    /// Returns the command name in upper case.
     pub fn command(&self) -> &'static str {
         self.command
     }
 
-    /// How many words are left.
+    /// Returns the number of remaining arguments.
     pub fn len(&self) -> usize {
         self.words.len()
     }
 
-    /// True if none is left.
+    /// Returns true if no arguments remain.
     pub fn is_empty(&self) -> bool {
         self.words.len() == 0
     }
 
-    /// The next word, left in place.
+    /// Returns the next argument without consuming it.
     pub fn peek(&self) -> Option<Word<'a>> {
         self.words.peek()
     }
 
-    /// Takes the next word.
+    /// Consumes the next argument, if there is one.
     pub fn next_word(&mut self) -> Option<Word<'a>> {
         self.words.next()
     }
 
-    /// Takes the next word, which the command cannot do without.
+    /// Consumes a required argument.
     ///
     /// # Errors
     ///
-    /// [`ParseError::WrongArity`] if none is left.
+    /// Returns [`ParseError::WrongArity`] if no arguments remain.
     pub fn word(&mut self) -> Result<Word<'a>, ParseError> {
         self.words.next().ok_or_else(|| self.wrong_arity())
     }
 
-    /// Takes the next word as the value of `option`.
+    /// Consumes the next argument as the value of `option`.
     ///
     /// # Errors
     ///
-    /// [`ParseError::MissingValue`] if none is left.
+    /// Returns [`ParseError::MissingValue`] if no arguments remain.
     pub fn value(&mut self, option: &'static str) -> Result<Word<'a>, ParseError> {
         match self.words.next() {
             Some(word) => Ok(word),
@@ -84,11 +84,11 @@ impl<'a> Args<'a> {
         }
     }
 
-    /// Takes the value of `option` through `read`; `fault` names what was wrong with the word.
+    /// Parses the value of `option` with `read`. `fault` builds the error for an invalid value.
     ///
     /// # Errors
     ///
-    /// If there is no word, or `read` finds none in it.
+    /// Fails if the value is missing or `read` returns `None`.
     pub fn read<T>(
         &mut self,
         option: &'static str,
@@ -99,52 +99,52 @@ impl<'a> Args<'a> {
         read(&word).ok_or_else(|| fault(Quoted::new(&word)))
     }
 
-    /// Takes the value of `option` as a UUID; errors call it `what`.
+    /// Parses the value of `option` as a UUID. `what` names the value in error messages.
     ///
     /// # Errors
     ///
-    /// If there is no word, or it is no UUID.
+    /// Fails if the value is missing or is not a UUID.
     pub fn uuid(&mut self, option: &'static str, what: &'static str) -> Result<Uuid, ParseError> {
         self.read(option, parse_uuid, |word| ParseError::InvalidUuid { what, word })
     }
 
-    /// Takes the next word as a stream id.
+    /// Parses the next argument as a stream id.
     ///
     /// # Errors
     ///
-    /// If there is no word, or it is no stream id.
+    /// Fails if the argument is missing or is not a valid stream id.
     pub fn stream_id(&mut self) -> Result<StreamId, ParseError> {
         let word = self.word()?;
         StreamId::from_bytes(word.to_bytes()).map_err(ParseError::StreamId)
     }
 
-    /// Takes the next word as an event name.
+    /// Parses the next argument as an event name.
     ///
     /// # Errors
     ///
-    /// If there is no word, or it is no event name.
+    /// Fails if the argument is missing or is not a valid event name.
     pub fn event_name(&mut self) -> Result<EventName, ParseError> {
         let word = self.word()?;
         EventName::from_bytes(word.to_bytes()).map_err(ParseError::EventName)
     }
 
-    /// Verifies that no word is left.
+    /// Checks that all arguments were consumed.
     ///
     /// # Errors
     ///
-    /// [`ParseError::WrongArity`] if one is.
+    /// Returns [`ParseError::WrongArity`] if any remain.
     pub fn finish(&self) -> Result<(), ParseError> {
         if self.is_empty() { Ok(()) } else { Err(self.wrong_arity()) }
     }
 
-    /// The refusal for too few or too many words.
+    /// Returns the error for too few or too many arguments.
     pub fn wrong_arity(&self) -> ParseError {
         ParseError::WrongArity { command: self.command, subcommand: self.subcommand }
     }
 }
 
 impl Upper {
-    /// `word` in upper case.
+    /// Converts `word` to upper case.
     pub fn of(word: &[u8]) -> Self {
         match upper_key(word) {
             Some(key) => Self { bytes: key.to_be_bytes(), len: word.len() },
@@ -152,17 +152,17 @@ impl Upper {
         }
     }
 
-    /// The letters.
+    /// Returns the upper-case bytes.
     pub fn as_bytes(&self) -> &[u8] {
         self.bytes.get(..self.len).unwrap_or_default()
     }
 }
 
-/// Keeps the value of an option that may be given once.
+/// Stores the value of an option that may appear only once.
 ///
 /// # Errors
 ///
-/// [`ParseError::AlreadySpecified`] if it was given before, even with the same or an empty value.
+/// Returns [`ParseError::AlreadySpecified`] if the option appeared before, even with the same or an empty value.
 pub fn set_once<T>(slot: &mut Option<T>, option: &'static str, value: T) -> Result<(), ParseError> {
     if slot.is_some() {
         return Err(ParseError::AlreadySpecified { option });
@@ -171,7 +171,7 @@ pub fn set_once<T>(slot: &mut Option<T>, option: &'static str, value: T) -> Resu
     Ok(())
 }
 
-/// A number as the wire writes it: decimal, leading zeros and one leading `+` allowed, at most 2^64−1.
+/// Parses a decimal `u64`. Leading zeros and one leading `+` are allowed.
 pub fn parse_number(word: &[u8]) -> Option<u64> {
     let digits = word.strip_prefix(b"+").unwrap_or(word);
     if digits.is_empty() {
@@ -218,13 +218,13 @@ mod tests {
     }
 
     #[test]
-    fn words_too_long_for_a_keyword_match_none() {
+    fn an_overlong_argument_matches_no_keyword() {
         assert_eq!(Upper::of(b"expected_Version").as_bytes(), b"EXPECTED_VERSION");
         assert_eq!(Upper::of(&[b'x'; KEYWORD_MAX_BYTES + 1]).as_bytes(), b"");
     }
 
     #[test]
-    fn words_are_taken_in_order_and_missed_by_name() {
+    fn arguments_are_consumed_in_order_and_errors_name_the_command_or_option() {
         let spans = [Span { start: 0, end: 1 }, Span { start: 1, end: 2 }];
         let frame = Bytes::from_static(b"ab");
         let request = Request::new(&frame, &spans);

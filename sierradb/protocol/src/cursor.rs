@@ -1,16 +1,16 @@
 //! The cursor of `EALL` and `ESTREAMS`: a position in every partition. It is opaque to clients.
 //!
-//! | bytes | |
+//! | bytes | content |
 //! |---|---|
-//! | 1 | form, 1 |
-//! | 2 | the partition whose turn it is, little-endian |
-//! | rest | for each partition the next sequence, seven bits per byte, lowest first; then the seal, written likewise |
+//! | 1 | the format version, 1 |
+//! | 2 | the partition to read next, little-endian |
+//! | rest | the next sequence of each partition and then the seal, all as LEB128 varints |
 //!
-//! As text it is base64 with the letters of URLs and no padding; `0` is the beginning.
+//! The text form is URL-safe base64 without padding. The initial cursor is `0`.
 //!
-//! The seal is a number with bit 63, which no position has: bits 32 to 62 name the database, bits 0 to 31 are a checksum of
-//! all that stands before them. So neither a cursor of another database nor one with a wrong letter is taken for a place in
-//! this one. Cursors of earlier releases have none and are taken as they are; their programs send a seal back with the rest.
+//! The *seal* detects cursors that were modified or belong to another database. It has bit 63 set, which no position
+//! has. Bits 32 to 62 identify the database, and bits 0 to 31 are a checksum of everything before them. Cursors from
+//! older releases have no seal and are accepted without this check. Older clients send a seal back like any position.
 
 use std::fmt;
 
@@ -20,41 +20,41 @@ use uuid::Uuid;
 
 const FORM: u8 = 1;
 
-/// Set in a seal, and in no position.
+/// The bit that distinguishes a seal from a position.
 const SEAL: u64 = 1 << 63;
 
-/// How far a reader of all partitions has come.
+/// The position of a read across all partitions.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Cursor {
-    /// The partition that is read first when going on.
+    /// The partition that the next page reads first.
     pub turn: u16,
-    /// By partition, the next sequence, and behind them the seal if there is one; empty at the beginning.
+    /// The next sequence of each partition, followed by the seal if there is one. It is empty in the initial cursor.
     pub next: Vec<u64>,
 }
 
-/// Why a cursor is no place in a database.
+/// The reason why a cursor is invalid for a database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CursorFault {
-    /// It is of a database with so many partitions.
+    /// The cursor has this many partitions, but the database has a different number.
     Partitions(usize),
-    /// It is of another database with as many.
+    /// The cursor belongs to another database with the same number of partitions.
     Database,
-    /// It is not what any server gave out.
+    /// The cursor was modified, so its checksum does not match.
     Changed,
 }
 
 impl Cursor {
-    /// A place in `database`: `next` has one position for each of its partitions.
+    /// Creates a sealed cursor for `database`. `next` must have one position per partition.
     pub fn sealed(turn: u16, mut next: Vec<u64>, database: Uuid) -> Self {
         next.push(seal(turn, &next, name_of(database)));
         Self { turn, next }
     }
 
-    /// The next sequence by partition, for a `database` of `count` partitions; empty at the beginning.
+    /// Returns the next sequence of each partition, or an empty slice for the initial cursor.
     ///
     /// # Errors
     ///
-    /// [`CursorFault`].
+    /// Returns a [`CursorFault`] if the cursor was modified, or does not belong to `database` with `count` partitions.
     pub fn positions(&self, database: Uuid, count: u16) -> Result<&[u64], CursorFault> {
         let (positions, found) = match self.next.split_last() {
             Some((last, positions)) if last & SEAL != 0 => (positions, Some(*last)),
@@ -73,7 +73,7 @@ impl Cursor {
         }
     }
 
-    /// The cursor a word means.
+    /// Parses the text form of a cursor.
     pub fn from_word(word: &[u8]) -> Option<Self> {
         if word == b"0" {
             return Some(Self::default());
@@ -106,16 +106,16 @@ impl fmt::Display for Cursor {
 /// The bits of a seal that hold its checksum.
 const CHECKSUM: u64 = u32::MAX as u64;
 
-/// The bits of a seal that name a database.
+/// Returns the bits that identify `database` in a seal.
 fn name_of(database: Uuid) -> u64 {
     let (_, low) = database.as_u64_pair();
     (low << 32) & !SEAL
 }
 
-/// The seal of a place in the database of this name.
+/// Computes the seal of a cursor. `name` is the result of `name_of`.
 fn seal(turn: u16, positions: &[u64], name: u64) -> u64 {
     let numbers = std::iter::once(u64::from(turn)).chain(positions.iter().copied());
-    // FNV-1a, its halves folded: any two cursors that differ in a letter differ here but once in four billion.
+    // 64-bit FNV-1a, folded to 32 bits. It misses a modification about once in four billion times.
     let hash = numbers
         .chain([name])
         .flat_map(u64::to_le_bytes)
@@ -136,7 +136,7 @@ fn put_number(bytes: &mut Vec<u8>, mut number: u64) {
     }
 }
 
-/// A number and what stands behind it.
+/// Decodes one varint, and returns it with the remaining bytes.
 fn read_number(bytes: &[u8]) -> Option<(u64, &[u8])> {
     let mut number = 0_u64;
     for (at, byte) in bytes.iter().enumerate() {
@@ -163,7 +163,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]
         #[test]
-        fn a_cursor_is_read_as_it_was_written(
+        fn a_cursor_round_trips(
             turn: u16,
             next in prop::collection::vec(any::<u64>(), 1..40),
         ) {
@@ -172,7 +172,7 @@ mod tests {
         }
 
         #[test]
-        fn no_word_makes_it_panic(word: Vec<u8>) {
+        fn parsing_arbitrary_bytes_never_panics(word: Vec<u8>) {
             if let Some(cursor) = Cursor::from_word(&word) {
                 prop_assert!(!cursor.to_string().is_empty());
             }
@@ -182,7 +182,7 @@ mod tests {
     const HERE: Uuid = Uuid::from_u128(0x5eed);
 
     #[test]
-    fn a_wrong_letter_is_noticed_wherever_it_stands() {
+    fn a_changed_character_is_detected_at_any_position() {
         let cursor = Cursor::sealed(2, vec![5, 300, 0, 4_000_000], HERE);
         let word = cursor.to_string();
         let back = Cursor::from_word(word.as_bytes()).unwrap();
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cursor_is_good_in_its_own_database_alone() {
+    fn a_cursor_is_valid_only_in_its_own_database() {
         let cursor = Cursor::sealed(0, vec![1, 2], HERE);
         assert_eq!(cursor.positions(Uuid::from_u128(0x5eee), 2), Err(CursorFault::Database));
         assert_eq!(cursor.positions(HERE, 3), Err(CursorFault::Partitions(2)));
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_cursor_is_refused() {
+    fn malformed_cursors_are_rejected() {
         for word in ["", "1", "AQIA", "AQIAAH-A", "AgIAAH-AAQ", "AQIAAH-AAQ=", "x y"] {
             assert_eq!(Cursor::from_word(word.as_bytes()), None, "{word}");
         }

@@ -1,34 +1,34 @@
-//! The closed list of error codes a client can meet, and what each means for a retry.
+//! All error codes that a client can receive, and whether each allows a retry.
 //!
-//! The list is part of the wire contract: a client may enumerate it, so a new variant is a change of the contract.
-//! Every match in here names all variants; a new one must take a side.
+//! Clients may rely on the list being complete, so adding a variant changes the protocol. The matches here are
+//! exhaustive, so that a new variant must be classified explicitly.
 
 /// First word of an error reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ErrorCode {
-    /// `ERR`: errors shaped as Redis shapes them: protocol, unknown command, arity, connection commands, bugs.
+    /// `ERR`: Redis-style errors for protocol violations, unknown commands, wrong arity, connection commands and bugs.
     Err,
     /// `NOPROTO`: the RESP version asked for is not supported.
     NoProto,
-    /// `NOAUTH`: a password is set and the connection has not given it.
+    /// `NOAUTH`: the server requires authentication, and the connection has not authenticated.
     NoAuth,
-    /// `WRONGPASS`: the login is wrong.
+    /// `WRONGPASS`: the user name or password is wrong.
     WrongPass,
-    /// `INVALIDARG`: a bad argument, or a request against the rules.
+    /// `INVALIDARG`: an argument is invalid, or the request violates a constraint.
     InvalidArg,
     /// `WRONGVER`: the expected version was not met.
     WrongVer,
-    /// `DUPEVENT`: the event id is used for something else.
+    /// `DUPEVENT`: a different event already has this event id.
     DupEvent,
-    /// `NOTFOUND`: this connection has no such subscription.
+    /// `NOTFOUND`: the subscription, group, delivery, event, stream or rule does not exist.
     NotFound,
-    /// `TRYAGAIN`: not accepted just now, nothing written.
+    /// `TRYAGAIN`: the server temporarily cannot accept the request. Nothing was written.
     TryAgain,
-    /// `CLUSTERDOWN`: no leader or no majority within the time allowed, nothing written.
+    /// `CLUSTERDOWN`: no leader or quorum was reachable in time. Nothing was written.
     ClusterDown,
     /// `TIMEOUT`: accepted, but not known to be committed.
     Timeout,
-    /// `MISCONF`: the disk is nearly full: appends are refused, nothing written, reads go on.
+    /// `MISCONF`: the disk is nearly full, so appends are rejected. Nothing was written, and reads still work.
     MisConf,
     /// `READERR`: stored data could not be read, or failed its checksum, on every replica.
     ReadErr,
@@ -36,27 +36,27 @@ pub enum ErrorCode {
     WriteErr,
     /// `EXECABORT`: `EXEC` of a transaction in which a command was refused, nothing written.
     ExecAbort,
-    /// `NOPERM`: the user of this connection has no right to it, nothing written.
+    /// `NOPERM`: the user lacks permission for the request. Nothing was written.
     NoPerm,
 }
 
-/// What a client may do with a refused request.
+/// Whether and how a client may retry a failed request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Retry {
     /// The same request will be refused again.
     Never,
-    /// Read the stream again and decide anew.
+    /// Reread the stream and repeat the decision before retrying.
     AfterReading,
     /// The same request may succeed a little later; back off.
     Later,
-    /// Only with the same event ids: the first attempt may have been stored.
+    /// Retry only with the same event ids, because the first attempt may have been stored.
     WithSameIds,
-    /// Once; if it fails again an operator must look.
+    /// Retry once. A second failure needs an operator's attention.
     Once,
 }
 
 impl ErrorCode {
-    /// All codes, in the order of the contract.
+    /// All codes, in their documented order.
     pub const ALL: [Self; 16] = [
         Self::Err,
         Self::NoProto,
@@ -76,7 +76,7 @@ impl ErrorCode {
         Self::NoPerm,
     ];
 
-    /// The word on the wire, upper-case ASCII.
+    /// Returns the code as it appears in replies, in upper-case ASCII.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Err => "ERR",
@@ -98,12 +98,12 @@ impl ErrorCode {
         }
     }
 
-    /// The code whose wire word is exactly `word`; `None` for anything outside the list.
+    /// Parses a code, case-sensitively. Returns `None` if it is unknown.
     pub fn from_word(word: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|code| code.as_str() == word)
     }
 
-    /// What a client may do about it.
+    /// Returns the retry policy for this code.
     pub const fn retry(self) -> Retry {
         match self {
             Self::Err
@@ -123,9 +123,9 @@ impl ErrorCode {
         }
     }
 
-    /// True if sending the very same request again can succeed.
+    /// Returns true if resending the same request can succeed.
     ///
-    /// For an append after [`ErrorCode::Timeout`] that is safe only if every event had an id of the client's.
+    /// After [`ErrorCode::Timeout`], resending an append is safe only if the client supplied every event id.
     pub const fn is_retryable(self) -> bool {
         match self.retry() {
             Retry::Later | Retry::WithSameIds | Retry::Once => true,
@@ -133,7 +133,7 @@ impl ErrorCode {
         }
     }
 
-    /// True if nobody knows whether the append was stored; every other error means nothing was written.
+    /// Returns true if the append may or may not have been stored. Every other error means that nothing was written.
     pub const fn is_outcome_unknown(self) -> bool {
         matches!(self, Self::Timeout)
     }
@@ -150,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_code_is_found_by_its_own_word_and_by_no_other() {
+    fn codes_parse_only_from_their_exact_name() {
         for code in ErrorCode::ALL {
             assert_eq!(ErrorCode::from_word(code.as_str()), Some(code));
             assert_eq!(ErrorCode::from_word(&code.as_str().to_lowercase()), None);
@@ -159,13 +159,13 @@ mod tests {
     }
 
     #[test]
-    fn only_a_timeout_leaves_the_outcome_open() {
+    fn only_a_timeout_has_an_unknown_outcome() {
         let open: Vec<_> = ErrorCode::ALL.into_iter().filter(|c| c.is_outcome_unknown()).collect();
         assert_eq!(open, [ErrorCode::Timeout]);
     }
 
     #[test]
-    fn the_retryable_codes_are_those_of_the_contract() {
+    fn only_the_documented_codes_are_retryable() {
         let words: Vec<_> = ErrorCode::ALL
             .into_iter()
             .filter(|c| c.is_retryable())

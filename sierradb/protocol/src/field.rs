@@ -11,27 +11,27 @@ pub(crate) const FIELD_COUNT: usize = EventField::ALL.len();
 pub enum EventField {
     /// The id of the event.
     EventId,
-    /// The partition key of its stream.
+    /// The partition key of the event's stream.
     PartitionKey,
-    /// The number of its partition.
+    /// The id of the event's partition.
     PartitionId,
     /// The id that all events of one append share.
     TransactionId,
-    /// Its position in the partition.
+    /// The event's position in its partition.
     PartitionSequence,
-    /// Its position in the stream.
+    /// The event's position in its stream.
     StreamVersion,
-    /// Its time in milliseconds since 1970.
+    /// The event's timestamp, in milliseconds since the Unix epoch.
     Timestamp,
-    /// The id of its stream.
+    /// The id of the event's stream.
     StreamId,
-    /// Its name.
+    /// The name (type) of the event.
     EventName,
-    /// Its metadata.
+    /// The event's metadata.
     Metadata,
-    /// Its payload.
+    /// The event's payload.
     Payload,
-    /// Its tags. An event map has this entry only if there are some.
+    /// The event's tags. The event map omits this entry if there are none.
     Tags,
 }
 

@@ -38,9 +38,9 @@ pub enum FilterError {
 pub struct Selector {
     /// The event has one of these names.
     pub names: Vec<Bytes>,
-    /// Its stream id begins with one of these.
+    /// The event's stream id starts with one of these prefixes.
     pub prefixes: Vec<Bytes>,
-    /// It has all of these tags.
+    /// The event has all of these tags.
     pub tags: Vec<Bytes>,
 }
 
@@ -71,12 +71,12 @@ impl Selector {
         self
     }
 
-    /// Whether it matches every event.
+    /// Returns true if the selector has no criteria, and so matches every event.
     pub fn is_empty(&self) -> bool {
         self.names.is_empty() && self.prefixes.is_empty() && self.tags.is_empty()
     }
 
-    /// Whether it matches an event with this stream id and name, for whose tags `has_tag` is true.
+    /// Returns true if the selector matches an event with this stream id and name. `has_tag` tests the event's tags.
     pub fn matches(&self, stream_id: &[u8], name: &[u8], has_tag: impl Fn(&[u8]) -> bool) -> bool {
         (self.names.is_empty() || self.names.iter().any(|it| it == name))
             && (self.prefixes.is_empty()
@@ -84,10 +84,10 @@ impl Selector {
             && self.tags.iter().all(|tag| has_tag(tag))
     }
 
-    /// Checks its values and their number.
+    /// Validates the names, prefixes and tags, and how many there are.
     ///
     /// # Errors
-    /// [`FilterError`] names the first argument that breaks a limit.
+    /// Returns a [`FilterError`] for the first argument that breaks a limit.
     pub fn check(&self) -> Result<(), FilterError> {
         check_values("NAME", &self.names, SELECTOR_VALUES_MAX)?;
         check_values("PREFIX", &self.prefixes, SELECTOR_VALUES_MAX)?;
@@ -102,7 +102,7 @@ impl Selector {
     }
 }
 
-/// Says what a matching event has, as in `tag 'course:7' and name 'Enrolled' or 'Left'`.
+/// Describes the criteria, as in `tag 'course:7' and name 'Enrolled' or 'Left'`.
 impl fmt::Display for Selector {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let kinds = [
@@ -130,7 +130,7 @@ impl fmt::Display for Selector {
 pub struct Filter {
     /// The event matches at least one of these. An empty list passes every event.
     pub alternatives: Vec<Selector>,
-    /// Its timestamp is not earlier than this, in milliseconds since the Unix epoch.
+    /// The earliest timestamp that matches, in milliseconds since the Unix epoch.
     pub since_ms: Option<u64>,
     /// Whether the events are returned with empty payloads.
     pub omits_payload: bool,
@@ -162,15 +162,15 @@ impl Filter {
         Self { omits_payload: true, ..self }
     }
 
-    /// Whether it changes nothing about a read.
+    /// Returns true if the filter has no effect on a read.
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
 
-    /// Checks its alternatives.
+    /// Validates the filter's alternatives.
     ///
     /// # Errors
-    /// [`FilterError`] names the first argument that breaks a limit.
+    /// Returns a [`FilterError`] for the first argument that breaks a limit.
     pub fn check(&self) -> Result<(), FilterError> {
         if self.alternatives.len() > ALTERNATIVES_MAX {
             return Err(FilterError::TooManyAlternatives);
@@ -181,28 +181,29 @@ impl Filter {
         self.alternatives.iter().try_for_each(Selector::check)
     }
 
-    /// As [`Selector::detached`].
+    /// Returns a copy that shares no memory with the request. See [`Selector::detached`].
     #[must_use]
     pub fn detached(&self) -> Self {
         Self { alternatives: self.alternatives.iter().map(Selector::detached).collect(), ..*self }
     }
 }
 
-/// Something that must hold at the place of a write in the log. It sees only events with the partition key of the write.
+/// A precondition of a write, evaluated at the write's position in the log. It sees only events with the write's
+/// partition key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Condition {
     /// A stream has the expected version before the write.
     Stream {
         /// The stream. The write does not have to append to it.
         stream_id: StreamId,
-        /// Its version.
+        /// The version that the stream must have.
         expected: ExpectedVersion,
     },
-    /// No event from a sequence on matches.
+    /// No event at or after the sequence `from` matches `selector`.
     Absent {
         /// The events that must not exist.
         selector: Selector,
-        /// The first sequence that counts.
+        /// The first sequence to check.
         from: u64,
     },
 }
@@ -222,7 +223,7 @@ impl Condition {
         })
     }
 
-    /// As [`Selector::detached`].
+    /// Returns a copy that shares no memory with the request. See [`Selector::detached`].
     #[must_use]
     pub fn detached(&self) -> Self {
         match self {

@@ -1,20 +1,21 @@
-//! Globs as Redis has them: `*`, `?`, `[abc]`, `[^a-z]`, `\` for the next character.
+//! Redis-style glob patterns: `*`, `?`, `[abc]`, `[^a-z]`, and `\` to escape the next character.
 
 use std::collections::BTreeSet;
 
-/// True if all of `text` matches `pattern`, whatever the case of its ASCII letters. Takes at most about `pattern · text` steps, whatever the pattern.
+/// Returns true if all of `text` matches `pattern`, ignoring ASCII case. The worst case takes about `pattern.len() *
+/// text.len()` steps.
 pub fn glob_matches(pattern: &[u8], text: &[u8]) -> bool {
     matches(pattern, text, |byte| byte.to_ascii_lowercase())
 }
 
-/// The same, with upper and lower case as different as they are in names of streams.
+/// Like `glob_matches`, but case-sensitive, as stream ids are.
 pub fn glob_matches_exactly(pattern: &[u8], text: &[u8]) -> bool {
     matches(pattern, text, |byte| byte)
 }
 
-/// True if some text that goes on behind `beginning` may match `pattern`, with case as it is.
+/// Returns true if `pattern` may match some longer text that starts with `beginning`. It is case-sensitive.
 pub fn glob_begins(pattern: &[u8], beginning: &[u8]) -> bool {
-    // What is left of the pattern, by its length, wherever a star may have ended.
+    // The possible match states, each stored as the length of the remaining pattern. A `*` can end at any byte.
     let mut open = BTreeSet::new();
     open_up(pattern, &mut open);
     for byte in beginning {
@@ -30,7 +31,7 @@ pub fn glob_begins(pattern: &[u8], beginning: &[u8]) -> bool {
     open.iter().any(|left| *left > 0)
 }
 
-/// Adds `rest`, and what stands behind the stars that it begins with.
+/// Adds the state `rest`, and the states in which its leading stars match nothing.
 fn open_up(rest: &[u8], open: &mut BTreeSet<usize>) {
     let mut rest = rest;
     while open.insert(rest.len())
@@ -42,7 +43,7 @@ fn open_up(rest: &[u8], open: &mut BTreeSet<usize>) {
 
 fn matches(pattern: &[u8], text: &[u8], fold: fn(u8) -> u8) -> bool {
     let (mut pattern, mut text) = (pattern, text);
-    // Where to go on if what follows the last star does not match: one more byte for the star.
+    // The backtracking point: on a mismatch, the last star consumes one more byte.
     let mut retry: Option<(&[u8], &[u8])> = None;
     loop {
         if let Some(rest) = pattern.strip_prefix(b"*") {
@@ -68,7 +69,7 @@ fn matches(pattern: &[u8], text: &[u8], fold: fn(u8) -> u8) -> bool {
     }
 }
 
-/// The pattern behind its first element, if that matches `byte`.
+/// Matches `byte` against the first element of `pattern`, and returns the rest of the pattern.
 fn match_one(pattern: &[u8], byte: u8, fold: fn(u8) -> u8) -> Option<&[u8]> {
     let same = |expected: u8| fold(expected) == fold(byte);
     match pattern {
@@ -79,7 +80,7 @@ fn match_one(pattern: &[u8], byte: u8, fold: fn(u8) -> u8) -> Option<&[u8]> {
     }
 }
 
-/// `rest` begins behind the `[`; a class that is never closed reaches to the end.
+/// Matches `byte` against a character class. `rest` starts after the `[`, and an unclosed class extends to the end.
 fn match_class(rest: &[u8], byte: u8, fold: fn(u8) -> u8) -> Option<&[u8]> {
     let (mut rest, negated) = match rest {
         [b'^', rest @ ..] => (rest, true),
@@ -149,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn names_of_streams_differ_by_case() {
+    fn exact_matching_is_case_sensitive() {
         for (pattern, text) in [("user-*", "user-1"), ("[a-c]", "b"), ("U", "U")] {
             assert!(glob_matches_exactly(pattern.as_bytes(), text.as_bytes()));
             let other: String = text
@@ -167,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pattern_that_begins_otherwise_matches_nothing() {
+    fn glob_begins_rejects_patterns_that_cannot_extend_the_prefix() {
         for pattern in ["*", "es:*", "es:stream:a", "e[st]:s*", "?s:stream:*", "*:a", "es:stream:?"]
         {
             assert!(glob_begins(pattern.as_bytes(), b"es:stream:"), "{pattern}");
@@ -179,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn many_stars_do_not_explode() {
+    fn many_stars_do_not_cause_exponential_backtracking() {
         let pattern = "a*".repeat(200);
         assert!(!glob_matches(format!("{pattern}b").as_bytes(), "a".repeat(2000).as_bytes()));
     }
@@ -187,9 +188,9 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(128))]
         #[test]
-        fn any_pattern_ends(pattern in "[ab*?\\[\\]\\\\^-]{0,12}", text in "[ab]{0,12}") {
+        fn matching_terminates_and_a_trailing_star_preserves_a_match(pattern in "[ab*?\\[\\]\\\\^-]{0,12}", text in "[ab]{0,12}") {
             let star = format!("{pattern}*");
-            // What matches goes on matching with a star behind it, unless the star becomes part of something else.
+            // Appending a star preserves a match, unless the star is escaped or ends up inside a class.
             let open = pattern.contains('[') || pattern.ends_with('\\');
             if glob_matches(pattern.as_bytes(), text.as_bytes()) && !open {
                 prop_assert!(glob_matches(star.as_bytes(), text.as_bytes()));
@@ -197,14 +198,14 @@ mod tests {
         }
 
         #[test]
-        fn whatever_matches_begins_as_it_does(pattern in "[ab*?]{1,6}", text in "[ab]{1,6}") {
+        fn glob_begins_accepts_a_prefix_of_any_matching_text(pattern in "[ab*?]{1,6}", text in "[ab]{1,6}") {
             if glob_matches_exactly(pattern.as_bytes(), text.as_bytes()) {
                 prop_assert!(glob_begins(pattern.as_bytes(), &text.as_bytes()[..text.len() - 1]));
             }
         }
 
         #[test]
-        fn plain_text_matches_itself_alone(a in "[a-c]{0,4}", b in "[a-c]{0,4}") {
+        fn a_literal_pattern_matches_only_itself(a in "[a-c]{0,4}", b in "[a-c]{0,4}") {
             prop_assert_eq!(glob_matches(a.as_bytes(), b.as_bytes()), a == b);
         }
     }

@@ -12,11 +12,11 @@ use crate::quote::Quoted;
 pub struct GroupName(String);
 
 impl GroupName {
-    /// Checks a name.
+    /// Validates a group name.
     ///
     /// # Errors
     ///
-    /// [`ParseError::InvalidGroupName`].
+    /// Returns [`ParseError::InvalidGroupName`] if it is empty, too long or has an invalid character.
     pub fn new(name: impl AsRef<[u8]>) -> Result<Self, ParseError> {
         let name = name.as_ref();
         let is_allowed = |it: char| it.is_ascii_alphanumeric() || "-_.:".contains(it);
@@ -24,7 +24,7 @@ impl GroupName {
         text.map(Self).ok_or_else(|| ParseError::InvalidGroupName { word: Quoted::new(name) })
     }
 
-    /// The name.
+    /// Returns the name as a string slice.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -52,7 +52,7 @@ impl ConsumerName {
         text.map(Self).ok_or_else(|| ParseError::InvalidConsumerName { word: Quoted::new(name) })
     }
 
-    /// The name.
+    /// Returns the name as a string slice.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -74,6 +74,6 @@ fn text_of(name: &[u8], max_bytes: usize, is_allowed: impl Fn(char) -> bool) -> 
 pub struct Delivery {
     /// The partition of the batch.
     pub partition: PartitionId,
-    /// It rises with each delivery of this partition, until the database is restored or recovered.
+    /// A counter that increases with each delivery in this partition, until the database is restored or recovered.
     pub number: u64,
 }

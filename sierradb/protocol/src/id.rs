@@ -1,7 +1,7 @@
 //! The layout of ids, and the mapping from a UUID to its partition. Callers supply the time and the random bits.
 //!
-//! Any UUID has a partition hash: the 16 bits behind its variant bits. Ids we make are valid version 7 UUIDs that
-//! carry the hash of their partition key there, so looking up an event by its id starts at the right partition:
+//! The partition hash of a UUID is the 16 bits after its variant bits. Generated event ids are valid version 7 UUIDs
+//! that store the hash of their partition key there, so a lookup by id starts at the right partition:
 //!
 //! | bits | 127–80 | 79–76 | 75–64 | 63–62 | 61–46 | 45–0 |
 //! |---|---|---|---|---|---|---|
@@ -24,18 +24,18 @@ pub const fn uuid_to_partition_hash(id: Uuid) -> u16 {
     u16::from_be_bytes([high, low])
 }
 
-/// The partition that a hash belongs to among `count`.
+/// Maps a partition hash to one of `count` partitions.
 ///
 /// # Panics
 ///
-/// If `count` is 0, which no database has.
+/// Panics if `count` is 0.
 pub const fn partition_of(partition_hash: u16, count: u16) -> PartitionId {
     PartitionId::of_hash(partition_hash, count)
 }
 
-/// The partition key of a stream for which none is given: UUIDv5 of its id in [`NAMESPACE_PARTITION_KEY`].
+/// Returns the default partition key of a stream: the UUIDv5 of its id in [`NAMESPACE_PARTITION_KEY`].
 pub fn default_partition_key(stream_id: &[u8]) -> Uuid {
-    // Each append needs it, and `sha1` uses the processor's instructions for it, which `Uuid::new_v5` does not.
+    // This runs for every append. Unlike `Uuid::new_v5`, the `sha1` crate uses the CPU's SHA instructions.
     let hash = Sha1::new_with_prefix(NAMESPACE_PARTITION_KEY.as_bytes())
         .chain_update(stream_id)
         .finalize();
@@ -44,10 +44,10 @@ pub fn default_partition_key(stream_id: &[u8]) -> Uuid {
     Builder::from_sha1_bytes(bytes).into_uuid()
 }
 
-/// A version 7 UUID with the partition hash in place.
+/// Builds a version 7 UUID that embeds `partition_hash`.
 ///
-/// Of `unix_ms` the low 48 bits are used, of `random_a` the low 12, of `random_b` the low 46. Take both random
-/// numbers from a good source: two ids of one millisecond and partition differ in nothing else.
+/// It uses the low 48 bits of `unix_ms`, 12 of `random_a` and 46 of `random_b`. Use a good source of randomness,
+/// because ids with the same millisecond and partition hash differ only in those random bits.
 pub const fn uuid_v7_with_partition_hash_from(
     unix_ms: u64,
     random_a: u16,
@@ -80,8 +80,8 @@ pub fn event_id_of_write(key: Uuid, write_id: &[u8], position: u16) -> Uuid {
     Uuid::from_u128((id & !hash_bits) | (key.as_u128() & hash_bits))
 }
 
-/// A UUID as an argument may write it: with hyphens, as 32 hex digits, in braces or as a URN, in any case, with
-/// blanks around. Any version.
+/// Parses a UUID of any version: hyphenated, as 32 hex digits, in braces or as a URN. Case and surrounding whitespace
+/// are ignored.
 pub fn parse_uuid(word: &[u8]) -> Option<Uuid> {
     const URN: &[u8] = b"urn:uuid:";
     let word = word.trim_ascii();
@@ -126,13 +126,13 @@ mod tests {
     }
 
     #[test]
-    fn the_namespace_comes_from_its_name() {
+    fn the_key_namespace_is_the_uuid_v5_of_the_project_domain() {
         let name = b"sierradb.tqwewe.com";
         assert_eq!(Uuid::new_v5(&Uuid::NAMESPACE_DNS, name), NAMESPACE_PARTITION_KEY);
     }
 
     #[test]
-    fn streams_route_as_the_contract_lists() {
+    fn stream_ids_map_to_the_documented_keys_and_partitions() {
         let rows = [
             ("user-1", "e7a265f9-46bb-55fc-945c-3571e2aaa17e", 20848, 16),
             ("user-123", "7e124fe8-fe28-5398-bb95-53973100148f", 61013, 21),
@@ -152,14 +152,14 @@ mod tests {
     }
 
     #[test]
-    fn keys_hash_as_the_contract_lists() {
+    fn keys_have_the_documented_partition_hashes() {
         let hash = |key: &str| uuid_to_partition_hash(Uuid::parse_str(key).unwrap());
         assert_eq!(hash("550e8400-e29b-41d4-a716-446655440000"), 40025);
         assert_eq!(hash("ffffffff-ffff-ffff-ffff-ffffffffffff"), 65535);
     }
 
     #[test]
-    fn a_made_id_looks_as_the_contract_shows() {
+    fn a_generated_id_matches_the_documented_example() {
         let id =
             uuid_v7_with_partition_hash_from(1_729_247_400_000, 0x1a2, 0x0a1b_2c3d_4e5f, 61013);
         assert_eq!(id.to_string(), "01929f2d-5040-71a2-bb95-4a1b2c3d4e5f");
@@ -168,7 +168,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(128))]
         #[test]
-        fn a_made_id_is_a_valid_v7_and_carries_its_hash(ms: u64, a: u16, b: u64, hash: u16) {
+        fn a_generated_id_is_a_valid_v7_with_the_partition_hash(ms: u64, a: u16, b: u64, hash: u16) {
             let id = uuid_v7_with_partition_hash_from(ms, a, b, hash);
             prop_assert_eq!(id.get_version_num(), 7);
             prop_assert_eq!(id.get_variant(), uuid::Variant::RFC4122);
@@ -177,7 +177,7 @@ mod tests {
         }
 
         #[test]
-        fn every_spelling_of_a_uuid_is_read(bits: u128) {
+        fn every_uuid_notation_parses(bits: u128) {
             let id = Uuid::from_u128(bits);
             let spellings = [
                 id.to_string(),
@@ -194,13 +194,13 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_a_uuid_or_none(word: Vec<u8>) {
+        fn random_bytes_do_not_parse_as_a_uuid(word: Vec<u8>) {
             prop_assert_eq!(parse_uuid(&word).is_some(), false);
         }
     }
 
     #[test]
-    fn near_uuids_are_refused() {
+    fn malformed_uuids_are_rejected() {
         let words = ["", "bad", "{}", "urn:uuid:", "550e8400-e29b-41d4-a716-44665544000"];
         for word in words {
             assert_eq!(parse_uuid(word.as_bytes()), None, "{word}");

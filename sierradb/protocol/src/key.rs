@@ -15,7 +15,7 @@ pub enum Key {
 }
 
 impl Key {
-    /// The partition key, with all of a name counting. A server applies its [`KeyRule`] first.
+    /// Returns the partition key. A name is hashed in full, so the server applies its [`KeyRule`] first.
     pub fn uuid(&self) -> Uuid {
         match self {
             Self::Name(name) => default_partition_key(name.as_bytes()),
@@ -36,7 +36,7 @@ pub enum KeyRule {
 }
 
 impl KeyRule {
-    /// Its name in settings and in `INFO`.
+    /// Returns the rule's name in settings and in `INFO`.
     pub const fn name(self) -> &'static str {
         match self {
             Self::WholeName => "whole-name",
@@ -49,7 +49,7 @@ impl KeyRule {
         [Self::WholeName, Self::Braces].into_iter().find(|rule| rule.name() == name)
     }
 
-    /// The part of `name` that counts.
+    /// Returns the part of `name` from which the key is derived.
     pub fn text(self, name: &[u8]) -> &[u8] {
         let in_braces = || {
             let rest = name.get(name.iter().position(|byte| *byte == b'{')? + 1..)?;
@@ -66,7 +66,7 @@ impl KeyRule {
         default_partition_key(self.text(name))
     }
 
-    /// Reduces the name of `key` to the part that counts.
+    /// Shortens a named key to the part from which the UUID is derived. A UUID key is returned unchanged.
     pub fn resolve(self, key: &Key) -> Key {
         let Key::Name(name) = key else { return key.clone() };
         let text = bytes::Bytes::copy_from_slice(self.text(name.as_bytes()));

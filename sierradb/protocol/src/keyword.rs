@@ -4,8 +4,8 @@ use crate::limits::KEYWORD_MAX_BYTES;
 
 const _: () = assert!(KEYWORD_MAX_BYTES == size_of::<u128>());
 
-/// The upper-case letters of `word` as digits of a number, filled up with zeros at the end; `None` if the word is
-/// longer than any keyword. A NUL at the end looks like none.
+/// Packs `word` in upper case into a big-endian integer, padded with trailing zeros. Returns `None` if it is too long
+/// to be a keyword. A trailing NUL is indistinguishable from padding.
 pub(crate) const fn upper_key(word: &[u8]) -> Option<u128> {
     match key(word) {
         Some(key) => Some(upper(key)),
@@ -13,9 +13,9 @@ pub(crate) const fn upper_key(word: &[u8]) -> Option<u128> {
     }
 }
 
-/// The letters of `word` as they are, as digits of a number; see [`upper_key`].
+/// Packs `word` like [`upper_key`], but preserves its case.
 ///
-/// Every request has some: the letters are read eight or four at once, those in the middle twice if need be.
+/// This runs for every request, so it uses two loads of eight or four bytes, which may overlap.
 #[inline]
 pub(crate) const fn key(word: &[u8]) -> Option<u128> {
     // Widening casts: `From` is not const.
@@ -37,19 +37,19 @@ pub(crate) const fn key(word: &[u8]) -> Option<u128> {
     })
 }
 
-/// A keyword or name that words are compared with, in any case.
+/// A keyword prepared for case-insensitive comparison.
 ///
-/// Words are left as they are: the bits in which a letter differs from its other case are set in both.
+/// Instead of converting the input, the comparison sets the case bit on both sides wherever the keyword has a letter.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Letters {
     len: usize,
     case_bits: u128,
-    /// The letters with those bits set.
+    /// The packed keyword with `case_bits` set.
     letters: u128,
 }
 
 impl Letters {
-    /// Of at most 16 bytes.
+    /// Prepares `keyword`, which must have at most 16 bytes.
     pub(crate) const fn new(keyword: &'static str) -> Self {
         let key = upper_key(keyword.as_bytes()).expect("keywords have at most 16 bytes");
         let with_bits = key | BLANKS;
@@ -60,28 +60,29 @@ impl Letters {
     /// Whether `word` is this keyword.
     #[inline]
     pub(crate) fn is(&self, word: &[u8]) -> bool {
-        // The length first: nearly all others differ in it, and of a constant keyword it decides how letters are read.
+        // Compare the length first. That rejects most inputs, and for a constant keyword it lets the compiler pick the
+        // loads.
         word.len() == self.len && key(word).is_some_and(|key| self.has_key(key))
     }
 
-    /// The same for a word of as many letters, by its [`key`].
+    /// Like `is`, but takes the [`key`] of an input whose length is known to match.
     #[inline]
     pub(crate) const fn has_key(&self, key: u128) -> bool {
         key | self.case_bits == self.letters
     }
 
-    /// How many letters it has.
+    /// Returns the keyword's length in bytes.
     #[inline]
     pub(crate) const fn len(&self) -> usize {
         self.len
     }
 }
 
-/// What makes letters lower-case, and may change whatever else there is.
+/// The ASCII case bit (0x20) in every byte. Setting it makes letters lower case, but may also change other characters.
 pub(crate) const BLANKS: u128 = u128::from_ne_bytes([b' '; 16]);
 
-/// `letters` with those from `a` to `z` in upper case, all at once: in each byte the sums set the high bit if the
-/// letter is at least `a`, and if it is beyond `z`; neither carries into the next byte.
+/// Converts all 16 bytes to ASCII upper case at once. In each byte, one sum sets the high bit if the byte is at least
+/// `a`, and the other if it is above `z`. Neither sum carries into the next byte.
 const fn upper(letters: u128) -> u128 {
     const HIGH_BITS: u128 = u128::from_ne_bytes([0x80; 16]);
     const TO_A: u128 = u128::from_ne_bytes([0x80 - b'a'; 16]);
@@ -99,7 +100,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_letters_are_the_digits(word in proptest::collection::vec(any::<u8>(), 0..=KEYWORD_MAX_BYTES)) {
+        fn a_key_is_the_upper_case_bytes_in_big_endian_order(word in proptest::collection::vec(any::<u8>(), 0..=KEYWORD_MAX_BYTES)) {
             let mut letters = [0; KEYWORD_MAX_BYTES];
             letters[..word.len()].copy_from_slice(&word.to_ascii_uppercase());
             prop_assert_eq!(upper_key(&word), Some(u128::from_be_bytes(letters)));
@@ -115,7 +116,7 @@ mod tests {
         ["A", "MAP", "FROM", "EVENT_ID", "PARTITION_KEY", "EXPECTED_VERSION"];
 
     #[test]
-    fn a_keyword_is_itself_in_any_case_and_nothing_longer() {
+    fn a_keyword_matches_in_any_case_but_only_at_its_exact_length() {
         for keyword in KEYWORDS {
             let (word, made) = (keyword.as_bytes(), Letters::new(keyword));
             assert!(made.is(word) && made.is(&word.to_ascii_lowercase()), "{keyword}");
@@ -128,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn a_word_that_differs_in_one_byte_is_another() {
+    fn changing_one_byte_breaks_the_match_unless_only_its_case_differs() {
         for keyword in KEYWORDS {
             let made = Letters::new(keyword);
             for at in 0..keyword.len() {

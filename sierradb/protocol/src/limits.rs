@@ -9,10 +9,10 @@ pub const EVENT_NAME_MAX_BYTES: usize = 255;
 /// Longest name of a connection, or name or version of the library that uses it.
 pub const CLIENT_NAME_MAX_BYTES: usize = 1_024;
 
-/// Words quoted back in an error are cut to so many bytes, at a character.
+/// The length to which arguments quoted in errors are truncated, at a character boundary.
 pub const QUOTED_MAX_BYTES: usize = 128;
 
-/// Bytes each event counts towards the size of its transaction besides its texts and data.
+/// The fixed overhead that each event adds to the size of its transaction.
 pub const EVENT_OVERHEAD_BYTES: usize = 128;
 
 /// Largest timestamp in milliseconds whose nanoseconds still fit 63 bits.
@@ -21,31 +21,31 @@ pub const TIMESTAMP_MAX_MS: u64 = 9_223_372_036_854;
 /// Largest version or sequence: a reply can carry no larger number.
 pub const POSITION_MAX: u64 = i64::MAX.unsigned_abs();
 
-/// Events a scan returns unless COUNT says otherwise.
+/// The default `COUNT` of a scan.
 pub const SCAN_COUNT_DEFAULT: u64 = 100;
 
-/// Longest word that can be a keyword or a command name; longer ones are not even compared.
+/// The maximum length of a keyword or command name. Longer arguments are never compared with them.
 pub const KEYWORD_MAX_BYTES: usize = 16;
 
-/// Longest word for which a near keyword is looked for.
+/// The maximum length of an argument for which a spelling suggestion is computed.
 pub const SUGGEST_MAX_BYTES: usize = 32;
 
-/// Most random bits of a password from `ACL GENPASS`, as in Redis. A request for more is refused.
+/// The maximum number of bits for `ACL GENPASS`, as in Redis.
 pub const PASSWORD_MAX_BITS: u16 = 4_096;
 
 /// Longest tag, and longest value of `NAME` or `PREFIX` in a filter, in bytes. A longer one is refused.
 pub const TAG_MAX_BYTES: usize = 255;
 
-/// Most tags of an event, or of one alternative or condition. More are refused.
+/// The maximum number of tags in an event, a filter alternative or a condition.
 pub const TAGS_MAX: usize = 64;
 
-/// Most names, and most prefixes, of one alternative or condition. More are refused.
+/// The maximum number of names, and of prefixes, in a filter alternative or a condition.
 pub const SELECTOR_VALUES_MAX: usize = 64;
 
-/// Most alternatives of a filter. More are refused.
+/// The maximum number of alternatives in a filter.
 pub const ALTERNATIVES_MAX: usize = 64;
 
-/// Most conditions of a write. More are refused.
+/// The maximum number of conditions in a write.
 pub const CONDITIONS_MAX: usize = 64;
 
 /// Longest write id in bytes. A longer one is refused.
@@ -57,7 +57,7 @@ pub const GROUP_NAME_MAX_BYTES: usize = 128;
 /// The longest name of a worker.
 pub const CONSUMER_NAME_MAX_BYTES: usize = 255;
 
-/// The lease of a group that names none, in milliseconds.
+/// The default lease of a consumer group, in milliseconds.
 pub const LEASE_DEFAULT_MS: u64 = 10_000;
 
 /// The shortest lease.
@@ -69,7 +69,7 @@ pub const LEASE_MAX_MS: u64 = 3_600_000;
 /// The largest `COUNT` of `EGROUP READ`.
 pub const GROUP_BATCH_MAX: u64 = 10_000;
 
-/// The most event ids of one `EERASE`. More are refused.
+/// The maximum number of event ids in one `EERASE`.
 pub const ERASE_IDS_MAX: usize = 1_000;
 
 /// The longest `REASON` of `EERASE`. A longer one is refused.

@@ -19,14 +19,14 @@ use crate::quote::Quoted;
 use crate::stream_id::{EventNameError, StreamIdError};
 use crate::value::Sink;
 
-/// Why a request was not understood. Nothing was done.
+/// An error from parsing a request. The request had no effect.
 ///
-/// `Display` gives the text behind the code; [`ParseError::code`] the code.
+/// [`ParseError::code`] returns the error code, and `Display` gives the message that follows it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 #[expect(missing_docs, reason = "each message names its fields")]
 pub enum ParseError {
-    // ---- in the form of Redis ----
+    // ---- Redis-style errors ----
     #[error("unknown command {name}, with args beginning with: {arguments}{note}")]
     UnknownCommand { name: Quoted, arguments: Box<str>, note: CommandNote },
     #[error("unknown subcommand {subcommand}. Try {command} HELP.")]
@@ -66,7 +66,7 @@ pub enum ParseError {
         Meant(.meant.as_ref())
     )]
     UnknownChannel { word: Quoted, meant: Option<Quoted> },
-    // ---- of SierraDB ----
+    // ---- SierraDB-specific errors ----
     #[error("unknown option {word} for {command}: expected {}{note}{}", OneOf(.expected), Misplaced(.command, .word))]
     UnknownOption {
         word: Quoted,
@@ -224,28 +224,29 @@ pub enum ParseError {
     EventName(EventNameError),
 }
 
-/// What an unknown option may have been meant to be.
+/// A hint that is appended to the error for an unknown option.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum OptionNote {
-    /// No idea.
+    /// No hint.
     None,
-    /// A word that is close.
+    /// Suggests an option with a similar name.
     DidYouMean(&'static str),
-    /// It looks like data right behind the event name, and stands there without its option.
+    /// The argument after the event name looks like a payload without the `PAYLOAD` keyword.
     Payload(Quoted),
-    /// It stands right behind the event name: the second word of a name, or the stream was given two words.
+    /// An extra argument follows the event name. Either the name has an unquoted space, or the stream was given as two
+    /// arguments.
     OneWordTooMany {
-        /// The word taken for the stream id.
+        /// The argument that was parsed as the stream id.
         stream: Quoted,
-        /// The word taken for the event name.
+        /// The argument that was parsed as the event name.
         name: Quoted,
-        /// The unknown one.
+        /// The extra argument.
         word: Quoted,
     },
 }
 
 impl ParseError {
-    /// The code that goes before the text.
+    /// Returns the error code that precedes the message.
     pub const fn code(&self) -> ErrorCode {
         match self {
             Self::UnknownCommand { .. }
@@ -347,7 +348,7 @@ impl fmt::Display for OptionNote {
     }
 }
 
-/// Where an option belongs that a command does not have.
+/// Displays the hint for an option that belongs to another command or position.
 struct Misplaced<'a>(&'a str, &'a Quoted);
 
 impl fmt::Display for Misplaced<'_> {
@@ -357,7 +358,7 @@ impl fmt::Display for Misplaced<'_> {
     }
 }
 
-/// A guess at the end of a text.
+/// Displays an optional "did you mean …?" suffix.
 pub(crate) struct Meant<'a>(pub(crate) Option<&'a Quoted>);
 
 impl fmt::Display for Meant<'_> {
@@ -366,7 +367,7 @@ impl fmt::Display for Meant<'_> {
     }
 }
 
-/// `client|id`: as Redis names commands in this one text.
+/// Displays a command name as Redis does in arity errors, such as `client|id`.
 struct FullName<'a>(&'a str, Option<&'a str>);
 
 impl fmt::Display for FullName<'_> {
@@ -379,7 +380,7 @@ impl fmt::Display for FullName<'_> {
     }
 }
 
-/// How a command of ours is written.
+/// Displays the syntax of a SierraDB-specific command.
 struct Usage<'a>(&'a str);
 
 impl fmt::Display for Usage<'_> {
@@ -391,7 +392,7 @@ impl fmt::Display for Usage<'_> {
     }
 }
 
-/// `A, B or C`.
+/// Displays a list as `A, B or C`.
 struct OneOf<'a>(&'a [&'a str]);
 
 impl fmt::Display for OneOf<'_> {
@@ -415,7 +416,7 @@ fn field_names() -> String {
     OneOf(&names).to_string()
 }
 
-/// `EVENT_ID` as one says it: `event id`.
+/// Displays a keyword as prose, such as `event id` for `EVENT_ID`.
 struct Spoken<'a>(&'a str);
 
 impl fmt::Display for Spoken<'_> {
@@ -429,7 +430,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lists_read_like_a_sentence() {
+    fn alternatives_are_joined_with_commas_and_or() {
         assert_eq!(OneOf(&["A", "B", "C"]).to_string(), "A, B or C");
         assert_eq!(OneOf(&["A", "B"]).to_string(), "A or B");
         assert_eq!(OneOf(&["A"]).to_string(), "A");

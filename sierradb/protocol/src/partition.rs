@@ -6,25 +6,25 @@ use uuid::Uuid;
 
 use crate::id::{parse_uuid, uuid_to_partition_hash};
 
-/// Number of a partition, 0 to one less than the count fixed when the database was created.
+/// A zero-based partition number. The partition count is fixed when the database is created.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PartitionId(pub u16);
 
 /// One partition, by number or by a key that hashes to it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum PartitionSelector {
-    /// The partition of this number.
+    /// The partition with this id.
     Id(PartitionId),
     /// The partition this key belongs to.
     Key(Uuid),
 }
 
-/// Some partitions, as EPSUB selects them.
+/// A set of partitions, as passed to `EPSUB`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PartitionSet {
-    /// `*`: all there are.
+    /// `*`: all partitions.
     All,
-    /// The union of these, at least one.
+    /// The union of one or more items.
     Some(Vec<PartitionItem>),
 }
 
@@ -33,16 +33,16 @@ pub enum PartitionSet {
 pub enum PartitionItem {
     /// One partition.
     One(PartitionSelector),
-    /// All from `first` to `last`, both included; `first` is not behind `last`.
+    /// An inclusive range of partitions, with `first <= last`.
     Range {
-        /// The first.
+        /// The first partition of the range.
         first: PartitionId,
-        /// The last, inclusive.
+        /// The last partition of the range, inclusive.
         last: PartitionId,
     },
 }
 
-/// The partition asked for is beyond the count.
+/// The error for a partition id that is not below the database's partition count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
     "partition {partition} does not exist: this database has partitions 0 to {}",
@@ -55,36 +55,36 @@ pub struct NoSuchPartition {
 }
 
 impl PartitionId {
-    /// The partition of number `id`.
+    /// Wraps a partition number.
     pub const fn new(id: u16) -> Self {
         Self(id)
     }
 
-    /// The number.
+    /// Returns the partition number.
     pub const fn get(self) -> u16 {
         self.0
     }
 
-    /// The partition that a hash belongs to among `count`.
+    /// Maps a partition hash to one of `count` partitions.
     ///
     /// # Panics
     ///
-    /// If `count` is 0, which no database has.
+    /// Panics if `count` is 0.
     pub const fn of_hash(hash: u16, count: u16) -> Self {
         assert!(count > 0, "a database has at least one partition");
         Self(hash % count)
     }
 
-    /// The partition that a key belongs to among `count`.
+    /// Maps a partition key to one of `count` partitions.
     ///
     /// # Panics
     ///
-    /// If `count` is 0, which no database has.
+    /// Panics if `count` is 0.
     pub const fn of_key(key: Uuid, count: u16) -> Self {
         Self::of_hash(uuid_to_partition_hash(key), count)
     }
 
-    /// A number of one to five digits.
+    /// Parses a partition number of one to five digits.
     fn from_digits(word: &[u8]) -> Option<Self> {
         if word.is_empty() || word.len() > 5 || !word.iter().all(u8::is_ascii_digit) {
             return None;
@@ -94,7 +94,7 @@ impl PartitionId {
 }
 
 impl PartitionSelector {
-    /// The selector a word means: one to five digits, or a UUID.
+    /// Parses a partition number of one to five digits, or a UUID.
     pub fn from_word(word: &[u8]) -> Option<Self> {
         match PartitionId::from_digits(word) {
             Some(id) => Some(Self::Id(id)),
@@ -102,15 +102,15 @@ impl PartitionSelector {
         }
     }
 
-    /// The partition meant in a database of `count`.
+    /// Returns the selected partition in a database with `count` partitions.
     ///
     /// # Errors
     ///
-    /// If a number is not below `count`.
+    /// Fails if the partition id is not below `count`.
     ///
     /// # Panics
     ///
-    /// If a key is to be resolved in a database of no partitions.
+    /// Panics if `count` is 0 and the selector is a key.
     pub const fn resolve(self, count: u16) -> Result<PartitionId, NoSuchPartition> {
         match self {
             Self::Id(partition) if partition.0 >= count => {
@@ -123,7 +123,7 @@ impl PartitionSelector {
 }
 
 impl PartitionSet {
-    /// The set a word means: `*`, or ids, ranges and UUIDs separated by commas, blanks around them ignored.
+    /// Parses `*`, or a comma-separated list of ids, ranges and UUIDs. Whitespace around items is ignored.
     pub fn from_word(word: &[u8]) -> Option<Self> {
         if word.trim_ascii() == b"*" {
             return Some(Self::All);
@@ -132,21 +132,21 @@ impl PartitionSet {
         items.collect::<Option<Vec<_>>>().map(Self::Some)
     }
 
-    /// The partitions meant in a database of `count`, ascending, each once.
+    /// Returns the selected partitions, sorted and deduplicated, in a database with `count` partitions.
     ///
     /// # Errors
     ///
-    /// If one of them is not below `count`.
+    /// Fails if a partition id is not below `count`.
     ///
     /// # Panics
     ///
-    /// If a key is to be resolved in a database of no partitions.
+    /// Panics if `count` is 0 and the set contains a key.
     pub fn resolve(&self, count: u16) -> Result<Vec<PartitionId>, NoSuchPartition> {
         let items = match self {
             Self::All => return Ok((0..count).map(PartitionId).collect()),
             Self::Some(items) => items,
         };
-        // One flag per partition: a word of many overlapping ranges costs no more memory than this.
+        // One flag per partition bounds the memory, however many overlapping ranges the request has.
         let mut chosen = vec![false; usize::from(count)];
         for item in items {
             let (first, last) = match *item {
@@ -291,14 +291,14 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_set_is_refused() {
+    fn malformed_partition_sets_are_rejected() {
         for word in ["", ",", "1,", "**", "3-1", "1-2-3", "-1", "1-", "70000", "x", "*,1"] {
             assert_eq!(PartitionSet::from_word(word.as_bytes()), None, "{word}");
         }
     }
 
     #[test]
-    fn a_set_is_written_as_it_is_read() {
+    fn a_partition_set_round_trips() {
         for word in ["*", "5", "1,2,3", "0-31,7", "550e8400-e29b-41d4-a716-446655440000,4"] {
             assert_eq!(PartitionSet::from_word(word.as_bytes()).unwrap().to_string(), word);
         }

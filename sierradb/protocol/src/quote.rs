@@ -4,9 +4,9 @@ use std::fmt;
 
 use crate::limits::QUOTED_MAX_BYTES;
 
-/// A word somebody sent, short enough to be sent back.
+/// A client's argument, truncated so that an error message can quote it.
 ///
-/// Control characters stay; the RESP encoder replaces them wherever a text becomes a line.
+/// Control characters are kept. The RESP encoder replaces them when it writes a single-line reply.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Quoted(Box<str>);
 
@@ -34,13 +34,13 @@ impl fmt::Debug for Quoted {
     }
 }
 
-/// The longest beginning of `word` of at most `max` bytes that does not end within a character.
+/// Truncates `word` to at most `max` bytes, at a UTF-8 character boundary.
 pub(crate) fn cut(word: &[u8], max: usize) -> &[u8] {
     let Some((head, tail)) = word.split_at_checked(max) else { return word };
     if !tail.first().is_some_and(|byte| is_continuation(*byte)) {
         return head;
     }
-    // The character that reaches over the edge starts within the last three bytes, or this is not UTF-8 anyway.
+    // In valid UTF-8, the character that straddles the limit starts within the last three bytes.
     let back = head.iter().rev().take(3).position(|byte| !is_continuation(*byte));
     back.and_then(|at| head.get(..head.len() - at - 1)).unwrap_or(head)
 }
@@ -62,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_word_is_cut_at_a_character() {
+    fn a_long_argument_is_truncated_at_a_character_boundary() {
         let word = format!("{}é€", "x".repeat(126));
         assert_eq!(Quoted::new(word.as_bytes()).as_str(), format!("{}é", "x".repeat(126)));
         let word = format!("{}€", "x".repeat(127));
@@ -70,14 +70,14 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_are_no_text_are_replaced() {
+    fn invalid_utf8_is_replaced() {
         assert_eq!(Quoted::new(b"a\xffb").as_str(), "a\u{fffd}b");
     }
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]
         #[test]
-        fn text_stays_text(word in "\\PC{0,80}") {
+        fn quoting_valid_utf8_keeps_a_prefix_within_the_limit(word in "\\PC{0,80}") {
             let quoted = Quoted::new(word.as_bytes());
             prop_assert!(word.starts_with(quoted.as_str()));
             prop_assert!(quoted.as_str().len() <= QUOTED_MAX_BYTES);

@@ -1,4 +1,4 @@
-//! Ends of a scan: `-`, `+` or a number, both inclusive.
+//! The inclusive bounds of a scan. Each is `-`, `+` or a number.
 
 use std::fmt;
 
@@ -51,7 +51,7 @@ impl Range {
         }
     }
 
-    /// True if no position lies within.
+    /// Returns true if the range starts after its end.
     pub const fn is_empty(self) -> bool {
         self.first() > self.last()
     }
@@ -86,14 +86,14 @@ mod tests {
     }
 
     #[test]
-    fn a_range_is_empty_only_if_it_starts_behind_its_end() {
+    fn a_range_is_empty_only_if_it_starts_after_its_end() {
         let range = |start, end| Range { start: RangeStart::At(start), end: RangeEnd::At(end) };
         assert!(range(5, 1).is_empty());
         assert!(!range(2, 2).is_empty());
     }
 
     #[test]
-    fn ends_are_written_as_they_are_asked_for() {
+    fn bounds_are_displayed_in_request_syntax() {
         let range = Range { start: RangeStart::At(3), end: RangeEnd::At(9) };
         assert_eq!(format!("{} {}", range.start, range.end), "3 9");
         assert_eq!(format!("{} {}", RangeStart::First, RangeEnd::Last), "- +");

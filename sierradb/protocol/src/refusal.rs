@@ -15,12 +15,12 @@ use crate::stream_id::StreamId;
 use crate::value::Sink;
 use crate::version::{CurrentVersion, ExpectedVersion};
 
-/// Why a request was refused or failed. `Display` gives the text behind the code.
+/// The reason why a request was rejected or failed. `Display` gives the message that follows the error code.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 #[expect(missing_docs, reason = "each message names its fields")]
 pub enum Refusal {
-    // ---- in the form of Redis ----
+    // ---- Redis-style errors ----
     #[error(
         "AUTH <password> called without any password configured for the default user. Are you sure your configuration is correct?"
     )]
@@ -83,10 +83,10 @@ pub enum Refusal {
     NoSuchUser { user: Quoted },
     #[error("Command {command} not found")]
     NoSuchCommand { command: Quoted },
-    /// A bug of ours; the log has the same id.
+    /// A server bug. The server log has an entry with the same id.
     #[error("internal error {id}: this is a bug; search the server log for this id")]
     Internal { id: String },
-    // ---- of SierraDB ----
+    // ---- SierraDB-specific errors ----
     #[error(
         "current stream version is {current} but expected {expected} for partition key {partition_key} and stream id {stream_id}"
     )]
@@ -145,7 +145,7 @@ pub enum Refusal {
         "partition key must be the same for all events in a stream: expected {expected}, got {got}; use PARTITION_KEY {expected}"
     )]
     OtherPartitionKey { expected: Uuid, got: Uuid },
-    /// Any other rule the request breaks, in words.
+    /// The request violates some other constraint, which `rule` describes.
     #[error("{rule}")]
     Invalid { rule: String },
     #[error(
@@ -272,7 +272,7 @@ pub enum Refusal {
     RemovalContended,
     #[error("failed to enable the feature in the manifest: {cause}")]
     ManifestUnwritten { cause: String },
-    /// Another refusal, which the leader of a bucket has already put into words.
+    /// An error that the leader of a bucket has already formatted, passed on unchanged.
     #[error("{text}")]
     Relayed { code: ErrorCode, text: String },
     #[error("server is shutting down")]
@@ -313,21 +313,21 @@ pub enum Refusal {
     BucketReadOnly { bucket: u16, cause: String },
 }
 
-/// The event that has an id which somebody wants to use again.
+/// The stored event whose id a request tried to reuse.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FirstEvent {
-    /// What is different now; nothing if it is the rest of the transaction.
+    /// The fields in which the request differs. It is empty if only the rest of the transaction differs.
     pub differs: Vec<&'static str>,
-    /// Its stream.
+    /// The stream of the stored event.
     pub stream_id: Quoted,
-    /// Its place there.
+    /// The version of the stored event.
     pub stream_version: u64,
-    /// Its place in the partition.
+    /// The partition sequence of the stored event.
     pub partition_sequence: u64,
 }
 
 impl Refusal {
-    /// The code that goes before the text.
+    /// Returns the error code that precedes the message.
     pub const fn code(&self) -> ErrorCode {
         match self {
             Self::NoPasswordConfigured

@@ -1,26 +1,26 @@
-//! A received request: its bytes and the position of each argument.
+//! A received request: its bytes and the position of each argument, or *word*.
 //!
-//! Most words are only looked at: the command's name, keywords, numbers. So a word is a plain slice, and only what a
-//! command keeps becomes a reference to the memory of the request.
+//! Most arguments, such as the command name, keywords and numbers, are only inspected. So a word is a plain slice, and
+//! becomes a reference-counted `Bytes` only if the parsed command keeps it.
 
 use std::ops::Deref;
 
 use bytes::Bytes;
 
-/// Where a word lies, counted from the start of its request.
+/// The byte range of an argument, relative to the start of its request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Span {
-    /// Its first byte.
+    /// The offset of the first byte.
     pub start: usize,
-    /// Behind its last byte.
+    /// The offset just past the last byte.
     pub end: usize,
 }
 
-/// The words of one request, the command's name first.
+/// The arguments of one request, starting with the command name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Request<'a> {
     frame: &'a Bytes,
-    /// Where the request begins there.
+    /// The offset of the request in `frame`.
     start: usize,
     spans: &'a [Span],
 }
@@ -34,13 +34,13 @@ pub struct KeptRequest {
 }
 
 impl KeptRequest {
-    /// The request.
+    /// Returns a borrowed view of the request.
     pub fn request(&self) -> Request<'_> {
         Request::at(&self.frame, self.start, &self.spans)
     }
 }
 
-/// One word of a request; reads like its bytes.
+/// One argument of a request. It dereferences to its bytes.
 #[derive(Debug, Clone, Copy)]
 pub struct Word<'a> {
     frame: &'a Bytes,
@@ -49,38 +49,38 @@ pub struct Word<'a> {
 }
 
 impl<'a> Request<'a> {
-    /// The words that lie at `spans` of `frame`. A span that reaches beyond it is an empty word.
+    /// Creates a request whose arguments are at `spans` of `frame`. An out-of-bounds span yields an empty argument.
     pub fn new(frame: &'a Bytes, spans: &'a [Span]) -> Self {
         Self::at(frame, 0, spans)
     }
 
-    /// The same, with `spans` counted from `start` on: requests that came together share one frame.
+    /// Like `new`, but `spans` are relative to `start`, so that pipelined requests can share one buffer.
     pub fn at(frame: &'a Bytes, start: usize, spans: &'a [Span]) -> Self {
         Self { frame, start, spans }
     }
 
-    /// How many words there are.
+    /// Returns the number of arguments, including the command name.
     pub fn len(&self) -> usize {
         self.spans.len()
     }
 
-    /// True if there is none.
+    /// Returns true if the request has no arguments, not even a command name.
     pub fn is_empty(&self) -> bool {
         self.spans.is_empty()
     }
 
-    /// The same for later. Its bytes are shared.
+    /// Returns an owned request that shares this one's buffer.
     pub fn kept(&self) -> KeptRequest {
         KeptRequest { frame: self.frame.clone(), start: self.start, spans: self.spans.to_vec() }
     }
 
-    /// The words in order.
+    /// Returns an iterator over the arguments.
     pub fn words(&self) -> RequestWords<'a> {
         RequestWords { frame: self.frame, start: self.start, spans: self.spans.iter() }
     }
 }
 
-/// The words of a request that have not been taken yet.
+/// An iterator over the remaining arguments of a request.
 #[derive(Debug, Clone)]
 pub struct RequestWords<'a> {
     frame: &'a Bytes,
@@ -89,7 +89,7 @@ pub struct RequestWords<'a> {
 }
 
 impl<'a> RequestWords<'a> {
-    /// The next word, left in place.
+    /// Returns the next argument without consuming it.
     pub fn peek(&self) -> Option<Word<'a>> {
         self.spans.as_slice().first().map(|span| Word::at(self.frame, self.start, *span))
     }
@@ -119,12 +119,12 @@ impl<'a> Word<'a> {
         Self { frame, start, bytes }
     }
 
-    /// The bytes, for as long as the request.
+    /// Returns the bytes, borrowed from the request.
     pub fn as_bytes(self) -> &'a [u8] {
         self.bytes
     }
 
-    /// The bytes to be kept: shared with the request, not copied.
+    /// Returns an owned handle that shares the request's buffer, without copying.
     pub fn to_bytes(self) -> Bytes {
         self.frame.slice(self.start..self.start + self.bytes.len())
     }
@@ -146,7 +146,7 @@ mod tests {
         [Span { start: 0, end: 4 }, Span { start: 5, end: 7 }, Span { start: 7, end: 7 }];
 
     #[test]
-    fn words_are_taken_in_order() {
+    fn arguments_are_iterated_in_order() {
         let frame = Bytes::from_static(b"ECHO hi");
         let request = Request::new(&frame, &SPANS);
         let mut words = request.words();
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn kept_words_share_the_memory_of_the_request() {
+    fn to_bytes_shares_the_request_buffer() {
         let frame = Bytes::from(b"ECHO hi".to_vec());
         let request = Request::new(&frame, &SPANS);
         let kept: Vec<_> = request.words().map(Word::to_bytes).collect();
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_behind_another_in_its_frame_has_its_own_words() {
+    fn spans_are_relative_to_the_request_offset_in_a_shared_buffer() {
         let frame = Bytes::from(b"PINGECHO hi".to_vec());
         let request = Request::at(&frame, 4, &SPANS);
         assert_eq!(request.words().peek().unwrap().as_bytes(), b"ECHO");
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn a_span_beyond_the_request_is_an_empty_word() {
+    fn an_out_of_bounds_span_yields_an_empty_argument() {
         let spans = [Span { start: 6, end: 9 }, Span { start: 3, end: 2 }];
         let frame = Bytes::from_static(b"ECHO hi");
         let request = Request::new(&frame, &spans);

@@ -1,7 +1,7 @@
-//! Names of streams and events.
+//! Stream ids and event names.
 //!
-//! Both are backed by [`Bytes`]: a name cut from a request shares the request's memory. Whoever keeps one for longer
-//! than the request takes [`StreamId::detached`], or a name of ten bytes pins a request of megabytes.
+//! Both are backed by [`Bytes`], so a parsed name shares the request's buffer. Use [`StreamId::detached`] to keep one
+//! longer than the request. Otherwise a ten-byte name can keep a buffer of several megabytes alive.
 
 use std::fmt;
 use std::str::FromStr;
@@ -11,18 +11,18 @@ use bytes::Bytes;
 use crate::limits::{EVENT_NAME_MAX_BYTES, STREAM_ID_MAX_BYTES};
 use crate::quote::Quoted;
 
-/// Name of a stream: UTF-8, 1 to 255 bytes, no NUL. A stream's identity is its partition and this.
+/// The name of a stream: 1 to 255 bytes of UTF-8 without NUL. A stream is identified by its partition and this name.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StreamId(Bytes);
 
-/// Name or type of an event: UTF-8.
+/// The name (type) of an event, in UTF-8.
 ///
-/// Appends accept 1 to 255 bytes ([`EventName::new`], [`EventName::check`]); readers take any length, and
-/// conversions from text do not look at it.
+/// Appends accept 1 to 255 bytes ([`EventName::new`], [`EventName::check`]). Readers accept any length, and the `From`
+/// conversions do not check it.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct EventName(Bytes);
 
-/// Why something is no stream id.
+/// The reason why a stream id is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[expect(missing_docs, reason = "each message names its fields")]
 pub enum StreamIdError {
@@ -36,7 +36,7 @@ pub enum StreamIdError {
     NotUtf8,
 }
 
-/// Why something is no event name.
+/// The reason why an event name is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[expect(missing_docs, reason = "each message names its fields")]
 pub enum EventNameError {
@@ -49,20 +49,20 @@ pub enum EventNameError {
 }
 
 impl StreamId {
-    /// A stream id of `text`.
+    /// Validates `text` as a stream id.
     ///
     /// # Errors
     ///
-    /// If it is empty, longer than 255 bytes or holds a NUL.
+    /// Fails if it is empty, is longer than 255 bytes or contains a NUL.
     pub fn new(text: impl Into<String>) -> Result<Self, StreamIdError> {
         Self::from_bytes(Bytes::from(text.into()))
     }
 
-    /// A stream id that shares the memory of `bytes`.
+    /// Validates `bytes` as a stream id, without copying them.
     ///
     /// # Errors
     ///
-    /// As [`StreamId::new`], and if the bytes are not UTF-8.
+    /// Fails in the same cases as [`StreamId::new`], or if the bytes are not UTF-8.
     pub fn from_bytes(bytes: Bytes) -> Result<Self, StreamIdError> {
         if bytes.is_empty() || bytes.len() > STREAM_ID_MAX_BYTES {
             let word = Quoted::new(&bytes);
@@ -89,34 +89,34 @@ impl StreamId {
         text(&self.0)
     }
 
-    /// The bytes, shared, not copied.
+    /// Returns a shared handle to the bytes, without copying them.
     pub fn to_bytes(&self) -> Bytes {
         self.0.clone()
     }
 
-    /// The same name in memory of its own, for whoever keeps it longer than the request it came with.
+    /// Copies the id into its own allocation, so that it does not keep the request's buffer alive.
     pub fn detached(&self) -> Self {
         Self(Bytes::copy_from_slice(&self.0))
     }
 }
 
 impl EventName {
-    /// An event name that an append accepts.
+    /// Validates `text` as the name of an event to append.
     ///
     /// # Errors
     ///
-    /// If it is empty or longer than 255 bytes.
+    /// Fails if it is empty or longer than 255 bytes.
     pub fn new(text: impl Into<String>) -> Result<Self, EventNameError> {
         let name = Self(Bytes::from(text.into()));
         name.check()?;
         Ok(name)
     }
 
-    /// An event name that an append accepts and that shares the memory of `bytes`.
+    /// Validates `bytes` as the name of an event to append, without copying them.
     ///
     /// # Errors
     ///
-    /// As [`EventName::new`], and if the bytes are not UTF-8.
+    /// Fails in the same cases as [`EventName::new`], or if the bytes are not UTF-8.
     pub fn from_bytes(bytes: Bytes) -> Result<Self, EventNameError> {
         check_len(&bytes)?;
         if !is_plain(&bytes) && std::str::from_utf8(&bytes).is_err() {
@@ -125,17 +125,17 @@ impl EventName {
         Ok(Self(bytes))
     }
 
-    /// The same name in memory of its own, for whoever keeps it longer than the request it came with.
+    /// Copies the name into its own allocation, so that it does not keep the request's buffer alive.
     #[must_use]
     pub fn detached(&self) -> Self {
         Self(Bytes::copy_from_slice(&self.0))
     }
 
-    /// Verifies what an append demands of the length.
+    /// Checks that the name's length is valid for an append.
     ///
     /// # Errors
     ///
-    /// If the name is empty or longer than 255 bytes.
+    /// Fails if the name is empty or longer than 255 bytes.
     pub fn check(&self) -> Result<(), EventNameError> {
         check_len(&self.0)
     }
@@ -150,7 +150,7 @@ impl EventName {
         text(&self.0)
     }
 
-    /// The bytes, shared, not copied.
+    /// Returns a shared handle to the bytes, without copying them.
     pub fn to_bytes(&self) -> Bytes {
         self.0.clone()
     }
@@ -163,11 +163,12 @@ fn check_len(name: &[u8]) -> Result<(), EventNameError> {
     Ok(())
 }
 
-/// Whether all bytes are ASCII and none is NUL: text without a closer look. Eight bytes at once.
+/// Returns true if all bytes are non-NUL ASCII, so that UTF-8 validation can be skipped. It checks eight bytes at a
+/// time.
 fn is_plain(name: &[u8]) -> bool {
     const ONES: u64 = u64::from_ne_bytes([1; 8]);
     const HIGH_BITS: u64 = u64::from_ne_bytes([0x80; 8]);
-    // Less one, a NUL gets its high bit; a borrow into another byte needs a NUL as well.
+    // Subtracting one sets the high bit of a NUL byte. Only a NUL can cause a borrow from the next byte.
     let is_plain = |eight: [u8; 8]| {
         let eight = u64::from_ne_bytes(eight);
         (eight | eight.wrapping_sub(ONES)) & HIGH_BITS == 0
@@ -261,7 +262,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn plain_is_text_without_nul(mut name in proptest::collection::vec(1..0x80_u8, 0..40), at: usize, byte: u8) {
+        fn is_plain_accepts_only_ascii_without_nul(mut name in proptest::collection::vec(1..0x80_u8, 0..40), at: usize, byte: u8) {
             prop_assert!(is_plain(&name));
             name.push(1);
             let len = name.len();
@@ -271,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn names_within_the_limits_are_taken_as_they_are() {
+    fn valid_names_are_accepted_unchanged() {
         let id = StreamId::new("user-123").unwrap();
         assert_eq!((id.as_str(), id.as_bytes()), ("user-123", b"user-123".as_slice()));
         assert_eq!(StreamId::new("é".repeat(127)).unwrap().as_bytes().len(), 254);
@@ -288,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals_of_stream_ids_are_those_of_the_contract() {
+    fn invalid_stream_ids_return_the_documented_errors() {
         let refused = |bytes: &[u8]| {
             StreamId::from_bytes(Bytes::copy_from_slice(bytes)).unwrap_err().to_string()
         };
@@ -307,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals_of_event_names_are_those_of_the_contract() {
+    fn invalid_event_names_return_the_documented_errors() {
         let long = "x".repeat(256);
         let expected = format!(
             "event name must be between 1 and 255 bytes in length, but got 256 for '{}'",

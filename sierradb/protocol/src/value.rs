@@ -1,11 +1,12 @@
-//! Replies independent of the RESP version: a [`Sink`] receives one piece by piece, and a [`Value`] holds one as a tree.
+//! Replies, independent of the RESP version. A [`Sink`] receives a reply piece by piece, and a [`Value`] holds one as a
+//! tree.
 //!
-//! Writers of replies are generic over `S: Sink + ?Sized`; the RESP encoder is a sink that turns each call into
-//! bytes of the connection's protocol version, so an event travels from block cache to socket without a tree or a
-//! copy in between. [`ValueBuilder`] is the sink that keeps what it is told: for tests, the simulator and clients.
+//! Reply writers are generic over `S: Sink + ?Sized`. The RESP encoder is a sink that encodes each call in the
+//! connection's protocol version, so an event goes from the block cache to the socket without an intermediate tree or
+//! copy. [`ValueBuilder`] is a sink that builds a tree, for tests, the simulator and clients.
 //!
-//! Aggregates are announced with their length and followed by exactly so many values (a map of `n` entries by `2n`,
-//! key before value). Writing fewer or more is a bug of the writer; the builder asserts it.
+//! A writer declares the length of each aggregate, and must then write exactly that many values. A map of `n` entries
+//! takes `2n` values, each key before its value. The builder asserts this.
 
 use bytes::Bytes;
 use uuid::Uuid;
@@ -14,9 +15,9 @@ use crate::error_code::ErrorCode;
 use crate::field::{EventField, FieldList};
 use crate::reply::EventFields;
 
-/// Takes one reply, or several in a row, in pre-order.
+/// Receives one or more replies as a sequence of calls, in pre-order.
 pub trait Sink {
-    /// About so many bytes follow: a hint that spares a growing buffer its copies.
+    /// Hints that about `bytes` bytes follow, so that the sink can reserve space instead of reallocating.
     fn expect(&mut self, bytes: usize) {
         let _: usize = bytes;
     }
@@ -30,15 +31,16 @@ pub trait Sink {
     /// An out-of-band frame of `len` values follows (for RESP2 see section 4.3 of `wire.md`).
     fn push(&mut self, len: usize);
 
-    /// A simple string. The encoder replaces control characters, so it can carry text of others.
+    /// Writes a simple string. The encoder replaces control characters, so `text` may be untrusted.
     fn simple(&mut self, text: &str);
 
-    /// A simple string of any bytes; besides control characters, invalid UTF-8 is replaced.
+    /// Writes arbitrary bytes as a simple string, replacing control characters and invalid UTF-8.
     fn simple_bytes(&mut self, bytes: &[u8]) {
         self.simple(&String::from_utf8_lossy(bytes));
     }
 
-    /// A simple string that the caller knows to be printable ASCII: keys, ids, `OK`. Encoders skip the cleaning.
+    /// Writes a simple string that is known to be printable ASCII, such as a key, an id or `OK`. Encoders do not
+    /// sanitize it.
     fn word(&mut self, word: &str) {
         self.simple(word);
     }
@@ -46,19 +48,19 @@ pub trait Sink {
     /// A bulk string: any bytes, unchanged.
     fn bulk(&mut self, bytes: &[u8]);
 
-    /// A number of 0 to 2^63−1; nothing we count can get beyond that, so more is a bug of the caller.
+    /// Writes an unsigned integer. No counter can exceed `i64::MAX`, so a larger value is a bug in the caller.
     fn integer(&mut self, value: u64);
 
-    /// A number that may be negative.
+    /// Writes a signed integer.
     fn integer_i64(&mut self, value: i64);
 
     /// A boolean (RESP2: 1 or 0).
     fn boolean(&mut self, value: bool);
 
-    /// Nothing (RESP2: the null bulk string).
+    /// Writes null (RESP2: the null bulk string).
     fn null(&mut self);
 
-    /// An error reply; `text` comes without the code. The encoder cleans it as in [`Sink::simple`].
+    /// Writes an error reply. `text` excludes the code, and is sanitized as in [`Sink::simple`].
     fn error(&mut self, code: ErrorCode, text: &str);
 
     /// A UUID as a simple string, lower-case with hyphens.
@@ -66,8 +68,8 @@ pub trait Sink {
         self.word(id.hyphenated().encode_lower(&mut Uuid::encode_buffer()));
     }
 
-    /// An event as a map of all its fields, with `tags` only if there are some. An encoder may override this with a faster
-    /// way to the same output.
+    /// Writes an event as a map of all its fields, omitting `tags` if there are none. An encoder may override this to
+    /// produce the same output faster.
     fn event_map(&mut self, event: &EventFields<'_>, tags: &[&[u8]]) {
         let is_present = |field: &&EventField| **field != EventField::Tags || !tags.is_empty();
         let fields = EventField::ALL.iter().filter(is_present);
@@ -78,7 +80,7 @@ pub trait Sink {
         }
     }
 
-    /// An event as an array of the values of `fields`. An encoder may override this in the same way.
+    /// Writes an event as an array of the values of `fields`. An encoder may override this for speed.
     fn event_row(&mut self, event: &EventFields<'_>, fields: FieldList, tags: &[&[u8]]) {
         self.array(fields.as_slice().len());
         for &field in fields.as_slice() {
@@ -98,9 +100,9 @@ pub enum Value {
     Integer(i64),
     /// Boolean; a RESP2 decoder yields [`Value::Integer`] 0 or 1 in its place.
     Boolean(bool),
-    /// Nothing.
+    /// The null value.
     Null,
-    /// Pairs in the order sent; a RESP2 decoder yields an [`Value::Array`] of twice the length in its place.
+    /// Key-value pairs in the order sent. A RESP2 decoder yields a flat [`Value::Array`] instead.
     Map(Vec<(Value, Value)>),
     /// Array.
     Array(Vec<Value>),
@@ -108,9 +110,9 @@ pub enum Value {
     Push(Vec<Value>),
     /// Error reply.
     Error {
-        /// Its code.
+        /// The error code.
         code: ErrorCode,
-        /// What follows the code and one blank.
+        /// The error message, without the code and the space after it.
         text: String,
     },
 }
@@ -157,12 +159,12 @@ impl Value {
     }
 }
 
-/// A [`Sink`] that keeps what it is told as [`Value`]s.
+/// A [`Sink`] that collects its input as [`Value`]s.
 #[derive(Debug, Default)]
 pub struct ValueBuilder {
-    /// Complete values of the outermost level.
+    /// The completed top-level values.
     done: Vec<Value>,
-    /// Announced aggregates, outermost first.
+    /// The unfinished aggregates, outermost first.
     open: Vec<Open>,
 }
 
@@ -176,17 +178,17 @@ enum Kind {
 #[derive(Debug)]
 struct Open {
     kind: Kind,
-    /// How many values belong into it; at least one more than `items` holds.
+    /// The declared number of values, which is always greater than `items.len()`.
     len: usize,
     items: Vec<Value>,
 }
 
 impl ValueBuilder {
-    /// The values written so far.
+    /// Returns the values that were written.
     ///
     /// # Panics
     ///
-    /// If an announced aggregate is not full yet.
+    /// Panics if an aggregate has fewer values than it declared.
     pub fn finish(self) -> Vec<Value> {
         assert!(self.open.is_empty(), "an aggregate was announced longer than what was written");
         self.done
@@ -299,13 +301,13 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]
         #[test]
-        fn a_tree_written_into_a_builder_comes_back(value in any_value()) {
+        fn a_value_round_trips_through_the_builder(value in any_value()) {
             prop_assert_eq!(Value::collect(|sink| value.write_to(sink)), value);
         }
     }
 
     #[test]
-    fn several_replies_stay_apart() {
+    fn consecutive_replies_are_collected_separately() {
         let mut builder = ValueBuilder::default();
         builder.map(1);
         builder.word("has_more");
@@ -319,7 +321,7 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "announced longer")]
-    fn an_unfinished_aggregate_is_a_bug() {
+    fn finish_panics_on_an_unfinished_aggregate() {
         let mut builder = ValueBuilder::default();
         builder.array(2);
         builder.null();

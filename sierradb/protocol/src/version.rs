@@ -2,10 +2,10 @@
 
 use std::fmt;
 
-/// The state of a stream an append demands.
+/// The state that a stream must be in for an append to succeed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub enum ExpectedVersion {
-    /// Whatever it is.
+    /// The stream's version is not checked.
     #[default]
     Any,
     /// The stream has at least one event.
@@ -16,7 +16,7 @@ pub enum ExpectedVersion {
     Exact(u64),
 }
 
-/// The state a stream is in.
+/// The current version of a stream, which may be empty.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum CurrentVersion {
     /// No events yet.
@@ -26,7 +26,7 @@ pub enum CurrentVersion {
 }
 
 impl ExpectedVersion {
-    /// The expectation that the word means: `any`, `exists`, `empty` in any case, or a number.
+    /// Parses a version number, or `any`, `exists` or `empty`, ignoring case.
     pub fn from_word(word: &[u8]) -> Option<Self> {
         if let Some(version) = crate::args::parse_number(word) {
             return Some(Self::Exact(version));
@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_expectation_is_met_by_its_states_alone() {
+    fn each_expected_version_accepts_only_matching_stream_states() {
         use CurrentVersion::{Current, Empty};
         let states = [Empty, Current(0), Current(7)];
         let met = |expected: ExpectedVersion| states.map(|state| expected.is_met_by(state));
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read_back() {
+    fn expected_versions_round_trip_through_text() {
         use ExpectedVersion::{Any, Empty, Exact, Exists};
         for expected in [Any, Exists, Empty, Exact(0), Exact(u64::MAX)] {
             assert_eq!(ExpectedVersion::from_word(expected.to_string().as_bytes()), Some(expected));

@@ -80,7 +80,8 @@ impl SierraClient {
 }
 
 impl Events {
-    /// Returns the number of trimmed events that were passed. See [`Subscription::trimmed`](crate::Subscription::trimmed).
+    /// Returns the number of trimmed events that were skipped. See
+    /// [`Subscription::trimmed`](crate::Subscription::trimmed).
     #[must_use]
     pub fn trimmed(&self) -> u64 {
         self.0.subscription.trimmed()

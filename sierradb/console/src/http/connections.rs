@@ -1,7 +1,7 @@
-//! Keeps one connection free, so that visitors without a login cannot take all of them.
+//! Keeps one connection slot free, so that visitors without a login cannot take all of them.
 //!
-//! The last free connection takes the place of the one that has gone longest without a request, among those whose last
-//! request had no login. Refusing the new connection instead would also refuse users who want to log in.
+//! A connection that would take the last slot evicts the longest-idle connection whose last request had no login.
+//! Refusing the new connection instead would also refuse users who want to log in.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -22,7 +22,7 @@ struct Table {
 }
 
 struct Entry {
-    /// When it was accepted or had its last request. It is `None` if that request had a login.
+    /// When the connection was accepted or last sent a request. It is `None` if that request had a login.
     anonymous_since: Option<Instant>,
     displaced: Arc<Notify>,
 }

@@ -17,7 +17,7 @@ use crate::list::window::parse_places;
 use crate::pages::event;
 use crate::visit::Visit;
 
-/// Bytes that count as a download until they are sent.
+/// A response body that holds a download permit until it has been sent.
 struct Held {
     bytes: Bytes,
     _permit: OwnedSemaphorePermit,
@@ -37,7 +37,7 @@ pub(super) async fn rows(visit: &mut Visit) -> Result<Response> {
     let mut measured = Vec::new();
     for place in places {
         match source.event(place).await {
-            // The event has left the list since the page was shown.
+            // The event was removed after the page was rendered.
             Err(PageError::Trimmed | PageError::NotFound(_)) => {}
             event => measured.push((place, dump_line(&event?).len() + 1)),
         }

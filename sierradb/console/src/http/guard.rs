@@ -55,7 +55,7 @@ fn normalise(authority: &str) -> String {
     authority.strip_suffix(":443").unwrap_or(authority).to_ascii_lowercase()
 }
 
-/// The port is not checked, because an SSH tunnel can change it.
+/// Returns true if `host` names a loopback address. The port is not checked, because an SSH tunnel can change it.
 fn is_loopback(host: &str) -> bool {
     let Ok(authority) = host.parse::<Authority>() else { return false };
     let name = authority.host().trim_matches(['[', ']']);

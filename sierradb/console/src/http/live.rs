@@ -38,7 +38,7 @@ pub(super) fn respond(route: &'static Route, visit: Visit) -> Response {
             Ok((event, view)) => (event, view.map(View::update)),
             Err(_) => (event("problem", "The server is slow to reply."), Some(work)),
         };
-        // A comment keeps proxies from closing the connection.
+        // If nothing changed, send an SSE comment so that proxies do not close the idle connection.
         let sent = if event == last { ":\n\n".to_owned() } else { event.clone() };
         Some((Ok(sent), (next, event)))
     });

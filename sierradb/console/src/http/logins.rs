@@ -68,7 +68,7 @@ impl Logins {
         format!("{}{port}={token}; {}", self.cookie, self.attributes)
     }
 
-    /// The login of a request.
+    /// Returns the login whose token is in the request's cookies.
     pub(super) fn find(&self, headers: &HeaderMap) -> Option<Arc<Login>> {
         let lines =
             headers.get_all("cookie").iter().map(|it| String::from_utf8_lossy(it.as_bytes()));

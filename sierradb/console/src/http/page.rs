@@ -38,7 +38,7 @@ pub(super) async fn respond(route: &'static Route, mut visit: Visit) -> Response
     streamed(HTML, stream::iter([start]).chain(rest).map(Ok).boxed())
 }
 
-/// Runs the function of a page, within the limits.
+/// Runs the route's render function, subject to the concurrency limit and the page timeout.
 pub(super) async fn render(route: &Route, visit: &mut Visit) -> Result<Content> {
     let console = Arc::clone(&visit.console);
     let work = async {
@@ -72,7 +72,7 @@ pub(super) fn framed(
     )
 }
 
-/// The element that a live update replaces.
+/// Renders the `#page` element, which live updates replace.
 pub(super) fn markup(route: &Route, visit: &Visit, content: Result<Content>) -> Markup {
     let (content, live) = match content {
         Ok(Content::Fixed(content)) => (content, None),

@@ -34,7 +34,7 @@ pub(crate) async fn respond(
     if let Err(reason) = console.guard.check(&head.method, &head.headers) {
         return plain(StatusCode::FORBIDDEN, reason);
     }
-    // A proxy may or may not remove its sub-path.
+    // Route by the last path segment, because a reverse proxy may or may not strip its path prefix.
     let name = head.uri.path().rsplit('/').next().unwrap_or_default();
     let route = routes::find(name);
     let link = Link::parse(route.page, head.uri.query().unwrap_or_default().as_bytes());
@@ -101,14 +101,14 @@ async fn log_in(visit: &Visit, form: &Link, headers: &HeaderMap) -> Response {
     page::framed(routes::find("login"), visit, error.status(), Ok(Content::Fixed(form)))
 }
 
-/// Only the limit on connections bounds the checks in flight. The server delays its reply to a wrong password, so wrong
-/// passwords would use up any lower limit.
+/// Verifies a login with the server. Only the connection limit bounds concurrent checks: the server delays its reply to
+/// a wrong password, so wrong passwords would exhaust any lower limit.
 async fn check(console: &Console, login: &Login) -> Result<()> {
     // Without a password, the client would not log in at all.
     if login.password.is_empty() || login.user.len().max(login.password.len()) > LOGIN_MAX_BYTES {
         return Err(PageError::Login);
     }
-    // A server that was opened after the console's startup accepts any password for `default`.
+    // If the server stopped requiring a login after the console started, it accepts any password for `default`.
     let checked = console.check_server().await;
     checked.map_err(|error| PageError::Invalid(format!("The console refuses logins: {error}")))?;
     Server::connect(&console.options, Some(login)).await.map(drop)

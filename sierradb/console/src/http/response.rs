@@ -35,7 +35,7 @@ pub(super) fn whole(status: StatusCode, content_type: &str, body: Bytes) -> Resp
     build(status, content_type, Full::new(body).map_err(|never| match never {}).boxed_unsync())
 }
 
-/// An error among the `parts` closes the connection.
+/// Builds a streaming response. An error in `parts` closes the connection.
 pub(super) fn streamed(content_type: &str, parts: BoxStream<'static, Result<String>>) -> Response {
     let frames = parts.map_ok(|text| Frame::data(Bytes::from(text)));
     build(StatusCode::OK, content_type, StreamBody::new(frames).boxed_unsync())

@@ -12,7 +12,7 @@ use uuid::Uuid;
 use crate::error::{PageError, Result};
 use crate::limits::{BOOKMARKS_BYTES, URL_CURSOR_MAX_BYTES};
 
-/// No cursor begins with this text.
+/// The prefix of bookmark names. No cursor starts with it.
 const MARK: &str = "at-";
 
 #[derive(Default)]
@@ -84,13 +84,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_short_cursor_needs_no_memory() {
+    fn a_short_cursor_is_not_replaced_by_a_bookmark() {
         assert_eq!(Bookmarks::default().shorten("1.2.3"), "1.2.3");
         assert_eq!(Bookmarks::default().expand("1.2.3").unwrap(), "1.2.3");
     }
 
     #[test]
-    fn new_cursors_displace_only_those_that_nobody_has_opened() {
+    fn new_bookmarks_evict_only_unopened_bookmarks() {
         let bookmarks = Bookmarks::default();
         let cursor = |digit: &str| digit.repeat(BOOKMARKS_BYTES / 2);
         let [opened, unopened] = ["1", "2"].map(|it| bookmarks.shorten(&cursor(it)));

@@ -19,12 +19,12 @@ use crate::server::{Server, field, text};
 /// The cluster id of a single-node server.
 const NO_CLUSTER: &str = "0000000000000000";
 
-/// What an event itself says about the time of its append.
+/// The append time of an event, estimated from its id or timestamp.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Appended {
-    /// It is 0 for a time in the future, which would otherwise stay ahead of all new appends.
+    /// Unix time in milliseconds. A time in the future becomes 0, or it would sort as newer than all new appends.
     pub(crate) time_ms: u64,
-    /// Whether the time is known not to be a timestamp that a client chose.
+    /// Whether the time comes from a generated event id, rather than from a timestamp that a client may have chosen.
     pub(crate) is_certain: bool,
 }
 
@@ -78,10 +78,11 @@ async fn read_ordered(source: &Source, mut cursor: Cursor, count: usize) -> Resu
     }
 }
 
-/// In a cluster, the first ordered read rules out a downgrade, and viewing a page must not do that.
+/// Returns true if an ordered read has no side effects. In a cluster, the first one rules out a downgrade, and viewing
+/// a page must not do that.
 ///
-/// Only commands about the server tell whether the read is harmless. Each denial is recorded in `ACL LOG`, so the console
-/// does not try them for a user who is limited to some streams, and tries them only once for a login that may not.
+/// The check needs `INFO` and `ECLUSTER STATUS`. Each denial is recorded in `ACL LOG`, so the console skips the check
+/// for a user who is limited to some streams, and does not repeat it for a login that was denied.
 async fn may_read_ordered(server: &Server) -> Result<bool> {
     if server.prefixes.is_some() || server.lacks_info.load(Ordering::Relaxed) {
         return Ok(false);
@@ -95,7 +96,7 @@ async fn is_ordered_read_harmless(server: &Server) -> Result<bool> {
     if server.info(&["server"]).await?.text("features").split(' ').any(|it| it == "order") {
         return Ok(true);
     }
-    // `INFO` does not tell a single-node server from a cluster of one node.
+    // `INFO` does not distinguish a single-node server from a cluster of one node.
     let status = server.call(&["ECLUSTER", "STATUS"]).await?;
     Ok(text(field(&status, "cluster_id")) == NO_CLUSTER)
 }

@@ -34,7 +34,7 @@ pub(crate) struct Row {
     pub(crate) version: u64,
     pub(crate) name: String,
     pub(crate) tags: Vec<String>,
-    /// In the list of a stream, this is known only together with the preview.
+    /// Whether the event is erased. When listing a stream, it is set only once the preview is loaded.
     pub(crate) is_erased: bool,
     /// The beginning of the payload as text, and the payload's length.
     pub(crate) preview: Option<(String, usize)>,
@@ -46,14 +46,15 @@ pub(crate) struct Chunk {
     pub(crate) next: u64,
 }
 
-/// Numbers events in the order of their appends. An event that it lacks was appended after all that it has.
+/// Maps events to their rank in append order. Events without a rank were appended after all ranked ones.
 pub(crate) type Ranks = BTreeMap<Place, usize>;
 
 pub(crate) trait Tracks: Sync {
     /// Reads up to `count` matches. It examines at least one position.
     fn read(&self, from: Place, count: u64) -> BoxFuture<'_, Result<Chunk>>;
 
-    /// Orders rows that are consecutive matches in each track. Rows without a rank are ordered by their own times.
+    /// Ranks `rows` in append order. They must be consecutive matches within each track. The caller orders unranked
+    /// rows by their estimated append times.
     fn rank<'a>(&'a self, rows: &'a [&'a Row]) -> BoxFuture<'a, Result<Ranks>>;
 }
 
@@ -64,7 +65,7 @@ pub(crate) enum Direction {
 }
 
 pub(crate) struct Scanned {
-    /// In the direction of the scan.
+    /// The matching rows, in scan order.
     pub(crate) rows: Vec<Row>,
     /// Where the next scan begins. It is the far end of the range unless a match is left.
     pub(crate) cursor: Vec<u64>,
@@ -77,7 +78,7 @@ struct Track {
     /// Matches that were read and not taken yet, in the direction of the scan.
     rows: VecDeque<Row>,
     span: u64,
-    /// Whether it can still contribute to the page. Only such tracks are ranked again.
+    /// Whether this track can still contribute rows to the page. Only such tracks are ranked again.
     is_candidate: bool,
 }
 
@@ -159,7 +160,7 @@ impl Track {
         self.rows.is_empty() && !self.unread.is_empty()
     }
 
-    /// The key by which its next row is merged. A later append has a greater key.
+    /// Returns the merge key of the track's next row. A later append has a greater key.
     fn order(&self, ranks: &Ranks) -> Option<(usize, u64, usize)> {
         let row = self.rows.front().filter(|_| self.is_candidate)?;
         let rank = ranks.get(&row.place).copied().unwrap_or(usize::MAX);
@@ -228,7 +229,7 @@ mod tests {
                 && (chunk.rows.len() as u64) < count
             {
                 if (self.matches)(chunk.next) {
-                    // Clients can give timestamps that do not rise.
+                    // Client-supplied timestamps need not be monotonic.
                     let (place, time_ms) = (Place { position: chunk.next, ..from }, chunk.next ^ 5);
                     let appended = Appended { time_ms, is_certain: false };
                     chunk.rows.push(Row { place, appended, ..Row::default() });
@@ -287,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn the_cost_of_a_page_follows_the_distance_to_its_matches() {
+    fn the_cost_of_a_page_is_linear_in_the_distance_to_its_matches() {
         let cost = |matches, effort| {
             let log = Log { ends: vec![200_000], matches, effort, examined: 0.into() };
             page(&log, &[0]..&log.ends, Direction::Older);

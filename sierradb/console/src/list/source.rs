@@ -36,14 +36,14 @@ pub(crate) struct Source {
 enum Kind {
     /// One track, whose positions are versions.
     Stream(String),
-    /// One track, whose positions are sequences. These two arguments name the key.
+    /// One partition key, as a single track of sequences. Holds the keyword (`KEY` or `PARTITION_KEY`) and its value.
     Key(&'static str, String),
     /// A track for each partition.
     Partitions,
 }
 
 impl Source {
-    /// The source that the URL of a visit describes.
+    /// Builds the source from the URL parameters of `visit`.
     pub(crate) async fn of(visit: &mut Visit) -> Result<Self> {
         let (server, link) = (visit.server().await?, &visit.link);
         let Some(stream) = link.get("stream") else {
@@ -72,7 +72,7 @@ impl Source {
         Ok(Self { server, kind: Kind::Stream(link.require("stream")?.to_owned()), arguments })
     }
 
-    /// All events that the user may read and that have the `name`, `prefix` and `tag` of `filter`.
+    /// Creates a source of all events that the user may read and that match the `name`, `prefix` and `tag` of `filter`.
     pub(crate) fn partitions(server: Server, filter: &Link) -> Result<Self> {
         let prefixes = match (filter.get("prefix"), &server.prefixes) {
             (Some(prefix), _) => vec![prefix.to_owned()],

@@ -11,7 +11,7 @@ use crate::view::format::{count, name, plural, size, time};
 use crate::view::parts::{button, tab, table, tags};
 use crate::visit::{Content, Visit};
 
-/// The tags of a row. The page of its event has all of them.
+/// The maximum number of tags shown in a row. The event page shows all of them.
 const SHOWN_TAGS: usize = 3;
 
 /// Reads the list of a visit, and shows it below `heading`. Without events, it shows `empty`.
@@ -27,7 +27,7 @@ pub(crate) async fn show(visit: &mut Visit, heading: &Markup, empty: &Markup) ->
         ordered.reverse();
     }
     let newest = if is_ascending { link.with("before", "end") } else { link.clone() };
-    // The page of a stream names its trimmed versions itself.
+    // The stream page has its own notice about trimmed versions.
     let trimmed = if source.is_stream() { 0 } else { window.trimmed(&source) };
     let content = html! {
         (heading)

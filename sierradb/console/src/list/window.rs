@@ -20,21 +20,21 @@ const STATE: [&str; 4] = ["rows", "older", "newer", "skipped"];
 
 #[derive(Clone)]
 pub(crate) struct Window {
-    /// Newest first.
+    /// The rows of the page, newest first.
     pub(super) rows: Vec<Row>,
     pub(super) older: Vec<u64>,
     pub(super) newer: Vec<u64>,
     pub(super) has_newer: bool,
-    /// Whether it follows new events.
+    /// Whether the page updates as new events arrive.
     pub(super) is_live: bool,
-    /// The positions that the live view has passed without showing them.
+    /// The number of positions that the live view skipped to keep up.
     pub(super) skipped: u64,
-    /// The updates since all rows were read.
+    /// The number of live updates since all rows were last reread.
     updates: u32,
 }
 
 impl Window {
-    /// Reads the page of a visit, or brings that of a live view up to date.
+    /// Reads the window that the visit's URL selects, or updates the existing window of a live view.
     pub(super) async fn read(source: &Source, visit: &mut Visit) -> Result<Self> {
         let ends = source.ends().await?;
         let known = match &visit.window {
@@ -107,7 +107,7 @@ impl Window {
 
     async fn read_again(&mut self, source: &Source, progress: &Progress) -> Result<()> {
         if self.trimmed(source) > 0 {
-            // An undo may have brought rows back.
+            // Scan the whole range again, because undoing a trim may have restored rows.
             let found =
                 scan(source, &self.older..&self.newer, Direction::Older, PAGE_ROWS, progress)
                     .await?;
@@ -119,7 +119,8 @@ impl Window {
         add_previews(source, &mut self.rows).await
     }
 
-    /// The trimmed events between the two cursors. With a filter they cannot be told from other events, and this is 0.
+    /// Counts the trimmed events between the two cursors. With a filter it returns 0, because they are
+    /// indistinguishable from events that do not match.
     pub(super) fn trimmed(&self, source: &Source) -> u64 {
         let positions = if source.is_dense() { distance(&self.older..&self.newer) } else { 0 };
         positions.saturating_sub(self.rows.len() as u64)
@@ -146,7 +147,7 @@ impl Window {
         Ok(Some(Self { rows, older, newer, has_newer: false, is_live: true, skipped, updates: 0 }))
     }
 
-    /// The places of the rows, as [`parse_places`] reads them.
+    /// Encodes the positions of the rows in the format that [`parse_places`] reads.
     pub(super) fn places(&self) -> String {
         let places =
             self.rows.iter().map(|row| format!("{}-{}", row.place.track, row.place.position));
@@ -154,7 +155,8 @@ impl Window {
     }
 }
 
-/// A story and a search from a time are read from their beginning, unless the URL says otherwise.
+/// Returns true if the list starts with the oldest event. That is the default for `view=story` and with a `since`
+/// filter.
 pub(super) fn is_oldest_first(link: &Link) -> bool {
     let by_default = link.get("since").is_some() || link.get("view") == Some("story");
     link.get("order").map_or(by_default, |order| order == "oldest")
@@ -188,7 +190,7 @@ pub(crate) fn parse_places(text: &str, ends: &[u64]) -> Result<Vec<Place>> {
     places.filter(|it| it.len() <= PAGE_ROWS).ok_or_else(|| invalid("rows"))
 }
 
-/// Reads the rows that are still at these places. Where one is gone, the server returns a later event.
+/// Rereads the rows at `places`. For a removed event the server returns a later one, which is dropped here.
 async fn rows_at(source: &Source, places: &[Place]) -> Result<Vec<Row>> {
     let reads: Vec<_> = places.iter().map(|place| source.read(*place, 1)).collect();
     let chunks: Vec<_> = stream::iter(reads).buffered(REQUESTS_IN_FLIGHT).try_collect().await?;
@@ -198,20 +200,20 @@ async fn rows_at(source: &Source, places: &[Place]) -> Result<Vec<Row>> {
         .collect())
 }
 
-/// Lists are searched without payloads, because each of them can have many megabytes.
+/// Fetches the payload previews of `rows`. Searches omit payloads, because each can be many megabytes.
 pub(crate) async fn add_previews(source: &Source, rows: &mut [Row]) -> Result<()> {
     let reads: Vec<_> = rows.iter().map(|row| source.event(row.place)).collect();
     let (mut events, mut bytes) = (stream::iter(reads).buffered(PAYLOADS_IN_FLIGHT), 0);
     for row in rows {
         let event = match events.next().await {
-            // It was trimmed, or has lost the tag of the filter, since the list was read.
+            // The event was trimmed, or lost the tag that the filter matched, after the list was read.
             Some(Err(PageError::Trimmed | PageError::NotFound(_))) => continue,
             Some(event) => event?,
             None => break,
         };
         row.is_erased = event.is_erased;
         row.preview = Some((preview(&event.payload), event.payload.len()));
-        // One large event does not use up the budget.
+        // Cap the cost of each event, so that a single large one cannot exhaust the budget.
         bytes += (event.payload.len() + event.metadata.len()).min(PREVIEW_BUDGET_BYTES / 2);
         if bytes >= PREVIEW_BUDGET_BYTES {
             break;

@@ -11,7 +11,8 @@ const LAG_EVENTS: u64 = 100_000;
 const CERTIFICATE_SECONDS: u64 = 14 * 86_400;
 const CLOCK_AHEAD_MS: u64 = 10_000;
 
-/// The alert extrapolates six hours of history, which the console does not have.
+/// The threshold of the low disk space warning. It is fixed, because the packaged alert extrapolates from six hours of
+/// history, which the console does not have.
 const DISK_FREE_BYTES: u64 = 2 << 30;
 
 #[derive(Default)]
@@ -92,7 +93,7 @@ impl Attention {
         }
     }
 
-    /// For a user who may not send `ECLUSTER`.
+    /// Warns about unreachable nodes based on `INFO`, as a fallback for users who may not run `ECLUSTER`.
     pub(super) fn check_peers(&mut self, info: &Properties) {
         if let down @ 1.. =
             info.number("node_count").saturating_sub(info.number("peers_connected") + 1)

@@ -61,7 +61,7 @@ pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
     }))
 }
 
-/// The subscriptions in `INFO subscribers` with their ids, by falling lag.
+/// Returns the subscriptions in `INFO subscribers` with their ids, highest lag first.
 pub(super) fn subscriptions(info: &Properties) -> Vec<(String, Properties)> {
     let parse = |(name, line): (&String, &String)| {
         Some((name.strip_prefix("subscription_")?.to_owned(), Properties::parse(line, ',', '=')))

@@ -21,7 +21,7 @@ pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
     let mut buckets = buckets.to_vec();
     match timeout(REPLICA_PATIENCE, add_details(&server, &status, &mut buckets)).await {
         Ok(added) => added?,
-        // The late reply would delay the next update.
+        // Drop the connection, because its pending reply would delay the next update.
         Err(_) => visit.disconnect(),
     }
     Ok(visit.live(html! {
@@ -72,7 +72,7 @@ pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
     }))
 }
 
-/// Learns whether the followers of other leaders have caught up. The server says that only if it is asked for one bucket.
+/// Fetches the follower progress of buckets that other nodes lead. The server reports it only for one bucket at a time.
 async fn add_details(server: &Server, status: &Value, buckets: &mut [Value]) -> Result<()> {
     for bucket in buckets {
         if ![None, number(status, "node_id")].contains(&number(bucket, "leader")) {
@@ -116,7 +116,7 @@ fn is_up(node: &Value) -> bool {
     shown(node, "status") == "up"
 }
 
-/// A number or a text in a map.
+/// Formats a numeric or string field of `map` for display.
 fn shown(map: &Value, name: &'static str) -> String {
     number(map, name).map_or_else(|| text(field(map, name)), count)
 }

@@ -16,10 +16,10 @@ use crate::view::format::{count, name, size, time};
 use crate::view::parts::{button, command, fact, scope, tab, tags};
 use crate::visit::{Content, Progress, Visit};
 
-/// A larger event has no command that appends a copy.
+/// The size limit for events whose page offers a `redis-cli` command to append a copy.
 const COMMAND_MAX_BYTES: usize = 2_048;
 
-/// The event that the URL of a visit names.
+/// Reads the event that the visit's URL identifies.
 pub(crate) async fn read(visit: &mut Visit) -> Result<TaggedEvent> {
     let source = Source::stream(visit.server().await?, &visit.link)?;
     let position = visit.link.parsed("version")?.ok_or_else(|| invalid("version"))?;
@@ -127,7 +127,7 @@ fn part(title: &str, bytes: &[u8], link: &Link) -> Markup {
     } }
 }
 
-/// Lists the neighbours of an event in its partition that were stored with it.
+/// Renders the nearby events that belong to the same transaction as `event`.
 async fn transaction(server: Server, event: &TaggedEvent) -> Result<Markup> {
     let source = Source::partitions(server.clone(), &Link::default())?;
     let (mut end, reach) = (source.ends().await?, PAGE_ROWS as u64 / 2);

@@ -14,13 +14,13 @@ use crate::view::format::{compact, count, micros, name, plural};
 use crate::view::parts::{command, fact, paged, table, wildcard_hint};
 use crate::visit::{Content, Visit};
 
-/// The cells of the heat map in a row. With more partitions, a cell shows the highest lag of several.
+/// The maximum number of cells in a heat map row. With more partitions, a cell shows the highest lag of several.
 const STRIP_CELLS: usize = 64;
 
 /// The darkest level of the heat map. Each level stands for ten times the lag.
 const MAX_HEAT: u32 = 6;
 
-/// The hints about the filter of a group. Further ones would only repeat the point.
+/// The maximum number of wildcard warnings shown for a group's filter.
 const SHOWN_HINTS: usize = 3;
 
 pub(super) async fn list(visit: &mut Visit) -> Result<Content> {
@@ -45,7 +45,7 @@ pub(super) async fn names(server: &Server) -> Result<Vec<String>> {
     Ok(server.call(&["EGROUP", "LIST"]).await?.items()?.iter().map(text).collect())
 }
 
-/// Leaves out groups that were deleted meanwhile.
+/// Fetches `EGROUP INFO` for each group, and skips groups that have since been deleted.
 pub(super) async fn describe(server: &Server, names: &[String]) -> Result<Vec<GroupInfo>> {
     let calls: Vec<_> = names.iter().map(|name| server.call(&["EGROUP", "INFO", name])).collect();
     let (mut replies, mut groups) = (stream::iter(calls).buffered(REQUESTS_IN_FLIGHT), Vec::new());
@@ -89,7 +89,7 @@ pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
         return Ok(Content::Redirect(link.without(&["partition", "stream"])));
     }
     if let Some((track, position)) = link.parsed("partition")?.zip(link.parsed("sequence")?) {
-        // The server does not report the key of a parked stream, so its link leads through its event.
+        // The server does not report the partition key of a parked stream, so read the parked event to find it.
         let event =
             Source::partitions(server, &Link::default())?.event(Place { track, position }).await?;
         let link = Link::to_stream("event", &lossy(&event.stream_id), event.partition_key);
@@ -158,7 +158,7 @@ fn filter(group: &GroupInfo) -> Markup {
     }
 }
 
-/// A group whose filter was meant as a pattern has no lag and no work, so nothing else shows the mistake.
+/// Warns about wildcards in a group's filter. Such a group has no lag and no work, so nothing else reveals the mistake.
 fn filter_hints(group: &GroupInfo) -> Markup {
     let (mut words, mut hints) = (group.filter.iter().map(|it| lossy(it)), Vec::new());
     while let Some(word) = words.next() {

@@ -14,7 +14,7 @@ use crate::view::format::{count, seconds, size};
 use crate::view::parts::{empty_database, fact};
 use crate::visit::{Content, Visit};
 
-/// `Keyspace` is left out, because counting the streams can take a second.
+/// The `INFO` sections that the overview reads. `Keyspace` is omitted, because counting the streams can take a second.
 const SECTIONS: [&str; 8] = [
     "server",
     "clients",

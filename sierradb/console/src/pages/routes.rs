@@ -27,9 +27,9 @@ type Render = fn(&mut Visit) -> BoxFuture<'_, Result<Content>>;
 pub(crate) struct Route {
     pub(crate) page: &'static str,
     label: &'static str,
-    /// The entry of [`MENU`] that it belongs to.
+    /// The entry of [`MENU`] that this page belongs to.
     pub(crate) menu: Option<&'static str>,
-    /// Whether it accepts a POST. A page changes something only if its visit has a form.
+    /// Whether the page accepts a POST. Only POST requests may change data.
     pub(crate) has_form: bool,
     pub(crate) render: Render,
 }
@@ -76,7 +76,8 @@ impl Route {
         self.label != DOWNLOAD
     }
 
-    /// The subject comes first, because a narrow browser tab shows only the beginning.
+    /// Returns the page title. The stream, group or query comes first, because a narrow browser tab shows only the
+    /// start.
     pub(crate) fn title(&self, link: &Link) -> String {
         let subjects =
             ["stream", "version", "view", "group", "q", "name", "prefix", "tag", "since"];

@@ -13,7 +13,7 @@ use crate::view::format::{count, name, time};
 use crate::view::parts::{fact, scope, tab};
 use crate::visit::{Content, Visit};
 
-/// A jump takes a number from here on as milliseconds since 1970, and a smaller one as a version.
+/// A jump target of at least this value is a Unix time in milliseconds. A smaller one is a version.
 const MIN_TIME_MS: u64 = 100_000_000_000;
 
 pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
@@ -41,7 +41,7 @@ pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
             }
             @if is_story { (scope(&server)) }
             form.joined.end action="./jump" {
-                // A browser would change the line breaks of an id in a field of its own.
+                // Pass the stream id URL-encoded, because browsers normalize line breaks in form fields.
                 input type="hidden" name="in" value=(own.query());
                 input name="to" required aria-label="Version or time" placeholder="Version or time" autocomplete="off";
                 button { "Jump" }
@@ -73,7 +73,7 @@ pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
     table::show(visit, &heading, &empty).await
 }
 
-/// Leads to the page that begins at a version or a time.
+/// Redirects to the stream page that starts at a version or a time.
 pub(super) async fn jump(visit: &mut Visit) -> Result<Content> {
     let server = visit.server().await?;
     let (link, target) =

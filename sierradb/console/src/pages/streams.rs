@@ -1,4 +1,4 @@
-//! Categories, and the streams with a prefix.
+//! The Streams page, which shows stream categories and lists streams by prefix.
 
 use std::collections::BTreeSet;
 
@@ -101,7 +101,7 @@ pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
     Ok(if is_empty { visit.live(content) } else { Content::Fixed(content) })
 }
 
-/// The server scans the log for streams, so one page can take many requests.
+/// Fetches one page of streams. This can take many requests, because the server scans the log to find them.
 async fn list(
     server: &Server,
     link: &Link,

@@ -14,7 +14,7 @@ use crate::view::format::{count, micros};
 const APPENDS: [&str; 4] = ["eappend", "emappend", "ewrite", "exec"];
 const READS: [&str; 6] = ["escan", "epscan", "eget", "esver", "eread", "eall"];
 
-/// These commands can wait on purpose, so their durations are left out.
+/// Commands that can block while waiting for events. They are excluded from the latency charts.
 const BLOCKING: [&str; 2] = ["eread", "eall"];
 
 /// The samples of one live view.
@@ -25,11 +25,11 @@ pub(crate) struct Traffic {
     series: [[VecDeque<Option<u64>>; 2]; 2],
 }
 
-/// The requests of some commands since the server started.
+/// Cumulative request counts for a set of commands since the server started.
 #[derive(Default)]
 struct Totals {
     calls: u64,
-    /// By the upper bound of their duration in microseconds, which is a power of two.
+    /// Request counts, keyed by the upper bound of their duration in microseconds, which is a power of two.
     durations: BTreeMap<u64, u64>,
 }
 
@@ -39,7 +39,7 @@ impl Traffic {
         if let Some((time, before)) = &self.last {
             let elapsed_ms = u64::try_from(time.elapsed().as_millis()).unwrap_or(u64::MAX).max(1);
             for ((now, before), series) in totals.iter().zip(before).zip(&mut self.series) {
-                // The counters fall when the server restarts.
+                // A server restart resets the counters, so the subtraction can underflow.
                 let rate = now
                     .calls
                     .checked_sub(before.calls)
@@ -85,7 +85,7 @@ impl Totals {
         totals
     }
 
-    /// Interpolates within the step of the histogram that holds the percentile.
+    /// Returns the p99 latency of the requests since `before`, interpolated within its histogram bucket.
     fn p99_since(&self, before: &Self) -> Option<u64> {
         let earlier = |top| before.durations.get(top).copied().unwrap_or(0);
         let steps =

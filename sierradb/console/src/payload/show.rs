@@ -1,4 +1,4 @@
-//! Guesses the decoding of a payload, and renders it. The work does not grow beyond the bytes that are shown.
+//! Guesses the format of a payload, and renders it. Only the bytes that are shown are processed.
 
 use maud::{Markup, PreEscaped, Render, html};
 use serde::de::IgnoredAny;
@@ -66,7 +66,8 @@ impl Decoding {
         match self {
             Self::Json => {
                 let text = text()?.trim_start_matches('\u{feff}');
-                // The cut can leave a part of a number, such as `1.`, which is not reported as an early end.
+                // Truncation can leave a partial number such as `1.`, which `serde_json` does not report as an EOF
+                // error.
                 let checked =
                     if is_cut { text.trim_end_matches(['-', '+', '.', 'e', 'E']) } else { text };
                 let error = serde_json::from_str::<IgnoredAny>(checked).err();

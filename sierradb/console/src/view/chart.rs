@@ -6,10 +6,10 @@ use crate::limits::CHART_SAMPLES;
 
 const HEIGHT: u64 = 1_000;
 
-/// A chart with few samples is stretched to this many.
+/// The minimum width of the x axis, in samples.
 const MIN_SAMPLES: usize = 20;
 
-/// A sample is `None` if there was nothing to measure.
+/// Renders a line chart. A `None` sample, where there was nothing to measure, leaves a gap.
 pub(crate) fn chart(title: &str, samples: &[Option<u64>], format: fn(u64) -> String) -> Markup {
     let peak = samples.iter().flatten().copied().max();
     let width = samples.len().clamp(MIN_SAMPLES, CHART_SAMPLES);

@@ -45,7 +45,7 @@ fn scaled(value: u64, smallest: &str, units: &[(u64, &str)]) -> String {
     }
 }
 
-/// A time in UTC, in a form that the console's own fields accept.
+/// Formats a time in UTC, in a form that the console's input fields accept.
 pub(crate) fn time(time_ms: u64) -> Markup {
     let Ok(time) = OffsetDateTime::from_unix_timestamp_nanos(i128::from(time_ms) * 1_000_000)
     else {
@@ -55,7 +55,7 @@ pub(crate) fn time(time_ms: u64) -> Markup {
     html! { time { span.muted { (time.date()) } (format!(" {hour:02}:{minute:02}:{second:02}.{milli:03}")) } }
 }
 
-/// A text from a user. It keeps its spaces, and right-to-left letters do not reorder the text around it.
+/// Renders user-supplied text. It keeps its spaces, and right-to-left letters do not reorder the surrounding text.
 pub(crate) fn name(text: &str) -> Markup {
     html! { bdi { (text.chars().map(visible).collect::<String>()) } }
 }

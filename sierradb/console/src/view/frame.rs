@@ -1,4 +1,4 @@
-//! The frame of every page, and the content that can take the place of any page.
+//! The layout that all pages share, and the progress reports, errors and login form that can replace their content.
 
 use maud::{Markup, html};
 
@@ -11,7 +11,7 @@ use crate::visit::Visit;
 /// The end of a document that [`start`] has begun.
 pub(crate) const END: &str = "</main></body></html>";
 
-/// The document up to its content. It needs nothing from the server, so it can be sent first.
+/// Renders the HTML that precedes the page content. It needs nothing from the server, so it can be sent first.
 pub(crate) fn start(route: &Route, visit: &Visit) -> String {
     let server = &visit.console.options.server;
     let head = html! {

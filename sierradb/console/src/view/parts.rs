@@ -37,7 +37,7 @@ pub(crate) fn tags(tags: &[String]) -> Markup {
     html! { @for tag in tags { a.tag href=(Link::to("events").with("tag", tag)) { (name(tag)) } " " } }
 }
 
-/// Tells a limited user that a list is not complete.
+/// Renders a note that the list has only the stream prefixes that the user may read.
 pub(crate) fn scope(server: &Server) -> Markup {
     html! { @if let Some(prefixes) = server.prefixes.as_ref().filter(|it| !it.is_empty()) {
         span.muted { "only streams that begin with " (name(&prefixes.join(", "))) }

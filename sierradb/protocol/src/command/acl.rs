@@ -115,44 +115,44 @@ pub(super) const SPEC: Spec = Spec {
     ..COMMON
 };
 
-/// Entries of the log that are shown unless a number is given.
+/// The default number of entries that `ACL LOG` returns.
 const LOG_SHOWN: u64 = 10;
 
-/// `ACL …`.
+/// The subcommands of `ACL`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Acl {
-    /// The categories, or the commands of this one.
+    /// Lists the command categories, or the commands in the given category.
     Cat(Option<Bytes>),
-    /// Remove these users.
+    /// Deletes the given users.
     DelUser(Vec<Bytes>),
-    /// Describe this user.
+    /// Returns the rules of the given user.
     GetUser(Bytes),
-    /// What else ACL can do.
+    /// Lists the subcommands.
     Help,
-    /// All users with their rules.
+    /// Lists all users with their rules.
     List,
-    /// Read the file again.
+    /// Reloads the users file.
     Load,
-    /// The newest so many refusals.
+    /// Returns up to this many of the most recently denied logins and requests.
     Log(u64),
-    /// Forget them.
+    /// Clears the log of denied logins and requests.
     LogReset,
-    /// Write the users file.
+    /// Writes the users file.
     Save,
-    /// Make or change a user.
+    /// Creates or modifies a user.
     SetUser {
-        /// Which one.
+        /// The user name.
         name: Bytes,
-        /// Applied in order.
+        /// The rules to apply, in order.
         rules: Rules,
     },
-    /// All names.
+    /// Lists all user names.
     Users,
-    /// The user of this connection.
+    /// Returns the user name of this connection.
     WhoAmI,
 }
 
-/// Rules as sent. They may hold passwords, so a debug print only counts them.
+/// Unparsed ACL rules. They may contain passwords, so `Debug` prints only their count.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Rules(pub Vec<Bytes>);
 
@@ -219,7 +219,7 @@ mod tests {
     use crate::command::test_support::parsed;
 
     #[test]
-    fn every_form_is_written_as_it_is_read() {
+    fn every_acl_subcommand_round_trips() {
         let lines = "CAT,CAT read,DELUSER a b,GETUSER a,HELP,LIST,LOAD,LOG 3,LOG RESET,SAVE,SETUSER a,SETUSER a on >x,USERS,WHOAMI";
         for line in lines.split(',') {
             let command = parsed(&format!("ACL {line}"));

@@ -10,7 +10,7 @@ use crate::command::words::Words;
 use crate::limits::PASSWORD_MAX_BITS;
 use crate::parse_error::ParseError;
 
-/// Bits of a password unless the request names a number.
+/// The default length of a generated password, in bits.
 const DEFAULT_BITS: u16 = 256;
 
 pub(super) const DRYRUN: Spec = Spec {
@@ -75,7 +75,7 @@ pub struct AclDryRun {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct AclGenPass {
-    /// From 1 to [`PASSWORD_MAX_BITS`]. The server rounds it up to whole hex digits.
+    /// The number of random bits, from 1 to [`PASSWORD_MAX_BITS`]. The server rounds it up to whole hex digits.
     pub bits: u16,
 }
 

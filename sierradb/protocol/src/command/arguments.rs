@@ -90,7 +90,7 @@ pub(super) struct ReadLimits {
 }
 
 impl ReadLimits {
-    /// Takes the value of the upper-case `option`. Returns false if it is none of the three.
+    /// Parses the value of the upper-case `option`. Returns false unless it is `COUNT`, `BYTES` or `BLOCK`.
     pub(super) fn take(&mut self, option: &[u8], args: &mut Args<'_>) -> Result<bool, ParseError> {
         let (slot, option, what) = match option {
             b"COUNT" => (&mut self.count, "COUNT", "count"),
@@ -122,19 +122,19 @@ pub(super) fn encode_key(key: &Key, words: &mut Words) {
     }
 }
 
-/// A partition, by its number or by a key.
+/// Parses a partition number or a partition key.
 pub(super) fn partition(args: &mut Args<'_>) -> Result<PartitionSelector, ParseError> {
     let word = args.word()?;
     PartitionSelector::from_word(&word)
         .ok_or_else(|| ParseError::InvalidPartition { word: Quoted::new(&word) })
 }
 
-/// The value of COUNT.
+/// Parses the value of `COUNT`.
 pub(super) fn count(args: &mut Args<'_>) -> Result<u64, ParseError> {
     number(args, "COUNT", "count")
 }
 
-/// The value of an option that is a number; `what` says of what.
+/// Parses the value of `option` as a number. `what` names the value in error messages.
 pub(super) fn number(
     args: &mut Args<'_>,
     option: &'static str,
@@ -154,13 +154,12 @@ pub(super) fn bounded(
     args.read(what, read, |word| ParseError::OutOfRange { what, word, min, max })
 }
 
-/// Where to go on.
+/// Parses a pagination cursor.
 pub(super) fn cursor(args: &mut Args<'_>) -> Result<Cursor, ParseError> {
     let word = args.word()?;
     Cursor::from_word(&word).ok_or_else(|| ParseError::InvalidCursor { word: Quoted::new(&word) })
 }
 
-/// Which subscription.
 pub(super) fn subscription_id(args: &mut Args<'_>) -> Result<Uuid, ParseError> {
     let word = args.word()?;
     parse_uuid(&word).ok_or_else(|| ParseError::InvalidUuid {
@@ -169,7 +168,7 @@ pub(super) fn subscription_id(args: &mut Args<'_>) -> Result<Uuid, ParseError> {
     })
 }
 
-/// Time and partition key, as far as `expected` has them.
+/// Parses the options `TIME` and `PARTITION_KEY`. Each is accepted only if `expected` lists it.
 pub(super) fn time_and_key(
     args: &mut Args<'_>,
     expected: &'static [&'static str],
@@ -192,12 +191,12 @@ pub(super) fn time_and_key(
     Ok((time, key))
 }
 
-/// All words that are left.
+/// Consumes all remaining arguments.
 pub(super) fn rest(args: &mut Args<'_>) -> Vec<Bytes> {
     std::iter::from_fn(|| args.next_word()).map(Word::to_bytes).collect()
 }
 
-/// A number as Redis' own commands take it: signed, 64 bits.
+/// Parses a signed 64-bit integer, as the standard Redis commands do.
 pub(super) fn parse_integer(word: &[u8]) -> Option<i64> {
     std::str::from_utf8(word).ok()?.parse().ok()
 }

@@ -27,15 +27,15 @@ pub(super) const SPEC: Spec = Spec {
 /// `AUTH`, or the AUTH clause of HELLO.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Auth {
-    /// `None` in the one-word form of AUTH: the user `default`.
+    /// The user name. `AUTH <password>` has none, which means the user `default`.
     pub user: Option<Bytes>,
-    /// As sent.
+    /// The plaintext password.
     pub password: Bytes,
 }
 
 impl std::fmt::Debug for Auth {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        // A password must not get into a log by way of a debug print.
+        // Omit the password, so that it cannot leak into a log.
         formatter.debug_struct("Auth").field("user", &self.user).finish_non_exhaustive()
     }
 }

@@ -168,41 +168,41 @@ const SETNAME: Spec = Spec {
     ..BASE
 };
 
-/// `CLIENT …`
+/// The subcommands of `CLIENT`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ClientCommand {
-    /// Number of this connection.
+    /// Returns the id of this connection.
     Id,
-    /// Its name.
+    /// Returns the name of this connection.
     GetName,
-    /// Name it; empty takes the name away.
+    /// Sets the name of this connection. An empty name clears it.
     SetName(Bytes),
-    /// Say which library it is used through.
+    /// Sets the name or version of the client library.
     SetInfo {
-        /// What is said.
+        /// The attribute to set.
         attribute: LibraryAttribute,
-        /// As sent: printable, no blanks.
+        /// The new value: printable ASCII without spaces.
         value: Bytes,
     },
-    /// The line of [`ClientCommand::List`] about this connection.
+    /// Describes this connection, in the format of [`ClientCommand::List`].
     Info,
-    /// A line for each connection.
+    /// Lists connections, one per line.
     List(ClientList),
-    /// Close the connection from this address.
+    /// Closes the connection with this remote address.
     KillAddress(Bytes),
-    /// Close the connections for which all of this holds.
+    /// Closes the connections that match the filter.
     Kill(ClientFilter),
-    /// Accepted; we evict no clients.
+    /// Accepted for Redis compatibility, but has no effect.
     NoEvict(Switch),
-    /// Accepted; we keep no access times.
+    /// Has no effect, because the server does not track access times.
     NoTouch(Switch),
-    /// Which requests are answered.
+    /// Turns replies on or off, or skips the next one.
     Reply(ReplyMode),
-    /// What else CLIENT can do.
+    /// Lists the subcommands.
     Help,
 }
 
-/// What a library says about itself.
+/// The attribute that `CLIENT SETINFO` sets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum LibraryAttribute {
     /// `LIB-NAME`
@@ -211,55 +211,55 @@ pub enum LibraryAttribute {
     Version,
 }
 
-/// Which connections `CLIENT LIST` shows.
+/// The filters of `CLIENT LIST`.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ClientList {
-    /// Only these.
+    /// Lists only connections of this type.
     pub kind: Option<ClientKind>,
-    /// Only these numbers; empty is all.
+    /// Lists only connections with these ids, or all if it is empty.
     pub ids: Vec<u64>,
 }
 
-/// Which connections `CLIENT KILL` closes: those for which all that is given holds.
+/// The filters of `CLIENT KILL`. A connection is closed if it matches every filter that is set.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ClientFilter {
-    /// Its number, from 1.
+    /// The connection id, which is at least 1.
     pub id: Option<u64>,
-    /// Where it comes from.
+    /// The client's address.
     pub address: Option<Bytes>,
-    /// Where it came to.
+    /// The server address that the client connected to.
     pub local_address: Option<Bytes>,
-    /// What it does.
+    /// The connection type.
     pub kind: Option<ClientKind>,
-    /// Who it is.
+    /// The user that the connection is authenticated as.
     pub user: Option<Bytes>,
-    /// `No` includes the connection that asks; without it, it is spared.
+    /// Whether to exclude the calling connection. By default it is excluded.
     pub skip_me: Option<SkipMe>,
 }
 
-/// What a connection does.
+/// A connection type, for the `TYPE` filter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum ClientKind {
-    /// Requests and replies.
+    /// An ordinary connection without subscriptions.
     Normal,
-    /// Follows us by the protocol of Redis; we have none of these.
+    /// A Redis replication link to a master. SierraDB has none.
     Master,
-    /// Is followed by the protocol of Redis; we have none of these.
+    /// A Redis replication link to a replica. SierraDB has none.
     Replica,
-    /// Has subscriptions.
+    /// A connection with subscriptions.
     PubSub,
 }
 
-/// `yes` or `no`.
+/// The value of the `SKIPME` option of `CLIENT KILL`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum SkipMe {
-    /// Spare the connection that asks.
+    /// Keeps the calling connection open.
     Yes,
-    /// Close it too.
+    /// Also closes the calling connection if it matches.
     No,
 }
 
-/// `on` or `off`.
+/// An argument that is either `on` or `off`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Switch {
     /// `on`
@@ -268,14 +268,14 @@ pub enum Switch {
     Off,
 }
 
-/// Which requests of a connection are answered.
+/// The argument of `CLIENT REPLY`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum ReplyMode {
-    /// All.
+    /// Replies to every request.
     On,
-    /// None.
+    /// Suppresses all replies.
     Off,
-    /// All but this and the next.
+    /// Suppresses the replies to this request and the next one.
     Skip,
 }
 
@@ -401,7 +401,7 @@ impl ClientFilter {
 }
 
 impl ClientKind {
-    /// The word on the wire.
+    /// Returns the protocol keyword.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Normal => "normal",
@@ -413,7 +413,7 @@ impl ClientKind {
 }
 
 impl SkipMe {
-    /// The word on the wire.
+    /// Returns the protocol keyword.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Yes => "yes",
@@ -423,7 +423,7 @@ impl SkipMe {
 }
 
 impl Switch {
-    /// The word on the wire.
+    /// Returns the protocol keyword.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::On => "on",
@@ -441,7 +441,7 @@ impl Switch {
 }
 
 impl ReplyMode {
-    /// The word on the wire.
+    /// Returns the protocol keyword.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::On => "ON",
@@ -451,7 +451,8 @@ impl ReplyMode {
     }
 }
 
-/// Names stand in blank-separated lines, so they hold printable ASCII without blanks.
+/// Validates a client or library name. It must be printable ASCII without spaces, because `CLIENT LIST` separates its
+/// fields with spaces.
 pub(crate) fn check_name(name: &[u8], what: &'static str) -> Result<(), ParseError> {
     if name.len() > CLIENT_NAME_MAX_BYTES {
         Err(ParseError::LongClientName { what, bytes: name.len() })

@@ -63,23 +63,23 @@ pub(super) const SPEC: Spec = Spec {
     ..BASE
 };
 
-/// `COMMAND …`: which commands there are.
+/// `COMMAND` and its subcommands, which describe the supported commands.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CommandQuery {
-    /// Alone: infos of all.
+    /// `COMMAND` without a subcommand, which describes all commands.
     All,
-    /// How many.
+    /// Returns the number of commands.
     Count,
-    /// Names, of those that match the glob, if one is given.
+    /// Lists command names.
     List {
-        /// The glob.
+        /// A glob pattern that the names must match.
         pattern: Option<Bytes>,
     },
-    /// Infos of these, or of all if none is named.
+    /// Describes the named commands, or all commands if the list is empty.
     Info(Vec<Bytes>),
-    /// Documentation of these, or of all if none is named.
+    /// Returns the documentation of the named commands, or of all commands if the list is empty.
     Docs(Vec<Bytes>),
-    /// What else COMMAND can do.
+    /// Lists the subcommands.
     Help,
 }
 

@@ -55,16 +55,16 @@ pub(super) const SPEC: Spec = Spec {
     ..BASE
 };
 
-/// `CONFIG …`.
+/// The subcommands of `CONFIG`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ConfigQuery {
-    /// Values of the keys that match one of these globs.
+    /// Returns the settings whose names match any of these glob patterns.
     Get(Vec<Bytes>),
-    /// Change these, all or none: names and values.
+    /// Changes settings atomically. Each pair is a name and a value.
     Set(Vec<(Bytes, Bytes)>),
-    /// Counters begin at zero again.
+    /// Resets the statistics counters.
     ResetStat,
-    /// What else CONFIG can do.
+    /// Lists the subcommands.
     Help,
 }
 

@@ -23,12 +23,12 @@ pub(super) const SPEC: Spec = Spec {
     ..BASE
 };
 
-/// `EACK`: events up to a cursor have been dealt with.
+/// `EACK`: acknowledges the events of a subscription up to a cursor.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct EAck {
-    /// The subscription.
+    /// The subscription that delivered the events.
     pub subscription_id: Uuid,
-    /// Cursor of a frame, inclusive.
+    /// The cursor of the last event to acknowledge.
     pub cursor: u64,
 }
 

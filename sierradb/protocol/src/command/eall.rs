@@ -36,12 +36,12 @@ pub(super) const SPEC: Spec = Spec {
     ..BASE
 };
 
-/// `EALL`: events of all partitions, page by page.
+/// `EALL`: reads the events of all partitions, one page at a time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EAll {
-    /// Where to go on.
+    /// The position to continue from.
     pub cursor: Cursor,
-    /// At most so many events.
+    /// The maximum number of events to return.
     pub count: Option<u64>,
 }
 
@@ -49,7 +49,7 @@ pub struct EAll {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct EAllOrdered {
-    /// The other arguments.
+    /// The cursor and the count.
     pub all: EAll,
 }
 
@@ -99,7 +99,7 @@ impl EAllOrdered {
 }
 
 impl EAll {
-    /// At most so many events, the default filled in.
+    /// Returns the requested count, or the default.
     pub fn count(&self) -> u64 {
         self.count.unwrap_or(SCAN_COUNT_DEFAULT)
     }

@@ -42,12 +42,12 @@ pub(super) const SPEC: Spec = Spec {
 const OPTIONS: &[&str] =
     &["EVENT_ID", "PARTITION_KEY", "EXPECTED_VERSION", "TIMESTAMP", "PAYLOAD", "METADATA"];
 
-/// `EAPPEND`: one event to one stream.
+/// `EAPPEND`: appends one event to a stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EAppend {
-    /// The key; without one the default key of the stream.
+    /// The partition key, or `None` for the stream's default key.
     pub partition_key: Option<Uuid>,
-    /// The event.
+    /// The event to append.
     pub event: AppendEvent,
 }
 

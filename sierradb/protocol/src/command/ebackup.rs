@@ -6,7 +6,7 @@ use crate::command::table::Command;
 use crate::command::words::Words;
 use crate::parse_error::ParseError;
 
-/// What these entries have in common.
+/// The defaults of all `EBACKUP` entries.
 const ADMIN: Spec = Spec { flags: &[Flag::Admin, Flag::Repeatable], since: "0.5.0", ..BASE };
 
 pub(super) const SPEC: Spec = Spec {
@@ -41,22 +41,22 @@ pub(super) const SPEC: Spec = Spec {
     ..ADMIN
 };
 
-/// `EBACKUP …`.
+/// The subcommands of `EBACKUP`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum EBackup {
-    /// What else EBACKUP can do.
+    /// Lists the subcommands.
     Help,
-    /// How far all logs go.
+    /// Takes a consistent snapshot of the number of events in each bucket.
     Moment,
-    /// Entries from a place on.
+    /// Reads committed log entries, starting at a given position.
     Read {
-        /// Of which log.
+        /// The bucket whose log is read.
         bucket: u16,
-        /// The segment in which the entry before ends.
+        /// The segment in which the previous entry ends.
         segment: u64,
-        /// Where it ends there.
+        /// The offset at which the previous entry ends in that segment.
         offset: u64,
-        /// Log index of the first one.
+        /// The log index of the first entry to read.
         index: u64,
     },
 }

@@ -11,7 +11,7 @@ use crate::command::words::Words;
 use crate::parse_error::ParseError;
 use crate::partition::PartitionSelector;
 
-/// What the subcommands have in common.
+/// The defaults of all `ECLUSTER` entries.
 const ONE: Spec = Spec { arity: 2, flags: &[Flag::Admin], group: "cluster", ..BASE };
 
 /// The defaults of the subcommands that 0.5.0 added.
@@ -136,56 +136,57 @@ pub(super) const SPEC: Spec = Spec {
     ..ONE
 };
 
-/// `ECLUSTER …`.
+/// The subcommands of `ECLUSTER`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ECluster {
-    /// The cluster as a whole.
+    /// Returns a summary of the cluster's health.
     Status,
-    /// Its nodes.
+    /// Lists the nodes.
     Nodes,
-    /// Its buckets with their replicas; all, or that of one partition.
+    /// Lists all buckets with their replicas, or only the bucket of the given partition.
     Partitions(Option<PartitionSelector>),
-    /// Who leads each bucket.
+    /// Returns the leader of each bucket.
     Leaders,
-    /// Where a partition is.
+    /// Returns the bucket and the nodes that hold a partition.
     Where(PartitionSelector),
-    /// Another node shall lead a bucket.
+    /// Transfers the leadership of a bucket to another node.
     Transfer {
-        /// The bucket, from 0.
+        /// The zero-based bucket id.
         bucket: u16,
-        /// The node, from 0.
+        /// The zero-based id of the new leader.
         node: u16,
     },
-    /// What else ECLUSTER can do.
+    /// Lists the subcommands.
     Help,
-    /// How far the scrub of this node has come, and what is damaged.
+    /// Returns the progress of this node's scrub (checksum scan), and any corruption that it found.
     Scrub,
-    /// A pass of it shall begin.
+    /// Starts a scrub pass immediately.
     ScrubNow,
-    /// A new data directory wants a place.
+    /// Asks to add a node with a new data directory to the cluster.
     Join {
-        /// Names the directory.
+        /// The id of the data directory.
         incarnation: Uuid,
-        /// The node, from 0, whose place it wants to wait for; without one it gets a new number.
+        /// The zero-based id of the node to replace, which takes effect on `REPLACE`. With `None`, a new id is
+        /// assigned.
         node: Option<u16>,
     },
-    /// The directory that waits under the number of this node takes its place.
+    /// Replaces the given node with the new data directory that asked to join under its id.
     Replace(u16),
-    /// This node shall hold nothing.
+    /// Moves all replicas away from the given node.
     Drain(u16),
-    /// It shall hold its share again.
+    /// Undoes `DRAIN`, so that the given node holds replicas again.
     Keep(u16),
-    /// It shall hold nothing, and then be forgotten.
+    /// Drains the given node, and then removes it from the cluster.
     Remove(u16),
-    /// The buckets whose replicas move.
+    /// Lists the replica moves in progress.
     Moves,
-    /// None shall, for now.
+    /// Pauses replica moves.
     MovesPause,
-    /// They may again.
+    /// Resumes replica moves.
     MovesResume,
 }
 
-/// A bucket, or a node.
+/// Parses a bucket id or a node id.
 fn number(args: &mut Args<'_>) -> Result<u16, ParseError> {
     let number = parse_number(&args.word()?).and_then(|number| number.try_into().ok());
     number.ok_or(ParseError::NotInteger)
@@ -293,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_asked_is_understood_and_written_the_same_way() {
+    fn subcommands_round_trip_and_invalid_ones_are_rejected() {
         let asked = [
             ("ECLUSTER STATUS", ECluster::Status),
             ("ecluster nodes", ECluster::Nodes),

@@ -45,7 +45,8 @@ const OPTIONS: &[&str] = &["PARTITION_KEY", "REASON"];
 pub struct EErase {
     /// The events to erase.
     pub target: EraseTarget,
-    /// Their partition key. Without one, a stream has its default key, and ids are looked up in all partitions.
+    /// The partition key of the events. Without one, a stream has its default key, and ids are looked up in all
+    /// partitions.
     pub partition_key: Option<Uuid>,
     /// A text that is stored permanently with the erasure, so it must hold no personal data.
     pub reason: Option<String>,
@@ -143,7 +144,7 @@ mod tests {
     use crate::command::test_support::{KEY, parsed_any, refused, words};
 
     #[test]
-    fn both_forms_are_encoded_as_they_are_parsed() {
+    fn erasures_by_id_and_by_stream_round_trip() {
         for line in [
             format!("EERASE {KEY} {KEY} PARTITION_KEY {KEY} REASON 'request 7'"),
             format!("EERASE{}", format!(" {KEY}").repeat(ERASE_IDS_MAX)),

@@ -51,7 +51,7 @@ pub enum EErasure {
     Help,
     /// Lists the events that have a tag, including trimmed ones.
     Find {
-        /// The tag.
+        /// The tag to search for.
         tag: String,
         /// The start of the page.
         cursor: ErasureCursor,
@@ -147,7 +147,7 @@ mod tests {
     use crate::command::test_support::{parsed_any, refused, words};
 
     #[test]
-    fn each_subcommand_is_encoded_as_it_is_parsed() {
+    fn every_eerasure_subcommand_round_trips() {
         for line in [
             "EERASURE HELP",
             "EERASURE LIST",

@@ -23,10 +23,10 @@ pub(super) const SPEC: Spec = Spec {
     ..BASE
 };
 
-/// `EGET`: one event by its id.
+/// `EGET`: returns one event by its id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct EGet {
-    /// Any UUID.
+    /// The id to look up. Any UUID version is accepted.
     pub event_id: Uuid,
 }
 

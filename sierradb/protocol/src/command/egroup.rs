@@ -44,51 +44,52 @@ pub enum EGroup {
     Read(GroupRead),
     /// Marks the events of a batch before `next` as done. This renews the lease if some are left.
     Ack {
-        /// The group.
+        /// The name of the consumer group.
         group: GroupName,
-        /// The batch.
+        /// The delivery of the batch to acknowledge.
         delivery: Delivery,
         /// The first sequence that is not done.
         next: u64,
     },
-    /// The same, but it ends the delivery without counting a try.
+    /// Marks the events before `next` as done, and returns the rest of the batch without counting a failed try.
     Release {
-        /// The group.
+        /// The name of the consumer group.
         group: GroupName,
-        /// The batch.
+        /// The delivery of the batch to release.
         delivery: Delivery,
         /// The first sequence that is not done.
         next: u64,
     },
-    /// Ends a delivery at an event that failed. The earlier events are done, and the stream of this one waits.
+    /// Ends a delivery at an event that failed. The earlier events are done, and the failed event's stream is held back
+    /// until `RETRY`.
     Park {
-        /// The group.
+        /// The name of the consumer group.
         group: GroupName,
-        /// The batch.
+        /// The delivery that contains the failed event.
         delivery: Delivery,
         /// The sequence of the event.
         sequence: u64,
-        /// A text for the operator.
+        /// Why the event failed, shown to operators.
         reason: Bytes,
     },
     /// Lists the parked streams.
     Parked(GroupName),
-    /// Has the events of parked streams delivered.
+    /// Resumes delivery for parked streams.
     Retry {
-        /// The group.
+        /// The name of the consumer group.
         group: GroupName,
-        /// One stream. `None` means all parked streams.
+        /// The stream to retry, or `None` for all parked streams.
         stream: Option<RetryStream>,
     },
     /// Waits until an event is done.
     Wait {
-        /// The group.
+        /// The name of the consumer group.
         group: GroupName,
         /// The partition of the event.
         partition: PartitionId,
-        /// Its sequence.
+        /// The partition sequence of the event.
         sequence: u64,
-        /// The longest wait. With 0, the server replies at once.
+        /// The timeout in milliseconds. With 0, the server replies immediately.
         timeout_ms: u64,
     },
 }
@@ -113,11 +114,11 @@ pub struct GroupCreate {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct GroupRead {
-    /// The group.
+    /// The name of the consumer group.
     pub group: GroupName,
-    /// The worker.
+    /// The name of the worker that takes the batch.
     pub consumer: ConsumerName,
-    /// The most events of the batch. The default is 100.
+    /// The maximum number of events in the batch. The default is 100.
     pub count: Option<NonZeroU64>,
     /// How long to wait for a batch. 0 waits for ever, and `None` does not wait.
     pub block_ms: Option<u64>,
@@ -128,11 +129,11 @@ pub struct GroupRead {
 /// The stream of an `EGROUP RETRY`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RetryStream {
-    /// Its partition.
+    /// The partition of the parked stream.
     pub partition: PartitionId,
-    /// Its id.
+    /// The id of the parked stream.
     pub stream_id: StreamId,
-    /// Skips its waiting events before this version.
+    /// The version to resume from. Earlier parked events are skipped.
     pub from_version: Option<u64>,
 }
 
@@ -143,7 +144,7 @@ impl From<EGroup> for AnyCommand {
 }
 
 impl EGroup {
-    /// The group that it names, if any.
+    /// Returns the group that the subcommand applies to, if any.
     pub fn group(&self) -> Option<&GroupName> {
         match self {
             Self::Help | Self::List => None,
@@ -247,12 +248,12 @@ impl EGroup {
 }
 
 impl GroupCreate {
-    /// A group of all events from `from` on, with the default lease.
+    /// Creates the request for an unfiltered group that starts at `from` and has the default lease.
     pub fn new(group: GroupName, from: FollowFrom<PartitionSelector>) -> Self {
         Self { group, from, lease_ms: LEASE_DEFAULT_MS, tries: None, filter: Filter::default() }
     }
 
-    /// The filter as the arguments of a request.
+    /// Encodes the filter as request arguments.
     pub fn filter_args(&self) -> Vec<Bytes> {
         let mut words = Words::new("");
         encode_filter(&self.filter, &mut words);
@@ -301,7 +302,7 @@ impl GroupCreate {
 }
 
 impl GroupRead {
-    /// A read that does not wait.
+    /// Creates a read that does not block.
     pub fn new(group: GroupName, consumer: ConsumerName) -> Self {
         Self { group, consumer, count: None, block_ms: None, fields: None }
     }

@@ -46,10 +46,10 @@ pub(super) const SPEC: Spec = Spec {
     ..BASE
 };
 
-/// `EMAPPEND`: events to streams of one partition, all or none.
+/// `EMAPPEND`: atomically appends events to streams that share a partition key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EMAppend {
-    /// The key all events share.
+    /// The partition key of all events.
     pub partition_key: Uuid,
     /// The events in order, at least one.
     pub events: Vec<AppendEvent>,

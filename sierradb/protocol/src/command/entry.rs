@@ -31,9 +31,9 @@ pub const ALL_CATEGORIES: &[&str] = &[
 /// A command, or a subcommand with the command it belongs to.
 #[derive(Debug, Clone, Copy)]
 pub struct Entry {
-    /// Of a subcommand.
+    /// The parent command, if this is a subcommand.
     pub parent: Option<&'static Spec>,
-    /// Itself.
+    /// The spec of this command or subcommand.
     pub spec: &'static Spec,
 }
 
@@ -48,7 +48,7 @@ impl Entry {
         Self::commands().flat_map(|entry| std::iter::once(entry).chain(entry.subcommands()))
     }
 
-    /// By name, in any case; a subcommand as `client|id`.
+    /// Looks up an entry by name, ignoring case. A subcommand is written as `client|id`.
     pub fn find(name: &[u8]) -> Option<Self> {
         let mut parts = name.splitn(2, |byte| *byte == b'|');
         let spec = find(parts.next()?)?;
@@ -61,12 +61,12 @@ impl Entry {
         }
     }
 
-    /// The one that a request was read by.
+    /// Returns the entry of a parsed command, or that of its subcommand if it has one.
     pub fn of(command: &Command) -> Self {
         Self::of_words(command.spec(), || command.to_args())
     }
 
-    /// The same for any request.
+    /// Like `of`, but for an `AnyCommand`.
     pub fn of_any(command: &AnyCommand) -> Self {
         Self::of_words(command.spec(), || command.to_args())
     }
@@ -79,12 +79,12 @@ impl Entry {
         }
     }
 
-    /// Its subcommands.
+    /// Returns the entries of this command's subcommands.
     pub fn subcommands(self) -> impl Iterator<Item = Self> {
         self.spec.subcommands.iter().map(move |spec| Self { parent: Some(self.spec), spec })
     }
 
-    /// In lower case; of a subcommand, as `client|id`.
+    /// Returns the name in lower case. A subcommand is written as `client|id`.
     pub fn name(self) -> String {
         let name = self.spec.name.to_ascii_lowercase();
         match self.parent {
@@ -93,7 +93,8 @@ impl Entry {
         }
     }
 
-    /// Those of [`ALL_CATEGORIES`] that it is in. What is for operators is in none that programs need.
+    /// Returns this entry's categories from [`ALL_CATEGORIES`]. Admin commands are kept out of the categories that
+    /// applications need.
     pub fn categories(self) -> impl Iterator<Item = &'static str> {
         let has = move |flag| self.spec.flags.contains(&flag);
         let groups = [self.parent.map(|parent| parent.group), Some(self.spec.group)];
@@ -113,11 +114,11 @@ impl Entry {
         })
     }
 
-    /// Whether the rule `+@category` grants it.
+    /// Returns true if the ACL rule `+@category` grants this command.
     ///
-    /// Subscriptions and backups deliver stored events, so they are in `@read`, and `-@read` takes them away. But
-    /// `+@read` does not grant them: users that were stored with this rule must not gain a permission. For the same
-    /// reason, `@admin` is the only category that grants a command which is newer than 0.6.0.
+    /// Subscriptions and backups deliver stored events, so they are in `@read`, and `-@read` revokes them. But `+@read`
+    /// does not grant them: existing users with this rule must not gain a permission. For the same reason, `@admin` is
+    /// the only category that grants commands newer than 0.6.0.
     pub fn is_granted_by(self, category: &str) -> bool {
         match category {
             _ if category != "admin" && !STABLE_CATEGORY_RELEASES.contains(&self.spec.since) => {
@@ -135,7 +136,7 @@ mod tests {
     use crate::command::test_support::parsed;
 
     #[test]
-    fn a_request_is_of_its_subcommand() {
+    fn a_request_maps_to_the_entry_of_its_subcommand() {
         let names =
             ["ESVER s", "client kill id 3", "CLIENT KILL 1.2.3.4:5", "COMMAND", "ACL LOG RESET"]
                 .map(|line| Entry::of(&parsed(line)).name());
@@ -150,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn what_programs_need_gives_no_power_over_others() {
+    fn application_categories_exclude_admin_commands() {
         let of =
             |name: &str| Entry::find(name.as_bytes()).unwrap().categories().collect::<Vec<_>>();
         assert_eq!(of("client|setinfo"), ["fast", "connection"]);

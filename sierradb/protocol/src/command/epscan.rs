@@ -37,21 +37,21 @@ pub(super) const SPEC: Spec = Spec {
     ..BASE
 };
 
-/// `EPSCAN`: events of a partition by sequence.
+/// `EPSCAN`: reads the events of a partition within a range of sequences.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct EPScan {
-    /// The partition.
+    /// The partition to read.
     pub partition: PartitionSelector,
-    /// Sequences, both ends inclusive.
+    /// The inclusive range of sequences.
     pub range: Range,
-    /// From the last to the first.
+    /// Whether to return the newest event first.
     pub is_reversed: bool,
-    /// At most so many events; 0 asks only whether there are any.
+    /// The maximum number of events. With 0, the reply only reports whether there are any.
     pub count: Option<u64>,
 }
 
 impl EPScan {
-    /// At most so many events, the default filled in.
+    /// Returns the requested count, or the default.
     pub fn count(&self) -> u64 {
         self.count.unwrap_or(SCAN_COUNT_DEFAULT)
     }

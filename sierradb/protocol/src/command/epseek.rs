@@ -25,9 +25,9 @@ pub(super) const SPEC: Spec = Spec {
 /// `EPSEEK`: the first sequence of a partition at or after a time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct EPSeek {
-    /// The partition.
+    /// The partition to search.
     pub partition: PartitionSelector,
-    /// Milliseconds since 1970.
+    /// The time to seek to, in milliseconds since the Unix epoch.
     pub timestamp_ms: u64,
 }
 

@@ -24,7 +24,7 @@ pub(super) const SPEC: Spec = Spec {
 /// `EPSEQ`: sequence of the last event of a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct EPSeq {
-    /// The partition.
+    /// The partition to query.
     pub partition: PartitionSelector,
 }
 

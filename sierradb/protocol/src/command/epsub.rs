@@ -37,16 +37,16 @@ pub(super) const SPEC: Spec = Spec {
     ..BASE
 };
 
-/// `EPSUB`: follow partitions.
+/// `EPSUB`: subscribes to partitions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EPSub {
-    /// The partitions.
+    /// The partitions to subscribe to.
     pub partitions: PartitionSet,
-    /// Where each starts.
+    /// The start position of each partition.
     pub from: FollowFrom<PartitionSelector>,
     /// How many events may be sent beyond the acknowledged cursor; without it, no limit.
     pub window: Option<NonZeroU32>,
-    /// What the frames are called.
+    /// The type of push frame that carries the events.
     pub push: PushKind,
 }
 
@@ -54,7 +54,7 @@ pub struct EPSub {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct EPSubFiltered {
-    /// The other arguments.
+    /// The request without its filter.
     pub subscription: EPSub,
     /// Selects the events to send.
     pub filter: Filter,
@@ -73,15 +73,15 @@ impl EPSubFiltered {
 }
 
 impl EPSub {
-    /// Each partition, ascending, with the sequence it starts at; `None` is latest.
+    /// Returns the partitions in ascending order, each with its start sequence. `None` means `LATEST`.
     ///
     /// # Errors
     ///
-    /// If a partition, also one that only the map names, is not below `count`.
+    /// Fails if a partition id is not below `count`, even if it appears only in `FROM MAP`.
     ///
     /// # Panics
     ///
-    /// If a key is to be resolved in a database of no partitions.
+    /// Panics if `count` is 0 and a partition is given by key.
     pub fn starts(&self, count: u16) -> Result<Vec<(PartitionId, Option<u64>)>, NoSuchPartition> {
         let partitions = self.partitions.resolve(count)?;
         let mut listed = BTreeMap::new();
@@ -93,13 +93,13 @@ impl EPSub {
         Ok(partitions.into_iter().map(start).collect())
     }
 
-    /// The partitions of an EREAD, which has other options behind them.
+    /// Parses only the partition set. `EREAD` uses this, and parses its own options afterwards.
     pub(crate) fn parse_selector(args: &mut Args<'_>) -> Result<Self, ParseError> {
         let partitions = partition_set(args)?;
         Ok(Self { partitions, from: FollowFrom::Latest, window: None, push: PushKind::default() })
     }
 
-    /// Takes what stands behind FROM.
+    /// Parses the value of `FROM`.
     pub(crate) fn parse_from(&mut self, args: &mut Args<'_>) -> Result<(), ParseError> {
         self.from = FollowFrom::parse(args, map_partition)?;
         Ok(())
@@ -153,7 +153,7 @@ fn partition_set(args: &mut Args<'_>) -> Result<PartitionSet, ParseError> {
         .ok_or_else(|| ParseError::InvalidPartitionSet { word: Quoted::new(&word) })
 }
 
-/// The partition a map entry is about.
+/// Parses the partition in a `FROM MAP` entry.
 pub(super) fn map_partition(name: Bytes) -> Result<PartitionSelector, EntryFault> {
     let fault: EntryFault = |word| ParseError::InvalidMapEntry { word };
     PartitionSelector::from_word(&name).ok_or(fault)

@@ -59,21 +59,21 @@ pub(super) const SPEC: Spec = Spec {
 /// The options of [`ERead`] besides those of subscriptions.
 pub(crate) const READ_OPTIONS: [&[u8]; 3] = [b"COUNT", b"BYTES", b"BLOCK"];
 
-/// `EREAD`: events of some streams or partitions, waiting for them if asked to.
+/// `EREAD`: reads from several streams or partitions, and optionally waits for new events.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ERead {
-    /// Which, and from where.
+    /// The streams or partitions to read, with their start positions.
     pub sources: ReadSources,
-    /// At most so many events.
+    /// The maximum number of events to return.
     pub count: Option<u64>,
-    /// Stop before so many bytes of event data, but after at least one event.
+    /// The maximum bytes of event data. The first event is returned even if it is larger.
     pub bytes: Option<u64>,
-    /// Wait so many milliseconds for the first event, 0 for as long as it takes; without it, do not wait.
+    /// How long to wait for the first event, in milliseconds. 0 waits forever, and `None` does not wait.
     pub block_ms: Option<u64>,
 }
 
 impl ERead {
-    /// At most so many events, the default filled in.
+    /// Returns the requested count, or the default.
     pub fn count(&self) -> u64 {
         self.count.unwrap_or(SCAN_COUNT_DEFAULT)
     }
@@ -123,7 +123,7 @@ impl ERead {
                 partitions.from == FollowFrom::Latest
             }
         };
-        // The default of subscriptions, which they leave out, is not the one here.
+        // The subscription encoders omit `FROM LATEST` as their default, but `EREAD` defaults to `FROM 0`.
         words.option("FROM", is_latest.then_some("LATEST"));
         words.option("COUNT", self.count);
         words.option("BYTES", self.bytes);
@@ -131,12 +131,12 @@ impl ERead {
     }
 }
 
-/// What an [`ERead`] reads: the words of a subscription, which has no window and no frames here.
+/// The sources of an [`ERead`]. It reuses the subscription types, whose `window` and `push` do not apply here.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ReadSources {
-    /// Streams, by version.
+    /// Streams, whose positions are versions.
     Streams(ESub),
-    /// Partitions, by sequence.
+    /// Partitions, whose positions are sequences.
     Partitions(EPSub),
 }
 

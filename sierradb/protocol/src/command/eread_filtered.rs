@@ -32,11 +32,11 @@ pub struct EReadFiltered {
 /// The events that an [`EReadFiltered`] searches.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum FilteredSources {
-    /// Partitions, by sequence. The window and the kind of frames must have their defaults.
+    /// Partitions, whose positions are sequences. `window` and `push` must keep their defaults.
     Partitions(EPSub),
     /// The events with one partition key, by sequence.
     Key {
-        /// The key.
+        /// The partition key to read.
         key: Key,
         /// The first sequence to examine. `None` is `LATEST`.
         from: Option<u64>,

@@ -77,7 +77,7 @@ pub enum ERetain {
     DryRun(RetentionRule),
     /// Deletes the rule with this prefix.
     Delete(String),
-    /// `DELETE … UNDO`: also takes back the trims of its streams that are not final.
+    /// `DELETE … UNDO`: deletes the rule, and undoes the trims of its streams that are still in their grace period.
     Undo(String),
 }
 
@@ -88,16 +88,16 @@ pub enum ERetain {
 pub struct RetentionRule {
     /// The literal start of the stream ids. It must not be empty.
     pub prefix: String,
-    /// The longest time since the server appended an event.
+    /// The maximum age of an event, measured from when the server appended it.
     pub age_ms: Option<u64>,
-    /// The most events of each stream.
+    /// The maximum number of events per stream.
     pub count: Option<u64>,
-    /// The most bytes of content of all these streams in each partition.
+    /// The maximum total content size of the matching streams, in bytes per partition.
     pub bytes: Option<u64>,
 }
 
 impl RetentionRule {
-    /// A rule that has no limit yet.
+    /// Creates a rule without limits.
     pub fn new(prefix: impl Into<String>) -> Self {
         Self { prefix: prefix.into(), age_ms: None, count: None, bytes: None }
     }
@@ -128,7 +128,7 @@ impl From<ERetain> for AnyCommand {
 }
 
 impl ERetain {
-    /// The prefix that it names, if any.
+    /// Returns the stream prefix that the subcommand applies to, if any.
     pub fn prefix(&self) -> Option<&str> {
         match self {
             Self::Help | Self::List => None,
@@ -140,7 +140,7 @@ impl ERetain {
     fn parse_set(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
         const OPTIONS: &[&str] = &["AGE", "COUNT", "BYTES", "DRYRUN"];
         let (mut rule, mut dry_run) = (RetentionRule::new(prefix(args)?), None);
-        // Such a rule would keep the events that the operator wants to expire.
+        // Prefixes are literal, so a trailing `*` would silently miss the events that the operator wants to expire.
         if rule.prefix.ends_with('*') {
             return Err(ParseError::WildcardRulePrefix {
                 word: Quoted::new(rule.prefix.as_bytes()),
@@ -209,7 +209,7 @@ mod tests {
     use crate::command::test_support::{parsed_any, refused, words};
 
     #[test]
-    fn each_subcommand_is_encoded_as_it_is_parsed() {
+    fn every_eretain_subcommand_round_trips() {
         for line in [
             "ERETAIN HELP",
             "ERETAIN LIST",

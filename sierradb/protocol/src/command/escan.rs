@@ -59,18 +59,18 @@ pub(super) const SPEC: Spec = Spec {
     ..BASE
 };
 
-/// `ESCAN`: events of a stream by version.
+/// `ESCAN`: reads the events of a stream within a range of versions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EScan {
-    /// The stream.
+    /// The stream to read.
     pub stream_id: StreamId,
-    /// Versions, both ends inclusive.
+    /// The inclusive range of versions.
     pub range: Range,
-    /// From the last to the first.
+    /// Whether to return the newest event first.
     pub is_reversed: bool,
-    /// The key; without one the default key of the stream.
+    /// The partition key, or `None` for the stream's default key.
     pub partition_key: Option<Uuid>,
-    /// At most so many events; 0 asks only whether there are any.
+    /// The maximum number of events. With 0, the reply only reports whether there are any.
     pub count: Option<u64>,
 }
 
@@ -78,14 +78,14 @@ pub struct EScan {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct EScanFields {
-    /// The other arguments.
+    /// The scan without its `FIELDS` option.
     pub scan: EScan,
     /// The fields of each row, in order.
     pub fields: FieldList,
 }
 
 impl EScan {
-    /// At most so many events, the default filled in.
+    /// Returns the requested count, or the default.
     pub fn count(&self) -> u64 {
         self.count.unwrap_or(SCAN_COUNT_DEFAULT)
     }

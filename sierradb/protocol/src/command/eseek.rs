@@ -26,11 +26,11 @@ pub(super) const SPEC: Spec = Spec {
 /// `ESEEK`: the first version of a stream at or after a time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ESeek {
-    /// The stream.
+    /// The stream to search.
     pub stream_id: StreamId,
-    /// Milliseconds since 1970.
+    /// The time to seek to, in milliseconds since the Unix epoch.
     pub timestamp_ms: u64,
-    /// The key; without one the default key of the stream.
+    /// The partition key, or `None` for the stream's default key.
     pub partition_key: Option<Uuid>,
 }
 
@@ -59,7 +59,7 @@ mod tests {
     use crate::limits::TIMESTAMP_MAX_MS;
 
     #[test]
-    fn a_time_is_needed_and_within_its_limits() {
+    fn seek_commands_require_a_valid_time() {
         assert_eq!(
             refused("ESEEK s TIME 3 PARTITION_KEY"),
             "INVALIDARG missing value for PARTITION_KEY"
@@ -83,7 +83,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]
         #[test]
-        fn questions_are_read_as_they_were_written(
+        fn esinfo_eseek_and_epseek_round_trip(
             stream_id in any_stream_id(),
             partition: u16,
             timestamp_ms in 0..=TIMESTAMP_MAX_MS,

@@ -23,12 +23,12 @@ pub(super) const SPEC: Spec = Spec {
     ..BASE
 };
 
-/// `ESINFO`: what is known of a stream.
+/// `ESINFO`: returns a summary of a stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ESInfo {
-    /// The stream.
+    /// The stream to describe.
     pub stream_id: StreamId,
-    /// The key; without one the default key of the stream.
+    /// The partition key, or `None` for the stream's default key.
     pub partition_key: Option<Uuid>,
 }
 

@@ -26,19 +26,19 @@ pub(super) const SPEC: Spec = Spec {
     ..BASE
 };
 
-/// `ESTREAMS`: which streams there are, page by page.
+/// `ESTREAMS`: lists streams, one page at a time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EStreams {
-    /// Where to go on.
+    /// The position to continue from.
     pub cursor: Cursor,
-    /// Only streams whose id begins so.
+    /// Lists only the streams whose id starts with this prefix.
     pub prefix: Option<Bytes>,
-    /// At most so many streams.
+    /// The maximum number of streams to return.
     pub count: Option<u64>,
 }
 
 impl EStreams {
-    /// At most so many streams, the default filled in.
+    /// Returns the requested count, or the default.
     pub fn count(&self) -> u64 {
         self.count.unwrap_or(SCAN_COUNT_DEFAULT)
     }

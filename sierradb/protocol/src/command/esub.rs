@@ -41,21 +41,21 @@ pub(super) const SPEC: Spec = Spec {
     ..BASE
 };
 
-/// `ESUB`: follow streams.
+/// `ESUB`: subscribes to streams.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ESub {
-    /// The streams, at least one, none twice.
+    /// The streams to subscribe to. The list is not empty and has no duplicates.
     pub sources: Vec<StreamSource>,
-    /// Where each starts.
+    /// The start position of each stream.
     pub from: FollowFrom<StreamId>,
     /// How many events may be sent beyond the acknowledged cursor; without it, no limit.
     pub window: Option<NonZeroU32>,
-    /// What the frames are called.
+    /// The type of push frame that carries the events.
     pub push: PushKind,
 }
 
 impl ESub {
-    /// Each stream with the version it starts at; `None` is latest.
+    /// Returns each stream with its start version. `None` means `LATEST`.
     pub fn starts(&self) -> impl Iterator<Item = (&StreamSource, Option<u64>)> {
         let listed: BTreeMap<_, _> = self.from.entries().iter().map(|(id, at)| (id, *at)).collect();
         let otherwise = self.from.otherwise();
@@ -64,14 +64,14 @@ impl ESub {
             .map(move |source| (source, listed.get(&source.stream_id).copied().or(otherwise)))
     }
 
-    /// The streams of an EREAD, which has other options behind them.
+    /// Parses only the list of streams. `EREAD` uses this, and parses its own options afterwards.
     pub(crate) fn parse_sources(args: &mut Args<'_>) -> Result<Self, ParseError> {
         let mut sources = sources(args, |word| word == b"FROM" || READ_OPTIONS.contains(&word))?;
         keep_each_once(&mut sources);
         Ok(Self { sources, from: FollowFrom::Latest, window: None, push: PushKind::default() })
     }
 
-    /// Takes what stands behind FROM.
+    /// Parses the value of `FROM`.
     pub(crate) fn parse_from(&mut self, args: &mut Args<'_>) -> Result<(), ParseError> {
         let known: BTreeSet<_> = self.sources.iter().map(|source| &source.stream_id).collect();
         self.from = FollowFrom::parse(args, |name| subscribed(name, &known))?;
@@ -122,20 +122,20 @@ impl ESub {
 /// One stream of an [`ESub`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StreamSource {
-    /// The stream.
+    /// The id of the stream.
     pub stream_id: StreamId,
-    /// The key; without one the default key of the stream.
+    /// The partition key, or `None` for the stream's default key.
     pub partition_key: Option<Uuid>,
 }
 
 impl StreamSource {
-    /// The key given, or the default one.
+    /// Returns the explicit partition key, or else the stream's default key.
     pub fn key(&self) -> Uuid {
         self.partition_key.unwrap_or_else(|| default_partition_key(self.stream_id.as_bytes()))
     }
 }
 
-/// Streams up to a word that `ends` them; the first word is one in any case.
+/// Parses streams until `ends` matches an argument. The first argument is always treated as a stream id.
 fn sources(
     args: &mut Args<'_>,
     ends: impl Fn(&[u8]) -> bool,
@@ -154,7 +154,7 @@ fn keep_each_once(sources: &mut Vec<StreamSource>) {
     }
 }
 
-/// A stream id and, if it follows at once, its key.
+/// Parses a stream id and the optional `PARTITION_KEY` directly after it.
 fn source(args: &mut Args<'_>) -> Result<StreamSource, ParseError> {
     let stream_id = args.stream_id()?;
     let mut partition_key = None;
@@ -166,7 +166,7 @@ fn source(args: &mut Args<'_>) -> Result<StreamSource, ParseError> {
     Ok(StreamSource { stream_id, partition_key })
 }
 
-/// The stream a map entry is about. One that is not subscribed is a slip that would otherwise go unnoticed.
+/// Parses the stream id of a `FROM MAP` entry. An id outside `known` is rejected, so that a typo does not go unnoticed.
 fn subscribed(name: Bytes, known: &BTreeSet<&StreamId>) -> Result<StreamId, EntryFault> {
     let Ok(id) = StreamId::from_bytes(name) else {
         return Err(|word| ParseError::InvalidMapEntry { word });

@@ -27,9 +27,9 @@ pub(super) const SPEC: Spec = Spec {
 /// `ESVER`: version of the last event of a stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ESVer {
-    /// The stream.
+    /// The stream to query.
     pub stream_id: StreamId,
-    /// The key; without one the default key of the stream.
+    /// The partition key, or `None` for the stream's default key.
     pub partition_key: Option<Uuid>,
 }
 

@@ -35,13 +35,13 @@ pub(super) const SPEC: Spec = Spec {
     ..BASE
 };
 
-/// `ETRIM`: moves the first version of a stream. The reply is that version.
+/// `ETRIM`: trims the oldest events of a stream, or restores them. The reply is the stream's new first version.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ETrim {
-    /// The stream.
+    /// The stream to trim or restore.
     pub stream_id: StreamId,
-    /// The change.
+    /// Whether to trim or to undo trims.
     pub action: TrimAction,
     /// The partition key. Without one, the stream has its default key.
     pub partition_key: Option<Uuid>,
@@ -62,7 +62,7 @@ impl ETrim {
         Self { stream_id, action: TrimAction::Before(version), partition_key: None }
     }
 
-    /// Takes back the trims that are not final.
+    /// Undoes the trims that are still in their grace period.
     pub fn undo(stream_id: StreamId) -> Self {
         Self { stream_id, action: TrimAction::Undo, partition_key: None }
     }
@@ -110,7 +110,7 @@ mod tests {
     use crate::command::test_support::{KEY, parsed_any, refused, words};
 
     #[test]
-    fn both_forms_are_encoded_as_they_are_parsed() {
+    fn etrim_before_and_undo_round_trip() {
         for line in ["ETRIM UNDO BEFORE 0", &format!("ETRIM a UNDO PARTITION_KEY {KEY}")] {
             assert_eq!(parsed_any(line).to_args(), words(line));
         }

@@ -25,7 +25,7 @@ pub(super) const SPEC: Spec = Spec {
 /// `EUNSUB`: end a subscription.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct EUnsub {
-    /// The subscription.
+    /// The subscription to end.
     pub subscription_id: Uuid,
 }
 

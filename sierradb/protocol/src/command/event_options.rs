@@ -12,30 +12,30 @@ use crate::quote::Quoted;
 use crate::stream_id::{EventName, StreamId};
 use crate::version::ExpectedVersion;
 
-/// One event to be appended, as the client gave it.
+/// An event to append, as the client sent it.
 ///
-/// Its bytes are slices of the request. A stream id that is an option keyword, or an event name that is an upper-case
-/// one, cannot be written in every place; the parsers refuse them there, so encoding such an event does not round-trip.
+/// Its bytes are slices of the request. An event may not round-trip if its stream id is an option keyword or its name
+/// is an upper-case keyword, because the parsers reject those where they are ambiguous.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AppendEvent {
-    /// The stream.
+    /// The stream to append to.
     pub stream_id: StreamId,
-    /// Its type.
+    /// The name (type) of the event.
     pub event_name: EventName,
-    /// Its id; without one the server makes one, and the request cannot be retried safely.
+    /// The event id. Without one, the server generates it, and the request cannot be retried safely.
     pub event_id: Option<Uuid>,
-    /// What the stream must look like, earlier events of the same request counted in.
+    /// The version that the stream must have, counting earlier events of the same request.
     pub expected_version: ExpectedVersion,
-    /// Milliseconds since 1970, at most 9223372036854; without them the server's clock.
+    /// Milliseconds since the Unix epoch, at most 9223372036854. The default is the server's time.
     pub timestamp_ms: Option<u64>,
-    /// Data; empty if not given.
+    /// The payload, which is empty by default.
     pub payload: Bytes,
-    /// Data about the data; empty if not given.
+    /// The metadata, which is empty by default.
     pub metadata: Bytes,
 }
 
 impl AppendEvent {
-    /// An event with defaults for everything optional.
+    /// Creates an event with all options at their defaults.
     pub fn new(stream_id: StreamId, event_name: EventName) -> Self {
         Self {
             stream_id,
@@ -48,7 +48,7 @@ impl AppendEvent {
         }
     }
 
-    /// What the event counts towards the size limit of its transaction.
+    /// Returns the number of bytes that the event counts towards the transaction size limit.
     pub fn size_bytes(&self) -> usize {
         let names = self.stream_id.as_bytes().len() + self.event_name.as_bytes().len();
         names + self.payload.len() + self.metadata.len() + EVENT_OVERHEAD_BYTES
@@ -94,7 +94,7 @@ const PAYLOAD: Letters = Letters::new("PAYLOAD");
 
 const METADATA: Letters = Letters::new("METADATA");
 
-/// The options of one event while they are read.
+/// Collects the options of one event during parsing.
 #[derive(Debug, Default)]
 pub(super) struct EventOptions {
     event_id: Option<Uuid>,
@@ -105,7 +105,7 @@ pub(super) struct EventOptions {
 }
 
 impl EventOptions {
-    /// Takes the value of `option`.
+    /// Parses the value of `option`.
     pub(super) fn take(
         &mut self,
         option: EventOption,
@@ -151,7 +151,7 @@ impl EventOptions {
 }
 
 impl Keyword {
-    /// The keyword a word is, in any case.
+    /// Parses `word` as a keyword, ignoring case.
     pub(super) fn of(word: &[u8]) -> Option<Self> {
         Some(match word {
             _ if PAYLOAD.is(word) => Self::OfEvent(EventOption::Payload),
@@ -165,7 +165,7 @@ impl Keyword {
     }
 }
 
-/// An option keyword where a stream id is due: the event before it was ended too early.
+/// Rejects an option keyword where a stream id is expected.
 pub(super) fn refuse_keyword(word: &[u8]) -> Result<(), ParseError> {
     match Keyword::of(word) {
         Some(Keyword::PartitionKey) => Err(ParseError::PartitionKeyOfEvent),
@@ -174,12 +174,12 @@ pub(super) fn refuse_keyword(word: &[u8]) -> Result<(), ParseError> {
     }
 }
 
-/// The event name; an upper-case option keyword in its place means that it was forgotten.
+/// Parses the event name. An upper-case option keyword in its place is reported as a missing name.
 pub(super) fn event_name(
     args: &mut Args<'_>,
     stream_id: &StreamId,
 ) -> Result<EventName, ParseError> {
-    // No keyword has a lower-case letter, and nearly every name has one.
+    // Check the case first, because that rules out nearly every event name without a keyword lookup.
     let is_keyword =
         |word: &[u8]| !word.iter().any(u8::is_ascii_lowercase) && Keyword::of(word).is_some();
     if args.peek().is_none_or(|word| is_keyword(&word)) {

@@ -6,8 +6,8 @@ use crate::parse_error::ParseError;
 use crate::quote::Quoted;
 use crate::range::{Range, RangeEnd, RangeStart};
 
-/// Both ends, and whether they are `+ -`, as Redis reads its streams backwards; `what` says what they count. Without them
-/// it is everything, and a start alone goes to the end.
+/// Parses an optional start and end, which default to the first and the last event. Also returns whether they were `+
+/// -`, the Redis notation for reading backwards. `what` is "version" or "sequence", for error messages.
 pub(super) fn range(args: &mut Args<'_>, what: &'static str) -> Result<(Range, bool), ParseError> {
     let Some(word) = args.peek().filter(|word| !is_option(word)) else {
         return Ok((Range::ALL, false));

@@ -72,7 +72,7 @@ pub struct EWrite {
     pub write_id: Option<Bytes>,
     /// The partition key. Without one, all streams of the write must have the same default key.
     pub key: Option<Key>,
-    /// The conditions.
+    /// The conditions that must all hold.
     pub conditions: Vec<Condition>,
     /// The events in order, at least one. They may have event ids only if there is no write id.
     pub events: Vec<WriteEvent>,
@@ -82,9 +82,9 @@ pub struct EWrite {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct WriteEvent {
-    /// The event.
+    /// The event to append.
     pub event: AppendEvent,
-    /// Its tags, as the client sent them. The server sorts them and removes duplicates.
+    /// The event's tags, as the client sent them. The server sorts them and removes duplicates.
     pub tags: Vec<Bytes>,
 }
 

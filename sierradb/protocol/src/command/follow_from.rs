@@ -11,28 +11,28 @@ use crate::command::words::Words;
 use crate::parse_error::ParseError;
 use crate::quote::Quoted;
 
-/// Why the part before the `=` of a map entry is refused; takes the entry as sent.
+/// Builds the error for a `FROM MAP` entry with an invalid name. Its argument is the whole entry.
 pub(crate) type EntryFault = fn(Quoted) -> ParseError;
 
 /// Where each source of a subscription starts.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub enum FollowFrom<Name> {
-    /// Behind the last event committed when the subscription is made.
+    /// Starts after the last event that was committed when the subscription was created.
     #[default]
     Latest,
-    /// At this version or sequence, inclusive, also if nothing is there yet.
+    /// Starts at this version or sequence (inclusive), even if that event does not exist yet.
     At(u64),
-    /// Source by source.
+    /// Gives each source its own start position.
     Map {
-        /// Positions, at least one; of several for one source the last counts.
+        /// The sources and their positions, at least one. If a source is listed more than once, the last entry wins.
         entries: Vec<(Name, u64)>,
-        /// Start of the sources not listed; `None` is latest.
+        /// The start position of unlisted sources. `None` means `LATEST`.
         default: Option<u64>,
     },
 }
 
 impl<Name> FollowFrom<Name> {
-    /// Start of a source that no entry is about; `None` is latest.
+    /// Returns the start position of sources without a map entry. `None` means `LATEST`.
     pub fn otherwise(&self) -> Option<u64> {
         match self {
             Self::Latest => None,
@@ -49,7 +49,7 @@ impl<Name> FollowFrom<Name> {
         }
     }
 
-    /// Reads what stands behind `FROM`; `read` makes a name of the part before the `=` of a map entry.
+    /// Parses the value of `FROM`. `read` parses the name before the `=` of each map entry.
     pub(crate) fn parse(
         args: &mut Args<'_>,
         read: impl Fn(Bytes) -> Result<Name, EntryFault>,
@@ -69,7 +69,7 @@ impl<Name> FollowFrom<Name> {
         args: &mut Args<'_>,
         read: impl Fn(Bytes) -> Result<Name, EntryFault>,
     ) -> Result<Self, ParseError> {
-        // The first entry is the value of MAP, whatever it looks like; the others end at a keyword.
+        // The first argument after `MAP` is always an entry. After that, a keyword ends the list.
         let mut entries = vec![entry(args.value("MAP")?.to_bytes(), &read)?];
         while let Some(word) = args.peek()
             && !is_keyword(Upper::of(&word).as_bytes())

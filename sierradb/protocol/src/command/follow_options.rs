@@ -9,19 +9,20 @@ use crate::command::follow_from::{EntryFault, FollowFrom};
 use crate::command::words::Words;
 use crate::parse_error::ParseError;
 
-/// What the frames of a subscription are called.
+/// The type of push frame in which a subscription delivers its events.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub enum PushKind {
-    /// What the library can bear that the client named: `event` if it takes `message` for pub/sub, else `message`.
+    /// Chosen by the client library's reported name: `event` if that library treats `message` frames as pub/sub, and
+    /// otherwise `message`.
     #[default]
     Suited,
-    /// `subscribe` and `message`, as always; clients may take them for pub/sub.
+    /// `subscribe` and `message` frames, which client libraries may mistake for pub/sub.
     Message,
-    /// `event`, which no client mistakes for pub/sub, and no `subscribe` frame.
+    /// `event` frames, which no library mistakes for pub/sub. No `subscribe` frame is sent.
     Event,
 }
 
-/// FROM, WINDOW and PUSH while they are read.
+/// Collects `FROM`, `WINDOW` and `PUSH` during parsing.
 #[derive(Debug)]
 pub(super) struct FollowOptions<Name> {
     from: Option<FollowFrom<Name>>,
@@ -44,7 +45,7 @@ impl<Name> FollowOptions<Name> {
         set_once(&mut self.from, "FROM", FollowFrom::parse(args, read)?)
     }
 
-    /// Takes the value of WINDOW or PUSH; false if `option` is neither.
+    /// Parses the value of `WINDOW` or `PUSH`. Returns false if `option` is neither.
     pub(super) fn take(&mut self, option: &[u8], args: &mut Args<'_>) -> Result<bool, ParseError> {
         match option {
             b"WINDOW" => {

@@ -54,16 +54,16 @@ pub enum RespVersion {
     V3,
 }
 
-/// `HELLO`: choose the protocol, log in, name the connection; or only ask.
+/// `HELLO`: describes the server, and optionally selects the protocol, authenticates and names the connection.
 ///
-/// If one clause fails nothing changes.
+/// If any clause fails, none takes effect.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Hello {
-    /// What to switch to; without it nothing is switched and the clauses below are absent.
+    /// The protocol version to switch to. With `None`, the protocol is unchanged and the other fields are `None` too.
     pub version: Option<RespVersion>,
     /// User and password.
     pub auth: Option<Auth>,
-    /// Name of the connection; empty takes it away.
+    /// The new name of the connection. An empty name clears it.
     pub name: Option<Bytes>,
 }
 
@@ -90,7 +90,7 @@ impl CheckedHello {
 }
 
 impl RespVersion {
-    /// 2 or 3.
+    /// Returns the version number, 2 or 3.
     pub const fn number(self) -> u8 {
         match self {
             Self::V2 => 2,

@@ -5,14 +5,14 @@ use std::fmt;
 use crate::command::suggest::nearest;
 use crate::command::table::COMMANDS;
 
-/// What stands behind the refusal of an unknown command.
+/// A hint that is appended to the error for an unknown command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CommandNote {
-    /// No idea.
+    /// No hint.
     None,
-    /// A command whose name is close.
+    /// Suggests a command with a similar name.
     DidYouMean(&'static str),
-    /// It is one of Redis; this is how to do here what it does there.
+    /// Describes the SierraDB alternative to an unsupported Redis command.
     Instead(&'static str),
 }
 
@@ -28,7 +28,7 @@ const SCRIPTS: &str = "scripts are not supported: use EMAPPEND for atomic append
 const STOPS: &str = "stop the server with Ctrl-C or SIGTERM; no acknowledged event is lost";
 const SAVES: &str = "every acknowledged event is already on disk";
 
-/// Commands of Redis that people try, by what to do instead.
+/// Common Redis commands that are not supported, grouped by their hint.
 const INSTEAD: [(&[&str], &str); 11] = [
     (
         &[
@@ -75,7 +75,7 @@ const INSTEAD: [(&[&str], &str); 11] = [
 ];
 
 impl CommandNote {
-    /// What `name`, which is no command, may have been meant to be.
+    /// Returns the hint for the unknown command `name`.
     pub(crate) fn of(name: &[u8]) -> Self {
         let is_it = |known: &&str| known.as_bytes().eq_ignore_ascii_case(name);
         let instead = INSTEAD.iter().find(|(names, _)| names.iter().any(is_it));
@@ -104,7 +104,7 @@ mod tests {
     use crate::command::test_support::refused;
 
     #[test]
-    fn a_slip_leads_to_the_nearest_command() {
+    fn a_typo_suggests_the_nearest_command() {
         for (word, command) in [
             ("EAPEND", "EAPPEND"),
             ("eappned", "EAPPEND"),
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_of_redis_lead_to_ours() {
+    fn unsupported_redis_commands_suggest_an_alternative() {
         assert_eq!(
             refused("keys *"),
             "ERR unknown command 'keys', with args beginning with: '*' (ESTREAMS 0 lists the streams)"

@@ -10,7 +10,7 @@ use crate::command::table::Command;
 use crate::command::words::Words;
 use crate::parse_error::ParseError;
 
-/// What these entries have in common.
+/// The defaults of the `LATENCY` entries.
 const ADMIN: Spec = Spec { flags: &[Flag::Admin], ..BASE };
 
 pub(super) const SPEC: Spec = Spec {
@@ -55,18 +55,18 @@ pub(super) const SPEC: Spec = Spec {
     ..ADMIN
 };
 
-/// `LATENCY …`: how long requests take.
+/// The subcommands of `LATENCY`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Latency {
-    /// The newest spike of each kind.
+    /// Returns the latest spike of each latency event type.
     Latest,
-    /// The spikes of one kind.
+    /// Returns the recent spikes of one latency event type.
     History(Bytes),
-    /// Forget the spikes of these kinds, or of all.
+    /// Clears the spikes of the given event types, or all spikes if the list is empty.
     Reset(Vec<Bytes>),
-    /// How the latencies of these commands, or of all, are spread.
+    /// Returns latency histograms for the given commands, or for all if the list is empty.
     Histogram(Vec<Bytes>),
-    /// What else LATENCY can do.
+    /// Lists the subcommands.
     Help,
 }
 

@@ -7,7 +7,7 @@ use crate::command::words::Words;
 use crate::parse_error::ParseError;
 use crate::stream_id::StreamId;
 
-/// What these entries have in common.
+/// The defaults of the `MEMORY` entries.
 const ADMIN: Spec = Spec { flags: &[Flag::Admin], ..BASE };
 
 pub(super) const SPEC: Spec = Spec {
@@ -39,22 +39,22 @@ pub(super) const SPEC: Spec = Spec {
     ..ADMIN
 };
 
-/// Events of a stream that are looked at unless SAMPLES says otherwise.
+/// The default number of events that `MEMORY USAGE` samples.
 pub const MEMORY_SAMPLES: u64 = 5;
 
-/// `MEMORY …`: what takes room.
+/// The subcommands of `MEMORY`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Memory {
-    /// About how many bytes of data a stream has.
+    /// Estimates the size of a stream in bytes.
     Usage {
-        /// The stream.
+        /// The stream to measure.
         stream_id: StreamId,
-        /// Look at so many events; 0 is all.
+        /// The number of events to sample. 0 means all.
         samples: Option<u64>,
     },
-    /// What the process uses.
+    /// Returns the memory use of the server process.
     Stats,
-    /// What else MEMORY can do.
+    /// Lists the subcommands.
     Help,
 }
 
@@ -92,7 +92,7 @@ mod tests {
     use crate::command::test_support::*;
 
     #[test]
-    fn questions_are_read_as_they_were_written() {
+    fn slowlog_latency_and_memory_commands_round_trip() {
         for line in [
             "SLOWLOG GET 10",
             "SLOWLOG GET -1",
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn faults_are_told_as_redis_does() {
+    fn error_messages_match_redis() {
         assert_eq!(refused("SLOWLOG GET x"), "ERR value is not an integer or out of range");
         assert_eq!(refused("MEMORY USAGE s SAMPLES"), "ERR syntax error");
         assert_eq!(refused("MEMORY USAGE s x 1"), "ERR syntax error");

@@ -19,7 +19,7 @@ use crate::quote::Quoted;
 use crate::refusal::Refusal;
 use crate::stream_id::StreamId;
 
-/// What these entries have in common.
+/// The defaults of the pub/sub entries.
 const FOLLOW: Spec = Spec { flags: &[Flag::PubSub], group: "pubsub", ..BASE };
 
 const CHANNEL: Argument = Argument::new("channel", Kind::String);
@@ -111,12 +111,12 @@ pub(super) const PUBSUB: Spec = Spec {
     ..FOLLOW
 };
 
-/// One channel of a `SUBSCRIBE`: `es:stream:<id>`, `es:partition:<n>` or `es:all`, and what stands behind a `?`.
+/// A channel of `SUBSCRIBE`: `es:stream:<id>`, `es:partition:<n>` or `es:all`, optionally followed by `?` and options.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Channel {
-    /// As sent, options included: frames and UNSUBSCRIBE call it so.
+    /// The full name as sent, including options. Push frames and `UNSUBSCRIBE` use this name.
     pub name: Bytes,
-    /// What is published there.
+    /// The events that the channel delivers.
     pub topic: Topic,
     /// `from=<n>`: the first version or sequence; `None` is latest.
     pub from: Option<u64>,
@@ -124,21 +124,21 @@ pub struct Channel {
     pub window: Option<NonZeroU32>,
 }
 
-/// One glob of a `PSUBSCRIBE`, and from where.
+/// A glob pattern of `PSUBSCRIBE`, with its start position.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Pattern {
-    /// As sent, options included: frames and PUNSUBSCRIBE call it so.
+    /// The full pattern as sent, including options. Push frames and `PUNSUBSCRIBE` use this name.
     pub name: Bytes,
-    /// What the names of channels are held against.
+    /// The glob that channel names are matched against.
     pub glob: Bytes,
-    /// Whether it begins with the first events of all; else with the next ones.
+    /// Whether to deliver all stored events too, rather than only new ones.
     pub from_start: bool,
 }
 
-/// What a channel is about.
+/// The source of a channel's events.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Topic {
-    /// A stream, and the key that its events share.
+    /// A stream and its partition key.
     Stream(StreamId, Uuid),
     /// A partition.
     Partition(PartitionSelector),
@@ -146,21 +146,21 @@ pub enum Topic {
     All,
 }
 
-/// `PUBSUB …`: who listens to what.
+/// The subcommands of `PUBSUB`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PubSub {
-    /// Channels that somebody has subscribed to; those that match the glob, if one is given.
+    /// Lists the channels that have subscribers, optionally filtered by a glob.
     Channels(Option<Bytes>),
-    /// How many connections have subscribed to each of these.
+    /// Counts the subscribers of each given channel.
     NumSub(Vec<Bytes>),
-    /// How many patterns there are.
+    /// Counts the patterns that have subscribers.
     NumPat,
-    /// What else PUBSUB can do.
+    /// Lists the subcommands.
     Help,
 }
 
 impl Channel {
-    /// The channel a word names.
+    /// Parses a channel name with its options. Returns `None` if it is invalid.
     pub fn from_word(name: Bytes) -> Option<Self> {
         let rest = name.strip_prefix(b"es:")?;
         let (rest, options) = split_options(rest);
@@ -208,15 +208,15 @@ impl Channel {
 }
 
 impl Pattern {
-    /// The glob a word means.
+    /// Parses a pattern with its options.
     ///
     /// # Errors
     ///
-    /// If it matches the name of no channel there can be, or has an option that is none of a pattern. Globs that begin with
-    /// two underscores are let through: many libraries listen to `__keyspace@0__:*` without being asked.
+    /// Fails if the glob cannot match any channel name, or has an option that patterns do not support. Globs that start
+    /// with two underscores are accepted, because many libraries subscribe to `__keyspace@0__:*` automatically.
     pub fn from_word(name: Bytes) -> Result<Self, Refusal> {
         let (mut glob, mut from_start) = (name.clone(), false);
-        // A `?` is also a part of globs: what stands behind it is an option if it is called like one.
+        // `?` is also a glob wildcard, so it starts the options only if a known option name follows it.
         if let (rest, Some(options)) = split_options(&name)
             && ["from=", "window=", "partition_key="].iter().any(|it| begins_with(options, it))
         {
@@ -242,13 +242,14 @@ fn begins_with(word: &[u8], beginning: &str) -> bool {
     head.is_some_and(|head| head.eq_ignore_ascii_case(beginning.as_bytes()))
 }
 
-/// The channel of the stream that somebody named instead of a channel.
+/// Suggests `es:stream:<name>` if `name` looks like a bare stream id.
 fn meant(name: &[u8]) -> Option<Quoted> {
     let is_stream = !name.is_empty() && !begins_with(name, "es:");
     is_stream.then(|| Quoted::new(&[b"es:stream:", name].concat()))
 }
 
-/// A stream id may hold a `?`: only what stands behind the last one, and has a `=`, is an option.
+/// Splits off the options. A stream id may contain `?`, so only the text after the last one counts, and only if it
+/// contains `=`.
 fn split_options(rest: &[u8]) -> (&[u8], Option<&[u8]>) {
     let Some(at) = rest.iter().rposition(|byte| *byte == b'?') else { return (rest, None) };
     match (rest.get(..at), rest.get(at + 1..)) {
@@ -305,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn options_say_from_where_and_how_many() {
+    fn channel_options_set_the_start_and_the_window() {
         let channel = channel("es:all?from=5&window=10");
         assert_eq!((channel.from, channel.window.map(NonZeroU32::get)), (Some(5), Some(10)));
         assert_eq!(channel.name, "es:all?from=5&window=10");
@@ -314,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn patterns_match_something_or_are_refused() {
+    fn patterns_that_cannot_match_any_channel_are_rejected() {
         let pattern = |name: &'static str| Pattern::from_word(Bytes::from_static(name.as_bytes()));
         let taken = |name| pattern(name).map(|it| (it.name, it.glob, it.from_start)).unwrap();
         for name in
@@ -337,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn other_names_are_refused() {
+    fn invalid_channel_names_are_rejected() {
         for name in [
             "news",
             "es:",
@@ -357,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn the_family_is_read_as_it_was_written() {
+    fn pubsub_commands_round_trip() {
         for line in [
             "SUBSCRIBE es:all es:stream:a?from=3",
             "PSUBSCRIBE es:* x",

@@ -141,12 +141,12 @@ pub(super) const TIME: Spec = Spec {
     ..BASE
 };
 
-/// `MODULE …`: there are none.
+/// The subcommands of `MODULE`, which exists only for Redis compatibility.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ModuleQuery {
-    /// Which there are.
+    /// Lists the modules. The list is always empty.
     List,
-    /// What else MODULE can do.
+    /// Lists the subcommands.
     Help,
 }
 
@@ -159,7 +159,7 @@ impl ModuleQuery {
     }
 }
 
-/// Database 0: there is no other.
+/// The argument of `SELECT`, which must be 0 because there is only one database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OnlyDatabase;
 
@@ -169,14 +169,14 @@ impl OnlyDatabase {
     }
 }
 
-/// `PING [msg]`
+/// Parses `PING [message]`.
 pub(crate) fn ping(args: &mut Args<'_>) -> Result<Command, ParseError> {
     let message = args.next_word().map(Word::to_bytes);
     args.finish()?;
     Ok(Command::Ping(message))
 }
 
-/// `SELECT 0`: there is one database.
+/// Parses `SELECT`, which accepts only database 0.
 pub(crate) fn select(args: &mut Args<'_>) -> Result<Command, ParseError> {
     match parse_integer(&args.word()?) {
         Some(0) => Ok(Command::Select(OnlyDatabase)),

@@ -12,12 +12,12 @@ use crate::quote::Quoted;
 use crate::request::{Request, RequestWords, Span, Word};
 
 impl AnyCommand {
-    /// Understands the words of one request. Payloads, names and the like share its memory, nothing is copied.
+    /// Parses a request. Payloads and names share the request's memory instead of being copied.
     ///
     /// # Errors
     ///
-    /// [`ParseError`], with the exact text of the wire contract; then nothing has been done. No words at all are the
-    /// unknown command of no name.
+    /// Returns a [`ParseError`] with the exact text to send to the client. An empty request is reported as an unknown
+    /// command with an empty name.
     pub fn parse(request: &Request<'_>) -> Result<Self, ParseError> {
         let mut words = request.words();
         let name = words.next().map(Word::as_bytes).unwrap_or_default();
@@ -34,11 +34,11 @@ impl AnyCommand {
         spec.read(&mut args)
     }
 
-    /// As [`AnyCommand::parse`], of words that lie apart; they are copied.
+    /// Like [`AnyCommand::parse`], but takes separate arguments and copies them into one buffer.
     ///
     /// # Errors
     ///
-    /// As [`AnyCommand::parse`].
+    /// Fails in the same cases as [`AnyCommand::parse`].
     pub fn from_args(words: &[Bytes]) -> Result<Self, ParseError> {
         let mut start = 0;
         let span = |word: &Bytes| {
@@ -50,7 +50,7 @@ impl AnyCommand {
         Self::parse(&Request::new(&words.concat().into(), &spans))
     }
 
-    /// The words of the request, command name first. Options with their default value are left out.
+    /// Encodes the request as arguments, command name first. Options with their default value are omitted.
     pub fn to_args(&self) -> Vec<Bytes> {
         let mut words = Words::new(self.spec().name);
         self.encode(&mut words);
@@ -74,25 +74,25 @@ impl From<Command> for AnyCommand {
 }
 
 impl Command {
-    /// As [`AnyCommand::parse`], for the base set of requests.
+    /// Like [`AnyCommand::parse`], but accepts only the requests that `Command` can express.
     ///
     /// # Errors
     ///
-    /// As there. A request that only [`AnyCommand`] can express is [`ParseError::Syntax`].
+    /// Fails if the request is invalid. Returns [`ParseError::Syntax`] if only [`AnyCommand`] can express it.
     pub fn parse(request: &Request<'_>) -> Result<Self, ParseError> {
         AnyCommand::parse(request)?.into_base()
     }
 
-    /// As [`AnyCommand::from_args`], for the base set of requests.
+    /// Like [`AnyCommand::from_args`], but accepts only the requests that `Command` can express.
     ///
     /// # Errors
     ///
-    /// As [`Command::parse`].
+    /// Fails in the same cases as [`Command::parse`].
     pub fn from_args(words: &[Bytes]) -> Result<Self, ParseError> {
         AnyCommand::from_args(words)?.into_base()
     }
 
-    /// The words of the request, command name first. Options with their default value are left out.
+    /// Encodes the request as arguments, command name first. Options with their default value are omitted.
     pub fn to_args(&self) -> Vec<Bytes> {
         let mut words = Words::new(self.spec().name);
         self.encode(&mut words);
@@ -116,7 +116,7 @@ fn parse_subcommand(
     found.read(args)
 }
 
-/// As Redis words it, with the arguments until they fill 128 bytes.
+/// Builds the "unknown command" error in Redis's format, which quotes up to 128 bytes of arguments.
 fn unknown_command(name: &[u8], words: RequestWords<'_>) -> ParseError {
     use crate::limits::QUOTED_MAX_BYTES;
     use crate::quote::cut;

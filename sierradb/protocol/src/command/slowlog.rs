@@ -6,7 +6,7 @@ use crate::command::table::Command;
 use crate::command::words::Words;
 use crate::parse_error::ParseError;
 
-/// What these entries have in common.
+/// The defaults of the `SLOWLOG` entries.
 const ADMIN: Spec = Spec { flags: &[Flag::Admin], ..BASE };
 
 pub(super) const SPEC: Spec = Spec {
@@ -42,19 +42,19 @@ pub(super) const SPEC: Spec = Spec {
     ..ADMIN
 };
 
-/// Entries of the slow log that are shown unless a number is given.
+/// The default number of entries that `SLOWLOG GET` returns.
 const SLOWLOG_SHOWN: i64 = 10;
 
-/// `SLOWLOG …`: requests that took long.
+/// The subcommands of `SLOWLOG`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SlowLog {
-    /// The newest so many; −1 is all.
+    /// Returns up to this many of the newest entries, or all for -1.
     Get(i64),
-    /// How many there are.
+    /// Returns the number of entries.
     Len,
-    /// Forget them.
+    /// Clears the log.
     Reset,
-    /// What else SLOWLOG can do.
+    /// Lists the subcommands.
     Help,
 }
 

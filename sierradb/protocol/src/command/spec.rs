@@ -7,27 +7,27 @@ use crate::parse_error::ParseError;
 /// One command or subcommand.
 #[derive(Debug, Clone, Copy)]
 pub struct Spec {
-    /// Name in upper case, without that of the command it belongs to.
+    /// The name in upper case. A subcommand's name does not include its parent's.
     pub name: &'static str,
-    /// Number of words with all names included; negative: at least so many.
+    /// The number of arguments, including the command and subcommand names. A negative value `-n` means at least `n`.
     pub arity: i64,
-    /// What it does to data and connection.
+    /// The command's properties, such as whether it writes data.
     pub flags: &'static [Flag],
-    /// Family it belongs to.
+    /// The command group, such as `event` or `connection`.
     pub group: &'static str,
-    /// First version that had it.
+    /// The release that introduced the command.
     pub since: &'static str,
-    /// What it does, in one sentence.
+    /// A one-sentence description.
     pub summary: &'static str,
-    /// Requests as people type them, for the documents.
+    /// Example command lines for the documentation.
     pub examples: &'static [&'static str],
-    /// Its arguments in grammar order.
+    /// The arguments, in syntax order.
     pub arguments: &'static [Argument],
-    /// Its subcommands, sorted by name.
+    /// The subcommands, sorted by name.
     pub subcommands: &'static [Spec],
-    /// Its ACL categories, in addition to those that follow from its flags and its group.
+    /// Extra ACL categories, in addition to those derived from `flags` and `group`.
     pub(crate) also_in: &'static [&'static str],
-    /// Reads the arguments after its name, if [`Command`] can express all its forms.
+    /// Parses the arguments after the command name, if [`Command`] can express every form of the command.
     pub(crate) parse: Parser<Command>,
     /// Replaces `parse` for a command that is new or has new arguments.
     pub(crate) parse_any: Option<Parser<AnyCommand>>,
@@ -35,7 +35,7 @@ pub struct Spec {
 
 type Parser<T> = fn(&mut Args<'_>) -> Result<T, ParseError>;
 
-/// What most of these entries have in common; not a command itself.
+/// The default field values for table entries. It is not a command itself.
 pub(crate) const BASE: Spec = Spec {
     name: "",
     arity: 1,
@@ -51,49 +51,49 @@ pub(crate) const BASE: Spec = Spec {
     parse_any: None,
 };
 
-/// What the HELP subcommands have in common.
+/// The defaults of the `HELP` subcommands.
 pub(crate) const HELP: Spec =
     Spec { name: "HELP", arity: 2, summary: "Lists the subcommands.", ..BASE };
 
-/// Properties that clients and sessions decide by.
+/// A property of a command that determines how clients and sessions handle it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Flag {
     /// Changes data.
     Write,
     /// Reads data.
     ReadOnly,
-    /// Belongs to subscriptions; also runs in the subscriber mode of RESP2.
+    /// Manages subscriptions, and is allowed in RESP2 subscriber mode.
     PubSub,
-    /// Runs before the login too.
+    /// Is allowed before authentication.
     NoAuth,
-    /// Takes the same short time whatever is stored.
+    /// Runs in constant time, regardless of how much data is stored.
     Fast,
-    /// For operators.
+    /// Is an administrative command.
     Admin,
     /// Runs in the subscriber mode of RESP2 although it is not about subscriptions.
     InSubscriberMode,
-    /// Sent twice, it does nothing that it does not do when sent once. So do all that only read.
+    /// Is idempotent, so it is safe to retry. `ReadOnly` implies this.
     Repeatable,
-    /// Waits between MULTI and EXEC although it appends nothing.
+    /// Can be queued between `MULTI` and `EXEC`, although it is not an append.
     InTransaction,
 }
 
 /// One argument, for documentation and hints.
 #[derive(Debug, Clone, Copy)]
 pub struct Argument {
-    /// What it is called.
+    /// The name shown in syntax lines.
     pub name: &'static str,
-    /// What it is.
+    /// The type of the value.
     pub kind: ArgumentKind,
-    /// The keyword before it.
+    /// The keyword that precedes the value, if any.
     pub token: Option<&'static str>,
-    /// May it be left out?
+    /// Whether the argument may be omitted.
     pub optional: bool,
-    /// May it be repeated?
+    /// Whether the argument may be repeated.
     pub multiple: bool,
 }
 
-/// What an argument is.
+/// The type of an argument.
 #[derive(Debug, Clone, Copy)]
 pub enum ArgumentKind {
     /// Text or bytes.
@@ -104,16 +104,16 @@ pub enum ArgumentKind {
     UnixTime,
     /// A glob.
     Pattern,
-    /// The keyword alone.
+    /// A keyword without a value.
     PureToken,
-    /// Exactly one of these.
+    /// Exactly one of the listed arguments.
     OneOf(&'static [Argument]),
-    /// All of these, in order.
+    /// All of the listed arguments, in order.
     Block(&'static [Argument]),
 }
 
 impl Spec {
-    /// True if the command runs on a connection that has not logged in though it must.
+    /// Returns true if the command is allowed on an unauthenticated connection.
     pub fn runs_before_login(&self) -> bool {
         self.flags.contains(&Flag::NoAuth)
     }
@@ -123,23 +123,23 @@ impl Spec {
         self.flags.contains(&Flag::PubSub) || self.flags.contains(&Flag::InSubscriberMode)
     }
 
-    /// True if a client may send it again when it does not know whether it arrived. Appends must then have event ids or
+    /// Returns true if a client may retry the command when its outcome is unknown. Appends must then have event ids or
     /// a write id.
     pub fn may_be_repeated(&self) -> bool {
         self.flags.contains(&Flag::Repeatable) || self.flags.contains(&Flag::ReadOnly)
     }
 
-    /// True if it is queued between MULTI and EXEC, and appends nothing.
+    /// Returns true if the command is not an append but can be queued between `MULTI` and `EXEC`.
     pub fn waits_in_transaction(&self) -> bool {
         self.flags.contains(&Flag::InTransaction)
     }
 
-    /// The subcommand of this name (upper case).
+    /// Looks up a subcommand by its upper-case name.
     pub fn subcommand(&self, name: &[u8]) -> Option<&'static Spec> {
         find_in(self.subcommands, name)
     }
 
-    /// Reads the arguments after its name.
+    /// Parses the arguments after the command name.
     pub(crate) fn read(&self, args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
         match self.parse_any {
             Some(parse) => parse(args),
@@ -147,7 +147,7 @@ impl Spec {
         }
     }
 
-    /// True if a request of `words` words, names included, has a fitting number of them.
+    /// Returns true if the arity allows `words` arguments, counting the command and subcommand names.
     pub(crate) fn takes(&self, words: usize) -> bool {
         let bound = usize::try_from(self.arity.unsigned_abs()).unwrap_or(usize::MAX);
         if self.arity < 0 { words >= bound } else { words == bound }
@@ -161,7 +161,7 @@ pub(crate) fn find_in(specs: &'static [Spec], name: &[u8]) -> Option<&'static Sp
 }
 
 impl Flag {
-    /// The word `COMMAND INFO` uses; `None` for what only our sessions know.
+    /// Returns the flag's name in `COMMAND INFO`, or `None` for an internal flag.
     pub const fn as_str(self) -> Option<&'static str> {
         match self {
             Self::Write => Some("write"),
@@ -181,7 +181,7 @@ impl Argument {
         Self { name, kind, token: None, optional: false, multiple: false }
     }
 
-    /// An option: a keyword with one value, to be left out at will.
+    /// Creates an optional argument that consists of a keyword and one value.
     pub(crate) const fn option(
         token: &'static str,
         name: &'static str,
@@ -190,23 +190,23 @@ impl Argument {
         Self { name, kind, token: Some(token), optional: true, multiple: false }
     }
 
-    /// A keyword alone.
+    /// Creates a keyword argument without a value.
     pub(crate) const fn token(token: &'static str, name: &'static str) -> Self {
         let token = Some(token);
         Self { name, kind: ArgumentKind::PureToken, token, optional: false, multiple: false }
     }
 
-    /// The same, but it may be left out.
+    /// Marks the argument as optional.
     pub(crate) const fn optional(self) -> Self {
         Self { optional: true, ..self }
     }
 
-    /// The same, but it may be repeated.
+    /// Marks the argument as repeatable.
     pub(crate) const fn multiple(self) -> Self {
         Self { multiple: true, ..self }
     }
 
-    /// The same behind a keyword.
+    /// Sets the keyword that precedes the argument.
     pub(crate) const fn behind(self, token: &'static str) -> Self {
         Self { token: Some(token), ..self }
     }

@@ -5,17 +5,17 @@ use crate::parse_error::{OptionNote, ParseError, misplaced};
 use crate::quote::Quoted;
 use crate::stream_id::{EventName, StreamId};
 
-/// Where the unknown word stood.
+/// The position of an unknown argument in its request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Place<'a> {
-    /// Right behind a stream id and an event name: a name with a forgotten quote continues there, or the stream was given
-    /// two words.
+    /// Directly after the stream id and event name. The user may have forgotten to quote a name with spaces, or passed
+    /// two arguments for the stream.
     BehindEventName(&'a StreamId, &'a EventName),
     /// Anywhere else.
     Elsewhere,
 }
 
-/// The refusal of `word` as an option of `command`.
+/// Builds the error for an unknown option `word` of `command`, with a suggestion if there is one.
 pub(crate) fn unknown_option(
     command: &'static str,
     expected: &'static [&'static str],
@@ -23,7 +23,7 @@ pub(crate) fn unknown_option(
     place: Place<'_>,
 ) -> ParseError {
     let note = match (nearest(word, expected.iter().copied()), place) {
-        // The text of the error has a better hint.
+        // The error message already says where this option belongs, which is a better hint.
         _ if misplaced::hint(command, word).is_some() => OptionNote::None,
         (Some(option), _) => OptionNote::DidYouMean(option),
         (None, Place::BehindEventName(..)) if !could_be_name(word) => {
@@ -39,13 +39,14 @@ pub(crate) fn unknown_option(
     ParseError::UnknownOption { word: Quoted::new(word), command, expected, note }
 }
 
-/// Whether a word may be part of an event name; data mostly has other characters, or begins with a digit.
+/// Returns true if `word` looks like part of an event name. Payloads usually have other characters or start with a
+/// digit.
 fn could_be_name(word: &[u8]) -> bool {
     word.first().is_some_and(u8::is_ascii_alphabetic)
         && word.iter().all(|byte| byte.is_ascii_alphanumeric() || b"_-.:".contains(byte))
 }
 
-/// The known word at most a third of its letters away, transpositions counted once.
+/// Returns the known keyword closest to `word`, if their Damerau-Levenshtein distance is at most a third of its length.
 pub(crate) fn nearest(
     word: &[u8],
     known: impl Iterator<Item = &'static str>,
@@ -70,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn slips_of_the_finger_are_recognised() {
+    fn a_typo_suggests_the_nearest_option() {
         for (word, option) in [
             ("PAYLAOD", "PAYLOAD"),
             ("paylod", "PAYLOAD"),
@@ -83,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn other_words_are_not_bent_into_options() {
+    fn unrelated_words_get_no_suggestion() {
         for word in ["", "Created", "OrderCreated", "x", "\u{fffd}", "KEY"] {
             assert_eq!(near_option(word.as_bytes()), None, "{word}");
         }

@@ -87,14 +87,14 @@ macro_rules! commands {
         pub static COMMANDS: &[Spec] = &[$($spec),*];
 
         impl Command {
-            /// The entry of the table this request was read by; of a subcommand, the command it belongs to.
+            /// Returns the table entry of this request. For a subcommand, it is the entry of the parent command.
             pub fn spec(&self) -> &'static Spec {
                 match self {
                     $($(Self::$name { .. } => &$spec,)?)*
                 }
             }
 
-            /// Writes the words behind the name.
+            /// Encodes the arguments that follow the command name.
             pub(crate) fn encode(&self, words: &mut Words) {
                 $($(commands!(@words self, words, $name $(($content))?);)?)*
             }
@@ -127,28 +127,28 @@ macro_rules! commands {
 }
 
 commands! {
-    /// Users and their rights.
+    /// Manage users and their permissions.
     Acl(Acl) = acl::SPEC, added {
         /// Ask whether a user may send a request.
         AclDryRun(AclDryRun),
         /// Generate a password.
         AclGenPass(AclGenPass),
-        /// Share the users of this node.
+        /// Make this node's users the users of the whole cluster.
         AclShare(AclShare),
     };
     /// Log in.
     Auth(Auth) = auth::SPEC;
-    /// Connections.
+    /// Inspect and manage client connections.
     Client(ClientCommand) = client::SPEC;
-    /// Refused; the words behind CLUSTER.
+    /// Redis `CLUSTER` with its raw arguments. The server rejects it.
     Cluster(Vec<Bytes>) = redis::CLUSTER;
-    /// Which commands there are.
+    /// Describe the supported commands.
     Command(CommandQuery) = command_query::SPEC;
-    /// Settings.
+    /// Show or change settings.
     Config(ConfigQuery) = config::SPEC;
-    /// Number of streams.
+    /// Count the streams on this node.
     DbSize = redis::DBSIZE;
-    /// Forget what was queued since Multi.
+    /// Discard the commands queued since `MULTI`.
     Discard = transaction::DISCARD;
     /// Acknowledge events of a subscription.
     EAck(EAck) = eack::SPEC;
@@ -161,11 +161,11 @@ commands! {
     };
     /// Append one event.
     EAppend(EAppend) = eappend::SPEC;
-    /// What a backup asks.
+    /// Read the data for a backup.
     EBackup(EBackup) = ebackup::SPEC;
-    /// Answer with the message.
+    /// Return the given message.
     Echo(Bytes) = redis::ECHO;
-    /// `ECLUSTER …`.
+    /// Inspect and manage the cluster.
     ECluster(ECluster) = ecluster::SPEC;
     = eerase::SPEC, added {
         /// Erase the content of events.
@@ -178,20 +178,20 @@ commands! {
     /// Read an event by id.
     EGet(EGet) = eget::SPEC;
     = egroup::SPEC, added {
-        /// Consumer groups.
+        /// Manage consumer groups and read from them.
         EGroup(EGroup),
     };
-    /// Append events to several streams, all or none.
+    /// Append events to several streams atomically.
     EMAppend(EMAppend) = emappend::SPEC;
     /// Read events of a partition.
     EPScan(EPScan) = epscan::SPEC;
-    /// Sequence of a partition at a time.
+    /// Find the first event of a partition at or after a time.
     EPSeek(EPSeek) = epseek::SPEC;
-    /// Sequence of the last event of a partition.
+    /// Return the sequence of the last event of a partition.
     EPSeq(EPSeq) = epseq::SPEC;
-    /// Follow partitions.
+    /// Subscribe to partitions.
     EPSub(EPSub) = epsub::SPEC, added {
-        /// Follow the events of partitions that pass a filter.
+        /// Subscribe to partitions with a filter.
         EPSubFiltered(EPSubFiltered),
     };
     /// Read events of several streams or partitions, or wait for them.
@@ -200,7 +200,7 @@ commands! {
         EReadFiltered(EReadFiltered),
     };
     = eretain::SPEC, added {
-        /// Retention rules.
+        /// Manage retention rules.
         ERetain(ERetain),
     };
     /// Read events of a stream.
@@ -208,15 +208,15 @@ commands! {
         /// Read selected fields of the events of a stream.
         EScanFields(EScanFields),
     };
-    /// Version of a stream at a time.
+    /// Find the first event of a stream at or after a time.
     ESeek(ESeek) = eseek::SPEC;
     /// Describe a stream.
     ESInfo(ESInfo) = esinfo::SPEC;
     /// List streams.
     EStreams(EStreams) = estreams::SPEC;
-    /// Follow streams.
+    /// Subscribe to streams.
     ESub(ESub) = esub::SPEC;
-    /// Version of the last event of a stream.
+    /// Return the version of the last event of a stream.
     ESVer(ESVer) = esver::SPEC;
     = etrim::SPEC, added {
         /// Trim a stream, or undo that.
@@ -228,72 +228,72 @@ commands! {
         /// Append events with tags, if all conditions hold.
         EWrite(EWrite),
     };
-    /// Append what was queued since Multi, all or none.
+    /// Atomically store the appends queued since `MULTI`.
     Exec = transaction::EXEC;
     /// Choose the protocol, log in, name the connection.
     Hello(Hello) = hello::SPEC, added {
         /// `HELLO` that names the database which the client expects.
         CheckedHello(CheckedHello),
     };
-    /// Sections of the state of the server, as sent; none is the default ones.
+    /// Return the named sections of the server's statistics, or the default sections if the list is empty.
     Info(Vec<Bytes>) = redis::INFO;
-    /// How long requests take.
+    /// Report request latencies.
     Latency(Latency) = latency::SPEC;
-    /// What takes room.
+    /// Report memory use and stream sizes.
     Memory(Memory) = memory::SPEC;
-    /// There are none.
+    /// List modules, for Redis compatibility. SierraDB has none.
     Module(ModuleQuery) = redis::MODULE;
-    /// Begin a transaction: what follows waits for Exec.
+    /// Start a transaction, which queues commands until `EXEC`.
     Multi = transaction::MULTI;
-    /// Answer, with the message if there is one.
+    /// Reply with `PONG`, or with the given message.
     Ping(Option<Bytes>) = redis::PING;
-    /// The same as Subscribe by globs.
+    /// Subscribe to the channels that match these glob patterns.
     PSubscribe(Vec<Bytes>) = pubsub::PSUBSCRIBE;
-    /// Who receives what.
+    /// Inspect channel subscriptions.
     PubSub(PubSub) = pubsub::PUBSUB;
-    /// End what `PSubscribe` began; all of it without globs.
+    /// Unsubscribe from these patterns, or from all if the list is empty.
     PUnsubscribe(Vec<Bytes>) = pubsub::PUNSUBSCRIBE;
-    /// Answer, then close.
+    /// Close the connection after replying.
     Quit = redis::QUIT;
-    /// Refused.
+    /// Redis Cluster's `READONLY`. The server rejects it.
     ReadOnly = redis::READONLY;
-    /// Refused.
+    /// Redis Cluster's `READWRITE`. The server rejects it.
     ReadWrite = redis::READWRITE;
-    /// Put the connection back to how it started.
+    /// Reset the connection to its initial state.
     Reset = redis::RESET;
-    /// Role as Redis clients understand it.
+    /// Return the Redis replication role, which is always master.
     Role = redis::ROLE;
-    /// Database 0.
+    /// Select database 0, the only one.
     Select(OnlyDatabase) = redis::SELECT;
-    /// Requests that took long.
+    /// Inspect the log of slow requests.
     SlowLog(SlowLog) = slowlog::SPEC;
     /// Receive events as pub/sub messages.
     Subscribe(Vec<Channel>) = pubsub::SUBSCRIBE;
-    /// The time of the server.
+    /// Return the server's time.
     Time = redis::TIME;
-    /// End what Subscribe began; all of it without names.
+    /// Unsubscribe from these channels, or from all if the list is empty.
     Unsubscribe(Vec<Bytes>) = pubsub::UNSUBSCRIBE;
-    /// Nothing is ever watched.
+    /// Has no effect, because `WATCH` is not supported.
     Unwatch = transaction::UNWATCH;
-    /// Refused; the words behind WATCH.
+    /// Redis `WATCH` with its raw arguments. The server rejects it.
     Watch(Vec<Bytes>) = transaction::WATCH;
 }
 
 /// Names in the order of [`COMMANDS`].
 static NAMES: [Letters; COMMANDS.len()] = names();
 
-/// By what the letters of a name come to, the position of the one command that it can be.
+/// The perfect hash table. It maps the hash of a name to the index of the only command that can match.
 static SLOTS: [u8; 256] = slots();
 
-/// With this factor no two names share a slot.
+/// A hash multiplier with which no two command names collide.
 const FACTOR: u64 = factor();
 
-/// The command of this name, in any case.
+/// Looks up a command by name, ignoring case.
 pub fn find(name: &[u8]) -> Option<&'static Spec> {
     position(name).and_then(|at| COMMANDS.get(at))
 }
 
-/// Where the command of this name, in any case, stands in [`COMMANDS`].
+/// Returns the index of the named command in [`COMMANDS`], ignoring case.
 pub fn position(name: &[u8]) -> Option<usize> {
     let key = key(name)?;
     let at = usize::from(*SLOTS.get(slot(key, FACTOR))?);
@@ -301,10 +301,10 @@ pub fn position(name: &[u8]) -> Option<usize> {
     (found.len() == name.len() && found.has_key(key)).then_some(at)
 }
 
-/// The same for all spellings of a name. Eight letters tell them apart.
+/// Hashes the first eight letters of a packed name, ignoring case. They are enough to distinguish all commands.
 #[inline]
 const fn slot(key: u128, factor: u64) -> usize {
-    // The casts drop what is not looked at; the result is below 256.
+    // The casts lose nothing after the shifts, and the result is below 256.
     let letters = ((key | BLANKS) >> 64) as u64;
     (letters.wrapping_mul(factor) >> 56) as usize
 }
@@ -388,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn every_example_is_understood() {
+    fn every_documented_example_parses() {
         use crate::command::test_support::parsed_any;
         let mut count = 0;
         for spec in COMMANDS {
@@ -401,7 +401,7 @@ mod tests {
     }
 
     #[test]
-    fn appends_and_reads_may_be_repeated_and_what_changes_a_connection_may_not() {
+    fn appends_and_reads_are_retryable_but_stateful_commands_are_not() {
         let may_be = |name: &str| find(name.as_bytes()).unwrap().may_be_repeated();
         assert!(["ESVER", "EAPPEND", "EREAD", "PING", "INFO"].into_iter().all(may_be));
         assert!(!["ESUB", "EACK", "CLIENT", "EXEC", "SUBSCRIBE", "CONFIG"].into_iter().any(may_be));

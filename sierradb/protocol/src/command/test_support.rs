@@ -1,4 +1,4 @@
-//! What the tests of all commands share: requests as text, and arbitrary requests.
+//! Shared helpers for command tests: parsing requests from text, and proptest strategies.
 
 use bytes::Bytes;
 use proptest::prelude::*;
@@ -10,10 +10,10 @@ use crate::key::Key;
 use crate::stream_id::StreamId;
 use crate::version::ExpectedVersion;
 
-/// A key with 32 partitions: hash 40025, partition 25.
+/// A partition key whose hash is 40025, which maps to partition 25 of 32.
 pub(crate) const KEY: &str = "550e8400-e29b-41d4-a716-446655440000";
 
-/// Words split at blanks; `'…'` keeps blanks together.
+/// Splits `line` into arguments at whitespace, except inside single quotes.
 pub(crate) fn words(line: &str) -> Vec<Bytes> {
     let mut words = Vec::new();
     for (index, part) in line.split('\'').enumerate() {
@@ -34,13 +34,13 @@ pub(crate) fn parsed_any(line: &str) -> AnyCommand {
     AnyCommand::from_args(&words(line)).unwrap_or_else(|error| panic!("{line}: {error}"))
 }
 
-/// Code and text of the refusal.
+/// Parses an invalid request, and returns the error's code and message.
 pub(crate) fn refused(line: &str) -> String {
     let error = Command::from_args(&words(line)).expect_err(line);
     format!("{} {error}", error.code())
 }
 
-/// Encodes and parses back.
+/// Asserts that encoding `command` and parsing the result returns the same command.
 pub(crate) fn assert_round_trip(command: &Command) {
     assert_eq!(
         Command::from_args(&command.to_args()).as_ref(),
@@ -58,7 +58,7 @@ pub(crate) fn any_bytes() -> impl Strategy<Value = Bytes> {
     prop::collection::vec(any::<u8>(), 0..20).prop_map(Bytes::from)
 }
 
-/// Stream ids that may stand anywhere: at most nine letters in lower case that are no keyword.
+/// Generates short stream ids that are not keywords, so that they are valid in any position.
 pub(crate) fn any_stream_id() -> impl Strategy<Value = StreamId> {
     "[a-z é=:.{}-]{1,9}".prop_filter_map("keyword", |text| {
         let keywords = ["from", "window", "push", "timestamp", "payload", "metadata"];

@@ -5,11 +5,11 @@ use std::fmt::Write;
 use crate::command::spec::{Argument, ArgumentKind, Spec};
 use crate::command::table;
 
-/// Families whose commands are ours alone: who gets one wrong knows no other grammar of it. The others answer word by
-/// word as Redis does, for libraries compare those texts.
+/// The SierraDB-specific command groups, whose arity errors include the syntax because users cannot know it from Redis.
+/// Other commands use Redis's exact messages, because client libraries compare them.
 const OWN_GROUPS: [&str; 3] = ["event", "subscription", "cluster"];
 
-/// The arguments of a command, each behind a blank: ` <stream_id> [COUNT <count>]`.
+/// Formats the syntax of `arguments`, each preceded by a space: ` <stream_id> [COUNT <count>]`.
 pub fn syntax(arguments: &[Argument]) -> String {
     arguments.iter().fold(String::new(), |mut text, argument| {
         write!(text, " {}", one(argument)).expect("a string takes everything");
@@ -17,7 +17,7 @@ pub fn syntax(arguments: &[Argument]) -> String {
     })
 }
 
-/// The whole line of a command that is ours alone; `None` for those of Redis, and where subcommands differ.
+/// Returns the syntax line of a SierraDB-specific command, or `None` for Redis commands and commands with subcommands.
 pub(crate) fn own_usage(command: &str) -> Option<String> {
     let spec = table::find(command.as_bytes())?;
     let Spec { name, group, arguments, subcommands, .. } = *spec;
@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_our_own_commands_tell_their_grammar() {
+    fn only_sierradb_specific_commands_have_a_usage_line() {
         assert_eq!(
             own_usage("ESINFO").unwrap(),
             "ESINFO <stream_id> [PARTITION_KEY <partition_key>]"

@@ -4,7 +4,7 @@ use std::fmt::Display;
 
 use bytes::Bytes;
 
-/// Collects the words of one request.
+/// Collects the arguments of a request as it is encoded.
 #[derive(Debug)]
 pub(crate) struct Words(Vec<Bytes>);
 
@@ -53,7 +53,7 @@ impl Words {
     }
 }
 
-/// What is written behind the name of a command.
+/// Encodes the arguments that follow a command's name.
 pub(crate) trait Encode {
     fn encode(&self, words: &mut Words);
 }

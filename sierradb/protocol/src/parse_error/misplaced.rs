@@ -46,7 +46,7 @@ const HINTS: &[(&[&str], &[&str], &str)] = &[
     ),
 ];
 
-/// Says where `word` belongs, if `command` has refused it and it is an option elsewhere.
+/// Returns a hint if `word`, which `command` rejected, is a valid option elsewhere.
 ///
 /// A word in mixed case, such as `Tag`, is more likely the rest of an event name, so it gets no hint.
 pub(crate) fn hint(command: &str, word: &[u8]) -> Option<&'static str> {

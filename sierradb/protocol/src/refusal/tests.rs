@@ -12,7 +12,7 @@ fn wrong_version(current: CurrentVersion, expected: ExpectedVersion, stream: &st
 }
 
 #[test]
-fn the_texts_in_the_form_of_redis_are_those_of_the_contract() {
+fn redis_style_errors_have_the_documented_messages() {
     let rows = [
         (
             Refusal::NoPasswordConfigured,
@@ -61,7 +61,7 @@ fn the_texts_in_the_form_of_redis_are_those_of_the_contract() {
 }
 
 #[test]
-fn the_texts_of_sierradb_are_those_of_the_contract() {
+fn sierradb_specific_errors_have_the_documented_messages() {
     let partition = PartitionId::new(3);
     let rows = [
         (
@@ -131,7 +131,7 @@ fn the_texts_of_sierradb_are_those_of_the_contract() {
 }
 
 #[test]
-fn a_taken_id_is_told_with_its_first_event() {
+fn a_duplicate_id_error_describes_the_stored_event() {
     let first = |differs| {
         Some(Box::new(FirstEvent {
             differs,
@@ -157,7 +157,7 @@ fn a_taken_id_is_told_with_its_first_event() {
 }
 
 #[test]
-fn the_texts_of_trouble_are_those_of_the_contract() {
+fn operational_errors_have_the_documented_messages() {
     let partition = PartitionId::new(3);
     let rows = [
         (
@@ -221,7 +221,7 @@ fn the_texts_of_trouble_are_those_of_the_contract() {
 }
 
 #[test]
-fn a_wrong_version_tells_both_and_never_cuts_the_stream() {
+fn wrongver_reports_both_versions_and_the_full_stream_id() {
     use CurrentVersion::{Current, Empty};
     assert_eq!(
         wrong_version(Current(0), ExpectedVersion::Empty, "user-123"),

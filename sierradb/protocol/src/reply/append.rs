@@ -9,35 +9,35 @@ use crate::reply::fields::{Fields, ReplyError};
 use crate::stream_id::StreamId;
 use crate::value::{Sink, Value};
 
-/// Reply of EAPPEND: where the event stands, for ever.
+/// The reply to `EAPPEND`: the permanent position of the stored event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Appended {
     /// Id of the event.
     pub event_id: Uuid,
-    /// Its key.
+    /// The event's partition key.
     pub partition_key: Uuid,
-    /// Its partition.
+    /// The partition that stores the event.
     pub partition_id: PartitionId,
-    /// Its position there.
+    /// The event's position in its partition.
     pub partition_sequence: u64,
-    /// Its position in the stream.
+    /// The event's position in its stream.
     pub stream_version: u64,
-    /// Its time in milliseconds since 1970.
+    /// The event's timestamp, in milliseconds since the Unix epoch.
     pub timestamp_ms: u64,
 }
 
-/// Reply of EMAPPEND: where the events stand, for ever.
+/// The reply to `EMAPPEND`: the permanent positions of the stored events.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MultiAppended {
-    /// Key of all events.
+    /// The partition key of all events.
     pub partition_key: Uuid,
-    /// Their partition.
+    /// The partition that stores the events.
     pub partition_id: PartitionId,
-    /// Position of the first there; event `i` has this plus `i`.
+    /// The partition sequence of the first event. The others follow consecutively.
     pub first_partition_sequence: u64,
-    /// Position of the last there.
+    /// The partition sequence of the last event.
     pub last_partition_sequence: u64,
-    /// Event by event, in the order of the request.
+    /// The stored events, in request order.
     pub events: Vec<AppendedEvent>,
 }
 
@@ -54,13 +54,13 @@ pub struct Written {
 /// One event of a [`MultiAppended`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AppendedEvent {
-    /// Its id.
+    /// The id of the event.
     pub event_id: Uuid,
-    /// Its stream.
+    /// The stream that the event was appended to.
     pub stream_id: StreamId,
-    /// Its position in the stream.
+    /// The event's position in its stream.
     pub stream_version: u64,
-    /// Its time in milliseconds since 1970.
+    /// The event's timestamp, in milliseconds since the Unix epoch.
     pub timestamp_ms: u64,
 }
 
@@ -82,11 +82,11 @@ impl Appended {
         sink.integer(self.timestamp_ms);
     }
 
-    /// Reads the reply.
+    /// Decodes the reply.
     ///
     /// # Errors
     ///
-    /// If it is another one, or a refusal.
+    /// Fails if `value` is an error or a different kind of reply.
     pub fn read(value: &Value) -> Result<Self, ReplyError> {
         let fields = Fields::of(value)?;
         Ok(Self {
@@ -121,11 +121,11 @@ impl MultiAppended {
         self.events.iter().for_each(|event| event.write_to(sink));
     }
 
-    /// Reads the reply.
+    /// Decodes the reply.
     ///
     /// # Errors
     ///
-    /// If it is another one, or a refusal.
+    /// Fails if `value` is an error or a different kind of reply.
     pub fn read(value: &Value) -> Result<Self, ReplyError> {
         let fields = Fields::of(value)?;
         let events = fields.get("events")?.items()?.iter().map(AppendedEvent::read);
@@ -178,7 +178,8 @@ impl AppendedEvent {
         sink.word("event_id");
         sink.uuid(self.event_id);
         sink.word("stream_id");
-        // A simple string, as ever; but a name that would break its line is sent whole instead of cleaned.
+        // Clients expect a simple string. That cannot hold control characters, so such an id is sent intact as a bulk
+        // string.
         let name = self.stream_id.as_str();
         if name.chars().any(char::is_control) {
             sink.bulk(name.as_bytes());
@@ -231,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn eappend_replies_are_read_as_they_were_written() {
+    fn eappend_replies_round_trip() {
         let appended = Appended {
             event_id: Uuid::from_u128(1),
             partition_key: Uuid::from_u128(2),
@@ -257,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn emappend_replies_are_read_as_they_were_written() {
+    fn emappend_replies_round_trip() {
         let appended = multi(&["stream1", "é", "cr\r\nlf"]);
         let value = Value::collect(|sink| appended.write_to(sink));
         let expected = [
@@ -276,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stream_id_that_is_no_line_becomes_a_bulk_string() {
+    fn a_stream_id_with_control_characters_becomes_a_bulk_string() {
         for (name, is_bulk) in [("a b", false), ("é", false), ("a\nb", true), ("\u{85}", true)] {
             let value = Value::collect(|sink| multi(&[name]).write_to(sink));
             let events = Fields::of(&value).unwrap().get("events").unwrap().items().unwrap();

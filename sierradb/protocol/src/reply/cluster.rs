@@ -7,96 +7,96 @@ use crate::value::Value;
 /// Reply of `ECLUSTER STATUS`: the cluster as the answering node sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClusterStatus {
-    /// Hash of what all nodes must have in common.
+    /// The id of the cluster, the same on all nodes. It is usually a hash of the settings that must match.
     pub cluster_id: String,
     /// Name of the cluster.
     pub name: String,
-    /// The answering node.
+    /// The id of the node that replied.
     pub node_id: u16,
-    /// Nodes it reaches, itself included.
+    /// The number of nodes that the replying node can reach, including itself.
     pub nodes_up: u16,
-    /// All nodes.
+    /// The number of nodes in the cluster.
     pub nodes_total: u16,
-    /// Nodes that hold each bucket.
+    /// The replication factor: how many nodes hold each bucket.
     pub factor: u16,
     /// Number of buckets.
     pub buckets: u16,
-    /// Buckets that take no appends, since nobody leads them.
+    /// The number of buckets that have no leader, and so accept no appends.
     pub without_leader: u16,
-    /// Buckets in which the answering node takes no part, since its log is damaged.
+    /// The number of replicas on the replying node that are suspended because their log is corrupt.
     pub quarantined: u16,
     /// Whether every bucket has a leader.
     pub is_ready: bool,
 }
 
-/// A node, as `ECLUSTER NODES` tells of it.
+/// One node in the reply to `ECLUSTER NODES`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClusterNode {
-    /// Its number.
+    /// The id of the node.
     pub node_id: u16,
-    /// Where clients reach it; empty until it was heard of.
+    /// The address that clients connect to. It is empty until the replying node has learned it.
     pub client_address: String,
     /// `up`, `down` or `refused`.
     pub status: String,
-    /// Why it is refused; else empty.
+    /// The reason for the status `refused`, and otherwise empty.
     pub reason: String,
-    /// How often it was started.
+    /// The number of times that the node has started.
     pub boot: u64,
-    /// Buckets that it leads.
+    /// The number of buckets that the node leads.
     pub leaders: u16,
-    /// Buckets that it holds.
+    /// The number of bucket replicas that the node holds.
     pub replicas: u16,
 }
 
-/// Who leads a bucket, as `ECLUSTER LEADERS` tells it.
+/// One bucket and its leader in the reply to `ECLUSTER LEADERS`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BucketLeader {
-    /// The bucket.
+    /// The id of the bucket.
     pub bucket: u16,
-    /// The leading node, if there is one.
+    /// The leader's node id, if there is a leader.
     pub leader: Option<u16>,
-    /// Where clients reach it.
+    /// The address at which clients can reach the leader.
     pub client_address: String,
 }
 
-/// A bucket, as `ECLUSTER PARTITIONS` tells of it.
+/// One bucket in the reply to `ECLUSTER PARTITIONS`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BucketState {
-    /// The bucket.
+    /// The id of the bucket.
     pub bucket: u16,
-    /// Its partitions.
+    /// The partitions that the bucket stores.
     pub partitions: Vec<PartitionId>,
-    /// In which term it is led.
+    /// The leader's Raft term.
     pub term: Option<u64>,
-    /// The leading node.
+    /// The leader's node id, if there is a leader.
     pub leader: Option<u16>,
-    /// The last entry of its log that is committed and visible on the answering node.
+    /// The index of the last log entry that is committed and visible on the replying node.
     pub commit: u64,
-    /// The nodes that hold it.
+    /// The replicas of the bucket.
     pub replicas: Vec<ReplicaState>,
 }
 
 /// A node's copy of a bucket.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReplicaState {
-    /// The node.
+    /// The node that holds the replica.
     pub node_id: u16,
     /// `leader` or `follower`.
     pub state: String,
-    /// The last entry it is known to have; only the leader knows.
+    /// The index of the last log entry that the replica is known to have. Only the leader reports it.
     pub matched: Option<u64>,
 }
 
-/// Where a partition is, as `ECLUSTER WHERE` tells it.
+/// The reply to `ECLUSTER WHERE`: the bucket and the nodes that hold a partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PartitionPlace {
-    /// The partition.
+    /// The partition that was looked up.
     pub partition: PartitionId,
-    /// Its bucket.
+    /// The bucket that stores the partition.
     pub bucket: u16,
-    /// The leading node.
+    /// The node id of the bucket's leader, if there is one.
     pub leader: Option<u16>,
-    /// The nodes that hold it.
+    /// The nodes that hold a replica of the bucket.
     pub replicas: Vec<u16>,
 }
 
@@ -107,11 +107,11 @@ fn optional<N: TryFrom<i64>>(value: &Value) -> Result<Option<N>, ReplyError> {
     }
 }
 
-/// Reads each element of an array.
+/// Decodes each element of an array with `read`.
 ///
 /// # Errors
 ///
-/// If it is none, or an element is another one.
+/// Fails if `value` is not an array, or if `read` fails.
 pub fn read_each<T>(
     value: &Value,
     read: impl Fn(&Value) -> Result<T, ReplyError>,
@@ -120,11 +120,11 @@ pub fn read_each<T>(
 }
 
 impl ClusterStatus {
-    /// Reads the reply.
+    /// Decodes the reply.
     ///
     /// # Errors
     ///
-    /// If it is another one, or a refusal.
+    /// Fails if `value` is an error or a different kind of reply.
     pub fn read(value: &Value) -> Result<Self, ReplyError> {
         let fields = Fields::of(value)?;
         Ok(Self {
@@ -143,11 +143,11 @@ impl ClusterStatus {
 }
 
 impl ClusterNode {
-    /// Reads one element of the reply.
+    /// Decodes one element of the reply.
     ///
     /// # Errors
     ///
-    /// If it is another one.
+    /// Fails if `value` is not a map with the fields of a node.
     pub fn read(value: &Value) -> Result<Self, ReplyError> {
         let fields = Fields::of(value)?;
         Ok(Self {
@@ -163,11 +163,11 @@ impl ClusterNode {
 }
 
 impl BucketLeader {
-    /// Reads one element of the reply.
+    /// Decodes one element of the reply.
     ///
     /// # Errors
     ///
-    /// If it is another one.
+    /// Fails if `value` is not a map with a bucket and its leader.
     pub fn read(value: &Value) -> Result<Self, ReplyError> {
         let fields = Fields::of(value)?;
         Ok(Self {
@@ -179,11 +179,11 @@ impl BucketLeader {
 }
 
 impl BucketState {
-    /// Reads one element of the reply.
+    /// Decodes one element of the reply.
     ///
     /// # Errors
     ///
-    /// If it is another one.
+    /// Fails if `value` is not a map with the fields of a bucket.
     pub fn read(value: &Value) -> Result<Self, ReplyError> {
         let fields = Fields::of(value)?;
         let partition = |it: &Value| it.number().map(PartitionId::new);
@@ -210,11 +210,11 @@ impl ReplicaState {
 }
 
 impl PartitionPlace {
-    /// Reads the reply.
+    /// Decodes the reply.
     ///
     /// # Errors
     ///
-    /// If it is another one, or a refusal.
+    /// Fails if `value` is an error or a different kind of reply.
     pub fn read(value: &Value) -> Result<Self, ReplyError> {
         let fields = Fields::of(value)?;
         Ok(Self {

@@ -32,7 +32,7 @@ pub fn write_command_reply<S: Sink + ?Sized>(sink: &mut S, query: &CommandQuery)
     }
 }
 
-/// Writes the reply of the HELP subcommand of `command`: its subcommands with their sentences.
+/// Writes the reply to `<command> HELP`: each subcommand with its summary.
 pub fn write_help<S: Sink + ?Sized>(sink: &mut S, command: &str) {
     let subcommands = find(command.as_bytes()).map_or(&[][..], |spec| spec.subcommands);
     sink.array(1 + 2 * subcommands.len());
@@ -63,7 +63,8 @@ fn write_names<S: Sink + ?Sized>(sink: &mut S, pattern: Option<&[u8]>) {
 }
 
 impl Entry {
-    /// Ten elements: name, arity, flags, three key positions (none), categories, tips, keys, subcommands.
+    /// Writes the ten elements of a `COMMAND INFO` entry: name, arity, flags, three key positions (all 0), categories,
+    /// tips, key specs and subcommands.
     fn write_info<S: Sink + ?Sized>(self, sink: &mut S) {
         sink.array(10);
         sink.bulk(self.name().as_bytes());
@@ -160,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn infos_have_ten_elements_and_nothing_for_unknown_names() {
+    fn command_info_returns_ten_elements_or_null_for_an_unknown_name() {
         let value = reply(CommandQuery::Info(names(&["eappend", "get", "CLIENT|id"])));
         let [append, get, id] = value.items().unwrap() else { panic!("three") };
         let append = append.items().unwrap();
@@ -174,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn all_infos_are_as_many_as_counted() {
+    fn command_count_matches_the_length_of_info_and_docs() {
         let Value::Integer(count) = reply(CommandQuery::Count) else { panic!("a number") };
         for query in [CommandQuery::All, CommandQuery::Info(vec![])] {
             assert_eq!(i64::try_from(reply(query).items().unwrap().len()), Ok(count));
@@ -192,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn docs_tell_each_command_with_its_arguments() {
+    fn command_docs_includes_the_arguments() {
         let value = reply(CommandQuery::Docs(names(&["ESCAN", "nosuch"])));
         let docs = Fields::of(&value).unwrap();
         let escan = Fields::of(docs.get("escan").unwrap()).unwrap();
@@ -206,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn containers_document_their_subcommands() {
+    fn command_docs_includes_subcommands() {
         let value = reply(CommandQuery::Docs(names(&["client"])));
         let docs = Fields::of(&value).unwrap();
         let client = Fields::of(docs.get("client").unwrap()).unwrap();

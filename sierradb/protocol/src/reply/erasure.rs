@@ -57,9 +57,9 @@ impl ListedEvent {
 pub struct TagPage {
     /// The cursor of the next page, or `None` after the last one.
     pub next: Option<ErasureCursor>,
-    /// The events that may have the tag, but are corrupt.
+    /// The number of corrupt events that may have the tag.
     pub unreadable: u64,
-    /// The nodes that did not reply. They may hold trimmed events that the other nodes have compacted.
+    /// The number of nodes that did not reply. They may hold trimmed events that the other nodes have compacted.
     pub unsearched: u64,
     /// The events with the tag, at most as many as one `EERASE` takes.
     pub events: Vec<ListedEvent>,
@@ -80,11 +80,11 @@ impl TagPage {
         }
     }
 
-    /// Reads the reply.
+    /// Decodes the reply.
     ///
     /// # Errors
     ///
-    /// If it is another one, or a refusal.
+    /// Fails if `value` is an error or a different kind of reply.
     pub fn read(value: &Value) -> Result<Self, ReplyError> {
         let fields = Fields::of(value)?;
         let events = fields.get("events")?.items()?.iter();
@@ -111,14 +111,14 @@ pub struct Erasure {
     pub reason: String,
     /// The partition of the event.
     pub partition_id: PartitionId,
-    /// Its position in that partition.
+    /// The event's position in its partition.
     pub partition_sequence: u64,
     /// The event, or `None` if it is corrupt.
     pub event: Option<ListedEvent>,
 }
 
 impl Erasure {
-    /// A record that has only the position of its event so far.
+    /// Creates a record with only the event's position filled in.
     pub fn new(partition_id: PartitionId, partition_sequence: u64) -> Self {
         let (erased_at_ms, user, reason, event) = Default::default();
         Self { erased_at_ms, user, reason, partition_id, partition_sequence, event }
@@ -157,7 +157,7 @@ impl Erasure {
 pub struct ErasurePage {
     /// The cursor of the next page, or `None` after the last one.
     pub next: Option<ErasureCursor>,
-    /// The corrupt records of erasures or trims that this page has skipped.
+    /// The number of corrupt erasure or trim records that this page skipped.
     pub unreadable: u64,
     /// The records of this page, oldest first. A later page can have older ones.
     pub erasures: Vec<Erasure>,
@@ -174,11 +174,11 @@ impl ErasurePage {
         self.erasures.iter().for_each(|erasure| erasure.write_to(sink));
     }
 
-    /// Reads the reply.
+    /// Decodes the reply.
     ///
     /// # Errors
     ///
-    /// If it is another one, or a refusal.
+    /// Fails if `value` is an error or a different kind of reply.
     pub fn read(value: &Value) -> Result<Self, ReplyError> {
         let fields = Fields::of(value)?;
         let erasures = fields.get("erasures")?.items()?.iter().map(Erasure::read);

@@ -1,6 +1,6 @@
-//! An event in a reply: the event map, whose keys and their order [`EventField`] defines, or a row of selected values.
+//! An event in a reply: either a map, whose keys and their order [`EventField`] defines, or a row of selected values.
 //!
-//! New entries may only be added behind the eleven, and readers skip entries they do not know.
+//! New map entries may be added only after the eleven that every event has. Readers ignore unknown entries.
 
 use bytes::Bytes;
 use uuid::Uuid;
@@ -11,73 +11,74 @@ use crate::reply::fields::{Fields, ReplyError};
 use crate::reply::tags::{TAGS_OVERHEAD, tags_len, with_slice};
 use crate::value::{Sink, Value};
 
-/// One event on its way out, borrowed from wherever it lies.
+/// A borrowed view of an event, for writing it to a reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct EventFields<'a> {
-    /// Its id.
+    /// The id of the event.
     pub event_id: Uuid,
     /// Key shared by all events of its stream.
     pub partition_key: Uuid,
     /// The partition the key belongs to.
     pub partition_id: PartitionId,
-    /// Equal for the events of one append and for no others.
+    /// The id that all events of one append share.
     pub transaction_id: Uuid,
     /// Position in the partition, from 0.
     pub partition_sequence: u64,
     /// Position in the stream, from 0.
     pub stream_version: u64,
-    /// Milliseconds since 1970.
+    /// The timestamp, in milliseconds since the Unix epoch.
     pub timestamp_ms: u64,
-    /// The stream; UTF-8.
+    /// The stream id, in UTF-8.
     pub stream_id: &'a [u8],
-    /// Its type; UTF-8.
+    /// The name (type) of the event, in UTF-8.
     pub event_name: &'a [u8],
-    /// Data about the data.
+    /// The application's metadata.
     pub metadata: &'a [u8],
-    /// The data.
+    /// The application's payload.
     pub payload: &'a [u8],
 }
 
-/// One event as a client gets it.
+/// An owned event, decoded from a reply.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Event {
-    /// Its id.
+    /// The id of the event.
     pub event_id: Uuid,
     /// Key shared by all events of its stream.
     pub partition_key: Uuid,
     /// The partition the key belongs to.
     pub partition_id: PartitionId,
-    /// Equal for the events of one append and for no others.
+    /// The id that all events of one append share.
     pub transaction_id: Uuid,
     /// Position in the partition, from 0.
     pub partition_sequence: u64,
     /// Position in the stream, from 0.
     pub stream_version: u64,
-    /// Milliseconds since 1970.
+    /// The timestamp, in milliseconds since the Unix epoch.
     pub timestamp_ms: u64,
-    /// The stream.
+    /// The id of the event's stream.
     pub stream_id: Bytes,
-    /// Its type.
+    /// The name (type) of the event.
     pub event_name: Bytes,
-    /// Data about the data.
+    /// The application's metadata.
     pub metadata: Bytes,
-    /// The data.
+    /// The application's payload.
     pub payload: Bytes,
 }
 
-/// Bytes of an event map beside the four fields of any length, in either protocol version; a little more than most.
+/// A slight overestimate of the typical size of an event map without its four variable-length fields, in RESP2 or
+/// RESP3.
 const MAP_OVERHEAD: usize = 432;
 
-/// The most bytes that RESP needs for a UUID, for an integer, and around the data of a bulk string.
+/// The maximum RESP sizes of a UUID, an integer, and the framing of a bulk string.
 const UUID_BYTES: usize = 39;
 const INTEGER_MAX_BYTES: usize = 22;
 pub(super) const BULK_OVERHEAD: usize = 15;
 
-/// The most bytes of a row before its first value.
+/// The maximum size of a row's array header.
 const ROW_OVERHEAD: usize = 5;
 
 impl EventFields<'_> {
-    /// About as many bytes as the event takes in a reply.
+    /// Estimates the encoded size of the event in a reply.
     pub fn encoded_len(&self) -> usize {
         let fields = [self.stream_id, self.event_name, self.metadata, self.payload];
         fields.iter().fold(MAP_OVERHEAD, |sum, field| sum.saturating_add(field.len()))
@@ -162,7 +163,7 @@ impl EventFields<'_> {
 }
 
 impl Event {
-    /// The same, borrowed.
+    /// Returns a borrowed view of the event.
     pub fn fields(&self) -> EventFields<'_> {
         EventFields {
             event_id: self.event_id,
@@ -179,11 +180,11 @@ impl Event {
         }
     }
 
-    /// Reads an event map.
+    /// Decodes an event map.
     ///
     /// # Errors
     ///
-    /// If it is none, or a field is missing or of the wrong kind.
+    /// Fails if `value` is not a map, or if a field is missing or has the wrong type.
     pub fn read(value: &Value) -> Result<Self, ReplyError> {
         Self::from_fields(&Fields::of(value)?)
     }
@@ -236,7 +237,7 @@ pub(crate) mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]
         #[test]
-        fn an_event_is_read_as_it_was_written(event in any_event()) {
+        fn an_event_round_trips(event in any_event()) {
             let value = Value::collect(|sink| event.fields().write_to(sink));
             prop_assert_eq!(Event::read(&value), Ok(event.clone()));
             prop_assert_eq!(Event::read(&resp2(value)), Ok(event));
@@ -244,7 +245,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn keys_come_in_the_order_of_the_contract() {
+    fn event_map_keys_are_in_the_documented_order() {
         let event = Event {
             event_id: Uuid::nil(),
             partition_key: Uuid::nil(),

@@ -1,4 +1,4 @@
-//! Reading replies: maps by key, numbers, texts, in the shapes of RESP2 and RESP3.
+//! Typed accessors for the maps, numbers and strings of a reply, in both their RESP2 and RESP3 forms.
 
 use bytes::Bytes;
 use uuid::Uuid;
@@ -6,7 +6,7 @@ use uuid::Uuid;
 use crate::error_code::ErrorCode;
 use crate::value::Value;
 
-/// Why a reply could not be read as what it should be.
+/// An error from decoding a reply as the expected type.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 #[expect(missing_docs, reason = "each message names its fields")]
@@ -25,11 +25,11 @@ pub enum ReplyError {
 pub struct Fields<'a>(Vec<(&'a str, &'a Value)>);
 
 impl<'a> Fields<'a> {
-    /// The entries of `value`.
+    /// Collects the entries of the map `value`.
     ///
     /// # Errors
     ///
-    /// If it is an error reply, no map, or has a key that is no text.
+    /// Fails if `value` is an error reply, is not a map, or has a key that is not a string.
     pub fn of(value: &'a Value) -> Result<Self, ReplyError> {
         let entries: Vec<_> = match value {
             Value::Map(entries) => entries.iter().map(|(key, value)| (key, value)).collect(),
@@ -47,11 +47,11 @@ impl<'a> Fields<'a> {
         self.0.iter().map(|(key, _)| *key)
     }
 
-    /// The value of a key.
+    /// Returns the value of a required key.
     ///
     /// # Errors
     ///
-    /// If there is none.
+    /// Fails if the key is missing.
     pub fn get(&self, name: &'static str) -> Result<&'a Value, ReplyError> {
         self.find(name).ok_or(ReplyError::Missing { name })
     }
@@ -70,7 +70,7 @@ fn pair(items: &[Value]) -> Option<(&Value, &Value)> {
 }
 
 impl Value {
-    /// The refusal for a value of another kind; an error reply speaks for itself.
+    /// Returns the error for a value that is not of the `expected` type. An error reply keeps its own code and message.
     pub fn unexpected(&self, expected: &'static str) -> ReplyError {
         match self {
             Self::Error { code, text } => ReplyError::Refused { code: *code, text: text.clone() },
@@ -78,11 +78,11 @@ impl Value {
         }
     }
 
-    /// The text of a simple or bulk string.
+    /// Returns the text of a simple or bulk string.
     ///
     /// # Errors
     ///
-    /// If it is something else, or not UTF-8.
+    /// Fails if the value is not a string or not valid UTF-8.
     pub fn text(&self) -> Result<&str, ReplyError> {
         match self {
             Self::Simple(text) => Ok(text),
@@ -93,11 +93,11 @@ impl Value {
         }
     }
 
-    /// The bytes of a bulk or simple string.
+    /// Returns the bytes of a simple or bulk string.
     ///
     /// # Errors
     ///
-    /// If it is something else.
+    /// Fails if the value is not a string.
     pub fn bytes(&self) -> Result<Bytes, ReplyError> {
         match self {
             Self::Simple(text) => Ok(Bytes::copy_from_slice(text.as_bytes())),
@@ -106,11 +106,11 @@ impl Value {
         }
     }
 
-    /// A number of at least 0 that fits `N`.
+    /// Converts an integer value to `N`.
     ///
     /// # Errors
     ///
-    /// If it is something else.
+    /// Fails if the value is not an integer or does not fit in `N`.
     pub fn number<N: TryFrom<i64>>(&self) -> Result<N, ReplyError> {
         let expected = "a number in range";
         match self {
@@ -119,11 +119,11 @@ impl Value {
         }
     }
 
-    /// A boolean, or 0 or 1.
+    /// Converts a RESP3 boolean, or the integer 0 or 1, to `bool`.
     ///
     /// # Errors
     ///
-    /// If it is something else.
+    /// Fails for any other value.
     pub fn boolean(&self) -> Result<bool, ReplyError> {
         match self {
             Self::Boolean(value) => Ok(*value),
@@ -133,20 +133,20 @@ impl Value {
         }
     }
 
-    /// A UUID in text.
+    /// Parses a string value as a UUID.
     ///
     /// # Errors
     ///
-    /// If it is something else.
+    /// Fails if the value is not a string that holds a UUID.
     pub fn uuid(&self) -> Result<Uuid, ReplyError> {
         Uuid::try_parse(self.text()?).map_err(|_invalid| self.unexpected("a UUID"))
     }
 
-    /// The items of an array or push.
+    /// Returns the items of an array or push.
     ///
     /// # Errors
     ///
-    /// If it is something else.
+    /// Fails for any other type of value.
     pub fn items(&self) -> Result<&[Self], ReplyError> {
         match self {
             Self::Array(items) | Self::Push(items) => Ok(items),
@@ -169,7 +169,7 @@ impl Value {
     }
 }
 
-/// What a RESP2 connection would carry for `value`.
+/// Converts `value` to its RESP2 form.
 #[cfg(test)]
 pub(crate) fn resp2(value: Value) -> Value {
     match value {
@@ -190,7 +190,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_error_reply_speaks_for_itself() {
+    fn accessors_pass_an_error_reply_through() {
         let refused = Value::Error { code: ErrorCode::TryAgain, text: "later".into() };
         let expected = ReplyError::Refused { code: ErrorCode::TryAgain, text: "later".into() };
         assert_eq!(Fields::of(&refused).unwrap_err(), expected);
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_is_named() {
+    fn decoding_errors_name_the_expected_type_or_missing_field() {
         let error = |value: Value| value.number::<u16>().unwrap_err().to_string();
         assert_eq!(error(Value::Integer(-1)), "expected a number in range, found a number");
         assert_eq!(error(Value::Null), "expected a number in range, found nothing");

@@ -14,11 +14,11 @@ use crate::reply::fields::{Fields, ReplyError};
 use crate::reply::pull::{read_positions, write_place, write_positions};
 use crate::value::{Sink, Value};
 
-/// The frame `trimmed`: a subscription with `PUSH event` has passed trimmed events.
+/// The `trimmed` frame, which reports that a subscription with `PUSH event` skipped trimmed events.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct TrimmedFrame {
-    /// The subscription.
+    /// The subscription that skipped the events.
     pub subscription_id: Uuid,
     /// The cursor that the next event will have.
     pub next_cursor: u64,
@@ -27,7 +27,7 @@ pub struct TrimmedFrame {
 }
 
 impl TrimmedFrame {
-    /// A frame about one stream or partition.
+    /// Creates a frame for a single stream or partition.
     #[must_use]
     pub fn new(subscription_id: Uuid, next_cursor: u64, source: Bytes, count: u64) -> Self {
         Self { subscription_id, next_cursor, counts: vec![(source, count)] }
@@ -42,10 +42,10 @@ impl TrimmedFrame {
         write_positions(sink, self.counts.iter().cloned());
     }
 
-    /// Reads the frame. Returns `None` for another kind, which [`Frame::read`](super::Frame::read) reads.
+    /// Decodes the frame. Returns `None` for other frame types, which [`Frame::read`](super::Frame::read) handles.
     ///
     /// # Errors
-    /// If the frame is malformed.
+    /// Fails if the frame is malformed.
     pub fn read(frame: &Value) -> Result<Option<Self>, ReplyError> {
         match frame.items()? {
             [kind, id, cursor, counts] if kind.text()? == "trimmed" => Ok(Some(Self {
@@ -148,10 +148,10 @@ pub fn write_trimmed<S: Sink + ?Sized>(sink: &mut S, trimmed: u64) {
     }
 }
 
-/// Reads how many trimmed events a reply of `ESCAN`, `EPSCAN`, `EREAD` or `EALL` has passed.
+/// Returns the number of trimmed events that a reply to `ESCAN`, `EPSCAN`, `EREAD` or `EALL` skipped.
 ///
 /// # Errors
-/// If the reply is not a map, or the entry is not a number.
+/// Fails if the reply is not a map, or the entry is not a number.
 pub fn read_trimmed(reply: &Value) -> Result<u64, ReplyError> {
     trimmed_of(&Fields::of(reply)?)
 }
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn the_frame_is_read_as_it_was_written() {
+    fn a_trimmed_frame_round_trips() {
         let frame = TrimmedFrame::new(Uuid::from_u128(1), 2, "s".into(), 3);
         let value = Value::collect(|sink| frame.write_to(sink));
         assert_eq!(TrimmedFrame::read(&value), Ok(Some(frame.clone())));

@@ -19,13 +19,13 @@ pub struct GroupBatch<E = TaggedEvent> {
     pub delivery: Delivery,
     /// The sequence that acknowledges the whole batch.
     pub next: u64,
-    /// 1, plus the failed deliveries of its first event.
+    /// The attempt number: 1 plus the number of failed deliveries of the batch's first event.
     pub tries: u32,
-    /// At least one event.
+    /// The events of the batch. Never empty.
     pub events: Vec<E>,
 }
 
-/// Writes the start of the reply of `EGROUP READ`. That many events or rows follow.
+/// Writes the start of the reply to `EGROUP READ`. The caller must then write `events` events or rows.
 pub fn write_group_batch_head<S: Sink + ?Sized>(
     sink: &mut S,
     delivery: Delivery,
@@ -42,22 +42,22 @@ pub fn write_group_batch_head<S: Sink + ?Sized>(
 }
 
 impl GroupBatch {
-    /// Reads the reply. `None` if there was no batch.
+    /// Decodes the reply. Returns `None` if there was no batch.
     ///
     /// # Errors
     ///
-    /// If it is another reply, or a refusal.
+    /// Fails if `value` is an error or a different kind of reply.
     pub fn read(value: &Value) -> Result<Option<Self>, ReplyError> {
         Self::read_with(value, TaggedEvent::read)
     }
 }
 
 impl GroupBatch<EventRow> {
-    /// Reads the reply to a request with `FIELDS`. `None` if there was no batch.
+    /// Decodes the reply to a request with `FIELDS`. Returns `None` if there was no batch.
     ///
     /// # Errors
     ///
-    /// If it is another reply, or a refusal.
+    /// Fails if `value` is an error or a different kind of reply.
     pub fn read_rows(value: &Value, fields: FieldList) -> Result<Option<Self>, ReplyError> {
         Self::read_with(value, |row| EventRow::read(row, fields))
     }
@@ -93,15 +93,15 @@ impl<E> GroupBatch<E> {
 pub struct GroupInfo {
     /// The name of the group.
     pub name: String,
-    /// A group that is deleted and created again has another id.
+    /// The id of the group. A group that is deleted and recreated gets a new one.
     pub id: Uuid,
-    /// Its `LEASE`.
+    /// The lease duration (`LEASE`), in milliseconds.
     pub lease_ms: u64,
-    /// Its `TRIES`.
+    /// The number of failed tries after which a stream is parked (`TRIES`), or `None` for no limit.
     pub max_tries: Option<u32>,
-    /// Its filter, as the arguments of `EGROUP CREATE`.
+    /// The group's filter, as arguments of `EGROUP CREATE`.
     pub filter: Vec<Bytes>,
-    /// All partitions, ascending.
+    /// The group's progress in every partition, sorted by partition id.
     pub partitions: Vec<GroupPartition>,
 }
 
@@ -109,22 +109,22 @@ pub struct GroupInfo {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct GroupPartition {
-    /// The partition.
+    /// The id of the partition.
     pub partition: PartitionId,
     /// Every event before this sequence is done, is parked, or does not pass the filter.
     pub next: u64,
     /// The number of events from `next` on, whether or not they pass the filter.
     pub lag: u64,
-    /// The worker that has a batch.
+    /// The worker that currently holds a batch of this partition, if any.
     pub consumer: Option<String>,
-    /// The failed deliveries of the first event from `next` on.
+    /// The number of failed deliveries of the first event at or after `next`.
     pub tries: u32,
     /// The number of parked streams.
     pub parked: u64,
 }
 
 impl GroupInfo {
-    /// The sum over all partitions.
+    /// Returns the total lag of all partitions.
     pub fn lag(&self) -> u64 {
         self.partitions.iter().map(|it| it.lag).sum()
     }
@@ -157,11 +157,11 @@ impl GroupInfo {
         self.partitions.iter().for_each(|partition| partition.write_to(sink));
     }
 
-    /// Reads the reply.
+    /// Decodes the reply.
     ///
     /// # Errors
     ///
-    /// If it is another one, or a refusal.
+    /// Fails if `value` is an error or a different kind of reply.
     pub fn read(value: &Value) -> Result<Self, ReplyError> {
         let fields = Fields::of(value)?;
         let partitions = fields.get("partitions")?.items()?.iter().map(GroupPartition::read);
@@ -221,7 +221,7 @@ impl GroupPartition {
 pub struct ParkedStream {
     /// The partition of the stream.
     pub partition: PartitionId,
-    /// The stream.
+    /// The id of the parked stream.
     pub stream_id: Bytes,
     /// The version of the parked event. It rises during a retry.
     pub stream_version: u64,
@@ -234,7 +234,7 @@ pub struct ParkedStream {
 }
 
 impl ParkedStream {
-    /// A stream that waits at the event with this version and sequence.
+    /// Creates the entry for a stream that is parked at the given version and sequence.
     pub fn new(
         partition: PartitionId,
         stream_id: Bytes,
@@ -265,11 +265,11 @@ impl ParkedStream {
         sink.boolean(self.is_retrying);
     }
 
-    /// Reads the whole reply.
+    /// Decodes all parked streams in the reply.
     ///
     /// # Errors
     ///
-    /// If it is another one, or a refusal.
+    /// Fails if `value` is an error or a different kind of reply.
     pub fn read_all(value: &Value) -> Result<Vec<Self>, ReplyError> {
         let read = |value: &Value| {
             let fields = Fields::of(value)?;

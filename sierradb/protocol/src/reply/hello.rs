@@ -6,14 +6,14 @@ use crate::command::RespVersion;
 use crate::reply::fields::{Fields, ReplyError};
 use crate::value::{Sink, Value};
 
-/// What the server says about itself and the connection.
+/// The reply to `HELLO`, which describes the server and the connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HelloReply {
     /// Version of the server.
     pub version: String,
     /// Protocol the connection speaks from this reply on.
     pub proto: RespVersion,
-    /// Number of the connection.
+    /// The id of the connection.
     pub id: u64,
     /// Identity of the node in its cluster.
     pub peer_id: String,
@@ -22,13 +22,13 @@ pub struct HelloReply {
 }
 
 impl HelloReply {
-    /// Writes the nine entries that this type holds.
+    /// Writes the reply without `database_id`.
     pub fn write_to<S: Sink + ?Sized>(&self, sink: &mut S) {
         sink.map(9);
         self.write_entries(sink);
     }
 
-    /// Writes the whole reply: the nine entries, and then `database_id`.
+    /// Writes the reply with `database_id` as its last entry.
     pub fn write_with_database_id<S: Sink + ?Sized>(&self, sink: &mut S, database_id: Uuid) {
         sink.map(10);
         self.write_entries(sink);
@@ -40,12 +40,12 @@ impl HelloReply {
     ///
     /// # Errors
     ///
-    /// If the reply is no map, or the id is no UUID.
+    /// Fails if the reply is not a map, or the id is not a UUID.
     pub fn read_database_id(value: &Value) -> Result<Option<Uuid>, ReplyError> {
         Fields::of(value)?.get("database_id").ok().map(Value::uuid).transpose()
     }
 
-    /// The keys are bulk strings, as clients of Redis demand.
+    /// Writes the map entries. The keys are bulk strings, because Redis clients require that.
     fn write_entries<S: Sink + ?Sized>(&self, sink: &mut S) {
         sink.bulk(b"server");
         sink.bulk(b"sierradb");
@@ -67,11 +67,11 @@ impl HelloReply {
         sink.integer(u64::from(self.num_partitions));
     }
 
-    /// Reads the reply.
+    /// Decodes the reply.
     ///
     /// # Errors
     ///
-    /// If it is another one, or a refusal.
+    /// Fails if `value` is an error or a different kind of reply.
     pub fn read(value: &Value) -> Result<Self, ReplyError> {
         let fields = Fields::of(value)?;
         let proto = fields.get("proto")?;
@@ -95,7 +95,7 @@ mod tests {
     use crate::reply::fields::resp2;
 
     #[test]
-    fn hello_is_read_as_it_was_written_and_has_the_keys_of_the_contract() {
+    fn the_hello_reply_round_trips_and_has_the_documented_keys() {
         let hello = HelloReply {
             version: "0.4.0".into(),
             proto: RespVersion::V3,

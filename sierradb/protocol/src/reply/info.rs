@@ -1,26 +1,27 @@
-//! INFO: which sections are asked for, and its text.
+//! Selects the sections of `INFO`, and builds the text of its reply.
 
 use std::fmt::{Display, Write};
 
 use bytes::Bytes;
 
-/// Sections left out unless asked for: they grow with the number of commands.
+/// The sections that are omitted by default, because they grow with the number of commands or subscriptions.
 const LONG_SECTIONS: [&str; 3] = ["Commandstats", "Latencystats", "Subscribers"];
 
-/// Which sections a request asks for.
+/// The sections that an `INFO` request selects.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InfoSelection {
     words: Vec<String>,
 }
 
-/// The text of INFO being put together: `# Section`, lines, an empty line, the next section.
+/// Builds the text of `INFO`. Each section has a `# Title` line and `name:value` lines, and a blank line separates
+/// sections.
 #[derive(Debug, Default)]
 pub struct InfoText {
     text: String,
 }
 
 impl InfoSelection {
-    /// The sections that the words behind INFO name; none is `default`.
+    /// Parses the arguments of `INFO`. An empty list means `default`.
     pub fn of(words: &[Bytes]) -> Self {
         let lower = |word: &Bytes| String::from_utf8_lossy(word).to_lowercase();
         let mut words: Vec<_> = words.iter().map(lower).collect();
@@ -30,7 +31,7 @@ impl InfoSelection {
         Self { words }
     }
 
-    /// True if the section of this title is asked for.
+    /// Returns true if the section `title` is selected.
     pub fn includes(&self, title: &str) -> bool {
         self.words.iter().any(|word| match word.as_str() {
             "all" | "everything" => true,
@@ -49,13 +50,13 @@ impl InfoText {
         self.write(format_args!("# {title}\r\n"));
     }
 
-    /// Adds a line to the section. Control characters in the value become blanks, so a value is one line.
+    /// Adds a `name:value` line. Control characters in the value become spaces, so that it stays on one line.
     pub fn line(&mut self, name: &str, value: impl Display) {
         let value = value.to_string().replace(char::is_control, " ");
         self.write(format_args!("{name}:{value}\r\n"));
     }
 
-    /// The text.
+    /// Returns the finished text.
     pub fn finish(self) -> String {
         self.text
     }
@@ -77,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn the_default_leaves_out_what_grows() {
+    fn the_default_selection_omits_long_sections() {
         for line in ["", "default", "DEFAULT"] {
             assert!(selection(line).includes("Server"));
             assert!(!selection(line).includes("Commandstats"));
@@ -88,14 +89,14 @@ mod tests {
     }
 
     #[test]
-    fn sections_are_asked_for_by_name() {
+    fn sections_are_selected_by_name() {
         let asked = selection("replication COMMANDSTATS nosuch");
         assert!(asked.includes("Replication") && asked.includes("Commandstats"));
         assert!(!asked.includes("Server"));
     }
 
     #[test]
-    fn sections_are_parted_by_an_empty_line() {
+    fn sections_are_separated_by_a_blank_line() {
         let mut text = InfoText::default();
         text.section("Server");
         text.line("tcp_port", 9090);

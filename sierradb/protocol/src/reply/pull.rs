@@ -13,74 +13,75 @@ use crate::value::{Sink, Value};
 /// Reply of EREAD.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PulledEvents {
-    /// Of each source in order.
+    /// The events, in order within each stream or partition.
     pub events: Vec<Event>,
-    /// By stream id or partition, the version or sequence to go on from.
+    /// For each stream id or partition, the version or sequence to continue from.
     pub next: Vec<(Bytes, u64)>,
 }
 
 /// Reply of EALL.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EventPage {
-    /// Where to go on.
+    /// The cursor to continue from.
     pub cursor: Cursor,
-    /// Whether there is more at once.
+    /// Whether more events are available now.
     pub has_more: bool,
-    /// Of each partition in order.
+    /// The events, in order within each partition.
     pub events: Vec<Event>,
 }
 
 /// Reply of ESTREAMS.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct StreamPage {
-    /// Where to go on.
+    /// The cursor to continue from.
     pub cursor: Cursor,
-    /// False if every stream there was has been told.
+    /// False once all existing streams have been listed.
     pub has_more: bool,
-    /// The streams.
+    /// The streams of this page.
     pub streams: Vec<ListedStream>,
 }
 
 /// One stream of a [`StreamPage`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ListedStream {
-    /// Its id.
+    /// The id of the stream.
     pub stream_id: Bytes,
-    /// The key that all its events share.
+    /// The partition key of the stream.
     pub partition_key: Uuid,
 }
 
 /// Reply of ESINFO.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StreamInfo {
-    /// The stream.
+    /// The id of the stream.
     pub stream_id: Bytes,
-    /// The key that all its events share.
+    /// The partition key of the stream.
     pub partition_key: Uuid,
-    /// Its partition.
+    /// The partition that stores the stream.
     pub partition_id: PartitionId,
-    /// Version of its last event: one less than it has events.
+    /// The version of the last event. Versions start at 0.
     pub stream_version: u64,
-    /// When it began, in milliseconds since 1970.
+    /// The timestamp of the first event, in milliseconds since the Unix epoch.
     pub first_timestamp_ms: u64,
-    /// Time of its last event.
+    /// The timestamp of the last event, in milliseconds since the Unix epoch.
     pub last_timestamp_ms: u64,
-    /// Id of its last event.
+    /// The id of the last event.
     pub last_event_id: Uuid,
-    /// Name of its last event.
+    /// The name of the last event.
     pub last_event_name: Bytes,
-    /// Position of its last event in the partition.
+    /// The partition sequence of the last event.
     pub last_partition_sequence: u64,
 }
 
-/// Writes what the reply of EREAD begins with; so many [events](crate::reply::EventFields::write_to) follow, then where
-/// [to go on](write_pulled_next). `has_ahead` says whether that speaks of sources that end before their position.
+/// Writes the start of the reply to `EREAD`. The caller must then write the
+/// [events](crate::reply::EventFields::write_to) and the [next positions](write_pulled_next). `has_ahead` must be true
+/// if the reply will have an `ahead` entry.
 pub fn write_pulled_head<S: Sink + ?Sized>(sink: &mut S, events: usize, has_ahead: bool) {
     write_trimmed_pulled_head(sink, events, has_ahead, 0);
 }
 
-/// Writes what the reply of EREAD ends with. `ahead` are the sources that end before their position, with where they end;
-/// only if there are any does the reply speak of it.
+/// Writes the end of the reply to `EREAD`. `ahead` has the end position of each source that ends before the requested
+/// position. That entry is omitted if it is empty.
 pub fn write_pulled_next<S: Sink + ?Sized>(
     sink: &mut S,
     next: impl ExactSizeIterator<Item = (Bytes, u64)>,
@@ -107,7 +108,7 @@ pub fn write_found_head<S: Sink + ?Sized>(
     sink.array(events);
 }
 
-/// Writes the end of that reply: the entries of [`write_pulled_next`], and then `has_more`.
+/// Writes the end of a filtered `EREAD` reply: the entries of [`write_pulled_next`], and then `has_more`.
 pub fn write_found_next<S: Sink + ?Sized>(
     sink: &mut S,
     next: impl ExactSizeIterator<Item = (Bytes, u64)>,
@@ -131,7 +132,7 @@ pub(crate) fn write_positions<S: Sink + ?Sized>(
     }
 }
 
-/// Reads them.
+/// Decodes a map from stream id or partition to position.
 pub(crate) fn read_positions(value: &Value) -> Result<Vec<(Bytes, u64)>, ReplyError> {
     match value {
         Value::Map(entries) => entries.iter().map(|(name, at)| position(name, at)).collect(),
@@ -146,12 +147,12 @@ pub(crate) fn read_positions(value: &Value) -> Result<Vec<(Bytes, u64)>, ReplyEr
     }
 }
 
-/// Of the reply of EREAD, the sources that end before the position asked for, with the version or sequence that comes next
-/// there.
+/// Reads the `ahead` entry of an `EREAD` reply: the sources that end before the requested position, each with its next
+/// version or sequence.
 ///
 /// # Errors
 ///
-/// If it is another reply, or a refusal.
+/// Fails if `value` is an error or a different kind of reply.
 pub fn read_ahead(value: &Value) -> Result<Vec<(Bytes, u64)>, ReplyError> {
     let fields = Fields::of(value)?;
     if fields.keys().any(|key| key == "ahead") {
@@ -160,7 +161,8 @@ pub fn read_ahead(value: &Value) -> Result<Vec<(Bytes, u64)>, ReplyError> {
     Ok(Vec::new())
 }
 
-/// Writes what the reply of EALL begins with; so many [events](crate::reply::EventFields::write_to) follow.
+/// Writes the start of the reply to `EALL`. The caller must then write the
+/// [events](crate::reply::EventFields::write_to).
 pub fn write_event_page_head<S: Sink + ?Sized>(
     sink: &mut S,
     (cursor, has_more): (&Cursor, bool),
@@ -169,7 +171,7 @@ pub fn write_event_page_head<S: Sink + ?Sized>(
     write_trimmed_page_head(sink, (cursor, has_more), events, 0);
 }
 
-/// Writes what the reply of ESTREAMS begins with; so many [streams](write_listed_stream) follow.
+/// Writes the start of the reply to `ESTREAMS`. The caller must then write the [streams](write_listed_stream).
 pub fn write_stream_page_head<S: Sink + ?Sized>(
     sink: &mut S,
     (cursor, has_more): (&Cursor, bool),
@@ -207,11 +209,11 @@ pub(super) fn read_cursor(fields: &Fields<'_>) -> Result<Cursor, ReplyError> {
 }
 
 impl PulledEvents {
-    /// Reads the reply.
+    /// Decodes the reply.
     ///
     /// # Errors
     ///
-    /// If it is another one, or a refusal.
+    /// Fails if `value` is an error or a different kind of reply.
     pub fn read(value: &Value) -> Result<Self, ReplyError> {
         let fields = Fields::of(value)?;
         Ok(Self { events: read_events(&fields)?, next: read_positions(fields.get("next")?)? })
@@ -223,11 +225,11 @@ fn position(name: &Value, at: &Value) -> Result<(Bytes, u64), ReplyError> {
 }
 
 impl EventPage {
-    /// Reads the reply.
+    /// Decodes the reply.
     ///
     /// # Errors
     ///
-    /// If it is another one, or a refusal.
+    /// Fails if `value` is an error or a different kind of reply.
     pub fn read(value: &Value) -> Result<Self, ReplyError> {
         let fields = Fields::of(value)?;
         let has_more = fields.get("has_more")?.boolean()?;
@@ -236,11 +238,11 @@ impl EventPage {
 }
 
 impl StreamPage {
-    /// Reads the reply.
+    /// Decodes the reply.
     ///
     /// # Errors
     ///
-    /// If it is another one, or a refusal.
+    /// Fails if `value` is an error or a different kind of reply.
     pub fn read(value: &Value) -> Result<Self, ReplyError> {
         let fields = Fields::of(value)?;
         let stream = |value: &Value| {
@@ -290,11 +292,11 @@ impl StreamInfo {
         }
     }
 
-    /// Reads the reply; `None` if there is no such stream.
+    /// Decodes the reply. Returns `None` if the stream does not exist.
     ///
     /// # Errors
     ///
-    /// If it is another one, or a refusal.
+    /// Fails if `value` is an error or a different kind of reply.
     pub fn read(value: &Value) -> Result<Option<Self>, ReplyError> {
         if *value == Value::Null {
             return Ok(None);
@@ -325,7 +327,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(32))]
         #[test]
-        fn pages_are_read_as_they_were_written(
+        fn eall_and_eread_replies_round_trip(
             events in prop::collection::vec(any_event(), 0..4),
             has_more: bool,
             next in prop::collection::vec(0..u64::MAX >> 1, 1..5),
@@ -355,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_told_of_streams_is_read_as_it_was_written() {
+    fn estreams_and_esinfo_replies_round_trip() {
         let partition_key = Uuid::from_u128(5);
         let streams = vec![ListedStream { stream_id: "a".into(), partition_key }];
         let page =

@@ -1,6 +1,6 @@
-//! Frames of subscriptions.
+//! The push frames of subscriptions.
 //!
-//! Written with [`Sink::push`]; on a RESP2 connection the encoder makes of it what that connection can take.
+//! They are written with [`Sink::push`]. RESP2 has no push type, so there the encoder converts them.
 
 use bytes::Bytes;
 use uuid::Uuid;
@@ -13,55 +13,55 @@ use crate::reply::pull::{read_positions, write_positions};
 use crate::reply::tags::tags_of;
 use crate::value::{Sink, Value};
 
-/// One frame as a client gets it.
+/// A decoded push frame of a subscription.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Frame {
-    /// A subscription has begun; only with `PUSH message`.
+    /// Confirms a new subscription. It is sent only with `PUSH message`.
     Subscribed {
-        /// Which.
+        /// The id of the new subscription.
         subscription_id: Uuid,
-        /// How many this connection has now.
+        /// The number of subscriptions that the connection now has.
         count: u64,
     },
-    /// An event.
+    /// Delivers one event.
     Event {
-        /// Of which subscription.
+        /// The subscription that delivers the event.
         subscription_id: Uuid,
-        /// 0, 1, 2 … in the order of delivery; what EACK names.
+        /// The zero-based delivery number within the subscription, which `EACK` takes.
         cursor: u64,
-        /// The event.
+        /// The delivered event.
         event: Box<Event>,
     },
-    /// Some sources end before the positions that were asked for: what comes in between will be passed over.
+    /// Warns that some sources end before the requested start position. Events appended in between will be skipped.
     Ahead {
-        /// Which subscription.
+        /// The subscription that the warning applies to.
         subscription_id: Uuid,
         /// The cursor the next event will have.
         next_cursor: u64,
-        /// By stream id or partition, the version or sequence of the event that comes next there.
+        /// For each such stream id or partition, the version or sequence of its next event.
         ends: Vec<(Bytes, u64)>,
     },
     /// The subscription has ended.
     Ended {
-        /// Because it cannot go on, or because the server ends it.
+        /// Whether the subscription failed or the server closed it.
         end: FrameEnd,
-        /// Which.
+        /// The subscription that ended.
         subscription_id: Uuid,
         /// The cursor the next event would have had.
         next_cursor: u64,
-        /// Why.
+        /// The error code of the reason.
         code: ErrorCode,
-        /// Why, in words.
+        /// The error message of the reason.
         text: String,
     },
 }
 
-/// How a subscription ended without being asked to.
+/// How a subscription ended, when the client did not unsubscribe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum FrameEnd {
-    /// It cannot go on.
+    /// The subscription failed and cannot continue.
     Error,
-    /// The server ends it.
+    /// The server closed the subscription, for example at shutdown.
     End,
 }
 
@@ -114,7 +114,7 @@ pub fn read_frame_tags(frame: &Value) -> Result<Vec<Bytes>, ReplyError> {
     }
 }
 
-/// Writes the frame that tells of sources which end before the positions asked for.
+/// Writes the `ahead` frame, which lists the sources that end before their requested position.
 pub fn write_ahead<S: Sink + ?Sized>(
     sink: &mut S,
     subscription_id: Uuid,
@@ -128,7 +128,7 @@ pub fn write_ahead<S: Sink + ?Sized>(
     write_positions(sink, ends);
 }
 
-/// Writes the last frame of a subscription that ends without being asked to.
+/// Writes the final frame of a subscription that failed or that the server closed.
 pub fn write_end<S: Sink + ?Sized>(
     sink: &mut S,
     end: FrameEnd,
@@ -144,11 +144,11 @@ pub fn write_end<S: Sink + ?Sized>(
 }
 
 impl Frame {
-    /// Reads a frame.
+    /// Decodes a frame.
     ///
     /// # Errors
     ///
-    /// If it is none.
+    /// Fails if `value` is not a valid subscription frame.
     pub fn read(value: &Value) -> Result<Self, ReplyError> {
         let fault = || value.unexpected("a frame of a subscription");
         let (kind, rest) = value.items()?.split_first().ok_or_else(fault)?;
@@ -187,7 +187,7 @@ impl Frame {
 }
 
 impl PushKind {
-    /// First word of the frames with events.
+    /// Returns the type name that event frames start with.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Suited | Self::Message => "message",
@@ -197,7 +197,7 @@ impl PushKind {
 }
 
 impl FrameEnd {
-    /// First word of the frame.
+    /// Returns the type name that the final frame starts with.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Error => "error",
@@ -219,7 +219,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(32))]
         #[test]
-        fn event_frames_are_read_as_they_were_written(event in any_event(), cursor in 0..u64::MAX >> 1) {
+        fn event_frames_round_trip(event in any_event(), cursor in 0..u64::MAX >> 1) {
             for kind in [PushKind::Message, PushKind::Event] {
                 let value = Value::collect(|sink| {
                     write_event_frame(sink, kind, ID, cursor, &event.fields());
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_and_last_frames_are_read_as_they_were_written() {
+    fn subscribe_error_and_end_frames_round_trip() {
         let value = Value::collect(|sink| write_subscribed(sink, ID, 1));
         assert_eq!(Frame::read(&value), Ok(Frame::Subscribed { subscription_id: ID, count: 1 }));
         for end in [FrameEnd::Error, FrameEnd::End] {
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn positions_beyond_the_end_are_told_and_read() {
+    fn ahead_frames_round_trip() {
         let ends: Vec<(Bytes, u64)> = vec![("user-1".into(), 0), ("7".into(), 3_951)];
         let value = Value::collect(|sink| write_ahead(sink, ID, 12, ends.clone().into_iter()));
         let frame = Frame::Ahead { subscription_id: ID, next_cursor: 12, ends };
@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn other_replies_are_no_frames() {
+    fn malformed_and_unknown_frames_are_rejected() {
         let word = |word: &str| Value::Simple(word.into());
         for value in [
             Value::Null,

@@ -11,17 +11,18 @@ use crate::value::{Sink, Value};
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Erased {
-    /// The events that are erased now, including those that an earlier command erased.
+    /// The number of events that are now erased, including those that an earlier command erased.
     pub erased: u64,
-    /// The other events. Reads show them as erased, but their 1 to 3 bytes of content stay on disk.
+    /// The number of events that were too small to overwrite. Reads show them as erased, but their 1 to 3 bytes of
+    /// content stay on disk.
     pub skipped: u64,
-    /// The nodes whose files may still hold the content. Repeat the command until this is 0.
+    /// The number of nodes whose files may still hold the content. Repeat the command until this is 0.
     pub pending: u64,
-    /// The events of the stream that are corrupt, and therefore not erased. `pending` is then at least 1.
+    /// The number of corrupt events in the stream, which were not erased. If there are any, `pending` is at least 1.
     pub unreadable: u64,
-    /// The streams that have the same id but other partition keys. This command has not erased them.
+    /// The number of streams with the same id but other partition keys. This command did not erase them.
     pub other_streams: u64,
-    /// The partitions that could not be checked for such streams.
+    /// The number of partitions that could not be checked for streams with the same id.
     pub unchecked_partitions: u64,
 }
 
@@ -51,21 +52,22 @@ impl Erased {
         }
     }
 
-    /// Reads the keys of the other streams from the reply. It has them if the user may read those streams.
+    /// Reads the partition keys of other streams with the same id. The reply has them only if the user may read those
+    /// streams.
     ///
     /// # Errors
     ///
-    /// If it is another reply, or a refusal.
+    /// Fails if `value` is an error or a different kind of reply.
     pub fn read_other_keys(value: &Value) -> Result<Vec<Uuid>, ReplyError> {
         let keys = Fields::of(value)?.find("other_keys").map(Value::items).transpose()?;
         keys.unwrap_or_default().iter().map(Value::uuid).collect()
     }
 
-    /// Reads the reply.
+    /// Decodes the reply.
     ///
     /// # Errors
     ///
-    /// If it is another one, or a refusal.
+    /// Fails if `value` is an error or a different kind of reply.
     pub fn read(value: &Value) -> Result<Self, ReplyError> {
         let fields = Fields::of(value)?;
         let optional = |name: &str| fields.find(name).map_or(Ok(0), Value::number::<u64>);
@@ -84,9 +86,9 @@ impl Erased {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RetentionEstimate {
-    /// The visible events that exceed the rule now, whether or not a consumer group holds them back.
+    /// The number of visible events that exceed the rule now, whether or not a consumer group holds them back.
     pub events: u64,
-    /// The size of their content.
+    /// The total content size of the events that exceed the rule.
     pub bytes: u64,
 }
 
@@ -98,11 +100,11 @@ impl RetentionEstimate {
         write_number(sink, "bytes", self.bytes);
     }
 
-    /// Reads the reply.
+    /// Decodes the reply.
     ///
     /// # Errors
     ///
-    /// If it is another one, or a refusal.
+    /// Fails if `value` is an error or a different kind of reply.
     pub fn read(value: &Value) -> Result<Self, ReplyError> {
         let fields = Fields::of(value)?;
         Ok(Self { events: fields.get("events")?.number()?, bytes: fields.get("bytes")?.number()? })
@@ -113,9 +115,9 @@ impl RetentionEstimate {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ListedRule {
-    /// The rule.
+    /// The rule's prefix and limits.
     pub rule: RetentionRule,
-    /// The consumer groups that kept it from trimming an event when it was last applied.
+    /// The consumer groups that prevented a trim when the rule was last applied.
     pub held_by: Vec<String>,
 }
 
@@ -143,11 +145,11 @@ impl ListedRule {
         self.held_by.iter().for_each(|group| sink.bulk(group.as_bytes()));
     }
 
-    /// Reads the whole reply.
+    /// Decodes all rules in the reply.
     ///
     /// # Errors
     ///
-    /// If it is another one, or a refusal.
+    /// Fails if `value` is an error or a different kind of reply.
     pub fn read_all(value: &Value) -> Result<Vec<Self>, ReplyError> {
         let read = |value: &Value| {
             let fields = Fields::of(value)?;

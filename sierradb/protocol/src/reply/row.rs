@@ -19,27 +19,27 @@ use crate::value::Value;
 pub struct EventRow {
     /// The id of the event.
     pub event_id: Option<Uuid>,
-    /// The partition key of its stream.
+    /// The partition key of the event's stream.
     pub partition_key: Option<Uuid>,
-    /// The number of its partition.
+    /// The id of the event's partition.
     pub partition_id: Option<PartitionId>,
     /// The id that all events of one append share.
     pub transaction_id: Option<Uuid>,
-    /// Its position in the partition, from 0.
+    /// The event's zero-based position in its partition.
     pub partition_sequence: Option<u64>,
-    /// Its position in the stream, from 0.
+    /// The event's zero-based position in its stream.
     pub stream_version: Option<u64>,
-    /// Its time in milliseconds since 1970.
+    /// The event's timestamp, in milliseconds since the Unix epoch.
     pub timestamp_ms: Option<u64>,
-    /// The id of its stream.
+    /// The id of the event's stream.
     pub stream_id: Option<Bytes>,
-    /// Its name.
+    /// The name (type) of the event.
     pub event_name: Option<Bytes>,
-    /// Its metadata.
+    /// The event's metadata.
     pub metadata: Option<Bytes>,
-    /// Its payload. If this field was selected, `None` means that the event is erased.
+    /// The event's payload. If this field was selected, `None` means that the event is erased.
     pub payload: Option<Bytes>,
-    /// Its tags, sorted and without duplicates.
+    /// The event's tags, sorted and without duplicates.
     pub tags: Option<Vec<Bytes>>,
 }
 
@@ -49,7 +49,7 @@ pub struct EventRow {
 pub struct RowBatch {
     /// Whether the range has more events after these.
     pub has_more: bool,
-    /// The number of trimmed events that the read has passed.
+    /// The number of trimmed events that the read skipped.
     pub trimmed: u64,
     /// One row for each event, in the order of the scan.
     pub rows: Vec<EventRow>,

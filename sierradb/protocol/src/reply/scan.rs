@@ -8,19 +8,19 @@ use crate::value::{Sink, Value};
 /// Reply of ESCAN and EPSCAN.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EventBatch {
-    /// True if and only if the range asked for holds an event behind the last of these.
+    /// True if and only if the requested range has more events after this page.
     pub has_more: bool,
-    /// In ascending order.
+    /// The events, in scan order.
     pub events: Vec<Event>,
 }
 
-/// Writes what a scan of so many events begins with; the [events](EventFields::write_to) follow. `has_more` must be
+/// Writes the start of a scan reply. The caller must then write the [events](EventFields::write_to). `has_more` must be
 /// exact.
 pub fn write_scan_head<S: Sink + ?Sized>(sink: &mut S, has_more: bool, events: usize) {
     write_trimmed_scan_head(sink, has_more, events, 0);
 }
 
-/// Writes the reply to a scan that begins behind the event that comes next, which will be version or sequence `end`.
+/// Writes the reply to a scan that starts beyond `end`, the version or sequence that the next event will have.
 pub fn write_scan_ahead<S: Sink + ?Sized>(sink: &mut S, end: u64) {
     sink.map(3);
     sink.word("has_more");
@@ -31,7 +31,7 @@ pub fn write_scan_ahead<S: Sink + ?Sized>(sink: &mut S, end: u64) {
     sink.integer(end);
 }
 
-/// Writes what EGET found.
+/// Writes the reply to `EGET`: the event, or null.
 pub fn write_event<S: Sink + ?Sized>(sink: &mut S, found: Option<&EventFields<'_>>) {
     match found {
         Some(event) => event.write_to(sink),
@@ -39,11 +39,11 @@ pub fn write_event<S: Sink + ?Sized>(sink: &mut S, found: Option<&EventFields<'_
     }
 }
 
-/// Reads what EGET found.
+/// Decodes the reply to `EGET`.
 ///
 /// # Errors
 ///
-/// If it is another reply, or a refusal.
+/// Fails if `value` is an error or a different kind of reply.
 pub fn read_event(value: &Value) -> Result<Option<Event>, ReplyError> {
     match value {
         Value::Null => Ok(None),
@@ -59,11 +59,11 @@ pub fn write_position<S: Sink + ?Sized>(sink: &mut S, last: Option<u64>) {
     }
 }
 
-/// Reads the last version of a stream or the last sequence of a partition.
+/// Decodes the last version of a stream or the last sequence of a partition.
 ///
 /// # Errors
 ///
-/// If it is another reply, or a refusal.
+/// Fails if `value` is an error or a different kind of reply.
 pub fn read_position(value: &Value) -> Result<Option<u64>, ReplyError> {
     match value {
         Value::Null => Ok(None),
@@ -72,11 +72,11 @@ pub fn read_position(value: &Value) -> Result<Option<u64>, ReplyError> {
 }
 
 impl EventBatch {
-    /// Reads a scan.
+    /// Decodes the reply to a scan.
     ///
     /// # Errors
     ///
-    /// If it is another reply, or a refusal.
+    /// Fails if `value` is an error or a different kind of reply.
     pub fn read(value: &Value) -> Result<Self, ReplyError> {
         let fields = Fields::of(value)?;
         let events = fields.get("events")?.items()?.iter().map(Event::read);
@@ -98,7 +98,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(32))]
         #[test]
-        fn scans_are_read_as_they_were_written(
+        fn scan_and_eget_replies_round_trip(
             events in prop::collection::vec(any_event(), 0..4),
             has_more: bool,
         ) {
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn a_scan_from_beyond_the_end_is_an_empty_one_for_who_knows_no_better() {
+    fn a_scan_past_the_end_is_an_empty_batch_with_an_ahead_entry() {
         let value = Value::collect(|sink| write_scan_ahead(sink, 7));
         let empty = EventBatch { has_more: false, events: vec![] };
         assert_eq!(EventBatch::read(&value), Ok(empty.clone()));
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn positions_are_read_as_they_were_written() {
+    fn position_replies_round_trip() {
         for last in [None, Some(0), Some(u64::MAX >> 1)] {
             let value = Value::collect(|sink| write_position(sink, last));
             assert_eq!(read_position(&value), Ok(last));

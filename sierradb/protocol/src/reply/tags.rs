@@ -15,7 +15,7 @@ use crate::reply::gaps::{is_erased, trimmed_of};
 use crate::reply::pull::{read_cursor, read_positions};
 use crate::value::Value;
 
-/// The most bytes that RESP needs for the key `tags` and the head of its array.
+/// The maximum RESP size of the key `tags` and its array header.
 pub(super) const TAGS_OVERHEAD: usize = 12;
 
 /// An event and its tags.
@@ -24,7 +24,7 @@ pub(super) const TAGS_OVERHEAD: usize = 12;
 pub struct TaggedEvent {
     /// The event.
     pub event: Event,
-    /// Its tags in UTF-8, sorted and without duplicates.
+    /// The event's tags in UTF-8, sorted and without duplicates.
     pub tags: Vec<Bytes>,
     /// Whether `EERASE` has removed its payload, metadata and tags.
     pub is_erased: bool,
@@ -40,7 +40,7 @@ pub struct FoundEvents {
     pub next: Vec<(Bytes, u64)>,
     /// Whether the server stopped before it had examined all events. Only a read with a filter or a key reports this.
     pub has_more: bool,
-    /// The number of trimmed events that the read has passed.
+    /// The number of trimmed events that the read skipped.
     pub trimmed: u64,
 }
 
@@ -52,7 +52,7 @@ pub struct FoundPage {
     pub cursor: Cursor,
     /// Whether the server stopped before it had examined all events.
     pub has_more: bool,
-    /// The number of trimmed events that the read has passed.
+    /// The number of trimmed events that the read skipped.
     pub trimmed: u64,
     /// The events. Those of one partition are in order.
     pub events: Vec<TaggedEvent>,
@@ -64,7 +64,7 @@ pub struct FoundPage {
 pub struct TaggedBatch {
     /// Whether the range has more events after these.
     pub has_more: bool,
-    /// The number of trimmed events that the read has passed.
+    /// The number of trimmed events that the read skipped.
     pub trimmed: u64,
     /// The events, in the order of the scan.
     pub events: Vec<TaggedEvent>,

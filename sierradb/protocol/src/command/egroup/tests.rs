@@ -6,7 +6,7 @@ fn parse(line: &str) -> Result<AnyCommand, String> {
 }
 
 #[test]
-fn each_subcommand_is_encoded_as_it_is_parsed() {
+fn every_egroup_subcommand_round_trips() {
     for line in [
         "EGROUP HELP",
         "EGROUP LIST",

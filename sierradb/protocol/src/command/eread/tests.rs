@@ -14,7 +14,7 @@ fn eread(line: &str) -> ERead {
 }
 
 #[test]
-fn streams_are_read_from_their_beginning_unless_told_otherwise() {
+fn streams_are_read_from_version_0_by_default() {
     let read = eread("EREAD STREAMS a b COUNT 5 BYTES 100 BLOCK 0");
     let ReadSources::Streams(streams) = &read.sources else { panic!("{read:?}") };
     assert_eq!((streams.sources.len(), streams.from.otherwise()), (2, Some(0)));
@@ -30,7 +30,7 @@ fn streams_are_read_from_their_beginning_unless_told_otherwise() {
 }
 
 #[test]
-fn partitions_are_selected_as_subscriptions_do() {
+fn eread_selects_partitions_like_epsub() {
     let read = eread("eread partitions 0-3,7 from map 1=5 default 2 count 9");
     let ReadSources::Partitions(partitions) = read.sources else { panic!("partitions") };
     let starts = partitions.starts(32).unwrap();
@@ -40,7 +40,7 @@ fn partitions_are_selected_as_subscriptions_do() {
 }
 
 #[test]
-fn faults_are_named() {
+fn errors_name_the_invalid_argument() {
     let rows = [
         (
             "EREAD a b",
@@ -87,7 +87,7 @@ fn faults_are_named() {
 }
 
 #[test]
-fn ordered_may_stand_before_or_after_count_and_only_it_leaves_the_base_set() {
+fn ordered_parses_in_any_position_but_not_as_a_base_command() {
     let all = EAll { cursor: Cursor::default(), count: Some(5) };
     let ordered = AnyCommand::EAllOrdered(EAllOrdered::new(all.clone()));
     assert_eq!(parsed_any("EALL 0 ORDERED COUNT 5"), ordered);
@@ -100,7 +100,7 @@ fn ordered_may_stand_before_or_after_count_and_only_it_leaves_the_base_set() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
     #[test]
-    fn pulls_are_read_as_they_were_written(
+    fn eall_estreams_and_eread_round_trip(
         turn: u16,
         next in prop::collection::vec(any::<u64>(), 0..4),
         count in prop::option::of(any::<u64>()),

@@ -15,7 +15,7 @@ fn escan(line: &str) -> EScan {
 }
 
 #[test]
-fn the_examples_of_the_contract_are_understood() {
+fn documented_read_examples_parse() {
     let command = escan("ESCAN user-123 - +");
     assert_eq!((command.range, command.count()), (Range::ALL, 100));
     assert_eq!(escan("ESCAN orders - + COUNT 100").count, Some(100));
@@ -49,7 +49,7 @@ fn the_examples_of_the_contract_are_understood() {
 }
 
 #[test]
-fn ends_are_refused_by_name() {
+fn errors_name_the_invalid_bound_or_option() {
     let rows = [
         (
             "ESCAN s + +",
@@ -106,7 +106,7 @@ fn ends_are_refused_by_name() {
 }
 
 #[test]
-fn signs_and_zeros_are_taken_as_numbers() {
+fn range_bounds_accept_a_plus_sign_and_leading_zeros() {
     let range = escan("ESCAN s +0 007").range;
     assert_eq!((range.start, range.end), (RangeStart::At(0), RangeEnd::At(7)));
 }
@@ -128,7 +128,7 @@ fn arity_is_checked_first() {
 }
 
 #[test]
-fn what_is_left_out_of_a_range_is_everything() {
+fn omitted_range_bounds_default_to_the_first_and_last_event() {
     for (line, whole) in [
         ("ESCAN s", "ESCAN s - +"),
         ("ESCAN s 5", "ESCAN s 5 +"),
@@ -144,7 +144,7 @@ fn what_is_left_out_of_a_range_is_everything() {
 }
 
 #[test]
-fn fields_may_stand_before_between_or_after_the_other_options() {
+fn the_fields_option_is_accepted_in_any_position() {
     let fields = FieldList::new(EventField::Payload).with(EventField::PartitionKey);
     let scan = escan(&format!("ESCAN s - + PARTITION_KEY {KEY} COUNT 5 REV"));
     let expected = AnyCommand::EScanFields(EScanFields::new(scan, fields));
@@ -216,7 +216,7 @@ pub(crate) fn any_selector() -> impl Strategy<Value = PartitionSelector> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(96))]
     #[test]
-    fn reads_are_read_as_they_were_written(
+    fn read_commands_round_trip(
         stream_id in any_stream_id(),
         partition in any_selector(),
         range in any_range(),

@@ -33,7 +33,7 @@ fn partition_starts(command: &EPSub) -> Vec<(u16, Option<u64>)> {
 }
 
 #[test]
-fn the_stream_examples_of_the_contract_are_understood() {
+fn documented_esub_examples_parse() {
     for line in ["ESUB user-123 FROM LATEST", "ESUB orders FROM LATEST", "ESUB user-123"] {
         let command = esub(line);
         assert_eq!((&command.from, command.window), (&FollowFrom::Latest, None), "{line}");
@@ -49,7 +49,7 @@ fn the_stream_examples_of_the_contract_are_understood() {
 }
 
 #[test]
-fn the_partition_examples_of_the_contract_are_understood() {
+fn documented_epsub_examples_parse() {
     assert_eq!(epsub("EPSUB *").partitions, PartitionSet::All);
     assert_eq!(epsub("EPSUB * WINDOW 100").window, NonZeroU32::new(100));
     assert_eq!(epsub("EPSUB * FROM 1000 WINDOW 100").from, FollowFrom::At(1000));
@@ -115,14 +115,14 @@ fn map_entries_split_at_the_last_equals_sign() {
 }
 
 #[test]
-fn a_map_entry_beyond_the_partitions_is_refused() {
+fn a_map_entry_for_a_nonexistent_partition_is_rejected() {
     let refused = epsub("EPSUB 1 FROM MAP 42=0").starts(32).unwrap_err();
     let text = "partition 42 does not exist: this database has partitions 0 to 31";
     assert_eq!(refused.to_string(), text);
 }
 
 #[test]
-fn refusals_are_those_of_the_contract() {
+fn invalid_subscriptions_return_the_documented_errors() {
     let rows = [
         ("ESUB s FROM", "missing value for FROM"),
         ("ESUB s FROM 1 FROM 2", "from already specified"),
@@ -247,7 +247,7 @@ fn any_epsub() -> impl Strategy<Value = EPSub> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(96))]
     #[test]
-    fn subscriptions_are_read_as_they_were_written(
+    fn subscription_commands_round_trip(
         esub in any_esub(),
         epsub in any_epsub(),
         subscription_id in any_uuid(),

@@ -23,7 +23,7 @@ fn emappend(line: &str) -> EMAppend {
 }
 
 #[test]
-fn the_examples_of_the_contract_are_understood() {
+fn documented_append_examples_parse() {
     let json = r#"{"email":"alice@example.com","name":"Alice"}"#;
     let command = eappend(&format!("EAPPEND user-123 UserRegistered PAYLOAD '{json}'"));
     assert_eq!(command.event.stream_id.as_str(), "user-123");
@@ -64,7 +64,7 @@ fn options_come_in_any_order_and_case() {
 }
 
 #[test]
-fn an_option_takes_the_next_word_whatever_it_is() {
+fn an_option_value_may_be_a_keyword() {
     let command = eappend("EAPPEND s E PAYLOAD METADATA METADATA PAYLOAD");
     assert_eq!(command.event.payload, "METADATA");
     assert_eq!(command.event.metadata, "PAYLOAD");
@@ -84,7 +84,7 @@ fn payloads_are_slices_of_the_request() {
 }
 
 #[test]
-fn data_without_its_option_is_taken_for_the_payload() {
+fn the_error_for_bare_data_suggests_the_payload_option() {
     for word in ["alice@example.com", "{\"a\":1}", "42", "x=1"] {
         let refused = refused(&format!("EAPPEND user-1 UserRegistered {word}"));
         assert!(
@@ -95,7 +95,7 @@ fn data_without_its_option_is_taken_for_the_payload() {
 }
 
 #[test]
-fn unknown_options_are_named_with_what_was_expected() {
+fn an_unknown_option_error_lists_the_valid_options() {
     let list = "expected EVENT_ID, PARTITION_KEY, EXPECTED_VERSION, TIMESTAMP, PAYLOAD or METADATA";
     assert_eq!(
         refused("EAPPEND s E PAYLAOD x"),
@@ -142,18 +142,18 @@ fn options_without_value_or_given_twice_are_refused() {
 }
 
 #[test]
-fn a_forgotten_event_name_is_noticed() {
+fn a_missing_event_name_is_reported() {
     let text = "INVALIDARG missing event name for stream 's': one stream id comes first, then one event name";
     assert_eq!(refused("EAPPEND s PAYLOAD x"), text);
     assert_eq!(refused("EAPPEND s PARTITION_KEY"), text);
     assert_eq!(refused(&format!("EMAPPEND {KEY} s PAYLOAD x")), text);
     assert_eq!(refused(&format!("EMAPPEND {KEY} r E s")), text);
-    // A lower-case word is a name like any other.
+    // A lower-case keyword is a valid event name.
     assert_eq!(eappend("EAPPEND s payload").event.event_name.as_str(), "payload");
 }
 
 #[test]
-fn keywords_are_no_stream_ids_between_events() {
+fn emappend_rejects_keywords_as_stream_ids() {
     for word in ["PAYLOAD", "payload", "EVENT_ID", "Timestamp", "METADATA", "EXPECTED_VERSION"] {
         let line = format!("EMAPPEND {KEY} {word} E");
         let text = format!(
@@ -168,7 +168,7 @@ fn keywords_are_no_stream_ids_between_events() {
 }
 
 #[test]
-fn bad_values_are_named_with_the_rule() {
+fn errors_quote_the_invalid_value_and_the_expected_format() {
     let rows = [
         (
             "EVENT_ID bad",
@@ -210,7 +210,7 @@ fn bad_values_are_named_with_the_rule() {
 }
 
 #[test]
-fn names_out_of_their_limits_are_refused_wherever_they_stand() {
+fn invalid_stream_ids_and_event_names_are_rejected() {
     let long = "x".repeat(256);
     let quoted = "x".repeat(128);
     let stream = format!(
@@ -232,7 +232,7 @@ fn names_out_of_their_limits_are_refused_wherever_they_stand() {
 }
 
 #[test]
-fn too_few_words_are_a_matter_of_arity() {
+fn too_few_arguments_return_an_arity_error() {
     assert_eq!(
         refused("EAPPEND s"),
         "ERR wrong number of arguments for 'eappend' command: EAPPEND <stream_id> <event_name> \
@@ -265,7 +265,7 @@ pub(crate) fn any_event() -> impl Strategy<Value = AppendEvent> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(96))]
     #[test]
-    fn eappend_is_read_as_it_was_written(
+    fn eappend_round_trips(
         event in any_event(),
         partition_key in prop::option::of(any_uuid()),
     ) {
@@ -273,7 +273,7 @@ proptest! {
     }
 
     #[test]
-    fn emappend_is_read_as_it_was_written(
+    fn emappend_round_trips(
         events in prop::collection::vec(any_event(), 1..5),
         partition_key in any_uuid(),
     ) {

@@ -11,7 +11,7 @@ use crate::limits::CLIENT_NAME_MAX_BYTES;
 use bytes::Bytes;
 
 #[test]
-fn hello_is_understood_as_clients_send_it() {
+fn hello_parses_with_and_without_options() {
     let hello = |line: &str| match parsed(line) {
         Command::Hello(hello) => hello,
         other => panic!("{other:?}"),
@@ -27,7 +27,7 @@ fn hello_is_understood_as_clients_send_it() {
 }
 
 #[test]
-fn simple_commands_are_understood() {
+fn simple_redis_commands_parse() {
     let word = |word: &'static str| Bytes::from_static(word.as_bytes());
     let rows = [
         ("PING", Command::Ping(None)),
@@ -61,7 +61,7 @@ fn simple_commands_are_understood() {
 }
 
 #[test]
-fn queries_about_commands_are_understood() {
+fn the_subcommands_of_command_parse() {
     let word = |word: &'static str| Bytes::from_static(word.as_bytes());
     let rows = [
         ("COMMAND", CommandQuery::All),
@@ -78,7 +78,7 @@ fn queries_about_commands_are_understood() {
 }
 
 #[test]
-fn client_subcommands_are_understood() {
+fn client_subcommands_parse_and_round_trip() {
     let word = |word: &'static str| Bytes::from_static(word.as_bytes());
     let library =
         ClientCommand::SetInfo { attribute: LibraryAttribute::Name, value: word("redis-py") };
@@ -117,7 +117,7 @@ fn client_subcommands_are_understood() {
 }
 
 #[test]
-fn refusals_are_those_of_redis() {
+fn error_messages_match_redis() {
     let rows = [
         ("HELLO 4", "NOPROTO unsupported protocol version"),
         ("HELLO 1", "NOPROTO unsupported protocol version"),
@@ -183,7 +183,7 @@ fn refusals_are_those_of_redis() {
 }
 
 #[test]
-fn names_of_clients_have_a_limit() {
+fn overlong_client_names_are_rejected() {
     let longest = "n".repeat(CLIENT_NAME_MAX_BYTES);
     for start in ["HELLO 3 SETNAME", "CLIENT SETNAME", "CLIENT SETINFO LIB-VER"] {
         parsed(&format!("{start} {longest}"));
@@ -193,7 +193,7 @@ fn names_of_clients_have_a_limit() {
 }
 
 #[test]
-fn arities_are_those_of_the_contract() {
+fn commands_have_their_documented_arity() {
     let listed = [
         ("EAPPEND", -3),
         ("EMAPPEND", -4),
@@ -228,7 +228,7 @@ fn arities_are_those_of_the_contract() {
 }
 
 #[test]
-fn only_the_login_commands_run_before_it() {
+fn only_listed_commands_run_before_login_or_in_subscriber_mode() {
     let names = |which: fn(&crate::command::Spec) -> bool| -> Vec<&str> {
         let specs = crate::command::table::COMMANDS.iter();
         specs.filter(|spec| which(spec)).map(|spec| spec.name).collect()
@@ -245,7 +245,7 @@ fn only_the_login_commands_run_before_it() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
     #[test]
-    fn connection_commands_are_read_as_they_were_written(
+    fn connection_commands_round_trip(
         user in any_bytes(),
         password in any_bytes(),
         name in "[!-~]{0,8}",

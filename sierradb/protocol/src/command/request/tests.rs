@@ -24,7 +24,7 @@ fn unknown_commands_are_quoted_as_redis_does() {
 }
 
 #[test]
-fn many_arguments_fill_128_bytes_and_no_more() {
+fn the_unknown_command_error_truncates_arguments_at_128_bytes() {
     let line = format!("foo {}", "abcd ".repeat(1000));
     let listed = "'abcd' ".repeat(18);
     assert_eq!(
@@ -36,7 +36,7 @@ fn many_arguments_fill_128_bytes_and_no_more() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(256))]
     #[test]
-    fn no_words_make_the_parser_panic(
+    fn the_parser_never_panics_on_arbitrary_arguments(
         name in 0..crate::command::table::COMMANDS.len(),
         noise in prop::collection::vec(any_word(), 0..10),
     ) {
@@ -50,7 +50,7 @@ proptest! {
     }
 }
 
-/// Words that mean something somewhere, and bytes that mean nothing.
+/// Generates an argument: usually a keyword or a plausible value, and otherwise random bytes.
 fn any_word() -> impl Strategy<Value = Bytes> {
     let known = [
         "EVENT_ID",
@@ -96,7 +96,7 @@ fn any_word() -> impl Strategy<Value = Bytes> {
 }
 
 #[test]
-fn added_requests_round_trip_and_are_no_base_commands() {
+fn newer_requests_round_trip_only_as_any_command() {
     use crate::command::Entry;
     use crate::command::test_support::{KEY, parsed_any, words};
 

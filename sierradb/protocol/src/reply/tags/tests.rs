@@ -40,7 +40,7 @@ proptest! {
     }
 
     #[test]
-    fn an_event_may_have_the_most_tags(event in any_event()) {
+    fn an_event_with_the_maximum_number_of_tags_round_trips(event in any_event()) {
         let event = TaggedEvent::new(event, (0..TAGS_MAX).map(|it| it.to_string().into()).collect());
         let map = Value::collect(|sink| event.fields().write_tagged(tags(&event), sink));
         prop_assert_eq!(TaggedEvent::read(&map), Ok(event));
