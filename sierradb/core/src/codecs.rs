@@ -1,7 +1,6 @@
 //! Entry points to the codecs for fuzzers and benchmarks. They are not part of the stable API.
 //!
-//! Random bytes never pass a checksum. Where a format has them, a door makes them anew, so that what lies behind is
-//! tried too.
+//! Random bytes never pass a checksum, so the entry points recompute checksums to let the input reach the parsers.
 
 mod checkpoint;
 mod compacted;
@@ -41,14 +40,14 @@ pub struct FrameRow {
 }
 
 impl FrameRow {
-    /// No frames yet; there is room for `segment_size_bytes` less the segment header.
+    /// Creates an empty row with room for `segment_size_bytes`, minus the segment header.
     pub fn new(segment_size_bytes: u64) -> Self {
         let segment = ActiveSegment::new(SegmentHeader::first(1, segment_size_bytes, 32));
         Self { segment, bytes: Vec::new() }
     }
 
-    /// Encodes an event with this payload, as the planner and the writer do, and appends its frame; starts anew
-    /// when the segment is full.
+    /// Encodes an event with this payload, as the planner and the writer do, and appends its frame. If the segment is
+    /// full, the row is cleared first.
     pub fn push(&mut self, payload: &[u8]) {
         let entry = entry_of(self.segment.end().next_index, payload);
         if !self.segment.fits(entry.frame_len()) {
@@ -83,7 +82,7 @@ fn entry_of(sequence: u64, payload: &[u8]) -> LogEntry {
     LogEntry::transaction(1, 1, sequence, sequence - 1, body)
 }
 
-/// Entry `index`, from 1, of a log of one event each, as it travels between nodes.
+/// Builds the single-event log entry `index` (starting at 1) in the form that is sent between nodes.
 pub fn replica_entry(index: u64, payload: &[u8]) -> ReplicaEntry {
     let place = FramePlace { index, term: 1, prev_crc: 0, offset: 4096 };
     let mut frame = Vec::new();
@@ -100,7 +99,7 @@ fn frames(mut bytes: Bytes) -> impl Iterator<Item = Frame> {
     })
 }
 
-/// Decodes frames and their events, each part a slice; returns how many events and how many bytes of payload.
+/// Decodes frames and their events without copying. Returns the number of events and of payload bytes.
 pub fn scan_events(bytes: Bytes) -> (u64, u64) {
     let (mut count, mut payload_bytes) = (0, 0);
     for frame in frames(bytes) {
@@ -136,7 +135,7 @@ pub fn decode_anything(bytes: &[u8]) -> (u64, u64) {
     decoded += u64::from(SegmentHeader::decode(bytes).is_ok());
     decoded += u64::from(frame::decode(shared.clone(), 0).is_ok());
     decoded += u64::from(extension::decode(&shared).is_ok());
-    // The same bytes as a frame's body, with checksums that hold, so that the events are looked at.
+    // Also wrap the bytes in a frame with valid checksums, so that they reach the event decoder.
     if let Some((count, body)) = shared.split_first_chunk::<2>() {
         let event_count = u16::from_le_bytes(*count).max(1);
         let entry = LogEntry::transaction(1, event_count, 0, 0, Bytes::copy_from_slice(body));

@@ -43,7 +43,7 @@ use crate::base::limits::MAX_IN_FLIGHT_BYTES;
 use crate::base::sorted::least_shared;
 use crate::base::transaction::Transaction;
 
-/// An append on its way in.
+/// An append that has been submitted but not yet planned.
 #[derive(Debug)]
 pub(crate) struct Job {
     pub(crate) transaction: Transaction,
@@ -51,7 +51,7 @@ pub(crate) struct Job {
     pub(crate) begun: Mono,
 }
 
-/// An answer that waits for an entry.
+/// A reply that is held until an entry commits.
 #[derive(Debug)]
 struct Held {
     waiter: Waiter,
@@ -59,16 +59,16 @@ struct Held {
     begun: Mono,
 }
 
-/// Bounds of an admission.
+/// The limits that an admission enforces.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct AdmissionLimits {
-    /// Entries in flight.
+    /// The maximum number of entries in flight.
     pub(crate) in_flight: usize,
-    /// The longest wait for a place, and for the sync.
+    /// The longest time an append may wait to be admitted and synced.
     pub(crate) timeout: Duration,
 }
 
-/// The state behind the lock.
+/// A bucket's planner, in-flight entries and waiting appends, which share one lock.
 #[derive(Debug)]
 pub(crate) struct Admission {
     bucket_id: u16,
@@ -76,17 +76,17 @@ pub(crate) struct Admission {
     planner: Planner,
     health: Health,
     pub(crate) space: Space,
-    /// In index order.
+    /// The planned entries that are not yet committed, in index order.
     in_flight: VecDeque<Planned>,
     in_flight_bytes: u64,
-    /// The frames of the last of them: those that the writer has not taken yet.
+    /// The frames of the in-flight entries that the writer has not taken yet.
     outbox: Outbox,
-    /// With so many of them the writer is woken.
+    /// The number of frames in the outbox at which the writer is woken.
     enough: usize,
-    /// Shared with those who wait for what is in flight.
+    /// The commit progress, shared with the callers that wait for in-flight entries.
     commits: Arc<Commits>,
     leading: Leading,
-    /// Index of the last entry whose write was begun, by this process.
+    /// The index of the last entry that this process has started to write.
     begun_index: u64,
     waiting: VecDeque<Waiting>,
     held: BTreeMap<u64, Vec<Held>>,
@@ -124,27 +124,27 @@ impl Bugs {
     }
 }
 
-/// Whether appends are planned here.
+/// Whether this node plans the bucket's appends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Leading {
-    /// Always: there is no cluster.
+    /// There is no cluster, so this node always plans them.
     Alone,
-    /// In this term.
+    /// This node leads the bucket in the given term.
     In(u64),
-    /// By another node.
+    /// This node does not lead the bucket.
     Elsewhere,
 }
 
-/// An entry is being put into the index on another thread, and is still in the overlay: whoever asks for it waits until
-/// [`Admission::release`].
+/// Signals that an entry is still in the overlay while another thread adds it to the index. An append that refers to
+/// the entry must wait until [`Admission::release`].
 struct Applied;
 
-/// Who has something to do now.
+/// The background tasks that the caller must wake.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Wakes {
-    /// The writer has something to do.
+    /// The writer has frames to write.
     pub(crate) writer: bool,
-    /// Something must be read.
+    /// A waiting append needs a disk read.
     pub(crate) reader: bool,
 }
 
@@ -179,38 +179,38 @@ impl Admission {
         &self.health
     }
 
-    /// Entries planned and not yet in the index.
+    /// Returns the number of entries that are planned but not yet indexed.
     pub(crate) fn in_flight_count(&self) -> usize {
         self.in_flight.len()
     }
 
-    /// The last entry that is planned and not yet in the index.
+    /// Returns the log index of the last entry that is planned but not yet indexed.
     pub(crate) fn last_in_flight(&self) -> Option<u64> {
         self.in_flight.back().map(|planned| planned.index)
     }
 
-    /// Entries that wait for the writer.
+    /// Returns the number of entries that the writer has not taken yet.
     pub(crate) fn untaken_count(&self) -> usize {
         self.outbox.len()
     }
 
-    /// Whether `count` entries, at least one, wait for the writer. If not, it is woken once they do.
+    /// Whether at least `count` entries (minimum 1) wait for the writer. If not, the writer is woken once they do.
     pub(crate) fn has_untaken(&mut self, count: usize) -> bool {
         self.enough = count.max(1);
         self.outbox.len() >= self.enough
     }
 
-    /// Appends not yet answered that only wait.
+    /// Returns the number of appends that are waiting to be planned.
     pub(crate) fn waiting_count(&self) -> usize {
         self.waiting.len()
     }
 
-    /// Whether nothing is in work.
+    /// Whether no append is in flight, waiting or held.
     pub(crate) fn is_idle(&self) -> bool {
         self.in_flight.is_empty() && self.waiting.is_empty() && self.held.is_empty()
     }
 
-    /// Takes a job in.
+    /// Plans, queues or rejects an append. Returns its pending result and the tasks to wake.
     pub(crate) fn submit(
         &mut self,
         job: Job,
@@ -259,7 +259,7 @@ impl Admission {
         self.in_flight.len() < self.limits.in_flight && self.in_flight_bytes < MAX_IN_FLIGHT_BYTES
     }
 
-    /// A planned entry is in flight, for the writer. Of its transaction nothing is kept but what a retry needs.
+    /// Queues a planned entry for the writer. Keeps only the parts of the transaction needed to recognize a retry.
     fn launch(&mut self, mut planned: Planned, mut transaction: Transaction) -> Wakes {
         self.outbox.push(&planned, |body| planned.put_body(&transaction.events, body));
         if transaction.has_given_ids() {
@@ -268,7 +268,7 @@ impl Admission {
         }
         self.in_flight_bytes += planned.frame_len();
         self.in_flight.push_back(planned);
-        // Behind enough of them the writer has been woken already, and it does not sleep while there are so many.
+        // Above the threshold the writer has already been woken, and it stays awake while so many frames are queued.
         Wakes { writer: self.outbox.len() == self.enough, reader: false }
     }
 
@@ -276,8 +276,8 @@ impl Admission {
         self.held.entry(index).or_default().push(held);
     }
 
-    /// What is answered, once entry `index` is committed, to a transaction that uses an id of it: to a retry the same,
-    /// to another a refusal.
+    /// Returns the reply for a transaction that shares an event id with entry `index`, to be sent once that entry
+    /// commits. A retry gets the original result, and any other transaction is rejected as a duplicate.
     fn retry(&self, transaction: &Transaction, index: u64) -> Result<Answer, Applied> {
         let Some(planned) = self.entry(index) else { return Err(Applied) };
         let same = idempotency::compare_entry(
@@ -296,27 +296,27 @@ impl Admission {
         Ok(Err(AppendError::Duplicate { event_id, partition_id: planned.fields.partition }))
     }
 
-    /// An entry that is planned and not yet in the index.
+    /// Returns entry `index` if it is in flight.
     pub(crate) fn entry(&self, index: u64) -> Option<&Planned> {
         let first = self.in_flight.front()?.index;
         let position = usize::try_from(index.checked_sub(first)?).ok()?;
         self.in_flight.get(position)
     }
 
-    /// Takes back memory that frames were written from, for others.
+    /// Recycles the buffer of a written batch for later frames.
     pub(crate) fn reuse(&mut self, memory: Option<Vec<u8>>) {
         if let Some(memory) = memory {
             self.outbox.reuse(memory);
         }
     }
 
-    /// Frames for the writer: one batch.
+    /// Takes the next batch of frames for the writer.
     pub(crate) fn take_batch(&mut self) -> Frames {
         self.outbox.take()
     }
 
-    /// Entries up to `index` are about to be written; `false` if none may be any more. Poisoning comes before or after
-    /// this, never between: so it knows what may be on the disk.
+    /// Records that the entries up to `index` are about to be written. Returns `false` if the bucket is poisoned. This
+    /// is atomic with respect to `poison`, which therefore knows exactly which entries may be on disk.
     pub(crate) fn begin_write(&mut self, index: u64) -> bool {
         if self.health.is_poisoned() {
             return false;
@@ -325,7 +325,7 @@ impl Admission {
         true
     }
 
-    /// Entries up to `index` are durable: takes them out for the index. They stay in the planner's overlay until
+    /// Moves the durable entries up to `index` into `out` for indexing. They stay in the planner's overlay until
     /// [`Admission::release`].
     pub(crate) fn take_committed(&mut self, index: u64, out: &mut Vec<Planned>) {
         out.reserve(self.in_flight.partition_point(|planned| planned.index <= index));
@@ -337,7 +337,8 @@ impl Admission {
         }
     }
 
-    /// The index of `segment` shows `applied`: answers what waited for them.
+    /// Releases the entries `applied` once they are in the index of `segment`, and collects the replies that waited for
+    /// them.
     pub(crate) fn release(&mut self, applied: &[Planned], segment: u64, answers: &mut Answers) {
         self.planner.release(applied, segment);
         let last = self.planner.committed_index();
@@ -361,7 +362,7 @@ impl Drop for Admission {
     }
 }
 
-/// Answers to give, and whom to wake for one that is there already, once the lock is gone.
+/// Replies to send and tasks to wake after the admission lock is released.
 #[derive(Debug, Default)]
 pub(crate) struct Answers {
     pub(super) given: Vec<(Waiter, Answer)>,
@@ -373,7 +374,7 @@ impl Answers {
         self.given.push((waiter, answer));
     }
 
-    /// Gives them.
+    /// Wakes the tasks and sends the replies.
     pub(crate) fn give(mut self) {
         self.wake_all();
         for (waiter, answer) in std::mem::take(&mut self.given) {
@@ -389,7 +390,7 @@ impl Answers {
 }
 
 impl Drop for Answers {
-    /// Whoever is to be woken is on no list any more: a panic there must not leave him asleep.
+    /// The wakers are no longer registered anywhere else, so they must be called even during a panic.
     fn drop(&mut self) {
         self.wake_all();
     }

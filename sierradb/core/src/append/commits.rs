@@ -1,14 +1,14 @@
 //! The commit progress of a bucket, shared between the admission and the callers that wait for their entries.
 //!
-//! Entries are committed in the order of their indexes, and an append knows its result as soon as it is planned. So one
-//! number answers for all that is in flight, and nothing is allocated, filled or looked up per append. Only who must
-//! really wait leaves a waker here; a connection does so for the first of its appends alone.
+//! Entries commit in index order, and an append's result is known as soon as it is planned. A single committed index
+//! therefore resolves all in-flight appends, with no allocation or lookup per append. Only callers that have to wait
+//! register a waker, and a connection registers one only for its oldest append.
 //!
-//! An index means one entry only as long as nothing is taken back. When that happens the admission begins anew with another
-//! `Commits`; who waits for an entry of the old one learns its end there.
+//! Log indexes are reused after a rollback, so the admission then creates a new `Commits`. Callers that wait for a
+//! rolled-back entry get their error from the old one.
 //!
-//! Invariants: the committed index rises under the lock, so that no waker comes too late; wakers are called by whoever
-//! collects them, when all locks are gone.
+//! Invariants: the committed index rises under the lock, so no wakeup is lost. The code that collects wakers calls them
+//! after releasing all locks.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -20,11 +20,11 @@ use sierradb_io::Mono;
 
 use crate::base::error::AppendError;
 
-/// What became of planned entries, up to where no other verdict is known.
+/// Tracks which planned entries have been committed and which have failed.
 #[derive(Debug)]
 pub(crate) struct Commits {
     bucket_id: u16,
-    /// The longest wait for the sync.
+    /// The longest time an append may wait for its sync.
     timeout: Duration,
     /// The last entry that is committed and visible.
     committed_index: AtomicU64,
@@ -33,11 +33,11 @@ pub(crate) struct Commits {
 
 #[derive(Debug, Default)]
 struct State {
-    /// Whom to wake, by the entry waited for.
+    /// The waiting callers, keyed by the index of their entry.
     calls: BTreeMap<u64, Call>,
-    /// Ends of entries behind an index; the first that fits holds.
+    /// Failures, each applying to all entries after its index. The first match wins.
     endings: Vec<(u64, Ending)>,
-    /// When it was last looked for waits that took too long.
+    /// The time of the last check for timeouts.
     looked_at: Option<Mono>,
 }
 
@@ -47,26 +47,26 @@ struct Call {
     waker: Waker,
 }
 
-/// How entries end that are not committed.
+/// The reason why entries failed to commit.
 #[derive(Debug)]
 pub(crate) enum Ending {
-    /// A disk error, at this time: the outcome of those up to an index is unknown, the others are not written.
+    /// A disk error occurred. Entries up to `begun_index` have an unknown outcome, and later ones were not written.
     Poisoned {
         /// The last entry whose write was begun.
         begun_index: u64,
-        /// The error.
+        /// A description of the disk error.
         cause: String,
-        /// When.
+        /// The time of the disk error.
         at: Mono,
     },
-    /// They were taken back.
+    /// The entries were rolled back with this error.
     Refused(AppendError),
-    /// Nobody is there any more who could commit them.
+    /// The admission was dropped, so the entries can no longer be committed.
     Abandoned,
 }
 
 impl Commits {
-    /// For entries behind `committed_index`.
+    /// Creates a tracker for the entries after `committed_index`.
     pub(crate) fn new(bucket_id: u16, timeout: Duration, committed_index: u64) -> Self {
         Self {
             bucket_id,
@@ -84,8 +84,8 @@ impl Commits {
         index <= self.committed_index.load(Ordering::Acquire)
     }
 
-    /// Whether entry `index`, begun at `begun`, is committed, or how it ended; until then `context` is woken when that
-    /// is known.
+    /// Polls for the outcome of entry `index`, whose append started at `begun`. If it is pending, `context` is woken
+    /// when the entry commits or fails.
     pub(crate) fn poll(
         &self,
         (index, begun): (u64, Mono),
@@ -96,7 +96,7 @@ impl Commits {
         }
         let mut state = self.lock();
         if self.has(index) {
-            return Poll::Ready(Ok(())); // committed a moment ago
+            return Poll::Ready(Ok(())); // committed while we waited for the lock
         }
         if let Some(error) = self.end_of(&state, index, begun) {
             return Poll::Ready(Err(error));
@@ -136,7 +136,7 @@ impl Commits {
         AppendError::OutcomeUnknown { bucket_id, waited, cause }
     }
 
-    /// Entries up to `index` are committed and visible: adds to `wakers` those of who waits for them.
+    /// Marks the entries up to `index` as committed and visible, and adds their waiters to `wakers`.
     pub(crate) fn commit(&self, index: u64, wakers: &mut Vec<Waker>) {
         let mut state = self.lock();
         self.committed_index.store(index, Ordering::Release);
@@ -145,7 +145,7 @@ impl Commits {
         }
     }
 
-    /// Entries behind `after` end so: adds to `wakers` those of who waits for them.
+    /// Fails the entries after index `after` with `ending`, and adds their waiters to `wakers`.
     pub(crate) fn end(&self, after: u64, ending: Ending, wakers: &mut Vec<Waker>) {
         let mut state = self.lock();
         state.endings.push((after, ending));
@@ -153,7 +153,7 @@ impl Commits {
         wakers.extend(ended.into_values().map(|call| call.waker));
     }
 
-    /// Ends waits that took too long: adds to `wakers` those of who waits so.
+    /// Times out overdue appends, and adds their waiters to `wakers`.
     pub(crate) fn expire(&self, now: Mono, wakers: &mut Vec<Waker>) {
         let mut state = self.lock();
         state.looked_at = state.looked_at.max(Some(now));

@@ -1,8 +1,8 @@
 //! Planned frames whose bodies are encoded but whose headers are not final. The frames of one write form a [`Batch`].
 //!
-//! An event is encoded once, when it is planned, straight from where it came from to where it will be written from. So
-//! nothing is kept of a request, and no event has memory of its own on its way. What depends on the place in the log,
-//! and the checksums, come later ([`Frames::close`]), on the thread that writes.
+//! An event is encoded once, when it is planned, directly from the request into the write buffer. The request is not
+//! retained, and no event needs its own allocation. The writing thread later fills in the checksums and the fields that
+//! depend on the log position ([`Frames::close`]).
 
 use std::collections::VecDeque;
 
@@ -16,13 +16,13 @@ use crate::segment::event_codec::stream_ids;
 use crate::segment::file::ActiveSegment;
 use crate::segment::frame::{self, EntryFields};
 
-/// A frame as the log needs it.
+/// The metadata needed to finalize one frame's header.
 #[derive(Debug, Clone, Copy)]
 struct Slot {
     index: u64,
     fields: EntryFields,
     body_len: u32,
-    /// The segment whose index has all its streams, if there is one.
+    /// The segment whose index already contains all of the frame's streams, if any.
     known_in: Option<u64>,
 }
 
@@ -32,12 +32,12 @@ impl Slot {
     }
 }
 
-/// Frames in one piece of memory.
+/// A contiguous buffer of frames.
 #[derive(Debug)]
 struct Piece {
     bytes: Vec<u8>,
     frames: usize,
-    /// Whether more may follow: long frames lie alone.
+    /// Whether more frames may be added. A large frame gets a buffer of its own.
     is_joined: bool,
 }
 
@@ -47,45 +47,45 @@ pub(crate) struct Frames {
     slots: Vec<Slot>,
     pieces: Vec<Piece>,
     bytes: u64,
-    /// For the first piece, if it is about as long as that will be.
+    /// A recycled buffer, used for the first piece if its capacity is about right.
     memory: Option<Vec<u8>>,
 }
 
-/// What closed frames come to.
+/// Frames whose headers and checksums are final.
 pub(super) struct Closed {
-    /// The segment behind them.
+    /// The state of the segment after these frames.
     pub(super) after: ActiveSegment,
-    /// Where each begins in the file.
+    /// The file offset of each frame.
     pub(super) offsets: Vec<u64>,
-    /// Their bytes, where those begin in the file, and whether they hold many short frames.
+    /// For each buffer: its file offset, its bytes, and whether it holds small frames rather than one large frame.
     pub(super) pieces: Vec<(u64, Bytes, bool)>,
     /// Names of the streams that the segment's index may not have.
     pub(super) names: Names,
 }
 
 impl Frames {
-    /// Number of frames.
+    /// Returns the number of frames.
     pub(super) fn len(&self) -> usize {
         self.slots.len()
     }
 
-    /// Bytes of them all.
+    /// Returns the total size of the frames in bytes.
     pub(super) fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// Bytes of the first one.
+    /// Returns the size of the first frame in bytes.
     pub(crate) fn first_len(&self) -> Option<u64> {
         self.slots.first().map(Slot::frame_len)
     }
 
-    /// Whether it is a whole batch.
+    /// Whether the frames have reached the size or count limit of a batch.
     fn is_full(&self) -> bool {
         let frames = u64::try_from(self.slots.len()).unwrap_or(u64::MAX);
         self.bytes >= MAX_BATCH_BYTES || frames >= MAX_BATCH_FRAMES
     }
 
-    /// Adds the frame of `planned`, whose body is what `put_body` appends. `expected_bytes` are likely to come with it.
+    /// Adds the frame of `planned`, with the body that `put_body` appends. `expected_bytes` estimates the batch size.
     fn push(
         &mut self,
         planned: &Planned,
@@ -96,7 +96,7 @@ impl Frames {
         let is_joined = len <= JOINED_FRAME_BYTES;
         let needed = usize::try_from(len).unwrap_or(usize::MAX);
         if !(is_joined && self.pieces.last().is_some_and(|last| last.is_joined)) {
-            // Only the first piece is as long as a batch: behind a long frame nobody knows.
+            // Only the first piece is sized for a whole batch. There is no estimate for pieces after a large frame.
             let is_first = is_joined && self.pieces.is_empty();
             let room = if is_first { needed.max(expected_bytes) } else { needed };
             let used = self.memory.take().filter(|used| is_first && fits(used, room));
@@ -143,16 +143,16 @@ impl Frames {
         behind
     }
 
-    /// Index of the last one.
+    /// Returns the log index of the last frame.
     pub(crate) fn last_index(&self) -> Option<u64> {
         self.slots.last().map(|slot| slot.index)
     }
 
-    /// Each frame by itself, as it lies behind `segment` in a log of `term`; `segment` goes on behind them, and is rolled
-    /// where the log will be. All stay in the memory they are in.
+    /// Finalizes the frames for `term` at the end of `segment` and returns them individually, without copying each one.
+    /// Advances `segment` past them, rolling it over at the same points as the log will.
     ///
     /// # Panics
-    /// If they are not the next entries.
+    /// Panics if the frames are not the segment's next entries.
     pub(crate) fn into_log(mut self, segment: &mut ActiveSegment, term: u64) -> Vec<Bytes> {
         let mut single = Vec::with_capacity(self.slots.len());
         while !self.slots.is_empty() {
@@ -170,7 +170,7 @@ impl Frames {
         single
     }
 
-    /// Number of frames from the first on that `segment` has room for.
+    /// Returns how many of the leading frames fit into `segment`.
     pub(super) fn fitting(&self, segment: &ActiveSegment) -> usize {
         let mut len = 0;
         let fits = |slot: &&Slot| {
@@ -180,10 +180,10 @@ impl Frames {
         self.slots.iter().take_while(fits).count()
     }
 
-    /// Gives each frame its place behind `before`, its checksums and its header.
+    /// Assigns the frames their offsets at the end of `before`, and fills in their checksums and headers.
     ///
     /// # Panics
-    /// If they are not the next entries of the segment.
+    /// Panics if the frames are not the segment's next entries.
     pub(super) fn close(self, before: ActiveSegment, term: u64) -> Closed {
         let segment = before.header().number;
         let mut closed = Closed {
@@ -202,7 +202,7 @@ impl Frames {
                 rest = behind;
                 closed.add(slot, frame, term, segment);
             }
-            // What was only expected would stay in memory for as long as readers of the tail keep it.
+            // Unused capacity would stay allocated for as long as readers of the log tail hold the buffer.
             if piece.bytes.len() < piece.bytes.capacity() / 2 {
                 piece.bytes.shrink_to_fit();
             }
@@ -212,7 +212,7 @@ impl Frames {
     }
 }
 
-/// Whether `memory` has `room`, and not much more: what is too long is copied when the frames are closed.
+/// Whether the capacity of `memory` is between `room` and twice that. An oversized buffer would be copied in `close`.
 fn fits(memory: &Vec<u8>, room: usize) -> bool {
     (room..=room.saturating_mul(2)).contains(&memory.capacity())
 }
@@ -235,7 +235,7 @@ impl Closed {
         let place = self.after.place(term);
         assert_eq!(place.index, slot.index, "entries are written in the order of their indexes");
         if slot.known_in != Some(segment) {
-            // Now, while no mask hides them.
+            // Collect the stream ids now, before the body is masked.
             let ids = stream_ids(frame::open_body(frame, slot.body_len), slot.fields.event_count);
             ids.for_each(|id| self.names.push(id));
         }
@@ -250,31 +250,31 @@ impl Closed {
 pub(super) struct Outbox {
     batches: VecDeque<Frames>,
     frames: usize,
-    /// Bytes that a batch is likely to have, by those before it.
+    /// The estimated size of the next batch, based on recent batches.
     likely_bytes: usize,
-    /// Empty memory of an earlier batch: the processor may still have it at hand, and the system need not find any.
+    /// An empty buffer from an earlier batch. Reusing it saves an allocation, and it may still be in the CPU cache.
     spare: Option<Vec<u8>>,
 }
 
 impl Outbox {
-    /// Number of frames.
+    /// Returns the number of queued frames.
     pub(super) fn len(&self) -> usize {
         self.frames
     }
 
-    /// Adds the frame of `planned`, whose body is what `put_body` appends.
+    /// Adds the frame of `planned`, with the body that `put_body` appends.
     pub(super) fn push(&mut self, planned: &Planned, put_body: impl FnOnce(&mut Vec<u8>)) {
         if self.batches.back().is_none_or(Frames::is_full) {
             self.batches.push_back(Frames { memory: self.spare.take(), ..Frames::default() });
         }
         if let Some(batch) = self.batches.back_mut() {
-            // With some to spare: to grow means to copy.
+            // Reserve a quarter extra, because growing the buffer copies it.
             batch.push(planned, self.likely_bytes + self.likely_bytes / 4, put_body);
             self.frames += 1;
         }
     }
 
-    /// The next batch; without frames if there is none.
+    /// Takes the next batch, which is empty if no frames are queued.
     pub(super) fn take(&mut self) -> Frames {
         let batch = self.batches.pop_front().unwrap_or_default();
         self.frames -= batch.len();
@@ -283,58 +283,58 @@ impl Outbox {
         batch
     }
 
-    /// Takes memory for the next batch, unless it would be much to keep in quiet times.
+    /// Keeps a buffer for the next batch, unless it is too large to retain while idle.
     pub(super) fn reuse(&mut self, memory: Vec<u8>) {
         if memory.capacity() <= SPARE_MEMORY_BYTES {
             self.spare = Some(memory);
         }
     }
 
-    /// Forgets all of them.
+    /// Discards all queued frames.
     pub(super) fn clear(&mut self) {
         self.batches.clear();
         self.frames = 0;
     }
 }
 
-/// Where a batch begins.
+/// The position in the log at which a batch is written.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct BatchPlace {
-    /// The segment before it.
+    /// The state of the segment before the batch.
     pub(crate) before: ActiveSegment,
-    /// That segment has its header already; else the batch begins with it.
+    /// Whether the segment header is already written. If not, the batch starts with it.
     pub(crate) has_header: bool,
-    /// The term of its frames.
+    /// The term of the batch's frames.
     pub(crate) term: u64,
 }
 
-/// Frames for one write; at least one.
+/// The frames of one write. There is at least one.
 pub(crate) struct Batch {
     frames: Frames,
     place: BatchPlace,
-    /// What is written behind them.
+    /// Zero padding that is written after the frames.
     filling: Bytes,
 }
 
-/// Frames that were written and synced, one behind the other.
+/// Consecutive frames that have been written and synced.
 #[derive(Debug)]
 pub(crate) struct Written {
-    /// Index of the first one.
+    /// The log index of the first frame.
     pub(crate) first_index: u64,
-    /// Where each begins.
+    /// The file offset of each frame.
     pub(crate) offsets: Vec<u64>,
-    /// Where the last one ends.
+    /// The file offset at which the last frame ends.
     pub(crate) end_offset: u64,
-    /// Header checksum of the last one.
+    /// The header checksum of the last frame.
     pub(crate) chain: u32,
-    /// What of them lies in one piece of memory, and where that begins in the file.
+    /// The buffers that hold runs of small frames, each with its file offset.
     pub(crate) stretches: Vec<(u64, Bytes)>,
     /// The stream of each event whose entry is not [known](Planned::known_in) to have all its streams in the index.
     pub(crate) names: Names,
 }
 
 impl Written {
-    /// The bytes from the frame at `offset` on, if it is in one of the stretches.
+    /// Returns the buffered bytes starting at file `offset`, if one of `stretches` contains it.
     pub(crate) fn bytes_from(&self, offset: u64) -> Option<Bytes> {
         let later = self.stretches.partition_point(|(start, _)| *start <= offset);
         let (start, bytes) = self.stretches.get(later.checked_sub(1)?)?;
@@ -342,19 +342,19 @@ impl Written {
         Some(bytes.slice(skip..))
     }
 
-    /// Index after that of the last one.
+    /// Returns the log index that follows the last frame.
     pub(crate) fn next_index(&self) -> u64 {
         self.first_index + u64::try_from(self.offsets.len()).unwrap_or(u64::MAX)
     }
 }
 
-/// A batch as it is written.
+/// A finalized batch, ready to be written.
 pub(crate) struct Made {
-    /// What is written, in order.
+    /// The buffers to write, in order.
     pub(crate) buffers: Vec<Bytes>,
-    /// What became of its entries.
+    /// The positions of the batch's entries in the file.
     pub(crate) written: Written,
-    /// The segment behind it.
+    /// The state of the segment after the batch.
     pub(crate) after: ActiveSegment,
 }
 
@@ -362,47 +362,47 @@ impl Batch {
     /// Takes as many of `frames` as the segment has room for.
     pub(crate) fn take(frames: &mut Frames, place: BatchPlace) -> Self {
         let fitting = frames.fitting(&place.before);
-        // Nearly always all.
+        // Usually all frames fit.
         let behind =
             if fitting < frames.len() { frames.split_off(fitting) } else { Frames::default() };
         Self { frames: std::mem::replace(frames, behind), place, filling: Bytes::new() }
     }
 
-    /// Has zeros written behind its frames.
+    /// Sets the zero padding to write after the frames.
     pub(crate) fn fill_up(&mut self, zeros: Bytes) {
         self.filling = zeros;
     }
 
-    /// Where in the file it is written.
+    /// Returns the file offset at which the batch is written.
     pub(crate) fn offset(&self) -> u64 {
         if self.place.has_header { self.place.before.end().end_offset } else { 0 }
     }
 
-    /// Where it ends.
+    /// Returns the file offset at which the last frame ends.
     pub(crate) fn end_offset(&self) -> u64 {
         self.place.before.end().end_offset + self.frames.bytes()
     }
 
-    /// How much is written.
+    /// Returns the size of the write in bytes, excluding padding.
     pub(crate) fn bytes(&self) -> u64 {
         self.end_offset() - self.offset()
     }
 
-    /// Number of its entries.
+    /// Returns the number of entries in the batch.
     pub(crate) fn len(&self) -> usize {
         self.frames.len()
     }
 
-    /// Index of its last entry.
+    /// Returns the log index of the batch's last entry.
     pub(crate) fn last_index(&self) -> u64 {
         let count = u64::try_from(self.frames.len()).unwrap_or(u64::MAX);
         self.place.before.end().next_index + count - 1
     }
 
-    /// Closes its frames, which reads all of them for their checksums: work for the thread that writes.
+    /// Finalizes the frames. This checksums all their bytes, so call it on the writing thread.
     ///
     /// # Panics
-    /// If they are not the next ones of the segment.
+    /// Panics if the frames are not the segment's next entries.
     pub(crate) fn make(self) -> Made {
         let end_offset = self.end_offset();
         let BatchPlace { before, has_header, term } = self.place;

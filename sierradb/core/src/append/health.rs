@@ -7,39 +7,39 @@ use crate::base::error::AppendError;
 /// State of a bucket. It only gets worse, except that a full disk may have room again.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Health {
-    /// Takes appends.
+    /// The bucket accepts appends.
     Serving,
-    /// The file system is nearly full: only the notes that can free space are written until it returns.
+    /// The file system is nearly full. Until space is available, only notes that can free space are written.
     Full { free_bytes: u64, needed_bytes: u64 },
-    /// The system does not let files grow that far: as read-only, and whoever asks is told what to change.
+    /// The process's file size limit was reached. The bucket is read-only, and the error names the limit to raise.
     FileLimit,
-    /// Damage was found, or a segment cannot be sealed: no more appends until the process restarts, or an operator
-    /// accepts the damage. What is in work is finished or refused.
+    /// Corruption was found, or a segment cannot be sealed. Appends are rejected until the process restarts or an
+    /// operator accepts the damage. In-flight appends are finished or rejected.
     ReadOnly { cause: String },
-    /// A write or sync failed: as read-only, and nothing that is in work is finished either, since no segment file is
-    /// touched again.
+    /// A write or sync failed. The bucket is read-only, and in-flight appends are not finished either, because no
+    /// segment file is modified again.
     Poisoned { cause: String },
-    /// Shutting down.
+    /// The bucket is shutting down.
     Closing,
 }
 
 impl Health {
-    /// Whether free space decides: appends are taken, or will be once there is room.
+    /// Whether accepting appends depends only on free disk space.
     pub(crate) fn is_about_space(&self) -> bool {
         matches!(self, Self::Serving | Self::Full { .. })
     }
 
-    /// Whether there will be no more appends in this life, whatever happens.
+    /// Whether an error has made the bucket read-only.
     pub(crate) fn is_read_only(&self) -> bool {
         matches!(self, Self::FileLimit | Self::ReadOnly { .. } | Self::Poisoned { .. })
     }
 
-    /// Whether a write or sync has failed, and everybody in work was answered for it.
+    /// Whether a write or sync has failed, in which case all in-flight appends have been failed too.
     pub(crate) fn is_poisoned(&self) -> bool {
         matches!(self, Self::Poisoned { .. })
     }
 
-    /// For people: why it takes no appends.
+    /// Returns a human-readable reason why the bucket rejects appends.
     pub(crate) fn cause(&self) -> String {
         match self {
             Self::ReadOnly { cause } | Self::Poisoned { cause } => cause.clone(),
@@ -48,7 +48,7 @@ impl Health {
         }
     }
 
-    /// Why an append is refused now; `None` if it is not.
+    /// Returns the error for a new append, or `None` if appends are accepted.
     pub(crate) fn refusal(&self, bucket_id: u16) -> Option<AppendError> {
         match self {
             Self::Serving => None,
@@ -64,13 +64,14 @@ impl Health {
     }
 }
 
-/// Whether a failed operation on segment files ends their bucket's appends until the process restarts. A failed sync
-/// does, also one for lack of space: the kernel has marked the pages clean, the next sync would say "done". So does
-/// any failed change but one that found no space, which changed nothing that is in use.
+/// Whether this error on a segment file stops the bucket's appends until the process restarts.
+///
+/// A failed sync always does, even for lack of space: the kernel has marked the pages clean, so the next sync would
+/// falsely succeed. A failed write does too, unless it ran out of space, which leaves the data in use unchanged.
 pub(crate) fn stops_bucket(error: &DiskError) -> bool {
     match error.op {
-        _ if error.lacks_handles() => false, // nothing was done
-        _ if error.is_stale() => true,       // what is written goes where no start looks
+        _ if error.lacks_handles() => false, // the operation never started
+        _ if error.is_stale() => true,       // a restart would not find further writes
         DiskOp::Sync | DiskOp::SyncDir | DiskOp::SetLen => true,
         DiskOp::Write | DiskOp::Allocate | DiskOp::Zero => error.kind != DiskErrorKind::NoSpace,
         DiskOp::Open

@@ -19,23 +19,23 @@ use crate::base::transaction::{EventDraft, Transaction};
 use crate::segment::event_codec::{EventError, EventFlags, event_keys};
 use crate::segment::frame::{Frame, FrameHeader, LogEntry};
 
-/// What a stored transaction says to one that shares an id with it.
+/// The result of comparing a transaction with a stored one that shares an event id.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Identity {
-    /// The same: its first answer.
+    /// The transaction is a retry. Holds the original result.
     Same(AppendResult),
-    /// Another.
+    /// The transactions differ.
     Different,
 }
 
 /// Deliberate bugs of the comparison.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Bugs {
-    /// Metadata may differ.
+    /// Differences in metadata are ignored.
     pub(crate) ignores_metadata: MutantFlag,
-    /// One of them may have more events.
+    /// A difference in the number of events is ignored.
     pub(crate) ignores_rest: MutantFlag,
-    /// A salted transaction differs from its retry.
+    /// A retry of a salted transaction is not recognized.
     pub(crate) compares_salt: MutantFlag,
 }
 
@@ -114,8 +114,8 @@ pub(crate) fn compare_entry(
     compare(transaction, &Frame { header, offset: 0, body: entry.body.clone() }, bugs)
 }
 
-/// A time that the retry leaves open is not compared. One that it gives must be the one stored, and that must have
-/// been given as well.
+/// Whether a retry's timestamp matches. An omitted timestamp always does. A supplied one must equal the timestamp that
+/// the original append supplied.
 fn same_time(draft: &EventDraft, stored: Option<u64>) -> bool {
     draft.timestamp_ns.is_none() || draft.timestamp_ns == stored
 }

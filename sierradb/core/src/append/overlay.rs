@@ -1,16 +1,16 @@
 //! The stream heads, tags and event ids of the entries in flight.
 //!
-//! The overlay belongs to the planner. Nobody else sees it; not even an error may show what it holds, for an entry
-//! in flight may still vanish. An entry leaves the overlay only after the index shows it, so that "overlay, then
-//! index" never misses.
+//! The overlay is private to the planner. Not even an error may reveal its contents, because an in-flight entry may
+//! still be lost. An entry leaves the overlay only after it is indexed, so a lookup in the overlay and then the index
+//! never misses it.
 //!
-//! Heads may stay when their entry is committed: then they are what the index says, and the next event of a busy stream
-//! needs no search there. Once there are many of them, all leave at once.
+//! A head may stay after its entry commits. It then matches the index, and saves an index lookup for the next event of
+//! a busy stream. When there are too many committed heads, all are evicted at once.
 //!
-//! A head leaves by hash and entry: an entry that is applied was planned a sync ago, and its name is far from the
-//! processor by then. Two streams of one entry with equal hashes leave with the same entry, whichever goes first.
+//! A head is removed by hash and log index, because its stream id has left the CPU cache during the sync. If two
+//! streams of one entry have the same hash, both are removed with that entry, so the order does not matter.
 //!
-//! Stream ids are copied: nearly always they need no memory of their own, and to count references costs more.
+//! Stream ids are copied. They almost always fit inline, and reference counting would cost more.
 
 use hashbrown::HashTable;
 use hashbrown::hash_table::Entry;
@@ -22,12 +22,12 @@ use crate::base::limits::KEPT_HEADS;
 use crate::index::lookup::StreamPlace;
 pub(crate) use crate::index::lookup::heads::StreamHead as Head;
 
-/// Partition and stream id, the identity of a stream, with their hash.
+/// The identity of a stream (partition and stream id), with its hash.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct StreamName<'a> {
     pub(crate) partition: u16,
     pub(crate) stream_id: &'a StreamId,
-    /// As [`stream_hash`](crate::base::hash::stream_hash) makes it.
+    /// The result of [`stream_hash`](crate::base::hash::stream_hash).
     pub(crate) hash: u64,
 }
 
@@ -37,11 +37,11 @@ pub(crate) struct OverlaidHead {
     pub(crate) head: Head,
     /// The last entry that changed the stream.
     pub(crate) index: u64,
-    /// Where the unsealed segments had the stream when an entry in flight was planned.
+    /// The stream's location in the index of an unsealed segment when the entry was planned.
     pub(crate) place: Option<StreamPlace>,
 }
 
-/// A stream with entries in flight, or with its last one committed lately.
+/// A stream that has entries in flight, or whose last entry was committed recently.
 #[derive(Debug)]
 struct Overlaid {
     hash: u64,
@@ -50,16 +50,16 @@ struct Overlaid {
     head: OverlaidHead,
 }
 
-/// A stream id; nearly always with no memory of its own.
+/// A stream id, stored inline if it is short.
 #[derive(Debug)]
 enum Name {
-    /// Its length, then its bytes and zeros.
+    /// The length, and the bytes padded with zeros.
     Short(u8, [u8; Name::SHORT_LEN]),
     Long(Box<[u8]>),
 }
 
 impl Name {
-    /// A word and a UUID fit in.
+    /// Long enough for a short prefix and a UUID.
     const SHORT_LEN: usize = 46;
 
     fn of(stream_id: &StreamId) -> Self {
@@ -90,13 +90,13 @@ impl Overlaid {
     }
 }
 
-/// Heads and ids of entries in flight, and heads behind committed ones.
+/// The heads, ids and tags of in-flight entries, plus the heads of recently committed ones.
 #[derive(Debug)]
 pub(crate) struct Overlay {
     streams: HashTable<Overlaid>,
-    /// So many heads may stay in any case.
+    /// The number of heads that can always be kept without eviction.
     kept_heads: usize,
-    /// With more streams than these, committed ones are forgotten.
+    /// The number of streams above which committed heads are evicted.
     max_streams: usize,
     ids: Map<(u16, Uuid), u64>,
     /// For the hash of each tag, the last sequence that has it.
@@ -116,27 +116,27 @@ impl Overlay {
         }
     }
 
-    /// Keeps only so many heads of committed entries.
+    /// Sets how many heads of committed entries are kept.
     pub(crate) fn keep_heads(&mut self, count: usize) {
         (self.kept_heads, self.max_streams) = (count, count);
     }
 
-    /// Head of a stream, if it has entries in flight or is kept.
+    /// Returns the head of a stream, if the overlay has it.
     pub(crate) fn head(&self, name: StreamName<'_>) -> Option<OverlaidHead> {
         self.streams.find(name.hash, |it| it.is(name)).map(|it| it.head)
     }
 
-    /// The entry in flight that holds an event id.
+    /// Returns the log index of the in-flight entry that contains an event id.
     pub(crate) fn entry_of(&self, partition: u16, event_id: Uuid) -> Option<u64> {
         self.ids.get(&(partition, event_id)).copied()
     }
 
-    /// Makes room for the heads of `events`, at once: to grow step by step means to move all of them each time.
+    /// Reserves capacity for `events` heads up front, because each growth of the table moves all heads.
     pub(crate) fn reserve(&mut self, events: usize) {
         self.streams.reserve(events, |it| it.hash);
     }
 
-    /// An entry sets the head of a stream.
+    /// Sets the head of a stream.
     pub(crate) fn set_head(&mut self, name: StreamName<'_>, head: OverlaidHead) {
         match self.streams.entry(name.hash, |it| it.is(name), |it| it.hash) {
             Entry::Occupied(mut overlaid) => overlaid.get_mut().head = head,
@@ -148,12 +148,12 @@ impl Overlay {
         }
     }
 
-    /// Entry `index` holds an event id.
+    /// Records that entry `index` contains an event id.
     pub(crate) fn add_id(&mut self, partition: u16, event_id: Uuid, index: u64) {
         self.ids.insert((partition, event_id), index);
     }
 
-    /// Entry `index` is in the index now: forgets the head of the stream with this hash if no later entry set it.
+    /// Removes the head with this hash once entry `index` is indexed, unless a later entry has replaced it.
     pub(crate) fn release_head(&mut self, hash: u64, index: u64) {
         let is_last = |it: &Overlaid| it.hash == hash && it.head.index == index;
         if let Ok(overlaid) = self.streams.find_entry(hash, is_last) {
@@ -161,16 +161,16 @@ impl Overlay {
         }
     }
 
-    /// Entries up to `committed_index` are in the index: makes room if too many heads were kept.
+    /// Evicts the heads of entries up to `committed_index` if the overlay has too many streams.
     pub(crate) fn tidy(&mut self, committed_index: u64) {
         if self.streams.len() > self.max_streams {
             self.streams.retain(|it| it.head.index > committed_index);
-            // However many are in flight: the next time is as far away as this one took.
+            // Doubling the threshold amortizes the cost of eviction, however many heads are in flight.
             self.max_streams = self.kept_heads.max(2 * self.streams.len());
         }
     }
 
-    /// Entry `index` is in the index now: forgets the id.
+    /// Removes an event id once its entry is indexed.
     pub(crate) fn release_id(&mut self, partition: u16, event_id: Uuid) {
         self.ids.swap_remove(&(partition, event_id));
     }
@@ -180,19 +180,19 @@ impl Overlay {
         self.tags.get(&hash).copied()
     }
 
-    /// An event in flight has the tag with this hash.
+    /// Records that the in-flight event at `sequence` has the tag with this hash.
     pub(crate) fn add_tag(&mut self, hash: u64, sequence: u64) {
         self.tags.insert(hash, sequence);
     }
 
-    /// That event is in the index now. Forgets the tag unless a later event has it.
+    /// Removes the tag once the event at `sequence` is indexed, unless a later event has it too.
     pub(crate) fn release_tag(&mut self, hash: u64, sequence: u64) {
         if self.last_with_tag(hash) == Some(sequence) {
             self.tags.swap_remove(&hash);
         }
     }
 
-    /// Forgets everything.
+    /// Removes all heads, ids and tags.
     pub(crate) fn clear(&mut self) {
         self.streams.clear();
         self.ids.clear();
@@ -204,7 +204,7 @@ impl Overlay {
         self.ids.is_empty()
     }
 
-    /// Whether nothing behind entry `committed_index` is here. Looks at every stream.
+    /// Whether the overlay holds nothing from entries after `committed_index`. Scans every stream.
     pub(crate) fn is_idle(&self, committed_index: u64) -> bool {
         self.has_no_ids()
             && self.tags.is_empty()

@@ -1,7 +1,7 @@
 //! Entries that have their sequences and versions but are not committed yet.
 //!
-//! What an entry says is in its [frame](super::frames) from the moment it is planned. Here is what is needed of it until
-//! it is committed: its numbers, for the index, and the events themselves only if somebody may bring them again.
+//! An entry's content is encoded into its [frame](super::frames) when it is planned. The types here keep only what the
+//! commit needs: sequences and versions for the index, and the events themselves if a client could retry them.
 
 use bytes::Bytes;
 use sierradb_protocol::PartitionId;
@@ -18,49 +18,50 @@ use crate::segment::event_codec::{
 };
 use crate::segment::frame::{self, EntryFields, LogEntry};
 
-/// A planned entry: the numbers are given out, nothing is written.
+/// An entry whose sequences and versions are assigned, but which is not committed yet.
 #[derive(Debug)]
 pub(crate) struct Planned {
     pub(crate) index: u64,
     pub(crate) fields: EntryFields,
     pub(crate) partition_key: Uuid,
-    /// By the bucket's clock, which never goes back.
+    /// The append time from the bucket's clock, which never goes backwards.
     pub(crate) append_time_ns: u64,
-    /// What each of its events got.
+    /// The assigned version and index data of each event.
     pub(crate) events: SmallVec<[PlannedEvent; 1]>,
-    /// What the secondary index stores about it.
+    /// The entry's terms for the secondary index.
     pub(crate) terms: Terms,
-    /// Bytes of its body.
+    /// The size of the frame body in bytes.
     pub(crate) body_len: u32,
     pub(crate) salt: Option<Salt>,
-    /// Its events, if one has an id that the caller gave: a retry is compared with them. Else none.
+    /// The events, for comparison with a retry. Empty unless the caller supplied an event id.
     pub(crate) given: Vec<EventDraft>,
 }
 
-/// What a planned event got, and what is remembered of it until it is committed.
+/// The assigned version and index data of an event, kept until it commits.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct PlannedEvent {
-    /// Upper 32 bits of the hash of its id.
+    /// The upper 32 bits of the event id's hash.
     pub(crate) id_hash: u32,
-    /// Its place in its stream.
+    /// The event's stream version.
     pub(crate) version: u64,
-    /// Whether it begins its stream, and the client has said so with an expected version. Such a stream will be loaded.
+    /// Whether the event starts its stream and the client gave an expected version. Such a stream is likely to be read
+    /// soon.
     pub(crate) starts_stream: bool,
     /// Hash of partition and stream id.
     pub(crate) stream_hash: u64,
-    /// Where the unsealed segments had the stream; spares a search once the event is committed.
+    /// The stream's location in the index of an unsealed segment, which saves a lookup at commit.
     pub(crate) place: Option<StreamPlace>,
 }
 
 impl Planned {
-    /// Bytes of the body of an entry with these events.
+    /// Returns the body size in bytes of an entry with these events.
     pub(crate) fn body_len(drafts: &[EventDraft], salt_len: usize) -> u32 {
         let lens = drafts.iter().map(|draft| event_ref(draft, 0, 0).encoded_len());
         let len = lens.fold(TRANSACTION_HEADER_LEN + salt_len, usize::saturating_add);
         u32::try_from(len).expect("the limit of a transaction is far below 4 GiB")
     }
 
-    /// Bytes it occupies in a segment.
+    /// Returns the number of bytes that the entry occupies in a segment.
     pub(crate) fn frame_len(&self) -> u64 {
         frame::frame_len(self.body_len)
     }
@@ -69,7 +70,7 @@ impl Planned {
         PartitionId::new(self.fields.partition)
     }
 
-    /// Appends its body to `out`; `drafts` are its events.
+    /// Appends the entry's encoded body to `out`. `drafts` must be its events.
     pub(crate) fn put_body(&self, drafts: &[EventDraft], out: &mut Vec<u8>) {
         put_transaction(
             out,
@@ -85,14 +86,14 @@ impl Planned {
         events.map(|(draft, event)| event_ref(draft, event.version, self.append_time_ns))
     }
 
-    /// The same entry with its body, as it is stored; without events if no id was given.
+    /// Encodes the entry in its stored form. The body has no events if the caller supplied no id.
     pub(crate) fn given_entry(&self) -> LogEntry {
         let mut body = Vec::with_capacity(usize::try_from(self.body_len).unwrap_or(0));
         self.put_body(&self.given, &mut body);
         LogEntry::new(self.fields, Bytes::from(body))
     }
 
-    /// What is answered once it is committed; `drafts` are its events.
+    /// Returns the result to report once the entry commits. `drafts` must be its events.
     pub(crate) fn result(&self, drafts: &[EventDraft]) -> AppendResult {
         let EntryFields { first_sequence, event_count, .. } = self.fields;
         let appended = |event: NewEventRef<'_>| AppendedEvent {
@@ -102,7 +103,7 @@ impl Planned {
         };
         let mut events = self.encoded(drafts).map(appended);
         let events = match events.next() {
-            Some(only) if event_count == 1 => SmallVec::from_buf([only]), // nearly always
+            Some(only) if event_count == 1 => SmallVec::from_buf([only]), // the common case
             first => first.into_iter().chain(events).collect(),
         };
         AppendResult {
@@ -115,13 +116,13 @@ impl Planned {
         }
     }
 
-    /// Ids of its events that a retry may bring again.
+    /// Returns the event ids that the caller supplied, which a retry may repeat.
     pub(crate) fn given_ids(&self) -> impl Iterator<Item = Uuid> {
         let given = self.given.iter().filter(|draft| draft.id_origin == IdOrigin::Given);
         given.map(|draft| draft.event_id)
     }
 
-    /// The segment whose index had all its streams when it was planned, if there was one.
+    /// Returns the segment whose index had all of the entry's streams at planning time, if any.
     pub(crate) fn known_in(&self) -> Option<u64> {
         let mut segments = self.events.iter().map(|event| event.place.map(|place| place.segment));
         let first = segments.next()?;
@@ -130,13 +131,13 @@ impl Planned {
 }
 
 impl PlannedEvent {
-    /// Whether the index of `segment` had its stream when it was planned.
+    /// Whether the index of `segment` had the event's stream at planning time.
     pub(crate) fn is_known_in(&self, segment: u64) -> bool {
         self.place.is_some_and(|place| place.segment == segment)
     }
 }
 
-/// Names of streams, one behind the other.
+/// A list of stream ids, packed into one buffer.
 #[derive(Debug, Default)]
 pub(crate) struct Names {
     bytes: Vec<u8>,
@@ -144,13 +145,13 @@ pub(crate) struct Names {
 }
 
 impl Names {
-    /// Adds one.
+    /// Appends a stream id.
     pub(crate) fn push(&mut self, name: &[u8]) {
         self.bytes.extend_from_slice(name);
         self.ends.push(self.bytes.len());
     }
 
-    /// All of them, in order.
+    /// Iterates over the stream ids in insertion order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &[u8]> {
         let starts = std::iter::once(0).chain(self.ends.iter().copied());
         let ranges = starts.zip(&self.ends);
@@ -158,7 +159,7 @@ impl Names {
     }
 }
 
-/// An event as it is stored.
+/// Converts a draft to the form in which it is encoded.
 fn event_ref(draft: &EventDraft, stream_version: u64, append_time_ns: u64) -> NewEventRef<'_> {
     let mut flags = EventFlags::NONE;
     if draft.timestamp_ns.is_none() {

@@ -47,22 +47,22 @@ use crate::index::lookup::{FoundStream, StreamPlace, live_hash};
 use crate::index::secondary::terms::{Indexed, Terms, may_be_default};
 use crate::segment::frame::{EntryFields, Frame};
 
-/// What is committed, as far as memory knows it.
+/// The committed state of a bucket, as far as it is available without disk reads.
 pub(crate) trait View {
-    /// A stream in the unsealed segments, as the newest of them has it; `None` if none does.
+    /// Looks up a stream in the newest unsealed segment that has it.
     fn live_stream(&self, name: StreamName<'_>) -> Option<FoundStream>;
 
     /// Frames in unsealed segments that may hold an event id: (segment, offset).
     fn live_candidates(&self, event_id: Uuid) -> Vec<(u64, u64)>;
 
-    /// Number of the newest segment that only its index file knows; 0 if there is none.
+    /// Returns the number of the newest segment that is indexed only on disk, or 0 if there is none.
     fn last_sealed(&self) -> u64;
 
-    /// Whether memory proves that no sealed segment holds an event id; `false` is no answer.
+    /// Whether in-memory data proves that no sealed segment holds an event id. `false` means unknown.
     fn sealed_lack_event(&self, event_id: Uuid) -> bool;
 
-    /// Head of a stream in the sealed segments, if memory can tell; the outer `None` is no answer. `key` is the one
-    /// that the stream is expected to have.
+    /// Looks up a stream's head in the sealed segments. The outer `None` means that a disk read is needed. `key` is the
+    /// partition key that the stream is expected to have.
     fn sealed_head(&self, name: StreamName<'_>, key: Uuid) -> Option<Option<Head>>;
     /// The next sequence of a partition.
     fn committed_end(&self, partition: PartitionId) -> u64;
@@ -70,18 +70,18 @@ pub(crate) trait View {
     fn live_lacks_tag(&self, partition: PartitionId, hash: u64, sequences: Range<u64>) -> bool;
 }
 
-/// What had to be read for a transaction.
+/// The results of the disk reads that were needed to plan a transaction.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Facts {
-    /// The answers cover all segments up to this one.
+    /// The results cover all segments up to this one.
     pub(crate) through_segment: u64,
-    /// Heads there; `None`: no such stream.
+    /// The stream heads in the covered segments. `None` means that the stream was not found.
     pub(crate) streams: BTreeMap<StreamId, Option<Head>>,
-    /// Frames there or in unsealed segments that do hold the id.
+    /// For each event id, the frame that contains it in a sealed or unsealed segment, if any.
     pub(crate) ids: BTreeMap<Uuid, Option<Arc<Frame>>>,
-    /// Candidates in unsealed segments that were looked at: (segment, offset).
+    /// The candidate frames in unsealed segments that were checked, as (segment, offset).
     pub(crate) seen: BTreeSet<(u64, u64)>,
-    /// By the position of their condition.
+    /// The search results, keyed by the position of the condition in the transaction.
     pub(crate) searches: BTreeMap<usize, Searched>,
 }
 
@@ -95,19 +95,19 @@ impl Facts {
     }
 }
 
-/// What to read before a transaction can be judged.
+/// The data that must be read from disk before a transaction can be planned.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct ColdNeed {
-    /// That of the transaction: streams that have it are known without reading a frame.
+    /// The transaction's partition key. Streams with this key can be resolved without reading a frame.
     pub(crate) partition_key: Uuid,
     pub(crate) streams: BTreeSet<StreamId>,
     pub(crate) ids: BTreeSet<Uuid>,
-    /// By the position of their condition.
+    /// The searches to run, keyed by the position of the condition in the transaction.
     pub(crate) searches: BTreeMap<usize, SearchNeed>,
 }
 
 impl ColdNeed {
-    /// Asks for all that `other` asks for, too.
+    /// Returns the union of this need and `other`.
     pub(crate) fn with(mut self, other: Self) -> Self {
         self.streams.extend(other.streams);
         self.ids.extend(other.ids);
@@ -120,18 +120,18 @@ impl ColdNeed {
     }
 }
 
-/// What becomes of a transaction that is not planned.
+/// The outcome for a transaction that did not become a new entry.
 #[derive(Debug)]
 pub(crate) enum Verdict {
-    /// It is answered at once; nothing is written.
+    /// The reply can be sent immediately, and nothing is written.
     Answered(Result<AppendResult, AppendError>),
-    /// It is entry `index` already, and gets that entry's answer.
+    /// The transaction shares an event id with the in-flight entry `index`, and may be a retry of it.
     Attached { index: u64 },
-    /// It is refused, once entry `index` is committed.
+    /// The transaction is rejected, but the error must be held until entry `index` commits.
     Held { index: u64, error: AppendError },
-    /// Its answer depends on what only the disk knows.
+    /// The transaction cannot be checked without a disk read.
     Cold(ColdNeed),
-    /// An entry in flight may break a condition, so it is planned again after the next commit.
+    /// An in-flight entry may violate a condition, so the transaction is planned again after the next commit.
     AfterCommit,
 }
 
@@ -141,7 +141,7 @@ pub(crate) struct Planner {
     bucket_id: u16,
     bucket_count: u16,
     next_index: u64,
-    /// Next sequence per partition of the bucket, entries in flight counted in.
+    /// The next sequence of each partition of the bucket, including entries in flight.
     next_sequences: Vec<u64>,
     clock: Arc<OrderClock>,
     /// The last entry known to be committed and durable.
@@ -157,7 +157,7 @@ pub(crate) struct Planner {
 pub(crate) struct Bugs {
     pub(crate) identity: idempotency::Bugs,
     pub(crate) conditions: conditions::Bugs,
-    /// Making room takes heads of entries in flight away, too.
+    /// Eviction from the overlay also removes the heads of in-flight entries.
     pub(crate) tidies_open: MutantFlag,
 }
 
@@ -171,13 +171,13 @@ pub(crate) struct PlanStart {
     pub(crate) last_append_time_ns: u64,
 }
 
-/// A transaction on its way through the checks.
+/// The state of one attempt to plan a transaction.
 struct Attempt<'a> {
     transaction: &'a Transaction,
     partition: PartitionId,
     facts: Option<&'a Facts>,
     view: &'a dyn View,
-    /// `None`: nothing so far.
+    /// The disk reads that the checks so far have asked for, if any.
     need: Option<ColdNeed>,
 }
 
@@ -188,7 +188,7 @@ impl Attempt<'_> {
     }
 }
 
-/// The head of a stream while a transaction is judged.
+/// The state of a stream that a transaction is checked against.
 #[derive(Clone, Copy)]
 struct Judged {
     standing: Standing,
@@ -215,7 +215,7 @@ impl Planner {
         }
     }
 
-    /// Takes its append times from `clock`, which the planners of a node share.
+    /// Switches to `clock` for append times. All planners of a node share that clock.
     pub(crate) fn share_clock(&mut self, clock: &Arc<OrderClock>) {
         clock.raise(self.clock.last());
         self.clock = Arc::clone(clock);
@@ -226,12 +226,12 @@ impl Planner {
         self.next_index - 1
     }
 
-    /// Keeps so many heads of streams beside those in flight.
+    /// Sets how many committed stream heads are cached in addition to those in flight.
     pub(crate) fn keep_heads(&mut self, count: u64) {
         self.overlay.keep_heads(usize::try_from(count).unwrap_or(usize::MAX));
     }
 
-    /// Starts again behind `end`: whatever was in flight is forgotten.
+    /// Discards all in-flight entries and resumes planning after `end`.
     pub(crate) fn reset(&mut self, end: PlanStart) {
         self.overlay.clear();
         self.next_index = end.last_index + 1;
@@ -239,16 +239,16 @@ impl Planner {
         self.clock.raise(end.last_append_time_ns);
     }
 
-    /// Begins anew behind `end`, which is committed like all before it, whoever planned that.
+    /// Resumes planning after `end`, and treats all entries up to it as committed, whichever node planned them.
     pub(crate) fn restart(&mut self, end: PlanStart) {
         self.committed_index = end.last_index;
         self.reset(end);
     }
 
-    /// Plans `transaction`: it is in flight from now on.
+    /// Plans `transaction`, which is in flight from then on.
     ///
     /// # Errors
-    /// [`Verdict`]: it is not.
+    /// Returns a [`Verdict`] if the transaction was not planned.
     pub(crate) fn plan(
         &mut self,
         (transaction, partition): (&Transaction, PartitionId),
@@ -263,14 +263,14 @@ impl Planner {
             self.check_conditions(&mut attempt)?;
         }
         self.check_identity(&mut attempt)?;
-        // Nothing may be judged before it is known whether this is a retry.
+        // Conditions must not be checked until it is known whether this is a retry.
         if attempt.need.is_some() {
             self.add_cold_conditions(&mut attempt);
         } else {
             self.check_conditions(&mut attempt)?;
         }
         if attempt.need.is_some() {
-            self.add_cold_streams(&mut attempt); // one read fetches all that is cold
+            self.add_cold_streams(&mut attempt); // fetch all missing data in one round
         }
         if let Some(need) = attempt.need {
             return Err(Verdict::Cold(need));
@@ -282,7 +282,7 @@ impl Planner {
         }
     }
 
-    /// What `transaction` will have to know from the disk, as far as that can be told while others come first.
+    /// Predicts the disk reads that `transaction` will need while it is still queued behind other appends.
     pub(crate) fn foresee(
         &self,
         (transaction, partition): (&Transaction, PartitionId),
@@ -325,7 +325,7 @@ impl Planner {
         }
     }
 
-    /// `None`: only the disk knows.
+    /// Looks up the committed frame with `event_id`. The outer `None` means that a disk read is needed.
     fn stored(&self, attempt: &Attempt<'_>, event_id: Uuid) -> Option<Option<Arc<Frame>>> {
         let candidates = attempt.view.live_candidates(event_id);
         let Some(known) = attempt.facts.and_then(|facts| Some((facts, facts.id(event_id)?))) else {
@@ -355,14 +355,14 @@ impl Planner {
         })
     }
 
-    /// Judges every event in order. On success, and if nothing is cold, each entry of the result belongs to one event.
+    /// Checks and numbers the events in order. Unless a disk read is needed, the result has one element per event.
     fn check_streams(
         &self,
         attempt: &mut Attempt<'_>,
     ) -> Result<SmallVec<[PlannedEvent; 1]>, Verdict> {
         let Attempt { transaction, .. } = *attempt;
         if let [draft] = transaction.events.as_slice() {
-            // Nearly always; one event has none before it.
+            // Fast path for the common case: a single event has no earlier events to account for.
             let Some(stream) = self.head(attempt, &draft.stream_id, Some(draft)) else {
                 attempt.need().streams.insert(draft.stream_id.detached());
                 return Ok(SmallVec::new());
@@ -386,7 +386,7 @@ impl Planner {
         Ok(numbered)
     }
 
-    /// What `draft` gets in its stream.
+    /// Checks `draft` against its stream and assigns its version.
     fn number(
         &self,
         transaction: &Transaction,
@@ -404,7 +404,8 @@ impl Planner {
         })
     }
 
-    /// How a stream stands, for the event `draft` or for a condition. `None`: only the disk knows.
+    /// Returns the state of a stream, for the event `draft` or for a condition. Returns `None` if a disk read is
+    /// needed.
     fn head(
         &self,
         attempt: &Attempt<'_>,
@@ -454,12 +455,12 @@ impl Planner {
         })
     }
 
-    /// `applied` are committed, and in the index of `segment` now.
+    /// Releases the entries `applied` from the overlay once they are committed and in the index of `segment`.
     pub(crate) fn release(&mut self, applied: &[Planned], segment: u64) {
         for planned in applied {
             assert!(planned.index > self.committed_index, "entry {} applied twice", planned.index);
             self.committed_index = planned.index;
-            // Where a stream was new to the segment, the next event looks for its place.
+            // Drop the heads of streams that are new to the segment, so that the next event looks up their location.
             for event in planned.events.iter().filter(|event| !event.is_known_in(segment)) {
                 self.overlay.release_head(event.stream_hash, planned.index);
             }
@@ -480,7 +481,7 @@ impl Planner {
         self.committed_index
     }
 
-    /// Checked whenever nothing is in flight.
+    /// Asserts that the overlay has no uncommitted data. Called whenever nothing is in flight.
     pub(crate) fn assert_idle(&self) {
         assert!(self.overlay.has_no_ids(), "nothing is in flight, but the overlay has ids of it");
         let is_idle = || self.overlay.is_idle(self.committed_index);
@@ -547,8 +548,8 @@ fn check_version(
     }
 }
 
-/// Whether the only event of a transaction fits what is in flight. What is committed matters for a refusal only, and
-/// for the events behind this one.
+/// Whether a single-event transaction passes against the in-flight head alone. The committed head is needed only for a
+/// rejection, or for transactions with more events.
 fn is_welcome(attempt: &Attempt<'_>, draft: &EventDraft, overlaid: &OverlaidHead) -> bool {
     let Transaction { partition_key, events, .. } = attempt.transaction;
     events.len() == 1
@@ -557,7 +558,7 @@ fn is_welcome(attempt: &Attempt<'_>, draft: &EventDraft, overlaid: &OverlaidHead
 }
 
 impl Planner {
-    /// Everything is in order: gives out numbers and makes the entry.
+    /// Assigns the log index, sequences and time to a transaction that has passed all checks, and builds its entry.
     pub(super) fn take(
         &mut self,
         transaction: &Transaction,
@@ -602,7 +603,7 @@ impl Planner {
         }
     }
 
-    /// The next sequence of a partition, with the entries in flight.
+    /// Returns the next sequence of a partition, including entries in flight.
     fn next_sequence(&self, partition: PartitionId) -> u64 {
         let slot = usize::from(partition.get() / self.bucket_count);
         *self.next_sequences.get(slot).expect("partitions are checked on arrival")

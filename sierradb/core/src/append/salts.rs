@@ -13,7 +13,7 @@ use crate::base::feed::Feed;
 use crate::base::limits::SALTS_PER_DRAW;
 use crate::base::transaction::Transaction;
 
-/// The salts of one bucket.
+/// The source of random salts for one bucket.
 pub(crate) struct Salts {
     io: Io,
     feed: Arc<Feed>,
@@ -25,7 +25,7 @@ impl Salts {
         Self { io, feed, unused: Vec::new() }
     }
 
-    /// Returns the salt for a transaction, if it gets one. Notes are never erased.
+    /// Returns the salt for a transaction, if it gets one. Internal notes get none, because they are never erased.
     pub(super) fn next(&mut self, transaction: &Transaction) -> Option<Salt> {
         let first = transaction.events.first()?;
         if !self.feed.is_salting()

@@ -11,15 +11,15 @@ use crate::index::lookup::heads::StreamKey;
 use crate::index::lookup::{FoundStream, StreamPlace};
 use crate::index::memory::streams::StreamRef;
 
-/// Where the index has the only stream.
+/// The index location of the only stream.
 pub(super) const PLACE: StreamPlace = StreamPlace { segment: 4, stream: StreamRef(9) };
 
-/// Nothing, or one stream of [`key`] 1 in an unsealed segment; counts how often it is asked for that.
+/// A view that has at most one stream, with [`key`] 1, in an unsealed segment. It counts stream lookups.
 #[derive(Default)]
 pub(super) struct Committed {
-    /// One above the version of its last event; 0 for no stream.
+    /// The stream's next version, or 0 if there is no stream.
     pub(super) next_version: u64,
-    /// The stream's key, if it is another one.
+    /// Overrides the stream's partition key.
     pub(super) key: Option<StreamKey>,
     pub(super) looks: Cell<u32>,
 }
@@ -62,7 +62,7 @@ impl View for Committed {
     }
 }
 
-/// A partition key.
+/// Returns a partition key made from `number`.
 pub(super) fn key(number: u128) -> Uuid {
     Uuid::from_u128(number)
 }

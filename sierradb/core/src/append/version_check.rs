@@ -1,33 +1,33 @@
 //! Checks an expected stream version against the current one, and decides when a conflict may be reported.
 //!
-//! A refusal must not reveal an entry that may still vanish. So a "no" that already follows from what is committed
-//! is said at once, with the committed version; one that rests on entries in flight is held until they are committed.
+//! A rejection must not reveal an entry that may still be lost. A conflict with committed events is therefore reported
+//! immediately, with the committed version. A conflict that depends on in-flight entries is held until they commit.
 
 use sierradb_protocol::{CurrentVersion, ExpectedVersion};
 
-/// A stream as an append finds it.
+/// The committed and in-flight versions of a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Standing {
-    /// Next version by committed entries alone.
+    /// The next version, counting only committed entries.
     pub(crate) committed_next: u64,
-    /// Next version with entries in flight counted in.
+    /// The next version, including entries in flight.
     pub(crate) next: u64,
     /// The last entry in flight that changed the stream, if any.
     pub(crate) in_flight: Option<u64>,
 }
 
-/// The judgement.
+/// The result of checking an expected version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Judgement {
     /// The expectation is met.
     Met,
-    /// It is not, and that is final.
+    /// The expectation is not met, regardless of the entries in flight.
     Refused { current: CurrentVersion },
-    /// It is not, once entry `index` is committed.
+    /// The expectation is not met, but this may be reported only after entry `index` commits.
     Held { current: CurrentVersion, index: u64 },
 }
 
-/// Judges one expectation.
+/// Checks `expected` against the stream's versions.
 pub(crate) fn judge(expected: ExpectedVersion, standing: Standing) -> Judgement {
     let current = current(standing.next);
     if expected.is_met_by(current) {
@@ -42,7 +42,7 @@ pub(crate) fn judge(expected: ExpectedVersion, standing: Standing) -> Judgement 
     }
 }
 
-/// The version of the last event, for answers.
+/// Converts a stream's next version to the current version that replies report.
 pub(crate) fn current(next_version: u64) -> CurrentVersion {
     next_version.checked_sub(1).map_or(CurrentVersion::Empty, CurrentVersion::Current)
 }

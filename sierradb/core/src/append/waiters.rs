@@ -1,9 +1,9 @@
 //! Futures and reply slots of pending appends.
 //!
-//! Nearly every append is planned at once. Then its result is known and only its commit is waited for, which is one
-//! number for all ([`Commits`]). What must wait before it is planned, and a refusal that rests on an entry in flight,
-//! has a slot that both ends share, leaner than a channel of tokio's. Its lock is held for a few moves only, never while
-//! a waker runs.
+//! Almost every append is planned immediately. Its result is then known, and it only waits for the shared committed
+//! index to reach it ([`Commits`]). Appends that wait before being planned, and rejections that depend on an in-flight
+//! entry, use a one-shot slot that is lighter than a tokio channel. The slot's lock is held only briefly, and never
+//! while a waker runs.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -17,20 +17,20 @@ use super::commits::Commits;
 use crate::base::error::AppendError;
 use crate::base::event::AppendResult;
 
-/// Answer of an append.
+/// The result of an append.
 pub(crate) type Answer = Result<AppendResult, AppendError>;
 
-/// What both ends share.
+/// The one-shot slot that a `Waiter` and its `PendingAppend` share.
 #[derive(Debug, Default)]
 struct Slot(Mutex<Content>);
 
 #[derive(Debug, Default)]
 struct Content {
-    /// Given and not yet taken.
+    /// The result, if it has been sent but not yet received.
     answer: Option<Answer>,
-    /// Whom to wake.
+    /// The waker of the receiving task.
     waker: Option<Waker>,
-    /// The answering end went without an answer.
+    /// Whether the `Waiter` was dropped without sending a result.
     is_abandoned: bool,
 }
 
@@ -51,21 +51,21 @@ impl Slot {
                 cause: "the database was stopped".to_owned(),
             }));
         }
-        // Polled again after its end, nothing will ever come.
+        // A slot that is polled again after completion stays pending forever.
         match &mut content.waker {
-            Some(waker) => waker.clone_from(context.waker()), // clones only if it would wake another
+            Some(waker) => waker.clone_from(context.waker()), // clones only if the waker has changed
             none => *none = Some(context.waker().clone()),
         }
         Poll::Pending
     }
 }
 
-/// The answering end: used once.
+/// The one-shot sender of an append's result.
 #[derive(Debug)]
 pub(crate) struct Waiter(Option<Arc<Slot>>);
 
 impl Waiter {
-    /// Answers. Nobody may be listening any more, which changes nothing.
+    /// Sends the result. It is discarded if the receiver was dropped.
     pub(crate) fn answer(mut self, answer: Answer) {
         let Some(slot) = self.0.take() else { return };
         let waker = {
@@ -93,22 +93,22 @@ impl Drop for Waiter {
     }
 }
 
-/// The answer of an append that was queued; see [`Database::begin_append`](crate::Database::begin_append).
-/// Dropping it does not take the append back.
+/// A future for the result of a queued append; see [`Database::begin_append`](crate::Database::begin_append). Dropping
+/// it does not cancel the append.
 pub struct PendingAppend(Pending);
 
 enum Pending {
-    /// It has its numbers, and waits for the commit of its entry.
+    /// The append is planned and waits for its entry to commit.
     Planned {
         commits: Arc<Commits>,
         index: u64,
         begun: Mono,
-        /// Answers once.
+        /// The result, which is taken when the future completes.
         result: Option<AppendResult>,
     },
-    /// It waits for whoever has the other end.
+    /// The append waits for a `Waiter` to send the result.
     Slot { slot: Arc<Slot>, bucket_id: u16 },
-    /// More than one node may have to be asked.
+    /// The append is routed through the cluster, and may have to be tried on several nodes.
     Elsewhere(Fut<'static, Answer>),
 }
 
@@ -124,25 +124,25 @@ impl std::fmt::Debug for PendingAppend {
 }
 
 impl PendingAppend {
-    /// An append whose answer takes more than one attempt, in a cluster: it goes on only while it is polled.
+    /// Wraps a cluster append that may take several attempts. It makes progress only while it is polled.
     pub fn elsewhere(answer: Fut<'static, Result<AppendResult, AppendError>>) -> Self {
         Self(Pending::Elsewhere(answer))
     }
 
-    /// An answer known at once.
+    /// Creates an append that has already completed with `answer`.
     pub(crate) fn ready(answer: Answer) -> Self {
         let (waiter, pending) = Self::waiting(0);
         waiter.answer(answer);
         pending
     }
 
-    /// An answer that `Waiter` will give.
+    /// Creates a pending append and the `Waiter` that completes it.
     pub(crate) fn waiting(bucket_id: u16) -> (Waiter, Self) {
         let slot = Arc::new(Slot::default());
         (Waiter(Some(slot.clone())), Self(Pending::Slot { slot, bucket_id }))
     }
 
-    /// What entry `index` answers once it is committed.
+    /// Creates an append that resolves to `result` once entry `index` commits.
     pub(crate) fn planned(
         commits: Arc<Commits>,
         (index, begun): (u64, Mono),
@@ -159,7 +159,7 @@ impl Future for PendingAppend {
         match &mut self.get_mut().0 {
             Pending::Planned { commits, index, begun, result } => {
                 if result.is_none() {
-                    return Poll::Pending; // polled again after its end
+                    return Poll::Pending; // polled again after completion
                 }
                 let ended = ready!(commits.poll((*index, *begun), context));
                 let result = result.take();

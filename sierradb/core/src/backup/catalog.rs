@@ -37,25 +37,26 @@ const FORMAT_WITH_NOTES: &str = "2";
 const SPARE_NAME: &str = "backup.spare";
 const WHOLE_LOG: Unapplied = Unapplied { segment: 1, index: 0 };
 
-/// What a mirror holds.
+/// The contents of a backup: its source database, its snapshots and the ends of its logs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Catalog {
-    /// Name and sizes of the database: a moment at 0 without events.
+    /// The id and sizes of the database, stored as an empty snapshot at time 0.
     beginning: Moment,
     /// Where the logs end at the newest snapshot, by bucket.
     pub(super) logs: Vec<Copied>,
-    /// Time and events of each snapshot, oldest first; none until a run has ended.
+    /// The time and per-bucket event counts of each snapshot, oldest first. Empty until a run has finished.
     moments: Vec<(u64, Vec<u64>)>,
-    /// Where the logs end that an unfinished run has continued, by bucket.
+    /// How far an unfinished run has copied each log, by bucket.
     resume_points: BTreeMap<u16, Copied>,
     /// The lengths of full segments, by bucket.
     lengths: BTreeMap<u16, Vec<u64>>,
     /// The bucket and the segment that were re-read last; zeros before the first one.
     pub(super) last_reread: (u16, u64),
-    /// What is wrong with the file `backup`, if this was read from the spare copy.
+    /// The corruption in the file `backup`, if this catalog was read from the spare copy.
     pub(super) fault: Option<Corruption>,
     pub(super) needs: Needs,
-    /// By bucket. It is `None` if an earlier release wrote the catalog, which copies tombstones without applying them.
+    /// The first unapplied tombstone of each bucket. `None` if the catalog was written by an earlier release, which
+    /// copies tombstones without applying them.
     unapplied: Option<BTreeMap<u16, Unapplied>>,
 }
 
@@ -67,7 +68,7 @@ pub(super) struct Unapplied {
 }
 
 impl Catalog {
-    /// Nothing yet of the database that has this moment.
+    /// Creates an empty catalog for the database that `moment` is a snapshot of.
     pub(super) fn new(moment: &Moment) -> Self {
         let beginning =
             Moment { time_ms: 0, events: vec![0; moment.events.len()], ..moment.clone() };
@@ -85,7 +86,7 @@ impl Catalog {
         }
     }
 
-    /// Where the logs end, including what an unfinished run has copied; by bucket.
+    /// Returns the end of each bucket's log, including frames that an unfinished run has copied.
     pub(super) fn ends(&self) -> Vec<Copied> {
         let end = |log: &Copied| self.resume_point(log.place().bucket_id).unwrap_or(*log);
         self.logs.iter().map(end).collect()
@@ -95,7 +96,7 @@ impl Catalog {
         self.resume_points.get(&bucket_id).copied()
     }
 
-    /// The log must be durable up to `point`.
+    /// Records how far a log has been copied. The log must be durable up to `point`.
     pub(super) fn set_resume_point(&mut self, point: Copied) {
         self.resume_points.insert(point.place().bucket_id, point);
     }
@@ -132,7 +133,7 @@ impl Catalog {
         self.unapplied_mut().remove(&bucket_id);
     }
 
-    /// Records what the frames of the mirror need. Returns whether any of it is new.
+    /// Records the features needed to read the mirror's frames. Returns whether any of them is new.
     pub(super) fn require(&mut self, needs: Needs) -> bool {
         let before = self.needs;
         self.needs.unite(needs);
@@ -159,14 +160,14 @@ impl Catalog {
         }
     }
 
-    /// Whether a moment is of the same database.
+    /// Whether the snapshot `moment` comes from the same database as this catalog.
     pub(super) fn is_of(&self, moment: &Moment) -> bool {
         let names =
             |it: &Moment| (it.database, it.partition_count, it.events.len(), it.segment_size_bytes);
         names(&self.beginning) == names(moment)
     }
 
-    /// Oldest first.
+    /// Iterates over the snapshots, oldest first.
     pub(super) fn moments(&self) -> impl DoubleEndedIterator<Item = Moment> {
         let moment = |(time_ms, events): &(u64, Vec<u64>)| Moment {
             time_ms: *time_ms,
@@ -176,14 +177,14 @@ impl Catalog {
         self.moments.iter().map(moment)
     }
 
-    /// Adds the snapshot that the resume points have reached. If there are too many, the one goes that leaves the smallest gap
-    /// for its age.
+    /// Adds the snapshot that the resume points have reached. If there are too many snapshots, drops the one whose
+    /// removal leaves the smallest gap relative to its age.
     pub(super) fn add(&mut self, moment: &Moment) {
         self.logs = self.ends();
         self.resume_points.clear();
         let most = &mut self.beginning.max_transaction_bytes;
         *most = moment.max_transaction_bytes.max(*most);
-        // A clock that was set back must not make a later moment look earlier.
+        // A clock that was set back must not make a later snapshot look earlier.
         let now_ms = self.moments.last().map_or(0, |(time_ms, _)| *time_ms).max(moment.time_ms);
         self.moments.push((now_ms, moment.events.clone()));
         if self.moments.len() > BACKUP_MOMENTS {
@@ -228,7 +229,7 @@ impl Catalog {
         }
     }
 
-    /// What is wrong with the spare copy. Backups of earlier releases have none, which is no fault.
+    /// Returns the corruption in the spare copy, if any. A missing copy is fine, because earlier releases wrote none.
     pub(super) async fn fault_of_spare(
         io: &Io,
         dir: &Path,
@@ -237,7 +238,7 @@ impl Catalog {
         Ok(cause.map(|cause| Corruption { path: dir.join(SPARE_NAME), offset: 0, cause }))
     }
 
-    /// The inner error says why the file is corrupt.
+    /// Reads one copy of the catalog. The inner error says why the file is corrupt.
     async fn load_file(
         io: &Io,
         dir: &Path,
@@ -348,7 +349,7 @@ fn text_of_end(log: &Copied) -> String {
     format!("{segment} {last} {end_offset} {next_index} {last_term} {chain} {events}")
 }
 
-/// Another end of the log that has `other`.
+/// Parses a log end from `numbers`, taking the remaining segment header fields from `other`.
 fn read_end(numbers: Vec<u64>, other: &Copied) -> Option<Copied> {
     let [number, last_frame_offset, end_offset, next_index, last_term, chain, events] =
         numbers.try_into().ok()?;
@@ -360,7 +361,7 @@ fn read_end(numbers: Vec<u64>, other: &Copied) -> Option<Copied> {
     Some(Copied { segment, last_frame_offset, events })
 }
 
-/// Where the length of a segment stands in the list of its bucket.
+/// Returns the position of segment `number` in its bucket's list of lengths.
 fn slot(number: u64) -> usize {
     usize::try_from(number.saturating_sub(1)).unwrap_or(usize::MAX)
 }

@@ -31,7 +31,7 @@ pub struct Inspection {
     pub bad: Vec<Moment>,
     /// The first fault of each corrupt file.
     pub corrupt: Vec<Corruption>,
-    /// Why corrupt segments could not be marked for the next backup to repair them, if that is so.
+    /// The error, if any, that prevented marking corrupt segments for repair by the next backup.
     pub mark_error: Option<DiskError>,
 }
 
@@ -67,7 +67,7 @@ pub async fn inspect(
     read_all(io, dir, on_read).await
 }
 
-/// `on_read` gets the progress, and the bytes of the whole mirror.
+/// Verifies the whole mirror. `on_read` receives the progress and the mirror's total size in bytes.
 async fn read_all(
     io: &Io,
     dir: &Path,
@@ -92,7 +92,7 @@ async fn read_all(
     for (bucket, log) in logs.iter().enumerate() {
         let ends: Vec<u64> =
             moments.iter().filter_map(|it| it.events.get(bucket).copied()).collect();
-        // The next snapshot that ends in this log. One without events lacks none.
+        // `next` is the next snapshot to end in this log. Empty snapshots cannot lack events, so they are skipped.
         let (mut trims, mut next) = (Trims::default(), ends.partition_point(|end| *end == 0));
         let on_read = &mut |bytes: &Bytes, events| {
             for frame in has_trims.then(|| frame::all(bytes)).into_iter().flatten() {
@@ -149,7 +149,7 @@ async fn read_log(
         };
         if let Some(fault) = fault {
             inspection.corrupt.push(fault);
-            // If the directory of the bucket is gone, the next run misses its files without any mark.
+            // If the bucket's directory is gone, the next run notices the missing files without a mark.
             let marked = log.mark(number).await.err();
             let failure = marked.filter(|error| error.kind != DiskErrorKind::NotFound);
             inspection.mark_error = inspection.mark_error.take().or(failure);

@@ -24,25 +24,25 @@ use crate::segment::file::{ActiveSegment, SegmentFile, SegmentHeader};
 use crate::segment::frame::{self, Frame};
 use crate::store::folders::create_dirs;
 
-/// How fast logs are copied.
+/// The rate limit for copying logs.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Pace {
-    /// At most; 0 for as fast as it goes.
+    /// The maximum copy rate, or 0 for no limit.
     pub bytes_per_second: u64,
 }
 
 /// Where the copy of a log ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Copied {
-    /// The catalog keeps only the number and the sizes of its header.
+    /// The last segment. The catalog stores only the number and the sizes from its header.
     pub(super) segment: ActiveSegment,
-    /// Where its last frame begins; 0 if it has none, and no file.
+    /// The offset of the last frame, or 0 if the log has no frames and therefore no file.
     pub(super) last_frame_offset: u64,
     pub(super) events: u64,
 }
 
 impl Copied {
-    /// Nothing of this bucket.
+    /// Returns the end of an empty copy of this bucket's log.
     pub(super) fn nothing(moment: &Moment, bucket_id: u16) -> Self {
         let (size, partitions) = (moment.segment_size_bytes, moment.partition_count.into());
         let segment = ActiveSegment::new(SegmentHeader::first(bucket_id + 1, size, partitions));
@@ -57,13 +57,13 @@ impl Copied {
         LogPlace::end_of(&self.segment)
     }
 
-    /// The number of its last segment file; 0 if it has none.
+    /// Returns the number of the last segment file, or 0 if there is none.
     pub(super) fn last_segment(&self) -> u64 {
         if self.has_frames() { self.place().segment } else { 0 }
     }
 }
 
-/// What a release must support to read some frames.
+/// The format and features that a release must support to read a set of frames.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Needs {
     /// Whether there are notes or redacted events.
@@ -119,13 +119,13 @@ pub(super) struct LogWriter<'a> {
     file: Option<FileWriter<'a>>,
     /// Where the log ends. After an error the files may lack the last frames.
     pub(super) log: Copied,
-    /// What the copied frames need.
+    /// The format and features needed to read the copied frames.
     pub(super) needs: Needs,
-    /// The first tombstone among them.
+    /// The first tombstone in the copied frames.
     pub(super) first_tombstone: Option<Unapplied>,
-    /// The removals whose final trims a compaction applies. A mirror has none.
+    /// The removal state from which compaction takes the final trims. Empty when writing a mirror.
     pub(super) removed: RemovalState,
-    /// Of the frames that it has copied into the last segment.
+    /// The reclaimable space in the frames that this writer has copied into the last segment.
     waste: Waste,
     /// A full segment that waits for [`Self::compact`].
     to_compact: Option<u64>,
@@ -244,7 +244,7 @@ pub(super) struct FileWriter<'a> {
 }
 
 impl<'a> FileWriter<'a> {
-    /// The file must not exist yet.
+    /// Creates the file at `path`, which must not exist yet.
     pub(super) async fn create(io: &'a Io, path: &Path) -> Result<Self, DiskError> {
         let file = io.disk().open(path, OpenOptions::CREATE_NEW).await?;
         Ok(Self { io, file, unsynced_bytes: 0 })

@@ -30,14 +30,14 @@ use crate::segment::frame::Frame;
 #[derive(Default)]
 pub(super) struct Tombstones {
     pub(super) targets: EventSet,
-    /// What the searched frames need. An earlier release may have copied them without recording that.
+    /// The features needed to read the searched frames. An earlier release may have copied them without recording this.
     pub(super) needs: Needs,
     /// Whether some of the searched frames are corrupt or missing, so that targets may be missing too.
     pub(super) is_incomplete: bool,
 }
 
 impl Tombstones {
-    /// Collects those that are readable, because a corrupt mirror may still have a good snapshot to restore.
+    /// Collects the readable tombstones and skips corruption, because a corrupt mirror may still have a good snapshot.
     pub(super) async fn readable(
         log: &LogFiles<'_>,
         first: Unapplied,

@@ -7,7 +7,7 @@ use sierradb_io::DiskError;
 use super::origin::LogPlace;
 use crate::base::error::{OpenError, ReadError};
 
-/// What went wrong. The backup keeps the snapshots that it had.
+/// An error from a backup, check or restore. The backup keeps the snapshots that it had.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 #[expect(missing_docs, reason = "each message names its fields")]

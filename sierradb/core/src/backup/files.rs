@@ -35,13 +35,13 @@ pub(super) const TOO_SHORT: &str = "the file ends too early";
 /// One log of a mirror.
 pub(super) struct LogFiles<'a> {
     pub(super) io: &'a Io,
-    /// The directory of its bucket.
+    /// The bucket's directory.
     pub(super) dir: PathBuf,
-    /// Where it ends according to the catalog.
+    /// The end of the log according to the catalog.
     pub(super) end: Copied,
 }
 
-/// What the directory of a bucket holds.
+/// The segment files and corruption marks in a bucket's directory.
 #[derive(Default)]
 pub(super) struct Listing {
     /// The lengths of the segment files, by number.
@@ -50,7 +50,7 @@ pub(super) struct Listing {
     pub(super) marked: BTreeSet<u64>,
 }
 
-/// Where a log must stand at the end of a segment. The checksum of the last frame covers all frames before it.
+/// The expected log position at the end of a segment. The checksum of the last frame covers all frames before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Goal {
     pub(super) next_index: u64,
@@ -61,13 +61,14 @@ pub(crate) struct Goal {
 pub(super) struct Verified {
     /// The segment up to its last good frame.
     pub(super) end: ActiveSegment,
-    /// The events in its good frames.
+    /// The number of events in the intact frames.
     pub(super) events: u64,
-    /// `None` if the header of the next segment is corrupt. Frames may then be missing at the end although no fault is seen.
+    /// The expected end, or `None` if the next segment's header is corrupt. In that case, frames missing at the end go
+    /// undetected.
     pub(super) goal: Option<Goal>,
-    /// What keeps a restore from passing this segment.
+    /// The corruption, if any, that would stop a restore in this segment.
     pub(super) frame_fault: Option<Corruption>,
-    /// A corrupt header loses no events, because a restore writes its own headers.
+    /// Corruption in the segment header. It loses no events, because a restore writes its own headers.
     pub(super) header_fault: Option<Corruption>,
 }
 
@@ -121,7 +122,8 @@ impl<'a> LogFiles<'a> {
         }
     }
 
-    /// A segment before its first frame; `None` if its header is missing or corrupt. The first segment is always known.
+    /// Returns the state of a segment before its first frame, or `None` if its header is missing or corrupt. The first
+    /// segment's state is known without its header.
     pub(super) async fn start_of(&self, number: u64) -> Result<Option<ActiveSegment>, DiskError> {
         let SegmentHeader { group, segment_size_bytes, partition_count, .. } =
             *self.end.segment.header();
@@ -143,7 +145,8 @@ impl<'a> LogFiles<'a> {
         if number >= end.segment { len.min(end.offset) } else { len }
     }
 
-    /// The length of the segment whose file has `stored_len` bytes. It is larger if the file is compacted and complete.
+    /// Returns the uncompacted length of a segment whose file has `stored_len` bytes. The two differ only if the file
+    /// is compacted and complete.
     pub(super) async fn original_len(
         &self,
         number: u64,
@@ -181,7 +184,7 @@ impl<'a> LogFiles<'a> {
     /// Visits all frames of a segment, and returns its end.
     ///
     /// # Errors
-    /// [`BackupError::NoFrame`] unless the segment is known to be intact and complete, or the disk's.
+    /// Fails with [`BackupError::NoFrame`] unless the segment is known to be intact and complete, or with a disk error.
     pub(super) async fn scan(
         &self,
         number: u64,
@@ -272,15 +275,16 @@ pub(super) struct LogReader<'a> {
 }
 
 impl LogReader<'_> {
-    /// Good frames at `place`; `None` if the file ends there.
+    /// Reads verified frames at `place`. Returns `None` if the file ends there.
     ///
     /// # Errors
-    /// [`BackupError::NoFrame`] if the file is missing or corrupt there, or the disk's.
+    /// Fails with [`BackupError::NoFrame`] if the file is missing or corrupt there, or with a disk error.
     pub(super) async fn frames(&mut self, place: LogPlace) -> Result<Option<Frames>, BackupError> {
         let mut attempts = 1;
         loop {
             match self.read(place).await {
-                // If a run is overwriting the frame, the reopened segment has either its journal or its result.
+                // A backup run may be overwriting the frame. Reopening the segment picks up its journal or the finished
+                // write.
                 Err(BackupError::NoFrame { .. }) if attempts < BACKUP_READ_ATTEMPTS => {
                     (self.open, attempts) = (None, attempts + 1)
                 }
@@ -305,11 +309,11 @@ impl LogReader<'_> {
     }
 }
 
-/// Advances `segment` over the frames in `bytes`, whose bodies are verified already, as far as they continue it and lie
-/// before `goal`. Returns the events in those frames.
+/// Advances `segment` over the frames in `bytes`, as long as they continue it and come before `goal`. Their bodies must
+/// be verified already. Returns the number of events in those frames.
 ///
 /// # Errors
-/// Why the first frame does not continue the segment.
+/// Fails if the first frame does not continue the segment.
 pub(super) fn follow(
     segment: &mut ActiveSegment,
     bytes: &Bytes,
@@ -336,7 +340,7 @@ pub(super) fn follow(
     }
 }
 
-/// What is wrong with a segment whose frames end at `end`, if anything.
+/// Returns an error message if a segment that ends at `end` does not match `goal`.
 pub(super) fn shortfall(end: &ActiveSegment, goal: Option<Goal>) -> Option<String> {
     let goal = goal.filter(|goal| *goal != Goal::of(end))?;
     let is_short = end.end().next_index < goal.next_index;

@@ -12,19 +12,19 @@ use crate::base::lines;
 /// File name inside the data directory.
 const HISTORY_NAME: &str = "history";
 
-/// Where a restored database left the history of the one that was backed up. Positions up to there mean the same events in
-/// both; later ones mean others.
+/// The point at which a restored database diverges from the one that was backed up. Earlier positions refer to the same
+/// events in both databases, and later positions do not.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fork {
-    /// Names the database that was backed up.
+    /// The id of the database that was backed up.
     pub parent: Uuid,
-    /// By partition, the first sequence that is not of it.
+    /// For each partition, the first sequence that is not shared with the parent.
     pub next_sequences: Vec<u64>,
 }
 
 impl Fork {
-    /// That of the data directory `dir`; `None` if it was not restored. So it is, with a warning, if the file cannot be
-    /// read: then no position of the other database is taken.
+    /// Loads the fork of the data directory `dir`, or returns `None` if it was not restored. An unreadable file logs a
+    /// warning and also gives `None`, so that positions from the parent database are rejected.
     pub async fn load(io: &Io, dir: &Path) -> Option<Self> {
         let read = lines::read(io, (dir, HISTORY_NAME), MAX_CATALOG_BYTES).await.transpose()?;
         let fork = read.ok().and_then(|bytes| {
@@ -43,10 +43,10 @@ impl Fork {
         fork
     }
 
-    /// Writes it into the data directory `dir`. Durable on return.
+    /// Writes the fork into the data directory `dir`. Durable on return.
     ///
     /// # Errors
-    /// The disk's.
+    /// Fails on a disk error.
     pub async fn store(&self, io: &Io, dir: &Path) -> Result<(), DiskError> {
         let body = format!(
             "format = 1\nparent = {}\nnext = {}\n",

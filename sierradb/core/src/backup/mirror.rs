@@ -44,10 +44,10 @@ impl<'a> Mirror<'a> {
     }
 }
 
-/// Good frames after `place`, at least one.
+/// Reads at least one verified frame after `place`.
 ///
 /// # Errors
-/// [`BackupError::NoFrame`] with a place in the file that is at fault, or the disk's.
+/// Fails with [`BackupError::NoFrame`], which points into the corrupt file, or with a disk error.
 pub(super) async fn frames_after(
     reader: &mut LogReader<'_>,
     place: LogPlace,

@@ -6,65 +6,65 @@ use uuid::Uuid;
 use super::error::BackupError;
 use crate::base::options::DatabaseOptions;
 
-/// A database, a node of a cluster, or a connection to either.
+/// The source of a backup: a database, a cluster node, or a connection to either.
 pub trait Origin {
-    /// A moment that has all that was answered before this call, and no event without those that were answered before it
-    /// was sent.
+    /// Returns a snapshot with every append that was acknowledged before this call. If it includes an event, it also
+    /// includes all events that were acknowledged before that event was sent.
     fn moment(&mut self) -> impl Future<Output = Result<Moment, BackupError>> + Send;
 
-    /// Committed frames behind `place`, at least one. They lack all content that was erased before this call.
+    /// Returns at least one committed frame after `place`. Content that was erased before this call is redacted.
     fn frames(
         &mut self,
         place: LogPlace,
     ) -> impl Future<Output = Result<Frames, BackupError>> + Send;
 }
 
-/// One position in the log of every bucket.
+/// A snapshot of a database, given as one position in the log of every bucket.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Moment {
-    /// Names the database.
+    /// The id of the database.
     pub database: Uuid,
-    /// Its partitions.
+    /// The number of partitions in the database.
     pub partition_count: u16,
-    /// The size of its segments.
+    /// The database's segment size.
     pub segment_size_bytes: u64,
-    /// The largest transaction that it may hold.
+    /// The size of the largest transaction that the database may contain.
     pub max_transaction_bytes: u64,
-    /// When, by its clock, in ms since 1970.
+    /// The time of the snapshot by the database's clock, in milliseconds since the Unix epoch.
     pub time_ms: u64,
     /// How many events each bucket had, including those that the server writes for itself.
     pub events: Vec<u64>,
 }
 
-/// Where an entry of a log ends.
+/// A position between two entries of a bucket's log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LogPlace {
-    /// Of which bucket.
+    /// The bucket that the log belongs to.
     pub bucket_id: u16,
-    /// In which segment.
+    /// The segment number.
     pub segment: u64,
-    /// At which byte.
+    /// The byte offset in the segment.
     pub offset: u64,
-    /// Log index of the entry behind it.
+    /// The log index of the entry that follows this position.
     pub index: u64,
 }
 
-/// Whole frames that lie one behind the other.
+/// Consecutive, complete frames from one segment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Frames {
-    /// The segment that was asked for, or the next one if they begin it.
+    /// The requested segment, or the next one if the frames are at its start.
     pub segment: u64,
-    /// As they are stored.
+    /// The frames in their stored encoding.
     pub bytes: Bytes,
 }
 
 impl Moment {
-    /// Events of all buckets.
+    /// Returns the total number of events in all buckets.
     pub fn event_count(&self) -> u64 {
         self.events.iter().fold(0, |sum, events| sum.saturating_add(*events))
     }
 
-    /// Options that a database like this one is opened with.
+    /// Returns options that open a database with the same counts and sizes as this snapshot's.
     pub fn sizes(&self) -> DatabaseOptions {
         DatabaseOptions {
             partition_count: self.partition_count,

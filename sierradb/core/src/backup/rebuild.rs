@@ -20,15 +20,15 @@ use crate::segment::file::ActiveSegment;
 use crate::segment::frame::{self, Frame};
 use crate::segment::window::Window;
 
-/// The side that says how a segment continues. The other one is asked where this one is corrupt.
+/// The preferred source of frames for a rebuild. The other source is used where this one is corrupt.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Guide {
     Mirror,
-    /// This is for a file that may be outdated, or belong to another log.
+    /// Prefer the origin, because the mirror's file may be outdated or belong to another log.
     Origin,
 }
 
-/// A segment that was written again.
+/// The result of rebuilding a segment.
 pub(super) struct Rebuilt {
     pub(super) end: ActiveSegment,
     pub(super) needs: Needs,
@@ -41,8 +41,8 @@ impl Rebuilt {
     /// Writes the segment that begins with `start` to `file`.
     ///
     /// # Errors
-    /// [`BackupError::NoFrame`] if neither side has a frame, or the result misses its goal. Otherwise the disk's or the
-    /// origin's.
+    /// Fails with [`BackupError::NoFrame`] if neither source has a frame or the result does not end at `goal`. Also
+    /// fails on disk and origin errors.
     pub(super) async fn write(
         (files, origin): (&LogFiles<'_>, &mut Paced<'_, impl Origin>),
         (start, goal): (ActiveSegment, Option<Goal>),

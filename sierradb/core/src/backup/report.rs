@@ -3,12 +3,12 @@
 use std::fmt;
 use std::path::PathBuf;
 
-/// How far a copy is.
+/// The progress of a copy.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Progress {
     /// Events that were copied.
     pub events: u64,
-    /// Events that are to be copied, including those.
+    /// The total number of events to copy.
     pub total_events: u64,
     /// Bytes that were copied.
     pub bytes: u64,
@@ -27,7 +27,7 @@ pub enum Report {
     Verifying {
         /// Bytes that were read.
         bytes: u64,
-        /// Bytes that are to be read, including those.
+        /// The total number of bytes to read.
         total_bytes: u64,
     },
     /// A restore is building the indexes.
@@ -49,7 +49,7 @@ pub enum Report {
     FetchedWithoutContent {
         /// The repaired file.
         path: PathBuf,
-        /// The number of those events.
+        /// The number of events that were fetched without their content.
         events: u64,
     },
     /// The catalog is corrupt, so its spare copy is used. That copy may lack the newest snapshots.
@@ -60,23 +60,23 @@ pub enum Report {
     Erasing {
         /// Bytes that were searched.
         bytes: u64,
-        /// The most bytes that are to be searched, including those.
+        /// An upper bound on the total number of bytes to search.
         total_bytes: u64,
     },
 }
 
-/// Receives reports.
+/// A callback that receives progress reports and warnings.
 pub type OnReport<'a> = &'a mut (dyn FnMut(Report) + Send);
 
 /// The first fault in a file of a backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Corruption {
-    /// The file.
+    /// The path of the corrupt file.
     pub path: PathBuf,
     /// Where the fault begins, in bytes; 0 if it concerns the whole file.
     pub offset: u64,
-    /// What is wrong there.
+    /// A description of the corruption.
     pub cause: String,
 }
 

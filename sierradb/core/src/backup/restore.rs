@@ -33,7 +33,7 @@ use crate::segment::file::{ActiveSegment, SegmentFile};
 use crate::segment::frame;
 use crate::store::database::Database;
 
-/// Which snapshot is restored, and what happens at corruption.
+/// Options that select the snapshot to restore and how corruption is handled.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RestoreOptions {
@@ -43,15 +43,15 @@ pub struct RestoreOptions {
     pub accept_holes: bool,
 }
 
-/// What a restore has produced.
+/// The result of a restore.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Restored {
-    /// The snapshot.
+    /// The snapshot that was restored.
     pub moment: Moment,
-    /// The corruption that was passed, for each bucket that had any. Its lost events became placeholder events.
+    /// The corruption that was skipped, for each bucket that had any. Lost events were replaced with placeholders.
     pub holes: Vec<HoleLoss>,
-    /// What each of those holes means for erasures and trims.
+    /// The effect of each element of `holes` on erasures and trims.
     pub removal_losses: Vec<RemovalLoss>,
     /// The events that are trimmed in the restored database, although they were not at the time of the snapshot. The server
     /// had compacted them by the time that they were copied.
@@ -194,7 +194,8 @@ async fn build(
     let (mut holes, mut removal_losses) = (Vec::new(), Vec::new());
     if !corrupt_buckets.is_empty() {
         database.close().await;
-        // The repair looks after removals only with these flags, and the corruption may hide the notes that enable them.
+        // The repair handles removals only if these feature flags are set, and corruption may hide the notes that set
+        // them.
         if let Some(mut staged) =
             Manifest::load(io, dir).await?.filter(|_| needs.removals.allow_removals())
         {
@@ -303,7 +304,7 @@ async fn copy(
     Ok(writer.sync().await?)
 }
 
-/// Finishes a restore that was interrupted after its last lasting step, provided that `dir` holds exactly `moment`.
+/// Finishes a restore that was interrupted after its commit point, provided that `dir` holds exactly `moment`.
 async fn finish_committed(
     io: &Io,
     dir: &Path,
@@ -343,7 +344,7 @@ async fn open_indexed(
 ) -> Result<Database, OpenError> {
     let opened = async {
         let database = open(io, dir, moment).await?;
-        // Startup leaves the newest full segments to the background.
+        // Startup leaves the newest full segments to be sealed in the background.
         let is_at_work = |it: &BucketStats| it.refusing.is_none() && it.segments > it.sealed + 1;
         let sealed = async {
             while database.stats().buckets.iter().any(is_at_work) {

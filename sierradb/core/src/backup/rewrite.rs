@@ -21,7 +21,7 @@ use crate::segment::patch::FramePatch;
 /// Redacts the `erased` events of a segment, and returns its sequences and its end. This is durable on return.
 ///
 /// # Errors
-/// [`BackupError::NoFrame`] if the segment is corrupt, or the disk's.
+/// Fails with [`BackupError::NoFrame`] if the segment is corrupt, or with a disk error.
 pub(super) async fn redact_segment(
     log: &LogFiles<'_>,
     number: u64,

@@ -24,12 +24,12 @@ use crate::directory::data_dir::CATALOG_NAME;
 use crate::directory::log_ends::files_of;
 use crate::directory::manifest::MANIFEST_NAME;
 
-/// What a run has done.
+/// The result of a backup run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BackedUp {
     /// The snapshot that was added.
     pub moment: Moment,
-    /// What this run copied.
+    /// The events and bytes that this run copied.
     pub added: Progress,
 }
 
@@ -59,10 +59,10 @@ pub async fn back_up(
     back_up_with(io, origin, dir, pace, &mut only_copying(on_progress)).await
 }
 
-/// As [`back_up`], but the caller also hears of verification, repairs and warnings.
+/// Like [`back_up`], but also reports verification, repairs and warnings.
 ///
 /// # Errors
-/// As [`back_up`].
+/// Fails like [`back_up`].
 pub async fn back_up_with(
     io: &Io,
     origin: &mut impl Origin,
@@ -103,8 +103,9 @@ impl<O: Origin> Run<'_, O> {
             (self.on_report)(Report::SpareCatalogUsed(fault));
         }
         self.compare_with_origin(moment).await?;
-        // The catalog comes before any segment, so that segments without one are never taken for a backup. Also, a run that
-        // was killed may have left its catalog in the page cache only: what is cut off below must not count after a power loss.
+        // Write the catalog before any segment, so that segments without a catalog are never mistaken for a backup.
+        // Also, a killed run may have left its catalog unsynced, and after a power loss the catalog must not refer to
+        // data that is truncated below.
         self.save().await?;
         self.repair_suspects().await?;
         let old_ends = self.catalog.ends();
@@ -122,7 +123,7 @@ impl<O: Origin> Run<'_, O> {
         Ok(added)
     }
 
-    /// Keeps the resume points that the origin continues, and fails unless it continues the last snapshot.
+    /// Checks that the origin's logs extend the last snapshot, and drops the resume points that they do not extend.
     async fn compare_with_origin(&mut self, moment: &Moment) -> Result<(), BackupError> {
         let mut resumed_events = 0;
         for (log, events) in self.catalog.logs.clone().into_iter().zip(moment.events.clone()) {
@@ -159,7 +160,7 @@ impl<O: Origin> Run<'_, O> {
         let chain = log.segment.end().chain;
         match self.origin.frames(last).await {
             Ok(frames) => Ok(sound(&frames.bytes, 0).is_ok_and(|it| it.header_crc == chain)),
-            // The mirror does not need that frame again, and the link of the next one proves as much.
+            // The mirror does not need that frame again, and the next frame's `prev_crc` proves the same thing.
             Err(error @ BackupError::NoFrame { .. }) => match self.origin.frames(end).await {
                 Ok(frames) => Ok(sound(&frames.bytes, 0).is_ok_and(|it| it.prev_crc == chain)),
                 Err(_) => Err(error),
@@ -168,7 +169,7 @@ impl<O: Origin> Run<'_, O> {
         }
     }
 
-    /// Continues all logs until they have the events of `moment`. Durable on return.
+    /// Copies frames until all logs have the events of `moment`. Durable on return.
     async fn copy(&mut self, moment: &Moment) -> Result<Progress, BackupError> {
         let ends = self.catalog.ends();
         let had: u64 = ends.iter().map(|log| log.events).sum();

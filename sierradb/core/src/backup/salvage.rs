@@ -148,7 +148,8 @@ pub(super) async fn redact(
     Ok(delete_copies(io, &log.dir).await?)
 }
 
-/// Where the log has `events`, or the last position before that if the snapshot ends inside a hole. `None` if it is unknown.
+/// Returns the position at which the log has `events` events, or the last position before the hole if the snapshot ends
+/// inside one. Returns `None` if this cannot be determined.
 pub(super) async fn find_end(
     source: &LogFiles<'_>,
     good: Copied,
@@ -231,7 +232,7 @@ async fn walk(
     Ok(step)
 }
 
-/// A segment whose unreadable sectors are passed as corruption; `None` if the file is missing.
+/// Opens a segment, treating unreadable sectors as corruption. Returns `None` if the file is missing.
 async fn open(source: &LogFiles<'_>, number: u64) -> Result<Option<Window>, BackupError> {
     let Some(file) = source.open(number).await? else { return Ok(None) };
     Ok(Some(Window::open(file).await?.with(Unreadable::IsDamage)))

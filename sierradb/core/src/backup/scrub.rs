@@ -28,16 +28,16 @@ use crate::store::folders::create_dirs;
 /// A segment that is to be verified.
 #[derive(Clone, Copy)]
 struct Job {
-    /// Where its log ends.
+    /// The end of the log that the segment belongs to.
     log: Copied,
     number: u64,
     len: u64,
-    /// Whether it is due by turn, so that the next run goes on after it.
+    /// Whether the segment is part of the round-robin re-read, so that the next run continues after it.
     is_in_turn: bool,
 }
 
 impl<O: Origin> Run<'_, O> {
-    /// Verifies the suspects, and repairs those that are corrupt.
+    /// Verifies the segments that are missing, marked or of the wrong length, and repairs the corrupt ones.
     pub(super) async fn repair_suspects(&mut self) -> Result<(), BackupError> {
         let mut jobs = Vec::new();
         for log in self.catalog.ends() {
@@ -176,7 +176,7 @@ impl<O: Origin> Run<'_, O> {
         }
     }
 
-    /// Whether the segment of `place` goes on after it at the origin, or may do so.
+    /// Whether the origin's copy of the segment has, or may have, more frames after `place`.
     async fn has_origin_more(&mut self, place: LogPlace) -> Result<bool, BackupError> {
         match self.origin.frames(place).await {
             Ok(frames) => Ok(frames.segment == place.segment),

@@ -17,7 +17,7 @@ use crate::segment::file::{ActiveSegment, FIRST_FRAME_OFFSET};
 use crate::segment::frame::{self, Bugs, FrameError, FrameHeader};
 use crate::store::database::Database;
 
-/// Of a database that is alone; a cluster is asked through its node.
+/// Backs up a standalone database. A cluster is backed up through one of its nodes instead.
 impl Origin for Database {
     async fn moment(&mut self) -> Result<Moment, BackupError> {
         let buckets = (0..self.bucket_count()).map(|bucket_id| self.open_bucket(bucket_id));
@@ -30,7 +30,8 @@ impl Origin for Database {
             }
             return Ok(self.moment_of(events));
         }
-        // Events become visible under these locks, and are answered afterwards. Nobody else takes two of them.
+        // Events become visible under these locks and are acknowledged afterwards. No other code holds two of them, so
+        // this cannot deadlock.
         let locked: Vec<_> = buckets.iter().map(|bucket| bucket.segment_set.read()).collect();
         let events = buckets.iter().zip(&locked).map(|(bucket, it)| self.count(bucket, it));
         Ok(self.moment_of(events.collect::<Result<_, _>>()?))
@@ -44,7 +45,7 @@ impl Origin for Database {
 /// The parts from which a cluster node builds its own [`Origin`].
 #[doc(hidden)]
 impl Database {
-    /// Now, for buckets that have so many events.
+    /// Builds a snapshot at the current time from the event count of each bucket.
     pub fn moment_of(&self, events: Vec<u64>) -> Moment {
         let settings = self.store.settings();
         Moment {
@@ -57,19 +58,19 @@ impl Database {
         }
     }
 
-    /// How many events of a bucket are visible here.
+    /// Returns the number of a bucket's events that are visible on this node.
     ///
     /// # Errors
-    /// [`ReadError`] if it is not open here, or damage hides its end.
+    /// Fails with [`ReadError`] if the bucket is not open here, or corruption hides the end of its log.
     pub fn count_events(&self, bucket_id: u16) -> Result<u64, ReadError> {
         let bucket = self.open_bucket(bucket_id)?;
         self.count(&bucket, &bucket.segment_set.read())
     }
 
-    /// As [`Origin::frames`], of what is visible here.
+    /// Like [`Origin::frames`], limited to the frames that are visible on this node.
     ///
     /// # Errors
-    /// [`BackupError`].
+    /// Fails with [`BackupError`] if no valid frame can be read at `place`.
     pub async fn frames_at(&self, place: LogPlace) -> Result<Frames, BackupError> {
         let bucket = self.open_bucket(place.bucket_id)?;
         let stretch = |number| {
@@ -116,7 +117,7 @@ impl LogPlace {
         Self { bucket_id, segment, offset: end.end_offset, index: end.next_index }
     }
 
-    /// The same place if the next entry begins a segment.
+    /// Returns the equivalent position at the start of the next segment.
     pub(super) fn of_next_segment(self) -> Self {
         Self { segment: self.segment.saturating_add(1), offset: FIRST_FRAME_OFFSET, ..self }
     }
@@ -126,7 +127,8 @@ impl LogPlace {
     }
 }
 
-/// Sound frames at `place` of a segment whose frames go up to `end`. The place may be wrong, so no damage is noted.
+/// Reads verified frames at `place` from a segment that ends at `end`. The caller's position may be wrong, so a failure
+/// is not recorded as corruption.
 pub(super) async fn read_frames(
     file: &dyn File,
     place: LogPlace,
@@ -152,7 +154,7 @@ pub(super) async fn read_frames(
     Ok(Frames { segment: place.segment, bytes })
 }
 
-/// The header of the frame at `at`, if all of it is there and is as it was written.
+/// Returns the header of the frame at offset `at`, if the frame is complete and its checksums match.
 pub(super) fn sound(bytes: &Bytes, at: usize) -> Result<FrameHeader, FrameError> {
     let bytes = bytes.get(at..).unwrap_or_default();
     let header = frame::decode_header(bytes)?;

@@ -34,7 +34,7 @@ pub(super) struct Staging<'a> {
 }
 
 impl<'a> Staging<'a> {
-    /// Takes steps 1 and 2, and removes what an interrupted restore has left.
+    /// Locks and marks the target (steps 1 and 2 above), and removes the leftovers of an interrupted restore.
     pub(super) async fn begin(
         io: &'a Io,
         target: &'a Path,
@@ -46,7 +46,7 @@ impl<'a> Staging<'a> {
         if let Some(parent) = target.parent().filter(|parent| !parent.as_os_str().is_empty()) {
             create_dirs(io, parent).await?;
         }
-        // Nothing that can wait comes between the two, not even a sync: an empty target would let a server start.
+        // Create both directories back to back, without even a sync: an empty target would let a server start.
         create(io, target).await?;
         create(io, &dir).await?;
         let lock = target::lock(io, target).await?;
@@ -63,7 +63,7 @@ impl<'a> Staging<'a> {
         Ok(Self { io, target, dir, _lock: lock })
     }
 
-    /// Takes steps 4 to 6. The database in the staging directory must be closed. Durable on return.
+    /// Moves the staged database, which must be closed, into place (steps 4 to 6 above). Durable on return.
     pub(super) async fn commit(self, manifest: &Manifest, fork: &Fork) -> Result<(), BackupError> {
         let (io, disk) = (self.io, self.io.disk());
         for entry in disk.list(&self.dir).await? {
@@ -80,13 +80,13 @@ impl<'a> Staging<'a> {
     }
 }
 
-/// Whether a restore into `target` was interrupted between steps 5 and 6.
+/// Whether a restore into `target` has written the real manifest but not removed its staging directory.
 pub(super) async fn is_committed(io: &Io, target: &Path) -> Result<bool, BackupError> {
     let has_staging = files_of(io, target).await?.iter().any(|entry| entry.name == STAGING_NAME);
     Ok(has_staging && matches!(Manifest::load(io, target).await, Ok(Some(_))))
 }
 
-/// Takes step 6.
+/// Removes the staging directory (step 6 above).
 pub(super) async fn finish(io: &Io, target: &Path) {
     let dir = target.join(STAGING_NAME);
     let removed = match target::clear(io, &dir).await {
@@ -99,7 +99,7 @@ pub(super) async fn finish(io: &Io, target: &Path) {
     }
 }
 
-/// Refuses a directory unless it is empty, or a restore was interrupted there before step 5.
+/// Fails unless `target` is empty or holds a restore that was interrupted before it wrote the real manifest.
 async fn require_free(io: &Io, target: &Path) -> Result<(), BackupError> {
     if let Err(OpenError::Restoring { .. }) = Manifest::load(io, target).await {
         return Ok(());

@@ -25,7 +25,7 @@ pub(super) struct TargetDisk {
 }
 
 impl TargetDisk {
-    /// The disk, and `io` with this disk in the place of its own.
+    /// Wraps the disk of `io`. Returns the wrapper and a copy of `io` that uses it.
     pub(super) fn wrap(io: &Io) -> (Arc<Self>, Io) {
         let disk = Arc::new(Self { io: io.clone(), has_skipped_sync: AtomicBool::new(false) });
         (Arc::clone(&disk), io.clone().with_disk(disk))

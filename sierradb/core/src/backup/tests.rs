@@ -27,7 +27,7 @@ fn options() -> DatabaseOptions {
     }
 }
 
-/// Bucket 1 stays empty.
+/// Appends one event per number to bucket 0. Bucket 1 stays empty.
 async fn append(database: &Database, numbers: std::ops::Range<u64>) {
     for number in numbers {
         let event = NewEvent {
@@ -48,7 +48,7 @@ async fn run_into(io: &Io, database: &Database, dir: &str) -> Result<BackedUp, B
     back_up(io, &mut database.clone(), Path::new(dir), Pace::default(), &mut |_| {}).await
 }
 
-/// A run into `/mirror`, and all that it reports.
+/// Backs up into `/mirror`, and returns the result with all reports.
 async fn reported(io: &Io, database: &Database) -> (Result<BackedUp, BackupError>, Vec<Report>) {
     fn sendable<T: Send>(future: T) -> T {
         future
@@ -67,7 +67,7 @@ async fn restored(io: &Io, dir: &str, until_ms: Option<u64>) -> Result<u64, Back
     Ok(count)
 }
 
-/// A database of 20 events, and its mirror with a moment at 8 and one at 20.
+/// Creates a database of 20 events, and a backup with snapshots after 8 and 20 events.
 async fn mirrored(host: &SimHost) -> (Io, Database, [Moment; 2]) {
     let io = host.boot();
     let database = Database::open_with(io.clone(), Path::new("/data"), options()).await.unwrap();
@@ -145,7 +145,7 @@ fn a_log_that_went_another_way_does_not_continue_its_mirror() {
     run(4, |host| async move {
         let (io, database, [first, _]) = mirrored(&host).await;
         restored(&io, "/copy", Some(first.time_ms)).await.unwrap();
-        // As a copy of the old directory would be: the same name, and later other events.
+        // Imitate a copy of the old directory, which has the same database id but gets different events.
         host.put_file("/copy/manifest", &host.durable_image("/data/manifest").unwrap());
         drop(database);
         let copy = Database::open_with(io.clone(), Path::new("/copy"), options()).await.unwrap();

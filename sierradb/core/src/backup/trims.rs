@@ -41,10 +41,11 @@ impl Trims {
         events.len()
     }
 
-    /// Reads `log` from `start`, which is empty, until it has `events`. `on_read` gets the end of each piece.
+    /// Reads the first `events` events of `log`. `start` must be the empty log. `on_read` receives the position after
+    /// each read.
     ///
     /// # Errors
-    /// [`BackupError::NoFrame`] if the log is corrupt before that point, or the disk's.
+    /// Fails with [`BackupError::NoFrame`] if that part of the log is corrupt, or with a disk error.
     pub(super) async fn read(
         log: &LogFiles<'_>,
         (start, events): (Copied, u64),
@@ -68,10 +69,10 @@ impl Trims {
         Ok(trims)
     }
 
-    /// As [`Self::read`], for a corrupt log. A lost note counts as it will after the repair.
+    /// Like [`Self::read`], but skips corruption. Lost notes have the same effect as they will after the repair.
     ///
     /// # Errors
-    /// The disk's.
+    /// Fails on a disk error.
     pub(super) async fn read_past_holes(
         log: &LogFiles<'_>,
         (start, events): (Copied, u64),

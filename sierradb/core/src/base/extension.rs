@@ -16,7 +16,7 @@ use uuid::Uuid;
 
 use crate::base::limits::{MAX_EXTENSION_VALUE_LEN, MAX_EXTENSIONS_LEN, MAX_TAGS};
 
-/// Set in types without which an event must not be shown.
+/// The type bit that forbids a reader to return the event unless it knows the type.
 const MUST_KNOW: u16 = 0x4000;
 
 const TAG: u16 = 0x01;
@@ -28,22 +28,22 @@ const IDEMPOTENCY_KEY: u16 = 0x11;
 const TRANSACTION_ID: u16 = 0x12;
 const ENCRYPTION: u16 = 0x4006;
 
-/// Bytes before a value.
+/// The size of the type and length fields that precede a value.
 const HEADER_LEN: usize = 4;
 
-/// The random bytes of a transaction.
+/// Random bytes stored with a transaction, so that its checksum cannot confirm a guess of erased content.
 pub(crate) type Salt = [u8; 4];
 
 /// The type (0x13) and the length of the extension that holds a [`Salt`]. Only the log has it, and readers never see it.
 pub(crate) const SALT_HEADER: [u8; HEADER_LEN] = [0x13, 0, 4, 0];
 
-/// The length of that extension.
+/// The encoded length of the salt extension.
 pub(crate) const SALT_LEN: usize = HEADER_LEN + size_of::<Salt>();
 
 /// The extensions that readers get for an erased event: the type 0x14 without a value. It is never stored.
 pub(crate) const ERASED_MARKER: &[u8] = &[0x14, 0, 0, 0];
 
-/// The same for an event whose content a compaction has dropped. It never leaves the store.
+/// The extensions of an event whose content a compaction has dropped. This marker never leaves the store.
 pub(crate) const COMPACTED_MARKER: &[u8] = &[0x15, 0, 0, 0];
 
 /// One optional field of an event.
@@ -52,15 +52,15 @@ pub(crate) const COMPACTED_MARKER: &[u8] = &[0x15, 0, 0, 0];
 pub enum Extension {
     /// A label, 1 to 255 bytes; an event has at most 64 different ones.
     Tag(String),
-    /// What the event belongs to, 1 to 255 bytes.
+    /// The id of the workflow that the event belongs to, 1 to 255 bytes.
     CorrelationId(Bytes),
-    /// What caused the event, 1 to 255 bytes.
+    /// The id of the command or event that caused this event, 1 to 255 bytes.
     CausationId(Bytes),
-    /// Whom the event is about, 1 to 255 bytes.
+    /// The id of the person or entity that the event is about, 1 to 255 bytes.
     SubjectId(Bytes),
-    /// A hash of the event that its writer vouches for.
+    /// A hash of the event, supplied by its writer.
     RecordHash {
-        /// Which algorithm, by the writer's numbering.
+        /// The hash algorithm, as an application-defined number.
         algorithm: u8,
         /// The hash, 1 to 254 bytes.
         hash: Bytes,
@@ -71,24 +71,24 @@ pub enum Extension {
     TransactionId(Uuid),
     /// How the payload is encrypted.
     Encryption {
-        /// Which algorithm, by the writer's numbering.
+        /// The encryption algorithm, as an application-defined number.
         algorithm: u8,
-        /// Which version of the key.
+        /// The version of the encryption key.
         key_version: u32,
         /// The nonce, 1 to 250 bytes.
         nonce: Bytes,
     },
-    /// Written by a later release; kept as it is. Can be read, not written.
+    /// An extension from a later release, preserved unchanged. It can be read but not written.
     Unknown {
-        /// Its type.
+        /// The type number.
         kind: u16,
-        /// Its value.
+        /// The raw value.
         value: Bytes,
     },
 }
 
 impl Extension {
-    /// Number of its type on disk.
+    /// Returns the extension's type number on disk.
     pub fn kind(&self) -> u16 {
         match self {
             Self::Tag(_) => TAG,
@@ -103,7 +103,7 @@ impl Extension {
         }
     }
 
-    /// Whether it belongs to the first event of a transaction only.
+    /// Whether the extension is allowed only on the first event of a transaction.
     pub fn is_first_event_only(&self) -> bool {
         is_first_event_only(self.kind())
     }
@@ -173,11 +173,11 @@ fn is_first_event_only(kind: u16) -> bool {
     matches!(kind, IDEMPOTENCY_KEY | TRANSACTION_ID)
 }
 
-/// Puts `extension` into its place among the encoded `extensions`.
+/// Inserts `extension` into the encoded `extensions`, keeping them sorted.
 ///
 /// # Errors
-/// [`ExtensionError`]: out of its limits, already there, a tag too many, a type that cannot be written, or
-/// `extensions` are damaged.
+/// Fails with [`ExtensionError`] if the extension exceeds a limit, is already present or has a type that cannot be
+/// written, or if `extensions` are corrupt.
 pub(crate) fn insert(extensions: &Bytes, extension: &Extension) -> Result<Bytes, ExtensionError> {
     let (kind, value) = (extension.kind(), extension.value());
     if let Extension::Unknown { kind, .. } = extension {
@@ -200,11 +200,11 @@ pub(crate) fn insert(extensions: &Bytes, extension: &Extension) -> Result<Bytes,
     encode(&list)
 }
 
-/// The same `extensions` with what `replace` makes of each value, of the same length. Idempotency keys and transaction ids
-/// stay.
+/// Maps each value in `extensions` through `replace`, which must preserve its length. Idempotency keys and transaction
+/// ids are left unchanged.
 ///
 /// # Errors
-/// [`ExtensionError`] if they are damaged.
+/// Fails with [`ExtensionError`] if the extensions are corrupt.
 pub(crate) fn replaced(
     extensions: &[u8],
     replace: impl Fn(&[u8]) -> Vec<u8>,
@@ -217,7 +217,7 @@ pub(crate) fn replaced(
     let values: Vec<Vec<u8>> = values.collect();
     let list = list.iter().zip(&values).map(|(entry, value)| Entry { kind: entry.kind, value });
     let mut list: Vec<Entry<'_>> = list.collect();
-    list.sort_by_key(|entry| (entry.kind, entry.value)); // tags are in the order of their texts
+    list.sort_by_key(|entry| (entry.kind, entry.value)); // tags must stay sorted by value
     encode(&list)
 }
 
@@ -255,11 +255,11 @@ pub(crate) fn decode(extensions: &Bytes) -> Result<Vec<Extension>, ExtensionErro
     Ok(list)
 }
 
-/// Whether a writer may store `extensions` with event number `position` of a transaction: known types within
-/// their limits, in order, and those of the first event nowhere else.
+/// Checks that `extensions` may be stored with event `position` of a transaction. They must have known types, be within
+/// their limits and be sorted, and first-event types must not appear on later events.
 ///
 /// # Errors
-/// [`ExtensionError`] names the first rule that does not hold.
+/// Fails with an [`ExtensionError`] for the first rule that is violated.
 pub(crate) fn check_writable(extensions: &Bytes, position: usize) -> Result<(), ExtensionError> {
     if extensions.len() > MAX_EXTENSIONS_LEN {
         return Err(ExtensionError::TooLong { len: extensions.len() });
@@ -276,10 +276,10 @@ pub(crate) fn check_writable(extensions: &Bytes, position: usize) -> Result<(), 
     Ok(())
 }
 
-/// Whether a reader may show an event with these extensions.
+/// Checks that an event with these extensions may be returned to a reader.
 ///
 /// # Errors
-/// [`ExtensionError::MustKnow`] if not; others if they are damaged.
+/// Fails with [`ExtensionError::MustKnow`] if a required type is unknown, or another error if they are corrupt.
 pub(crate) fn check_readable(extensions: &[u8]) -> Result<(), ExtensionError> {
     for entry in entries(extensions) {
         let kind = entry?.kind;
@@ -402,7 +402,7 @@ impl<'a> Iterator for Entries<'a> {
         }
         let entry = self.read();
         if entry.is_err() {
-            self.rest = &[]; // what follows a bad entry cannot be found
+            self.rest = &[]; // entries after a corrupt one cannot be located
         }
         Some(entry)
     }

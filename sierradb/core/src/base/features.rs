@@ -37,7 +37,7 @@ impl Feature {
         Self::Trim,
     ];
 
-    /// Its name in the manifest and in messages.
+    /// Returns the feature's name, as used in the manifest and in messages.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Notes => "notes",
@@ -74,7 +74,7 @@ impl Features {
         names.into_iter().try_fold(Self::default(), add)
     }
 
-    /// Whether it has `feature`.
+    /// Whether the set contains `feature`.
     pub fn contains(self, feature: Feature) -> bool {
         self.0 & feature.bit() != 0
     }
@@ -90,14 +90,14 @@ impl Features {
         Self(self.0 | other.0)
     }
 
-    /// The names of its features.
+    /// Iterates over the names of the features in the set.
     pub fn names(self) -> impl Iterator<Item = &'static str> {
         Feature::ALL.into_iter().filter(move |it| self.contains(*it)).map(Feature::name)
     }
 }
 
 impl From<Feature> for Features {
-    /// The feature with those that it implies.
+    /// Returns the set of `feature` and the features that it implies.
     fn from(feature: Feature) -> Self {
         Self(feature.bit() | Feature::Notes.bit())
     }

@@ -1,10 +1,11 @@
 //! The watermark of each partition, and notifications when it rises.
 //!
 //! The watermark of a partition is the exclusive end of its visible sequences. It rises after the events are durable
-//! **and** indexed, in log order, and never falls. It carries a number, never events: whoever wakes reads the range
-//! itself, so there is no hand-over from history to live at which an event could be lost, doubled or reordered.
+//! **and** indexed, in log order, and never falls. Notifications carry no events: a woken subscriber reads the new
+//! range itself, so there is no switch from catch-up to live delivery at which an event could be lost, duplicated or
+//! reordered.
 //!
-//! In a cluster other nodes may have more than this one: those who follow a partition wait for either.
+//! In a cluster, other nodes may be ahead of this one. Subscribers wait for either the local or a remote watermark.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
@@ -20,7 +21,7 @@ use super::order::OrderClock;
 #[derive(Debug)]
 pub(crate) struct Feed {
     partitions: Vec<Cell>,
-    /// Wakes those who wait for any partition.
+    /// Wakes the tasks that watch all partitions.
     any: Notify,
     pub(crate) clock: Arc<OrderClock>,
     /// The bits of the [`Features`] that the manifest on disk requires.
@@ -35,7 +36,7 @@ pub(crate) struct Feed {
 #[derive(Debug, Default)]
 struct Cell {
     next_sequence: AtomicU64,
-    /// The highest one that another node has told of.
+    /// The highest watermark that another node has reported.
     told: AtomicU64,
     raised: Notify,
 }
@@ -94,13 +95,13 @@ impl Feed {
         self.cell(partition).map_or(0, |cell| cell.next_sequence.load(Ordering::Acquire))
     }
 
-    /// The same, or what another node has told, if that is more.
+    /// Returns the higher of the local watermark and the highest one reported by another node.
     pub(crate) fn known(&self, partition: PartitionId) -> u64 {
         let told = self.cell(partition).map_or(0, |cell| cell.told.load(Ordering::Acquire));
         told.max(self.watermark(partition))
     }
 
-    /// Another node has events up to before `next_sequence`. Wakes those who wait for them.
+    /// Records that another node's watermark is `next_sequence`, and wakes the partition's watchers.
     pub(crate) fn tell(&self, partition: PartitionId, next_sequence: u64) {
         let Some(cell) = self.cell(partition) else { return };
         if self.known(partition) < next_sequence {
@@ -110,7 +111,7 @@ impl Feed {
         }
     }
 
-    /// Stores the new watermark. Called under the index' write lock, so that whoever sees the events sees it too.
+    /// Stores the new watermark. Called under the index's write lock, so a reader that sees the events also sees it.
     pub(crate) fn raise(&self, partition: PartitionId, next_sequence: u64) {
         if let Some(cell) = self.cell(partition) {
             let before = cell.next_sequence.swap(next_sequence, Ordering::AcqRel);
@@ -121,7 +122,7 @@ impl Feed {
         }
     }
 
-    /// The events of a partition have left this node. Those who follow it still know how far it went.
+    /// Resets the local watermark after a partition has moved off this node. Watchers still see the old value.
     pub(crate) fn forget(&self, partition: PartitionId) {
         if let Some(cell) = self.cell(partition) {
             cell.told.fetch_max(self.watermark(partition), Ordering::AcqRel);
@@ -129,14 +130,14 @@ impl Feed {
         }
     }
 
-    /// The events of a partition that this node had were of another history, and so was its watermark.
+    /// Discards the remembered watermark, because this node's copy of the partition belonged to a different history.
     pub(crate) fn disown(&self, partition: PartitionId) {
         if let Some(cell) = self.cell(partition) {
             cell.told.store(0, Ordering::Release);
         }
     }
 
-    /// Wakes the waiters of `partition`; called after the lock is gone.
+    /// Wakes the watchers of `partition`. Called after the index lock is released.
     pub(crate) fn wake(&self, partition: PartitionId) {
         if let Some(cell) = self.cell(partition) {
             cell.raised.notify_waiters();
@@ -146,7 +147,7 @@ impl Feed {
         }
     }
 
-    /// Wakes those who wait for any partition; called once per batch.
+    /// Wakes the tasks that watch all partitions. Called once per batch.
     pub(crate) fn wake_any(&self) {
         self.any.notify_waiters();
     }
@@ -178,12 +179,12 @@ impl Watch {
         Self { feed, partition }
     }
 
-    /// The partition followed.
+    /// Returns the watched partition.
     pub fn partition_id(&self) -> PartitionId {
         self.partition
     }
 
-    /// The exclusive end of the visible sequences now; in a cluster, of those that some node is known to show.
+    /// Returns the exclusive end of the visible sequences. In a cluster, this is the highest known value on any node.
     pub fn watermark(&self) -> u64 {
         self.feed.known(self.partition)
     }
@@ -196,7 +197,7 @@ impl Watch {
             };
             let raised = cell.raised.notified();
             tokio::pin!(raised);
-            raised.as_mut().enable(); // before the look: a rise in between is not missed
+            raised.as_mut().enable(); // register before checking, so no wakeup is lost
             let now = self.watermark();
             if now > sequence {
                 return now;
@@ -222,12 +223,12 @@ impl WatchAll {
         self.feed.known(partition)
     }
 
-    /// Waits until `ready` says so; asked now and after each batch of commits. Cancel-safe.
+    /// Waits until `ready` returns `true`. It is called immediately and after each batch of commits. Cancel-safe.
     pub async fn until(&self, mut ready: impl FnMut(&Self) -> bool) {
         loop {
             let raised = self.feed.any.notified();
             tokio::pin!(raised);
-            raised.as_mut().enable(); // before the question: a rise in between is not missed
+            raised.as_mut().enable(); // register before checking, so no wakeup is lost
             if ready(self) {
                 return;
             }

@@ -7,22 +7,22 @@
 use uuid::Uuid;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// Domain of event ids.
+/// The prefix byte for hashes of event ids.
 const EVENT_ID: u8 = 1;
-/// Domain of idempotency keys.
+/// The prefix byte for hashes of idempotency keys.
 const IDEMPOTENCY_KEY: u8 = 2;
 /// Longest input hashed without an allocation: tag, partition, and a key or stream id of 255 bytes.
 const STACK_LEN: usize = 1 + 2 + 255;
-/// Most inputs are no longer than this: less to clear.
+/// A smaller buffer size that fits most inputs and is cheaper to zero.
 const SHORT_LEN: usize = 64;
 
-/// In place of a check word that is not known; no stream has it.
+/// The placeholder for an unknown check word. No stream has this value.
 pub(crate) const NO_CHECK_WORD: u32 = 0;
 
 /// Turns the seed of stream hashes into that of a second, independent one.
 const SECOND_HASH: u64 = 0x6a09_e667_f3bc_c908;
 
-/// Hash of an event id: `xxh3_64(seed, 1 ‖ id)`. The frame tells the partition.
+/// Hashes an event id: `xxh3_64(seed, 1 ‖ id)`. The partition is left out and checked against the frame.
 pub(crate) fn event_id_hash(seed: u64, id: &Uuid) -> u64 {
     let mut tagged = [EVENT_ID; 1 + size_of::<Uuid>()];
     if let Some(rest) = tagged.last_chunk_mut() {
@@ -57,27 +57,27 @@ pub(crate) fn stream_hash(seed: u64, partition: u16, stream_id: &[u8]) -> u64 {
     joined(seed, partition.to_le_bytes(), stream_id)
 }
 
-/// Another hash of a stream, which tells apart those that share the first.
+/// Returns an independent second hash of a stream, to distinguish streams whose first hashes collide.
 pub(crate) fn second_hash(seed: u64, partition: u16, stream_id: &[u8]) -> u64 {
     stream_hash(seed ^ SECOND_HASH, partition, stream_id)
 }
 
-/// 32 bits that, with the 64 of its hash, prove a stream and its partition key: the upper half of
-/// `xxh3_64(second hash, key)`, at least 1. Without a key they prove the stream alone.
+/// Returns 32 bits that, together with the 64-bit stream hash, identify a stream and its partition key. They are the
+/// upper half of `xxh3_64(second hash, key)`, and at least 1. Without a key they identify only the stream.
 pub(crate) fn check_word(second_hash: u64, key: Option<&Uuid>) -> u32 {
     let hash = xxh3_64_with_seed(key.map_or(&[], |key| key.as_bytes()), second_hash);
     u32::try_from(hash >> 32).expect("32 bits are left").max(1)
 }
 
-/// Hashes both as if they lay one after another. Short inputs are joined on the stack: the streaming form of xxh3
-/// costs several times as much for them.
+/// Hashes the concatenation of `first` and `rest`. Short inputs are joined on the stack, because streaming xxh3 is
+/// several times slower for them.
 fn joined<const N: usize>(seed: u64, first: [u8; N], rest: &[u8]) -> u64 {
     let hash = joined_within::<N, SHORT_LEN>(seed, first, rest);
     let hash = hash.or_else(|| joined_within::<N, STACK_LEN>(seed, first, rest));
     hash.unwrap_or_else(|| xxh3_64_with_seed(&[&first, rest].concat(), seed))
 }
 
-/// `None` if they are longer than `LEN` together.
+/// Hashes the concatenation in a stack buffer of `LEN` bytes. Returns `None` if it does not fit.
 fn joined_within<const N: usize, const LEN: usize>(
     seed: u64,
     first: [u8; N],

@@ -1,41 +1,42 @@
-//! Named bounds of this crate. A bound that others must agree on lives here and nowhere else.
+//! The limits and tuning constants of this crate. A limit that several modules must agree on is defined only here.
 
 use std::time::Duration;
 
-/// How often a read waits for the rebuild of a damaged index before it gives up: each time it can be another segment.
+/// How many index rebuilds a read waits for before it fails. Each may be for a different segment.
 pub(crate) const INDEX_REPAIRS_PER_READ: u32 = 16;
 
-/// So many rebuilds of one index may fail for the disk's error of the moment; then there is none before the next start.
+/// How many times the rebuild of an index may fail with a transient disk error before it is left until the next
+/// restart.
 pub(crate) const INDEX_REBUILD_ATTEMPTS: u32 = 8;
 
-/// How long an open waits for the lock of its directory.
+/// How long opening a database waits for the directory lock.
 pub(crate) const LOCK_PATIENCE: Duration = Duration::from_secs(1);
 
-/// And how often it tries to get it.
+/// The interval between attempts to take the directory lock.
 pub(crate) const LOCK_AGAIN: Duration = Duration::from_millis(5);
 
-/// Where a log may open no further file, it tries again after this long.
+/// How long a log writer waits before retrying when it is out of file handles.
 pub(crate) const HANDLE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Pause behind a rebuild that failed so.
+/// The pause after an index rebuild fails with a transient disk error.
 pub(crate) const INDEX_REBUILD_PAUSE: Duration = Duration::from_millis(100);
 
-/// Longest stream id in bytes; the shortest has 1.
+/// The maximum length of a stream id in bytes. The minimum is 1.
 pub const MAX_STREAM_ID_LEN: usize = 255;
 
-/// Longest event name in bytes; an appended one has at least 1.
+/// The maximum length of an event name in bytes. An append requires at least 1.
 pub const MAX_EVENT_NAME_LEN: usize = 255;
 
-/// Most events in one transaction.
+/// The maximum number of events in one transaction.
 pub const MAX_EVENTS_PER_TRANSACTION: usize = 65_535;
 
-/// Longest extension area of one event in bytes.
+/// The maximum total size of one event's extensions in bytes.
 pub const MAX_EXTENSIONS_LEN: usize = 65_535;
 
-/// Most tags of one event.
+/// The maximum number of tags on one event.
 pub const MAX_TAGS: usize = 64;
 
-/// Longest tag, id, key, hash or nonce in an extension, in bytes; the shortest has 1.
+/// The maximum length of a tag, id, key, hash or nonce in an extension, in bytes. The minimum is 1.
 pub const MAX_EXTENSION_VALUE_LEN: usize = 255;
 
 /// Largest transaction body unless configured otherwise; never above a quarter of a segment.
@@ -53,13 +54,15 @@ pub const MAX_SEGMENT_SIZE_BYTES: u64 = 10 << 30;
 /// Largest segment number: ten digits of a file name.
 pub const MAX_SEGMENT_NUMBER: u64 = 9_999_999_999;
 
-/// A batch of frames is closed once it holds this many bytes. Part of the format: recovery reasons with it.
+/// A batch of frames is closed once it holds this many bytes. This is part of the format, because recovery relies on
+/// it.
 pub const MAX_BATCH_BYTES: u64 = 1 << 20;
 
-/// A batch of frames is closed once it holds this many frames. Part of the format: recovery reasons with it.
+/// A batch of frames is closed once it holds this many frames. This is part of the format, because recovery relies on
+/// it.
 pub const MAX_BATCH_FRAMES: u64 = 4096;
 
-/// A batch of at least this many frames is worth a coverage mark.
+/// The batch size from which the simulator's coverage counts a write as a group commit.
 pub const GROUP_COMMIT_MARK: usize = 8;
 
 /// Bytes of a cached block unless configured otherwise.
@@ -68,95 +71,96 @@ pub const DEFAULT_BLOCK_BYTES: usize = 64 << 10;
 /// Bytes of the block cache unless configured otherwise.
 pub const DEFAULT_CACHE_BYTES: u64 = 256 << 20;
 
-/// Most shards of the block cache; a small cache has fewer, since each must hold several blocks.
+/// The maximum number of block cache shards. A small cache has fewer, since each shard must hold several blocks.
 pub const MAX_CACHE_SHARDS: u64 = 16;
 
-/// Longest range that is read through the block cache; a longer one would push out too much else.
+/// The longest range that is read through the block cache. A longer one would evict too many other blocks.
 pub const MAX_CACHED_RANGE: usize = 1 << 20;
 
-/// Reads of longer ranges that have memory at a time while they wait for the disk; others wait for one of them.
+/// The maximum number of concurrent reads longer than `MAX_CACHED_RANGE`, which bounds their memory. Further ones wait.
 pub const LONG_READS: usize = 8;
 
-/// Space in front of the log is made ready in steps of this many bytes, unless zeros are written.
+/// The step size for preallocating log space when it is only reserved, not zeroed.
 pub const SPACE_STEP_BYTES: u64 = 16 << 20;
 
-/// A step that is filled with zeros takes so many: the next sync of the log writes them, too, and logs that grow alike
-/// make their steps at the same time.
+/// The step size for preallocating with zeros. It is small because the log's next sync also flushes the zeros, and logs
+/// that grow at the same rate preallocate at the same time.
 pub const ZERO_STEP_BYTES: u64 = 2 << 20;
 
-/// What is written to a log ends at a multiple of this, the usual block of a file system. Of a block that is written in
-/// part the rest must be read first, unless it is still in memory.
+/// Log writes are padded to a multiple of this, the usual file system block size. Writing a partial block would need a
+/// read first, unless the block is cached.
 pub(crate) const BLOCK_BYTES: u64 = 4 << 10;
 
-/// Zeros of a step are written in pieces of this length: the log of the same file waits for one of them at most.
+/// Preallocated zeros are written in chunks of this size, so that a log write to the same file waits for at most one
+/// chunk.
 pub(crate) const SPACE_PIECE_BYTES: u64 = 1 << 20;
 
-/// Time left to the log between two pieces. With it, space grows by some 300 MB a second.
+/// The pause between two chunks of zeros, which lets log writes through. It limits preallocation to about 300 MB/s.
 pub(crate) const SPACE_PAUSE: Duration = Duration::from_millis(1);
 
-/// A step that the writer itself must make is shorter: on a thread that also serves connections they wait for it.
+/// The step size when the writer has to preallocate itself. It is small because connections on that thread must wait.
 pub(crate) const SPACE_URGENT_BYTES: u64 = 1 << 20;
 
-/// Another step is made once less than this is ready in front of the log.
+/// More space is preallocated once less than this remains ahead of the log.
 pub const SPACE_AHEAD_BYTES: u64 = 8 << 20;
 
-/// A step is not filled with zeros while the log grows faster than this: batches are large then and share the
-/// cost that zeros would save.
+/// Preallocated space is not zeroed while the log grows faster than this. Batches are then large enough to amortize the
+/// cost that zeroing would save.
 pub const ZERO_BELOW_BYTES_PER_SECOND: u64 = 32 << 20;
 
-/// Nor while its writes have this length on average: zeros would double what is written, to save each sync a small part
-/// of its time.
+/// Preallocated space is not zeroed while log writes average at least this size. Zeroing would double the bytes written
+/// and save only a small part of each sync.
 pub(crate) const ZERO_BELOW_BYTES_PER_WRITE: u64 = 16 << 10;
 
-/// Where reserved space is filled with zeros after all, so much is left to the log meanwhile, or a 16th of a segment.
+/// When reserved space is zeroed later, this much of it (at most 1/16 of a segment) is left for concurrent log writes.
 pub(crate) const SPACE_LEFT_BYTES: u64 = 64 << 10;
 
-/// How fast a log grows is found over this time at least.
+/// The minimum period over which a log's growth rate is measured.
 pub(crate) const SPACE_RATE_TIME: Duration = Duration::from_millis(100);
 
-/// First read of a walk over frames; later ones double up to [`MAX_READ_AHEAD_BYTES`].
+/// The size of the first read in a frame scan. Later reads double, up to [`MAX_READ_AHEAD_BYTES`].
 pub const MIN_READ_AHEAD_BYTES: usize = 256 << 10;
 
-/// Largest read of a walk over frames, except for one larger frame.
+/// The maximum read size in a frame scan, unless a single frame is larger.
 pub const MAX_READ_AHEAD_BYTES: usize = 1 << 20;
 
 /// Bytes that an event counts for in the transaction limit, beside its stream id, name, payload and metadata.
 pub const EVENT_SIZE_OVERHEAD: u64 = 128;
 
-/// Latest timestamp: what still fits milliseconds on the wire, in nanoseconds.
+/// The largest timestamp in nanoseconds, chosen so that it can be sent as milliseconds in the wire protocol.
 pub const MAX_TIMESTAMP_NS: u64 = 9_223_372_036_854_999_999;
 
-/// Event data in one reply unless configured otherwise.
+/// The default limit on event data in one reply.
 pub const DEFAULT_REPLY_MAX_BYTES: usize = 16 << 20;
 
-/// Partitions of a new directory.
+/// The default number of partitions in a new database.
 pub const DEFAULT_PARTITION_COUNT: u16 = 32;
 
-/// Buckets of a new directory.
+/// The default number of buckets in a new database.
 pub const DEFAULT_BUCKET_COUNT: u16 = 4;
 
-/// Most buckets of a directory.
+/// The maximum number of buckets in a database.
 pub const MAX_BUCKET_COUNT: u16 = 1024;
 
 /// Smallest segment size that a configuration may ask for; tests go down to [`MIN_SEGMENT_SIZE_BYTES`].
 pub const CONFIG_MIN_SEGMENT_SIZE_BYTES: u64 = 128 << 10;
 
-/// Appends in work per bucket unless configured otherwise; beyond it they wait their turn.
+/// The default limit on in-flight appends per bucket. Further appends are queued.
 pub const DEFAULT_APPEND_BUFFER_COUNT: usize = 1000;
 
-/// The longest an append waits for a place or for its sync, unless configured otherwise.
+/// The default limit on how long an append waits to be admitted and synced.
 pub const DEFAULT_APPEND_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// Bytes of entries in flight per bucket; beyond it appends wait their turn.
+/// The maximum size of a bucket's in-flight entries. Further appends are queued.
 pub const MAX_IN_FLIGHT_BYTES: u64 = 64 << 20;
 
-/// Appends that wait their turn per bucket; beyond it they are refused at once.
+/// The maximum number of queued appends per bucket. Further appends are rejected immediately.
 pub const MAX_WAITING_APPENDS: usize = 65_536;
 
-/// Memory for stored blocks unless configured otherwise.
+/// The default size of the block cache.
 pub const DEFAULT_CACHE_CAPACITY_BYTES: u64 = DEFAULT_CACHE_BYTES;
 
-/// Appends are refused while less is free, unless configured otherwise.
+/// The default amount of free disk space below which appends are rejected.
 pub const DEFAULT_MIN_FREE_BYTES: u64 = 64 << 20;
 
 /// To give compaction room, the reserve is raised to at most this multiple of the configured one.
@@ -168,68 +172,69 @@ pub(crate) const SMALLEST_EVENT_BYTES: u64 = 32;
 /// Longest manifest that is read.
 pub const MAX_MANIFEST_BYTES: usize = 64 << 10;
 
-/// Longest file with notes about a directory that is read.
+/// The maximum number of bytes read from one of a data directory's small bookkeeping files.
 pub(crate) const MAX_NOTE_BYTES: usize = 256 << 10;
 
 /// Has no effect: heads of streams are bounded by [`DEFAULT_HEAD_BYTES`].
 pub const HEAD_CACHE_ENTRIES: usize = 1 << 18;
 
-/// Memory for heads of streams that only sealed segments know, unless configured otherwise; then old ones are forgotten.
+/// The default memory limit for caching stream heads from sealed segments. Beyond it, old heads are evicted.
 pub const DEFAULT_HEAD_BYTES: u64 = 96 << 20;
 
-/// Memory for filters of index files unless configured otherwise; look-ups do without those that do not fit.
+/// The default memory limit for the filters of index files. Lookups work without the filters that do not fit.
 pub const DEFAULT_FILTER_BYTES: u64 = 256 << 20;
 
-/// Events of a transaction whose streams are looked up before it is planned; for others it may wait for a reader.
+/// How many events of a transaction have their stream heads prefetched before planning. The others may have to wait for
+/// a background read.
 pub(crate) const PREFETCHED_HEADS: usize = 16;
 
-/// Index files that are merged into one run. Each level of runs writes all entries once more.
+/// The number of index files that are merged into one run. Each merge level rewrites all entries once.
 pub(crate) const RUN_INPUTS: u64 = 16;
 
-/// Most segments of a run; runs of so many are not merged further.
+/// The maximum number of segments that a run covers. Runs of this size are not merged further.
 pub(crate) const MAX_RUN_SEGMENTS: u64 = 4_096;
 
-/// A run is merged again once the disk has failed so often to read it: one error may pass, and a merge may take an hour.
+/// The number of read errors after which a run is rebuilt. One error may be transient, and a merge can take an hour.
 pub(crate) const RUN_READ_ATTEMPTS: u32 = 3;
 
-/// Index files that a look-up reads before others have their turn on its thread.
+/// The number of index files that a lookup reads before it yields to other tasks.
 pub(crate) const SEARCH_TURN_SOURCES: u32 = 64;
 
-/// A merge writes no faster: the disk is for logs first.
+/// The maximum write rate of an index merge, which leaves disk bandwidth for the logs.
 pub(crate) const MERGE_BYTES_PER_SECOND: u64 = 32 << 20;
 
-/// A merge syncs after so many bytes, so that no sync of a log waits for more, and looks at the free space.
+/// A merge syncs and checks free space after this many bytes, so that a log sync never waits behind more data.
 pub(crate) const MERGE_SYNC_BYTES: u64 = 4 << 20;
 
-/// A merge, or the read of a filter, that failed is tried again after this long, then after twice as long, and so on.
+/// The initial delay before a failed merge or filter read is retried. It doubles after each failure.
 pub(crate) const INDEX_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The longest of these waits.
+/// The maximum delay before a failed merge or filter read is retried.
 pub(crate) const INDEX_RETRY_MAX: Duration = Duration::from_secs(600);
 
-/// A rolled segment whose live index takes more memory than this is sealed in a burst, too.
+/// A rolled segment whose in-memory index is larger than this is sealed even during a write burst.
 pub(crate) const SEAL_AT_ONCE_INDEX_BYTES: usize = 24 << 20;
 
-/// Bytes of frames kept in memory per bucket for followers of the tail.
+/// The bytes of recent frames that each bucket keeps in memory for readers of the log tail.
 pub const RECENT_FRAMES_BYTES: usize = 4 << 20;
 
-/// The same while nobody follows: about one batch of a busy log.
+/// The bytes of recent frames that are kept while the log tail has no readers: about one batch of a busy log.
 pub const UNREAD_FRAMES_BYTES: usize = 128 << 10;
 
-/// Longest memory of a batch that a bucket keeps for the next one.
+/// The largest batch buffer that a bucket keeps for reuse.
 pub(crate) const SPARE_MEMORY_BYTES: usize = 256 << 10;
 
-/// A frame of so many events is kept open for readers who come back; to walk over a shorter one takes some microseconds.
+/// Frames with at least this many events are cached in parsed form. Parsing a smaller frame takes only microseconds.
 pub const LARGE_FRAME_EVENTS: u16 = 512;
 
-/// Bytes of frames that are kept open, beside the block cache. One of any length may be.
+/// The size of the cache of parsed frames, in addition to the block cache. A single frame may exceed it.
 pub const OPENED_FRAMES_BYTES: usize = 32 << 20;
 
 /// Memory for the stream cache, unless configured otherwise. When it is full, streams that were not read recently are evicted.
 pub const DEFAULT_STREAM_CACHE_BYTES: u64 = 256 << 20;
 
-/// How far beyond its newest committed entry a leader may close the order. A longer lease needs fewer ticks, and puts
-/// timestamps further ahead after a change of leader. All nodes must agree on it.
+/// How far past its newest committed entry a leader may declare the event order final. A longer lease needs fewer
+/// ticks, but pushes timestamps further ahead after a leader change. All nodes must use the same value.
 pub(crate) const ORDER_LEASE_NS: u64 = 1_000_000_000;
 
 /// An entry of the stream cache holds events of a range of this many versions.
@@ -251,7 +256,7 @@ pub(crate) const PREFETCHED_FRAMES: u64 = 128;
 /// The most index pages that a lookup requests at once.
 pub(crate) const PREFETCHED_INDEX_PAGES: usize = 16;
 
-/// Event data that a scan shows before others have their turn on its thread: about 0.1 ms of work.
+/// The event data that a scan visits before it yields to other tasks: about 0.1 ms of work.
 pub const SCAN_TURN_BYTES: usize = 64 << 10;
 
 /// Events located at a time during a scan.
@@ -260,7 +265,8 @@ pub const SCAN_CHUNK_EVENTS: usize = 256;
 /// The work after which a search returns what it has. An index lookup, an event and [`SEARCH_UNIT_BYTES`] each count as one.
 pub(crate) const SEARCH_WORK: u64 = 8_192;
 
-/// The same for one disk read of a condition. The planner then asks for the rest, unless the append has timed out.
+/// The work limit for one search for append conditions. The planner then requests the rest, unless the append timed
+/// out.
 pub(crate) const CONDITION_WORK: u64 = 8 * SEARCH_WORK;
 
 /// The bytes of events that count as one unit of a search's work.
@@ -284,143 +290,151 @@ pub(crate) const SECONDARY_SAVE_BYTES: u64 = 32 << 20;
 /// A long segment must also have grown by its length divided by this.
 pub(crate) const SECONDARY_SAVE_GROWTH: u64 = 8;
 
-/// Appends of a bucket that are read for at once, and for each of them the event ids, or streams, looked up at once.
+/// How many appends of a bucket may read from disk concurrently, and how many ids or streams each looks up
+/// concurrently.
 pub const COLD_READS_AT_ONCE: usize = 16;
 
-/// Waiting appends of a bucket that are looked at again in one go after a seal, under its lock; the others follow.
+/// How many waiting appends have their disk reads recomputed per hold of the admission lock, after a segment is sealed.
 pub(crate) const LOOKS_AT_ONCE: usize = 256;
 
-/// How often appends that waited too long are looked for.
+/// The interval between checks for timed-out appends.
 pub const EXPIRY_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Heads of streams that a bucket's planner keeps behind their commit, for the next event; then it forgets them.
+/// The number of committed stream heads that a bucket's planner caches before it evicts them.
 pub const KEPT_HEADS: usize = 1_024;
 
-/// Rolled segments per bucket that may wait for their index file; then the log waits.
+/// The maximum number of rolled segments per bucket that await sealing. At the limit, log writes wait.
 pub const MAX_ROLLED_SEGMENTS: usize = 2;
 
-/// Longer frames are written from memory of their own, which is free after that; shorter ones are made in one piece,
-/// which is kept for readers of the tail.
+/// Frames up to this size share one buffer, which is kept for readers of the log tail. A larger frame gets its own
+/// buffer, which is freed after the write.
 pub const JOINED_FRAME_BYTES: u64 = 16 << 10;
 
 /// Bytes of log between two checkpoints.
 pub const DELTA_LOG_BYTES: u64 = 32 << 20;
 
-/// Longest checkpoint file that is read; a longer one is as if damaged behind this.
+/// The maximum number of bytes read from a checkpoint file. Anything beyond is treated as corrupt.
 pub const MAX_CHECKPOINT_BYTES: usize = 1 << 30;
 
-/// Attempts of a start to read a log. What the last one cannot read either, and not when asked so often again, is damage.
+/// How many times startup tries to read a log. Data counts as corrupt if the last attempt cannot read it, even with
+/// this many further retries.
 pub const START_READ_ATTEMPTS: u32 = 3;
 
-/// Time between them.
+/// The pause between attempts to read a log at startup.
 pub const START_READ_PAUSE: Duration = Duration::from_millis(300);
 
-/// Frames that a start asks for the time of the newest event below a checkpoint: the last one as a rule, others if it rotted.
+/// How many frames before a checkpoint startup may read to find the latest append time. The last frame is enough unless
+/// it is corrupt.
 pub(crate) const MAX_TIME_PROBES: usize = 64;
 
-/// What a start accepts of a log without proof that it was synced is kept in memory up to this length, then written at once.
+/// Startup buffers up to this much log data that is not known to be synced, and then rewrites it in one write.
 pub(crate) const UNPROVEN_IN_MEMORY_BYTES: u64 = 4 << 20;
 
-/// Pages of 4 KiB that may be unreadable in a file that is looked through: with more than that it is the disk that fails.
+/// The maximum number of unreadable 4 KiB pages in a scanned file. More than that counts as a failing disk.
 pub const MAX_UNREADABLE_PAGES: usize = 1024;
 
-/// Damaged places noted per bucket while serving; further ones are not listed.
+/// The maximum number of corrupt locations that a running bucket records.
 pub const MAX_DAMAGES_NOTED: usize = 256;
 
-/// Letters of a cause that are kept with a damaged place for the next start.
+/// The maximum length of the description that is persisted with a corrupt location.
 pub(crate) const MAX_CAUSE_CHARS: usize = 200;
 
-/// Frames whose facts are taken from memory at a time, while a damaged segment is sealed.
+/// The number of frames that are looked up in the in-memory index at a time while a corrupt segment is sealed.
 pub const RECALLED_FRAMES: usize = 4096;
 
-/// Frames of a stream, spread over a sealed segment, that are asked for its identity if its first one is damaged.
+/// How many of a stream's frames, spread over a sealed segment, are tried to identify the stream if its first is
+/// corrupt.
 pub const IDENTITY_PROBES: u32 = 64;
 
-/// Copies of damaged ranges kept per bucket.
+/// The maximum total size of the saved copies of corrupt ranges, per bucket.
 pub const MAX_DAMAGED_BYTES: u64 = 64 << 20;
 
 /// Longest single copy of a damaged range.
 pub const MAX_DAMAGED_COPY_BYTES: u64 = 32 << 20;
 
-/// Frames that a repair lists one by one; of more it tells the number and the ranges.
+/// The maximum number of lost frames that a repair lists individually. Beyond that it reports only counts and ranges.
 pub const MAX_LOST_FRAMES_LISTED: usize = 10_000;
 
-/// Longest body of which a repair puts a single flipped bit right: with longer ones chance would find one too often.
+/// The longest frame body in which a repair corrects a single flipped bit. In longer bodies, a false match is too
+/// likely.
 pub(crate) const MAX_CORRECTED_BYTES: u32 = 4 << 10;
 
-/// Stand-ins for lost events of one stream go into frames of no more than this, or of a quarter of a segment.
+/// The maximum size of a frame of placeholders for one stream's lost events. It is also capped at a quarter of a
+/// segment.
 pub(crate) const MAX_STAND_INS_BYTES: u64 = 64 << 10;
 
-/// Piece of a file copied at a time by a repair.
+/// The chunk size in which a repair copies a file.
 pub const REPAIR_COPY_BYTES: u64 = 1 << 20;
 
-/// Piece of a file that an export hands out at a time.
+/// The chunk size in which an export returns a file.
 pub const EXPORT_PIECE_BYTES: usize = 1 << 20;
 
-/// Piece of a file read at a time for its digest.
+/// The chunk size in which a file is read to compute its digest.
 pub const DIGEST_READ_BYTES: u64 = 1 << 20;
 
-/// Without new work checkpoints are extended after this long.
+/// The idle time after which checkpoints are brought up to date.
 pub const CHECKPOINT_IDLE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// A seal that failed is tried again after this long, then after twice as long, and so on.
+/// The initial delay before a failed seal is retried. It doubles after each failure.
 pub const SEAL_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The longest wait before a seal is tried again: appends may wait as long once its cause has passed.
+/// The maximum delay before a seal is retried. Appends may stay blocked this long after the cause is fixed.
 pub const SEAL_RETRY_MAX: Duration = Duration::from_secs(4);
 
-/// How long a log is watched before one of its segments is sealed.
+/// How long a log's write rate is measured before one of its segments is sealed.
 pub const SEAL_WATCH_INTERVAL: Duration = Duration::from_millis(250);
 
-/// A log that grows faster than this is in a burst, and one rolled segment waits.
+/// A log that grows faster than this is in a write burst, during which sealing of one rolled segment is deferred.
 pub const SEAL_BURST_BYTES_PER_SECOND: u64 = 4 << 20;
 
-/// A segment shorter than this is sealed in a burst, too: that takes a few milliseconds.
+/// A segment smaller than this is sealed even during a write burst, because that takes only a few milliseconds.
 pub const SEAL_AT_ONCE_BYTES: u64 = 8 << 20;
 
-/// Entries of another node that wait for a proof that they are what was lost, before any is written.
+/// The maximum size of the entries from another node that a repair buffers until it can verify that they match the lost
+/// ones.
 pub const MAX_UNPROVEN_BYTES: usize = 64 << 20;
 
-/// Attempts to seal a segment that fail, unless for lack of space, before the bucket refuses appends.
+/// The number of failed seal attempts after which the bucket rejects appends. Failures for lack of space do not count.
 pub const SEAL_ATTEMPTS: u32 = 16;
 
-/// In quiet times as much is made ready in front of a log as it is long, but no more than this: each start reads it.
+/// While idle, a log preallocates as much space as its own length, up to this limit, because every startup reads that
+/// space.
 pub const SPACE_BURST_BYTES: u64 = 128 << 20;
 
-/// And no more than this part of the free space for each bucket.
+/// Idle preallocation for one bucket is also limited to the free disk space divided by this.
 pub(crate) const SPACE_BURST_PART_OF_FREE: u64 = 64;
 
-/// Times are quiet once all logs together have grown by less than this for [`SPACE_QUIET_TIME`].
+/// The database counts as idle once all logs together have grown by less than this within [`SPACE_QUIET_TIME`].
 pub(crate) const SPACE_QUIET_BYTES: u64 = 256 << 10;
 
 /// See [`SPACE_QUIET_BYTES`].
 pub(crate) const SPACE_QUIET_TIME: Duration = Duration::from_millis(250);
 
-/// How often free space is looked at.
+/// The interval between checks of free disk space.
 pub const SPACE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The scrub reads all segments once in this time, unless configured otherwise.
 pub const DEFAULT_SCRUB_INTERVAL: Duration = Duration::from_secs(7 * 24 * 3_600);
 
-/// A longer interval counts as this one, ten years.
+/// The scrub interval is capped at ten years.
 pub const MAX_SCRUB_INTERVAL: Duration = Duration::from_secs(3_650 * 24 * 3_600);
 
-/// The scrub reads no faster, unless configured otherwise; where that is too slow, a pass takes longer.
+/// The default limit on the scrub's read rate. If it is too low for the interval, a pass takes longer.
 pub const DEFAULT_SCRUB_BYTES_PER_SECOND: u64 = 16 << 20;
 
-/// What the scrub reads of a log before it leaves the disk to others.
+/// The bytes of log that the scrub reads between two pauses.
 pub(crate) const SCRUB_PIECE_BYTES: u64 = 1 << 20;
 
-/// After a start the scrub reads its next segment within this time. As often it looks whether a pause is still right.
+/// The longest delay after startup before the scrub reads a segment. Long pauses are also recomputed at this interval.
 pub(crate) const SCRUB_FIRST_PAUSE: Duration = Duration::from_secs(600);
 
-/// The scrub notes how far it has come no more often; after a start it reads again what came since.
+/// The minimum interval between saves of the scrub's progress. Unsaved work is repeated after a restart.
 pub(crate) const SCRUB_NOTE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// A close waits this long for appends in work.
+/// How long closing a database waits for in-flight appends.
 pub const CLOSE_DEADLINE: Duration = Duration::from_secs(5);
 
-/// First read of a frame that is read without its block; most frames end within it.
+/// The size of the first read of a frame that bypasses the block cache. Most frames fit in it.
 pub const UNSTABLE_READ_BYTES: usize = 2 << 10;
 
 /// Event ids and streams that an offline check keeps in memory at once; more take further passes over the log.
@@ -429,7 +443,7 @@ pub const VERIFY_ENTRIES_PER_PASS: usize = 16 << 20;
 /// Findings an offline check lists; further ones are only counted.
 pub const MAX_FINDINGS: usize = 1000;
 
-/// Index files whose filters an append asks at once, some 0.1 µs each, before it would rather wait for a reader.
+/// The most index filters that an append checks inline, at about 0.1 µs each. Beyond that it uses a background read.
 pub const INLINE_FILTERS: usize = 256;
 
 /// A busy writer writes a sync marker after this many syncs. More markers would gain little: each costs a system call,
@@ -439,38 +453,40 @@ pub(crate) const SYNCS_PER_MARKER: u32 = 16;
 /// A replica that has been idle for this long writes a sync marker, however few syncs it has made.
 pub(crate) const MARKER_PAUSE: Duration = Duration::from_millis(10);
 
-/// A batch of more appends, or bytes, lets other writers on its thread write before it syncs.
+/// A batch with more appends than this yields before it syncs, so that other writers on its thread can write.
 pub(crate) const LONE_BATCH_APPENDS: usize = 1;
 
-/// A batch of so many appends is written without waiting for more: the disk works while others are served. Measured with
-/// 64 pipelines of 16, where a bucket gets 256 appends at once: 64 to 150 are a fifth faster than 200 or all of them, and
-/// with 40 the syncs take too much of the processor.
+/// A batch of this many appends is written without waiting for more, so that disk I/O overlaps with request handling.
+/// Measured with 64 pipelines of depth 16 (256 appends per bucket at once): values from 64 to 150 are 20 % faster than
+/// 200 or no limit, and at 40 the syncs use too much CPU.
 pub(crate) const LARGE_BATCH_APPENDS: usize = 100;
 
-/// Turns of all other tasks that a smaller batch waits at most, each only if the one before brought more appends.
+/// How many times the writer yields to let a small batch grow. It stops early when a yield brings no new appends.
 pub(crate) const GATHER_TURNS: usize = 8;
 
-/// After so long no further turn begins: beside long scans a single one may take some milliseconds.
+/// The time after which the writer stops yielding for more appends. Next to long scans, one yield can take
+/// milliseconds.
 pub(crate) const GATHER_TIME: Duration = Duration::from_millis(2);
 
-/// Bytes of a lone batch.
+/// A batch with more bytes than this yields before it syncs, like one that exceeds `LONE_BATCH_APPENDS`.
 pub(crate) const LONE_BATCH_BYTES: u64 = 32 << 10;
 
-/// Of committed entries in unsealed segments, every so many-th place is remembered in a cluster, for replicas that ask for
-/// them again.
+/// In a cluster, the offset of one in this many committed entries of unsealed segments is kept, to serve replicas that
+/// request them again.
 pub(crate) const MARKED_ENTRIES: u64 = 64;
 
-/// A backup gets so much of a log at once, or one frame that is longer.
+/// The maximum size of one backup read from a log, unless a single frame is larger.
 pub const BACKUP_READ_BYTES: usize = 512 << 10;
 
-/// A copy of a log is synced after so many bytes: a server on the same disk never waits behind more.
+/// A log copy is synced after this many bytes, so that a server on the same disk never waits behind more data.
 pub const BACKUP_SYNC_BYTES: u64 = 4 << 20;
 
-/// How often a restore looks whether its last full segments are sealed, and for how long; else the next start seals them.
+/// The poll interval and timeout with which a restore waits for its last full segments to be sealed. After a timeout,
+/// the next startup seals them.
 pub const RESTORE_SEALS: (Duration, Duration) =
     (Duration::from_millis(20), Duration::from_secs(600));
 
-/// How often a restore reports how far its indexes are.
+/// The interval at which a restore reports its indexing progress.
 pub(crate) const RESTORE_REPORT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How often a backup saves its progress. An interrupted run loses no more work than that.
@@ -488,10 +504,10 @@ pub(crate) const MAX_RANGES_BYTES: usize = 2 << 20;
 /// How often a bad frame of a backup is read before it counts as corrupt. A run may be overwriting it.
 pub(crate) const BACKUP_READ_ATTEMPTS: u32 = 3;
 
-/// Moments that a backup remembers; beyond that, older ones are thinned out.
+/// The maximum number of snapshots in a backup. Beyond that, older ones are thinned out.
 pub const BACKUP_MOMENTS: usize = 256;
 
-/// Longest list of a backup's moments, or of a restored directory's partitions, that is read.
+/// The maximum number of bytes read from a backup's catalog or a restored directory's `history` file.
 pub const MAX_CATALOG_BYTES: usize = 8 << 20;
 
 /// The most events that one removal note lists. A larger removal takes several notes.
@@ -537,22 +553,23 @@ pub(crate) const REMOVALS_SAVE_BYTES_PER_SECOND: u64 = 64 << 10;
 /// During a long removal, the pause after a save grows by this much for each note that it has covered.
 pub(crate) const REMOVALS_SAVE_PAUSE_PER_NOTE: Duration = Duration::from_millis(250);
 
-/// The notes lengthen that pause to at most this.
+/// The upper limit on the pause that `REMOVALS_SAVE_PAUSE_PER_NOTE` adds up to.
 pub(crate) const REMOVALS_SAVE_PAUSE_MAX: Duration = Duration::from_secs(60);
 
 /// A segment is compacted once that would free this share of its size.
 pub(crate) const COMPACTION_SHARE_PERCENT: u64 = 25;
 
-/// The share that is enough when the disk is nearly full.
+/// The lower compaction threshold that applies when the disk is nearly full.
 pub(crate) const COMPACTION_SHARE_PERCENT_WHEN_FULL: u64 = 5;
 
 /// A compaction waits while more than this share of the remaining events of its segment are in their grace period.
 pub(crate) const COMPACTION_WAIT_PERCENT: u64 = 20;
 
-/// If fewer are, it waits for them at most this long. In this time a retention pass gets through a segment.
+/// Below `COMPACTION_WAIT_PERCENT`, a compaction waits at most this long for grace periods to end. That is enough for a
+/// retention pass to cover a segment.
 pub(crate) const COMPACTION_WAIT_MS: u64 = 180_000;
 
-/// The trimmed events, and the others, that are read to estimate the gain of a compaction.
+/// How many trimmed events, and how many untrimmed ones, are sampled to estimate the gain of a compaction.
 pub(crate) const COMPACTION_SAMPLES: u64 = 32;
 
 /// Without a backlog, compaction pauses this many times as long as each step took, including its disk operations.

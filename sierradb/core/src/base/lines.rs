@@ -8,10 +8,10 @@ use std::path::Path;
 use bytes::{Bytes, BytesMut};
 use sierradb_io::{DiskError, DiskErrorKind, Io, OpenOptions};
 
-/// What begins the last line.
+/// The prefix of the checksum line, which ends the file.
 const CHECKSUM: &str = "crc32c = ";
 
-/// Why bytes are not such a file.
+/// An error from parsing a `key = value` file.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum LinesError {
     #[error("the file is not valid UTF-8")]
@@ -26,13 +26,13 @@ pub(crate) enum LinesError {
     Checksum { stored: String, actual: u32 },
 }
 
-/// The file's bytes: `body`, which ends with a line's end, and the checksum.
+/// Appends the checksum line to `body`, which must end with a newline.
 pub(crate) fn encode(body: &str) -> Bytes {
     let crc = crc32c::crc32c(body.as_bytes());
     Bytes::from(format!("{body}{CHECKSUM}{crc:08x}\n"))
 }
 
-/// Values by key.
+/// Verifies the checksum and returns the values by key.
 pub(crate) fn decode(bytes: &[u8]) -> Result<BTreeMap<&str, &str>, LinesError> {
     let text = std::str::from_utf8(bytes).map_err(|_| LinesError::NotText)?;
     let at = text.rfind(CHECKSUM).ok_or(LinesError::NoChecksum)?;
@@ -53,10 +53,10 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<BTreeMap<&str, &str>, LinesError> {
     Ok(fields)
 }
 
-/// Reads file `name` of `dir`, at most `max_len` bytes of it; `None` if there is none.
+/// Reads up to `max_len` bytes of the file `name` in `dir`. Returns `None` if it does not exist.
 ///
 /// # Errors
-/// The disk's.
+/// Fails on a disk error.
 pub(crate) async fn read(
     io: &Io,
     (dir, name): (&Path, &str),

@@ -22,7 +22,7 @@ pub(crate) struct Matcher {
     tag_counts: Vec<usize>,
 }
 
-/// The values of one kind.
+/// The names, prefixes or tags of all selectors, sorted for binary search.
 #[derive(Debug, Default)]
 struct Values {
     sorted: Vec<Value>,
@@ -35,7 +35,8 @@ struct Values {
 #[derive(Debug)]
 struct Value {
     text: Bytes,
-    /// The selectors that list it. For a prefix, this includes those that list a beginning of it.
+    /// A bitmask of the selectors that list this value. For a prefix, it includes those that list a shorter prefix of
+    /// it.
     selectors: u64,
     /// For a prefix, the position of the longest other prefix that it begins with.
     parent: Option<usize>,
@@ -54,7 +55,7 @@ impl Matcher {
         }
     }
 
-    /// Whether a selector matches an event, among those for whose position `counts` is true.
+    /// Whether any selector matches the event. Only selectors for whose index `counts` returns `true` are considered.
     pub(crate) fn matches<'a>(
         &self,
         (stream_id, name): (&[u8], &[u8]),
@@ -92,7 +93,7 @@ impl Value {
 }
 
 impl Values {
-    /// Takes the list of each selector.
+    /// Builds the table from one list of values per selector.
     fn new<'a>(lists: impl Iterator<Item = &'a Vec<Bytes>>) -> Self {
         let (mut values, mut listed) = (Self::default(), BTreeMap::<&Bytes, u64>::new());
         for (nth, list) in lists.enumerate() {

@@ -11,22 +11,22 @@
 
 use bytes::{Buf, BufMut};
 
-/// Most replicas that a change may name: the state file holds two sets.
+/// The maximum number of replicas in a membership change. The state file must have room for two memberships.
 pub const MAX_CHANGED_MEMBERS: usize = 32;
 
 /// The replicas of one bucket from some entry of its log on.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Membership {
-    /// That entry; 1 for the first members, which no entry names.
+    /// The log index of the membership entry, or 1 for the initial members, which have no entry.
     pub index: u64,
     /// How many changes there were, this one included.
     pub number: u32,
-    /// Those who make majorities, ascending.
+    /// The ids of the replicas that count towards a majority, ascending.
     pub voters: Vec<u64>,
-    /// Those who get entries without counting, ascending.
+    /// The ids of the replicas that receive entries but do not vote, ascending.
     pub learners: Vec<u64>,
-    /// The voter that this change added or removed, or 0. Until the next change, a start may not know that this one is
-    /// committed, and go by the voters before it.
+    /// The voter that this change added or removed, or 0. Until the next change, a restarting node may not know that
+    /// this one is committed, and may use the previous voters.
     pub changed_voter: u64,
     /// The last entry that carries a table of the cluster's nodes, or 0.
     pub table_index: u64,
@@ -38,15 +38,15 @@ impl Membership {
         Self { index: 1, voters, ..Self::default() }
     }
 
-    /// Voters, then learners.
+    /// Iterates over the ids of the voters, then of the learners.
     pub fn replicas(&self) -> impl Iterator<Item = u64> {
         self.voters.iter().chain(&self.learners).copied()
     }
 
-    /// Its bytes.
+    /// Encodes the membership.
     ///
     /// # Panics
-    /// With 65,536 voters or learners.
+    /// Panics if there are more than 65,535 voters or learners.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         [self.index, self.table_index, self.changed_voter]
@@ -60,7 +60,7 @@ impl Membership {
         out
     }
 
-    /// Takes one from the front of `bytes`; `None` if they begin with none that a bucket can have.
+    /// Decodes a membership from the front of `bytes` and advances them. Returns `None` if it is truncated or invalid.
     pub fn decode(bytes: &mut &[u8]) -> Option<Self> {
         let mut next = || bytes.try_get_u64_le().ok();
         let (index, table_index, changed_voter) = (next()?, next()?, next()?);

@@ -59,7 +59,7 @@ impl NoteStream {
         Self::Users,
     ];
 
-    /// Its stream id.
+    /// Returns the stream id under which these notes are stored.
     #[expect(clippy::missing_panics_doc, reason = "the names are valid")]
     pub fn id(self) -> StreamId {
         let name = match self {
@@ -105,21 +105,21 @@ pub fn enabled_by(notes: &[EventRecord]) -> Result<Features, &str> {
     Features::named(names.filter_map(|name| name.strip_prefix(ENABLED)))
 }
 
-/// The note that all nodes have enabled `feature`.
+/// Builds the note which records that all nodes have enabled `feature`.
 pub fn enabled(io: &Io, feature: Feature, expected: ExpectedVersion) -> Transaction {
     let name = format!("{ENABLED}{}", feature.name());
     new(io, (0, NoteStream::Features), (&name, Bytes::new()), expected)
 }
 
-/// A note that only commits an append time.
+/// Builds an empty note, whose only purpose is to commit an append time.
 pub(crate) fn tick(io: &Io, bucket_id: u16) -> Transaction {
     new(io, (bucket_id, NoteStream::Ticks), ("tick", Bytes::new()), ExpectedVersion::Any)
 }
 
-/// A note in a stream of a bucket.
+/// Builds a transaction that appends one note to a note stream of a bucket.
 ///
 /// # Panics
-/// If `name` is not a valid event name.
+/// Panics if the name in `content` is not a valid event name.
 pub fn new(
     io: &Io,
     place: (u16, NoteStream),

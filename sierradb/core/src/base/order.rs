@@ -40,7 +40,7 @@ impl OrderClock {
     }
 }
 
-/// A bucket in which a time is closed.
+/// The state of a bucket after a time was closed, which means that no more events can appear up to that time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClosedBucket {
     /// No committed event of the bucket has a later append time.
@@ -53,14 +53,14 @@ pub struct ClosedBucket {
 /// The part of a database whose order is final.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Horizon {
-    /// The time that is closed in all buckets.
+    /// The time up to which no bucket can get more events.
     pub time_ns: u64,
     /// As [`ClosedBucket::ends`], for all partitions.
     pub ends: Vec<u64>,
 }
 
 impl Horizon {
-    /// Combines all `buckets`, in which `time_ns` is closed.
+    /// Combines the results of closing `time_ns` in all `buckets`.
     pub fn new(time_ns: u64, buckets: &[ClosedBucket]) -> Self {
         let slots = 0..buckets.first().map_or(0, |bucket| bucket.ends.len());
         let ends = slots.flat_map(|slot| buckets.iter().filter_map(move |it| it.ends.get(slot)));

@@ -32,7 +32,7 @@ pub enum Removal {
     Trim(Targets),
     /// The events are visible again, unless their trim is final.
     Restore(Targets),
-    /// Trims get older. Those since the previous note of this kind begin their grace period now.
+    /// Advances the grace period of trims. Trims made since the previous such note start their grace period now.
     Elapsed {
         /// At least this much time has passed since the previous note of this kind.
         elapsed_ms: u64,
@@ -41,7 +41,7 @@ pub enum Removal {
     },
 }
 
-/// Events of one partition.
+/// The events of one partition that a removal applies to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Targets {
     /// The partition.
@@ -127,7 +127,7 @@ pub struct RemovalStatus {
 }
 
 impl RemovalStatus {
-    /// The expected version of a note that is valid only in this state.
+    /// Returns the expected version that makes a new note fail if other notes were added since this status.
     pub fn expected(&self) -> ExpectedVersion {
         self.notes.checked_sub(1).map_or(ExpectedVersion::Empty, ExpectedVersion::Exact)
     }
@@ -146,11 +146,11 @@ pub struct RemovalStats {
     pub undoable: u64,
     /// The number of compacted segments.
     pub compacted_segments: u64,
-    /// The disk space that their compaction has freed.
+    /// The disk space that compaction has freed.
     pub saved_bytes: u64,
 }
 
-/// What the indexes say about the frame that holds some versions of a stream.
+/// Index information about a frame that holds a range of one stream's versions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct FrameOutline {
@@ -191,12 +191,12 @@ pub struct Outline {
     pub append_time_ns: u64,
     /// The size of the payload, metadata and extensions, or 0 once they are redacted.
     pub content_bytes: u64,
-    /// Whether a tombstone lists it.
+    /// Whether a tombstone lists the event.
     pub has_tombstone: bool,
-    /// Whether its content is too short to be redacted on disk.
+    /// Whether the event's content is too short to be redacted on disk.
     pub is_too_short: bool,
-    /// Whether it is trimmed.
+    /// Whether the event is trimmed.
     pub is_trimmed: bool,
-    /// Whether it is trimmed and can still be restored.
+    /// Whether the event is trimmed and can still be restored.
     pub is_undoable: bool,
 }

@@ -1,4 +1,4 @@
-//! The question and the result of a filtered read.
+//! The query and the result of a filtered read.
 
 use std::fmt;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ struct Query {
     filter: Filter,
     /// The first sequence that each alternative can match. It is empty if they all begin at 0.
     starts: Vec<u64>,
-    /// They follow from the alternatives.
+    /// The filter's alternatives, compiled for matching.
     matchers: Vec<Matcher>,
 }
 
@@ -67,7 +67,7 @@ impl Search {
         Self { partition_key: Some(key.uuid()), key: Some(key), ..self }
     }
 
-    /// Its filter.
+    /// Returns the filter that events must pass.
     pub fn filter(&self) -> &Filter {
         &self.query.filter
     }
@@ -77,7 +77,7 @@ impl Search {
         self.query.starts.get(alternative).copied().unwrap_or(0)
     }
 
-    /// Its partition key, if it has one.
+    /// Returns the partition key that the search is restricted to, if any.
     pub fn key(&self) -> Option<&Key> {
         self.key.as_ref()
     }
@@ -98,7 +98,7 @@ impl Search {
         self.filter().since_ms.unwrap_or(0).saturating_mul(NANOS_PER_MILLI)
     }
 
-    /// Whether it looks for `event`.
+    /// Whether `event` matches this search.
     pub fn matches(&self, event: &EventRef<'_>) -> bool {
         let is_matched = |(chunk, matcher): (usize, &Matcher)| {
             let counts =

@@ -1,6 +1,6 @@
 //! Checks over many items that sort them to avoid quadratic time, since a transaction may have 65,535 events.
 
-/// The least of `items` that `others` have, too.
+/// Returns the smallest item that is in both `items` and `others`.
 pub(crate) fn least_shared<T: Ord>(
     items: impl Iterator<Item = T>,
     others: impl Iterator<Item = T>,
@@ -17,10 +17,10 @@ mod tests {
 
     use super::*;
 
-    /// As many as a transaction may have.
+    /// The maximum number of events in a transaction.
     const MANY: u32 = 65_535;
 
-    /// A number that notes how often numbers were compared.
+    /// A number that counts comparisons in a shared cell.
     #[derive(Clone, Copy)]
     struct Counted<'a>(u32, &'a Cell<u64>);
 
@@ -45,7 +45,7 @@ mod tests {
 
     impl Eq for Counted<'_> {}
 
-    /// Numbers 0, 1, 2 …, in no order.
+    /// Yields the numbers below `MANY` in shuffled order.
     fn scattered(compared: &Cell<u64>) -> impl Iterator<Item = Counted<'_>> {
         (0..MANY).map(move |nth| Counted(nth.wrapping_mul(7_919) % MANY, compared))
     }

@@ -159,9 +159,9 @@ pub struct Transaction {
     pub(crate) size_bytes: u64,
     /// Whether the key was made from the stream id of the first event.
     has_default_key: bool,
-    /// Whether its events have memory of their own.
+    /// Whether the events own their memory, rather than sharing a receive buffer.
     is_detached: bool,
-    /// Whether it goes to the hidden partition of the bucket that its key names.
+    /// Whether this is an internal note, stored in the hidden partition of the bucket that its key encodes.
     is_note: bool,
     conditions: Option<Box<Conditions>>,
 }
@@ -288,7 +288,7 @@ impl Transaction {
         Ok(Self { is_detached: true, ..Self::with_default_key(&key, drafts)? })
     }
 
-    /// Whether its key is the default key of `stream_id`.
+    /// Whether the transaction's partition key is the default key of `stream_id`.
     pub(crate) fn has_default_key_of(&self, stream_id: &StreamId) -> bool {
         let is_first = |first: &EventDraft| {
             std::ptr::eq(&first.stream_id, stream_id) || first.stream_id == *stream_id
@@ -310,7 +310,7 @@ impl Transaction {
         Ok(Self { conditions, ..self })
     }
 
-    /// Its conditions.
+    /// Returns the conditions that must hold for the transaction to be stored.
     pub fn conditions(&self) -> &[Condition] {
         self.conditions.as_ref().map_or(&[], |conditions| &conditions.list)
     }
@@ -331,22 +331,22 @@ impl Transaction {
         self.conditions.as_ref()?.key_name.as_ref()
     }
 
-    /// Its partition key, with a name if one is known.
+    /// Returns the partition key, as a name if one is known.
     pub(crate) fn key(&self) -> Key {
         let first = self.events.first().map(|event| &event.stream_id);
         let name = self.key_name().into_iter().chain(first).find(|it| self.has_default_key_of(it));
         name.map_or(Key::Uuid(self.partition_key), |name| Key::Name(name.detached()))
     }
 
-    /// Gives its events memory of their own, if they have not: a payload of ten bytes would keep all that was received
-    /// with it.
+    /// Copies the events out of any shared buffer. Otherwise a ten-byte payload would keep a whole receive buffer
+    /// alive.
     pub(crate) fn detach(&mut self) {
         if !std::mem::replace(&mut self.is_detached, true) {
             self.events.iter_mut().for_each(EventDraft::detach);
         }
     }
 
-    /// Whether a retry may bring one of its events again.
+    /// Whether the caller supplied any event id, in which case a retry may repeat it.
     pub(crate) fn has_given_ids(&self) -> bool {
         self.events.iter().any(|event| event.id_origin == IdOrigin::Given)
     }
@@ -382,20 +382,20 @@ impl Transaction {
         again
     }
 
-    /// Marks it as a [note](super::note). This has no effect unless it has the partition key of notes.
+    /// Marks the transaction as a [note](super::note). This has no effect unless it has the partition key of notes.
     #[must_use]
     #[doc(hidden)]
     pub fn into_note(self) -> Self {
         Self { is_note: note::bucket_of(self.partition_key).is_some(), ..self }
     }
 
-    /// Whether it is a [note](super::note).
+    /// Whether the transaction is a [note](super::note).
     #[doc(hidden)]
     pub fn is_note(&self) -> bool {
         self.is_note
     }
 
-    /// The partition that it goes to, among `partition_count` visible ones.
+    /// Returns the transaction's partition in a database with `partition_count` visible partitions.
     #[doc(hidden)]
     pub fn partition_among(&self, partition_count: u16) -> PartitionId {
         let bucket_id = self.is_note.then(|| note::bucket_of(self.partition_key)).flatten();
@@ -420,7 +420,7 @@ impl Transaction {
         self.size_bytes
     }
 
-    /// The partition, once the count is known.
+    /// Returns the transaction's partition. Fails if the caller gave a partition id that does not match the key.
     pub(crate) fn partition_id(
         &self,
         partition_count: u16,
@@ -438,7 +438,7 @@ impl Transaction {
 }
 
 impl EventDraft {
-    /// A field that its format has no room for, and its length.
+    /// Returns the name and length of the first field that is too large to encode, if any.
     fn field_too_large(&self) -> Option<(&'static str, usize)> {
         if u32::try_from(self.payload.len()).is_err() {
             Some(("payload", self.payload.len()))
@@ -499,7 +499,7 @@ fn check_extensions(extensions: &Bytes, event: usize) -> Result<(), InvalidTrans
     let failed = |source| InvalidTransaction::Extension { event, source };
     extension::check_writable(extensions, event).map_err(failed)?;
     if extension::idempotency_key(extensions).map_err(failed)?.is_some() {
-        // The format has room for it; a planner that would not look for it must not store it either.
+        // The format supports idempotency keys, but the planner does not check them, so they must not be stored.
         return Err(InvalidTransaction::Reserved { event, what: "idempotency key" });
     }
     Ok(())

@@ -32,22 +32,22 @@ use crate::read::extend::extend_streams;
 use crate::segment::event_codec::{EventError, timed_event_keys};
 use crate::segment::frame::{self, Frame, FrameHeader};
 
-/// Entries that are visible and not yet answered for.
+/// Entries that are visible to readers but not yet acknowledged.
 pub(crate) struct Applied {
     entries: Vec<Planned>,
-    /// The segment that has them.
+    /// The segment that contains the entries.
     segment: u64,
     touched: Vec<PartitionId>,
-    /// An earlier batch, kept for followers until now.
+    /// The buffer of an earlier batch, just evicted from the recent frames and available for reuse.
     spare: Option<Bytes>,
 }
 
 impl Bucket {
-    /// All of `written` is durable, in the active segment and in order: makes it visible. Not once the bucket is poisoned:
-    /// another task met an error, and told those who waited.
+    /// Makes `written` visible to readers. It must be durable, in the active segment and in log order. Returns `None`
+    /// if another task has poisoned the bucket, which has already failed the waiting appends.
     ///
     /// # Panics
-    /// If an entry is not the next one in flight.
+    /// Panics if the entries are not the next ones in flight.
     pub(crate) fn apply(&self, written: &Written) -> Option<Applied> {
         let last_frame_offset = *written.offsets.last()?;
         let mut applied: Vec<Planned> = Vec::with_capacity(written.offsets.len());
@@ -85,7 +85,7 @@ impl Bucket {
         }
     }
 
-    /// Answers for what is visible.
+    /// Acknowledges the applied entries and wakes subscribers.
     pub(crate) fn answer(&self, Applied { entries, segment, touched, spare }: Applied) {
         let now_ns = self.io.clock().wall_ns();
         let spare = spare.and_then(emptied);
@@ -141,7 +141,7 @@ impl Bucket {
         }
         active.end_frame(end);
         self.record_commit_time(entries.last().map_or(0, |last| last.append_time_ns), &ends);
-        // Once per partition: a number that others read is slow to change.
+        // Raise each watermark only once, because writing an atomic that other threads read is slow.
         for (partition, next_sequence) in &ends {
             self.feed.raise(*partition, *next_sequence);
         }
@@ -161,7 +161,7 @@ impl Bucket {
         }
     }
 
-    /// A new segment begins behind the active one.
+    /// Marks the active segment as rolled, and makes `file` the new active segment.
     pub(crate) fn roll(&self, file: Arc<DataFile>) {
         let mut segments = self.segment_set.write();
         if let Some(active) = segments.live.last_mut() {
@@ -173,7 +173,7 @@ impl Bucket {
         self.maintain_wake.notify_one();
     }
 
-    /// A write or sync failed, by whichever task: the bucket takes no more appends until the process restarts.
+    /// Records a failed write or sync from any task. The bucket rejects appends until the process restarts.
     pub(crate) fn poison(&self, cause: &str) {
         tracing::error!(
             bucket = self.id,
@@ -187,16 +187,16 @@ impl Bucket {
         });
         self.writer_wake.notify_one();
         self.feed.wake_any(); // an ordered read may be waiting for these entries
-        self.sealed.notify_waiters(); // it will not happen any more
+        self.sealed.notify_waiters(); // the awaited seal will never happen
     }
 
-    /// What a start found damaged is being written again: the log is whole once that is done.
+    /// Clears the corruption found at startup, because the affected part of the log is being rewritten.
     pub(crate) fn heal(&self) {
         self.segment_set.write().damage = None;
         self.admission().heal();
     }
 
-    /// No segment can be sealed any more: the bucket takes no more appends. Those in work are finished.
+    /// Rejects new appends because segments can no longer be sealed. In-flight appends are finished.
     pub(crate) fn stop_appends(&self, cause: &str) {
         self.with_admission(|admission, _, answers| {
             admission.stop(cause, answers);
@@ -205,7 +205,7 @@ impl Bucket {
         self.sealed.notify_waiters();
     }
 
-    /// There is no room for what was planned and not written, or it must not be written any more.
+    /// Rolls back and rejects the planned but unwritten entries, because the disk is full or appends were stopped.
     pub(crate) fn refuse_unwritten(&self, start: PlanStart, health: Health) {
         tracing::warn!(
             bucket = self.id,
@@ -250,19 +250,19 @@ impl LiveSegment {
         self.delta.push_frame(&self.index, frame);
     }
 
-    /// Adds a committed frame that was read back, or came from another node. Returns when it was appended, in ns since
-    /// 1970; 0 for one without events.
+    /// Indexes a committed frame that was read from disk or received from another node. Returns its append time in
+    /// nanoseconds since the Unix epoch, or 0 if it has no events.
     ///
     /// # Errors
-    /// Its events cannot be read; it is not added.
+    /// Fails without indexing the frame if its events cannot be decoded.
     pub(crate) fn take(&mut self, frame: &Frame) -> Result<u64, EventError> {
         self.take_body(&frame.header, frame.offset, &frame.body)
     }
 
-    /// The same for the frame with this header and body at `offset`.
+    /// Like `take`, for a frame given as its header, offset and body.
     ///
     /// # Errors
-    /// As there.
+    /// Fails if the events cannot be decoded.
     pub(crate) fn take_body(
         &mut self,
         header: &FrameHeader,
@@ -272,10 +272,10 @@ impl LiveSegment {
         self.take_bodies([(header, offset, body)].into_iter())
     }
 
-    /// The same for many frames, one behind the other. Returns when the last one was appended.
+    /// Like `take_body`, for consecutive frames. Returns the latest append time.
     ///
     /// # Errors
-    /// As there; none of them is added.
+    /// Fails without indexing any frame if an event cannot be decoded.
     pub(crate) fn take_bodies<'a>(
         &mut self,
         frames: impl ExactSizeIterator<Item = (&'a FrameHeader, u64, &'a [u8])>,
@@ -317,26 +317,26 @@ impl LiveSegment {
         Ok(time_ns)
     }
 
-    /// A committed frame, with events or without, ends here.
+    /// Advances the segment's end past a committed frame, whether or not it has events.
     pub(crate) fn end_frame(&mut self, end: LogPosition) {
         self.used_len = end.end_offset;
         self.end = Some(end);
     }
 
-    /// Whether a checkpoint of it is due by size.
+    /// Whether the segment has grown enough to need a new checkpoint.
     pub(crate) fn wants_delta(&self) -> bool {
         self.used_len - self.checkpointed_len >= crate::base::limits::DELTA_LOG_BYTES
     }
 }
 
-/// The memory of `bytes`, unless somebody else has a part of it.
+/// Reclaims `bytes` as an empty buffer, unless it is still shared.
 fn emptied(bytes: Bytes) -> Option<Vec<u8>> {
     let mut memory = bytes.try_into_mut().ok()?;
     memory.clear();
     Some(Vec::from(memory))
 }
 
-/// Notes up to where a partition goes now.
+/// Sets the next sequence of `partition` in `ends`.
 pub(crate) fn note_end(
     ends: &mut Vec<(PartitionId, u64)>,
     partition: PartitionId,
@@ -348,7 +348,7 @@ pub(crate) fn note_end(
     }
 }
 
-/// What the live index needs of an event that was read back.
+/// Converts a decoded event to the form that the in-memory index takes.
 pub(crate) fn live_event<'a>(
     hash_seed: u64,
     partition: u16,

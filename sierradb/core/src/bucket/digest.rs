@@ -7,19 +7,19 @@ use xxhash_rust::xxh3::Xxh3;
 use super::seal::SealError;
 use crate::base::limits::DIGEST_READ_BYTES;
 
-/// A digest under way. What the walk has in memory is not read again.
+/// An incremental digest. It reuses the bytes that a frame scan has already read.
 #[derive(Default)]
 pub(super) struct Digest {
     hasher: Xxh3,
-    /// Where the bytes that it knows end.
+    /// The file offset up to which bytes have been hashed.
     end: u64,
 }
 
 impl Digest {
-    /// Takes in `bytes`, which `file` has at `offset`; those before are read if they were left out.
+    /// Hashes `bytes`, which were read from `file` at `offset`. First reads and hashes any gap before them.
     ///
     /// # Errors
-    /// The disk's.
+    /// Fails on a disk error.
     pub(super) async fn take(
         &mut self,
         file: &dyn File,
@@ -33,10 +33,10 @@ impl Digest {
         Ok(())
     }
 
-    /// The digest of the first `len` bytes of `file`.
+    /// Returns the digest of the first `len` bytes of `file`.
     ///
     /// # Errors
-    /// The disk's, and [`SealError::Length`] if there are fewer.
+    /// Fails on a disk error, or with [`SealError::Length`] if the file is shorter.
     pub(super) async fn finish(mut self, file: &dyn File, len: u64) -> Result<u128, SealError> {
         self.read_up_to(file, len).await?;
         if self.end != len {

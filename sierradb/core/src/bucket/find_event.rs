@@ -1,7 +1,7 @@
 //! Finds an event by its id, trying the partition that the id hints at first.
 //!
-//! An id may be used once in every partition. Asked for such an id, all nodes give the same event: that of the hinted
-//! partition, else of the lowest.
+//! The same id may be used once in each partition. All nodes then return the same event: the one in the hinted
+//! partition, or otherwise the one in the lowest partition.
 
 use std::sync::Arc;
 
@@ -37,7 +37,7 @@ pub(crate) async fn read_event(
         let wanted = WantedPartition::Preferably(hinted.get());
         let found = match bucket.find_event(wanted, event_id).await {
             Ok(found) => found,
-            // Another bucket may hold the event in good health.
+            // The event may still be found in another, healthy bucket.
             Err(error) => {
                 uncertain.get_or_insert(error);
                 continue;

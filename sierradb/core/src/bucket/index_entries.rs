@@ -1,10 +1,10 @@
 //! Collects the index entries of a segment from its verified frames, or from the in-memory index where frames are
 //! corrupt.
 //!
-//! What memory knows of a frame it learned when the frame was good: from the write itself, from a verified read, or
-//! from a checkpoint, which has checksums of its own. So an index made of it denies no event and moves none: reading
-//! a lost one leads to its damaged frame, and appends go on with the right numbers. Without memory, or if memory and
-//! bytes contradict each other, there is no index.
+//! The in-memory index was built while the frames were intact: from the write itself, a verified read, or a checksummed
+//! checkpoint. An index file built from it therefore omits and misplaces no event. Reading a lost event reaches its
+//! corrupt frame, and appends continue with the right versions and sequences. If there is no in-memory index, or it
+//! contradicts the file, no index file is built.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -58,15 +58,15 @@ impl Memory<'_> {
     }
 }
 
-/// Frames that cannot be read, and where the log goes on behind them.
+/// A run of unreadable frames, and the frame that follows it.
 struct Hole {
-    /// Where they begin; empty if the frame can be read after all, alone.
+    /// The offsets of the unreadable frames. Empty if the first frame turns out to be readable on its own.
     lost: Vec<u64>,
-    /// The first good frame behind them; `None` if the segment ends with them.
+    /// The first intact frame after the hole, or `None` if the hole ends the segment.
     next: Option<Frame>,
 }
 
-/// Walks over a segment for its index.
+/// Scans a segment to collect its index entries.
 pub(super) struct IndexEntries<'a> {
     request: &'a Request<'a>,
     builder: IndexBuilder,
@@ -77,12 +77,12 @@ pub(super) struct IndexEntries<'a> {
     is_damaged: bool,
 }
 
-/// What a walk over a segment has found.
+/// The result of scanning a segment.
 pub(super) struct Collected {
     pub(super) builder: IndexBuilder,
-    /// Where its frames end.
+    /// The end of the segment's frames.
     pub(super) end: LogEnd,
-    /// Digest of all bytes up to there. `None` if some are damaged: there is nothing to vouch for then.
+    /// The digest of all bytes up to `end`, or `None` if any of them are corrupt.
     pub(super) digest: Option<u128>,
 }
 
@@ -102,10 +102,10 @@ impl<'a> IndexEntries<'a> {
         Self { request, builder, position, append_time_ns: None, digest, is_damaged: false }
     }
 
-    /// The facts of all frames and where they end.
+    /// Scans all frames, and returns their index entries and end position.
     ///
     /// # Errors
-    /// [`SealError`]
+    /// Fails with [`SealError`] on a disk error, or on corruption that the in-memory index cannot make up for.
     pub(super) async fn collect(mut self) -> Result<Collected, SealError> {
         while let Some(error) = self.read_on().await? {
             if !self.pass(&error).await? {
@@ -127,7 +127,7 @@ impl<'a> IndexEntries<'a> {
         Ok(Collected { builder: self.builder, end, digest })
     }
 
-    /// Takes in frames up to the end of the segment (`None`), or to something that cannot be read.
+    /// Indexes frames until the segment ends (`None`) or a frame cannot be read (its error).
     async fn read_on(&mut self) -> Result<Option<ScanError>, SealError> {
         let file: &Arc<dyn File> = &self.request.file;
         let mut reader = FrameReader::open(file.clone(), self.position).await?;
@@ -158,7 +158,7 @@ impl<'a> IndexEntries<'a> {
             || self.request.next == Some((end.next_index, end.chain))
     }
 
-    /// Takes in the frames that `reader` has in memory.
+    /// Indexes the frames that `reader` has already buffered.
     fn take_loaded(&mut self, reader: &mut FrameReader) -> Result<Option<ScanError>, SealError> {
         while !self.is_end(reader.segment().end()) {
             match reader.next_loaded() {
@@ -203,7 +203,7 @@ impl<'a> IndexEntries<'a> {
         Ok(())
     }
 
-    /// Gets past what cannot be read; `false` if memory does not help.
+    /// Skips unreadable frames, taking their entries from the in-memory index. Returns `false` if that is not possible.
     async fn pass(&mut self, error: &ScanError) -> Result<bool, SealError> {
         let Some(memory) = self.request.memory else { return Ok(false) };
         let is_damage = match error {
@@ -216,7 +216,7 @@ impl<'a> IndexEntries<'a> {
         }
         let Some(hole) = self.measure(memory).await? else { return Ok(false) };
         if hole.lost.is_empty() {
-            // A larger read than this frame needs met something unreadable.
+            // The frame itself is intact. Only the read-ahead beyond it hit unreadable data.
             let Some(frame) = hole.next else { return Ok(false) };
             let fits = self.position.follow(&frame.header, frame.offset).is_ok();
             if fits {
@@ -234,8 +234,8 @@ impl<'a> IndexEntries<'a> {
         Ok(true)
     }
 
-    /// The frames from the position on that cannot be read. `None` if a good one behind them is not the one that
-    /// memory expects there.
+    /// Finds the run of unreadable frames at the current position. Returns `None` if the next intact frame is not the
+    /// one that the in-memory index expects.
     async fn measure(&self, memory: Memory<'_>) -> Result<Option<Hole>, SealError> {
         let before = self.position.end();
         let mut lost = Vec::new();
@@ -258,7 +258,7 @@ impl<'a> IndexEntries<'a> {
         Ok(Some(Hole { lost, next: None }))
     }
 
-    /// Where the log stands behind a hole.
+    /// Returns the log position after a hole.
     fn end_of(&self, hole: &Hole, memory: Memory<'_>) -> Option<LogEnd> {
         let before = self.position.end();
         let count = u64::try_from(hole.lost.len()).ok()?;
@@ -276,10 +276,11 @@ impl<'a> IndexEntries<'a> {
         }
     }
 
-    /// Gives the builder what memory knows of a hole that ends with `chain`; `false` if it does not know all.
+    /// Adds the entries of a hole that ends with checksum `chain` from the in-memory index. Returns `false` if any is
+    /// missing.
     fn fill(&mut self, hole: &Hole, chain: u32, memory: Memory<'_>) -> bool {
         let before = self.position.end();
-        // Times never decrease along a log, so that of a neighbour keeps the bounds right.
+        // Append times never decrease along a log, so a neighbouring frame's time keeps the time bounds correct.
         let next_time = hole.next.as_ref().and_then(append_time_ns);
         let append_time_ns = self.append_time_ns.or(next_time).unwrap_or(0);
         let mut index = before.next_index;
@@ -297,7 +298,7 @@ impl<'a> IndexEntries<'a> {
                     partition: frame.partition,
                     first_sequence: frame.first_sequence,
                     append_time_ns,
-                    header_crc: chain, // that of the last one; nobody asks for the others
+                    header_crc: chain, // only the last frame's checksum is ever used
                 });
                 index += 1;
                 for event in &frame.events {

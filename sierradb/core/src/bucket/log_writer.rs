@@ -32,13 +32,13 @@ use crate::index::lookup::DataFile;
 use crate::segment::file::{ActiveSegment, FIRST_FRAME_OFFSET, LogEnd};
 use crate::segment::view::SegmentView;
 
-/// The log of a bucket as a start leaves it.
+/// The open log of a bucket, as recovery hands it to the writer.
 pub(crate) struct Log {
     pub(crate) dir: PathBuf,
     /// The segment written to, with the end of the log.
     pub(crate) active: ActiveSegment,
     pub(crate) file: Arc<dyn File>,
-    /// The segment's header is on disk. It goes out with the first entry.
+    /// Whether the segment's header is on disk. It is written together with the first entry.
     pub(crate) has_header: bool,
     pub(crate) space: Arc<LogSpace>,
     pub(crate) slots: Slots,
@@ -47,47 +47,47 @@ pub(crate) struct Log {
     pub(crate) hash_seed: u64,
 }
 
-/// Lets a log grow.
+/// Appends batches to a log.
 pub(crate) struct LogWriter {
     bucket: Arc<Bucket>,
     pub(crate) log: Log,
     pub(crate) markers: SyncMarkers,
     /// Syncs completed since the last sync marker.
     unmarked: u32,
-    /// What it waits for when it is missing.
+    /// The resources that the writer waits for when they run out.
     patience: Patience,
-    /// Something is missing, and it was told.
+    /// Whether writes are paused for lack of a resource, and a warning has been logged.
     is_waiting: bool,
 }
 
-/// What a log waits for. Without it, whoever appends is refused.
+/// The resources that a log writer waits for. Running out of any other resource rejects the appends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Patience {
-    /// File handles.
+    /// Wait only for file handles.
     Handles,
-    /// Room on the disk, too: others do not wait for this replica.
+    /// Also wait for disk space. A replica can do so, because the other replicas do not wait for it.
     HandlesAndSpace,
 }
 
-/// Why a log does not grow.
+/// The reason why a log write failed.
 #[derive(Debug)]
 pub(crate) enum Failure {
-    /// No room; nothing was written.
+    /// The disk is full. Nothing was written.
     NoSpace(DiskError),
     /// The entries may not use the reserve, and were not written.
     Reserved,
     /// A write or sync failed: the outcome is unknown.
     Disk(DiskError),
-    /// A write or sync failed elsewhere and poisoned the bucket: everybody has been answered.
+    /// A write or sync in another task failed and poisoned the bucket. All waiting appends have already been failed.
     Poisoned,
-    /// The bucket takes no more appends, and these were not written.
+    /// The bucket is read-only. The entries were not written.
     Stopped { cause: String },
-    /// It was closed while something was missing; nothing was written.
+    /// The bucket was closed while the writer waited for space or file handles. Nothing was written.
     Closed { cause: String },
 }
 
 impl Failure {
-    /// Of a bucket that takes no more appends.
+    /// Returns the failure for a bucket that no longer accepts appends.
     fn of_health(health: Health) -> Self {
         match health {
             Health::ReadOnly { cause } => Self::Stopped { cause },
@@ -109,7 +109,7 @@ impl LogWriter {
         Self { bucket, log, markers, unmarked: 0, patience, is_waiting: false }
     }
 
-    /// Index of its last entry.
+    /// Returns the index of the log's last entry.
     pub(crate) fn last_index(&self) -> u64 {
         self.log.active.end().next_index - 1
     }
@@ -136,7 +136,7 @@ impl LogWriter {
         }
     }
 
-    /// Returns once the log may grow by `bytes`.
+    /// Waits until the log can grow by `bytes` without using the disk reserve, or is allowed to use it.
     async fn respect_reserve(&mut self, bytes: u64, last_index: u64) -> Result<(), Failure> {
         let bucket = Arc::clone(&self.bucket);
         let (io, reserve) = (&bucket.io, &bucket.reserve);
@@ -144,7 +144,7 @@ impl LogWriter {
             let changed = reserve.changed.notified();
             let has_room = reserve.has_room(io, bytes, reserve.log_floor_bytes()).await;
             if has_room {
-                // A fast log would pass the reserve between two checks of the background task.
+                // A fast-growing log could eat into the reserve between two checks of the background task.
                 if reserve.free_bytes() < reserve.bytes() {
                     bucket.follow_free_space();
                 }
@@ -167,7 +167,7 @@ impl LogWriter {
         }
     }
 
-    /// Whether space can only be freed after the entries up to `last_index` are written here.
+    /// Whether the entries up to `last_index` may use the disk reserve, because freeing space depends on writing them.
     fn may_use_reserve(&self, last_index: u64) -> bool {
         let admission = self.bucket.admission();
         match self.patience {
@@ -193,7 +193,7 @@ impl LogWriter {
         Ok(())
     }
 
-    /// A batch of `count` entries was stored: all of the log is durable up to the end of `active`.
+    /// Records that a batch of `count` entries was synced, so the log is durable up to the end of `active`.
     pub(crate) fn stored(&mut self, active: ActiveSegment, count: usize) {
         self.bucket.syncs.fetch_add(1, Ordering::Relaxed);
         self.log.active = active;
@@ -213,10 +213,11 @@ impl LogWriter {
         }
     }
 
-    /// A file whose sync failed elsewhere is not touched again, and nothing behind it is answered.
+    /// Checks that the bucket is not poisoned. After a failed sync in any task, the file must not be modified and no
+    /// later entry may be acknowledged.
     ///
     /// # Errors
-    /// [`Failure::Poisoned`].
+    /// Fails with [`Failure::Poisoned`].
     pub(crate) fn may_go_on(&self) -> Result<(), Failure> {
         if self.bucket.admission().health().is_poisoned() {
             return Err(Failure::Poisoned);
@@ -224,10 +225,11 @@ impl LogWriter {
         Ok(())
     }
 
-    /// Waits a while for what an operation lacked. File handles come back once others close theirs, connections as a rule.
+    /// Pauses before retrying an operation that ran out of file handles or disk space. Handles usually become available
+    /// when connections close.
     ///
     /// # Errors
-    /// [`Failure`]; it will not come, or is not waited for.
+    /// Fails with [`Failure`] if this writer does not wait for that kind of error, or the bucket is closed or poisoned.
     pub(crate) async fn wait_out(&mut self, error: DiskError) -> Result<(), Failure> {
         let is_full = error.kind == DiskErrorKind::NoSpace && !stops_bucket(&error);
         let waits_for_space =
@@ -250,10 +252,10 @@ impl LogWriter {
         self.may_go_on()
     }
 
-    /// Begins the next segment, and returns its file. All of the old one is synced: every batch was.
+    /// Starts the next segment and returns its file. The old segment is fully synced, because every batch was.
     ///
     /// # Errors
-    /// [`Failure`]; the old one stays.
+    /// On [`Failure`], the old segment stays active.
     pub(crate) async fn roll(&mut self) -> Result<Arc<DataFile>, Failure> {
         self.bucket.wait_for_sealing().await.map_err(Failure::of_health)?;
         self.bucket.io.mark(site!("segment.roll"));
@@ -292,14 +294,15 @@ impl LogWriter {
         }
     }
 
-    /// Nothing of the log is touched any more, and no append is taken.
+    /// Poisons the bucket and stops preallocation, so that the log is no longer modified.
     pub(crate) fn fail(&self, cause: &str) {
         self.bucket.poison(cause);
         self.log.space.stop();
     }
 
-    /// The end of a tidy life: notes that all up to entry `index` is durable and stays. What was durable once stays noted,
-    /// however short a damaged log looks now: it is what tells damage from a torn end.
+    /// Records at a clean shutdown that the entries up to `index` are durable and committed. The stored index never
+    /// falls, even if a corrupt log now looks shorter, because recovery uses it to distinguish corruption from a torn
+    /// write.
     pub(crate) async fn finish(&mut self, index: u64) {
         if self.bucket.is_read_only() {
             return;

@@ -9,15 +9,15 @@ use sierradb_io::Shutdown;
 use super::running::Bucket;
 use crate::directory::log_space::LogSpace;
 
-/// A bucket with its files. Whoever writes to them holds this, so they are left alone once the last holder is gone.
+/// A bucket and its files. Every task that writes the files holds this, so writes have stopped once it is dropped.
 #[derive(Debug)]
 pub(crate) struct OpenBucket {
     pub(crate) bucket: Arc<Bucket>,
     pub(crate) dir: PathBuf,
     pub(crate) space: Arc<LogSpace>,
-    /// Its store stops, or closes this bucket: long work ends early.
+    /// Cancelled when the store stops or closes this bucket, so that long-running work ends early.
     pub(crate) stop: Shutdown,
-    /// Merged indexes in its folder were looked for.
+    /// Whether the bucket's directory has been scanned for existing merged index files.
     pub(crate) has_adopted_runs: AtomicBool,
     /// Cancelled when the last holder is gone.
     pub(crate) released: Shutdown,
@@ -29,7 +29,7 @@ impl Drop for OpenBucket {
     }
 }
 
-/// All of them, by number.
+/// The open buckets of a store, sorted by id.
 #[derive(Debug, Default)]
 pub(crate) struct OpenBuckets {
     open: RwLock<Vec<Arc<OpenBucket>>>,
@@ -50,7 +50,8 @@ impl OpenBuckets {
         open.get(at).map(|it| Arc::clone(&it.bucket))
     }
 
-    /// One after the other, as they are when their turn comes: long work on one holds none of the others.
+    /// Iterates over the buckets, looking each up only when it is reached. Long work on one does not keep the others
+    /// open.
     pub(crate) fn each(&self) -> impl Iterator<Item = Arc<OpenBucket>> {
         let mut last = None;
         std::iter::from_fn(move || {
@@ -61,8 +62,10 @@ impl OpenBuckets {
         })
     }
 
+    /// Adds a bucket.
+    ///
     /// # Panics
-    /// If one of its number is open.
+    /// Panics if a bucket with the same id is already open.
     pub(crate) fn insert(&self, bucket: Arc<OpenBucket>) {
         let mut open = self.open.write().unwrap_or_else(PoisonError::into_inner);
         let found = open.binary_search_by_key(&bucket.bucket.id, |it| it.bucket.id);

@@ -130,7 +130,7 @@ impl Bucket {
         redacted.ok().flatten().map(|it| it.frame)
     }
 
-    /// The same for consecutive valid frames as they are stored.
+    /// Redacts erased content from consecutive, verified frames in their stored encoding.
     pub(crate) fn stored_without_erased(&self, frames: Bytes) -> Bytes {
         if self.removals.state().partitions.values().all(|it| it.erased.is_empty()) {
             return frames;
@@ -142,7 +142,7 @@ impl Bucket {
         out.into()
     }
 
-    /// Returns `frame` as a retry is compared with it: without content that is erased or finally trimmed.
+    /// Returns `frame` without erased or permanently trimmed content, for comparison with a retry.
     pub(super) async fn for_comparison(&self, frame: &Frame) -> Result<Frame, ReadError> {
         let removed = self
             .visibility(PartitionId::new(frame.header.partition), Showing::Stored)

@@ -53,17 +53,17 @@ pub(crate) struct Bucket {
     pub(crate) removals: Removals,
     pub(crate) feed: Arc<Feed>,
     admission: Mutex<Admission>,
-    /// Something was planned, or the bucket closes.
+    /// Notified when an entry is planned or the bucket closes.
     pub(crate) writer_wake: Notify,
-    /// Something must be read for an append.
+    /// Notified when a waiting append needs a disk read.
     reader_wake: Notify,
-    /// Something was committed, rolled or sealed.
+    /// Wakes the maintenance task after a commit, roll or seal.
     pub(crate) maintain_wake: Arc<Notify>,
-    /// A segment was sealed.
+    /// Notified when a segment is sealed.
     pub(crate) sealed: Notify,
-    /// No more appends will come; the writer ends once nothing is in work.
+    /// Cancelled when the bucket closes. The writer then exits once no appends are in flight.
     pub(crate) closing: Shutdown,
-    /// Its store is gone.
+    /// Whether the store that owns this bucket has been dropped.
     pub(crate) is_dropped: AtomicBool,
     pub(crate) syncs: AtomicU64,
     pub(crate) scrubbed: Scrubbed,
@@ -100,8 +100,8 @@ impl Scrubbed {
     }
 }
 
-/// What is committed, as the planner sees it: from the first look on one state. Nearly half of all appends to busy
-/// streams need none.
+/// The planner's view of the committed state. It takes the segment lock on first use and keeps it, so the view is
+/// consistent. Locking is lazy because almost half of the appends to busy streams need no lookup.
 struct LiveView<'a> {
     segment_set: &'a SegmentSet,
     segments: OnceCell<RwLockReadGuard<'a, Segments>>,
@@ -187,7 +187,8 @@ impl Bucket {
         }
     }
 
-    /// Takes an append in; its place among the bucket's appends is fixed on return. In a cluster it is for `term`.
+    /// Submits an append, whose order within the bucket is fixed on return. In a cluster, this node must lead in
+    /// `term`.
     pub(crate) fn begin_append(
         &self,
         transaction: Transaction,
@@ -221,7 +222,8 @@ impl Bucket {
         }
     }
 
-    /// Works at its admission with a view of what is committed; answers and wake-ups go out when the locks are gone.
+    /// Runs `work` with the locked admission and a view of the committed state. Sends replies and wakeups after
+    /// unlocking.
     pub(crate) fn with_admission(
         &self,
         work: impl FnOnce(&mut Admission, &dyn View, &mut Answers) -> Wakes,
@@ -236,7 +238,7 @@ impl Bucket {
         answers.give();
     }
 
-    /// Whether a disk error, or damage, has ended its appends until the process restarts.
+    /// Whether a disk error or corruption has made the bucket read-only.
     pub(crate) fn is_read_only(&self) -> bool {
         self.admission().health().is_read_only()
     }
@@ -265,11 +267,11 @@ impl Bucket {
         }
     }
 
-    /// Waits until the log may begin another segment: at most a few may wait for their index file, so that memory is
-    /// bounded, and the next start.
+    /// Waits until the log may start another segment. Only a few segments may await sealing, which bounds memory use
+    /// and recovery time.
     ///
     /// # Errors
-    /// What has ended its appends; the oldest cannot get its index file any more.
+    /// Fails with the bucket's health if it is read-only, so that the oldest segment can no longer be sealed.
     pub(crate) async fn wait_for_sealing(&self) -> Result<(), Health> {
         loop {
             let sealed = self.sealed.notified();
@@ -293,7 +295,7 @@ impl Bucket {
         }
     }
 
-    /// Reads what appends wait for, and ends waits that took too long, also while such a read hangs. Runs until `stop`.
+    /// Performs the disk reads of waiting appends, and times appends out even while a read hangs. Runs until `stop`.
     pub(crate) async fn serve_waiting(self: Arc<Self>, stop: Shutdown) {
         let expire = async {
             loop {
@@ -301,19 +303,19 @@ impl Bucket {
                 let (now, now_ns) = (self.io.clock().now(), self.io.clock().wall_ns());
                 self.with_admission(|admission, view, answers| {
                     admission.expire(now, answers);
-                    admission.resume(view, now_ns, answers) // what was behind them
+                    admission.resume(view, now_ns, answers) // plan the appends queued behind expired ones
                 });
             }
         };
         tokio::select! {
-            biased; // the end first: nobody will ask again
+            biased; // shutdown takes priority
             () = stop.cancelled() => {}
             () = self.read_needs() => {}
             () = expire => {}
         }
     }
 
-    /// Reads what appends wait for, some at a time: one that takes long holds up no other.
+    /// Performs the disk reads of waiting appends concurrently, so that a slow read does not block the others.
     async fn read_needs(&self) {
         let mut reads = FuturesUnordered::new();
         loop {
@@ -323,7 +325,7 @@ impl Bucket {
             }
             reads.extend(needs.into_iter().map(|need| self.read(need)));
             let first = tokio::select! {
-                biased; // who waits longer comes first
+                biased; // deliver finished reads before starting new ones
                 Some(read) = reads.next() => read,
                 () = self.reader_wake.notified(), if reads.len() < COLD_READS_AT_ONCE => continue,
             };
@@ -346,7 +348,7 @@ impl Bucket {
         (need, facts)
     }
 
-    /// As [`SegmentSet::find_event`], over index files that are rebuilt where needed.
+    /// Like [`SegmentSet::find_event`], but retries after a corrupt index file has been rebuilt.
     pub(crate) async fn find_event(
         &self,
         wanted: WantedPartition,
@@ -361,8 +363,8 @@ impl Bucket {
         }
     }
 
-    /// Whether a read that failed is worth another attempt: it met a damaged index page, and maintenance has rebuilt
-    /// that index meanwhile. `attempts` counts them for one read.
+    /// Waits for the index rebuild if a read failed on a corrupt index page, and returns whether to retry the read.
+    /// `attempts` counts the retries of one read.
     pub(crate) async fn is_mended(&self, error: &ReadError, attempts: &mut u32) -> bool {
         let ReadError::Damaged { segment, .. } = error else { return false };
         *attempts += 1;
@@ -375,7 +377,7 @@ impl Bucket {
         true
     }
 
-    /// Has the index of a sealed segment built anew; ready once that is over.
+    /// Requests a rebuild of a sealed segment's index, and waits until the attempt has finished.
     pub(crate) async fn rebuild_index(&self, segment: u64) {
         self.segment_set.repairs.want(segment);
         self.maintain_wake.notify_one();
@@ -401,7 +403,7 @@ impl Bucket {
         let wanted = WantedPartition::Only(partition.get());
         let find =
             |event_id: Uuid| async move { (event_id, self.find_event(wanted, event_id).await) };
-        // The first one alone: all ids of a retry lie in one frame, which may be large.
+        // Look up the first id on its own: for a retry, all ids are in the same frame, which may be large.
         let mut ids = need.ids.clone().into_iter();
         let first = together(ids.next(), find);
         let mut finds = pin!(first.chain(together(ids, find)));
@@ -417,7 +419,7 @@ impl Bucket {
             };
             facts.ids.insert(event_id, frame);
             if is_used {
-                return Ok(facts); // which decides, whatever the others are
+                return Ok(facts); // one stored id decides the outcome
             }
         }
         if !need.searches.is_empty() {
@@ -427,7 +429,7 @@ impl Bucket {
         Ok(facts)
     }
 
-    /// As [`SegmentSet::sealed_head`], over index files that are rebuilt where needed.
+    /// Like [`SegmentSet::sealed_head`], but retries after a corrupt index file has been rebuilt.
     async fn sealed_head(&self, wanted: &Wanted<'_>) -> Result<Option<Head>, ReadError> {
         let mut attempts = 0;
         loop {
@@ -439,13 +441,13 @@ impl Bucket {
         }
     }
 
-    /// Next sequence per partition of the bucket, by what is committed.
+    /// Returns the next sequence of each of the bucket's partitions, counting only committed events.
     pub(crate) fn next_sequences(&self) -> Vec<u64> {
         let partitions = self.feed.partitions_of(self.id, self.bucket_count);
         partitions.map(|partition| self.feed.watermark(partition)).collect()
     }
 
-    /// No more appends; those in work are finished by the writer.
+    /// Stops accepting appends. The writer finishes those in flight.
     pub(crate) fn close(&self) {
         self.with_admission(|admission, _, answers| {
             admission.close(answers);
@@ -456,8 +458,8 @@ impl Bucket {
     }
 }
 
-/// Does `work` on some of the items at once; results come as they are ready. Each waits for the disk, and those who want
-/// the same block share one read of it.
+/// Runs `work` on the items with bounded concurrency, and yields results in completion order. Their disk reads overlap,
+/// and reads of the same block are shared.
 fn together<I: IntoIterator, F: Future>(
     items: I,
     work: impl FnMut(I::Item) -> F,

@@ -41,20 +41,20 @@ pub(crate) struct Request<'a> {
     pub(crate) file: Arc<dyn File>,
     pub(crate) header: SegmentHeader,
     pub(crate) hash_seed: u64,
-    /// Where its frames end, if that is known; else its file ends there.
+    /// The offset at which the frames end, if known. Otherwise they run to the end of the file.
     pub(crate) used_len: Option<u64>,
-    /// If only the entry behind them is known: its index, and the link to what is before it.
+    /// The log index and `prev_crc` of the entry after the segment. This marks the end when `used_len` is unknown.
     pub(crate) next: Option<(u64, u32)>,
-    /// What is known of its frames without reading them.
+    /// The segment's in-memory index, which supplies the entries of corrupt frames.
     pub(crate) memory: Option<Memory<'a>>,
 }
 
-/// An index file, laid out.
+/// An encoded index file that has not been written yet.
 pub(crate) struct Laid {
     pub(crate) pages: Vec<bytes::Bytes>,
     /// Where the frames end.
     end: LogEnd,
-    /// Whether some of its facts are from memory.
+    /// Whether some frames were corrupt, so that their entries came from the in-memory index.
     is_damaged: bool,
 }
 
@@ -67,7 +67,7 @@ pub(crate) enum SealError {
     Cut(#[source] DiskError),
     #[error(transparent)]
     Scan(ScanError),
-    /// The disk may read them later, or once they are written again.
+    /// Reading frames failed with an I/O error. They may become readable later, or after being rewritten.
     #[error("failed to read the frames from offset {offset}: {source}")]
     Unreadable { offset: u64, source: DiskError },
     #[error("failed to decode the events of the frame at offset {offset}: {cause}")]
@@ -90,17 +90,17 @@ impl SealError {
         }
     }
 
-    /// Whether it is the disk's error of the moment, and not what the segment holds.
+    /// Whether this is a possibly transient disk error, rather than a problem with the segment's content.
     pub(crate) fn may_pass(&self) -> bool {
         self.of_the_moment().is_some()
     }
 
-    /// Whether it passes once the frames are written again.
+    /// Whether the error is caused by corrupt frames, so that rewriting them would fix it.
     pub(crate) fn is_in_frames(&self) -> bool {
         matches!(self, Self::Scan(ScanError::Bad(_)) | Self::Events { .. })
     }
 
-    /// Whether it is for lack of space, or of file handles: they return, however long that takes.
+    /// Whether the error is a lack of disk space or file handles, which is worth waiting out indefinitely.
     pub(crate) fn is_shortage(&self) -> bool {
         let is_shortage =
             |error: &DiskError| error.kind == DiskErrorKind::NoSpace || error.lacks_handles();
@@ -122,7 +122,7 @@ impl SealError {
         }
     }
 
-    /// Where the segment is damaged, if that is why.
+    /// Returns the offset of the corruption, if corruption caused this error.
     fn damage(&self) -> Option<u64> {
         match self {
             Self::Scan(ScanError::Bad(bad)) => Some(bad.offset),
@@ -133,11 +133,11 @@ impl SealError {
     }
 }
 
-/// Builds and stores the index of a segment from its data, every frame verified or known from memory. Durable on
-/// return, which gives its pages.
+/// Builds and durably writes the index file of a segment, and returns its pages. Every frame is either verified or
+/// taken from the in-memory index.
 ///
 /// # Errors
-/// [`SealError`]; the segment is not touched.
+/// Fails with [`SealError`]. The segment is not modified.
 pub(crate) async fn build(
     io: &Io,
     request: Request<'_>,
@@ -151,10 +151,10 @@ pub(crate) async fn build(
     Ok(pages)
 }
 
-/// What the index file of a segment must hold, from its data, every frame verified or known from memory.
+/// Encodes the index file of a segment. Every frame is either verified or taken from the in-memory index.
 ///
 /// # Errors
-/// [`SealError`].
+/// Fails with [`SealError`] if the segment is unreadable, corrupt or of the wrong length.
 pub(crate) async fn pages(request: &Request<'_>, format: Format) -> Result<Laid, SealError> {
     let Collected { builder, end, digest } = IndexEntries::new(request, format).collect().await?;
     if let Some(expected) = request.used_len.filter(|expected| *expected != end.end_offset) {
@@ -169,11 +169,11 @@ pub(crate) async fn pages(request: &Request<'_>, format: Format) -> Result<Laid,
     Ok(Laid { pages, end, is_damaged: digest.is_none() })
 }
 
-/// Seals a segment that a start finds rolled: the log goes on behind it at `next`. A seal that was killed may have cut
-/// its file in memory alone, or not at all, and an index file says that the segment is final. Returns its length.
+/// Seals a rolled segment at startup and returns its length. The log continues at `next`. The file is truncated and
+/// synced first, because an interrupted seal may not have done so, and an index file marks the segment as final.
 ///
 /// # Errors
-/// [`SealError`]. After [`SealError::Cut`] its file must not be written or synced again.
+/// Fails with [`SealError`]. After [`SealError::Cut`], the segment file must not be written or synced again.
 pub(crate) async fn finish(io: &Io, request: Request<'_>, next: &LogEnd) -> Result<u64, SealError> {
     let Laid { pages, end, .. } = pages(&request, Format::V2).await?;
     if (end.next_index, end.chain) != (next.next_index, next.chain) {
@@ -186,7 +186,7 @@ pub(crate) async fn finish(io: &Io, request: Request<'_>, next: &LogEnd) -> Resu
     Ok(end.end_offset)
 }
 
-/// Notes damage that kept a segment from getting its index.
+/// Records the corruption, if any, that prevented a segment from being indexed.
 pub(crate) fn note(bucket: &Bucket, segment: u64, error: &SealError) {
     if let Some(offset) = error.damage() {
         bucket.segment_set.note_damage(segment, offset, &error.to_string());
@@ -199,11 +199,12 @@ pub(crate) fn oldest_rolled(bucket: &Bucket) -> Option<u64> {
     segments.live.first().filter(|segment| segment.is_rolled).map(|segment| segment.file.number)
 }
 
-/// Seals the oldest rolled segment of a bucket; `false` if there is none. Damaged frames in it stay damaged and are
-/// indexed from memory, so that what is healthy in it is served, and appends go on.
+/// Seals the oldest rolled segment of a bucket, or returns `false` if there is none. Corrupt frames are indexed from
+/// memory, so the rest of the segment stays readable and appends continue.
 ///
 /// # Errors
-/// [`SealError`]; the segment stays readable. After [`SealError::Cut`] its file must not be written or synced again.
+/// On [`SealError`], the segment stays readable. After [`SealError::Cut`], its file must not be written or synced
+/// again.
 pub(crate) async fn seal_next(
     bucket: &Bucket,
     dir: &Path,
@@ -234,7 +235,8 @@ pub(crate) async fn seal_next(
     store_secondary(bucket, &sealed).await;
     let mut source = Source::of_segment(&sealed);
     for keys in Keys::ALL {
-        // At once, since every new stream asks it. Whoever keeps filters sees to the budget, and to errors.
+        // Load the filter now, because every new stream checks it. The filter maintenance task handles the memory
+        // budget and read errors.
         source.set_filter(keys, source.index.read_filter(keys).await.ok());
     }
     let refreshed = if mutant!(io, head_not_refreshed) { &[] } else { pages.as_slice() };
@@ -283,7 +285,7 @@ pub(crate) async fn mend(
     let hash_seed = bucket.segment_set.hash_seed();
     let request =
         Request { dir, file: raw, header, hash_seed, used_len: None, next: None, memory: None };
-    // In the format that it had: then it is the same file, and a run that was made of it stays.
+    // Keep the old format, so that the file is identical and merged runs that were built from it stay valid.
     build(io, request, segment.index.footer().format).await?;
     let path = dir.join(SegmentFile::Index.name(number));
     let index = SealedIndex::open(io, &path, None, cache.clone()).await?;
@@ -294,7 +296,7 @@ pub(crate) async fn mend(
     Ok(())
 }
 
-/// Readers change over from the live index to the index file in one step.
+/// Atomically switches readers from the segment's in-memory index to its index file.
 fn publish(bucket: &Bucket, file: &DataFile, source: Source) {
     file.data.raise_stable_end(u64::MAX);
     let mut segments = bucket.segment_set.write();
@@ -303,5 +305,5 @@ fn publish(bucket: &Bucket, file: &DataFile, source: Source) {
     drop(segments);
     bucket.sealed.notify_waiters();
     bucket.segment_set.sources_changed.notify_waiters();
-    drop(live); // outside the lock: it has thousands of blocks
+    drop(live); // outside the lock, because it frees thousands of blocks
 }

@@ -40,8 +40,8 @@ impl Bucket {
         }
     }
 
-    /// Looks for the first event that breaks any condition of a transaction, in one pass with a bounded amount of work.
-    /// Both maps go by the position of a condition.
+    /// Finds the first event that violates any condition of a transaction, in one pass with bounded work. The argument
+    /// and the result are keyed by the position of the condition.
     pub(super) async fn search_for_conditions(
         &self,
         partition: PartitionId,
@@ -65,7 +65,7 @@ impl Bucket {
     }
 }
 
-/// Whether an event with the key of the transaction breaks this one of its conditions.
+/// Whether `event`, which must have the transaction's partition key, violates the condition of `need`.
 fn breaks(event: &EventRecord, need: &SearchNeed) -> bool {
     let has_tag = |tag: &[u8]| event.tags().any(|it| it == tag);
     event.partition_sequence >= need.start

@@ -58,7 +58,7 @@ impl Bucket {
         }
     }
 
-    /// Whether a compaction could need room for one of the segments.
+    /// Whether the bucket has a full, uncompacted segment, whose compaction could need disk space.
     pub(crate) fn has_plain_segment(&self) -> bool {
         let segments = self.segment_set.read();
         segments.live.iter().any(|it| it.is_rolled)

@@ -1,5 +1,5 @@
-//! What a bucket contributes to [ordered reads](crate::base::order): its newest append times, and a wait for the appends
-//! in flight.
+//! A bucket's support for [ordered reads](crate::base::order): its newest append times, and waiting for in-flight
+//! appends.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,7 +15,8 @@ use crate::base::feed::WatchAll;
 pub(crate) struct Times {
     /// The number of visible partitions.
     partition_count: u16,
-    /// No visible event is later. Ticks do not raise it, or ordered reads of an idle cluster would cause ticks forever.
+    /// An upper bound on the append times of visible events. Ticks do not raise it, or ordered reads of an idle cluster
+    /// would cause ticks forever.
     pub(crate) newest_event: AtomicU64,
     /// The time of an entry that was committed since the bucket was opened, or 0.
     pub(crate) newest_entry: AtomicU64,
@@ -24,7 +25,7 @@ pub(crate) struct Times {
 }
 
 impl Times {
-    /// For a log whose newest transaction has this time.
+    /// Creates the state for a log whose newest transaction was appended at `newest_ns`.
     pub(crate) fn new(partition_count: u16, newest_ns: u64) -> Self {
         Self { partition_count, newest_event: AtomicU64::new(newest_ns), ..Self::default() }
     }
@@ -40,10 +41,10 @@ impl Bucket {
         }
     }
 
-    /// Waits until all entries that are planned by now are visible or taken back. `term` is set only in a cluster.
+    /// Waits until all currently planned entries are visible or rolled back. `term` is set only in a cluster.
     ///
     /// # Errors
-    /// [`ReadError`] if their outcome will not be known here.
+    /// Fails with [`ReadError`] if this node can no longer learn their outcome.
     pub(crate) async fn settle(&self, term: Option<u64>) -> Result<(), ReadError> {
         let (last, mut outcome) = (self.admission().last_planned(), None);
         let has_outcome = |_: &WatchAll| {

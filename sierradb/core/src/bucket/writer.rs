@@ -39,8 +39,8 @@ pub(crate) struct Writer {
     active_writers: ActiveWriters,
 }
 
-/// A batch on its way to the log, often on another thread. There it is made, and put into the index once it is durable:
-/// what is left for the writer is to answer.
+/// A batch write, often run on another thread. That thread finalizes the batch and indexes it once it is durable, so
+/// the writer only has to acknowledge it.
 struct PlannedWrite {
     bucket: Arc<Bucket>,
     batch: Option<Batch>,
@@ -86,8 +86,8 @@ impl Writer {
                 Err(Failure::Poisoned) => return,
             }
             drop(at_work);
-            // Whoever was answered goes on first, and what that brings is in the next batch: unless enough for one is
-            // there already, which is synced while they go on. A cancelled writer ends here.
+            // Yield so that the acknowledged clients can submit appends for the next batch, unless a large batch is
+            // already waiting and can be synced meanwhile. A cancelled writer stops at this yield.
             let is_dropped = self.bucket.is_dropped.load(Ordering::Acquire);
             if is_dropped || self.bucket.admission().untaken_count() < LARGE_BATCH_APPENDS {
                 tokio::task::yield_now().await;
@@ -98,9 +98,8 @@ impl Writer {
         self.writer.finish(self.writer.last_index()).await;
     }
 
-    /// Where this thread serves others too: if several have something to write, lets what they bring arrive first, as
-    /// long as more comes. A batch twice as large costs little more, and what a sync takes of the processor is missing
-    /// elsewhere.
+    /// Yields while more appends keep arriving, if the thread is shared with other tasks and there are concurrent
+    /// appends. A batch twice as large costs little more, and each sync takes CPU time from those tasks.
     async fn gather(&self, at_work: &AtWork) {
         if !self.io.spawner().syncs_share_thread() {
             return;
@@ -109,7 +108,7 @@ impl Writer {
         if at_work.is_alone() && appends <= LONE_BATCH_APPENDS {
             return;
         }
-        // A turn of all others each; with nothing else to do, it is over at once.
+        // Each yield lets every other task run once. On an idle thread it returns immediately.
         let begun = self.io.clock().now();
         for _ in 0..GATHER_TURNS {
             if appends >= LARGE_BATCH_APPENDS || self.io.clock().now().since(begun) >= GATHER_TIME {
@@ -124,7 +123,7 @@ impl Writer {
         }
     }
 
-    /// Writes and commits entries, in as many batches as segments are touched.
+    /// Writes and commits the frames, using one batch per segment.
     async fn write_all(&mut self, mut frames: Frames, at_work: &AtWork) -> Result<(), Failure> {
         while let Some(first_len) = frames.first_len() {
             if !self.writer.log.active.fits(first_len) {
@@ -141,9 +140,9 @@ impl Writer {
         Ok(())
     }
 
-    /// Writes a batch at the end of the log, syncs it, and answers for it.
+    /// Writes a batch at the end of the log, syncs it and acknowledges it.
     async fn write(&mut self, batch: Batch, at_work: &AtWork) -> Result<(), Failure> {
-        // After this the outcome of its entries is unknown until they are synced.
+        // From here on, the outcome of the batch's entries is unknown until they are synced.
         if !self.bucket.admission().begin_write(batch.last_index()) {
             return Err(Failure::Poisoned);
         }
@@ -157,8 +156,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Has a batch written and made durable. That is done here for a single append of the only writer at work, and where
-    /// this thread serves nobody else.
+    /// Writes and syncs a batch. This happens inline for a single append of the only active writer, or if the writer
+    /// has its own thread. Otherwise it is offloaded.
     async fn store(&self, batch: Batch, is_lone: bool) -> Result<Stored, Failure> {
         let offset = batch.offset();
         let bucket = Arc::clone(&self.bucket);
@@ -180,7 +179,7 @@ impl Writer {
         Ok(told.try_recv().expect("what was written was made before"))
     }
 
-    /// Nothing could be written for lack of space: takes the planned entries back.
+    /// Rolls back and rejects the planned entries after the log could not be extended.
     async fn refuse(&mut self, error: &DiskError) {
         tracing::warn!(bucket = self.bucket.id, %error, "failed to extend the log; free disk space, or raise the file size limit (ulimit -f) and restart");
         self.io.mark(site!("append.refused_full"));
@@ -194,7 +193,7 @@ impl Writer {
         self.bucket.refuse_unwritten(self.unwritten(), health);
     }
 
-    /// Where planning begins again once the entries that were not written are taken back.
+    /// Returns the position at which planning resumes after the unwritten entries are rolled back.
     fn unwritten(&self) -> PlanStart {
         PlanStart {
             last_index: self.writer.last_index(),
@@ -204,7 +203,7 @@ impl Writer {
     }
 }
 
-/// Starts `writers` in at most `threads` tasks, each of which takes every so many-th of them.
+/// Starts `writers`, distributed round-robin over at most `threads` tasks.
 pub(crate) fn start_writers(
     io: &Io,
     writers: Vec<Writer>,
@@ -259,28 +258,28 @@ impl Drop for PlannedWrite {
         if let Some(tell) = self.tell.take()
             && let Some(stored) = self.end()
         {
-            drop(tell.send(stored)); // if nobody waits any more, nobody misses it
+            drop(tell.send(stored)); // fails harmlessly if the writer was cancelled
         }
     }
 }
 
-/// The writers of one store; cloned to each.
+/// Counts the writers of a store that are handling a batch. Each writer holds a clone.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ActiveWriters(Arc<AtomicUsize>);
 
-/// A writer between taking a batch and answering for it; ends when dropped.
+/// A guard that counts a writer as active, from taking a batch until acknowledging it.
 #[derive(Debug)]
 pub(crate) struct AtWork(Arc<AtomicUsize>);
 
 impl ActiveWriters {
     pub(crate) fn join(&self) -> AtWork {
-        self.0.fetch_add(1, Ordering::Relaxed); // it guards no other memory
+        self.0.fetch_add(1, Ordering::Relaxed); // the counter guards no other memory
         AtWork(Arc::clone(&self.0))
     }
 }
 
 impl AtWork {
-    /// Whether no other writer is at work.
+    /// Whether no other writer is active.
     pub(crate) fn is_alone(&self) -> bool {
         self.0.load(Ordering::Relaxed) == 1
     }

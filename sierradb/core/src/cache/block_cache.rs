@@ -1,20 +1,21 @@
-//! Blocks of files in memory, bounded in bytes.
+//! A cache of file blocks with a memory limit.
 //!
-//! A block is a slice of a file at a multiple of [`BlockCache::block_len`]; its key is the file's id, given out by
-//! the cache itself, and its number. Entries are `Bytes`: whoever got one keeps it alive after its eviction, and no
-//! byte is copied after the read. What is stored has been verified by whoever loaded it, so a hit costs a look-up.
+//! A block is a slice of a file that starts at a multiple of [`BlockCache::block_len`]. Its key is the block number and
+//! a file id that the cache assigns. Entries are `Bytes`, so a reader keeps a block alive after its eviction, and
+//! nothing is copied after the read. The loader does any verification before storing, so a hit costs only a lookup.
 //!
-//! Pages of index files are blocks of their own, and so are frames that were read without their neighbours. Those that
-//! the page cache had are [offered](BlockCache::offer): a full cache takes few, so what is read once pushes out little.
+//! Index pages and individually read frames are cached as blocks of their own. Those that came from the kernel's page
+//! cache are only [offered](BlockCache::offer). A full cache accepts few offers, so data that is read once evicts
+//! little.
 //!
-//! The cache is cut into shards, each with one lock that is held for a look-up and never over I/O or an await. A
-//! shard evicts by [CLOCK](super::clock).
+//! The cache is sharded. Each shard has one lock, which is never held across I/O or an await, and evicts by
+//! [CLOCK](super::clock).
 //!
-//! *Single flight.* The first to miss a block loads it; others who want it meanwhile wait for the same bytes. A
-//! loader that fails or is dropped wakes them, and one of them takes over.
+//! *Single flight.* The first reader to miss a block loads it, and concurrent readers wait for the same bytes. If the
+//! loader fails or is dropped, one of the waiters takes over.
 //!
-//! Invariants: a shard never holds more than its share of `capacity_bytes`; bytes that were being loaded while their
-//! file was invalidated are handed to nobody but their loader and never stored.
+//! Invariants: a shard never holds more than its share of `capacity_bytes`. Bytes that were being loaded while their
+//! file was invalidated are returned only to their loader, and are never stored.
 
 use std::future::Future;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -28,11 +29,11 @@ use super::clock::{Clock, ENTRY_OVERHEAD};
 use super::opened::OpenedFrames;
 use crate::base::limits::{DEFAULT_BLOCK_BYTES, DEFAULT_CACHE_BYTES, LONG_READS, MAX_CACHE_SHARDS};
 
-/// Fewest blocks of full length that a shard holds, unless the whole cache cannot.
+/// The minimum capacity of a shard in full blocks, unless the whole cache is smaller.
 const MIN_BLOCKS_PER_SHARD: u64 = 4;
-/// A full shard takes one in so many offers.
+/// A full shard accepts one in this many offers.
 const OFFERS_PER_ADMISSION: u64 = 16;
-/// Blocks are whole pages of an `.idx` file.
+/// Block sizes are multiples of this, the page size of an `.idx` file.
 const BLOCK_ALIGN: usize = 4096;
 /// Odd constants that spread file ids and block numbers over shards.
 const SPREAD_FILE: u64 = 0x9e37_79b9_7f4a_7c15;
@@ -41,7 +42,7 @@ const SPREAD_BLOCK: u64 = 0xbf58_476d_1ce4_e5b9;
 /// Settings of a [`BlockCache`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct CacheOptions {
-    /// Most bytes held, overhead of entries included. Less than one block caches nothing.
+    /// The memory limit, including per-entry overhead. Less than one block disables caching.
     pub(crate) capacity_bytes: u64,
     /// Length of a block; rounded up to a multiple of 4096.
     pub(crate) block_bytes: usize,
@@ -53,29 +54,29 @@ impl Default for CacheOptions {
     }
 }
 
-/// Names a file towards the cache; never used twice in a process.
+/// Identifies a file in the cache. Ids are never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct FileId(u64);
 
-/// Names a block.
+/// Identifies a block in the cache.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct BlockKey {
-    /// Its file.
+    /// The file that contains the block.
     pub(crate) file: FileId,
-    /// Its number in the file, from 0.
+    /// The block's number in the file, starting at 0.
     pub(crate) block: u64,
 }
 
-/// What the cache did and holds.
+/// The counters and current size of the block cache.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct CacheStats {
-    /// Look-ups answered at once.
+    /// The number of lookups served from the cache.
     pub(crate) hits: u64,
     /// Look-ups that began a load.
     pub(crate) misses: u64,
-    /// Look-ups that joined a load begun by another.
+    /// The number of lookups that waited for another reader's load.
     pub(crate) joins: u64,
-    /// Blocks that had to go for others.
+    /// The number of blocks evicted to make room.
     pub(crate) evictions: u64,
     /// Blocks held.
     pub(crate) entries: u64,
@@ -83,16 +84,16 @@ pub(crate) struct CacheStats {
     pub(crate) bytes: u64,
 }
 
-/// The cache; share it in an `Arc`.
+/// The sharded block cache. Share it in an `Arc`.
 pub(crate) struct BlockCache {
     shards: Box<[Mutex<Shard>]>,
     block_len: usize,
     next_file: AtomicU64,
     /// Counts invalidations.
     epoch: AtomicU64,
-    /// Frames that are longer than blocks, or take long to look through.
+    /// The parsed frames that are too long for the block cache or slow to scan.
     pub(super) opened: OpenedFrames,
-    /// Places for reads that pass the cache by: a large frame takes its memory only when its turn at the disk has come.
+    /// Limits concurrent long reads that bypass the cache. A read allocates its buffer only once it has a permit.
     pub(super) long_reads: Semaphore,
 }
 
@@ -117,17 +118,17 @@ impl BlockCache {
         self.block_len
     }
 
-    /// An id for one more file.
+    /// Allocates a new file id.
     pub(crate) fn next_file_id(&self) -> FileId {
         FileId(self.next_file.fetch_add(1, Ordering::Relaxed))
     }
 
-    /// The block if it is here.
+    /// Returns the block if it is cached.
     pub(crate) fn get(&self, key: BlockKey) -> Option<Bytes> {
         self.shard(key).hit(key)
     }
 
-    /// The block, or the duty to load it, or a place to wait for another's load.
+    /// Looks up a block. On a miss, the caller either becomes its loader or waits for the load in progress.
     pub(crate) fn enter(&self, key: BlockKey) -> Entered<'_> {
         let mut shard = self.shard(key);
         if let Some(bytes) = shard.hit(key) {
@@ -146,10 +147,10 @@ impl BlockCache {
         Entered::Load(Flight { cache: self, key, ticket })
     }
 
-    /// The block, loaded by `load` unless it is here or on its way. `load` runs at most once.
+    /// Returns a block, calling `load` at most once if it is neither cached nor being loaded.
     ///
     /// # Errors
-    /// What `load` returned; nothing is stored then, and others who waited try for themselves.
+    /// Returns the error of `load`. Nothing is stored then, and waiting readers try their own loads.
     pub(crate) async fn get_or_load<E, F>(
         &self,
         key: BlockKey,
@@ -175,31 +176,31 @@ impl BlockCache {
         }
     }
 
-    /// To be taken before something is read for an [offer](Self::offer).
+    /// Returns the invalidation counter. Call this before reading the data for an [offer](Self::offer).
     pub(crate) fn epoch(&self) -> u64 {
         self.epoch.load(Ordering::Acquire)
     }
 
-    /// Counts a miss, and may keep a copy of `bytes`; not if a file was invalidated since `epoch`.
+    /// Counts a miss and may cache a copy of `bytes`, unless a file has been invalidated since `epoch`.
     pub(crate) fn offer(&self, key: BlockKey, bytes: &[u8], epoch: u64) {
         let mut shard = self.shard(key);
         shard.misses += 1;
         let has_room = shard.blocks.has_room_for(bytes);
-        // Not every sixteenth: a reader who goes round in as many steps would have the same one taken each time.
+        // Choose pseudo-randomly. Taking every 16th offer would always pick the same block of a 16-step read cycle.
         let is_drawn = shard.misses.wrapping_mul(SPREAD_FILE) < u64::MAX / OFFERS_PER_ADMISSION;
         if (has_room || is_drawn) && epoch == self.epoch() {
             shard.blocks.store(key, Bytes::copy_from_slice(bytes));
         }
     }
 
-    /// Forgets all blocks. Before all files are closed, since each of them would look through all that are left.
+    /// Removes all blocks. Call this before closing all files, because each close would scan the remaining blocks.
     pub(crate) fn clear(&self) {
         for shard in &self.shards {
             lock(shard).blocks.clear();
         }
     }
 
-    /// Forgets every block and every open frame of `file`, also those being loaded now.
+    /// Removes all blocks and parsed frames of `file`, and discards its loads in progress.
     pub(crate) fn invalidate(&self, file: FileId) {
         self.epoch.fetch_add(1, Ordering::AcqRel);
         for shard in &self.shards {
@@ -208,7 +209,7 @@ impl BlockCache {
         self.opened.forget(file);
     }
 
-    /// Sums over all shards.
+    /// Returns the statistics, summed over all shards.
     pub(crate) fn stats(&self) -> CacheStats {
         let mut sum = CacheStats::default();
         for shard in &self.shards {
@@ -243,17 +244,17 @@ fn lock(shard: &Mutex<Shard>) -> MutexGuard<'_, Shard> {
     shard.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// What [`BlockCache::enter`] found.
+/// The result of [`BlockCache::enter`].
 pub(crate) enum Entered<'a> {
-    /// The block.
+    /// The block was cached.
     Hit(Bytes),
-    /// Another loads it: its bytes come here, or an error if that load came to nothing.
+    /// Another reader is loading the block. The receiver gets its bytes, or an error if that load is abandoned.
     Wait(oneshot::Receiver<Bytes>),
-    /// Nobody loads it: the caller must, and then [`Flight::land`] it.
+    /// The caller must load the block and pass it to [`Flight::land`].
     Load(Flight<'a>),
 }
 
-/// The duty to load one block. Dropping it gives the duty back.
+/// A guard held by the reader that loads a block. Dropping it lets a waiting reader take over.
 pub(crate) struct Flight<'a> {
     cache: &'a BlockCache,
     key: BlockKey,
@@ -272,7 +273,7 @@ impl Flight<'_> {
             load.waiters
         };
         for waiter in waiters {
-            // Someone who no longer waits needs no bytes.
+            // The send fails harmlessly if the waiter has gone.
             drop(waiter.send(bytes.clone()));
         }
     }
@@ -285,7 +286,7 @@ impl Drop for Flight<'_> {
     }
 }
 
-/// One load under way.
+/// A block load in progress, with the readers that wait for it.
 struct Load {
     ticket: u64,
     waiters: Vec<oneshot::Sender<Bytes>>,

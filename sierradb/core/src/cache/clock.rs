@@ -16,13 +16,13 @@ const HASH_KEY: u64 = 0x9e37_79b9_7f4a_7c15;
 
 struct Entry {
     bytes: Bytes,
-    /// Whether it was hit since the hand last passed it.
+    /// Whether the entry was hit since the clock hand last passed it.
     is_marked: bool,
-    /// How often it was replaced since its last hit.
+    /// How many times the entry was replaced since its last hit.
     unread_changes: u8,
 }
 
-/// The hand goes round in the order of the map.
+/// A size-limited map with CLOCK eviction. The clock hand visits the entries in map order.
 pub(super) struct Clock<K> {
     entries: Map<K, Entry>,
     hand: usize,

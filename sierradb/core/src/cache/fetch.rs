@@ -1,15 +1,15 @@
-//! Byte ranges of one file, through the block cache where that is safe.
+//! Reads byte ranges of one file, through the block cache where that is safe.
 //!
-//! A range comes from the first place that has it: a cached block, the page cache (`File::try_read_at`, without
-//! waiting), the disk (`File::read_at`). Only blocks wholly below [`CachedFile::stable_end`] are cached: bytes above
-//! it may still be written, so they are read anew each time. Nothing is verified here.
+//! A range comes from the first source that has it: a cached block, the page cache (`File::try_read_at`, non-blocking),
+//! or the disk (`File::read_at`). Only blocks entirely below [`CachedFile::stable_end`] are cached. Later bytes may
+//! still be written, so they are always read from the file. Nothing is verified here.
 //!
-//! [`CachedFile::try_get`] is the hot path: it never waits and makes no future. A range inside one block is a slice
-//! of that block; one that spans blocks is copied together. Ranges beyond [`MAX_CACHED_RANGE`] pass the cache by, so
-//! that a few huge frames do not push out everything else.
+//! [`CachedFile::try_get`] is the hot path: it never waits and creates no future. A range inside one block is a slice
+//! of that block, and a range that spans blocks is copied. Ranges longer than [`MAX_CACHED_RANGE`] bypass the cache, so
+//! that a few huge frames do not evict everything else.
 //!
-//! Blocks are for those who read on. The events of a stream lie far apart, so [`CachedFile::frames`] reads and caches
-//! just their frames.
+//! Whole blocks suit sequential reads. The events of a stream lie far apart, so [`CachedFile::frames`] reads and caches
+//! only their frames.
 
 use std::fmt;
 use std::ops::RangeInclusive;
@@ -24,18 +24,18 @@ use super::opened::OpenedFrame;
 use crate::base::limits::{BLOCK_BYTES, MAX_CACHED_RANGE, UNSTABLE_READ_BYTES};
 use crate::segment::frame::{FRAME_HEADER_LEN, FrameHeader, unverified_frame_len};
 
-/// In the key of a cached block: it is no block of the file, but frames that begin at the offset in the other bits.
+/// The bit of a block number that marks a cached run of frames. The other bits then hold the run's file offset.
 const FRAMES_KEY: u64 = 1 << 63;
 
-/// The first read of a frame goes on into the next page of the file only if less than this lies in its own. A page more
-/// costs nearly as much as another read, where it comes from the disk.
+/// The first read of a frame extends into the next page only if less than this remains in the frame's own page. From
+/// disk, an extra page costs almost as much as a second read.
 const SHORT_FRAME_BYTES: u64 = 512;
 
 /// Whether frames that are read go into the block cache.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Keep {
     Yes,
-    /// Their events go into the stream cache, which leaves the block cache to index pages.
+    /// Do not cache the frames. Their events go into the stream cache, which leaves the block cache to index pages.
     No,
 }
 
@@ -65,7 +65,7 @@ impl CachedFile {
         self.is_stable(offset / len)
     }
 
-    /// More bytes are final. Never lowers the end.
+    /// Marks the bytes before `end` as final. The stable end never decreases.
     pub(crate) fn raise_stable_end(&self, end: u64) {
         self.stable_end.fetch_max(end, Ordering::AcqRel);
     }
@@ -75,8 +75,8 @@ impl CachedFile {
         self.cache.invalidate(self.id);
     }
 
-    /// `len` bytes at `offset` if that needs no waiting; shorter only at the end of the file. An error counts as "not
-    /// without waiting": [`CachedFile::get`] meets it again and reports it.
+    /// Reads `len` bytes at `offset` (fewer at the end of the file), or returns `None` if that would block. An error
+    /// also gives `None`, and is reported when the caller falls back to [`CachedFile::get`].
     pub(crate) fn try_get(&self, offset: u64, len: usize) -> Option<Bytes> {
         if len > MAX_CACHED_RANGE {
             return self.try_read(offset, len);
@@ -97,8 +97,8 @@ impl CachedFile {
         Some(joined.freeze())
     }
 
-    /// What is at hand from `offset` on, if that needs no waiting: the rest of its block, or a little more than most
-    /// frames have. One look-up where the length of what begins there is not known yet.
+    /// Reads from `offset` without blocking, for data of unknown length. Returns the rest of the block, or in the
+    /// unstable tail a little more than a typical frame.
     pub(crate) fn try_from(&self, offset: u64) -> Option<Bytes> {
         let span = Span::new(offset, 1, self.cache.block_len())?;
         if !self.is_stable(span.last) {
@@ -114,13 +114,14 @@ impl CachedFile {
         Some(cut(block, span.skip, usize::MAX))
     }
 
-    /// As [`Self::frames`], if they are cached.
+    /// Like [`Self::frames`], but only consults the cache.
     pub(crate) fn cached_frames(&self, starts: &RangeInclusive<u64>) -> Option<Bytes> {
         self.cache.get(self.frames_key(starts)).filter(|bytes| reaches(bytes, starts))
     }
 
-    /// The frames that begin in `starts`, where both ends are offsets of frames. Of a last one that is longer than a
-    /// block only the header. `None` if the disk fails: [`CachedFile::get`] meets that again and reports it.
+    /// Reads the frames that begin in `starts`, both ends of which must be frame offsets. If the last frame is longer
+    /// than a block, only its header is returned. A disk error gives `None`, and is reported when the caller falls back
+    /// to [`CachedFile::get`].
     pub(crate) async fn frames(&self, starts: RangeInclusive<u64>, keep: Keep) -> Option<Bytes> {
         match self.cached_frames(&starts).or_else(|| self.try_frames(&starts, keep)) {
             Some(bytes) => Some(bytes),
@@ -128,7 +129,7 @@ impl CachedFile {
         }
     }
 
-    /// The same past the cache, if that needs no waiting. Else Linux begins to read them.
+    /// Reads the frames from the file without blocking. If that returns `None`, Linux has started to read them ahead.
     pub(crate) fn try_frames(&self, starts: &RangeInclusive<u64>, keep: Keep) -> Option<Bytes> {
         let (epoch, mut load) = (self.cache.epoch(), FramesLoad::new(self, starts)?);
         loop {
@@ -142,7 +143,8 @@ impl CachedFile {
         }
     }
 
-    /// Those who want the same frames share one read, and the frames are kept even if the cache is full.
+    /// Reads the frames from disk. With `Keep::Yes`, concurrent readers share one read, and even a full cache stores
+    /// it.
     async fn frames_from_disk(&self, starts: &RangeInclusive<u64>, keep: Keep) -> Option<Bytes> {
         let (shared, flight) =
             match (keep == Keep::Yes).then(|| self.cache.enter(self.frames_key(starts))) {
@@ -159,7 +161,7 @@ impl CachedFile {
             let bytes = read(self.file.as_ref(), *starts.start(), load.len).await.ok()?;
             let Some(frames) = load.take(bytes) else { continue };
             if let Some(flight) = flight.filter(|_| load.is_stable(&frames)) {
-                flight.land(Bytes::copy_from_slice(&frames)); // without what was read behind them
+                flight.land(Bytes::copy_from_slice(&frames)); // copy, so the cache holds no excess bytes
             }
             return Some(frames);
         }
@@ -169,20 +171,20 @@ impl CachedFile {
         BlockKey { file: self.id, block: FRAMES_KEY | starts.start() }
     }
 
-    /// The frame with this header at `offset`, if it is kept open.
+    /// Returns the parsed frame with this header at `offset`, if it is cached.
     pub(crate) fn opened(&self, offset: u64, header: &FrameHeader) -> Option<Arc<OpenedFrame>> {
         self.cache.opened.get((self.id, offset), header)
     }
 
-    /// Keeps a frame open that was read from here.
+    /// Caches a parsed frame that was read from this file.
     pub(crate) fn keep_open(&self, offset: u64, opened: &Arc<OpenedFrame>) {
         self.cache.opened.keep((self.id, offset), opened);
     }
 
-    /// `len` bytes at `offset`; shorter only at the end of the file.
+    /// Reads `len` bytes at `offset`, or fewer at the end of the file.
     ///
     /// # Errors
-    /// What the disk said.
+    /// Fails on a disk error.
     pub(crate) async fn get(&self, offset: u64, len: usize) -> Result<Bytes, DiskError> {
         let span = Span::new(offset, len, self.cache.block_len())
             .filter(|span| len <= MAX_CACHED_RANGE && self.is_stable(span.last));
@@ -235,7 +237,7 @@ impl CachedFile {
 }
 
 impl Drop for CachedFile {
-    /// Blocks of a file that nobody can ask for again only take room.
+    /// Frees the file's cached blocks, which can no longer be requested.
     fn drop(&mut self) {
         self.cache.invalidate(self.id);
     }
@@ -247,10 +249,10 @@ impl fmt::Debug for CachedFile {
     }
 }
 
-/// `len` bytes at `offset`, without waiting where the page cache has them.
+/// Reads `len` bytes at `offset`, without waiting if they are in the page cache.
 ///
 /// # Errors
-/// What the disk said.
+/// Fails on a disk error.
 pub(crate) async fn read(file: &dyn File, offset: u64, len: usize) -> Result<Bytes, DiskError> {
     let mut buffer = BytesMut::zeroed(len);
     let count = match file.try_read_at(&mut buffer, offset)? {
@@ -265,10 +267,10 @@ pub(crate) async fn read(file: &dyn File, offset: u64, len: usize) -> Result<Byt
     Ok(buffer.freeze())
 }
 
-/// `len` bytes at `offset` if the page cache has them.
+/// Reads `len` bytes at `offset` if they are in the page cache.
 ///
 /// # Errors
-/// What the disk said.
+/// Fails on a disk error.
 pub(crate) fn try_read(
     file: &dyn File,
     offset: u64,
@@ -289,15 +291,15 @@ fn cut(mut bytes: Bytes, skip: usize, len: usize) -> Bytes {
     bytes
 }
 
-/// Frames on their way from a file: one read, or two if the last one is longer than most.
+/// The state of reading a run of frames. It takes one read, or two if the last frame is unusually long.
 struct FramesLoad {
     /// Bytes before the last frame.
     before: usize,
     /// Bytes to read.
     len: usize,
-    /// Of a longer last frame only the header is taken.
+    /// If the last frame is longer than this, only its header is returned.
     max_last_len: usize,
-    /// So many bytes were final before the first read.
+    /// How many bytes from the start of the run were final before the first read.
     stable_len: u64,
 }
 
@@ -314,7 +316,7 @@ impl FramesLoad {
         })
     }
 
-    /// The frames in what was read; `None` if more must be read.
+    /// Trims `bytes` to the requested frames. Returns `None` and increases `len` if a longer read is needed.
     fn take(&mut self, mut bytes: Bytes) -> Option<Bytes> {
         let last_len = bytes.get(self.before..).and_then(unverified_frame_len);
         let last_len = last_len.filter(|len| *len <= self.max_last_len).unwrap_or(FRAME_HEADER_LEN);
@@ -331,12 +333,12 @@ impl FramesLoad {
     }
 }
 
-/// Whether `frames`, which begin at the first of `starts`, go on to the last.
+/// Whether `frames`, which begin at the first offset of `starts`, extend past its last offset.
 fn reaches(frames: &[u8], starts: &RangeInclusive<u64>) -> bool {
     frames.len() as u64 > starts.end() - starts.start()
 }
 
-/// The blocks of a range.
+/// The blocks that a byte range covers.
 struct Span {
     first: u64,
     last: u64,
@@ -354,7 +356,7 @@ impl Span {
         Some(Self { first: offset / block, last: last_byte / block, skip, block_len })
     }
 
-    /// Appends what the range has of a block; `false` once the range or the file is at its end.
+    /// Appends the part of a block that lies in the range. Returns `false` at the end of the range or the file.
     fn push(&self, joined: &mut BytesMut, block: u64, bytes: &Bytes, len: usize) -> bool {
         let skip = if block == self.first { self.skip } else { 0 };
         let wanted = bytes.get(skip..).unwrap_or_default();
@@ -486,7 +488,7 @@ mod tests {
             stable_end in 0_u64..6 * 4096,
             ranges in prop::collection::vec((0_u64..6 * 4096, 0_usize..3 * BLOCK), 1..20),
         ) {
-            // Bytes below the stable end exist, by its definition.
+            // By definition, the stable end cannot be past the end of the file.
             let stable_end = stable_end.min(u64::try_from(len).unwrap());
             let (_, cached) = open(MemFile::new(content(len)), stable_end);
             for (offset, count) in ranges {

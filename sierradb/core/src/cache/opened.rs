@@ -1,11 +1,11 @@
-//! A cache of decoded frames that hold many events.
+//! A cache of parsed ("opened") frames that hold many events.
 //!
-//! A frame is verified as a whole, and its events lie one behind the other: to find one of them takes a look at all
-//! before it. Readers come back for the next few, or for one stream of many, and would begin anew each time, so that to
-//! read a transaction would take the square of its length. So a [large](is_large) frame is verified once; from then on
-//! each of its events is found at once: by its number, by stream and version, or by id.
+//! A frame is verified as a whole, and finding one of its events means scanning all earlier ones. Readers that page
+//! through a transaction, or read one of its many streams, would repeat that work and take quadratic time. A
+//! [large](is_large) frame is therefore verified once and indexed, so that its events can be found directly by
+//! position, by stream and version, or by id.
 //!
-//! Nothing is decided here: what an event is compared with is what the frame says.
+//! The lookup tables only supply candidates, which are always compared with the frame itself.
 
 #![expect(
     clippy::disallowed_types,
@@ -28,16 +28,16 @@ use crate::base::limits::{LARGE_FRAME_EVENTS, MAX_CACHED_RANGE, OPENED_FRAMES_BY
 use crate::segment::event_codec::{EventError, EventKeys, event_at, event_keys, first_event_at};
 use crate::segment::frame::{Frame, FrameHeader};
 
-/// Bits of a directory's entry that hold the number of the event; the others are from its hash.
+/// The number of low bits of a `Directory` entry that hold the event's position. The rest hold a hash prefix.
 const NUMBER_BITS: u32 = u16::BITS;
 
-/// Whether a frame is kept open: it has many events, or several that are longer than what the block cache takes.
+/// Whether a frame belongs in this cache: it has many events, or several events and is too long for the block cache.
 pub(crate) fn is_large(header: &FrameHeader) -> bool {
     let is_long = usize::try_from(header.body_len).is_ok_and(|len| len > MAX_CACHED_RANGE);
     header.event_count >= LARGE_FRAME_EVENTS || (header.event_count > 1 && is_long)
 }
 
-/// A verified frame, opened if it is a large one.
+/// A verified frame, with an index of its events if it is large.
 #[derive(Debug, Clone)]
 pub(crate) enum ReadFrame {
     Plain(Frame),
@@ -56,10 +56,10 @@ impl Deref for ReadFrame {
 }
 
 impl ReadFrame {
-    /// Its partition key if an event of it has this id.
+    /// Whether the frame contains an event with this id.
     ///
     /// # Errors
-    /// An event before that cannot be read.
+    /// Fails if an earlier event in the frame cannot be decoded.
     pub(crate) fn has_event(&self, event_id: Uuid) -> Result<bool, EventError> {
         match self {
             Self::Opened(opened) => Ok(opened.by_id(event_id).is_some()),
@@ -97,10 +97,10 @@ impl ReadFrame {
         }
     }
 
-    /// The partition key, and whether an event of it belongs to this stream.
+    /// Returns the frame's partition key, and whether the frame has an event of this stream.
     ///
     /// # Errors
-    /// It holds no transaction.
+    /// Fails if the frame does not hold a transaction.
     pub(crate) fn has_stream(&self, stream_id: &[u8]) -> Result<(Uuid, bool), EventError> {
         match self {
             Self::Opened(opened) => {
@@ -124,7 +124,7 @@ pub(crate) struct OpenedFrame {
     pub(crate) partition_key: Uuid,
     /// Where each event begins in the body.
     starts: Box<[u32]>,
-    /// Why nobody may be shown any of them.
+    /// The extension error, if any, that prevents the frame's events from being returned to readers.
     pub(crate) unreadable: Option<ExtensionError>,
     hash_seed: u64,
     streams: OnceLock<Directory>,
@@ -132,10 +132,10 @@ pub(crate) struct OpenedFrame {
 }
 
 impl OpenedFrame {
-    /// Looks at every event of a verified frame.
+    /// Scans a verified frame and records the offset of each event.
     ///
     /// # Errors
-    /// An event leads out of the body, or it holds no transaction.
+    /// Fails if an event extends past the body, or the frame does not hold a transaction.
     pub(crate) fn new(frame: Frame, hash_seed: u64) -> Result<Self, EventError> {
         let (partition_key, events) = event_keys(&frame)?;
         let mut starts = Vec::with_capacity(usize::from(frame.header.event_count));
@@ -165,7 +165,7 @@ impl OpenedFrame {
         event_at(&self.frame.body, *start, nth).ok()
     }
 
-    /// Its events, in order.
+    /// Iterates over the frame's events in order.
     fn events(&self) -> impl Iterator<Item = EventKeys<'_>> {
         (0..self.frame.header.event_count).filter_map(|nth| self.event(nth))
     }
@@ -196,8 +196,8 @@ impl OpenedFrame {
         streams.find(hash(stream_id))
     }
 
-    /// The event of a stream with this version. Versions of a stream follow each other, so its place is known from the
-    /// first one; only where two streams have the same hash all of them are looked at.
+    /// Returns the event of a stream with this version. Versions are consecutive, so its position follows from the
+    /// stream's first event. A linear search is the fallback for streams whose hashes collide.
     pub(crate) fn by_version(&self, stream_id: &[u8], version: u64) -> Option<EventKeys<'_>> {
         let entries = self.entries_of(stream_id);
         let is_it =
@@ -211,26 +211,26 @@ impl OpenedFrame {
         expected.or_else(all)
     }
 
-    /// What it takes of memory, directories included.
+    /// Returns the frame's memory use, including its lookup tables.
     fn memory_bytes(&self) -> usize {
         let per_event = size_of::<u32>() + 2 * size_of::<u64>();
         self.frame.body.len().saturating_add(self.starts.len() * per_event)
     }
 }
 
-/// The numbers of events, by a hash of what they are looked for by.
+/// A sorted table that maps the hash of an event id or stream to event positions.
 #[derive(Debug)]
 struct Directory(Box<[u64]>);
 
 impl Directory {
-    /// The hash of each event, in order.
+    /// Builds the table from the hash of each event, in frame order.
     fn new(hashes: impl Iterator<Item = u64>) -> Self {
         let mut entries: Vec<u64> = hashes.zip(0..).map(|(hash, nth)| prefix(hash) | nth).collect();
         entries.sort_unstable();
         Self(entries.into_boxed_slice())
     }
 
-    /// Entries of events with this hash, in order; perhaps of others.
+    /// Returns the entries for this hash in frame order. They may include false positives.
     fn find(&self, hash: u64) -> &[u64] {
         let begin = self.0.partition_point(|entry| *entry < prefix(hash));
         let rest = self.0.get(begin..).unwrap_or_default();
@@ -247,7 +247,7 @@ fn number(entry: u64) -> u16 {
     u16::try_from(entry ^ prefix(entry)).expect("16 bits are left")
 }
 
-/// The frames that are open, of all files that share a block cache.
+/// An LRU cache of parsed frames, for all files that share a block cache.
 #[derive(Debug)]
 pub(crate) struct OpenedFrames {
     max_bytes: usize,
@@ -256,10 +256,10 @@ pub(crate) struct OpenedFrames {
 
 #[derive(Debug, Default)]
 struct Kept {
-    /// By file and offset, with the time of the last use.
+    /// The frames by file and offset, each with the time of its last use.
     frames: BTreeMap<(FileId, u64), (u64, Arc<OpenedFrame>)>,
     bytes: usize,
-    /// Uses so far.
+    /// A logical clock that counts accesses.
     time: u64,
 }
 
@@ -271,7 +271,7 @@ impl OpenedFrames {
         Self { max_bytes, kept: Mutex::default() }
     }
 
-    /// The frame with this header at a place, if it is open.
+    /// Returns the cached frame at this file and offset, if it has this header.
     pub(crate) fn get(
         &self,
         place: (FileId, u64),
@@ -285,7 +285,7 @@ impl OpenedFrames {
         (opened.frame.header == *header).then(|| Arc::clone(opened))
     }
 
-    /// Keeps a frame open. Those used longest ago make room: all together take `max_bytes`, or it is one.
+    /// Caches a frame, and evicts the least recently used ones until they fit into `max_bytes` or only one is left.
     pub(crate) fn keep(&self, place: (FileId, u64), opened: &Arc<OpenedFrame>) {
         let mut kept = self.lock();
         kept.remove(place);
@@ -300,7 +300,7 @@ impl OpenedFrames {
         }
     }
 
-    /// Forgets those of a file.
+    /// Removes all frames of `file`.
     pub(crate) fn forget(&self, file: FileId) {
         let mut kept = self.lock();
         let of_it = kept.frames.range((file, 0)..=(file, u64::MAX)).map(|(place, _)| *place);

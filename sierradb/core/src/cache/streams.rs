@@ -34,7 +34,7 @@ use crate::base::stats::StreamCacheStats;
 pub(crate) struct StreamName<'a> {
     pub(crate) partition: u16,
     pub(crate) stream_id: &'a [u8],
-    /// The [hash](crate::base::hash::stream_hash) of both.
+    /// The [hash](crate::base::hash::stream_hash) of the partition and the stream id.
     pub(crate) hash: u64,
 }
 
@@ -53,13 +53,13 @@ pub(crate) struct Bugs {
     ignores_partition: MutantFlag,
     /// A commit extends an entry that lacks the previous version.
     extends_over_gap: MutantFlag,
-    /// A stream seems to end where its entry does.
+    /// The end of a cache entry is mistaken for the end of the stream.
     pub(crate) knows_head: MutantFlag,
     /// Cached events are served although they are erased.
     pub(crate) serves_erased: MutantFlag,
 }
 
-/// See the module. It holds nothing until it is given a [budget](Self::set_max_bytes).
+/// Caches the events of recently read streams. It holds nothing until it is given a [budget](Self::set_max_bytes).
 pub(crate) struct StreamCache {
     shards: [Mutex<Shard>; STREAM_CACHE_SHARDS],
     /// The size of a range of versions.
@@ -104,12 +104,12 @@ impl StreamCache {
         self.shards.iter().for_each(|shard| lock(shard).entries.set_capacity(share));
     }
 
-    /// Whether it has any memory.
+    /// Whether the cache has a nonzero memory budget.
     pub(crate) fn is_enabled(&self) -> bool {
         self.is_enabled.load(Ordering::Relaxed)
     }
 
-    /// Whether it may have an entry.
+    /// Whether the cache has ever stored an entry.
     pub(crate) fn is_used(&self) -> bool {
         self.is_used.load(Ordering::Relaxed)
     }
@@ -149,7 +149,7 @@ impl StreamCache {
         }
     }
 
-    /// Adds its figures to `stats`.
+    /// Adds this cache's counters to `stats`.
     pub(crate) fn add_stats(&self, stats: &mut StreamCacheStats) {
         stats.misses += self.misses.load(Ordering::Relaxed);
         for shard in self.shards.iter().map(lock) {
@@ -205,7 +205,8 @@ impl StreamCache {
         (hash, self.number_of(version))
     }
 
-    /// The entries of a long stream go round the shards, so that it can use the whole budget.
+    /// Locks the shard of a key. A long stream's entries are spread over all shards, so that it can use the whole
+    /// budget.
     fn shard(&self, (hash, number): Key) -> MutexGuard<'_, Shard> {
         let at = usize::try_from(hash.wrapping_add(number) % STREAM_CACHE_SHARDS as u64);
         lock(self.shards.get(at.unwrap_or(0)).expect("at is below the number of shards"))

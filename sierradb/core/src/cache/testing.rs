@@ -16,21 +16,21 @@ use tokio::sync::Notify;
 #[derive(Default)]
 pub(crate) struct MemFile {
     bytes: Mutex<Vec<u8>>,
-    /// Reads answered, of either kind.
+    /// The number of reads performed, blocking or not.
     pub(crate) reads: AtomicU64,
-    /// Makes `try_read_at` say that the disk must be asked.
+    /// Makes `try_read_at` report a page cache miss.
     pub(crate) cold: AtomicBool,
     /// Makes every read fail.
     pub(crate) broken: AtomicBool,
     /// Pages of 4 KiB that cannot be read.
     unreadable: Mutex<BTreeSet<u64>>,
-    /// With `cold`: a read waits for one notification here first.
+    /// If set, each `read_at` first waits for one notification. Use it together with `cold`.
     pub(crate) gate: Option<Notify>,
-    /// Where syncs are noted, and under which name.
+    /// The journal that records this file's syncs, and the path to record them under.
     journal: Option<(Journal, PathBuf)>,
 }
 
-/// Operations in their order.
+/// A text log of disk operations, in order.
 type Journal = Arc<Mutex<Vec<String>>>;
 
 impl MemFile {
@@ -132,7 +132,7 @@ impl File for MemFile {
     }
 }
 
-/// Named files, and the operations in their order as text.
+/// An in-memory disk that logs its operations as text.
 #[derive(Default)]
 pub(crate) struct MemDisk {
     pub(crate) files: Mutex<BTreeMap<PathBuf, Arc<MemFile>>>,

@@ -36,10 +36,10 @@ pub(crate) const FIRST_OFFSET: u64 = 8_192;
 
 const _: () = assert!(FIRST_OFFSET == RING_OFFSET + PAGE_LEN as u64, "the ring is one page");
 
-/// Bytes before the body.
+/// The size of a delta's header.
 pub(crate) const HEADER_LEN: usize = 28;
 
-/// Bytes of length and checksum: the rest of the header is checked like the body.
+/// The offset of the header fields that follow the length and the checksum.
 const CHECKED_FROM: usize = 8;
 
 /// Offsets of frames are counted in units of this.
@@ -48,14 +48,14 @@ const FRAME_ALIGN: u64 = 8;
 /// Sequences and versions of a segment start below this: then adding the events of a segment cannot overflow.
 const MAX_FIRST: u64 = u64::MAX >> 2;
 
-/// Where the log stands behind a delta.
+/// The position in the log at which a delta ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct LogPosition {
     /// Where the last frame starts. It need not be a transaction.
     pub(crate) last_frame_offset: u64,
-    /// Where it ends.
+    /// The offset at which the last frame ends.
     pub(crate) end_offset: u64,
-    /// Its header checksum.
+    /// The header checksum of the last frame.
     pub(crate) chain: u32,
 }
 
@@ -70,7 +70,7 @@ pub(crate) struct DeltaBuilder {
 }
 
 impl DeltaBuilder {
-    /// A builder for whatever `index` learns from now on.
+    /// Creates a builder for the frames that are added to `index` from now on.
     pub(crate) fn new(index: &LiveIndex) -> Self {
         Self {
             first_ordinal: index.len(),
@@ -84,7 +84,7 @@ impl DeltaBuilder {
     /// Adds the frame that was just pushed to `index`.
     ///
     /// # Panics
-    /// If `index` has learned anything else since, or an event other than the first has an idempotency key.
+    /// Panics if another frame was pushed in between, or if an event other than the first has an idempotency key.
     pub(crate) fn push_frame(&mut self, index: &LiveIndex, frame: LiveFrame) {
         let LastFrame { events, is_first_of_partition } = index.last_frame();
         let count = u32::try_from(events.len()).expect("a frame has at most 65535 events");
@@ -118,17 +118,17 @@ impl DeltaBuilder {
         }
     }
 
-    /// Events collected.
+    /// Returns the number of events in the pending delta.
     pub(crate) const fn len(&self) -> u32 {
         self.events
     }
 
-    /// Bytes of the delta as it stands.
+    /// Returns the encoded size of the pending delta.
     pub(crate) const fn encoded_len(&self) -> usize {
         HEADER_LEN + self.body.len()
     }
 
-    /// The delta of everything up to `end`. The builder goes on with what follows.
+    /// Encodes the pending delta, which ends at `end`, and starts the next one.
     pub(crate) fn finish(&mut self, end: LogPosition) -> Bytes {
         let (first_ordinal, events) = (self.first_ordinal, self.events);
         let mut bytes = Vec::with_capacity(self.encoded_len());
@@ -157,7 +157,7 @@ impl DeltaBuilder {
     }
 }
 
-/// A delta whose bytes are as they were written.
+/// A delta whose checksum has been verified.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Delta<'a> {
     pub(crate) first_ordinal: u32,
@@ -166,7 +166,7 @@ pub(crate) struct Delta<'a> {
     body: &'a [u8],
 }
 
-/// Why bytes are not the next delta.
+/// An error from decoding or applying a delta.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum DeltaError {
     #[error("truncated delta: {needed} bytes needed, {available} available")]
@@ -180,10 +180,10 @@ pub(crate) enum DeltaError {
 }
 
 impl<'a> Delta<'a> {
-    /// Checks the delta at the start of `bytes`.
+    /// Decodes and verifies the delta at the start of `bytes`.
     ///
     /// # Errors
-    /// If it is cut short or any bit of it differs from what was written: then it and all behind it are of no use.
+    /// Fails if the delta is truncated or corrupt. All later deltas are then unusable too.
     pub(crate) fn decode(bytes: &'a [u8]) -> Result<Self, DeltaError> {
         let short = |needed| DeltaError::Short { needed, available: bytes.len() };
         let (mut header, rest) =
@@ -207,7 +207,7 @@ impl<'a> Delta<'a> {
         Ok(Self { first_ordinal, events, end, body })
     }
 
-    /// The bytes before the body.
+    /// Encodes the delta's header.
     fn header(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(HEADER_LEN);
         bytes.put_u32_le(u32::try_from(self.body.len()).expect("a delta is far below 4 GiB"));
@@ -226,7 +226,7 @@ impl<'a> Delta<'a> {
         bytes
     }
 
-    /// The bytes before the body, for a last frame with this header checksum.
+    /// Encodes the delta's header, with `chain` as the checksum of the last frame.
     pub(crate) fn header_with(&self, chain: u32) -> Vec<u8> {
         Self { end: LogPosition { chain, ..self.end }, ..*self }.header()
     }
@@ -236,10 +236,11 @@ impl<'a> Delta<'a> {
         HEADER_LEN + self.body.len()
     }
 
-    /// Feeds `recall`, which must hold exactly what the deltas before this one taught it.
+    /// Adds this delta to an index, which must contain exactly the preceding deltas.
     ///
     /// # Errors
-    /// If the content does not fit. `recall` may have learned a part of it: throw it away and scan the segment.
+    /// Fails if the delta is inconsistent with the index. The index may then be partly updated, so discard it and scan
+    /// the segment.
     pub(crate) fn apply(&self, Recall(index): &mut Recall) -> Result<(), DeltaError> {
         if self.first_ordinal != index.len() {
             let (found, expected) = (self.first_ordinal, index.len());
@@ -261,27 +262,27 @@ impl<'a> Delta<'a> {
     }
 }
 
-/// A live index while deltas are read into it.
+/// An in-memory index that is being rebuilt from deltas.
 #[derive(Debug)]
 pub(crate) struct Recall(LiveIndex);
 
 impl Recall {
-    /// Before the first delta. `hash_seed` is the manifest's.
+    /// Creates an empty index. `hash_seed` comes from the manifest.
     pub(crate) const fn new(hash_seed: u64) -> Self {
         Self(LiveIndex::new(hash_seed))
     }
 
-    /// The index behind the last delta.
+    /// Returns the index after the last delta has been applied.
     ///
     /// # Errors
-    /// If the deltas contradict each other: scan the segment.
+    /// Fails if the deltas contradict each other. The caller must then scan the segment.
     pub(crate) fn finish(mut self) -> Result<LiveIndex, DeltaError> {
         let twice = DeltaError::Content { what: "a known stream marked as new", left: 0 };
         self.0.end_recall().then_some(self.0).ok_or(twice)
     }
 }
 
-/// Reads the frames of a delta. Whatever the index would assert is an error here.
+/// Decodes the frames of a delta. Input that would fail an assertion in the index is returned as an error.
 struct Reader<'a, 'i> {
     left: &'a [u8],
     index: &'i mut LiveIndex,
@@ -315,7 +316,7 @@ impl<'a> Reader<'a, '_> {
         let first_sequence =
             given_sequence.or(expected_sequence).ok_or_else(|| self.error("no sequence"))?;
         self.require(first_sequence <= MAX_FIRST || !is_new_partition, "a sequence out of range")?;
-        // Streams that begin with it bring their own key.
+        // The frame needs no partition key, because each new stream carries its own.
         Ok(LiveFrame { offset, partition, first_sequence, partition_key: Uuid::nil() })
     }
 
@@ -338,7 +339,7 @@ impl<'a> Reader<'a, '_> {
             Some(number) => {
                 let stream = u32::try_from(number).ok().filter(|number| *number < next_stream);
                 let stream = StreamRef(stream.ok_or_else(|| self.error("an unknown stream"))?);
-                // One that is new in this frame was checked when it came.
+                // A stream that is new in this frame had its partition checked at its first event.
                 let known = self.index.stream_name(stream).map(|(partition, _)| partition);
                 (RecalledStream::Known(stream), known.or(*partition))
             }

@@ -14,28 +14,27 @@ use crate::checkpoint::marker_ring::{RING_OFFSET, SyncMarker};
 use crate::index::memory::live::LiveIndex;
 use crate::segment::file::{SegmentFile, SegmentHeader};
 
-/// What a checkpoint file says.
+/// The state that was loaded from a checkpoint file.
 #[derive(Debug)]
 pub(crate) struct Recalled {
     /// The index up to `end`.
     pub(crate) index: LiveIndex,
     /// The last frame that the index covers; `None` if it covers none.
     pub(crate) end: Option<LogPosition>,
-    /// Where the next delta belongs.
+    /// The file offset at which the next delta is written.
     pub(crate) next_delta_offset: u64,
-    /// The log was durable here up to this index and offset.
+    /// The newest sync marker, which proves how far the log was durable on this node.
     pub(crate) marker: Option<SyncMarker>,
 }
 
 impl Recalled {
-    /// What a segment without a checkpoint has.
+    /// Returns the state of a segment without a checkpoint.
     fn nothing(hash_seed: u64) -> Self {
         let index = LiveIndex::new(hash_seed);
         Self { index, end: None, next_delta_offset: FIRST_OFFSET, marker: None }
     }
 
-    /// What the bytes of a file say about the segment that is `expected`. Whatever is missing or damaged in them is as
-    /// if it had never been written.
+    /// Decodes a checkpoint file with the `expected` header. Missing or corrupt parts are treated as never written.
     pub(crate) fn from_file(bytes: &[u8], expected: CheckpointHeader) -> Self {
         let nothing = Self::nothing(expected.hash_seed);
         if CheckpointHeader::decode(bytes) != Ok(expected) {
@@ -49,7 +48,7 @@ impl Recalled {
         Self { marker, ..recalled }
     }
 
-    /// What the deltas of a file say, up to the first that is damaged.
+    /// Applies the deltas of a file, stopping at the first corrupt one.
     fn from_deltas(bytes: &[u8], hash_seed: u64) -> Result<Self, DeltaError> {
         let (mut recall, mut end) = (Recall::new(hash_seed), None);
         let mut next_delta_offset = FIRST_OFFSET;
@@ -100,10 +99,10 @@ pub(crate) async fn next_marker_count(file: &dyn File) -> u32 {
     }
 }
 
-/// Appends a delta to the checkpoint of segment `number`. Durable on return.
+/// Appends a delta to the checkpoint that `header` identifies. Durable on return.
 ///
 /// # Errors
-/// The disk's. The file then must not be used any more.
+/// Fails on a disk error, after which the file must not be used again.
 pub(crate) async fn append_delta(
     io: &Io,
     dir: &Path,

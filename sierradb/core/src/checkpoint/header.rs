@@ -34,11 +34,11 @@ pub(crate) struct CheckpointHeader {
     pub(crate) segment: u64,
     /// Log index of the segment's first frame.
     pub(crate) first_index: u64,
-    /// The manifest's; a rebuilt manifest may have another one.
+    /// The hash seed from the manifest. It is stored because a rebuilt manifest may have a different one.
     pub(crate) hash_seed: u64,
 }
 
-/// Why a page is not the header of a checkpoint that this version can use.
+/// An error from decoding a checkpoint header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum CheckpointHeaderError {
     #[error("checkpoint header has {available} bytes instead of 4096")]
@@ -60,7 +60,7 @@ impl CheckpointHeader {
         Self { group, segment: number, first_index, hash_seed }
     }
 
-    /// The page, 4096 bytes.
+    /// Encodes the header as a page of 4096 bytes.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut page = Vec::with_capacity(PAGE_LEN);
         page.put_u64_le(MAGIC);
@@ -77,10 +77,10 @@ impl CheckpointHeader {
         page
     }
 
-    /// Reads the first page of a file.
+    /// Decodes the first page of a checkpoint file.
     ///
     /// # Errors
-    /// If any bit of it is not as `encode` wrote it, or a newer major version wrote it.
+    /// Fails if the page is truncated or corrupt, or has another major version.
     pub(crate) fn decode(page: &[u8]) -> Result<Self, CheckpointHeaderError> {
         let short = CheckpointHeaderError::Short { available: page.len() };
         let (page, _) = page.split_at_checked(PAGE_LEN).ok_or(short)?;

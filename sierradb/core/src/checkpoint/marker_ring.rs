@@ -13,10 +13,10 @@
 
 use bytes::{Buf, BufMut};
 
-/// Bytes of a slot.
+/// The size of a slot in bytes.
 pub(crate) const SLOT_LEN: usize = 32;
 
-/// Slots of the ring.
+/// The number of slots in the ring.
 pub(crate) const SLOTS: u32 = 128;
 
 /// Where the ring starts in the file.
@@ -29,21 +29,21 @@ const _: () = assert!(SLOT_LEN * SLOTS as usize == super::PAGE_LEN, "the ring is
 pub(crate) struct SyncMarker {
     /// Log index of the last frame synced.
     pub(crate) index: u64,
-    /// Where that frame ends in the segment.
+    /// The offset in the segment at which the last synced frame ends.
     pub(crate) end_offset: u64,
-    /// That frame's header checksum, to which the next one is chained.
+    /// The header checksum of the last synced frame, to which the next frame is chained.
     pub(crate) chain: u32,
-    /// Which sync of this segment it was, from 0.
+    /// The marker's serial number within its segment, starting at 0.
     pub(crate) count: u32,
 }
 
 impl SyncMarker {
-    /// Where in the file this one belongs.
+    /// Returns the file offset of this marker's slot.
     pub(crate) fn file_offset(&self) -> u64 {
         RING_OFFSET + u64::from(self.count % SLOTS) * SLOT_LEN as u64
     }
 
-    /// The slot.
+    /// Encodes the marker as a slot.
     pub(crate) fn encode(&self) -> [u8; SLOT_LEN] {
         let mut slot = [0; SLOT_LEN];
         let mut fields = slot.as_mut_slice();

@@ -42,14 +42,14 @@ struct Ring {
 pub(crate) struct DurableEnd {
     /// Index of the last frame.
     pub(crate) index: u64,
-    /// Where it ends.
+    /// The offset at which the last frame ends.
     pub(crate) end_offset: u64,
-    /// Its header checksum.
+    /// The header checksum of the last frame.
     pub(crate) chain: u32,
 }
 
 impl SyncMarkers {
-    /// For the log in `dir`.
+    /// Creates a marker writer for the log in `dir`.
     pub(crate) fn new(io: Io, dir: PathBuf, hash_seed: u64) -> Self {
         Self { io, dir, hash_seed, ring: None }
     }
@@ -66,17 +66,17 @@ impl SyncMarkers {
     /// removed frames as lost.
     ///
     /// # Errors
-    /// The disk's.
+    /// Fails on a disk error.
     pub(crate) async fn forget(&mut self, segment: u64) -> Result<(), DiskError> {
         self.ring = None;
         let path = self.dir.join(SegmentFile::Checkpoint.name(segment));
         match self.clear(&path).await {
-            // It may have been removed a moment ago, and its name not durably.
+            // The file may have just been removed, and the removal may not be durable yet.
             Err(error) if error.kind == DiskErrorKind::NotFound => {
                 self.io.disk().sync_dir(&self.dir).await
             }
             Err(error) if !error.lacks_handles() => {
-                // It could not be written, now or before, and is not written to again. A start does without it.
+                // After a failed write, the file must not be written again. Recovery works without it.
                 tracing::warn!(%error, "failed to clear sync markers; removing the checkpoint file instead. No events are affected; check the disk");
                 self.io.disk().remove(&path).await?;
                 self.io.disk().sync_dir(&self.dir).await
@@ -110,7 +110,7 @@ impl SyncMarkers {
         let file = self.io.disk().open(&path, OpenOptions::OPEN_OR_CREATE).await?;
         let checkpoint = CheckpointHeader::of(header, self.hash_seed);
         file.write_all_at(vec![Bytes::from(checkpoint.encode())], 0).await?;
-        // A count above any earlier one, so that the newest slot is always the one written last.
+        // Continue above all earlier counts, so that the highest count is always the marker written last.
         let next_count = super::file::next_marker_count(file.as_ref()).await;
         Ok(Ring { segment: header.number, file, next_count })
     }

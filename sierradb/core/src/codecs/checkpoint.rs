@@ -12,19 +12,19 @@ use crate::index::memory::streams::StreamRef;
 const HEADER: CheckpointHeader =
     CheckpointHeader { group: 1, segment: 1, first_index: 2, hash_seed: 0x5eed };
 
-/// Events that an index learnt from a checkpoint, counted in three ways.
+/// The number of events in an index that was loaded from a checkpoint, counted in three ways.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RecalledEvents {
-    /// All of them.
+    /// The total that the index reports.
     pub all: u64,
-    /// Those found by asking for each stream.
+    /// The number found by querying each stream.
     pub by_stream: u64,
-    /// Those found by asking for each partition.
+    /// The number found by querying each partition.
     pub by_partition: u64,
 }
 
-/// Takes the bytes as a checkpoint file, and then as the deltas of one with checksums that hold; asks the index that
-/// comes of these for all it has.
+/// Decodes the bytes as a checkpoint file, and then as its deltas with corrected checksums. Counts the events in the
+/// resulting index.
 pub fn recall_checkpoint(bytes: &[u8]) -> RecalledEvents {
     drop(Recalled::from_file(bytes, HEADER));
     let mut file = HEADER.encode();
@@ -34,7 +34,7 @@ pub fn recall_checkpoint(bytes: &[u8]) -> RecalledEvents {
     count(&recalled.index)
 }
 
-/// Appends deltas, each as long as it says it is or as there are bytes, with the right length and checksum.
+/// Appends `deltas` to `file`, clamping each length to the available bytes and correcting each checksum.
 fn seal(mut deltas: &[u8], file: &mut Vec<u8>) {
     while let Some((header, rest)) = deltas.split_first_chunk::<HEADER_LEN>() {
         let [a, b, c, d, _, _, _, _, fields @ ..] = header;

@@ -12,31 +12,30 @@ use crate::index::file::page::{Keys, PAGE_LEN, PageFault, PagePlace};
 use crate::index::file::pages::IndexError;
 use crate::index::file::sealed::SealedIndex;
 
-/// Where the footer, on the last page, tells the number of the segment.
+/// The byte range of the segment number in the footer page.
 const SEGMENT_NUMBER: std::ops::Range<usize> = 24..32;
-/// Offsets asked for at once.
+/// The maximum number of offsets per query.
 const MAX_OFFSETS: u32 = 4_096;
 
-/// What to ask an index for.
+/// The lookups to run on an index.
 #[derive(Debug, Clone, Copy)]
 pub struct IndexQuestions<'a> {
-    /// Events.
+    /// The event ids to look up.
     pub event_ids: &'a [Uuid],
-    /// Streams, each with its partition.
+    /// The streams to look up, each with its partition.
     pub streams: &'a [(u16, &'a str)],
 }
 
-/// What an index answers to each question, in order. `None` is a refusal; an index that does not even open has no
-/// answers.
+/// The results of the lookups, in order. `None` means an error. There are no results if the index fails to open.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct IndexAnswers {
     /// Positions and offsets, as the index gives them.
     pub answers: Vec<Option<Vec<u64>>>,
-    /// Whether a check of the whole file finds nothing.
+    /// Whether the whole file passes verification.
     pub is_sound: bool,
 }
 
-/// Gives every page of an index file the checksum that its content and place ask for.
+/// Recomputes the checksum of every page of an index file.
 pub fn seal_index(file: &mut [u8]) {
     let (pages, _) = file.as_chunks_mut::<PAGE_LEN>();
     let number =
@@ -52,7 +51,7 @@ pub fn seal_index(file: &mut [u8]) {
     }
 }
 
-/// Opens an index file and asks it everything.
+/// Opens an index file and runs all lookups on it.
 pub async fn ask_index(io: &Io, path: &Path, questions: IndexQuestions<'_>) -> IndexAnswers {
     let cache = Arc::new(BlockCache::new(CacheOptions::default()));
     let Ok(index) = SealedIndex::open(io, path, None, cache).await else {
@@ -64,7 +63,7 @@ pub async fn ask_index(io: &Io, path: &Path, questions: IndexQuestions<'_>) -> I
     for id in questions.event_ids {
         let hash = event_id_hash(seed, id);
         let found = index.event_offsets(hash).await.ok();
-        // An append goes by the filter alone, once it is in memory.
+        // Once the filter is loaded, an append trusts a negative result without reading the index.
         let is_denied =
             index.footer().id_times.lacks(id) || filter.as_ref().is_ok_and(|it| it.lacks(hash));
         answers.push(if is_denied { Some(Vec::new()) } else { found });

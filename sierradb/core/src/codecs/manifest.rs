@@ -3,11 +3,11 @@
 use crate::base::options::DatabaseOptions;
 use crate::directory::manifest::Manifest;
 
-/// Takes the bytes as a manifest, and then as one without its checksum line; returns the sizes that a database with
-/// this one has. `None` if it is refused.
+/// Decodes the bytes as a manifest, first unchanged and then with a valid checksum line added. Returns the sizes from
+/// the second attempt, or `None` if it is rejected.
 ///
 /// # Panics
-/// If the manifest is not read back as it is written.
+/// Panics if an accepted manifest changes in a round trip.
 pub fn decode_manifest(bytes: &[u8]) -> Option<DatabaseOptions> {
     drop(Manifest::decode(bytes));
     let line = format!("crc32c = {:08x}\n", crc32c::crc32c(bytes));

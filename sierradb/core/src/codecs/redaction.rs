@@ -25,7 +25,7 @@ pub fn check_redaction(bytes: &[u8]) -> bool {
         return false;
     }
     let together = redacted(&frame, erased, trimmed);
-    // Only a redaction sets this flag, so an input that has it need not have the form of a redacted event.
+    // Fuzz input can set the redacted flag without having the form of a redacted event, so skip the checks below.
     if has_redacted(&frame) {
         return together != frame;
     }
@@ -52,7 +52,7 @@ fn has(set: u8, sequence: u64) -> bool {
     set >> (sequence % 8) & 1 == 1
 }
 
-/// Redacts a frame, and checks that its patches make the same valid frame of the stored bytes.
+/// Redacts a frame, and checks that patching its stored bytes gives the same, valid frame.
 fn redacted(frame: &Frame, erased: u8, trimmed: u8) -> Frame {
     let flags_of = |sequence| match (has(erased, sequence), has(trimmed, sequence)) {
         (_, true) => EventFlags::COMPACTED,

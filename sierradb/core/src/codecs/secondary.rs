@@ -13,7 +13,7 @@ use crate::index::secondary::directory::Identity;
 use crate::index::secondary::file::{SecondaryFile, file_name};
 use crate::index::secondary::rows::RowQuery;
 
-/// Where the footer, on the last page, tells what the file was built from.
+/// The byte range in the footer page that identifies the file's source segments.
 const IDENTITY: std::ops::Range<usize> = 18..34;
 const SEQUENCES: [u64; 7] = [0, 1, 283, 284, 3_000, 1 << 48, u64::MAX - 1];
 

@@ -15,12 +15,11 @@ pub(crate) const DAMAGED_NAME: &str = "damaged";
 
 const COPY_SUFFIX: &str = ".copy.bin";
 
-/// Copies what `file` holds in `range`, whose last byte that is not zero is about its end, to
-/// `damaged/<segment>-<offset>.copy.bin`, without what the disk cannot read. Best effort: without room for it the copy is left
-/// out and that is logged.
+/// Copies `range` of `file` to `damaged/<segment>-<offset>.copy.bin`, omitting trailing zeros and unreadable data. This
+/// is best effort: if the copy cannot be stored, a warning is logged.
 ///
 /// # Errors
-/// If the range cannot be read.
+/// Fails if the range cannot be read.
 pub(crate) async fn keep_copy(
     io: &Io,
     dir: &Path,
@@ -71,10 +70,10 @@ pub(crate) fn is_copy(name: &str) -> bool {
     name.ends_with(COPY_SUFFIX)
 }
 
-/// Durably deletes those copies, because they may hold erased content.
+/// Durably deletes the diagnostic copies in `damaged/`, because they may hold erased content.
 ///
 /// # Errors
-/// The disk fails.
+/// Fails on a disk error.
 pub(crate) async fn delete_copies(io: &Io, dir: &Path) -> Result<(), DiskError> {
     let kept = dir.join(DAMAGED_NAME);
     let entries = match io.disk().list(&kept).await {

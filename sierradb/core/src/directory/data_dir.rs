@@ -12,10 +12,10 @@ pub(crate) const LOCK_NAME: &str = "LOCK";
 /// Name of the directory of the buckets.
 pub(crate) const BUCKETS_NAME: &str = "buckets";
 
-/// A file that is there while a repair replaces segments of its bucket.
+/// The marker file that exists while a repair replaces segments of its bucket.
 pub(crate) const REPLACING_NAME: &str = "replacing";
 
-/// What the state file of a replica is called while its files are deleted.
+/// The name that a replica's state file is given while its other files are being deleted.
 pub(crate) const REMOVED_NAME: &str = "removed";
 
 /// The file that makes a directory a backup.
@@ -42,10 +42,10 @@ pub(crate) fn is_foreign(name: &str) -> bool {
     name.starts_with(['.', '@', '~']) || KNOWN.iter().any(|it| it.eq_ignore_ascii_case(name))
 }
 
-/// Refuses a backup where a data directory without a manifest is looked at: it must not be mended into one.
+/// Checks that a directory without a manifest is not a backup, which must not be repaired into a data directory.
 ///
 /// # Errors
-/// [`OpenError::Backup`], or the disk's.
+/// Fails with [`OpenError::Backup`] or a disk error.
 pub(crate) async fn refuse_backup(io: &Io, dir: &Path) -> Result<(), OpenError> {
     let is_catalog = |entry: &Entry| entry.name == CATALOG_NAME && entry.kind == EntryKind::File;
     match io.disk().list(dir).await?.iter().any(is_catalog) {
@@ -59,30 +59,31 @@ pub(crate) fn bucket_dir(dir: &Path, bucket_id: u16) -> PathBuf {
     dir.join(BUCKETS_NAME).join(format!("{bucket_id:05}"))
 }
 
-/// Locks the data directory `dir`. Its lock file is what earlier versions look at; somebody may remove it, so the
-/// directory itself is held as well.
+/// Locks the data directory `dir`. Earlier versions check only the lock file. Since that file can be deleted, the
+/// directory itself is locked too.
 ///
 /// # Errors
-/// `Locked` if another process has it open.
+/// Fails with `Locked` if another process has the directory open.
 pub(crate) async fn lock(io: &Io, dir: &Path) -> Result<DirLock, DiskError> {
     let held = io.disk().hold_dir(dir).await?;
     let lock = io.disk().lock(&dir.join(LOCK_NAME)).await?;
     Ok(DirLock::new(Box::new((held, lock))))
 }
 
-/// Holds the folder of the buckets as well: people also replace what is in a data directory, and leave itself in place.
+/// Extends `lock` to the `buckets` directory, because an operator may replace the contents of a data directory while
+/// leaving the directory itself in place.
 ///
 /// # Errors
-/// The disk's.
+/// Fails on a disk error.
 pub(crate) async fn hold_buckets(io: &Io, dir: &Path, lock: DirLock) -> Result<DirLock, DiskError> {
     match io.disk().hold_dir(&dir.join(BUCKETS_NAME)).await {
         Ok(held) => Ok(DirLock::new(Box::new((held, lock)))),
-        Err(error) if error.kind == DiskErrorKind::NotFound => Ok(lock), // this node holds none
+        Err(error) if error.kind == DiskErrorKind::NotFound => Ok(lock), // this node has no buckets
         Err(error) => Err(error),
     }
 }
 
-/// A task that writes. Nobody else opens the directory before it has ended, whatever became of the store.
+/// Wraps a writing task so that it holds the directory lock until it ends, even if the store is dropped first.
 pub(crate) fn locked(
     lock: &Arc<DirLock>,
     work: impl Future<Output = ()> + Send + 'static,

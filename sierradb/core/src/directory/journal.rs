@@ -30,7 +30,7 @@ pub(crate) const MAGIC: [u8; 8] = *b"SIERRRD1";
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Journal {
     pub(crate) segment: u64,
-    /// Ascending.
+    /// The patches, sorted by frame offset.
     pub(crate) frames: Vec<FramePatch>,
 }
 

@@ -32,12 +32,12 @@ use crate::segment::file::{FIRST_FRAME_OFFSET, SegmentFile};
 pub(crate) const ENDS_NAME: &str = "ends";
 const FORMAT: &str = "1";
 
-/// Where the log of a bucket ended: it may go on behind that.
+/// A recorded end of a bucket's log. The log may have grown since.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct End {
-    /// Segment and byte behind the last entry.
+    /// The segment number and byte offset after the last entry.
     pub(crate) place: (u64, u64),
-    /// Events up to there; 0 if that is not known.
+    /// The number of events before `place`, or 0 if unknown.
     pub(crate) events: u64,
 }
 
@@ -47,7 +47,7 @@ pub(crate) struct Ends {
     by_bucket: BTreeMap<u16, End>,
 }
 
-/// Why bytes are no such notes.
+/// An error from decoding the `ends` file.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 enum EndsError {
     #[error(transparent)]
@@ -70,11 +70,10 @@ impl fmt::Display for End {
 }
 
 impl Ends {
-    /// Reads the notes of the directory `dir`, which has the buckets `held`. They may be missing, or damaged: that is no
-    /// reason to refuse anything.
+    /// Loads the `ends` file of `dir`, which holds the buckets `held`. A missing or corrupt file is not an error.
     ///
     /// # Errors
-    /// The disk's, if folders cannot be listed.
+    /// Fails if a bucket directory cannot be listed.
     pub(crate) async fn load(io: &Io, dir: &Path, held: &[u16]) -> Result<Self, DiskError> {
         let read = lines::read(io, (dir, ENDS_NAME), MAX_NOTE_BYTES).await;
         let decoded = match &read {
@@ -90,10 +89,10 @@ impl Ends {
         Ok(ends)
     }
 
-    /// The same for a look at a directory that nobody serves.
+    /// Like `load`, for offline tools. The state files decide which buckets the directory should hold.
     ///
     /// # Errors
-    /// As there.
+    /// Fails on a disk error.
     pub(crate) async fn look(io: &Io, dir: &Path, manifest: &Manifest) -> Result<Self, DiskError> {
         for bucket_id in 0..manifest.bucket_count {
             let path = bucket_dir(dir, bucket_id);
@@ -109,8 +108,8 @@ impl Ends {
         Self::load(io, dir, &held).await
     }
 
-    /// Without notes, too, a bucket that has nothing has lost something if others have events: before the first event is
-    /// stored, all have a state.
+    /// Infers a minimal end for each empty bucket directory if other buckets have events. Such a bucket must have lost
+    /// files, because every bucket gets a state file before the first event is stored.
     async fn infer(&mut self, io: &Io, dir: &Path, held: &[u16]) -> Result<(), DiskError> {
         let mut emptied = Vec::new();
         let mut has_events = !self.by_bucket.is_empty();
@@ -131,32 +130,32 @@ impl Ends {
         Ok(())
     }
 
-    /// Where the log of a bucket ended; `None` if it held nothing, or nobody knows.
+    /// Returns the recorded end of a bucket's log, or `None` if the log was empty or its end is unknown.
     pub(crate) fn of(&self, bucket_id: u16) -> Option<End> {
         self.by_bucket.get(&bucket_id).copied()
     }
 
-    /// The same, if the log went on behind this segment and byte.
+    /// Returns the recorded end of a bucket's log if it is after `place`.
     pub(crate) fn behind(&self, bucket_id: u16, place: (u64, u64)) -> Option<End> {
         self.of(bucket_id).filter(|end| end.place > place)
     }
 
-    /// Notes where a log ends, unless it went further before.
+    /// Records the end of a log, unless a later end is already recorded.
     pub(crate) fn raise(&mut self, bucket_id: u16, end: End) {
         if self.of(bucket_id).is_none_or(|known| known.place < end.place) {
             self.by_bucket.insert(bucket_id, end);
         }
     }
 
-    /// Says nothing of a bucket any more; whether it did.
+    /// Removes a bucket's record, and returns whether it had one.
     pub(crate) fn forget(&mut self, bucket_id: u16) -> bool {
         self.by_bucket.remove(&bucket_id).is_some()
     }
 
-    /// Replaces the notes in `dir`. Durable on return.
+    /// Replaces the `ends` file in `dir`. Durable on return.
     ///
     /// # Errors
-    /// The disk's.
+    /// Fails on a disk error.
     pub(crate) async fn store(&self, io: &Io, dir: &Path) -> Result<(), DiskError> {
         io.replace_file(dir, ENDS_NAME, self.encode()).await
     }
@@ -188,20 +187,20 @@ impl Ends {
     }
 }
 
-/// Whether there are notes of any events in `dir`.
+/// Whether the `ends` file in `dir` has a record for any bucket.
 ///
 /// # Errors
-/// The disk's.
+/// Fails on a disk error.
 pub(crate) async fn has_notes(io: &Io, dir: &Path) -> Result<bool, DiskError> {
     let bytes = lines::read(io, (dir, ENDS_NAME), MAX_NOTE_BYTES).await?;
     let ends = bytes.and_then(|bytes| Ends::decode(&bytes).ok());
     Ok(ends.is_some_and(|ends| !ends.by_bucket.is_empty()))
 }
 
-/// Forgets where the log of a bucket ended, since what is lost of it was given up. Durable on return.
+/// Removes a bucket's record after the loss of its log's tail was accepted. Durable on return.
 ///
 /// # Errors
-/// The disk's.
+/// Fails on a disk error.
 pub(crate) async fn forget(io: &Io, dir: &Path, bucket_id: u16) -> Result<(), DiskError> {
     let read = match lines::read(io, (dir, ENDS_NAME), MAX_NOTE_BYTES).await {
         // The file may become readable again, so it must not keep the old end.
@@ -209,7 +208,7 @@ pub(crate) async fn forget(io: &Io, dir: &Path, bucket_id: u16) -> Result<(), Di
         read => read?,
     };
     let Some(bytes) = read else { return Ok(()) };
-    // Damaged notes say nothing, also of this bucket.
+    // A corrupt file is ignored anyway, so there is no record to remove.
     let Ok(mut ends) = Ends::decode(&bytes) else { return Ok(()) };
     match ends.by_bucket.remove(&bucket_id) {
         Some(_) => ends.store(io, dir).await,
@@ -217,11 +216,10 @@ pub(crate) async fn forget(io: &Io, dir: &Path, bucket_id: u16) -> Result<(), Di
     }
 }
 
-/// Refuses a directory that lacks the last segments of one of the buckets `alone`, whose events nobody else has. Nothing
-/// in it was changed.
+/// Checks that the buckets in `alone`, which have no other replica, still have their last segments. Changes nothing.
 ///
 /// # Errors
-/// [`OpenError::Incomplete`], or the disk's.
+/// Fails with [`OpenError::Incomplete`] or a disk error.
 pub(crate) async fn check(
     io: &Io,
     (dir, ends): (&Path, &Ends),
@@ -231,7 +229,7 @@ pub(crate) async fn check(
         let Some(end) = ends.of(bucket_id) else { continue };
         let entries = files_of(io, &bucket_dir(dir, bucket_id)).await?;
         if entries.iter().any(|entry| entry.name == REPLACING_NAME) {
-            continue; // it says itself why it cannot be opened
+            continue; // opening the bucket reports the interrupted repair
         }
         let last = last_segment(&entries, end.place.0);
         if last < end.place.0 && !mutant!(io, missing_log_passed) {
@@ -253,8 +251,8 @@ pub(crate) async fn check(
     Ok(())
 }
 
-/// Number of the last segment among the files of a bucket, up to segment `noted`; 0 if there is none. Behind that one may
-/// lie files that were made ready and never used.
+/// Returns the highest segment number up to `noted` in `entries`, or 0 if there is none. Later segment files may be
+/// preallocated and unused.
 fn last_segment(entries: &[Entry], noted: u64) -> u64 {
     let numbers = entries.iter().filter_map(|entry| match SegmentFile::parse(&entry.name) {
         Some((SegmentFile::Log, number)) if number <= noted => Some(number),
@@ -263,7 +261,7 @@ fn last_segment(entries: &[Entry], noted: u64) -> u64 {
     numbers.max().unwrap_or(0)
 }
 
-/// What the folder of a bucket holds; nothing if there is none.
+/// Lists `dir`. A missing directory is treated as empty.
 pub(crate) async fn files_of(io: &Io, dir: &Path) -> Result<Vec<Entry>, DiskError> {
     match io.disk().list(dir).await {
         Err(error) if error.kind == DiskErrorKind::NotFound => Ok(Vec::new()),

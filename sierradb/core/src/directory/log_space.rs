@@ -25,30 +25,30 @@ use crate::base::options::Preallocate;
 use crate::segment::file::SegmentFile;
 use crate::segment::space::{Haste, SegmentSpace, StopSign, zeros};
 
-/// Space of the active segment and of its successor.
+/// The preallocated space of the active segment and of the next one.
 pub(crate) struct LogSpace {
     io: Io,
     dir: PathBuf,
     segment_size_bytes: u64,
     mode: Preallocate,
-    /// End of the log in the active segment, as last told by the writer.
+    /// The end of the log in the active segment, as last reported by the writer.
     end_offset: AtomicU64,
     /// Bytes by which the log has grown since it was opened, and in how many writes.
     grown: AtomicU64,
     writes: AtomicU64,
-    /// Taken without `spaces`, or behind it.
+    /// The writer's claim. If `spaces` is locked too, it must be locked first.
     claim: std::sync::Mutex<Claim>,
-    /// Something should be prepared; shared by all buckets.
+    /// Wakes the preallocation task, which all buckets share.
     wanted: Arc<Notify>,
     stop: StopSign,
     spaces: Mutex<Spaces>,
 }
 
-/// What the writer knows of the active segment, for a cheap question on every batch.
+/// The writer's view of the active segment's space, which makes the check before each batch cheap.
 struct Claim {
-    /// Up to where it was ready at the last look.
+    /// The end of the preallocated space at the last check.
     ready: u64,
-    /// No write goes, or will go, further.
+    /// The end of the claimed range. No started or announced write goes past it.
     end_offset: u64,
 }
 
@@ -59,16 +59,16 @@ struct Spaces {
     growth: Growth,
 }
 
-/// How fast the log grows, and so how its space is made ready.
+/// Measures the log's growth rate to choose the preallocation mode.
 struct Growth {
     mode: Preallocate,
-    /// When that was found.
+    /// The start of the current measurement period.
     since: Progress,
-    /// Writes of this length are long ones.
+    /// The average write size from which space is no longer zeroed.
     long_write_bytes: u64,
 }
 
-/// What was written to a log up to some moment.
+/// The total bytes and writes of a log at one point in time.
 #[derive(Clone, Copy)]
 struct Progress {
     at: Mono,
@@ -106,12 +106,12 @@ impl LogSpace {
         }
     }
 
-    /// A write or sync of the log failed, and its bucket knows: nothing more is made ready.
+    /// Stops preallocation after a failed write or sync, which the bucket has already been notified of.
     pub(crate) fn stop(&self) {
         self.stop.raise();
     }
 
-    /// Tells where the log ends behind one more write.
+    /// Records a write that extended the log to `end_offset`.
     pub(crate) fn wrote(&self, end_offset: u64) {
         let before = self.end_offset.load(Ordering::Acquire);
         self.grown.fetch_add(end_offset.saturating_sub(before), Ordering::Relaxed);
@@ -119,7 +119,7 @@ impl LogSpace {
         self.set_end(end_offset);
     }
 
-    /// Tells where the log ends now.
+    /// Sets the end of the log, and wakes the preallocation task if needed.
     pub(crate) fn set_end(&self, end_offset: u64) {
         let before = self.end_offset.swap(end_offset, Ordering::AcqRel);
         let step = (self.segment_size_bytes / 4).min(ZERO_STEP_BYTES);
@@ -133,13 +133,13 @@ impl LogSpace {
         self.grown.load(Ordering::Relaxed)
     }
 
-    /// What one step takes at most: 16 MiB, or a whole segment if that is smaller.
+    /// Returns the maximum size of a preallocation step: 16 MiB, or the segment size if that is smaller.
     pub(crate) fn step_bytes(&self) -> u64 {
         SPACE_STEP_BYTES.min(self.segment_size_bytes)
     }
 
-    /// Zeros from `end_offset`, where a write to the log ends, to the end of that block. They lie there already; with them
-    /// the write covers the block, and the file system need not read it.
+    /// Returns the zeros that pad a write from `end_offset` to the end of its block, if that space is preallocated.
+    /// Writing the whole block saves the file system from reading it first.
     pub(crate) fn rest_of_block(&self, end_offset: u64) -> Bytes {
         let block_end = end_offset.next_multiple_of(BLOCK_BYTES);
         let is_ready = self.try_claim(block_end);
@@ -147,7 +147,7 @@ impl LogSpace {
         zeros(len).pop().filter(|_| is_ready).unwrap_or_default()
     }
 
-    /// The log will grow up to `end_offset`; whether it may without any wait.
+    /// Claims the space up to `end_offset` for the writer, and returns whether it is already preallocated.
     fn try_claim(&self, end_offset: u64) -> bool {
         let mut claim = self.claim();
         claim.end_offset = claim.end_offset.max(end_offset);
@@ -158,7 +158,7 @@ impl LogSpace {
         self.claim.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// How the next step is made.
+    /// Returns the mode for the next preallocation step.
     fn next_mode(&self, spaces: &mut Spaces) -> Preallocate {
         let (bytes, writes) = (self.grown_bytes(), self.writes.load(Ordering::Relaxed));
         spaces.growth.mode(self.mode, Progress { at: self.io.clock().now(), bytes, writes })
@@ -181,11 +181,11 @@ impl LogSpace {
         spaces.active.wants_step(end_offset) || spaces.wants_next(end_offset)
     }
 
-    /// Makes the active segment ready up to `end_offset` at least. Returns at once if it is; false if it never will
-    /// be, because it was stopped.
+    /// Ensures that the active segment is preallocated up to `end_offset`. Returns `false` if preallocation was
+    /// stopped.
     ///
     /// # Errors
-    /// The disk's; nothing of the log was touched.
+    /// Fails on a disk error. The log's content is unchanged.
     pub(crate) async fn reach(&self, end_offset: u64) -> Result<bool, DiskError> {
         if self.try_claim(end_offset) {
             return Ok(true);
@@ -203,10 +203,10 @@ impl LogSpace {
         Ok(true)
     }
 
-    /// Makes segment `number`, the successor of the active one, the active one; `None` once it was stopped.
+    /// Makes the next segment, `number`, the active one. Returns `None` if preallocation was stopped.
     ///
     /// # Errors
-    /// The disk's; the active segment then stays what it was.
+    /// Fails on a disk error, leaving the active segment unchanged.
     pub(crate) async fn advance(&self, number: u64) -> Result<Option<SegmentSpace>, DiskError> {
         let mut spaces = self.spaces.lock().await;
         if self.stop.is_raised() {
@@ -225,10 +225,11 @@ impl LogSpace {
         Ok(Some(next))
     }
 
-    /// Makes segment `number` the active one again: what was written behind it is zero again. `None` once it was stopped.
+    /// Makes the earlier segment `number` active again, after later data has been zeroed. Returns `None` if
+    /// preallocation was stopped.
     ///
     /// # Errors
-    /// The disk's.
+    /// Fails on a disk error.
     pub(crate) async fn retreat(&self, number: u64) -> Result<Option<SegmentSpace>, DiskError> {
         let mut spaces = self.spaces.lock().await;
         if self.stop.is_raised() {
@@ -239,7 +240,7 @@ impl LogSpace {
         let space = SegmentSpace::open(&self.io, &self.dir, number, size).await?;
         let space = space.with_stop(self.stop.clone());
         let left = std::mem::replace(&mut spaces.active, space.clone());
-        // A file further behind is found again when its turn comes.
+        // Keep only the direct successor open. Later files are reopened when the log reaches them.
         spaces.next = (spaces.active_number == number + 1).then_some(left);
         spaces.active_number = number;
         let ready = space.mark().get();
@@ -247,11 +248,11 @@ impl LogSpace {
         Ok(Some(space))
     }
 
-    /// Removes the logs of all segments behind the active one, the one made ready included. Durable once the directory is
+    /// Removes all segment files after the active one, including the preallocated one. Durable once the directory is
     /// synced.
     ///
     /// # Errors
-    /// The disk's.
+    /// Fails on a disk error.
     pub(crate) async fn remove_successors(&self) -> Result<(), DiskError> {
         let mut spaces = self.spaces.lock().await;
         spaces.next = None;
@@ -264,10 +265,11 @@ impl LogSpace {
         Ok(())
     }
 
-    /// Background work: one step, and one for the successor, if it is time. True if the next one is due already.
+    /// Preallocates one step in the active segment and one in the next, where due. Returns whether another step is due.
+    /// The background task calls this.
     ///
     /// # Errors
-    /// The disk's.
+    /// Fails on a disk error.
     pub(crate) async fn prepare(&self) -> Result<bool, DiskError> {
         let mut spaces = self.spaces.lock().await;
         let end_offset = self.end_offset.load(Ordering::Acquire);
@@ -278,7 +280,7 @@ impl LogSpace {
             let mode = self.next_mode(&mut spaces);
             spaces.active.step(mode, haste).await?;
         }
-        // The writer may have met an error in that very file while this waited for its turn.
+        // The writer may have hit an error in that file while this task was waiting.
         if spaces.wants_next(end_offset) && !self.stop.is_raised() {
             let mode = self.next_mode(&mut spaces);
             self.step_next(&mut spaces, mode).await?;
@@ -288,7 +290,7 @@ impl LogSpace {
         Ok(is_due && !self.stop.is_raised())
     }
 
-    /// One step of the successor, which is created if there is none.
+    /// Preallocates one step in the next segment, creating its file if needed.
     async fn step_next(&self, spaces: &mut Spaces, mode: Preallocate) -> Result<(), DiskError> {
         let next = match spaces.next.take() {
             Some(next) => next,
@@ -299,11 +301,12 @@ impl LogSpace {
         made
     }
 
-    /// Work for quiet times, with so much free space: one step more than [`Self::prepare`] makes, as long as less is
-    /// ready in front of the log than it is long, so that a burst finds its space. False if nothing was to do.
+    /// Preallocates one step beyond [`Self::prepare`] while the log is idle, so that a write burst finds its space
+    /// ready. The target is the log's own length, limited by a share of `free_bytes`. Returns `false` if there was
+    /// nothing to do.
     ///
     /// # Errors
-    /// The disk's.
+    /// Fails on a disk error.
     pub(crate) async fn prepare_for_burst(&self, free_bytes: u64) -> Result<bool, DiskError> {
         let mut spaces = self.spaces.lock().await;
         let is_taken_back = self.take_back_reserved(&mut spaces);
@@ -324,7 +327,8 @@ impl LogSpace {
         Ok(spaces.ready_bytes(end_offset) > ready_before)
     }
 
-    /// The load that wanted no zeros is over. False if none of its space is left.
+    /// Releases the space that was only reserved during heavy load, so that it gets zeroed. Returns whether there was
+    /// any.
     fn take_back_reserved(&self, spaces: &mut Spaces) -> bool {
         if self.mode == Preallocate::Reserve {
             return false;
@@ -361,13 +365,13 @@ impl LogSpace {
 }
 
 impl Spaces {
-    /// What a log that ends at `end_offset` finds ready, in its successor as well.
+    /// Returns the preallocated bytes after `end_offset`, including those in the next segment.
     fn ready_bytes(&self, end_offset: u64) -> u64 {
         let next = self.next.as_ref().map_or(0, |next| next.mark().get());
         self.active.mark().get().saturating_sub(end_offset) + next
     }
 
-    /// Whether a log that ends at `end_offset` will soon need its next segment, and finds too little there.
+    /// Whether a log that ends at `end_offset` will soon roll, and its next segment needs more preallocated space.
     fn wants_next(&self, end_offset: u64) -> bool {
         let is_near = self.active.wants_successor(end_offset);
         is_near && self.next.as_ref().is_none_or(|next| next.wants_step(0))
@@ -375,7 +379,7 @@ impl Spaces {
 }
 
 impl Growth {
-    /// How the next step is made, if `wanted` is how a slow log with short writes gets its space.
+    /// Returns the mode for the next step: `wanted`, unless the log grows fast or has large writes.
     fn mode(&mut self, wanted: Preallocate, now: Progress) -> Preallocate {
         let elapsed = now.at.since(self.since.at);
         if elapsed >= SPACE_RATE_TIME {
@@ -436,7 +440,7 @@ mod tests {
         });
     }
 
-    /// Space for a log of long segments, and no zeros, which would take the test's time.
+    /// Creates a `LogSpace` that only reserves space, because zeroing large segments would slow the test down.
     async fn large_room(io: &Io, number: u64, segment_size_bytes: u64) -> LogSpace {
         let dir = PathBuf::from("/log");
         let space = SegmentSpace::create(io, &dir, number, segment_size_bytes).await.unwrap();
@@ -445,7 +449,7 @@ mod tests {
         LogSpace::new(io.clone(), place, Preallocate::Reserve, (number, space), wanted)
     }
 
-    /// What is ready in front of a log that ends at `end_offset`, when nothing more is to do.
+    /// Runs idle preallocation to completion, and returns the preallocated bytes after `end_offset`.
     async fn ready_in_quiet_times(log_space: &LogSpace, end_offset: u64, free_bytes: u64) -> u64 {
         log_space.set_end(end_offset);
         log_space.reach(end_offset).await.unwrap();
@@ -467,7 +471,7 @@ mod tests {
             host.make_dir("/log");
             let first = large_room(&io, 1, 128 * MIB).await;
             for (end, ready) in [
-                (0, 16), // an empty log needs none, and the step that it has is made anyway
+                (0, 16), // an empty log gets only the regular first step
                 (17, 31),
                 (30, 34),
                 (60, 68),
@@ -490,7 +494,7 @@ mod tests {
             let mark = space.mark();
             let log_space =
                 LogSpace::new(io, place, Preallocate::Zero, (1, space), Arc::new(Notify::new()));
-            log_space.spaces.lock().await.growth.since.at = Mono(u64::MAX); // however fast this test is
+            log_space.spaces.lock().await.growth.since.at = Mono(u64::MAX); // disable the rate measurement
             for (end, steps) in [(0, &[2, 4, 6, 8][..]), (1, &[10]), (24, &[26, 28, 30, 32])] {
                 log_space.set_end(end * MIB);
                 log_space.reach(end * MIB).await.unwrap();
@@ -511,11 +515,11 @@ mod tests {
         let (since, long_write_bytes) = (Progress { at: Mono(0), bytes: 0, writes: 0 }, MIB / 64);
         let mut growth = Growth { mode: Preallocate::Zero, since, long_write_bytes };
         for (millis, end, writes, mode) in [
-            (50, 40, 10_000, Preallocate::Zero), // nobody knows yet
+            (50, 40, 10_000, Preallocate::Zero), // too early to measure
             (100, 40, 10_000, Preallocate::Reserve),
             (110, 40, 10_000, Preallocate::Reserve),
             (1_100, 50, 10_641, Preallocate::Zero),
-            (2_100, 60, 11_281, Preallocate::Reserve), // as slowly, in longer writes
+            (2_100, 60, 11_281, Preallocate::Reserve), // the same rate, but larger writes
             (3_100, 60, 11_281, Preallocate::Zero),
         ] {
             let now = Progress { at: Mono(millis * 1_000_000), bytes: end * MIB, writes };
@@ -540,7 +544,7 @@ mod tests {
             noise().await.unwrap();
             log_space.wrote(ZERO_BELOW_BYTES_PER_WRITE);
             io.sleep(SPACE_RATE_TIME).await;
-            assert!(log_space.reach(100_000).await.unwrap()); // and this write is under way
+            assert!(log_space.reach(100_000).await.unwrap()); // claim space for a write in progress
             assert_eq!(first_zero().await, None);
             assert!(log_space.prepare_for_burst(0).await.unwrap());
             assert!(!log_space.try_claim(MIB), "the writer waits for the zeros");

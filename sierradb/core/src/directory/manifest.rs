@@ -29,29 +29,29 @@ use crate::segment::file::SegmentHeader;
 pub(crate) const MANIFEST_NAME: &str = "manifest";
 const FORMAT_MAJOR: u32 = 1;
 const FORMAT_MINOR: u32 = 0;
-/// Required while a restore is at work: no version knows it, so none opens the directory.
+/// The feature that is required during a restore. No version supports it, so none opens the directory.
 const RESTORING: &str = "end-of-restore";
 
 /// Fixed settings of a directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Manifest {
-    /// Names the database, whoever holds a copy of it.
+    /// The id of the database, which all of its copies share.
     pub(crate) database_uuid: Uuid,
-    /// Names this very directory.
+    /// The id of this particular directory.
     pub(crate) incarnation: Uuid,
     pub(crate) created_ms: u64,
     pub(crate) partition_count: u16,
     pub(crate) bucket_count: u16,
     pub(crate) segment_size_bytes: u64,
     pub(crate) hash_seed: u64,
-    /// Only ever raised, so that whatever was accepted once can be read by later checks.
+    /// The largest transaction size ever allowed. It never decreases, so later checks accept every stored transaction.
     pub(crate) max_transaction_bytes: u64,
     pub(crate) writer_version: String,
     /// The features that a release must have to open the directory.
     pub(crate) requires: Features,
 }
 
-/// Why bytes are not a manifest.
+/// An error from decoding a manifest.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ManifestError {
     #[error(transparent)]
@@ -69,7 +69,7 @@ pub(crate) enum ManifestError {
 }
 
 impl Manifest {
-    /// Settings of a new directory.
+    /// Creates the manifest of a new directory.
     pub(crate) fn create(io: &Io, options: &DatabaseOptions) -> Self {
         let mut seed = [0u8; 8];
         io.entropy().fill_secret(&mut seed);
@@ -87,7 +87,7 @@ impl Manifest {
         }
     }
 
-    /// The file's bytes.
+    /// Encodes the manifest file.
     pub(crate) fn encode(&self) -> Bytes {
         let requires: String = self.requires.names().flat_map(|name| [" ", name]).collect();
         let body = format!(
@@ -107,7 +107,7 @@ impl Manifest {
         lines::encode(&body)
     }
 
-    /// Reads a file's bytes.
+    /// Decodes and validates a manifest file.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, ManifestError> {
         let fields = lines::decode(bytes)?;
         let format = text_of(&fields, "format")?;
@@ -158,27 +158,27 @@ impl Manifest {
         }
     }
 
-    /// Writes the file so that a crash leaves the old or the new one. Durable on return.
+    /// Atomically replaces the manifest file. Durable on return.
     ///
     /// # Errors
-    /// The disk's.
+    /// Fails on a disk error.
     pub(crate) async fn store(&self, io: &Io, dir: &Path) -> Result<(), OpenError> {
         Ok(io.replace_file(dir, MANIFEST_NAME, self.encode()).await?)
     }
 
-    /// Keeps everybody from opening `dir` until a manifest is stored there. Durable on return.
+    /// Writes a placeholder manifest that prevents `dir` from being opened until it is replaced. Durable on return.
     ///
     /// # Errors
-    /// The disk's.
+    /// Fails on a disk error.
     pub(crate) async fn begin_restore(io: &Io, dir: &Path) -> Result<(), OpenError> {
         let body = format!("format = {FORMAT_MAJOR}.{FORMAT_MINOR}\nrequires = {RESTORING}\n");
         Ok(io.replace_file(dir, MANIFEST_NAME, lines::encode(&body)).await?)
     }
 
-    /// Reads the file; `None` if the directory has none.
+    /// Reads the manifest, or returns `None` if the directory has none.
     ///
     /// # Errors
-    /// [`OpenError::Manifest`] if it is damaged, [`OpenError::Format`] if it is of another time.
+    /// Fails with [`OpenError::Manifest`] if it is corrupt, or [`OpenError::Format`] if its format is unsupported.
     pub(crate) async fn load(io: &Io, dir: &Path) -> Result<Option<Self>, OpenError> {
         let bytes = match lines::read(io, (dir, MANIFEST_NAME), MAX_MANIFEST_BYTES).await {
             Err(error) if error.is_unreadable() => {
@@ -225,12 +225,13 @@ impl Manifest {
     }
 }
 
-/// Notes a larger limit of transactions before one of that size is written: what a torn one may look like follows from it.
+/// Stores a raised transaction limit before a transaction of that size is written, because recovery uses the limit to
+/// recognize torn writes.
 ///
-/// Returns the limit in force, which stays what it was while the disk has no room for the note.
+/// Returns the effective limit, which stays unchanged if the disk is too full to update the manifest.
 ///
 /// # Errors
-/// The disk's.
+/// Fails on any other disk error.
 pub(crate) async fn raise_transaction_limit(
     io: &Io,
     dir: &Path,

@@ -18,7 +18,7 @@ pub(crate) enum OverwriteError {
     /// The segment is intact, and the work can be repeated.
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// The same for a compacted segment.
+    /// Rewriting a compacted segment failed. The segment is intact, and the work can be repeated.
     #[error(transparent)]
     Compacted(#[from] CompactError),
     /// A write or sync of the segment has failed. No segment of the bucket may be changed until [`finish`] has run in
@@ -49,7 +49,7 @@ pub(crate) async fn overwrite(
     if !mutant!(io, overwrite_before_journal)
         && let Err(error) = io.replace_file(dir, JOURNAL_NAME, journal.encode()).await
     {
-        // Startup must not apply it, because the tags of these frames may be indexed again by then.
+        // Startup must not apply the journal, because the tags of these frames may be indexed again by then.
         io.remove_if_present(&dir.join(JOURNAL_NAME)).await?;
         return Err(error.into());
     }

@@ -66,12 +66,12 @@ impl Reserve {
         self.bytes().saturating_add(SPACE_STEP_BYTES.min(self.segment_size_bytes))
     }
 
-    /// The free space that a log leaves when it grows for ordinary appends.
+    /// Returns the space that must stay free when a log grows for ordinary appends.
     pub(crate) fn log_floor_bytes(&self) -> u64 {
         self.bytes() / 4 * 3
     }
 
-    /// The free space that the rewrite of a segment leaves for notes.
+    /// Returns the space that a segment rewrite must leave free for internal notes.
     pub(crate) fn rewrite_floor_bytes(&self) -> u64 {
         (self.bytes() / 16).min(SPACE_STEP_BYTES)
     }
@@ -90,7 +90,7 @@ impl Reserve {
         self.free_bytes() < self.resume_bytes()
     }
 
-    /// Whether the work that frees space must not pause.
+    /// Whether free space is so close to the reserve that work which frees space must not be throttled.
     pub(crate) fn is_near(&self) -> bool {
         self.free_bytes() < self.resume_bytes().saturating_add(self.bytes())
     }
@@ -105,7 +105,8 @@ impl Reserve {
         Ok(free_bytes)
     }
 
-    /// Whether `floor_bytes` stay free after `bytes` more are used. If that cannot be measured, the allocation will tell.
+    /// Whether `floor_bytes` stay free after `bytes` more are used. Returns `true` if that cannot be measured, and
+    /// leaves it to the allocation to fail.
     pub(crate) async fn has_room(&self, io: &Io, bytes: u64, floor_bytes: u64) -> bool {
         let is_enough = |free_bytes| free_bytes >= floor_bytes.saturating_add(bytes);
         self.configured_bytes == 0 || self.measure(io).await.ok().is_none_or(is_enough)
@@ -116,10 +117,10 @@ impl Reserve {
         self.has_plain_segment.store(exists, Ordering::Relaxed);
     }
 
-    /// Looks for the file `reserve`, and creates it if the last measurement has found the room.
+    /// Checks for the file `reserve`, and creates it if the last measurement left room for the raised reserve.
     ///
     /// # Errors
-    /// The disk fails.
+    /// Fails on a disk error.
     pub(crate) async fn record_room(&self, io: &Io) -> Result<(), DiskError> {
         if self.raised_bytes() == self.configured_bytes || self.has_had_room.load(Ordering::Relaxed)
         {

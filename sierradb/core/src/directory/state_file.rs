@@ -39,11 +39,11 @@ const FIXED_LEN: usize = 112;
 const CHANGES_AT: usize = FIXED_LEN + 8 * MAX_IDS;
 const _: () = assert!(CHANGES_AT == 624);
 
-/// What it promised before is not known any more: it must never vote again under its id.
+/// The replica has lost the record of its earlier votes, so it must never vote again under its id.
 pub(crate) const FLAG_QUARANTINED: u16 = 1;
-/// What a start found damaged is being written again: until that is done, entries are missing at the log's end.
+/// Corruption found at startup is being repaired. Until that is done, entries are missing from the end of the log.
 pub(crate) const FLAG_REPAIRING: u16 = 2;
-/// Written by the solo driver: a server may take it over as a group of one.
+/// The log was written by a standalone database. A server may take it over as a single-member Raft group.
 pub(crate) const FLAG_SOLO: u16 = 4;
 
 /// One slot's content.
@@ -61,13 +61,13 @@ pub(crate) struct State {
     pub(crate) base_index: u64,
     pub(crate) base_term: u64,
     pub(crate) first_segment: u64,
-    /// Those of the last change in the log; it is noted here before its frame is written.
+    /// The membership from the last change in the log. It is saved here before the change's frame is written.
     pub(crate) members: Membership,
-    /// Those before, which are committed; `None` if `members` are known to be.
+    /// The previous, committed membership, or `None` if `members` is known to be committed.
     pub(crate) members_before: Option<Membership>,
 }
 
-/// Why bytes are not a slot.
+/// An error from decoding a state slot.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum SlotError {
     #[error("slot of {len} bytes is shorter than 4096")]
@@ -102,7 +102,7 @@ impl State {
         }
     }
 
-    /// Whether nobody but this replica votes or learns.
+    /// Whether this replica is the only member, with no other voters or learners.
     pub(crate) fn is_alone(&self) -> bool {
         let mut all = self.members_before.iter().chain([&self.members]);
         self.flags & FLAG_QUARANTINED == 0 && all.all(|it| it.replicas().eq([self.replica_id]))
@@ -114,25 +114,25 @@ impl State {
         self.flags & FLAG_QUARANTINED == 0 && all.all(|it| it.voters == [self.replica_id])
     }
 
-    /// The members in force once entries up to `committed` are.
+    /// Returns the membership in effect when the entries up to `committed` are committed.
     pub(crate) fn members_at(&self, committed: u64) -> &Membership {
         let before = self.members_before.as_ref().filter(|_| committed < self.members.index);
         before.unwrap_or(&self.members)
     }
 
-    /// Whether a change is noted that a log which ends with entry `last` does not hold.
+    /// Whether the saved membership change comes after entry `last`, so that a log ending there lacks it.
     pub(crate) fn has_change_behind(&self, last: u64) -> bool {
         self.members_before.is_some() && last < self.members.index
     }
 
-    /// The last change is not in the log, or no longer.
+    /// Reverts the last membership change, because it never reached the log or was truncated.
     pub(crate) fn take_change_back(&mut self) {
         if let Some(before) = self.members_before.take() {
             self.members = before;
         }
     }
 
-    /// The slot's 4,096 bytes.
+    /// Encodes the state as a slot of 4,096 bytes.
     pub(crate) fn encode(&self) -> Bytes {
         let mut out = BytesMut::with_capacity(SLOT_LEN);
         out.put_slice(MAGIC);
@@ -236,19 +236,19 @@ impl State {
 pub(crate) struct Slots {
     file: Arc<dyn File>,
     path: PathBuf,
-    /// What the newer valid slot holds.
+    /// The state in the newest valid slot.
     current: State,
 }
 
-/// What the two slots held at the start.
+/// The result of reading both slots at startup.
 pub(crate) enum Found {
-    /// A new bucket.
+    /// No state was ever written, so the bucket is new.
     Nothing,
-    /// The newer valid slot; the other may be of any quality.
+    /// The state in the newest valid slot. The other slot may be corrupt.
     State(State),
     /// Both slots were written once and neither is readable.
     BothDamaged,
-    /// The disk cannot read one of them, and the other one tells nothing.
+    /// Reading one slot failed with an I/O error, and the other is not valid either.
     Unreadable(DiskError),
 }
 
@@ -256,7 +256,7 @@ impl Slots {
     /// Reads the state file of the bucket in `dir`.
     ///
     /// # Errors
-    /// The disk's.
+    /// Fails on a disk error.
     pub(crate) async fn read(
         io: &Io,
         dir: &Path,
@@ -290,10 +290,10 @@ impl Slots {
         })
     }
 
-    /// Opens the file for writing, with `current` as what it holds (or shall hold after the first save).
+    /// Opens the state file for writing. `current` is its present state, or the initial state of a new file.
     ///
     /// # Errors
-    /// The disk's.
+    /// Fails on a disk error.
     pub(crate) async fn open(io: &Io, dir: &Path, current: State) -> Result<Self, DiskError> {
         let path = dir.join(STATE_NAME);
         let file = io.disk().open(&path, OpenOptions::OPEN_OR_CREATE).await?;
@@ -303,7 +303,7 @@ impl Slots {
     /// Overwrites the older slot with `change` applied to the current state. Durable on return.
     ///
     /// # Errors
-    /// The disk's; the current state then stays what it was.
+    /// Fails on a disk error, leaving the current state unchanged.
     pub(crate) async fn save(&mut self, change: impl FnOnce(&mut State)) -> Result<(), DiskError> {
         let mut next = self.current.clone();
         change(&mut next);
@@ -315,10 +315,11 @@ impl Slots {
         Ok(())
     }
 
-    /// Saves a change in both slots. On return it outlives the rot of either: for what must not be forgotten.
+    /// Saves a change in both slots, so that it survives the corruption of either. Use this for state that must never
+    /// be lost, such as a vote.
     ///
     /// # Errors
-    /// As [`Self::save`].
+    /// Fails like [`Self::save`].
     pub(crate) async fn promise(
         &mut self,
         change: impl FnOnce(&mut State),
@@ -327,7 +328,7 @@ impl Slots {
         self.save(|_| {}).await
     }
 
-    /// What the newest slot holds.
+    /// Returns the state in the newest slot.
     pub(crate) fn current(&self) -> &State {
         &self.current
     }

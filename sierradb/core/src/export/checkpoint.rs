@@ -11,16 +11,16 @@ use crate::checkpoint::PAGE_LEN;
 use crate::checkpoint::delta::{Delta, FIRST_OFFSET};
 use crate::checkpoint::marker_ring::{RING_OFFSET, SLOT_LEN, SyncMarker};
 
-/// A checkpoint file in memory. It is read before its segment: then every frame it names is there.
+/// A checkpoint file in memory. It is read before its segment, so every frame that it refers to is in the export.
 pub(super) struct Checkpoint {
     bytes: BytesMut,
 }
 
 impl Checkpoint {
-    /// Reads the whole file, or its first [`MAX_CHECKPOINT_BYTES`]: a start does with what is left.
+    /// Reads up to [`MAX_CHECKPOINT_BYTES`] of the file. Recovery can use a truncated checkpoint.
     ///
     /// # Errors
-    /// The disk's.
+    /// Fails on a disk error.
     pub(super) async fn read(file: Arc<dyn File>) -> Result<Self, DiskError> {
         let len = usize::try_from(file.len().await?).unwrap_or(usize::MAX);
         let buffer = BytesMut::zeroed(len.min(MAX_CHECKPOINT_BYTES));
@@ -29,14 +29,14 @@ impl Checkpoint {
         Ok(Self { bytes })
     }
 
-    /// The frame ends whose links it names.
+    /// Returns the end offsets of the frames whose checksums the checkpoint contains.
     pub(super) fn wanted(&self) -> Links {
         let markers = self.slots().filter_map(SyncMarker::decode).map(|marker| marker.end_offset);
         let deltas = self.deltas().map(|(_, delta)| delta.end.end_offset);
         markers.chain(deltas).map(|end_offset| (end_offset, None)).collect()
     }
 
-    /// The file with the links that were found.
+    /// Returns the file with its frame checksums replaced according to `links`.
     pub(super) fn with(self, links: &Links) -> Bytes {
         let new_chain = |end_offset: u64, old: u32| {
             let link = links.get(&end_offset).copied().flatten().filter(|link| link.old == old);
@@ -69,7 +69,7 @@ impl Checkpoint {
         ring.as_chunks::<SLOT_LEN>().0.iter()
     }
 
-    /// Good deltas from the first on, and where they begin.
+    /// Iterates over the deltas with their file offsets, stopping at the first invalid one.
     fn deltas(&self) -> impl Iterator<Item = (usize, Delta<'_>)> {
         let mut offset = usize::try_from(FIRST_OFFSET).unwrap_or(usize::MAX);
         std::iter::from_fn(move || {

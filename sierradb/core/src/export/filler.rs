@@ -2,22 +2,23 @@
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-/// What filler is written with: no byte of it is zero, so it changes nothing about which sectors are.
+/// The filler alphabet. It has no zero byte, so filler never makes a sector look unwritten.
 const LETTERS: &[u8; 64] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_";
 
-/// Makes filler. The key keeps short contents from being guessed: throw it away with the filler's maker.
+/// Generates filler from a secret key, which prevents guessing short contents. Discard the key after use.
 #[derive(Clone, Copy)]
 pub struct Filler {
     key: u64,
 }
 
 impl Filler {
-    /// Filler of this key. Contents that are equal get equal filler of equal keys only.
+    /// Creates a generator. Equal contents get equal filler only under the same key.
     pub fn new(key: u64) -> Self {
         Self { key }
     }
 
-    /// What stands in for `content`. Zeros stay: they tell nothing, and the log stores them in a way of their own.
+    /// Returns the filler for `content`. All-zero content is kept, because it reveals nothing and the log stores it
+    /// specially.
     pub(crate) fn replace(&self, content: &[u8]) -> Vec<u8> {
         if content.iter().all(|byte| *byte == 0) {
             return content.to_vec();
@@ -25,7 +26,7 @@ impl Filler {
         self.letters(xxh3_64(content), content.len())
     }
 
-    /// The hash of what stands in for a content of which only hash and length are known.
+    /// Returns the hash of the filler for some content, given only that content's hash and length.
     pub fn hash_of(&self, content_xxh3: u64, len: usize) -> u64 {
         let is_zeros = content_xxh3 == xxh3_64(&vec![0; len]);
         if is_zeros { content_xxh3 } else { xxh3_64(&self.letters(content_xxh3, len)) }
@@ -51,8 +52,8 @@ pub(super) fn letters_for_secret(len: usize) -> Vec<u8> {
     Filler::new(0).letters(0, len)
 }
 
-/// Writes over bytes of which nobody knows what they are. Zeros stay zeros and others stay others: by that a start tells
-/// a torn write from rot.
+/// Overwrites all non-zero bytes of unidentified data with `#`. Zeros are kept, because recovery uses them to
+/// distinguish a torn write from corruption.
 pub(super) fn blacken(bytes: &mut [u8]) {
     bytes.iter_mut().filter(|byte| **byte != 0).for_each(|byte| *byte = b'#');
 }

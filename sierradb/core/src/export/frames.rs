@@ -1,8 +1,8 @@
 //! Redacts a segment file by rewriting each frame at its original offset.
 //!
-//! Checksums and chain are those of the new contents. What was wrong stays wrong, in the same way: a bad body or pad, a
-//! link that does not fit, a header that is none, a sector that was never written. Whatever belongs to no good frame is
-//! [blackened](super::filler::blacken) whole, since it may be anything.
+//! The checksums and their chain are recomputed for the new contents. Corruption is preserved in kind: a bad body or
+//! padding, a broken chain link, an invalid header, or an unwritten sector. Bytes outside intact frames are all
+//! [overwritten](super::filler::blacken), since they could contain anything.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -39,36 +39,36 @@ pub(super) struct Link {
     pub(super) new: u32,
 }
 
-/// The links that a checkpoint names, by where their frames end.
+/// The checksums that a checkpoint refers to, keyed by the end offset of their frame.
 pub(super) type Links = BTreeMap<u64, Option<Link>>;
 
-/// Writes the frames of one file anew, from its start to its end.
+/// Rewrites the frames of one file sequentially, redacting their content.
 pub(super) struct Rewriter {
     window: Window,
-    /// Without it, only erased events and the notes of shared users are redacted among the intact frames.
+    /// The filler for event content. Without it, intact frames lose only erased content and the notes of shared users.
     filler: Option<Filler>,
     erased: Arc<EventSet>,
-    /// From the segment header. Without one, no event counts as a removal note.
+    /// The partition count from the segment header. Without a header, no event is treated as a removal note.
     partition_count: u32,
-    /// Where the file's first byte lies in its segment: 0 but for copies of a part.
+    /// The segment offset of the file's first byte. It is 0 unless the file is a copy of part of a segment.
     base: u64,
     offset: u64,
     end: u64,
-    /// The last frame, or that before the segment.
+    /// The checksums of the previous frame, which may be in the previous segment.
     last: Option<Link>,
-    /// The log goes on here, unless it is damaged.
+    /// Whether a frame is expected to start at `offset`.
     is_at_frame: bool,
     wanted: Links,
     out: Vec<u8>,
-    /// Of all that was handed out.
+    /// The digest of all output so far.
     digest: Xxh3,
 }
 
 impl Rewriter {
-    /// Of the first `end` bytes of `file`, which continue the frame of `last`.
+    /// Creates a rewriter for the first `end` bytes of `file`, whose frames follow the one described by `last`.
     ///
     /// # Errors
-    /// The disk's.
+    /// Fails on a disk error.
     pub(super) async fn open(
         file: Arc<dyn File>,
         (base, end): (u64, u64),
@@ -94,10 +94,10 @@ impl Rewriter {
         })
     }
 
-    /// The next piece; `None` at the end.
+    /// Returns the next chunk of output, or `None` at the end.
     ///
     /// # Errors
-    /// The disk's.
+    /// Fails on a disk error.
     pub(super) async fn next(&mut self) -> Result<Option<Bytes>, DiskError> {
         while self.offset < self.end && self.out.len() < EXPORT_PIECE_BYTES {
             let bytes = self.window.at_least(self.offset, MIN_READ_AHEAD_BYTES).await?;
@@ -123,7 +123,7 @@ impl Rewriter {
         Ok((!self.out.is_empty()).then(|| Bytes::from(std::mem::take(&mut self.out))))
     }
 
-    /// The last frame, the links that were wanted, and the digest of the new file.
+    /// Returns the checksums of the last frame and of the requested frames, and the digest of the new file.
     pub(super) fn finish(self) -> (Option<Link>, Links, u128) {
         (self.last, self.wanted, self.digest.digest128())
     }
@@ -159,7 +159,7 @@ impl Rewriter {
         self.advance(SEGMENT_HEADER_LEN);
     }
 
-    /// What takes the place of this link: another one only if it leads to the frame before.
+    /// Maps `prev_crc` to the previous frame's new checksum. A link that was already broken is left unchanged.
     fn relinked(&self, prev_crc: u32) -> u32 {
         self.last.filter(|last| last.old == prev_crc).map_or(prev_crc, |last| last.new)
     }
@@ -202,7 +202,7 @@ impl Rewriter {
         frame::append(&entry, place, &mut self.out).header_crc
     }
 
-    /// A frame whose body is good and whose pad is not.
+    /// Rewrites a frame with an intact body and corrupt padding, and returns its new header checksum.
     fn bad_pad(&mut self, header: FrameHeader, bytes: &Bytes) -> u32 {
         let body_end = FRAME_HEADER_LEN + usize::try_from(header.body_len).unwrap_or(usize::MAX);
         let mut whole = bytes.get(..body_end).unwrap_or_default().to_vec();
@@ -213,12 +213,12 @@ impl Rewriter {
         };
         let new = self.good_frame(&frame);
         if let Some(last) = self.out.last_mut() {
-            *last = b'#'; // a pad has no such byte
+            *last = b'#'; // keep the padding invalid
         }
         new
     }
 
-    /// A frame of which only the header can be trusted.
+    /// Rewrites a frame with an intact header and a corrupt body, and returns its new header checksum.
     fn bad_body(&mut self, header: FrameHeader, bytes: &[u8]) -> u32 {
         let place = self.place(&header);
         let start = self.out.len();
@@ -230,8 +230,8 @@ impl Rewriter {
         frame::relink_damaged(fields, &header, place, rest.get(..body_len).unwrap_or(rest))
     }
 
-    /// Bytes that no frame begins with. Where one should begin, they are its damaged header, which tells nothing about
-    /// events; anything else may be a part of one.
+    /// Handles bytes that do not start a valid frame. A corrupt header at an expected frame position is kept, because
+    /// it holds no event data. Anything else may be part of an event, and is overwritten.
     fn no_frame(&mut self, bytes: &[u8]) {
         let is_header = self.is_at_frame && looks_like_header(bytes);
         self.is_at_frame = false;
@@ -251,7 +251,7 @@ impl Rewriter {
             }
         }
         self.transaction(frame).unwrap_or_else(|| {
-            // Its checksum holds, and yet it is no transaction: a bug wrote it.
+            // The checksum is valid but the body does not decode, so a bug must have written it.
             let mut body = frame.body.to_vec();
             blacken(body.get_mut(TRANSACTION_HEADER_LEN..).unwrap_or_default());
             body.into()
@@ -279,7 +279,7 @@ impl Rewriter {
     }
 }
 
-/// What stands in for the parts of an event that belong to its writer alone.
+/// The replacements for an event's application data.
 struct Parts {
     extensions: Bytes,
     metadata: Vec<u8>,
@@ -308,7 +308,8 @@ impl Parts {
         Some(parts)
     }
 
-    /// The fix bytes are dropped, because they derive from the checksum of the erased content.
+    /// Replaces an already redacted event's content, including the bytes that keep its checksum valid, because those
+    /// derive from the erased content.
     fn of_redacted(event: &EventKeys<'_>) -> Self {
         Self {
             extensions: Bytes::copy_from_slice(event.extensions),

@@ -9,19 +9,19 @@ use crate::base::limits::DIGEST_READ_BYTES;
 use crate::index::file::footer::Footer;
 use crate::index::file::page::{HEADER_LEN, PagePlace};
 
-/// A segment written anew.
+/// The old and new checksums of a rewritten segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Rewritten {
-    /// Its last frame.
+    /// The checksums of the segment's last frame.
     pub(super) last: Link,
-    /// The digest it had.
+    /// The digest of the original segment.
     pub(super) old_digest: u128,
-    /// The digest it has.
+    /// The digest of the rewritten segment.
     pub(super) new_digest: u128,
 }
 
-/// The footer `page`, the last of `pages`, for the new segment. Whatever did not fit the old one does not fit the new
-/// one either, and a page that cannot be read stays as it is.
+/// Updates the footer `page` of an index with `pages` pages for the rewritten segment. A field that did not match the
+/// old segment will not match the new one, and an undecodable page is returned unchanged.
 pub(super) fn footer_for(page: Bytes, pages: u32, segment: Rewritten) -> Bytes {
     let Ok(mut footer) = Footer::decode(&page, pages) else { return page };
     let Rewritten { last, old_digest, new_digest } = segment;
@@ -42,10 +42,10 @@ pub(crate) fn with_footer(page: &[u8], pages: u32, footer: &Footer) -> Bytes {
     bytes.into()
 }
 
-/// The digest of a whole file.
+/// Computes the digest of a whole file.
 ///
 /// # Errors
-/// The disk's.
+/// Fails on a disk error.
 pub(super) async fn digest(file: &dyn File) -> Result<u128, DiskError> {
     let (mut hasher, mut offset) = (Xxh3::new(), 0);
     loop {

@@ -1,8 +1,8 @@
 //! Decides which files of a data directory are exported, and in which order.
 //!
-//! Only known names are: whatever else lies there, the node's key above all, stays where it is. That includes secondary
-//! indexes, which hold names and tags. A checkpoint comes before its segment, so that the frames that it names are there even
-//! if the directory is being served meanwhile.
+//! Only files with known names are exported. That excludes the node's private key, and also secondary indexes, which
+//! hold names and tags. A checkpoint is read before its segment, so that the frames it refers to are exported even if a
+//! server is still writing to the directory.
 
 use std::collections::VecDeque;
 use std::path::Path;
@@ -19,7 +19,7 @@ use crate::index::lookup::damage_notes::DAMAGE_LIST_NAME;
 use crate::index::removed::file::REMOVALS_NAME;
 use crate::segment::file::SegmentFile;
 
-/// A file to be taken, or a part of it.
+/// A file, or part of a file, to export.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Job {
     /// Path inside the data directory, with `/`.
@@ -27,31 +27,31 @@ pub(super) struct Job {
     pub(super) take: Take,
 }
 
-/// What of a file is taken.
+/// The part of a file to export, and how to process it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Take {
-    /// All of it; it holds no events.
+    /// The whole file, which contains no events.
     Whole,
-    /// The page at its start.
+    /// Only the first page.
     FirstPage,
-    /// The page at its end.
+    /// Only the last page.
     LastPage,
-    /// A checkpoint, whose segment is next.
+    /// A checkpoint, whose segment is the next job.
     Checkpoint,
-    /// The same behind its segment, with new links.
+    /// A checkpoint that is emitted after its rewritten segment, with updated checksums.
     Relinked,
-    /// All frames.
+    /// All frames of a segment.
     Frames,
-    /// An index whose segment came before it.
+    /// An index file, whose segment was the previous job.
     Index,
-    /// A copy of what a recovery or repair took out of a segment, from this byte on.
+    /// A copy of data that recovery or repair removed from a segment, starting at `offset`.
     Damaged { offset: u64 },
 }
 
-/// Everything of `dir` that belongs to `depth`. Directories that cannot be listed are in the second list.
+/// Lists the export jobs for `dir` at `depth`. Also returns the errors of subdirectories that cannot be listed.
 ///
 /// # Errors
-/// The disk's, if `dir` itself cannot be listed.
+/// Fails if `dir` itself cannot be listed.
 pub(super) async fn jobs(
     io: &Io,
     dir: &Path,
@@ -59,7 +59,7 @@ pub(super) async fn jobs(
 ) -> Result<(VecDeque<Job>, Vec<DiskError>), DiskError> {
     let (mut jobs, mut unread) = (VecDeque::new(), Vec::new());
     let top = io.disk().list(dir).await?;
-    // Where logs end comes before the logs, which may grow meanwhile.
+    // Export the `ends` file before the logs, which may grow in the meantime.
     let is_taken = |name: &&str| name.starts_with(MANIFEST_NAME) || *name == ENDS_NAME;
     jobs.extend(
         files(&top).filter(is_taken).map(|name| Job { file: name.to_owned(), take: Take::Whole }),
@@ -135,8 +135,8 @@ fn of_copies(path: &str, copies: &[Entry], jobs: &mut VecDeque<Job>) {
     }
 }
 
-/// Where in its segment the copy of this name began: `0000000007-4096.bin`, or a whole segment `0000000007.seg`, either
-/// with a number behind it if there were several.
+/// Parses the segment offset from a file name in `damaged/`: `0000000007-4096.bin` for a range, or `0000000007.seg` for
+/// a whole segment. Either may have a numeric suffix.
 fn offset_of_copy(name: &str) -> Option<u64> {
     let (stem, ending) = name.split_once('.')?;
     match (stem.split_once('-'), ending.split('.').next()) {

@@ -19,54 +19,55 @@ use crate::checkpoint::PAGE_LEN;
 use crate::directory::offline::open_segment;
 use crate::index::removed::EventSet;
 
-/// How much of a directory is taken.
+/// How much of a data directory is exported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ExportDepth {
-    /// What says where everything is: manifest, state, headers of segments, footers of indexes.
+    /// Only metadata: the manifest, state files, segment headers and index footers.
     Meta,
-    /// Also what a start reads: segments without index, with their checkpoints, and copies of damage.
+    /// Metadata plus the files that recovery reads: unsealed segments with their checkpoints, and copies of corrupt
+    /// data.
     Tail,
     /// All segments and indexes.
     Full,
 }
 
-/// What is taken, and how.
+/// The scope and redaction settings of an export.
 #[derive(Clone, Copy)]
 pub struct ExportOptions {
-    /// How much.
+    /// How much of the directory is exported.
     pub depth: ExportDepth,
     /// The filler that replaces payloads and metadata. Without one, they are unchanged. The payloads of the notes of shared
     /// users are always replaced.
     pub filler: Option<Filler>,
 }
 
-/// A stretch of a file.
+/// An exported byte range of a file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ExportedPart {
     /// The file's path inside the data directory, with `/`.
     pub file: String,
-    /// Where the stretch begins.
+    /// The file offset at which the range begins.
     pub offset: u64,
-    /// Its bytes.
+    /// The length of the range in bytes.
     pub len: u64,
     /// Length of the whole file.
     pub file_len: u64,
-    /// Whether the file has nothing but zeros outside the stretch.
+    /// Whether the file contains only zeros outside the range.
     pub is_complete: bool,
 }
 
-/// Something that could not be read.
+/// A file that could not be read during an export.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("failed to read {file}")]
 pub struct ExportError {
     /// The file's path inside the data directory.
     pub file: String,
-    /// Why.
+    /// The underlying disk error.
     #[source]
     pub source: DiskError,
 }
 
-/// A directory on its way out.
+/// An export of a data directory in progress.
 pub struct Export {
     io: Io,
     dir: PathBuf,
@@ -77,18 +78,18 @@ pub struct Export {
     plain_frames: Option<PathBuf>,
     jobs: VecDeque<Job>,
     body: Body,
-    /// That of the segment that comes next, or came last.
+    /// The checkpoint that is held back until its segment has been rewritten.
     checkpoint: Option<Checkpoint>,
-    /// The last frame written anew, those that the checkpoint names, and the digest of their segment.
+    /// The results of the last rewrite: the checksums of the last frame and of those in the checkpoint, and the digest.
     last: Option<Link>,
     links: Links,
     digest: u128,
 }
 
-/// Where the bytes of the part under way come from.
+/// The source of the current part's bytes.
 enum Body {
     Nothing,
-    /// A file up to `end`, then `rest`.
+    /// The file's bytes up to `end`, followed by `rest`.
     Copy {
         file: Arc<dyn File>,
         offset: u64,
@@ -99,10 +100,10 @@ enum Body {
 }
 
 impl Export {
-    /// Looks at the names in `dir`. What of it cannot be listed is told at once.
+    /// Plans the export of `dir`. Also returns the errors of subdirectories that cannot be listed.
     ///
     /// # Errors
-    /// The disk's, if `dir` itself cannot be listed.
+    /// Fails if `dir` itself cannot be listed.
     pub async fn open(
         io: &Io,
         dir: &Path,
@@ -136,10 +137,10 @@ impl Export {
         self.filler.is_some() || !self.erased.is_empty() || self.users != SharedUsers::Absent
     }
 
-    /// The next part, whose bytes [`Self::read`] returns; `None` behind the last.
+    /// Advances to the next part, whose bytes [`Self::read`] returns. Returns `None` after the last part.
     ///
     /// # Errors
-    /// [`ExportError`]; go on with the next one.
+    /// Fails with [`ExportError`] if a file cannot be read. The caller can continue with the next part.
     pub async fn next(&mut self) -> Result<Option<ExportedPart>, ExportError> {
         if let Body::Frames(frames) = std::mem::replace(&mut self.body, Body::Nothing) {
             (self.last, self.links, self.digest) = frames.finish();
@@ -158,15 +159,16 @@ impl Export {
         Ok(None)
     }
 
-    /// The next bytes of the part; `None` at its end, which may come early if the file became shorter meanwhile.
+    /// Returns the next chunk of the current part, or `None` at its end. The end comes early if the file has shrunk.
     ///
     /// # Errors
-    /// The disk's: the part ends here. It also ends with `EAGAIN` if a server begins to share its users while the part is copied
-    /// unchanged.
+    /// Fails on a disk error, which ends the part. Also fails with `EAGAIN` if a server starts storing shared users
+    /// while the part is being copied unredacted.
     pub async fn read(&mut self) -> Result<Option<Bytes>, DiskError> {
         const EAGAIN: i32 = 11;
         let bytes = self.read_body().await?;
-        // The flag is durable before the first note is written, so bytes that were read before it appeared have no hashes.
+        // The `users` feature flag is durable before the first user note is written, so bytes read before the flag
+        // appeared contain no password hashes.
         if let Some(path) = self.plain_frames.clone().filter(|_| bytes.is_some()) {
             self.users = SharedUsers::in_manifest(&self.io, &self.dir).await;
             if self.users != SharedUsers::Absent {
@@ -204,7 +206,7 @@ impl Export {
         self.io.disk().open(&path, OpenOptions::READ).await
     }
 
-    /// Reads a checkpoint now and hands it out behind its segment, whose new links it needs.
+    /// Reads a checkpoint now, but defers its output until after its segment, whose new checksums it needs.
     async fn put_off(&mut self, job: &Job) -> Result<(), DiskError> {
         let checkpoint = Checkpoint::read(self.file(&job.file).await?).await?;
         self.links = checkpoint.wanted();
@@ -252,7 +254,7 @@ impl Export {
         Ok(part)
     }
 
-    /// The last page of index file `name`, for the segment that was just written anew.
+    /// Returns the footer page of index file `name`, updated for the segment that was just rewritten.
     async fn footer(&self, name: &str, file: &dyn File, len: u64) -> Result<Bytes, DiskError> {
         let page = to_u64(PAGE_LEN);
         let (mut bytes, read) = file.read_at(BytesMut::zeroed(PAGE_LEN), len - page).await;
@@ -273,7 +275,7 @@ impl Body {
     }
 }
 
-/// Where the zeros at the end of a file begin, in whole pages: space is made ready far ahead of a log.
+/// Returns the length of a file without its trailing preallocated zeros, rounded up to a whole page.
 async fn used_len(file: &dyn File, len: u64) -> Result<u64, DiskError> {
     let mut end = len;
     while end > 0 {

@@ -13,11 +13,11 @@ use crate::store::database::Database;
 /// Events read at a time.
 const BATCH_EVENTS: usize = 256;
 
-/// Events of a stream or of all partitions: those of the past, then each as soon as it is durable.
+/// A subscription to a stream or to all partitions. It delivers stored events, then each new one as soon as it is
+/// durable.
 ///
-/// Each source comes in order and no event twice. The only gaps are trimmed events.
-/// Nothing is kept in memory for it but a batch of events:
-/// a slow reader reads on from the disk.
+/// The events of each stream or partition arrive in order and without duplicates. The only gaps are trimmed events. At
+/// most one batch is buffered, so a slow reader continues from disk.
 #[derive(Debug)]
 pub struct Follower {
     database: Database,
@@ -52,10 +52,10 @@ impl Follower {
         Self { database, sources, ready: VecDeque::new() }
     }
 
-    /// Waits for the next event. May be dropped at any time: no event is lost by it.
+    /// Waits for the next event. Cancel-safe.
     ///
     /// # Errors
-    /// [`ReadError`], once all events are delivered that can be read. Asked again, it tries again.
+    /// Fails with [`ReadError`] after all readable events have been delivered. Calling it again retries the read.
     pub async fn next(&mut self) -> Result<EventRecord, ReadError> {
         let feed = self.database.watch_all();
         loop {
@@ -68,7 +68,7 @@ impl Follower {
                 }
                 let sources = &self.sources;
                 tokio::select! {
-                    biased; // what is there is still read when the database is closed
+                    biased; // deliver the remaining events before reporting the close
                     () = feed.until(|feed| sources.is_behind(|it| feed.watermark(it))) => continue,
                     () = self.database.closed() => return Err(ReadError::Closed),
                 }

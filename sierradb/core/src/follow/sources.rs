@@ -1,16 +1,17 @@
 //! Tracks a subscription's position in each stream or partition, the same way for stored and for live events.
 //!
-//! Each source (a stream, or a whole partition) has a position: the next version or sequence to deliver. Events below
-//! the watermark of its partition are read from there on; that the watermark rose is the only thing ever waited for.
-//! So there is no hand-over between past and present at which an event could be lost, doubled or reordered.
+//! Each source (a stream, or a whole partition) has a position: the next version or sequence to deliver. A subscriber
+//! reads from there up to the partition's watermark, and only ever waits for the watermark to rise. There is no switch
+//! from catch-up to live delivery at which an event could be lost, duplicated or reordered.
 //!
-//! Sources take turns: after a batch of one, the next with something to read is asked. One that cannot be read does not
-//! hold up the others: the error comes once they have nothing left.
+//! Sources are served round-robin, one batch per turn. A source that cannot be read does not block the others, and its
+//! error is reported once they have caught up.
 //!
-//! Everybody who follows events takes these steps: [`Sources::next_turn`], a read from that source on, then
-//! [`Turn::delivered`] or [`Turn::failed`]; without a turn, a wait for the feed.
-//! Invariant: `seen` of a source never exceeds the watermark of its partition, and everything of the source below
-//! `seen` is delivered.
+//! A subscriber calls [`Sources::next_turn`], reads from that source, and then calls [`Turn::delivered`] or
+//! [`Turn::failed`]. If there is no turn, it waits for the feed.
+//!
+//! Invariant: a source's `seen` never exceeds the watermark of its partition, and all of the source's events below
+//! `seen` have been delivered.
 
 use sierradb_io::MutantFlag;
 use sierradb_protocol::{PartitionId, StreamId};
@@ -19,7 +20,7 @@ use crate::base::error::ReadError;
 use crate::base::event::EventBatch;
 use crate::base::feed::WatchAll;
 
-/// What one source follows.
+/// The stream or partition that a source follows.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Subject {
     /// A stream, by version.
@@ -28,18 +29,18 @@ pub enum Subject {
     Partition,
 }
 
-/// One source and how far it is read.
+/// A followed stream or partition, with the subscriber's position in it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Source {
-    /// The partition it lies in.
+    /// The partition that contains the events.
     pub partition: PartitionId,
-    /// What is followed in there.
+    /// Whether one stream or the whole partition is followed.
     pub subject: Subject,
     /// The next version or sequence to deliver.
     pub next: u64,
-    /// The watermark up to which nothing more is to be delivered.
+    /// The partition sequence below which all of the source's events have been delivered.
     seen: u64,
-    /// A read of it failed.
+    /// Whether a read of this source has failed.
     is_cut: bool,
 }
 
@@ -47,33 +48,34 @@ pub struct Source {
 #[derive(Debug)]
 pub struct Sources {
     all: Vec<Source>,
-    /// Whose turn it is.
+    /// The index of the source to try first for the next turn.
     turn: usize,
-    /// Why the first one that cannot be read cannot.
+    /// The first read error that has not been reported yet.
     error: Option<ReadError>,
-    /// What is committed during a read is passed over.
+    /// A deliberate bug: an event that is committed during a read is skipped.
     #[doc(hidden)]
     pub skips_overtaken: MutantFlag,
 }
 
-/// The turn of a source. Dropped, it was none: the same can be read again.
+/// One read from a source. Dropping it leaves the position unchanged, so the same events can be read again.
 #[derive(Debug)]
 pub struct Turn<'a> {
     source: &'a mut Source,
     error: &'a mut Option<ReadError>,
     feed: &'a WatchAll,
-    /// The watermark before the read: what comes later is looked for later.
+    /// The watermark before the read. Events committed after it are left to a later turn.
     seen: u64,
     skips_overtaken: MutantFlag,
 }
 
 impl Turn<'_> {
-    /// What to read on from.
+    /// Returns the source to read from.
     pub fn source(&self) -> &Source {
         self.source
     }
 
-    /// The events of `batch`, which was read since this turn began, are delivered. Whether others were committed meanwhile.
+    /// Marks `batch`, which was read during this turn, as delivered. Returns whether the read reached the end but more
+    /// events were committed in the meantime.
     pub fn delivered(self, batch: &EventBatch) -> bool {
         let next = self.source.next_after(batch);
         self.passed(next, batch.has_more)
@@ -87,7 +89,7 @@ impl Turn<'_> {
         is_overtaken
     }
 
-    /// It cannot be read: the others go on without it.
+    /// Records a read error. The other sources continue without this one.
     pub fn failed(self, error: ReadError) {
         self.source.cut();
         self.error.get_or_insert(error);
@@ -95,7 +97,7 @@ impl Turn<'_> {
 }
 
 impl Source {
-    /// A source that delivers from `next` on; `None` of its events were looked for yet.
+    /// Creates a source that starts delivering at version or sequence `next`.
     pub fn new(partition: PartitionId, subject: Subject, next: u64) -> Self {
         // Sequences below `next` are of no interest, so a partition's source has "seen" them.
         let seen = if subject == Subject::Partition { next } else { 0 };
@@ -107,7 +109,7 @@ impl Source {
         watermark > self.seen
     }
 
-    /// The next version or sequence behind a batch that was read from `self.next` on.
+    /// Returns the version or sequence that follows a batch which was read from `self.next`.
     pub fn next_after(&self, batch: &EventBatch) -> u64 {
         let last = batch.events.last().map(|event| match self.subject {
             Subject::Stream(_) => event.stream_version,
@@ -116,27 +118,27 @@ impl Source {
         last.map_or(self.next, |last| last + 1)
     }
 
-    /// A read of it failed: its turn does not come any more, and the others go on.
+    /// Marks the source as failed, so that it gets no more turns while the others continue.
     pub fn cut(&mut self) {
         self.is_cut = true;
     }
 
-    /// Whether a read of it failed.
+    /// Whether a read of this source has failed.
     pub fn is_cut(&self) -> bool {
         self.is_cut
     }
 
-    /// Takes note of a read that began at `self.next` when the watermark was `watermark`: it returned events up to
-    /// before `next`, and `has_more` of them are there.
+    /// Advances the position to `next` after a read that started at `self.next`. `watermark` is the partition's
+    /// watermark before the read, and `has_more` says whether the read stopped early.
     ///
     /// # Panics
-    /// If `next` lies before `self.next`.
+    /// Panics if `next` is less than `self.next`.
     pub fn advance(&mut self, next: u64, has_more: bool, watermark: u64) {
         assert!(next >= self.next, "a source never goes back");
         let found = next > self.next;
         self.next = next;
         if has_more {
-            return; // also if nothing more can be read: the next read says why
+            return; // if the rest is unreadable, the next read reports the error
         }
         if self.subject == Subject::Partition && found {
             self.seen = next;
@@ -147,34 +149,34 @@ impl Source {
 }
 
 impl Sources {
-    /// At least one source.
+    /// Creates the set from at least one source.
     pub fn new(all: Vec<Source>) -> Self {
         Self { all, turn: 0, error: None, skips_overtaken: MutantFlag::default() }
     }
 
-    /// The same, beginning with the source of this number.
+    /// Makes the source at index `turn` the first to be read.
     pub fn beginning_with(mut self, turn: usize) -> Self {
         self.turn = turn % self.all.len().max(1);
         self
     }
 
-    /// The number of the source whose turn it is.
+    /// Returns the index of the source that is tried first for the next turn.
     pub fn turn(&self) -> usize {
         self.turn
     }
 
-    /// All of them, in the order given.
+    /// Iterates over the sources in their original order.
     pub fn iter(&self) -> impl Iterator<Item = &Source> {
         self.all.iter()
     }
 
-    /// The same, to be changed.
+    /// Iterates mutably over the sources in their original order.
     pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut Source> {
         self.all.iter_mut()
     }
 
-    /// The next turn of a source that may have something to read. With none, it is time to wait for `feed`, unless
-    /// [`Sources::take_error`] tells that some cannot be read.
+    /// Starts a turn for the next source that may have unread events. On `None`, the caller should check
+    /// [`Sources::take_error`] and otherwise wait for `feed`.
     pub fn next_turn<'a>(&'a mut self, feed: &'a WatchAll) -> Option<Turn<'a>> {
         let found = self.take_turn(|partition| feed.watermark(partition))?;
         let skips_overtaken = self.skips_overtaken;
@@ -183,12 +185,12 @@ impl Sources {
         Some(Turn { source, error: &mut self.error, feed, seen, skips_overtaken })
     }
 
-    /// Some cannot be read, and this is why.
+    /// Records a read error, unless one is already pending.
     pub fn note_error(&mut self, error: ReadError) {
         self.error.get_or_insert(error);
     }
 
-    /// Why the first one that cannot be read cannot. After this, all are tried again.
+    /// Takes the pending read error, if any, and makes the failed sources eligible for a retry.
     pub fn take_error(&mut self) -> Option<ReadError> {
         let error = self.error.take()?;
         self.all.iter_mut().for_each(|source| source.is_cut = false);
@@ -216,7 +218,7 @@ impl Sources {
         self.all.iter().any(|source| source.is_cut || source.is_behind(watermark(source.partition)))
     }
 
-    /// The only partition there is to watch, with the watermark to be passed; `None` if there are several.
+    /// If there is exactly one source, returns its partition and the value that the watermark must exceed.
     pub fn only(&self) -> Option<(PartitionId, u64)> {
         match self.all.as_slice() {
             [source] => Some((source.partition, source.seen)),

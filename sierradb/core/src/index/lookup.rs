@@ -62,7 +62,7 @@ use crate::cache::streams::StreamCache;
 use crate::segment::frame::{self, FRAME_HEADER_LEN, FrameError};
 use crate::segment::reader::read_frame;
 
-/// The segments of one bucket and how to find things in them.
+/// The segments of one bucket, with their indexes and caches.
 #[derive(Debug)]
 pub(crate) struct SegmentSet {
     bucket_id: u16,
@@ -72,15 +72,15 @@ pub(crate) struct SegmentSet {
     segments: RwLock<Segments>,
     pub(crate) heads: HeadCache,
     pub(crate) streams: StreamCache,
-    /// `None` in offline tools, which do not search.
+    /// The secondary index files. `None` in offline tools, which do not search.
     pub(crate) secondary: Option<SecondaryFiles>,
     /// The most disk reads of frames that a scan has in flight.
     pub(crate) prefetched_frames: u64,
-    /// Wakes those who merge indexes and keep filters: the sources have changed, or a run has failed.
+    /// Wakes the merge and filter tasks when the set of index files changes or a run fails.
     pub(crate) sources_changed: Arc<Notify>,
-    /// Index files found damaged while serving.
+    /// The index files that were found to be corrupt while serving.
     pub(crate) repairs: IndexRepairs,
-    /// Damaged frames met while serving.
+    /// The corrupt frames that were found while serving.
     pub(crate) damages: DamageList,
     pub(crate) bugs: Bugs,
 }
@@ -89,9 +89,9 @@ pub(crate) struct SegmentSet {
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Bugs {
     frame: frame::Bugs,
-    /// The hash of a stream is taken for proof of stream and key.
+    /// A matching stream hash is accepted without comparing the check word.
     ignores_check_word: MutantFlag,
-    /// The segments of a run that failed are not asked.
+    /// A lookup skips the segments of a failed run.
     passes_failed_run: MutantFlag,
     /// A scan skips the first frame that it has not prefetched.
     pub(crate) skips_frame: MutantFlag,
@@ -127,12 +127,12 @@ impl Bugs {
     }
 }
 
-/// How far a stream goes, for a reader.
+/// The end of a stream, as a reader sees it.
 pub(crate) struct StreamEnd<'a> {
     pub(crate) stream: Wanted<'a>,
-    /// One above its last version; 0 without events.
+    /// The version after the stream's last event, or 0 if it has no events.
     pub(crate) next_version: u64,
-    /// What may hide more.
+    /// Corruption that may hide later events.
     pub(crate) damage: Option<Damage>,
 }
 
@@ -180,23 +180,23 @@ impl SegmentSet {
         self.hash_seed
     }
 
-    /// The segments, for a short look without any wait.
+    /// Locks the segments for reading. Hold the guard only briefly, and never across an await.
     pub(crate) fn read(&self) -> RwLockReadGuard<'_, Segments> {
         self.segments.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The segments, for commit, roll and seal alone.
+    /// Locks the segments for writing, as a commit, roll or seal does.
     pub(crate) fn write(&self) -> RwLockWriteGuard<'_, Segments> {
         self.segments.write().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Changes the list of sealed segments and sources; readers keep the one they have.
+    /// Modifies a copy of the list of sealed segments and publishes it. Readers keep the snapshot that they have.
     pub(crate) fn change_sealed<T>(&self, change: impl FnOnce(&mut Sealed) -> T) -> T {
         let mut segments = self.write();
         let old = Arc::clone(&segments.sealed);
         let outcome = change(Arc::make_mut(&mut segments.sealed));
         drop(segments);
-        drop(old); // outside the lock: it may be the last to hold files and filters
+        drop(old); // outside the lock, because this may close files and free filters
         outcome
     }
 
@@ -211,7 +211,7 @@ impl SegmentSet {
         self.feed.watermark(partition)
     }
 
-    /// Notes damage of the log at a place, for operators.
+    /// Records a corrupt location in the log, and logs an error the first time.
     pub(crate) fn note_damage(&self, segment: u64, offset: u64, cause: &str) {
         if self.damages.note(segment, offset, cause) {
             tracing::error!(
@@ -225,7 +225,7 @@ impl SegmentSet {
         }
     }
 
-    /// Takes over damage that was known before the start, and says so.
+    /// Restores the corrupt locations that were saved before the restart, and logs a warning about them.
     pub(crate) fn recall_damages(&self, places: Vec<DamagedPlace>) {
         if let Some(DamagedPlace { segment, offset, cause }) = places.first() {
             let (bucket, count) = (self.bucket_id, places.len());
@@ -242,7 +242,7 @@ impl SegmentSet {
         self.damages.recall(places);
     }
 
-    /// All damage known of this bucket, each place once.
+    /// Returns all known corrupt locations of this bucket, without duplicates.
     pub(crate) fn damaged_places(&self) -> Vec<DamagedPlace> {
         let end = self.read().damage.clone();
         let mut places = self.damages.places();
@@ -253,7 +253,7 @@ impl SegmentSet {
         end.into_iter().chain(places).collect()
     }
 
-    /// What an operation that needs the lost part of the log is told.
+    /// Returns the error for an operation that needs the corrupt part of the log.
     pub(crate) fn damaged(&self, damage: &Damage) -> ReadError {
         ReadError::Damaged {
             bucket_id: self.bucket_id,
@@ -288,8 +288,7 @@ impl SegmentSet {
         }
     }
 
-    /// One above the last version of the stream with this hash, if memory can tell and the log has no known corruption at
-    /// its end.
+    /// Returns the next version of a stream, if it is known without a disk read and the end of the log is not corrupt.
     pub(crate) fn known_end_of_stream(
         &self,
         partition: u16,
@@ -316,8 +315,8 @@ impl SegmentSet {
         self.known_end_of_stream(partition, stream_id, hash)
     }
 
-    /// As [`Self::head`] for those who need no key, and also before damage. A caller that `needs_all` versions has the index
-    /// pages for them requested together with the first one.
+    /// Like [`Self::head`], but without the partition key, and it succeeds even if the end of the log is corrupt. With
+    /// `needs_all`, the index pages for all of the stream's versions are prefetched.
     pub(crate) async fn end_of_stream<'a>(
         &self,
         partition: u16,
@@ -338,15 +337,16 @@ impl SegmentSet {
         Ok(StreamEnd { stream, next_version, damage })
     }
 
-    /// Whether memory rules an event id out of all of `sealed`. Reads nothing; `false` is no answer.
+    /// Whether in-memory data proves that `sealed` does not contain an event id. Does no I/O, and `false` means
+    /// unknown.
     pub(crate) fn rules_out_event(&self, sealed: &Sealed, event_id: Uuid) -> bool {
         let (hash, sources) = (event_id_hash(self.hash_seed, &event_id), sealed.sources());
         sources.len() <= INLINE_FILTERS
             && sources.iter().rev().all(|source| source.lacks_event(&event_id, hash))
     }
 
-    /// The frame that holds `event_id`; in which of several partitions is up to `wanted`. What cannot be read hides
-    /// nothing that can: an error is the answer only if the event is found nowhere else.
+    /// Finds the frame that holds `event_id`, with `wanted` choosing between partitions. The search continues past
+    /// unreadable data, and returns an error only if the event is not found elsewhere.
     pub(crate) async fn find_event(
         &self,
         wanted: WantedPartition,
@@ -399,8 +399,7 @@ impl SegmentSet {
         }
     }
 
-    /// Looks into frames of sealed segments; `true` if nothing better can be found elsewhere. A damaged candidate does not
-    /// hide the others.
+    /// Checks candidate frames in sealed segments, continuing past corrupt ones. Returns `true` if the search can end.
     async fn find_among(
         &self,
         frames: &[(&SealedSegment, u64)],
@@ -449,7 +448,7 @@ impl SegmentSet {
     ) -> Result<ReadFrame, ReadError> {
         match place.bytes.map(|bytes| self.decode(file, bytes, place.offset)) {
             Some(Ok(frame)) => Ok(frame),
-            // Boxed: the future of each read would else carry it, and be copied with it.
+            // Box this future, which would otherwise enlarge the future of every read.
             None | Some(Err(FrameError::Short { .. })) => {
                 Box::pin(self.frame_at(file, place.offset)).await
             }
@@ -457,7 +456,7 @@ impl SegmentSet {
         }
     }
 
-    /// Reads and verifies the frame at `offset` of a file, whose neighbours nobody wants.
+    /// Reads and verifies the frame at `offset` of a file, without loading the surrounding block.
     pub(crate) async fn single_frame(
         &self,
         file: &DataFile,
@@ -476,7 +475,7 @@ impl SegmentSet {
         if let Some(bytes) = file.data.try_from(offset) {
             match self.decode(file, bytes, offset) {
                 Ok(frame) => return Ok(frame),
-                Err(FrameError::Short { .. }) => {} // it goes on behind what was at hand
+                Err(FrameError::Short { .. }) => {} // the frame extends past the available bytes
                 Err(error) => return Err(self.frame_error(file, offset, &error)),
             }
         }
@@ -493,13 +492,13 @@ impl SegmentSet {
             None => self.bytes(file, offset, len).await?,
         };
         if is_large(&header) {
-            yield_now().await; // each of reading, checking and opening it takes some milliseconds
+            yield_now().await; // reading, verifying and parsing a large frame each take milliseconds
         }
         let error = match self.decode(file, bytes, offset) {
             Ok(frame) => return Ok(frame),
             Err(error) => error,
         };
-        // Its blocks may be from before and after a redaction.
+        // The cached blocks may mix data from before and after a redaction, so retry without the cache.
         if file.view.generation() > 0
             && let Ok(frame) = Box::pin(read_frame(file.raw.as_ref(), offset)).await
         {
@@ -518,7 +517,7 @@ impl SegmentSet {
         drop(recent); // outside the lock
     }
 
-    /// The frame that `bytes` of a file begin with, opened if it is a large one.
+    /// Decodes the frame at the start of `bytes`. A large frame is also indexed and cached.
     fn decode(&self, file: &DataFile, bytes: Bytes, offset: u64) -> Result<ReadFrame, FrameError> {
         let header = self.bugs.frame.decode_header(&bytes)?;
         if !is_large(&header) {
@@ -528,7 +527,7 @@ impl SegmentSet {
             return Ok(ReadFrame::Opened(opened));
         }
         let frame = self.bugs.frame.decode_body(header, bytes, offset)?;
-        // What cannot be opened shows why to whoever looks for an event in it.
+        // If the events cannot be parsed, return the plain frame. The caller gets the error when it reads them.
         let Ok(opened) = OpenedFrame::new(frame.clone(), self.hash_seed) else {
             return Ok(ReadFrame::Plain(frame));
         };
@@ -540,7 +539,7 @@ impl SegmentSet {
     async fn bytes(&self, file: &DataFile, offset: u64, len: usize) -> Result<Bytes, ReadError> {
         let mut bytes = file.data.get(offset, len).await;
         if bytes.as_ref().is_err_and(|error| error.kind == DiskErrorKind::Io) {
-            // A whole block was read: what lies beside an unreadable sector is read without it.
+            // Reading the whole block failed. Retry with the exact range, which may avoid the unreadable sector.
             bytes = fetch::read(file.raw.as_ref(), offset, len).await;
         }
         bytes.map_err(|source| {
@@ -551,7 +550,7 @@ impl SegmentSet {
         })
     }
 
-    /// A frame is damaged: notes it.
+    /// Records a corrupt frame, and returns the read error for it.
     pub(crate) fn frame_error(
         &self,
         file: &DataFile,
@@ -562,7 +561,7 @@ impl SegmentSet {
         self.unreadable(file, offset, cause)
     }
 
-    /// Something at `offset` of a file cannot be read, which need not be damage of the log.
+    /// Returns the error for unreadable data at `offset` of a file, without recording it as log corruption.
     pub(crate) fn unreadable(
         &self,
         file: &DataFile,
@@ -573,13 +572,14 @@ impl SegmentSet {
         ReadError::Damaged { bucket_id: self.bucket_id, segment: file.number, offset, cause }
     }
 
-    /// A page of a segment's index cannot be used: the index is wanted anew.
+    /// Requests a rebuild of a segment's index after a page failed, and returns the read error.
     pub(crate) fn index_error(&self, file: &DataFile, cause: &dyn std::error::Error) -> ReadError {
         self.repairs.want(file.number);
         self.unreadable(file, 0, cause)
     }
 
-    /// A page of a run cannot be used: its segments answer until it is merged again.
+    /// Handles an unusable page of a run. Once the run has failed, lookups use its segments' indexes until it is
+    /// rebuilt.
     pub(crate) fn run_failed(&self, run: &Run, error: &IndexError) {
         if run.fail_for(error) {
             let error = error as &dyn std::error::Error;
@@ -595,25 +595,26 @@ pub(crate) struct Found {
     pub(crate) frame: Option<ReadFrame>,
     /// The result for [`WantedPartition::Every`], which keeps no frame.
     pub(crate) places: Vec<EventPlace>,
-    /// Candidates that were looked at and are not what was wanted alone: (segment, offset).
+    /// The candidates in unsealed segments that were checked without ending the search, as (segment, offset).
     pub(crate) seen: Vec<(u64, u64)>,
-    /// The log goes on where it cannot be read: "not found" is not certain.
+    /// Corruption that hides the end of the log. If set, "not found" is uncertain.
     pub(crate) damage: Option<Damage>,
 }
 
 /// Which partition's event is meant, since an id may be used once in each.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum WantedPartition {
-    /// This one alone.
+    /// Only this partition.
     Only(u16),
-    /// This one, else the lowest.
+    /// This partition if it has the event, otherwise the lowest one that does.
     Preferably(u16),
-    /// All that have an event with the id.
+    /// Every partition that has an event with the id.
     Every,
 }
 
 impl Found {
-    /// Takes a frame that holds the id, if it is better than what is there; `true` if none can be better.
+    /// Keeps `frame`, which holds the id, if it is the best match so far. Returns `true` if no better match is
+    /// possible.
     fn is_enough(&mut self, frame: ReadFrame, wanted: WantedPartition) -> bool {
         let partition = frame.header.partition;
         match wanted {

@@ -23,7 +23,7 @@ pub(super) const SEGMENT: u64 = 7;
 pub(super) const KEY: Uuid = Uuid::from_u128(9);
 pub(super) const PATH: &str = "/b/0000000007.idx";
 
-/// Sizes of a segment.
+/// The parameters of a generated segment.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Shape {
     pub(super) frames: u64,
@@ -40,7 +40,7 @@ pub(super) struct SampleEvent {
     pub(super) key: Option<Vec<u8>>,
 }
 
-/// A segment as facts.
+/// A generated segment, as input for the index builder.
 #[derive(Debug, Clone)]
 pub(super) struct Sample {
     pub(super) options: BuildOptions,
@@ -48,7 +48,7 @@ pub(super) struct Sample {
     pub(super) end: SegmentEnd,
 }
 
-/// What a stream has: first version, and the offset of each event's frame.
+/// The first version or sequence, and the frame offset of each event.
 pub(super) type Versions = (u64, Vec<u64>);
 
 impl Sample {
@@ -137,7 +137,7 @@ impl Sample {
         }
     }
 
-    /// Every hash of the E section with the offsets it must lead to.
+    /// Returns every hash of the events section, with the frame offsets that it must map to.
     pub(super) fn hashes(&self) -> BTreeMap<u64, BTreeSet<u64>> {
         let mut hashes: BTreeMap<u64, BTreeSet<u64>> = BTreeMap::new();
         for (frame, events) in &self.frames {
@@ -181,7 +181,7 @@ impl Sample {
     }
 }
 
-/// Runs what has nothing to wait for.
+/// Runs a future that must complete without waiting.
 pub(super) fn now<T>(future: impl Future<Output = T>) -> T {
     future.now_or_never().expect("a file in memory never waits")
 }

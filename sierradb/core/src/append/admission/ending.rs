@@ -12,8 +12,8 @@ use crate::append::planner::PlanStart;
 use crate::base::error::AppendError;
 
 impl Admission {
-    /// A write or sync failed: no more appends. Nobody knows the outcome of those whose write was begun; the others
-    /// in work are refused, for they will not be written.
+    /// Stops all appends after a failed write or sync. Appends whose write had begun fail with an unknown outcome. The
+    /// others are rejected, because they will never be written.
     pub(crate) fn poison(&mut self, cause: &str, now: Mono, answers: &mut Answers) {
         if self.health.is_poisoned() {
             return;
@@ -26,7 +26,7 @@ impl Admission {
             waited: now.since(begun),
             cause: cause.to_owned(),
         };
-        // What is before the first one was synced, and is being answered.
+        // Entries before the first in-flight one are already synced and are being acknowledged.
         let after = self.in_flight.front().map_or(u64::MAX, |first| first.index - 1);
         if !self.in_flight.is_empty() {
             let begun_index = if self.bugs.hides_doubt.is_on() { 0 } else { self.begun_index };
@@ -53,7 +53,8 @@ impl Admission {
         }
     }
 
-    /// No more appends. Those in work are the writer's to finish, or to take back by [`Admission::refuse_unwritten`].
+    /// Makes the bucket read-only. The writer must finish the in-flight appends or roll them back with
+    /// [`Admission::refuse_unwritten`].
     pub(crate) fn stop(&mut self, cause: &str, answers: &mut Answers) {
         if !self.health.is_read_only() {
             self.health = Health::ReadOnly { cause: cause.to_owned() };
@@ -61,9 +62,9 @@ impl Admission {
         self.refuse_waiting(answers);
     }
 
-    /// Entries that were planned are not written, for lack of room or because appends were stopped: takes them back
-    /// and refuses them, and what comes, until [`Admission::set_space`] tells of room. A state that is worse than `health`
-    /// stays.
+    /// Rolls back and rejects the planned entries that will not be written, because the disk is full or appends were
+    /// stopped. New appends are rejected too, until [`Admission::set_space`] reports free space. A state that is worse
+    /// than `health` is kept.
     pub(crate) fn refuse_unwritten(
         &mut self,
         start: PlanStart,
@@ -71,7 +72,7 @@ impl Admission {
         answers: &mut Answers,
     ) {
         if self.health.is_poisoned() {
-            return; // another task met an error meanwhile, and all were told
+            return; // another task hit an error and has already failed all appends
         }
         assert!(self.begun_index <= start.last_index, "what may be on disk is not planned again");
         if self.health.is_about_space() {
@@ -93,7 +94,7 @@ impl Admission {
         self.refuse_waiting(answers);
     }
 
-    /// Takes no more appends; those in work go on.
+    /// Rejects new and waiting appends for shutdown. In-flight appends continue.
     pub(crate) fn close(&mut self, answers: &mut Answers) {
         if !self.health.is_read_only() {
             self.health = Health::Closing;
@@ -101,12 +102,12 @@ impl Admission {
         self.refuse_waiting(answers);
     }
 
-    /// Fails the appends that have waited too long for a place or for a search. If one has waited for its commit, its outcome
-    /// is unknown.
+    /// Fails the appends that have timed out. Those waiting for capacity or a search are rejected, and those waiting
+    /// for their commit get an unknown outcome.
     pub(crate) fn expire(&mut self, now: Mono, answers: &mut Answers) {
         let (bucket_id, timeout) = (self.bucket_id, self.limits.timeout);
         let is_late = |begun: Mono| now.since(begun) >= timeout;
-        // Appends that waited behind a search are told of that cause too.
+        // Appends that were queued behind a search also report the search as the cause.
         let (mut position, mut searched) = (0, BTreeSet::new());
         while let Some(waiting) = self.waiting.get(position) {
             if !is_late(waiting.job.begun) {

@@ -10,7 +10,7 @@ use crate::append::planner::PlanStart;
 use crate::base::error::{AppendError, ReadError};
 
 impl Admission {
-    /// Refuses an append that is not for here; `term` is the one that its sender knows of.
+    /// In a cluster, rejects an append unless this node leads the bucket in `term`, the term that the sender expects.
     pub(crate) fn refuse_elsewhere(&self, term: Option<u64>) -> Result<(), AppendError> {
         let is_here = match (self.leading, term) {
             (Leading::Alone, _) => true,
@@ -20,7 +20,7 @@ impl Admission {
         is_here.then_some(()).ok_or(AppendError::NotLeader { bucket_id: self.bucket_id })
     }
 
-    /// Takes appends of `term` from now on, behind `start`, which is committed and in the index like all before it.
+    /// Starts accepting appends in `term`. All entries up to `start` must be committed and indexed.
     pub(crate) fn lead(&mut self, term: u64, start: PlanStart) {
         assert!(self.is_idle(), "appends are in work of a time when this node did not lead");
         let last_index = start.last_index;
@@ -35,7 +35,8 @@ impl Admission {
         self.planner.last_index()
     }
 
-    /// Whether the entries up to `index`, as planned in `term`, are all visible or taken back. `None` while that is open.
+    /// Returns `Ok` once all entries up to `index` that were planned in `term` are visible or rolled back, and `None`
+    /// until then. Returns an error if leadership was lost or the bucket is poisoned.
     pub(crate) fn outcome_through(
         &self,
         index: u64,
@@ -53,14 +54,14 @@ impl Admission {
         Some(Err(ReadError::Unsettled { bucket_id, cause }))
     }
 
-    /// The damage for which it took no appends is gone.
+    /// Accepts appends again after the corruption that made the bucket read-only is repaired.
     pub(crate) fn heal(&mut self) {
         if let Health::ReadOnly { .. } = self.health {
             self.health = Health::Serving;
         }
     }
 
-    /// Takes no more appends. Nobody here learns what becomes of entries in flight; what was not planned never is.
+    /// Steps down as leader. In-flight appends fail with an unknown outcome, and unplanned appends are rejected.
     pub(crate) fn follow(&mut self, answers: &mut Answers) {
         self.leading = Leading::Elsewhere;
         let bucket_id = self.bucket_id;
@@ -81,7 +82,7 @@ impl Admission {
         self.in_flight_bytes = 0;
         self.outbox.clear();
         for held in std::mem::take(&mut self.held).into_values().flatten() {
-            // An answer that is none rests on an entry in flight: of this one, or of one that it repeats.
+            // A held success depends on an in-flight entry: the append's own, or the one that it retries.
             let error = if held.answer.is_ok() { &unknown } else { &refusal };
             answers.push(held.waiter, Err(error.clone()));
         }

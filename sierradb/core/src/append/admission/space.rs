@@ -10,7 +10,7 @@ use crate::base::transaction::Transaction;
 /// The admission's knowledge of disk space, apart from its [`Health`].
 #[derive(Debug, Default)]
 pub(crate) struct Space {
-    /// The refusal while a majority of the bucket's voters has no room.
+    /// The error to return while a majority of the bucket's voters is out of disk space.
     pub(crate) quorum_refusal: Option<AppendError>,
     /// Whether more than half of the reserve is used.
     pub(crate) is_half_used: bool,
@@ -59,7 +59,7 @@ impl Space {
             Some(NoteStream::Removals) if name == TRIM_NOTE_NAME.as_bytes() => {
                 !(self.is_half_used && self.has_many_undoable)
             }
-            // A rule can be waiting for a group to make progress.
+            // A retention rule may be waiting for a consumer group to make progress.
             Some(NoteStream::Progress) => !self.is_half_used,
             Some(NoteStream::Ticks) => name == BARRIER_NAME.as_bytes(),
             Some(

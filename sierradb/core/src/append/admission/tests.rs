@@ -32,7 +32,7 @@ fn event(id: u128, stream: &str) -> NewEvent {
     }
 }
 
-/// Brings the append of event `id`.
+/// Submits an append of event `id`.
 fn submit(admission: &mut Admission, id: u128, expected: ExpectedVersion) -> PendingAppend {
     let event = NewEvent { stream_version: expected, ..event(id, "s") };
     let transaction = Transaction::new(key(1), key(1), vec![event]).unwrap();
@@ -40,7 +40,7 @@ fn submit(admission: &mut Admission, id: u128, expected: ExpectedVersion) -> Pen
     admission.submit(job, &Committed::default(), 0).0
 }
 
-/// Gives the answers that `work` leads to.
+/// Runs `work` and sends the replies that it collects.
 fn at(work: impl FnOnce(&mut Answers)) {
     let mut answers = Answers::default();
     work(&mut answers);
@@ -127,7 +127,7 @@ fn a_full_disk_does_not_reopen_a_closing_bucket() {
     assert!(matches!(late.now_or_never(), Some(Err(AppendError::Closing))));
 }
 
-/// Commits what was taken, up to `index`.
+/// Commits the entries up to `index`, which the writer must have taken.
 fn commit(admission: &mut Admission, index: u64) {
     let mut applied = Vec::new();
     assert!(admission.begin_write(index));
@@ -224,7 +224,7 @@ fn an_append_in_work_does_not_keep_what_was_received_with_it() {
     let mut admission = Admission::new(0, limits, Planner::new(0, 1, 7, start(1)), Health::Serving);
     let mut pending = Vec::new();
     let appends = [
-        (IdOrigin::Assigned, ExpectedVersion::Any), // planned, and nobody can bring it again
+        (IdOrigin::Assigned, ExpectedVersion::Any), // planned, and cannot be retried
         (IdOrigin::Assigned, ExpectedVersion::Empty), // refused once the first is committed
         (IdOrigin::Given, ExpectedVersion::Any),    // kept for a retry
         (IdOrigin::Given, ExpectedVersion::Any),    // waits for room

@@ -12,7 +12,7 @@ use crate::append::waiters::{PendingAppend, Waiter};
 use crate::base::error::AppendError;
 use crate::base::limits::{LOOKS_AT_ONCE, MAX_WAITING_APPENDS};
 
-/// What must be read, and for whom: when the append began, and its partition.
+/// A disk read that a waiting append needs. The start time and the partition identify the append.
 pub(crate) type WaitingNeed = (Mono, PartitionId, ColdNeed);
 
 /// A job that could not be planned yet.
@@ -20,32 +20,32 @@ pub(crate) type WaitingNeed = (Mono, PartitionId, ColdNeed);
 pub(super) struct Waiting {
     pub(super) job: Job,
     pub(super) waiter: Waiter,
-    /// Whether it is for lack of room: then everybody else waits behind it.
+    /// Whether the append waits for in-flight capacity. If so, all later appends queue behind it.
     is_for_room: bool,
-    /// What must be read for it.
+    /// The data that must be read from disk before the append can be planned.
     need: Option<ColdNeed>,
-    /// Somebody reads that, or has.
+    /// Whether the read for `need` is in progress or finished.
     is_read: bool,
     facts: Option<Facts>,
-    /// The last sealed segment when it was looked at.
+    /// The last sealed segment at the time `need` was determined.
     last_sealed: u64,
 }
 
 impl Waiting {
-    /// Whether something must be read for it, and nobody does yet.
+    /// Whether the append needs a disk read that has not been started.
     fn is_unread(&self) -> bool {
         self.need.is_some() && !self.is_read
     }
 
-    /// Whether it waits for a search of the log for its conditions.
+    /// Whether the append waits for a log search that checks its conditions.
     pub(super) fn awaits_search(&self) -> bool {
         !self.is_for_room
             && self.facts.is_none()
             && self.need.as_ref().is_some_and(|need| !need.searches.is_empty())
     }
 
-    /// Whether it is not worth a look before what is read for it is there. A single stream may be known by then: others
-    /// in front went there as well.
+    /// Whether planning is pointless until the disk read finishes. An append that needs only one stream is worth
+    /// retrying, because an earlier append may have loaded that stream.
     fn awaits_read(&self) -> bool {
         let is_much = |need: &ColdNeed| {
             !need.ids.is_empty() || !need.searches.is_empty() || need.streams.len() > 1
@@ -53,16 +53,16 @@ impl Waiting {
         self.facts.is_none() && self.need.as_ref().is_some_and(is_much)
     }
 
-    /// It must be read for. What was read before is read again with it: two things asked for in turns would never both be
-    /// known.
+    /// Requests a disk read for `need`. Earlier needs are read again with it, because two needs that replaced each
+    /// other in turn would never both be satisfied.
     fn ask_for(&mut self, need: ColdNeed) {
         let all = Some(self.need.iter().cloned().fold(need, ColdNeed::with));
         self.is_read &= self.facts.take().is_none() && all == self.need;
         self.need = all;
     }
 
-    /// Forgets what was read before another segment was sealed, which it does not cover. After each seal more may have to
-    /// be read: if it `may`, looks what, once. Returns whether it looked.
+    /// Discards read results that predate the latest seal, since they do not cover the new segment. If `may` is set,
+    /// also recomputes the needed reads, once per seal. Returns whether it recomputed them.
     fn look_again(&mut self, planner: &Planner, view: &dyn View, may: bool) -> bool {
         let last_sealed = view.last_sealed();
         if self.facts.take_if(|facts| facts.through_segment < last_sealed).is_some() {
@@ -83,20 +83,20 @@ impl Waiting {
 }
 
 impl Admission {
-    /// Whether an append to `partition` that comes now must wait behind others.
+    /// Whether a new append to `partition` must queue behind waiting appends.
     pub(super) fn is_behind(&self, partition: PartitionId) -> bool {
         let mut waiting = self.waiting.iter();
         waiting.any(|waiting| waiting.is_for_room || waiting.job.partition == partition)
     }
 
-    /// Lets a job wait behind others of its partition. What it needs is read meanwhile: else a pipeline would wait for
-    /// the disk append by append.
+    /// Queues a job behind others of its partition and prefetches the data it needs, so that pipelined appends do not
+    /// wait for the disk one at a time.
     pub(super) fn wait_behind(&mut self, job: Job, view: &dyn View) -> (PendingAppend, Wakes) {
         let need = self.planner.foresee((&job.transaction, job.partition), view);
         self.wait(job, need, view)
     }
 
-    /// Lets a job wait until something is read for it, or until there is room.
+    /// Queues a job until its disk read finishes or there is in-flight capacity.
     pub(super) fn wait(
         &mut self,
         mut job: Job,
@@ -123,7 +123,7 @@ impl Admission {
         (pending, wakes)
     }
 
-    /// Judges again, in order of arrival, what waits.
+    /// Tries again to plan the waiting appends, in order of arrival.
     pub(crate) fn resume(&mut self, view: &dyn View, now_ns: u64, answers: &mut Answers) -> Wakes {
         let mut wakes = Wakes::default();
         if self.waiting.is_empty() {
@@ -160,7 +160,7 @@ impl Admission {
         wakes
     }
 
-    /// Judges again a job that has waited. An error: it must wait on.
+    /// Tries again to plan a waiting job. Returns the job as the error if it must keep waiting.
     fn judge(
         &mut self,
         mut waiting: Waiting,
@@ -204,7 +204,7 @@ impl Admission {
         Ok(Wakes::default())
     }
 
-    /// The next things to read, oldest first, at most `count`; each is handed out once.
+    /// Returns up to `count` pending disk reads, oldest first. Each is returned only once.
     pub(crate) fn take_needs(&mut self, count: usize) -> Vec<WaitingNeed> {
         let mut needs = Vec::new();
         for waiting in &mut self.waiting {
@@ -219,7 +219,7 @@ impl Admission {
         needs
     }
 
-    /// What was read for the job that began at `begun`; an error answers it.
+    /// Delivers a read result to the job that began at `begun`. A read error fails the job.
     pub(crate) fn provide(
         &mut self,
         (begun, partition, need): WaitingNeed,

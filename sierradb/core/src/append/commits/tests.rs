@@ -20,7 +20,7 @@ fn poll(commits: &Commits, index: u64, woken: &Arc<Woken>) -> Poll<Result<(), Ap
     commits.poll((index, Mono(index)), &Context::from_waker(&waker))
 }
 
-/// Wakes whom `work` collects; how many.
+/// Calls the wakers that `work` collects, and returns their number.
 fn wakes(work: impl FnOnce(&mut Vec<Waker>)) -> usize {
     let mut wakers = Vec::new();
     work(&mut wakers);
@@ -93,7 +93,7 @@ fn a_wait_that_takes_too_long_ends_also_where_nobody_polled() {
     }
 }
 
-/// Wakes the thread that waits.
+/// A waker that unparks a thread.
 struct Unpark(std::thread::Thread);
 
 impl Wake for Unpark {
@@ -102,8 +102,8 @@ impl Wake for Unpark {
     }
 }
 
-/// Commits entry after entry on one thread and waits for each on another. How many waits came to their end within `patience`
-/// each.
+/// Commits entries on one thread and waits for each on another. Returns how many waits finished before one exceeded
+/// `patience`.
 #[expect(
     clippy::disallowed_methods,
     clippy::disallowed_types,
@@ -148,7 +148,7 @@ fn nobody_sleeps_through_a_commit_on_another_thread() {
     let poll =
         |commits: &Commits, index, context: &Context<'_>| commits.poll((index, Mono(0)), context);
     assert_eq!(woken(ROUNDS, Duration::from_secs(10), poll), ROUNDS);
-    // Who looks once, and then leaves his waker, does.
+    // Control: a poll that does not check again under the lock does miss a wakeup.
     let hasty = |commits: &Commits, index, context: &Context<'_>| {
         if commits.has(index) {
             return Poll::Ready(Ok(()));

@@ -16,8 +16,8 @@ use crate::segment::event_codec::event_keys;
 use crate::segment::file::{FIRST_FRAME_OFFSET, SegmentHeader};
 use crate::segment::frame::{EntryFields, decode};
 
-/// Puts an entry of one event into `outbox`. Its payload is of this length, and all `byte`; its stream is known in the
-/// segment `known_in`.
+/// Adds a single-event entry to `outbox` and returns its frame length. The payload is `payload_len` copies of `byte`,
+/// and the stream is already indexed in segment `known_in`.
 fn push(outbox: &mut Outbox, index: u64, (byte, payload_len): (u8, u64), known_in: u64) -> u64 {
     let drafts = [EventDraft {
         event_id: Uuid::nil(),
@@ -52,8 +52,8 @@ fn push(outbox: &mut Outbox, index: u64, (byte, payload_len): (u8, u64), known_i
     planned.frame_len()
 }
 
-/// A batch of events with payloads of these lengths, at the start of segment 1; `has_header`: not of its file. The
-/// streams of all but the first are known there.
+/// Builds a batch at the start of segment 1, with one event per payload length in `lens`. It includes the segment
+/// header unless `has_header` is set. All streams but the first are already indexed in that segment.
 fn made(lens: &[u64], has_header: bool) -> Made {
     let before = ActiveSegment::new(SegmentHeader::first(1, 1 << 20, 32));
     let mut outbox = Outbox::default();
@@ -130,7 +130,7 @@ fn a_batch_takes_what_fits_and_announces_what_it_makes() {
     let segment_size = FIRST_FRAME_OFFSET + (40 << 10);
     let before = ActiveSegment::new(SegmentHeader::first(1, segment_size, 32));
     let first = before.end().next_index;
-    // Long frames lie alone in memory: the cut is behind one, before one, and among short ones.
+    // A large frame has its own buffer. Cover splits after one, before one, and between small frames.
     let long = JOINED_FRAME_BYTES;
     for lens in [[300; 60], [1_000; 60], [long; 60]] {
         for at_long in [0, 7, 30] {
@@ -161,7 +161,7 @@ fn a_batch_takes_what_fits_and_announces_what_it_makes() {
                 let after = made.after.end();
                 assert_eq!((after.end_offset, after.next_index), (end, last + 1));
                 assert_eq!(made.written.next_index(), last + 1);
-                // The others go on in the next segment.
+                // The remaining frames go into the next segment.
                 let next = ActiveSegment::new(made.after.roll().next_header());
                 let place = BatchPlace { before: next, has_header: false, term: 1 };
                 assert_eq!(Batch::take(&mut frames, place).make().written.first_index, last + 1);

@@ -25,12 +25,12 @@ pub(crate) struct SearchNeed {
     pub(crate) start: u64,
 }
 
-/// The result of such a search.
+/// The result of searching the log for events that violate a condition.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Searched {
     /// The event with this sequence breaks the condition.
     Match(u64),
-    /// No event before this sequence does.
+    /// No event before this sequence breaks the condition.
     ClearUntil(u64),
 }
 
@@ -56,7 +56,7 @@ impl Bugs {
 }
 
 impl Planner {
-    /// Checks all conditions as far as memory can, and adds the rest to the need of `attempt`.
+    /// Checks the conditions against in-memory data, and records in `attempt` the disk reads needed for the rest.
     pub(super) fn check_conditions(&self, attempt: &mut Attempt<'_>) -> Result<(), Verdict> {
         let transaction = attempt.transaction;
         let mut must_wait = false;
@@ -87,7 +87,7 @@ impl Planner {
         if must_wait && attempt.need.is_none() { Err(Verdict::AfterCommit) } else { Ok(()) }
     }
 
-    /// Adds what the conditions need from disk, without judging them.
+    /// Records the disk reads that the conditions need, without evaluating the conditions.
     pub(super) fn add_cold_conditions(&self, attempt: &mut Attempt<'_>) {
         let transaction = attempt.transaction;
         for (nth, condition) in transaction.conditions().iter().enumerate() {

@@ -12,9 +12,9 @@ pub(super) struct Earlier<'a> {
 }
 
 struct Written {
-    /// Of the stream.
+    /// The hash of the stream.
     hash: u64,
-    /// Its last event so far.
+    /// The position in the transaction of the stream's latest event.
     position: usize,
     next_version: u64,
 }
@@ -30,7 +30,7 @@ impl<'a> Earlier<'a> {
         self.streams.find(hash, is_same).map(|written| written.next_version)
     }
 
-    /// Event `position` makes `next_version` the next one of its stream.
+    /// Records `next_version` for the stream of event `position`.
     pub(super) fn set(&mut self, position: usize, hash: u64, next_version: u64) {
         let events = self.events;
         let is_same = |written: &Written| is_same(events, written, position, hash);
@@ -42,7 +42,7 @@ impl<'a> Earlier<'a> {
     }
 }
 
-/// Whether event `position` is of the stream that `written` is about.
+/// Whether event `position` belongs to the same stream as `written`.
 fn is_same(events: &[EventDraft], written: &Written, position: usize, hash: u64) -> bool {
     let stream = |position: usize| events.get(position).map(|event| &event.stream_id);
     written.hash == hash && stream(written.position) == stream(position)

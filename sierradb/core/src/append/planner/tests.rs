@@ -11,14 +11,14 @@ struct Bench {
 }
 
 impl Bench {
-    /// A planner over one stream with so many committed events.
+    /// Creates a planner over one stream that has `next_version` committed events.
     fn new(next_version: u64) -> Self {
         let start = PlanStart { last_index: 1, next_sequences: vec![0], last_append_time_ns: 0 };
         let view = Committed { next_version, ..Committed::default() };
         Self { planner: Planner::new(0, 1, 7, start), view, next_id: 100 }
     }
 
-    /// Plans one event for each of `expected`, all to the stream.
+    /// Plans a transaction on the test stream, with one event per element of `expected`.
     fn plan(
         &mut self,
         partition_key: Uuid,

@@ -36,7 +36,7 @@ fn repaired(reports: &[Report]) -> Vec<PathBuf> {
     reports.iter().filter_map(path).collect()
 }
 
-/// With this, a run re-reads a single segment.
+/// Returns a configuration in which each backup run re-reads only one segment.
 fn small_share() -> SimConfig {
     SimConfig { least_knobs: &["backup.reread_bytes"], ..SimConfig::default() }
 }
@@ -117,7 +117,7 @@ fn runs_fail_for_as_long_as_neither_side_has_the_data() {
                 matches!(&error, BackupError::Damaged { cause, .. } if cause.contains(SEGMENT))
             );
         }
-        // Corrupt in different places, the two copies make one good one.
+        // Two copies that are corrupt in different places can be combined into an intact one.
         host.flip_bit(at_origin, 9_000, 1);
         host.flip_bit(at_origin, 40_000, 1);
         run_into(&io, &database, "/mirror").await.unwrap();
@@ -214,7 +214,7 @@ fn an_older_snapshot_with_holes_never_gets_a_later_event() {
 
 #[test]
 fn a_flipped_bit_in_a_frame_header_costs_an_older_snapshot_no_event() {
-    // By segment and frame. The last frame of the snapshot is (2, 1).
+    // Each case lists (segment, frame) pairs. The last frame of the snapshot is (2, 1).
     let cases: [&[(u64, u64)]; 3] = [&[(2, 1)], &[(2, 0), (2, 1)], &[(1, 3), (3, 3)]];
     for (seed, frames) in (0..).zip(cases) {
         run(seed, |host| async move {

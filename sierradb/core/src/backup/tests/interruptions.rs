@@ -6,14 +6,14 @@ use sierradb_io::sim::{CrashKind, CrashPoint};
 
 use super::*;
 
-/// A segment takes 1.5 s.
+/// A rate at which copying one segment takes 1.5 s.
 const SLOW: Pace = Pace { bytes_per_second: 40_000 };
 
 async fn open(io: &Io, dir: &str) -> Result<Database, OpenError> {
     Database::open_with(io.clone(), Path::new(dir), options()).await
 }
 
-/// A run into `/mirror` that is ended after 2 s; true if it has finished by then.
+/// Backs up into `/mirror` with a timeout of 2 s. Returns whether the backup finished.
 async fn run_briefly(io: &Io, database: &Database) -> bool {
     let (mut origin, on_progress) = (database.clone(), &mut |_| {});
     let run = back_up(io, &mut origin, Path::new("/mirror"), SLOW, on_progress);
@@ -46,7 +46,7 @@ fn a_resume_point_that_the_origin_does_not_continue_is_dropped() {
     run(2, |host| async move {
         let (io, database, _) = mirrored(&host).await;
         restored(&io, "/copy", None).await.unwrap();
-        // As a copy of the old directory would be: the same id, and later other events.
+        // Imitate a copy of the old directory, which has the same database id but gets different events.
         host.put_file("/copy/manifest", &host.durable_image("/data/manifest").unwrap());
         append(&database, 20..50).await;
         assert!(!run_briefly(&io, &database).await);
@@ -59,7 +59,7 @@ fn a_resume_point_that_the_origin_does_not_continue_is_dropped() {
     });
 }
 
-/// Ends a restore of one event at one of its disk operations, and returns how many it has completed.
+/// Crashes a restore at the given disk operation and checks the result. Returns the number of completed operations.
 async fn interrupt_restore(host: SimHost, operation: u64, kind: CrashKind) -> u64 {
     let io = host.boot();
     let database = open(&io, "/data").await.unwrap();
@@ -78,7 +78,7 @@ async fn interrupt_restore(host: SimHost, operation: u64, kind: CrashKind) -> u6
 
     let (io, case) = (host.boot(), format!("{kind:?} at {operation}"));
     let entries = io.disk().list(dir).await.unwrap_or_default();
-    // A directory without entries is what it was before the restore.
+    // An empty directory means that the restore had not changed anything yet.
     if !entries.is_empty() {
         match open(&io, "/new").await {
             Ok(database) => {

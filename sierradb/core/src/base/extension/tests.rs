@@ -41,7 +41,7 @@ fn values_are_replaced_but_for_what_names_a_transaction() {
     let replaced = replaced(&original, swap).unwrap();
     assert_eq!(replaced.len(), original.len());
     let list = decode(&replaced).unwrap();
-    // Tags are in the order of their new texts.
+    // Tags are sorted again by their new values.
     assert_eq!(list[..2], [Extension::Tag("a".to_owned()), Extension::Tag("b".to_owned())]);
     assert_eq!(list[2], Extension::CorrelationId(Bytes::from_static(b"`lqq")));
     assert_eq!(list[6..8], all()[6..8]);

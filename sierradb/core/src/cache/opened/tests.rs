@@ -22,7 +22,7 @@ use crate::segment::frame::{EntryFields, FramePlace, LogEntry, append, decode};
 
 const SEED: u64 = 5;
 
-/// Of one stream, every third of another: as many as a transaction may have.
+/// The maximum number of events in a transaction. Every third test event belongs to a second stream.
 const EVENTS: u64 = 65_535;
 
 fn stream_of(nth: u64) -> &'static [u8] {
@@ -33,7 +33,7 @@ fn id_of(nth: u64) -> Uuid {
     Uuid::from_u128(1_000 + u128::from(nth))
 }
 
-/// A frame of that many events at the start of a log.
+/// Returns a segment file whose only frame has `events` events.
 fn frame_bytes(events: u64) -> Vec<u8> {
     let event = |nth: u64| NewEventRef {
         event_id: id_of(nth),
@@ -56,7 +56,7 @@ fn frame_bytes(events: u64) -> Vec<u8> {
     bytes
 }
 
-/// A bucket whose only frame has that many events, and its file, which counts reads.
+/// Returns a bucket whose only frame has `events` events, and its file, which counts reads.
 fn segment_set(events: u64) -> (SegmentSet, Arc<MemFile>) {
     let bytes = frame_bytes(events);
     let start = usize::try_from(FIRST_FRAME_OFFSET).unwrap();
@@ -73,7 +73,7 @@ fn segment_set(events: u64) -> (SegmentSet, Arc<MemFile>) {
     (SegmentSet::new((0, 1), SEED, feed, segments), raw)
 }
 
-/// Reads a page; `stream` or all of the partition.
+/// Reads one page of `stream`, or of the whole partition if that is `None`.
 fn page(segment_set: &SegmentSet, stream: Option<&[u8]>, range: ReadRange) -> Vec<EventRecord> {
     let mut found: Vec<EventRecord> = Vec::new();
     let visibility = Visibility::POSITIONS;
@@ -127,7 +127,7 @@ fn a_large_transaction_is_read_from_the_disk_once_however_many_pages_it_takes() 
         assert!(find(&segment_set, id_of(nth)).frame.is_some());
     }
     assert!(find(&segment_set, Uuid::from_u128(5)).frame.is_none());
-    // A block with its header, and the whole.
+    // The reads fetch the block with the frame's header, and then the whole frame.
     assert!(file.reads() <= 3, "{} reads", file.reads());
 }
 

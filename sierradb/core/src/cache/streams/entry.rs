@@ -22,7 +22,7 @@ const EVENT_LEN: usize = 56;
 /// The largest entry. Every length within it fits into two bytes.
 pub(super) const MAX_LEN: usize = 64 << 10;
 
-/// What all events of an entry have in common.
+/// The stream and partition key that all events of an entry share.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Owner<'a> {
     pub(super) partition: u16,
@@ -36,7 +36,7 @@ impl Owner<'_> {
     }
 }
 
-/// At least one verified, committed event. Cloning shares the buffer.
+/// One or more consecutive, verified and committed events of a stream. Cloning shares the buffer.
 #[derive(Debug, Clone)]
 pub(crate) struct Entry(pub(super) Bytes);
 
@@ -59,7 +59,7 @@ impl Entry {
         Some(Self(bytes.into()))
     }
 
-    /// The versions that it has.
+    /// Returns the range of versions in the entry.
     pub(crate) fn versions(&self) -> Range<u64> {
         versions_of(&self.0)
     }
@@ -68,7 +68,7 @@ impl Entry {
         self.split().0
     }
 
-    /// Returns those of the `wanted` versions that it has, ascending.
+    /// Iterates over the entry's events within `wanted`, in ascending order.
     pub(crate) fn events(&self, wanted: Range<u64>) -> impl Iterator<Item = EventRef<'_>> {
         let (Owner { partition, partition_key, stream_id }, mut rest) =
             (self.owner(), self.encoded_from(wanted.start));

@@ -7,16 +7,16 @@ use super::entry::{self, MAX_LEN, Owner};
 use super::{StreamCache, StreamName};
 use crate::base::event::EventRef;
 
-/// Takes events of one stream in ascending or descending order. What it still holds is cached when it is dropped.
+/// Buffers events of one stream for the cache, in ascending or descending order. Dropping it flushes the buffer.
 pub(crate) struct Fill<'a> {
     cache: &'a StreamCache,
     name: StreamName<'a>,
     partition_key: Uuid,
     /// The encoded events, which have consecutive versions and belong into the same entry.
     bytes: Vec<u8>,
-    /// Where each of them begins.
+    /// The offset of each event in `bytes`.
     starts: SmallVec<[usize; 16]>,
-    /// The versions of the first and the last one that were added.
+    /// The versions of the first and the last buffered event.
     first: u64,
     last: u64,
     /// The number of an entry that is full. Later events for it are left out, so that they do not displace the earlier ones.

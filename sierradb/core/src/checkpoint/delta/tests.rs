@@ -5,7 +5,8 @@ use sierradb_protocol::id::default_partition_key;
 use super::*;
 use crate::index::memory::live::{EventAt, LiveEvent, LiveStream};
 
-/// Partition, choice of key, and per event its stream; odd hashes of first events bring an idempotency key.
+/// A generated frame: its partition, whether its key is explicit, and the id hash and stream of each event. A first
+/// event with an odd hash also gets an idempotency key.
 type Drawn = (u16, bool, Vec<(u32, u8)>);
 
 const SEED: u64 = 11;
@@ -71,14 +72,14 @@ fn recalled(file: &[u8]) -> Result<LiveIndex, DeltaError> {
     index.finish()
 }
 
-/// The index that one delta brings.
+/// Builds an index from a single delta.
 fn applied(delta: Delta<'_>) -> Result<LiveIndex, DeltaError> {
     let mut recall = Recall::new(SEED);
     delta.apply(&mut recall)?;
     recall.finish()
 }
 
-/// Everything an index can tell.
+/// Collects the results of all queries on an index, for comparison.
 fn told(index: &LiveIndex, frames: &[Drawn]) -> impl PartialEq + std::fmt::Debug + use<> {
     let offsets: Vec<_> = (0..index.len()).map(|ordinal| index.frame_offset(ordinal)).collect();
     let partitions: Vec<_> =
@@ -141,7 +142,7 @@ proptest! {
         let crc = crc32c::crc32c(&[&bytes[..4], &bytes[8..]].concat());
         bytes[4..8].copy_from_slice(&crc.to_le_bytes());
         let delta = Delta::decode(&bytes).unwrap();
-        // Right or not: it must not panic, and may only succeed with as many events as it says.
+        // Applying a mutated delta must not panic, and may succeed only with the event count in its header.
         prop_assert!(applied(delta).ok().is_none_or(|index| index.len() == delta.events));
     }
 
@@ -168,7 +169,7 @@ fn a_delta_fits_only_behind_the_ones_before_it() {
 fn a_stream_that_is_new_twice_in_a_frame_is_refused() {
     let frames = vec![(0, false, vec![(2, 0), (4, 1)])];
     let (_, deltas) = saved(&frames, usize::MAX);
-    // The second stream, "bb", under the name of the first: its length, its two letters.
+    // Rename the second stream from "bb" to "a", the id of the first. An id is encoded as length and bytes.
     let mut body = deltas[0][HEADER_LEN..].to_vec();
     let second = body.windows(3).position(|bytes| bytes == [2, b'b', b'b']).unwrap();
     body.splice(second..second + 3, [1, b'a']);

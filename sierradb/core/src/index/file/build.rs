@@ -1,15 +1,15 @@
 //! Builds the pages of an `.idx` file from the frames of its segment, in log order.
 //!
-//! The sealer and the rebuilder push every frame and its events; [`IndexBuilder::finish`] sorts and lays out. The
-//! result is a function of the pushed facts alone: the same segment and seed give the same bytes, so an index can be
-//! checked by building it again.
+//! The caller pushes every frame and its events, and [`IndexBuilder::finish`] sorts them and lays out the pages. The
+//! result depends only on that input: the same segment and seed give the same bytes, so an index can be verified by
+//! rebuilding it.
 //!
-//! Entries with equal first 32 hash bits are kept on one page as long as they fit, so that the fences lead any
-//! question to exactly one page.
+//! Entries whose hashes share their first 32 bits are kept on one page if they fit, so that the fences direct each
+//! lookup to exactly one page.
 //!
-//! Memory for n events: 18 B each while frames come, about 45 B each at the peak inside `finish`. Contradictions
-//! between facts (a gap in versions, falling offsets) are kept and returned by `finish`: they mean that the segment is
-//! damaged or its reader wrong, and no index may be made of it.
+//! Memory use is 18 B per event while frames are pushed, and peaks at about 45 B per event in `finish`. Inconsistent
+//! input (a gap in versions, decreasing offsets) is reported by `finish`. It means that the segment is corrupt or was
+//! misread, and no index may be built from it.
 
 use bytes::Bytes;
 use uuid::Uuid;
@@ -21,33 +21,33 @@ use super::layout::{Lists, pack, prefix, put_filter, put_together, sorted_by_has
 use super::page::{Extent, PageWriter, Section};
 use crate::base::hash::{event_id_hash, idempotency_hash};
 
-/// Frames between two entries of the R section.
+/// The maximum number of frames between two entries of the log section.
 pub(crate) const LOG_EVERY: u64 = 64;
-/// Most bits of an offset / 8, so that an entry keeps at least 32 of its hash.
+/// The maximum number of bits for offset / 8 in an event entry, which leaves at least 32 bits for the hash.
 pub(crate) const MAX_OFFSET_BITS: u8 = 32;
 
-/// Collects facts; see the module.
+/// Collects the frames and events of a segment, and builds its index file.
 pub(crate) struct IndexBuilder {
     options: BuildOptions,
     offset_bits: u8,
-    /// Per event, in order.
+    /// The id hash of each event, in log order.
     hashes: Vec<u64>,
     offsets: Vec<u32>,
-    /// Places in `partitions`.
+    /// For each event, the index of its partition in `partitions`.
     event_partitions: Vec<u16>,
     /// Hash and offset / 8 of idempotency keys.
     keys: Vec<(u64, u32)>,
     streams: Streams,
-    /// In the order in which they came.
+    /// The partitions, in order of first appearance.
     partitions: Vec<PartitionFacts>,
-    /// By partition, where its facts are in `partitions`, counted from 1; 0 is nowhere.
+    /// Maps a partition id to its index in `partitions` plus 1, or to 0 if it has not been seen.
     partition_places: Vec<u32>,
     log: Vec<LogEntry>,
     last: Option<FrameFact>,
     /// Offset / 8 of the last frame.
     last_offset: u32,
     last_has_events: bool,
-    /// Of some ids only 32 bits of the hash are known: none has more, and there is no filter.
+    /// Whether only 32 hash bits are known for some ids. All entries then keep 32 bits, and there is no event filter.
     is_coarse: bool,
     id_times: IdTimes,
     min_append_ns: u64,
@@ -69,7 +69,7 @@ struct LogEntry {
 }
 
 impl IndexBuilder {
-    /// Begins an index.
+    /// Creates an empty builder.
     pub(crate) fn new(options: BuildOptions) -> Self {
         let units = options.segment_size.div_ceil(8).max(1);
         let bits = units.checked_next_power_of_two().map_or(64, u64::trailing_zeros);
@@ -96,26 +96,26 @@ impl IndexBuilder {
         }
     }
 
-    /// The next frame, whatever its kind.
+    /// Adds the next frame, which may be of any kind.
     pub(crate) fn frame(&mut self, frame: FrameFact) {
         let outcome = self.try_frame(frame);
         self.note(outcome);
     }
 
-    /// The next event of the last frame.
+    /// Adds the next event of the current frame.
     pub(crate) fn event(&mut self, event: EventFact<'_>) {
         let outcome = self.try_event(event);
         self.note(outcome);
     }
 
-    /// The next event of the last frame, if that frame is damaged. From then on ids are found by 32 bits of their
-    /// hash; each look-up reads and compares the frame anyway.
+    /// Adds the next event of the current frame when that frame is corrupt. The index then stores only 32 bits of each
+    /// id hash, which is safe because every lookup checks the frame anyway.
     pub(crate) fn lost_event(&mut self, event: LostEventFact<'_>) {
         let outcome = self.try_lost_event(event);
         self.note(outcome);
     }
 
-    /// Keeps the first error; streams may still have an earlier one.
+    /// Records the first error. Buffered stream events are checked first, since they may hold an earlier error.
     fn note(&mut self, outcome: Result<(), BuildError>) {
         if let Err(error) = outcome {
             let first = self.streams.settle().err().unwrap_or(error);
@@ -170,7 +170,7 @@ impl IndexBuilder {
         Ok(())
     }
 
-    /// An event of the last frame, which is returned.
+    /// Records an event of the current frame, and returns that frame.
     fn count(
         &mut self,
         stream_id: &[u8],
@@ -192,7 +192,7 @@ impl IndexBuilder {
         Ok(frame)
     }
 
-    /// Adds the event to its partition; returns where that is among `partitions`.
+    /// Counts an event in its partition, and returns the partition's index in `partitions`.
     fn count_in_partition(&mut self, frame: FrameFact) -> Result<u16, BuildError> {
         let place = self.place_of(frame)?;
         let too_many = BuildError::TooMany { what: "events" };
@@ -206,7 +206,7 @@ impl IndexBuilder {
         Ok(place)
     }
 
-    /// Where the facts of the frame's partition are; they begin with it if there were none.
+    /// Returns the index of the frame's partition in `partitions`, adding the partition if it is new.
     fn place_of(&mut self, frame: FrameFact) -> Result<u16, BuildError> {
         let too_many = BuildError::TooMany { what: "partitions" };
         let at = usize::from(frame.partition);
@@ -226,10 +226,10 @@ impl IndexBuilder {
         u16::try_from(*place - 1).map_err(|_| too_many)
     }
 
-    /// Lays the file out; returns its bytes in pieces, for [`write`].
+    /// Lays out the file and returns its bytes in chunks, for [`write`].
     ///
     /// # Errors
-    /// The first contradiction between the facts, or one with `end`.
+    /// Fails with the first inconsistency within the input, or between the input and `end`.
     pub(crate) fn finish(mut self, end: SegmentEnd) -> Result<Vec<Bytes>, BuildError> {
         let settled = self.streams.settle();
         self.note(settled);
@@ -259,7 +259,7 @@ impl IndexBuilder {
         note(Section::Log, self.put_log(&mut writer, &mut fences));
         (self.offsets, self.event_partitions) = (Vec::new(), Vec::new());
         if self.is_coarse {
-            event_hashes.clear(); // it would deny ids of which only a part is known
+            event_hashes.clear(); // a filter over partial hashes would give false negatives
         }
         let (event_filter, extent) = put_filter(&mut writer, Section::EventFilter, event_hashes);
         note(Section::EventFilter, extent);
@@ -321,7 +321,7 @@ impl IndexBuilder {
         Ok(())
     }
 
-    /// Also hands out all hashes, sorted.
+    /// Writes the events section, and appends the sorted hashes to `hashes`.
     fn put_events(
         &mut self,
         writer: &mut PageWriter,
@@ -338,7 +338,7 @@ impl IndexBuilder {
             packed.clear();
             packed
                 .extend(equal.iter().map(|(hash, offset)| pack(*hash, *offset, self.offset_bits)));
-            packed.sort_unstable(); // offsets have taken the place of lower bits
+            packed.sort_unstable(); // sort again, because offsets replaced the low hash bits
             put_together(
                 writer,
                 fences,
@@ -349,8 +349,8 @@ impl IndexBuilder {
         writer.end()
     }
 
-    /// Writes the lists of all streams, in the order of their hashes; returns, in that order, the number of each
-    /// stream and where its list begins.
+    /// Writes the offset lists of all streams in hash order. Returns each stream's number and list position in that
+    /// order.
     fn put_stream_postings(
         &mut self,
         writer: &mut PageWriter,
@@ -392,7 +392,8 @@ impl IndexBuilder {
         writer.end()
     }
 
-    /// Likewise for partitions, which are written in the order of their numbers.
+    /// Writes the offset lists of all partitions in id order. Returns each one's index in `partitions` and list
+    /// position.
     fn put_partition_postings(
         &self,
         writer: &mut PageWriter,
@@ -427,7 +428,7 @@ impl IndexBuilder {
         writer.begin(Section::Log);
         for entry in &self.log {
             if writer.at_page_start() {
-                // A segment has fewer frames than multiples of 8 below 32 bits of them.
+                // The distance fits in 32 bits, because every frame has a distinct offset / 8 that does.
                 let distance = entry.index - self.options.first_index;
                 fences.push(u32::try_from(distance).unwrap_or(u32::MAX));
             }
@@ -442,7 +443,7 @@ impl IndexBuilder {
     }
 }
 
-/// What is known before the first frame.
+/// The parameters of an index build.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct BuildOptions {
     pub(crate) format: Format,
@@ -450,60 +451,55 @@ pub(crate) struct BuildOptions {
     pub(crate) hash_seed: u64,
     /// Number of the segment.
     pub(crate) segment_number: u64,
-    /// Log index of its first frame.
+    /// The log index of the segment's first frame.
     pub(crate) first_index: u64,
-    /// Its size limit in bytes, which decides how entries are packed.
+    /// The segment's size limit in bytes, which determines how many bits an offset needs.
     pub(crate) segment_size: u64,
-    /// How many events will come, if known: saves growing. 0 is fine.
+    /// A capacity hint for the number of events, or 0 if unknown.
     pub(crate) expected_events: usize,
 }
 
-/// A frame of any kind.
+/// The fields of a frame that the index needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct FrameFact {
-    /// Where it begins in the segment.
+    /// The frame's offset in the segment.
     pub(crate) offset: u64,
-    /// Its log index.
+    /// The frame's log index.
     pub(crate) index: u64,
-    /// Its term.
+    /// The frame's term.
     pub(crate) term: u64,
-    /// Its partition; meaningless without events.
+    /// The frame's partition. Ignored for frames without events.
     pub(crate) partition: u16,
-    /// Sequence of its first event; meaningless without events.
+    /// The sequence of the first event. Ignored for frames without events.
     pub(crate) first_sequence: u64,
-    /// Append time of its events; meaningless without events.
+    /// The append time of the events. Ignored for frames without events.
     pub(crate) append_time_ns: u64,
-    /// Checksum of its header.
+    /// The checksum of the frame's header.
     pub(crate) header_crc: u32,
 }
 
-/// An event of the frame pushed last.
+/// The fields of an event that the index needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct EventFact<'a> {
-    /// Its id.
     pub(crate) event_id: &'a Uuid,
-    /// That of its transaction.
+    /// The partition key of the event's transaction.
     pub(crate) partition_key: &'a Uuid,
-    /// Its stream.
     pub(crate) stream_id: &'a [u8],
-    /// Its version in the stream.
     pub(crate) stream_version: u64,
     /// The transaction's idempotency key, on its first event.
     pub(crate) idempotency_key: Option<&'a [u8]>,
 }
 
-/// An event of the frame pushed last, which cannot be read any more.
+/// The index fields of an event whose frame is corrupt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct LostEventFact<'a> {
-    /// Its stream.
     pub(crate) stream_id: &'a [u8],
-    /// Its version in the stream.
     pub(crate) stream_version: u64,
-    /// Upper 32 bits of hashes, among them that of its id and, if it has one, of its idempotency key.
+    /// The upper 32 bits of candidate hashes. They include those of the event's id and of its idempotency key, if any.
     pub(crate) hashes: &'a [u32],
 }
 
-/// What is known after the last frame.
+/// The properties of a segment that are known once all its frames have been read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct SegmentEnd {
     /// Length of the segment.
@@ -516,7 +512,7 @@ pub(crate) struct SegmentEnd {
     pub(crate) segment_digest: u128,
 }
 
-/// Facts that contradict each other.
+/// An inconsistency in the frames or events that were given to the builder.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum BuildError {
     #[error("frame at offset {offset} is out of order after offset {before}")]

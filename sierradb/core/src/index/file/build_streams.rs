@@ -1,8 +1,7 @@
 //! The streams of a segment, and which of them each event belongs to.
 //!
-//! Each event asks for its stream by hash, and both the table and the stream lie where chance put them, far from the
-//! processor. So events wait for each other: a group looks at all its places at once, and the waits for memory come
-//! together instead of one after another.
+//! Looking up an event's stream by hash usually misses the CPU cache, both for the table slot and for the stream.
+//! Events are therefore buffered and prefetched in groups, so that their cache misses overlap.
 
 use bytes::BufMut;
 use uuid::Uuid;
@@ -12,12 +11,12 @@ use super::footer::Format;
 use super::layout::StreamTable;
 use crate::base::hash::{NO_CHECK_WORD, check_word, second_hash, stream_hash};
 
-/// Events of a group. More would save little, and the group itself should stay close.
+/// The number of events per prefetch group. A larger group would gain little, and should itself stay in the CPU cache.
 const GROUP_LEN: usize = 64;
 
-/// See the module.
+/// Assigns the events of a segment to their streams while the index is built.
 pub(crate) struct Streams {
-    /// In the order in which they came.
+    /// The streams, in order of first appearance.
     pub(crate) facts: Vec<StreamFacts>,
     /// Per event, in order, the number of its stream.
     pub(crate) of_events: Vec<u32>,
@@ -39,7 +38,7 @@ pub(crate) struct StreamFacts {
     check: u32,
 }
 
-/// An event and what tells its stream.
+/// An event, with the hashes that identify its stream.
 #[derive(Clone, Copy)]
 pub(crate) struct StreamEvent {
     hash: u64,
@@ -52,7 +51,7 @@ pub(crate) struct StreamEvent {
 }
 
 impl StreamEvent {
-    /// An event of `frame`; the key of a lost one is not known.
+    /// Hashes the stream of an event in `frame`. `partition_key` is `None` if the frame is corrupt.
     pub(crate) fn new(
         hash_seed: u64,
         frame: FrameFact,
@@ -75,10 +74,10 @@ impl StreamEvent {
 }
 
 impl Streams {
-    /// None yet, of so many events.
+    /// Creates an empty table with capacity for `expected_events` events.
     pub(crate) fn new(expected_events: usize) -> Self {
         Self {
-            // What is not used of it takes no memory; to grow would leave half as much behind.
+            // Untouched capacity uses no physical memory, whereas growing would leave old allocations behind.
             facts: Vec::with_capacity(expected_events),
             of_events: Vec::with_capacity(expected_events),
             by_hash: StreamTable::default(),
@@ -86,23 +85,23 @@ impl Streams {
         }
     }
 
-    /// The next event.
+    /// Buffers the next event, and processes the group when it is full.
     ///
     /// # Errors
-    /// As [`Self::settle`], also for events before this one.
+    /// Fails like [`Self::settle`], possibly for an earlier event.
     pub(crate) fn push(&mut self, event: StreamEvent) -> Result<(), BuildError> {
         self.waiting.push(event);
         if self.waiting.len() < GROUP_LEN { Ok(()) } else { self.settle() }
     }
 
-    /// Finds the streams of all events so far.
+    /// Assigns all buffered events to their streams.
     ///
     /// # Errors
-    /// The first event that contradicts those before it; what comes behind it is forgotten.
+    /// Fails at the first event that is inconsistent with earlier ones, and discards the rest.
     pub(crate) fn settle(&mut self) -> Result<(), BuildError> {
         let mut waiting = std::mem::take(&mut self.waiting);
         let seen = waiting.iter().fold(0, |seen, event| seen ^ self.look(event.hash));
-        std::hint::black_box(seen); // else the looks are left out as useless
+        std::hint::black_box(seen); // keep the prefetches from being optimized away
         let outcome = waiting.iter().try_for_each(|event| {
             let number = self.count(event)?;
             self.of_events.push(number);
@@ -113,7 +112,7 @@ impl Streams {
         outcome
     }
 
-    /// Touches what an event of this stream will change.
+    /// Prefetches the table slot and the stream for `hash` into the CPU cache.
     fn look(&self, hash: u64) -> u32 {
         self.by_hash.first(hash).and_then(|number| self.get(number)).map_or(0, |found| found.count)
     }
@@ -158,14 +157,14 @@ impl Streams {
         stream_at(&self.facts, number)
     }
 
-    /// Frees what finds streams, once all events are settled.
+    /// Frees the hash table once all events have been assigned.
     pub(crate) fn forget_hashes(&mut self) {
         self.by_hash = StreamTable::default();
     }
 }
 
 impl StreamFacts {
-    /// The 32 bytes of the S section.
+    /// Encodes the stream's 32-byte entry for the streams section.
     pub(crate) fn entry(&self, list_start: u32, format: Format) -> [u8; 32] {
         let mut bytes = [0; 32];
         let mut rest = bytes.as_mut_slice();

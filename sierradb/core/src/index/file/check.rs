@@ -1,7 +1,6 @@
-//! Checks a whole `.idx` file: every page, the order of every section, and that its lists add up.
+//! Verifies a whole `.idx` file: every page, the order of every section, and the event counts of its lists.
 //!
-//! Whether it fits the segment is another question, answered best by building it again: equal facts give equal
-//! bytes.
+//! This does not check that the file matches its segment. For that, rebuild the index and compare the bytes.
 
 use super::entries::{log_position, stream_entry};
 use super::layout::prefix;
@@ -11,10 +10,10 @@ use super::sealed::{List, MAX_OFFSETS, SealedIndex};
 use super::sorted_pages::key_of;
 
 impl SealedIndex {
-    /// Reads and checks everything, past the cache.
+    /// Reads and verifies the whole file, bypassing the cache.
     ///
     /// # Errors
-    /// The first page that is bad or contradicts another.
+    /// Fails at the first page that is corrupt or inconsistent with another.
     pub(crate) async fn check(&self) -> Result<(), IndexError> {
         self.check_pages().await?;
         self.check_events().await?;
@@ -23,10 +22,10 @@ impl SealedIndex {
         self.check_log().await
     }
 
-    /// Checksum and kind of one page, past the cache.
+    /// Verifies the checksum and section tag of one page, bypassing the cache.
     ///
     /// # Errors
-    /// It is bad.
+    /// Fails if the page is corrupt or unreadable.
     pub(crate) async fn check_page(&self, page: u32) -> Result<(), IndexError> {
         let has_it = |section: &Section| {
             let extent = self.footer.extent(*section);
@@ -36,7 +35,7 @@ impl SealedIndex {
         self.pages.entries_uncached(section, page).await.map(drop)
     }
 
-    /// Checksums and kinds, of pages that no other check reads too.
+    /// Verifies the checksum and section tag of every page, including those that no other check reads.
     async fn check_pages(&self) -> Result<(), IndexError> {
         for section in Section::TABLED {
             let extent = self.footer.extent(section);

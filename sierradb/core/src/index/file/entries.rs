@@ -6,65 +6,64 @@ use super::footer::Format;
 use super::page::take;
 use crate::base::hash::NO_CHECK_WORD;
 
-/// Where a stream's entry has its check word.
+/// The byte range of the check word in a stream entry.
 pub(crate) const CHECK_WORD_AT: Range<usize> = 28..32;
 
-/// A stream's part in the segment.
+/// The index entry for a stream's events in one segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct StreamEntry {
-    /// Version of its first event here.
+    /// The version of the stream's first event in this segment.
     pub(crate) first_version: u64,
-    /// Events here.
+    /// The number of the stream's events in this segment.
     pub(crate) count: u32,
-    /// Where its list begins in the section of lists.
+    /// The position of the stream's offset list in the stream postings section.
     pub(crate) postings: u32,
-    /// Offset of the frame of its first event, in bytes; that frame tells the stream's id.
+    /// The byte offset of the frame with the stream's first event. The stream id can be read from that frame.
     pub(crate) first_offset: u64,
-    /// Its check word, if that is known.
+    /// The check word that confirms the stream's identity, or `NO_CHECK_WORD`.
     pub(crate) check: u32,
 }
 
 impl StreamEntry {
-    /// Its versions here.
+    /// Returns the stream's versions in this segment.
     pub(crate) fn versions(&self) -> Range<u64> {
         self.first_version..self.first_version.saturating_add(u64::from(self.count))
     }
 }
 
 impl PartitionEntry {
-    /// Its sequences here.
+    /// Returns the partition's sequences in this segment.
     pub(crate) fn sequences(&self) -> Range<u64> {
         self.first_sequence..self.first_sequence.saturating_add(u64::from(self.count))
     }
 }
 
-/// A partition's part in the segment.
+/// The index entry for a partition's events in one segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct PartitionEntry {
-    /// The partition.
     pub(crate) partition: u16,
-    /// Events here.
+    /// The number of the partition's events in this segment.
     pub(crate) count: u32,
-    /// Sequence of its first event here.
+    /// The sequence of the partition's first event in this segment.
     pub(crate) first_sequence: u64,
-    /// Where its list begins in the section of lists.
+    /// The position of the partition's offset list in the partition postings section.
     pub(crate) postings: u32,
-    /// Offset of the frame of its first event, in bytes.
+    /// The byte offset of the frame with the partition's first event.
     pub(crate) first_offset: u64,
 }
 
-/// A frame whose place is known.
+/// An entry of the log section, which locates a frame by its log index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct LogPosition {
-    /// Its log index.
+    /// The frame's log index.
     pub(crate) index: u64,
-    /// Its term, which is also that of every frame up to the index asked for.
+    /// The frame's term, which all frames from here up to the requested index share.
     pub(crate) term: u64,
-    /// Where it begins in the segment, in bytes.
+    /// The frame's byte offset in the segment.
     pub(crate) offset: u64,
 }
 
-/// The hash of a stream, and the rest of its entry.
+/// Decodes a stream entry into its hash and its other fields.
 pub(crate) fn stream_entry(mut rest: &[u8], format: Format) -> (u64, StreamEntry) {
     let hash = take(&mut rest).map_or(0, u64::from_le_bytes);
     let entry = StreamEntry {
@@ -80,13 +79,13 @@ pub(crate) fn stream_entry(mut rest: &[u8], format: Format) -> (u64, StreamEntry
     (hash, entry)
 }
 
-/// All entries that events with this hash may have: their low bits hold the offset / 8.
+/// Returns the range of event entries that match `hash`. The low bits of an entry hold the offset / 8.
 pub(crate) fn event_keys(hash: u64, offset_bits: u8) -> RangeInclusive<u64> {
     let offset = (1 << offset_bits) - 1;
     hash & !offset..=hash | offset
 }
 
-/// The segment of an entry of a run, counted from the run's first.
+/// Returns the segment that an entry of a run refers to, relative to the run's first segment.
 pub(crate) fn segment_in_run(entry: &[u8]) -> u16 {
     entry.last_chunk().map_or(0, |bytes| u16::from_le_bytes(*bytes))
 }

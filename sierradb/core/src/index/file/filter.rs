@@ -1,8 +1,8 @@
 //! Binary fuse filters with one-byte fingerprints, which rule out hashes that an index does not contain.
 //!
-//! A filter is built by the crate `xorf` and stored as ours: its shape in the footer, its fingerprints in pages. Asking
-//! is arithmetic: a hash names three fingerprints, and if their XOR differs from its own fingerprint the hash is not
-//! in the set. One in 256 absent hashes passes. About 9.1 bits per hash.
+//! A filter is built by the crate `xorf` and stored in our own format: its shape in the footer, and its fingerprints in
+//! pages. A hash selects three fingerprints, and is not in the set if their XOR differs from its own fingerprint. The
+//! false positive rate is 1 in 256, at about 9.1 bits per hash.
 
 use smallvec::SmallVec;
 use xorf::BinaryFuse8;
@@ -12,18 +12,18 @@ use super::page::take;
 /// Bytes of a stored [`FilterShape`].
 pub(crate) const SHAPE_LEN: usize = 20;
 
-/// A filter in memory. Each of its parts is about an equal range of hashes.
+/// A loaded filter. Each of its parts covers an equally large range of hashes.
 #[derive(Debug)]
 pub(crate) struct Filter {
-    /// Shape, unless the part could not be built, and where its fingerprints begin.
+    /// For each part: its shape (`None` if it could not be built) and its offset in `fingerprints`.
     parts: SmallVec<[(Option<FilterShape>, usize); 1]>,
     fingerprints: Vec<u8>,
-    /// Low bits of a hash that it was built without.
+    /// The number of low hash bits that were dropped when the filter was built.
     ignored_bits: u8,
 }
 
 impl Filter {
-    /// `None` if shapes and fingerprints do not fit.
+    /// Assembles a filter. Returns `None` if a shape is invalid or does not match the number of fingerprints.
     pub(crate) fn new(
         shapes: impl IntoIterator<Item = Option<FilterShape>>,
         fingerprints: Vec<u8>,
@@ -53,30 +53,30 @@ pub(crate) fn range_of(hash: u64, count: u64) -> u64 {
     (hash >> 32).saturating_mul(count) >> 32
 }
 
-/// What must be known to ask a filter, beside its fingerprints.
+/// The parameters needed to query a filter, in addition to its fingerprints.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct FilterShape {
     /// Mixed into every hash.
     pub(crate) seed: u64,
     /// Fingerprints per segment; a power of two.
     pub(crate) segment_length: u32,
-    /// Fingerprints of all segments in which the first of three can lie.
+    /// The number of positions available to the first of a hash's three fingerprints.
     pub(crate) segment_count_length: u32,
-    /// All fingerprints.
+    /// The total number of fingerprints.
     pub(crate) len: u32,
 }
 
-/// What to look at for one hash.
+/// The fingerprints to check for one hash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct FilterProbe {
     /// XOR of the three fingerprints if the hash is in the set.
     pub(crate) fingerprint: u8,
-    /// Their positions, each in the segment after that of the one before.
+    /// The positions of the three fingerprints, which lie in consecutive filter segments.
     pub(crate) at: [u32; 3],
 }
 
 impl FilterShape {
-    /// Seed u64 and the three lengths, u32; zeros for none.
+    /// Encodes the seed as u64 and the three lengths as u32. `None` is encoded as zeros.
     pub(crate) fn encode(shape: Option<Self>, out: &mut Vec<u8>) {
         let Some(shape) = shape else { return out.extend([0; SHAPE_LEN]) };
         out.extend(shape.seed.to_le_bytes());
@@ -84,7 +84,7 @@ impl FilterShape {
         out.extend(lengths.into_iter().flat_map(u32::to_le_bytes));
     }
 
-    /// The outer `None`: bytes are missing.
+    /// Decodes an optional shape. The outer `None` means that the input is truncated.
     pub(crate) fn decode(bytes: &mut &[u8]) -> Option<Option<Self>> {
         let shape = Self {
             seed: take(bytes).map(u64::from_le_bytes)?,
@@ -130,10 +130,10 @@ fn low_bits(bits: u64) -> u32 {
     u32::from_le_bytes([a, b, c, d])
 }
 
-/// Builds a filter over `hashes`, which come back sorted and without duplicates.
+/// Builds a filter over `hashes`, which are sorted and deduplicated in place.
 ///
-/// `None` if there are no hashes or construction failed: whoever asks must then look for himself. The same hashes
-/// give the same filter on every machine.
+/// Returns `None` if there are no hashes or construction fails, in which case lookups must search the index. The same
+/// hashes give the same filter on every machine.
 pub(crate) fn build(hashes: &mut Vec<u64>) -> Option<(FilterShape, Box<[u8]>)> {
     hashes.sort_unstable();
     hashes.dedup();
@@ -147,12 +147,12 @@ pub(crate) fn build(hashes: &mut Vec<u64>) -> Option<(FilterShape, Box<[u8]>)> {
         segment_count_length: built.descriptor.segment_count_length,
         len: u32::try_from(built.fingerprints.len()).ok()?,
     };
-    // A false "surely not here" would be a wrong answer, so nobody trusts the construction blindly.
+    // A false negative would give wrong results, so verify that the filter contains every hash.
     let holds = |hash: &u64| may_contain(&shape, &built.fingerprints, *hash) == Some(true);
     (shape.is_sound() && hashes.iter().all(holds)).then_some((shape, built.fingerprints))
 }
 
-/// Asks a filter whose fingerprints all lie in memory; `None` if some are missing.
+/// Returns whether the filter may contain `hash`, or `None` if `fingerprints` is too short.
 pub(crate) fn may_contain(shape: &FilterShape, fingerprints: &[u8], hash: u64) -> Option<bool> {
     let probe = shape.probe(hash);
     let mut seen = 0;

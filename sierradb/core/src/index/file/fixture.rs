@@ -1,7 +1,6 @@
-//! An index file of format 1.0, kept as it was first written: later releases must read it, and make the same
-//! to verify it.
+//! Tests against a stored index file of format 1.0 and its segment.
 //!
-//! It belongs to the segment kept beside it.
+//! Later releases must be able to read that file, and to rebuild it byte for byte in order to verify it.
 
 use std::path::Path;
 

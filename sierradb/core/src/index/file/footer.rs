@@ -21,25 +21,26 @@ use super::page::{Extent, PAGE_LEN, PageFault, PagePlace, Section, entries, take
 
 /// First bytes of the footer.
 const MAGIC: [u8; 8] = *b"SIERRIDX";
-/// Layout that older programs cannot read.
+/// The major version, raised for changes that older releases cannot read.
 const MAJOR: u16 = 2;
-/// Additions that they can.
+/// The minor version, raised for backward-compatible additions.
 const MINOR: u16 = 0;
 
 /// The major version of an index file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Format {
-    /// Still read, and made only to verify or mend such a file: entries of streams end with partition and length of the id.
+    /// Stream entries end with the partition and the id length. Written only to verify or rebuild a file of this
+    /// format.
     V1 = 1,
     /// Entries of streams end with a check word, and the footer has the times of ids.
     V2 = 2,
 }
 
-/// What an `.idx` file says about its segment and itself.
+/// The metadata of an `.idx` file and its segment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Footer {
     pub(crate) format: Format,
-    /// Low bits of an entry of the E section that hold the offset / 8.
+    /// The number of low bits of an event entry that hold the offset / 8.
     pub(crate) offset_bits: u8,
     /// Number of the segment.
     pub(crate) segment_number: u64,
@@ -67,9 +68,9 @@ pub(crate) struct Footer {
     pub(crate) pages: u32,
     /// xxh3-128 of the segment file.
     pub(crate) segment_digest: u128,
-    /// Filter over the hashes of the E section; `None` = ask the section itself.
+    /// The filter over the hashes in the events section. With `None`, lookups must search the section.
     pub(crate) event_filter: Option<FilterShape>,
-    /// Filter over the hashes of the S section; `None` = ask the section itself.
+    /// The filter over the hashes in the streams section. With `None`, lookups must search the section.
     pub(crate) stream_filter: Option<FilterShape>,
     /// Extents of [`Section::TABLED`], in that order.
     pub(crate) sections: [Extent; 9],
@@ -77,13 +78,13 @@ pub(crate) struct Footer {
 }
 
 impl Footer {
-    /// Where a section lies; nowhere for the footer itself.
+    /// Returns the extent of a section, which is empty for the footer itself.
     pub(crate) fn extent(&self, section: Section) -> Extent {
         let at = usize::from(section.tag()).wrapping_sub(1);
         self.sections.get(at).copied().unwrap_or_default()
     }
 
-    /// The entries of the footer page.
+    /// Encodes the body of the footer page.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         out.extend(MAGIC);
@@ -180,7 +181,7 @@ impl Footer {
         })
     }
 
-    /// What every file that a builder made fulfils, and every reader relies on.
+    /// Checks the invariants that the builder guarantees and readers rely on.
     fn check(&self, pages: u32) -> Result<(), FooterFault> {
         if self.pages != pages {
             return Err(FooterFault::Length { expected: self.pages, found: pages });

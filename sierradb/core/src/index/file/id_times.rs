@@ -1,23 +1,23 @@
 //! The time range of the UUIDv7 event ids in a segment.
 //!
-//! An id whose time lies outside all intervals is not in the segment, whatever clocks said. So a new id is ruled out of
-//! old segments without their filters. There are several intervals so that a few ids from a clock that is far off do
-//! not make one that holds everything.
+//! An id whose timestamp is outside all intervals is not in the segment, even if clocks were wrong. This rules a new id
+//! out of old segments without consulting their filters. There are several intervals, so that a few ids from a badly
+//! skewed clock do not widen the range to cover everything.
 
 use smallvec::SmallVec;
 use uuid::Uuid;
 
 use super::page::take;
 
-/// Most intervals; then the two that are closest become one. Part of the format.
+/// The maximum number of intervals. Beyond it, the two closest are merged. This is part of the format.
 const MAX_INTERVALS: usize = 8;
 
-/// Intervals of milliseconds, both ends included, ascending and apart.
+/// Inclusive intervals of milliseconds, sorted and disjoint.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct IdTimes(SmallVec<[(u64, u64); MAX_INTERVALS + 1]>);
 
 impl IdTimes {
-    /// For ids that are not known.
+    /// Returns intervals that cover all times, for use when the ids are unknown.
     pub(crate) fn any() -> Self {
         Self(SmallVec::from_slice(&[(0, u64::MAX)]))
     }
@@ -28,7 +28,7 @@ impl IdTimes {
         }
     }
 
-    /// Holds all that `other` holds, too.
+    /// Extends the intervals to also cover those of `other`.
     pub(crate) fn join(&mut self, other: &Self) {
         other.0.iter().for_each(|interval| self.cover(*interval));
     }
@@ -38,7 +38,7 @@ impl IdTimes {
         time_ms(id).is_some_and(|time| !self.has(time))
     }
 
-    /// Their number u32, then first and last millisecond of each, u64.
+    /// Encodes the interval count as u32, then the first and last millisecond of each interval as u64.
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         out.extend(u32::try_from(self.0.len()).unwrap_or(0).to_le_bytes());
         let ends = self.0.iter().flat_map(|(first, last)| [*first, *last]);
@@ -54,7 +54,7 @@ impl IdTimes {
         (0..count).map(|_| end().zip(end())).collect::<Option<_>>().map(Self)
     }
 
-    /// For a deliberate bug.
+    /// Drops the last interval. Used only by a deliberate bug.
     pub(crate) fn forget_latest(&mut self) {
         self.0.pop();
     }
@@ -75,7 +75,7 @@ impl IdTimes {
         }
     }
 
-    /// Its width, and the interval before it.
+    /// Returns the width of the smallest gap, and the index of the interval before it.
     fn narrowest_gap(&self) -> Option<(u64, usize)> {
         let pairs = self.0.iter().zip(self.0.iter().skip(1));
         pairs.map(|((_, last), (first, _))| first.saturating_sub(*last)).zip(0..).min()

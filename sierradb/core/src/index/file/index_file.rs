@@ -11,13 +11,13 @@ pub(crate) fn file_name(segment_number: u64) -> String {
     format!("{segment_number:010}.idx")
 }
 
-/// Stores an index under its name in `dir`. On return it is durable, name included.
+/// Writes an index file into `dir`. Both its content and its name are durable on return.
 ///
-/// It is written as `<name>.tmp`, synced, renamed, and the directory synced: a crash leaves the whole file or none
-/// under the name. What an earlier attempt left as `.tmp` is removed first, since a failed sync poisons its file.
+/// The file is written as `<name>.tmp`, synced and renamed, and the directory is synced, so a crash leaves the whole
+/// file or none. A `.tmp` file from an earlier attempt is removed first, since a failed sync makes a file unreliable.
 ///
 /// # Errors
-/// What the disk said. The index is not there then, or not surely so; try again with a new call.
+/// Fails on a disk error. The index may then be missing or not durable, so call this again.
 pub(crate) async fn write(
     io: &Io,
     dir: &Path,
@@ -40,17 +40,17 @@ async fn write_on(
     draft.finish(disk).await
 }
 
-/// An index file on its way, as `<name>.tmp`.
+/// An index file that is being written as `<name>.tmp`.
 pub(crate) struct Draft {
     pub(crate) file: Arc<dyn File>,
-    /// Bytes so far.
+    /// The number of bytes written so far.
     pub(crate) len: u64,
     dir: PathBuf,
     name: String,
 }
 
 impl Draft {
-    /// What follows the name of a file until it is whole.
+    /// The file name suffix of an incomplete index file.
     pub(crate) const SUFFIX: &str = ".tmp";
 
     pub(crate) async fn create(disk: &dyn Disk, dir: &Path, name: &str) -> Result<Self, DiskError> {
@@ -69,7 +69,7 @@ impl Draft {
         self.file.write_all_at(vec![pages], offset).await
     }
 
-    /// On return it is durable under its name.
+    /// Syncs the file and durably renames it to its final name.
     pub(crate) async fn finish(self, disk: &dyn Disk) -> Result<(), DiskError> {
         self.file.sync_data().await?;
         disk.rename(&Self::path(&self.dir, &self.name), &self.dir.join(&self.name)).await?;

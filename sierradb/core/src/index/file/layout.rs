@@ -5,7 +5,7 @@ use super::filter::{self, FilterShape};
 use super::page::{Extent, PageWriter, Section};
 use super::postings;
 
-/// Writes entries with one prefix: on the open page if all fit, else from a fresh one on.
+/// Writes entries that share a hash prefix, starting a new page unless they all fit into the open one.
 pub(crate) fn put_together<const N: usize>(
     writer: &mut PageWriter,
     fences: &mut Vec<u32>,
@@ -22,7 +22,7 @@ pub(crate) fn put_together<const N: usize>(
     }
 }
 
-/// An entry of the E section: the top bits of the hash above those of the offset.
+/// Packs an event entry: the hash in the high bits, and the offset in the low `offset_bits`.
 pub(crate) fn pack(hash: u64, offset_units: u32, offset_bits: u8) -> u64 {
     hash >> offset_bits << offset_bits | u64::from(offset_units)
 }
@@ -33,13 +33,13 @@ pub(crate) fn prefix(hash: u64) -> u32 {
     u32::from_le_bytes([a, b, c, d])
 }
 
-/// Entries of this many hashes are sorted together: few enough to stay near the processor.
+/// The target number of entries per sort bucket, small enough to stay in the CPU cache.
 const SORTED_TOGETHER: usize = 64;
-/// Most bits by which entries are parted before: writing to more places at once costs more than it saves.
+/// The maximum number of hash bits used for bucketing. Scattering into more buckets costs more than it saves.
 const MAX_PARTING_BITS: u32 = 13;
 
-/// Sorts hashes and their offsets. Hashes are spread evenly, so that their upper bits nearly tell the places: a first
-/// pass puts each entry among some sixty, and only those are compared.
+/// Sorts (hash, offset) pairs. Hashes are uniformly distributed, so a first pass scatters them by their upper bits into
+/// buckets of about 64 entries, and each bucket is then sorted by comparison.
 pub(crate) fn sorted_by_hash(entries: impl Iterator<Item = (u64, u32)> + Clone) -> Vec<(u64, u32)> {
     let count = entries.clone().count();
     let bits = (count / SORTED_TOGETHER).max(1).ilog2().clamp(1, MAX_PARTING_BITS);
@@ -72,7 +72,7 @@ pub(crate) fn sorted_by_hash(entries: impl Iterator<Item = (u64, u32)> + Clone) 
     sorted
 }
 
-/// Writes a filter over `hashes`, or nothing.
+/// Writes a filter over `hashes`. The section is empty if no filter can be built.
 pub(crate) fn put_filter(
     writer: &mut PageWriter,
     section: Section,
@@ -148,18 +148,19 @@ impl Lists {
 /// hash; the caller compares the rest.
 #[derive(Default)]
 pub(crate) struct StreamTable {
-    /// Low hash bits and number + 1; 0 = free. A power of two of slots, at most half of them taken.
+    /// Each slot holds the low hash bits and the stream number + 1, or 0 if free. The length is a power of two, and at
+    /// most half of the slots are used.
     slots: Vec<(u32, u32)>,
     taken: usize,
 }
 
 impl StreamTable {
-    /// The number in the first place where a stream of this hash may be.
+    /// Returns the stream number in the first slot that `hash` probes.
     pub(crate) fn first(&self, hash: u64) -> Option<u32> {
         self.slots.get(self.home(low_bits(hash)))?.1.checked_sub(1)
     }
 
-    /// The number of a stream of this hash that `is_it`.
+    /// Returns the number of the first stream with this hash for which `is_it` returns `true`.
     pub(crate) fn find(&self, hash: u64, is_it: impl Fn(u32) -> bool) -> Option<u32> {
         let tag = low_bits(hash);
         let mut at = self.home(tag);

@@ -19,19 +19,19 @@ use crate::index::secondary::rows::CHUNK_LEN;
 
 /// Length of a page.
 pub(crate) const PAGE_LEN: usize = 4096;
-/// Bytes before the entries.
+/// The size of the page header.
 pub(crate) const HEADER_LEN: usize = 8;
-/// Bytes for entries.
+/// The space for entries in a page.
 pub(crate) const BODY_LEN: usize = PAGE_LEN - HEADER_LEN;
 /// Version of the page header and of all entry layouts.
 const PAGE_VERSION: u8 = 1;
-/// Pages that are handed on together while a file is made.
+/// The number of pages per output chunk while a file is built.
 const CHUNK_PAGES: usize = 256;
 
 const _: () = assert!(BODY_LEN.is_multiple_of(8));
 const _: () = assert!(BODY_LEN <= 65_535);
 
-/// What a page belongs to.
+/// The section of an index file that a page belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Section {
     /// Hashes of event ids and idempotency keys → frame.
@@ -50,13 +50,13 @@ pub(crate) enum Section {
     StreamFilter,
     /// Partitions: first sequence, count, postings.
     Partitions,
-    /// First hash bits of pages.
+    /// The first hash bits of each page, which direct a lookup to the right page.
     Fences,
-    /// What the file is and where its sections lie.
+    /// The file's metadata and the extents of its sections.
     Footer,
-    /// As [`Section::Events`], with the segment.
+    /// Like [`Section::Events`] in a merged file (a run), where each entry also names its segment.
     RunEvents,
-    /// As [`Section::Streams`], with the segment.
+    /// Like [`Section::Streams`] in a merged file (a run), where each entry also names its segment.
     RunStreams,
     /// The parts of a run's filter.
     FilterShapes,
@@ -68,7 +68,7 @@ pub(crate) enum Section {
     Directory,
 }
 
-/// What is looked up by hash.
+/// The kinds of keys that are looked up by hash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Keys {
     Streams,
@@ -76,10 +76,10 @@ pub(crate) enum Keys {
 }
 
 impl Keys {
-    /// Both, the one whose filters are worth more first.
+    /// Both kinds. Streams come first, because their filters are more valuable.
     pub(crate) const ALL: [Self; 2] = [Self::Streams, Self::Events];
 
-    /// Where a run has their entries.
+    /// Returns the section that holds these keys in a run.
     pub(crate) const fn of_run(self) -> Section {
         match self {
             Self::Streams => Section::RunStreams,
@@ -94,7 +94,7 @@ impl Keys {
         }
     }
 
-    /// Low bits of an entry's key that are no part of the hash, in a file with so many offset bits.
+    /// Returns how many low bits of an entry's key hold an offset rather than the hash, given the file's offset bits.
     pub(crate) const fn offset_bits(self, of_file: u8) -> u8 {
         match self {
             Self::Streams => 0,
@@ -117,7 +117,7 @@ impl Section {
         Self::Fences,
     ];
 
-    /// The byte in the page header.
+    /// Returns the byte that identifies the section in a page header.
     pub(crate) const fn tag(self) -> u8 {
         match self {
             Self::Events => 1,
@@ -160,7 +160,7 @@ impl Section {
         }
     }
 
-    /// Most entries in a page.
+    /// Returns the maximum number of entries in a page.
     pub(crate) const fn capacity(self) -> usize {
         BODY_LEN / self.entry_len()
     }
@@ -187,7 +187,7 @@ impl std::fmt::Display for Section {
     }
 }
 
-/// Why a page is not what was asked for.
+/// The reason why a page is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum PageFault {
     #[error("truncated page: only {available} of {PAGE_LEN} bytes")]
@@ -211,10 +211,10 @@ pub(crate) fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
     Some(*head)
 }
 
-/// Where a page belongs; part of its checksum.
+/// The expected location of a page, which its checksum covers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct PagePlace {
-    /// The segment the file belongs to, or what stands for those of a run.
+    /// The number of the file's segment, or `Span::page_owner` for a run.
     pub(crate) segment_number: u64,
     /// Number of the page in the file, from 0.
     pub(crate) page: u32,
@@ -231,17 +231,17 @@ impl PagePlace {
         crc32c::crc32c_append(crc32c::crc32c(&place), rest)
     }
 
-    /// Gives a page whose bytes were changed its checksum.
+    /// Computes and stores the checksum of `page`.
     pub(crate) fn seal(self, page: &mut [u8]) {
         if let Some((crc, rest)) = page.split_first_chunk_mut::<4>() {
             *crc = self.checksum(rest).to_le_bytes();
         }
     }
 
-    /// Checks a page's bytes: length, checksum, version. Says nothing about its section.
+    /// Verifies a page's length, checksum and version, but not its section.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// Fails with the first check that does not hold.
     pub(crate) fn verify(self, bytes: &[u8]) -> Result<(), PageFault> {
         let short = PageFault::Short { available: bytes.len() };
         if bytes.len() != PAGE_LEN {
@@ -282,11 +282,11 @@ pub(crate) fn entries(bytes: &[u8], section: Section) -> Result<&[u8], PageFault
 /// Where a section lies in the file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Extent {
-    /// Number of its first page.
+    /// The number of the section's first page.
     pub(crate) first_page: u32,
-    /// How many pages it has.
+    /// The number of pages in the section.
     pub(crate) pages: u32,
-    /// How many entries, or bytes.
+    /// The number of entries, or of bytes in a byte section.
     pub(crate) entries: u64,
 }
 
@@ -305,8 +305,8 @@ impl Extent {
         })
     }
 
-    /// Page of the file, and byte in its entries, of a position in a section of bytes. The page may lie beyond the
-    /// section if the position does.
+    /// Maps a position in a byte section to a page number and an offset in that page's body. The position is not
+    /// checked against the section's end.
     pub(crate) fn place(&self, position: u32) -> (u32, usize) {
         let position = usize::try_from(position).unwrap_or(usize::MAX);
         let page = u32::try_from(position / BODY_LEN).unwrap_or(u32::MAX);
@@ -328,7 +328,7 @@ pub(crate) struct PageWriter {
 }
 
 impl PageWriter {
-    /// A file of no pages yet.
+    /// Creates a writer for an empty file.
     pub(crate) fn new(segment_number: u64) -> Self {
         Self {
             segment_number,
@@ -348,7 +348,7 @@ impl PageWriter {
         self.extent = Extent { first_page: self.next_page, pages: 0, entries: 0 };
     }
 
-    /// Whether so many entries still fit into the open page.
+    /// Whether `count` more entries fit into the open page.
     pub(crate) fn has_room(&self, count: usize) -> bool {
         count.saturating_mul(self.section.entry_len()) <= BODY_LEN - self.body.len()
     }
@@ -423,7 +423,7 @@ impl PageWriter {
         self.next_page
     }
 
-    /// All pages, as few long pieces.
+    /// Returns all remaining pages, in large chunks.
     pub(crate) fn finish(mut self) -> Vec<Bytes> {
         assert!(self.body.is_empty(), "section {} has an open page", self.section);
         self.take_closed()

@@ -15,7 +15,7 @@ use super::page::{BODY_LEN, Extent, HEADER_LEN, PAGE_LEN, PageFault, PagePlace, 
 use crate::cache::block_cache::{BlockCache, BlockKey, Entered, FileId};
 use crate::cache::fetch::{read, try_read};
 
-/// Length of a page as a distance in a file.
+/// The page length as `u64`, for computing file offsets.
 const PAGE_STEP: u64 = 4096;
 
 /// Most pages of a section that are read at once.
@@ -23,12 +23,12 @@ const READ_PAGES: usize = 64;
 
 const _: () = assert!(PAGE_LEN == 4096);
 
-/// Why an index does not answer. Answer from the segment then, and build the index again.
+/// An error from reading an index. The caller should fall back to the segment and rebuild the index.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum IndexError {
     #[error("failed to read the index")]
     Disk(#[from] DiskError),
-    /// The last page: the file cannot be opened.
+    /// The footer page is invalid, so the file cannot be opened.
     #[error("invalid index footer")]
     Footer(#[source] FooterFault),
     #[error("corrupt index page {page} (section {section})")]
@@ -38,19 +38,19 @@ pub(crate) enum IndexError {
         #[source]
         fault: PageFault,
     },
-    /// A sound file that belongs to another segment, or to another state of this one.
+    /// The file is intact but belongs to another segment, or to another state of this one.
     #[error("the index does not match its segment: {field} is {found}, expected {expected}")]
     Mismatch { field: &'static str, expected: u64, found: u64 },
 }
 
 impl IndexError {
-    /// A page with a good checksum says what cannot be.
+    /// Builds the error for a page with a valid checksum but impossible content.
     pub(crate) fn content(section: Section, page: u32, what: &'static str) -> Self {
         Self::Damaged { section, page, fault: PageFault::Content { what } }
     }
 }
 
-/// See the module.
+/// Reads and verifies the pages of one index file through the block cache.
 pub(crate) struct Pages {
     file: Arc<dyn File>,
     cache: Arc<BlockCache>,
@@ -106,7 +106,7 @@ impl Pages {
         self.count
     }
 
-    /// The entries of a page if that needs no waiting. A bad page counts as "not without waiting".
+    /// Returns the entries of a page, or `None` if the read would block or the page is corrupt.
     pub(crate) fn try_entries(&self, section: Section, page: u32) -> Option<Bytes> {
         let bytes = match self.cache.enter(self.key(page)) {
             Entered::Hit(bytes) => bytes,
@@ -132,10 +132,10 @@ impl Pages {
         entries_of(bytes, section, page)
     }
 
-    /// The entries of a page as the file has them now.
+    /// Reads the entries of a page, bypassing the cache.
     ///
     /// # Errors
-    /// The disk failed, or this page is bad.
+    /// Fails on a disk error or if the page is corrupt.
     pub(crate) async fn entries_uncached(
         &self,
         section: Section,
@@ -182,7 +182,7 @@ impl Pages {
 }
 
 impl Drop for Pages {
-    /// Blocks of a file that nobody can ask for again only take room.
+    /// Frees the file's cached pages, which can no longer be requested.
     fn drop(&mut self) {
         self.cache.invalidate(self.id);
     }
@@ -199,7 +199,7 @@ pub(crate) struct SectionReader {
     segment_number: u64,
     section: Section,
     left: Range<u32>,
-    /// Pages of one read.
+    /// The number of pages per read.
     step: usize,
     bugs: Bugs,
 }
@@ -210,7 +210,7 @@ impl SectionReader {
         Self { segment_number, section, left, step: READ_PAGES, bugs: Bugs::default() }
     }
 
-    /// The same with reads of at most so many pages.
+    /// Limits each read to at most `pages` pages.
     pub(crate) fn by(self, pages: usize) -> Self {
         Self { step: pages.clamp(1, READ_PAGES), ..self }
     }
@@ -235,7 +235,7 @@ impl SectionReader {
         let bytes = read(file, u64::from(self.left.start) * PAGE_STEP, count * PAGE_LEN).await?;
         let mut pages = bytes.chunks(PAGE_LEN);
         for page in self.left.by_ref().take(count) {
-            let bytes = pages.next().unwrap_or_default(); // what the file lacks is short, hence bad
+            let bytes = pages.next().unwrap_or_default(); // a missing page fails verification as too short
             let place = PagePlace { segment_number: self.segment_number, page };
             let verified = if self.bugs.trusts.is_on() { Ok(()) } else { place.verify(bytes) };
             let found = verified.and_then(|()| entries(bytes, section));

@@ -64,9 +64,9 @@ fn delta_low(delta: u32) -> u8 {
 pub(crate) struct Decoder {
     /// Offset of the last event decoded.
     offset: u32,
-    /// Bits of a delta of which some bytes are still to come.
+    /// The bits of a partly decoded delta.
     partial: u32,
-    /// How many bits those are.
+    /// The number of bits in `partial`.
     shift: u32,
 }
 
@@ -76,10 +76,10 @@ impl Decoder {
         Self { offset, partial: 0, shift: 0 }
     }
 
-    /// Takes one byte: the next offset if it completes one.
+    /// Consumes one byte, and returns the next offset if the byte completes a delta.
     ///
     /// # Errors
-    /// The delta, or the offset it leads to, exceeds 32 bits.
+    /// Fails if the delta or the resulting offset exceeds 32 bits.
     pub(crate) fn push(&mut self, byte: u8) -> Result<Option<u32>, Overflow> {
         let bits = u32::from(byte & 0x7f);
         let shifted = bits.checked_shl(self.shift).ok_or(Overflow)?;
@@ -97,7 +97,7 @@ impl Decoder {
     }
 }
 
-/// A list that no encoder made.
+/// A delta or offset exceeds 32 bits, so the list is corrupt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Overflow;
 

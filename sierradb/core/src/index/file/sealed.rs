@@ -1,11 +1,11 @@
 //! Lookups in the `.idx` file of a sealed segment.
 //!
-//! Pinned in memory: footer, fences (the first hash bits of every page) and partitions, about 0.015 B per event.
-//! Everything else is read page by page through the block cache. A question costs exactly one page, found by the
-//! fences. Filters are read whole, by whoever keeps them.
+//! The footer, the fences (the first hash bits of every page) and the partitions are pinned in memory, at about 0.015 B
+//! per event. Everything else is read page by page through the block cache. A lookup reads exactly one page, which the
+//! fences locate. Filters are read whole, and the caller keeps them.
 //!
-//! Answers are candidates: hashes are compared, ids are not. The caller goes by check word or frame. A page that
-//! fails its check is an error that names it, never an answer. Nothing is retried here.
+//! Results are candidates, because only hashes are compared. The caller confirms them with the check word or the frame.
+//! A page that fails verification gives an error that names it, never a result. Nothing is retried here.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -26,25 +26,25 @@ use super::tail::Tail;
 use crate::cache::block_cache::BlockCache;
 use crate::index::lookup::new_streams::NewStreams;
 
-/// Offsets returned at once; a caller who wants more asks again.
+/// The maximum number of offsets that one call returns.
 pub(crate) const MAX_OFFSETS: u32 = 65_536;
 
-/// What the segment says, for comparison.
+/// The properties of a segment that its index file must match.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Expect {
     /// Number of the segment.
     pub(crate) segment_number: u64,
-    /// Seed of the database's hashes: an index of another seed would deny events that exist.
+    /// The database's hash seed. An index built with another seed would miss existing events.
     pub(crate) hash_seed: u64,
-    /// Its length in bytes.
+    /// The segment's length in bytes.
     pub(crate) used_len: u64,
-    /// Log index of its last frame.
+    /// The log index of the segment's last frame.
     pub(crate) last_index: u64,
-    /// Header checksum of its last frame.
+    /// The header checksum of the segment's last frame.
     pub(crate) end_chain: u32,
 }
 
-/// See the module.
+/// The open index file of a sealed segment.
 #[derive(Debug)]
 pub(crate) struct SealedIndex {
     pub(crate) pages: Pages,
@@ -56,7 +56,7 @@ pub(crate) struct SealedIndex {
     pub(crate) new_streams: NewStreams,
 }
 
-/// A list of frame offsets in one of the two sections of lists.
+/// A list of frame offsets in the stream or partition postings section.
 #[derive(Clone, Copy)]
 pub(crate) struct List {
     pub(crate) section: Section,
@@ -78,11 +78,12 @@ impl List {
 }
 
 impl SealedIndex {
-    /// Opens and verifies what is pinned: one read for segments of usual size, else two.
+    /// Opens an index file, and loads and verifies its pinned parts. That takes one read for a typical segment, or else
+    /// two.
     ///
     /// # Errors
-    /// The disk failed, footer or pinned pages are damaged, or the file does not fit `expect`. In all but the first
-    /// case: build it again.
+    /// Fails on a disk error. Also fails if the footer or a pinned page is corrupt or the file does not match `expect`,
+    /// in which case the index must be rebuilt.
     pub(crate) async fn open(
         io: &Io,
         path: &Path,
@@ -137,21 +138,20 @@ impl SealedIndex {
         })
     }
 
-    /// What the file says about its segment.
     pub(crate) fn footer(&self) -> &Footer {
         &self.footer
     }
 
-    /// Bytes this index holds in memory whatever the cache does.
+    /// Returns the memory that the index uses outside the block cache.
     pub(crate) fn pinned_bytes(&self) -> usize {
         let fences = self.event_fences.len() + self.stream_fences.len() + self.log_fences.len();
         size_of::<Self>() + fences * size_of::<u32>() + size_of_val(self.partitions.as_ref())
     }
 
-    /// Reads a filter, past the cache. Where the file has none, it rules out nothing.
+    /// Reads a filter, bypassing the cache. If the file has no filter, the result rules out nothing.
     ///
     /// # Errors
-    /// A page is bad or the disk failed.
+    /// Fails on a corrupt page or a disk error.
     pub(crate) async fn read_filter(&self, keys: Keys) -> Result<Filter, IndexError> {
         let shape = match keys {
             Keys::Events => self.footer.event_filter,
@@ -175,11 +175,11 @@ impl SealedIndex {
         SortedPages { pages: &self.pages, section, extent: self.footer.extent(section), fences }
     }
 
-    /// Offsets of the frames that may hold the event id, or idempotency key, of this hash; ascending. Read them and
-    /// compare.
+    /// Returns the ascending offsets of the frames that may hold the event id or idempotency key with this hash. The
+    /// caller must read the frames to confirm a match.
     ///
     /// # Errors
-    /// A page is bad or the disk failed.
+    /// Fails on a corrupt page or a disk error.
     pub(crate) async fn event_offsets(&self, hash: u64) -> Result<Vec<u64>, IndexError> {
         let (mut sorted, mut found) = (self.sorted(Keys::Events), Vec::new());
         if self.pages.bugs.misses.is_on() && hash.is_multiple_of(1_000) {
@@ -213,17 +213,17 @@ impl SealedIndex {
         Ok(found)
     }
 
-    /// What the segment has of a partition.
+    /// Returns the entry of a partition, if it has events in this segment.
     pub(crate) fn partition(&self, partition: u16) -> Option<PartitionEntry> {
         let at = self.partitions.binary_search_by_key(&partition, |entry| entry.partition).ok()?;
         self.partitions.get(at).copied()
     }
 
-    /// Offsets of the frames of a stream's events, from the `from_nth` on (0 = its first here), at most `count` and
-    /// [`MAX_OFFSETS`]. Events of one transaction share theirs, which is then repeated.
+    /// Returns the frame offset of each event of a stream, skipping its first `from_nth` events in this segment.
+    /// Returns at most `count` and at most [`MAX_OFFSETS`] offsets. Events of one transaction have the same offset.
     ///
     /// # Errors
-    /// A page is bad or the disk failed.
+    /// Fails on a corrupt page or a disk error.
     pub(crate) async fn stream_offsets(
         &self,
         entry: &StreamEntry,
@@ -328,8 +328,8 @@ impl SealedIndex {
         Ok(found)
     }
 
-    /// The last event at or before `nth` whose offset is stored as such: its number, its offset / 8, and the position
-    /// of the delta that follows.
+    /// Finds the last event at or before `nth` whose absolute offset is stored. Returns its number, its offset / 8, and
+    /// the position of the next delta.
     async fn entry_point(&self, list: List, nth: u32) -> Result<(u32, u32, u32), IndexError> {
         let extent = self.footer.extent(list.section);
         let (page, _) = extent.place(list.start);
@@ -359,7 +359,7 @@ impl SealedIndex {
         Ok(((entry + 1) * SKIP_EVERY, unit, position))
     }
 
-    /// A page of lists; one beyond the section is damage, not somebody else's page.
+    /// Reads a page of a postings section. A page number past the section's end is reported as corruption.
     async fn list_page(&self, section: Section, page: u32) -> Result<Bytes, IndexError> {
         let extent = self.footer.extent(section);
         if page >= extent.first_page.saturating_add(extent.pages) {
@@ -368,13 +368,13 @@ impl SealedIndex {
         self.pages.entries(section, page).await
     }
 
-    /// A stored offset in bytes, if the segment reaches beyond it.
+    /// Converts a stored offset / 8 to bytes, and checks that it is within the segment.
     pub(crate) fn in_bytes(&self, unit: u64) -> Result<u64, &'static str> {
         let offset = unit.checked_mul(8).filter(|offset| *offset < self.footer.used_len);
         offset.ok_or("offset outside the segment")
     }
 
-    /// The same for one that stands on this page.
+    /// Like `in_bytes`, with an error that names the page the offset came from.
     pub(crate) fn offset(&self, section: Section, page: u32, unit: u64) -> Result<u64, IndexError> {
         self.in_bytes(unit).map_err(|what| IndexError::content(section, page, what))
     }

@@ -1,7 +1,8 @@
-//! A section whose entries begin with a key of 64 bits and are sorted by it: events or streams, of a segment or a run.
+//! Searches a section whose entries are sorted by a leading 64-bit key: the events or streams of a segment or a run.
 //!
-//! The fences, the first 32 bits of each page's first key, lead a question to one page. Keys are hashes, spread evenly,
-//! so the fences also tell where in the page to begin: a binary search would wait for memory at each step.
+//! The fences (the first 32 bits of each page's first key) direct a lookup to one page. Keys are uniformly distributed
+//! hashes, so the position within the page is interpolated from the fences. A binary search would miss the CPU cache at
+//! each step.
 
 use std::ops::{Range, RangeInclusive};
 
@@ -9,7 +10,7 @@ use super::layout::prefix;
 use super::page::{Extent, Section};
 use super::pages::{IndexError, Pages};
 
-/// See the module.
+/// A sorted section of an index file, with its fences.
 #[derive(Clone, Copy)]
 pub(crate) struct SortedPages<'a> {
     pub(crate) pages: &'a Pages,
@@ -19,11 +20,11 @@ pub(crate) struct SortedPages<'a> {
 }
 
 impl SortedPages<'_> {
-    /// Shows the entries with these keys, which share their first 32 bits, in order. `each` says what is wrong with one
-    /// that cannot be.
+    /// Calls `each` in order for the entries in `keys`, which must share their first 32 bits. `each` can report an
+    /// entry as corrupt by returning an error message.
     ///
     /// # Errors
-    /// A page is bad or the disk failed.
+    /// Fails on a corrupt page or a disk error.
     pub(crate) async fn find(
         self,
         keys: RangeInclusive<u64>,
@@ -45,7 +46,7 @@ impl SortedPages<'_> {
         }
     }
 
-    /// The last entry with `key`, if that needs no waiting; the outer `None` is no answer.
+    /// Looks up the last entry with `key` without blocking. The outer `None` means that a page is not available.
     pub(crate) fn try_last<T>(self, key: u64, read: impl Fn(&[u8]) -> T) -> Option<Option<T>> {
         for nth in candidate_pages(self.fences, prefix(key)).rev() {
             let page = self.extent.first_page.saturating_add(nth);
@@ -86,8 +87,8 @@ pub(crate) fn key_of(entry: &[u8]) -> u64 {
     entry.first_chunk().map_or(0, |key| u64::from_le_bytes(*key))
 }
 
-/// The pages that can hold entries of a prefix, by the first prefix of each page. One, unless entries with equal
-/// prefixes fill more: builders keep those together.
+/// Returns the pages that can hold entries with `prefix`. Builders keep such entries together, so this is a single page
+/// unless they fill more than one.
 pub(crate) fn candidate_pages(fences: &[u32], prefix: u32) -> Range<u32> {
     let first = fences.partition_point(|fence| *fence < prefix);
     let end = first + fences.iter().skip(first).take_while(|fence| **fence == prefix).count();

@@ -8,10 +8,10 @@ use super::page::{PAGE_LEN, PagePlace, Section, entries};
 use super::pages::IndexError;
 use crate::cache::fetch::read;
 
-/// What the first read of an opening file fetches; covers all that is pinned for segments of usual size.
+/// The size of the first read when a file is opened. It covers all pinned pages for a typical segment.
 const TAIL_LEN: u64 = 64 << 10;
 
-/// The end of a file, from some page on.
+/// The last pages of an index file.
 pub(crate) struct Tail {
     bytes: Bytes,
     first_page: u32,
@@ -20,10 +20,10 @@ pub(crate) struct Tail {
 }
 
 impl Tail {
-    /// Reads the last pages, as many as one read brings.
+    /// Reads the last `TAIL_LEN` bytes of the file.
     ///
     /// # Errors
-    /// The disk failed, or the file is not made of pages.
+    /// Fails on a disk error, or if the file is empty or not a whole number of pages.
     pub(crate) async fn read(file: &dyn File) -> Result<Self, IndexError> {
         let len = file.len().await?;
         let page_len = u64::try_from(PAGE_LEN).unwrap_or(1);
@@ -37,7 +37,7 @@ impl Tail {
         Ok(Self { bytes: Self::range(file, first_page, pages).await?, first_page, pages })
     }
 
-    /// The same tail, read again if it does not begin at `page` or before.
+    /// Extends the tail back to `page` with a second read, if necessary.
     pub(crate) async fn cover(self, file: &dyn File, page: u32) -> Result<Self, DiskError> {
         if page >= self.first_page {
             return Ok(self);

@@ -1,7 +1,7 @@
 //! Saves the known corrupt locations of a bucket across restarts, in its file `damage.list`.
 //!
-//! Whoever looks after a database should not have to meet the same damage again after each start. The list is no more
-//! than that: a missing or damaged one is met again place by place.
+//! This keeps known corruption visible to operators after a restart. The list is only advisory: if it is missing or
+//! corrupt, each location is rediscovered when it is next read.
 
 use std::path::Path;
 
@@ -30,10 +30,10 @@ pub(crate) async fn load(io: &Io, dir: &Path) -> Vec<DamagedPlace> {
     Vec::new()
 }
 
-/// Replaces the list of the bucket in `dir`, or removes it if there are no places. Durable on return.
+/// Replaces the list of the bucket in `dir`, or removes it if `places` is empty. Durable on return.
 ///
 /// # Errors
-/// The disk's.
+/// Fails on a disk error.
 pub(crate) async fn store(io: &Io, dir: &Path, places: &[DamagedPlace]) -> Result<(), DiskError> {
     if !places.is_empty() {
         return io.replace_file(dir, DAMAGE_LIST_NAME, encode(places)).await;
@@ -45,10 +45,10 @@ pub(crate) async fn store(io: &Io, dir: &Path, places: &[DamagedPlace]) -> Resul
     }
 }
 
-/// Forgets what is known of the log from this segment and byte on: something else is there now.
+/// Removes the locations at or after this segment and offset, because that part of the log was replaced.
 ///
 /// # Errors
-/// The disk's.
+/// Fails on a disk error.
 pub(crate) async fn forget_from(io: &Io, dir: &Path, place: (u64, u64)) -> Result<(), DiskError> {
     let known = load(io, dir).await;
     let is_kept = |known: &&DamagedPlace| (known.segment, known.offset) < place;

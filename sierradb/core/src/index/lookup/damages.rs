@@ -1,7 +1,7 @@
 //! The corrupt locations found in a bucket's log while serving.
 //!
-//! Each place is noted and logged once, however often it is met. It leaves the list once it can be read again, or its
-//! segment is whole again, which other nodes can bring about. The list outlives the process
+//! Each location is recorded and logged once, however often it is read. It is removed when it becomes readable again,
+//! or when its segment is repaired from another node. The list persists across restarts
 //! ([`damage_notes`](super::damage_notes)).
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,26 +13,26 @@ use tokio::sync::Notify;
 use crate::base::limits::MAX_DAMAGES_NOTED;
 use crate::base::stats::DamagedPlace;
 
-/// Damaged places of one bucket, by segment and offset.
+/// The corrupt locations of one bucket, by segment and offset.
 #[derive(Debug, Default)]
 pub(crate) struct DamageList {
     noted: Mutex<Noted>,
-    /// A segment is to be mended.
+    /// Notified when a segment needs repair.
     came: Notify,
 }
 
 #[derive(Debug, Default)]
 struct Noted {
     places: BTreeMap<(u64, u64), String>,
-    /// Segments with new places, for whoever can mend them.
+    /// The segments that are queued for repair.
     to_mend: BTreeSet<u64>,
-    /// Somebody can.
+    /// Whether a task repairs this bucket from other replicas.
     has_mender: bool,
-    /// It is not as the next start would find it.
+    /// Whether the list has unsaved changes.
     is_changed: bool,
-    /// Wakes who keeps it for the next start.
+    /// Wakes the task that saves the list.
     keeper: Option<Arc<Notify>>,
-    /// The place that was read again last.
+    /// The location that was most recently rechecked.
     read_again: (u64, u64),
 }
 
@@ -46,7 +46,7 @@ impl Noted {
 }
 
 impl DamageList {
-    /// Notes a place; `true` if it is a new one. A full list takes no more.
+    /// Records a corrupt location. Returns `false` if it is already known or the list is full.
     pub(crate) fn note(&self, segment: u64, offset: u64, cause: &str) -> bool {
         let mut noted = self.lock();
         if noted.places.len() >= MAX_DAMAGES_NOTED || noted.places.contains_key(&(segment, offset))
@@ -61,7 +61,7 @@ impl DamageList {
         true
     }
 
-    /// If this place is known, it is still damaged: whoever has given up mending it tries again.
+    /// Queues the segment for another repair attempt, if this location is already known to be corrupt.
     pub(crate) fn remind(&self, segment: u64, offset: u64) {
         let mut noted = self.lock();
         if noted.places.contains_key(&(segment, offset)) {
@@ -71,7 +71,7 @@ impl DamageList {
         self.came.notify_waiters();
     }
 
-    /// Takes over what was known before the start.
+    /// Restores the locations that were saved before the restart.
     pub(crate) fn recall(&self, places: Vec<DamagedPlace>) {
         let mut noted = self.lock();
         for DamagedPlace { segment, offset, cause } in places {
@@ -82,23 +82,23 @@ impl DamageList {
         self.came.notify_waiters();
     }
 
-    /// `keeper` is woken whenever there is something to keep for the next start.
+    /// Registers `keeper` to be notified whenever the list needs saving.
     pub(crate) fn expect_keeper(&self, keeper: Arc<Notify>) {
         self.lock().keeper = Some(keeper);
     }
 
-    /// All places, if they are others than at the last call; for who keeps them.
+    /// Returns all locations for saving, if they have changed since the last call.
     pub(crate) fn take_changed(&self) -> Option<Vec<DamagedPlace>> {
         let is_changed = std::mem::take(&mut self.lock().is_changed);
         is_changed.then(|| self.places())
     }
 
-    /// They could not be kept: they are to be taken again, at the next occasion.
+    /// Marks the list as changed again after a failed save, so that the save is retried.
     pub(crate) fn not_kept(&self) {
         self.lock().is_changed = true;
     }
 
-    /// The place to be read again next: all get their turn.
+    /// Returns the next location to recheck, in round-robin order.
     pub(crate) fn next_to_read(&self) -> Option<(u64, u64)> {
         let mut noted = self.lock();
         let behind = (Bound::Excluded(noted.read_again), Bound::Unbounded);
@@ -108,7 +108,7 @@ impl DamageList {
         Some(next)
     }
 
-    /// A place can be read again.
+    /// Removes a location that has become readable again.
     pub(crate) fn forget(&self, place: (u64, u64)) {
         let mut noted = self.lock();
         if noted.places.remove(&place).is_some() {
@@ -116,7 +116,7 @@ impl DamageList {
         }
     }
 
-    /// The next segment to mend. Waits until there is one; cancel-safe.
+    /// Waits for the next segment to repair. Cancel-safe.
     pub(crate) async fn next_segment(&self) -> u64 {
         loop {
             let came = self.came.notified();
@@ -127,17 +127,17 @@ impl DamageList {
         }
     }
 
-    /// Other nodes have what is damaged here, and it will be mended.
+    /// Records that corruption in this bucket will be repaired from other replicas.
     pub(crate) fn expect_mender(&self) {
         self.lock().has_mender = true;
     }
 
-    /// Whether somebody mends what is noted here.
+    /// Whether corruption in this bucket is repaired from other replicas.
     pub(crate) fn has_mender(&self) -> bool {
         self.lock().has_mender
     }
 
-    /// A segment is whole again.
+    /// Removes all locations of a repaired segment.
     pub(crate) fn mended(&self, segment: u64) {
         let mut noted = self.lock();
         let before = noted.places.len();
@@ -147,7 +147,7 @@ impl DamageList {
         }
     }
 
-    /// All places noted, in the order of the log.
+    /// Returns all recorded locations in log order.
     pub(crate) fn places(&self) -> Vec<DamagedPlace> {
         let noted = self.lock();
         let place = |(&(segment, offset), cause): (&(u64, u64), &String)| DamagedPlace {

@@ -14,11 +14,11 @@ use crate::segment::view::SegmentView;
 /// A segment's data file.
 pub(crate) struct DataFile {
     pub(crate) number: u64,
-    /// For readers.
+    /// The file behind the block cache, for reading events.
     pub(crate) data: CachedFile,
-    /// For those who scan, cut or check it whole.
+    /// The uncached file, for scanning, truncating and verifying it.
     pub(crate) raw: Arc<dyn File>,
-    /// The same file, for those who redact or compact it.
+    /// The same file as `raw`, with the operations for redaction and compaction.
     pub(crate) view: Arc<SegmentView>,
     /// Whether the file is compacted, and has lost a copy of its head or table.
     pub(crate) lacks_copy: AtomicBool,
@@ -47,8 +47,8 @@ impl DataFile {
         })
     }
 
-    /// Waits for the right to change committed frames, which a redaction, a compaction and a repair need. Readers and
-    /// appends never wait for it.
+    /// Takes the lock for changing committed frames, which redaction, compaction and repair need. Reads and appends
+    /// never wait for it.
     pub(crate) async fn rewrite_turn(&self) -> MutexGuard<'_, ()> {
         self.is_turn_wanted.store(true, Ordering::Release);
         let turn = self.turn.lock().await;
@@ -56,7 +56,7 @@ impl DataFile {
         turn
     }
 
-    /// Whether another task has asked for that right since it was last given.
+    /// Whether another task has requested the rewrite lock since it was last acquired.
     pub(crate) fn is_turn_wanted(&self) -> bool {
         self.is_turn_wanted.load(Ordering::Acquire)
     }

@@ -1,12 +1,13 @@
 //! A bounded cache of the heads of streams whose last event is in a sealed segment.
 //!
-//! An entry has 16 bytes: the hash of a stream, a check word, and the stream's next version in all sealed segments, 0 if
-//! it has no event there. It stays true, so a hit asks no index: before a segment counts as sealed, its heads take the
-//! place of all entries with their hashes, and from then on nothing is taken from those who have not looked into it.
+//! An entry has 16 bytes: the stream's hash, a check word, and its next version across all sealed segments (0 if it has
+//! no events there). Entries never go stale, so a hit needs no index lookup. Before a segment counts as sealed, its
+//! heads replace all entries with the same hashes, and from then on inserts from lookups that did not cover it are
+//! ignored.
 //!
-//! The upper bits of a hash choose a shard, the lower ones a set of eight entries, of which the one written longest ago makes
-//! room. So a question waits for memory once, and a seal, whose streams are sorted by hash, fills one shard after
-//! the other.
+//! The upper bits of a hash select a shard, and the lower bits a set of eight entries, of which the oldest is evicted.
+//! A lookup therefore costs one CPU cache miss, and a seal, whose streams are sorted by hash, fills one shard at a
+//! time.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -18,35 +19,36 @@ use uuid::Uuid;
 use crate::base::hash::NO_CHECK_WORD;
 use crate::index::file::filter::range_of;
 
-/// Small shards: one grows without a noticeable pause, and a seal holds up no append for longer.
+/// The number of hash bits that select a shard. Shards are small, so that a resize or a seal blocks appends only
+/// briefly.
 const SHARD_BITS: u32 = 8;
 
-/// Entries of a set: two neighbouring lines of the processor's cache.
+/// The number of entries per set, which fill two adjacent CPU cache lines.
 const WAYS: usize = 8;
 
-/// A shard doubles once its sets have more entries than this on average; by then one in a hundred has had to make room.
+/// The average number of entries per set at which a shard doubles. By then about 1 % of the entries have been evicted.
 const GROW_AT: usize = 4;
 
-/// The newest event of a stream.
+/// The current version and the partition key of a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct StreamHead {
-    /// One above the version of its last event.
+    /// The version after the stream's last event.
     pub(crate) next_version: u64,
-    /// The key all its events share.
+    /// The partition key that all events of the stream share.
     pub(crate) partition_key: Uuid,
 }
 
 /// The key that all events of a stream share.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum StreamKey {
-    /// The one that follows from the stream's id; made only where somebody needs it.
+    /// The default key, which is computed from the stream id only when needed.
     Default,
-    /// This one, whether or not it is the default one.
+    /// An explicit key, which may equal the default key.
     Chosen(Uuid),
 }
 
 impl StreamKey {
-    /// The key, for the stream of this id.
+    /// Returns the key, deriving a default key from `stream_id`.
     pub(crate) fn of(self, stream_id: &StreamId) -> Uuid {
         match self {
             Self::Default => default_partition_key(stream_id.as_bytes()),
@@ -59,7 +61,7 @@ impl StreamKey {
 #[derive(Debug)]
 pub(crate) struct HeadCache {
     shards: Vec<Mutex<Shard>>,
-    /// The newest segment whose heads are here, or on their way.
+    /// The newest segment whose heads have been added or are being added.
     through_segment: AtomicU64,
 }
 
@@ -70,12 +72,12 @@ struct Shard {
     max_sets: usize,
 }
 
-/// The entry written last comes first, free ones last.
+/// A set of entries, newest first, with the free slots at the end.
 #[derive(Debug, Clone, Copy, Default)]
 #[repr(align(128))]
 struct Set([Entry; WAYS]);
 
-/// Free without a check word.
+/// A cached head. The slot is free if `check` is `NO_CHECK_WORD`.
 #[derive(Debug, Clone, Copy, Default)]
 struct Entry {
     hash: u64,
@@ -86,17 +88,17 @@ struct Entry {
 const _: () = assert!(size_of::<Set>() == WAYS * 16 && NO_CHECK_WORD == 0);
 
 impl HeadCache {
-    /// One that keeps nothing, for sealed segments up to this one.
+    /// Creates a cache with no memory budget, for the sealed segments up to `through_segment`.
     pub(crate) fn new(through_segment: u64) -> Self {
         let shards = (0..1 << SHARD_BITS).map(|_| Mutex::default()).collect();
         Self { shards, through_segment: through_segment.into() }
     }
 
-    /// It takes at most so much from now on, and no more than its entries need.
+    /// Sets the memory limit. Memory is allocated only as entries need it.
     pub(crate) fn set_max_bytes(&self, max_bytes: u64) {
         let sets = usize::try_from(max_bytes).unwrap_or(usize::MAX) / size_of::<Set>();
         for (nth, mut shard) in self.shards.iter().map(lock).enumerate() {
-            let max_sets = (sets + nth) >> SHARD_BITS; // the last ones share the remainder
+            let max_sets = (sets + nth) >> SHARD_BITS; // the last shards share the remainder
             if shard.sets.len() > max_sets {
                 *shard = Shard::default();
             }
@@ -109,29 +111,30 @@ impl HeadCache {
         self.shard(hash).get(hash, check)
     }
 
-    /// Remembers what the caller has found in the segments up to `through_segment`, unless there is a newer one.
+    /// Caches a head that was found in the segments up to `through_segment`, unless a newer segment has been sealed
+    /// since.
     pub(crate) fn insert(&self, through_segment: u64, hash: u64, check: u32, next_version: u64) {
         let mut shard = self.shard(hash);
-        // Under the lock: a seal that has refreshed this hash is seen, and any other refreshes it later.
+        // Check under the shard lock: a concurrent seal is either visible here, or will refresh this hash afterwards.
         let is_current = through_segment == self.through_segment.load(Ordering::Acquire);
         if is_current && shard.get(hash, check).is_none() {
             shard.put(hash, check, next_version);
         }
     }
 
-    /// Each stream of this segment is [refreshed](Self::refresh) next.
+    /// Starts sealing segment `number`. The caller must then [refresh](Self::refresh) each of its streams.
     pub(crate) fn begin_segment(&self, number: u64) {
         self.through_segment.store(number, Ordering::Release);
     }
 
-    /// A stream has grown: nothing else holds under its hash.
+    /// Stores a stream's new head, and removes all other entries with the same hash.
     pub(crate) fn refresh(&self, hash: u64, check: u32, next_version: u64) {
         let mut shard = self.shard(hash);
         shard.remove(hash);
         shard.put(hash, check, next_version);
     }
 
-    /// Entries held.
+    /// Returns the number of cached heads.
     pub(crate) fn len(&self) -> usize {
         self.shards.iter().map(|shard| lock(shard).entries).sum()
     }
@@ -153,7 +156,7 @@ impl Shard {
         found.map(|entry| entry.next_version.into())
     }
 
-    /// Versions beyond 32 bits are not kept: such a stream is in the newest segments.
+    /// Inserts a head. Versions above 32 bits are not cached, since such a busy stream is found in the newest segments.
     fn put(&mut self, hash: u64, check: u32, next_version: u64) {
         assert!(self.sets.len() <= self.max_sets, "the head cache exceeds its budget");
         let Ok(next_version) = u32::try_from(next_version) else { return };

@@ -1,9 +1,9 @@
 //! Determines which stream an entry of a sealed index belongs to.
 //!
-//! Entries are found by hash. One whose check word is that of the wanted stream and key is proven: among a billion
-//! streams the chance that any two share both is 6 in 10^12. Else it may be the stream with another key, or from a file
-//! without check words, and a frame must show the stream's id. Every frame of the entry shows it; the first one is asked
-//! first, others only if that is damaged.
+//! Entries are found by hash. If the check word also matches the wanted stream and key, the entry is confirmed: among a
+//! billion streams, the chance that any two share both is 6 in 10^12. Otherwise the stream may have another key, or the
+//! file may have no check words, so the stream id is read from a frame. The entry's first frame is used, and others
+//! only if that one is corrupt.
 
 use sierradb_protocol::StreamId;
 use uuid::Uuid;
@@ -15,33 +15,34 @@ use crate::base::hash::{check_word, second_hash, stream_hash};
 use crate::base::limits::IDENTITY_PROBES;
 use crate::index::file::entries::StreamEntry;
 
-/// A stream that is looked for.
+/// A stream to look up, with its precomputed hashes.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Wanted<'a> {
     pub(crate) partition: u16,
     pub(crate) id: &'a StreamId,
-    /// The partition key that it is likely to have.
+    /// The partition key that the stream is expected to have.
     pub(crate) key: Uuid,
     pub(crate) hash: u64,
     pub(crate) second_hash: u64,
-    /// Its check word if it has that key.
+    /// The stream's check word, assuming that it has `key`.
     pub(crate) check: u32,
 }
 
 impl SegmentSet {
-    /// A stream that is likely to have partition key `key`. A wrong guess costs a read.
+    /// Prepares the lookup of a stream that is expected to have partition key `key`. A wrong guess costs a frame read.
     pub(crate) fn wanted<'a>(&self, partition: u16, id: &'a StreamId, key: Uuid) -> Wanted<'a> {
         let hash = stream_hash(self.hash_seed(), partition, id.as_bytes());
         let second_hash = second_hash(self.hash_seed(), partition, id.as_bytes());
         Wanted { partition, id, key, hash, second_hash, check: check_word(second_hash, Some(&key)) }
     }
 
-    /// Whether an entry with the hash of `wanted` is of that stream and key by its check word.
+    /// Whether the check word confirms that `entry`, whose hash matches, has the stream and key of `wanted`.
     pub(crate) fn is_proven(&self, entry: &StreamEntry, wanted: &Wanted<'_>) -> bool {
         entry.check == wanted.check || self.bugs.ignores_check_word.is_on()
     }
 
-    /// The key of the stream if `part` is of it. Who needs `version` of it is told why that one cannot be read.
+    /// Returns the stream's partition key if `part` belongs to `stream`. If no frame is readable, the error for
+    /// `version` is preferred.
     pub(crate) async fn identify(
         &self,
         part: &Part<'_>,
@@ -54,8 +55,8 @@ impl SegmentSet {
         Box::pin(self.identify_by_frame(part, stream, version)).await // keeps the futures of all reads small
     }
 
-    /// The first frame tells, in good health; else the one of the wanted version, the last one, or some in between: what
-    /// is healthy is not hidden by what is not.
+    /// Identifies the stream from its first frame. If that is corrupt, tries the frame of `version`, the last frame and
+    /// a sample in between, so that corrupt frames do not hide intact ones.
     async fn identify_by_frame(
         &self,
         Part { segment, entry }: &Part<'_>,
@@ -79,7 +80,7 @@ impl SegmentSet {
             tried = offset;
             match self.key_in(&segment.file, offset, stream).await {
                 Ok(found) => return Ok(found),
-                // The position that was asked for is the one to be told.
+                // Prefer to report the error for the requested version.
                 Err(error) if wanted == Some(nth) => unread = error,
                 Err(_) => {}
             }

@@ -51,7 +51,7 @@ impl SealedIndex {
                             *count +=
                                 entries.chunks_exact(reader.entry_len()).filter(is_new).count()
                                     as u64;
-                            tokio::task::yield_now().await; // the pages may all be in memory, and clients wait
+                            tokio::task::yield_now().await; // cached pages would never yield to clients
                         }
                         Ok(false) => *progress = Progress::Counted(*count),
                         Err(error) => {
@@ -64,7 +64,7 @@ impl SealedIndex {
         }
     }
 
-    /// The same number if it is known without a read. Otherwise all streams of the segment, which is an upper bound.
+    /// Returns the number of new streams if it has been counted, or else the segment's total streams as an upper bound.
     pub(crate) fn new_streams_at_most(&self) -> u64 {
         match self.new_streams.0.try_lock().as_deref() {
             Ok(Progress::Counted(count)) => *count,

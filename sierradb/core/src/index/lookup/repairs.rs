@@ -1,8 +1,8 @@
 //! The queue of corrupt index files: readers request a rebuild and wait, and the maintenance task performs it.
 //!
-//! An index says nothing that its segment does not say, so a damaged page is no loss: the file is built again from
-//! the frames, each verified, and the read that met the page is done again. Where the frames are damaged too, there
-//! is no hope and the reader gets the error.
+//! An index is derived entirely from its segment, so a corrupt page loses no data. The file is rebuilt from the
+//! verified frames, and the failed read is retried. If the frames are corrupt too, the rebuild fails and the reader
+//! gets the error.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -14,13 +14,13 @@ use crate::base::limits::INDEX_REBUILD_ATTEMPTS;
 /// How a rebuild ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Outcome {
-    /// The segment has a sound index again.
+    /// The segment has a valid index again.
     Rebuilt,
-    /// The disk would not have it; another attempt may go better.
+    /// The rebuild hit a disk error, and a retry may succeed.
     Failed,
-    /// For lack of space or file handles: whoever asks next may find it different.
+    /// The rebuild ran out of disk space or file handles. The next request tries again.
     Shortage,
-    /// It cannot be rebuilt before the next start.
+    /// The index cannot be rebuilt before the next restart.
     Hopeless,
 }
 
@@ -34,17 +34,17 @@ pub(crate) struct IndexRepairs {
 #[derive(Debug, Default)]
 struct State {
     wanted: BTreeSet<u64>,
-    /// Rebuilt in this life.
+    /// The segments whose index has been rebuilt since startup.
     rebuilt: BTreeSet<u64>,
-    /// How many rebuilds have failed since the last one that did not.
+    /// The number of consecutive failed rebuilds, by segment.
     failed: BTreeMap<u64, u32>,
     hopeless: BTreeSet<u64>,
-    /// Nobody will rebuild any more.
+    /// Whether the task that rebuilds indexes has stopped.
     is_over: bool,
 }
 
 impl IndexRepairs {
-    /// A page of this segment's index is damaged.
+    /// Requests a rebuild of this segment's index, unless rebuilding it has been given up.
     pub(crate) fn want(&self, segment: u64) {
         let mut state = self.state();
         if !state.is_over && !state.hopeless.contains(&segment) {
@@ -52,8 +52,8 @@ impl IndexRepairs {
         }
     }
 
-    /// Whether it helps to look into this segment's index once more: a rebuild of it is due, or was tried. Between the
-    /// damaged page and this question a read may look at other segments, and the rebuild come and go.
+    /// Whether a failed read of this segment's index should be retried, because a rebuild is pending or was attempted.
+    /// The rebuild may already have finished while the read was searching other segments.
     pub(crate) fn is_worth_a_retry(&self, segment: u64) -> bool {
         let state = self.state();
         let was_tried = state.rebuilt.contains(&segment) || state.failed.contains_key(&segment);
@@ -70,7 +70,7 @@ impl IndexRepairs {
         self.state().wanted.first().copied()
     }
 
-    /// A rebuild ended.
+    /// Records the outcome of a rebuild, and wakes the waiting readers.
     pub(crate) fn done(&self, segment: u64, outcome: Outcome) {
         let mut state = self.state();
         state.wanted.remove(&segment);
@@ -95,14 +95,14 @@ impl IndexRepairs {
         self.changed.notify_waiters();
     }
 
-    /// The frames of this segment are whole again. Returns whether its index was without hope.
+    /// Allows rebuilds again after the segment's frames were repaired. Returns whether they had been given up.
     pub(crate) fn revive(&self, segment: u64) -> bool {
         let mut state = self.state();
         state.failed.remove(&segment);
         state.hopeless.remove(&segment)
     }
 
-    /// There will be no more rebuilds: whoever waits gets its error.
+    /// Cancels all pending and future rebuilds. Waiting readers are woken and get their errors.
     pub(crate) fn end(&self) {
         let mut state = self.state();
         state.wanted.clear();
@@ -111,7 +111,7 @@ impl IndexRepairs {
         self.changed.notify_waiters();
     }
 
-    /// Ready once no rebuild of this segment's index is due.
+    /// Waits until no rebuild of this segment's index is pending.
     pub(crate) async fn settled(&self, segment: u64) {
         loop {
             let changed = self.changed.notified();

@@ -17,7 +17,7 @@ use crate::index::file::footer::Format;
 use crate::index::file::page::{Keys, PAGE_LEN, Section, entries};
 
 impl SegmentSet {
-    /// Head of a stream as far as `sealed` knows it, or a later one.
+    /// Returns the head of a stream in `sealed`. A cached head may also include segments that were sealed later.
     pub(crate) async fn sealed_head(
         &self,
         sealed: &Sealed,
@@ -45,7 +45,8 @@ impl SegmentSet {
         Ok(None)
     }
 
-    /// The same for a reader, who can only guess the key: one above the last version, 0 without events.
+    /// Returns the next version of a stream in `sealed`, or 0 if it has no events. This is for readers, which can only
+    /// guess the partition key.
     pub(crate) async fn sealed_next_version(
         &self,
         sealed: &Sealed,
@@ -61,13 +62,14 @@ impl SegmentSet {
         let any_key = check_word(wanted.second_hash, None);
         let Some(head) = self.sealed_head(sealed, wanted).await? else { return Ok(0) };
         if head.partition_key != wanted.key {
-            // It took a frame, which may be large, and subscriptions ask again and again.
+            // The wrong guess cost a read of a possibly large frame. Cache the result, because subscriptions repeat
+            // this lookup.
             self.heads.insert(sealed.last_number(), wanted.hash, any_key, head.next_version);
         }
         Ok(head.next_version)
     }
 
-    /// As [`Self::sealed_next_version`], if memory can tell.
+    /// Like [`Self::sealed_next_version`], but returns `None` if a disk read would be needed.
     pub(super) fn remembered_next_version(
         &self,
         sealed: &Sealed,
@@ -78,7 +80,7 @@ impl SegmentSet {
         })
     }
 
-    /// As [`Self::sealed_head`], if memory can tell. Reads nothing; the outer `None` is no answer.
+    /// Like [`Self::sealed_head`], without I/O. The outer `None` means that a disk read is needed.
     pub(crate) fn remembered_head(
         &self,
         sealed: &Sealed,
@@ -92,8 +94,9 @@ impl SegmentSet {
         })
     }
 
-    /// Brings the head of a stream into memory if that needs no waiting. An append does so before it takes its bucket's
-    /// lock, under which nothing is read; else it would wait for a reader, and its partition behind it.
+    /// Loads the head of a stream into the cache, if that does not block. An append calls this before taking the
+    /// admission lock, under which no reads happen. Otherwise it would wait for a background read and hold up its
+    /// partition.
     pub(crate) fn prefetch_head(&self, partition: u16, stream_id: &StreamId, key: Uuid) {
         let segments = self.read();
         if !(1..=INLINE_FILTERS).contains(&segments.sealed.sources().len()) {
@@ -114,7 +117,7 @@ impl SegmentSet {
         }
     }
 
-    /// Remembers the heads in the `pages` of a new index file, while its segment is still looked up in memory.
+    /// Caches the heads from the `pages` of a new index file. Call this while lookups still use the in-memory index.
     pub(crate) fn refresh_heads(&self, segment: u64, pages: &[Bytes]) {
         self.heads.begin_segment(segment);
         let pages = pages.iter().flat_map(|pages| pages.chunks(PAGE_LEN));
@@ -131,7 +134,7 @@ impl SegmentSet {
         Some((next_version > 0).then_some(StreamHead { next_version, partition_key: wanted.key }))
     }
 
-    /// `None` if a page is not at hand, or only a frame can tell.
+    /// Looks up a stream's next version without blocking. Returns `None` if that needs a disk read or a frame.
     fn try_next_version(&self, sealed: &Sealed, wanted: &Wanted<'_>) -> Option<u64> {
         let asked = sealed.sources().iter().rev().filter(|it| !it.lacks_stream(wanted.hash));
         for source in asked {

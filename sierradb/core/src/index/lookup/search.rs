@@ -1,7 +1,8 @@
 //! Searches the index files of a bucket for a stream or an event id, newest first.
 //!
-//! A source that memory rules out is passed. A filter that is not in memory is not read: the page of entries costs the
-//! same one read, and has the answer. Where a run fails its segments answer, so no error of a run reaches anybody.
+//! An index file is skipped if in-memory data rules the key out. A filter that is not loaded is not read, because the
+//! page of entries also costs one read and gives the result. If a run fails, its segments' indexes are searched
+//! instead, so callers never see an error from a run.
 
 use std::slice;
 use std::sync::Arc;
@@ -21,30 +22,30 @@ use crate::index::file::pages::IndexError;
 use crate::index::file::run::Run;
 use crate::index::file::sorted_pages::key_of;
 
-/// What a segment has under the hash of a stream. It may be of another stream.
+/// A segment's index entry for a stream hash. It may belong to another stream with the same hash.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Part<'a> {
     pub(crate) segment: &'a SealedSegment,
     pub(crate) entry: StreamEntry,
 }
 
-/// Parts in one source, oldest first.
+/// The matching stream entries of one index file or run, oldest first.
 pub(crate) type Parts<'a> = SmallVec<[Part<'a>; 4]>;
 
 /// Frames in one source that may hold an event: segment and offset.
 pub(crate) type Candidates<'a> = SmallVec<[(&'a SealedSegment, u64); 1]>;
 
-/// One question on its way through the sources.
+/// A lookup in progress, which visits the index files and runs from newest to oldest.
 pub(crate) struct Search<'a> {
     segment_set: &'a SegmentSet,
     sealed: &'a Sealed,
     sources: slice::Iter<'a, Source>,
-    /// Those that are left of a run that failed.
+    /// The segments of a failed run that are still to be searched.
     segments: slice::Iter<'a, Arc<SealedSegment>>,
     asked: u32,
 }
 
-/// Who is asked next.
+/// The next index to search.
 enum Next<'a> {
     Segment(&'a SealedSegment),
     Run(&'a Run, &'a [Arc<SealedSegment>]),
@@ -61,10 +62,10 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// What the next source has under the hash of a stream; `None` behind the oldest.
+    /// Returns the entries for a stream hash in the next index, or `None` after the oldest one.
     ///
     /// # Errors
-    /// The index file of a segment cannot be read. The search may go on behind it.
+    /// Fails if a segment's index file cannot be read. The search can still continue with older ones.
     pub(crate) async fn next_parts(&mut self, hash: u64) -> Result<Option<Parts<'a>>, ReadError> {
         self.take_turn().await;
         let mut parts = Parts::new();
@@ -143,7 +144,8 @@ impl<'a> Search<'a> {
         Ok(Some(frames))
     }
 
-    /// Nothing, if the filter of a segment with a bad page rules `hash` out: its index may be beyond repair.
+    /// Handles a bad index page. Returns an empty result if the segment's filter rules `hash` out, since the index may
+    /// be impossible to rebuild. Otherwise returns the error.
     async fn despite<T: Default>(
         &self,
         error: &IndexError,
@@ -157,7 +159,7 @@ impl<'a> Search<'a> {
         is_absent.then(T::default).ok_or(error)
     }
 
-    /// Without runs and filters a search may read thousands of pages, and never wait for one.
+    /// Yields periodically. Without runs and filters, a search could read thousands of cached pages without yielding.
     async fn take_turn(&mut self) {
         self.asked += 1;
         if self.asked.is_multiple_of(SEARCH_TURN_SOURCES) {

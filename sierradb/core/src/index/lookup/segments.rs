@@ -26,11 +26,11 @@ pub(crate) struct LiveSegment {
     pub(crate) file: Arc<DataFile>,
     pub(crate) index: LiveIndex,
     pub(crate) secondary: LiveSecondary,
-    /// What the index learned since the last checkpoint.
+    /// The index entries that were added since the last checkpoint.
     pub(crate) delta: DeltaBuilder,
     /// End of the last committed frame.
     pub(crate) used_len: u64,
-    /// Up to where checkpoints cover it.
+    /// The offset up to which the checkpoint covers the segment.
     pub(crate) checkpointed_len: u64,
     /// Where the next delta belongs in the checkpoint file.
     pub(crate) next_delta_offset: u64,
@@ -56,16 +56,16 @@ pub(crate) struct Segments {
     /// Oldest first; the last one is active.
     pub(crate) live: Vec<LiveSegment>,
     pub(crate) sealed: SealedList,
-    /// Frames committed last, so that followers of the tail need no read.
+    /// The most recently committed frames, which save caught-up subscribers a disk read.
     pub(crate) recent: RecentFrames,
-    /// The log is damaged from here on: what lies behind is not known.
+    /// The corruption that ends the readable log. Anything after it is unknown.
     pub(crate) damage: Option<Damage>,
 }
 
-/// Where the readable log ends before its real end.
+/// A corrupt location that cuts the readable log short.
 pub(crate) type Damage = crate::base::stats::DamagedPlace;
 
-/// Where an unsealed segment has a stream.
+/// The location of a stream in the index of an unsealed segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct StreamPlace {
     /// Number of the segment.
@@ -74,10 +74,10 @@ pub(crate) struct StreamPlace {
     pub(crate) stream: StreamRef,
 }
 
-/// A stream that an unsealed segment has.
+/// The head of a stream that was found in an unsealed segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct FoundStream {
-    /// One above the version of its last event.
+    /// The version after the stream's last event.
     pub(crate) next_version: u64,
     pub(crate) key: StreamKey,
     pub(crate) place: StreamPlace,
@@ -97,7 +97,7 @@ pub(crate) struct Place {
     pub(crate) offset: u64,
     /// The version or sequence wanted.
     pub(crate) position: u64,
-    /// The frame's bytes, if they are at hand: perhaps not all of them.
+    /// The frame's bytes, if they are already in memory. They may be incomplete.
     pub(crate) bytes: Option<Bytes>,
 }
 
@@ -111,7 +111,7 @@ impl Segments {
         Some(StreamHead { next_version: found.next_version, partition_key })
     }
 
-    /// The same, and where it is; `hash` is that of the stream.
+    /// Looks up a stream in the unsealed segments, newest first, and returns its head and location.
     pub(crate) fn live_stream(
         &self,
         partition: u16,
@@ -174,7 +174,7 @@ impl Segments {
         self.sealed.last_number()
     }
 
-    /// Places of those of the versions `wanted` of a stream that unsealed segments have, ascending.
+    /// Locates the versions `wanted` of a stream in the unsealed segments, in ascending order.
     pub(crate) fn live_stream_places(
         &self,
         stream: &Wanted<'_>,
@@ -191,8 +191,8 @@ impl Segments {
         })
     }
 
-    /// Places of the sequences `wanted` of a partition, as far as the unsealed segment that holds sequence `anchor` has
-    /// them; `None` if no unsealed segment holds it.
+    /// Locates the sequences `wanted` of a partition within the unsealed segment that holds sequence `anchor`. Returns
+    /// `None` if there is no such segment.
     pub(crate) fn live_partition_places(
         &self,
         partition: u16,
@@ -213,7 +213,7 @@ impl Segments {
         let place = |at: EventAt| Place {
             offset: at.offset,
             position: at.position,
-            // Only the last, still growing block cannot be cached; for all others the cache is the shorter way.
+            // Use the recent frames only for the last, still growing block. For all others the block cache is faster.
             bytes: (!file.data.is_cacheable(at.offset))
                 .then(|| self.recent.get(file.number, at.offset))
                 .flatten(),
@@ -222,7 +222,7 @@ impl Segments {
     }
 }
 
-/// If a range of positions holds `anchor`: the first of `wanted` inside the range, and how many.
+/// Returns the start and length of the intersection of `range` and `wanted`, if `range` contains `anchor`.
 pub(crate) fn overlap(
     range: Range<u64>,
     anchor: u64,

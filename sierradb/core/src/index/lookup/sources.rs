@@ -1,10 +1,10 @@
 //! The sealed segments of a bucket and the *sources* that index them: runs, and the index files of segments that are in
 //! no run.
 //!
-//! A list never changes. Who changes something puts another list in its place, and readers keep theirs with its files
-//! and filters.
+//! The list is copy-on-write. A change publishes a new list, and readers keep their snapshot with its files and
+//! filters.
 //!
-//! Invariant: each segment belongs to exactly one source, and both are in the order of their numbers.
+//! Invariant: each segment belongs to exactly one source, and both are sorted by segment number.
 
 use std::ops::{Deref, Range};
 use std::sync::Arc;
@@ -21,14 +21,14 @@ use crate::index::file::pages::IndexError;
 use crate::index::file::run::{Run, Span};
 use crate::index::file::sorted_pages::SortedPages;
 
-/// See the module. It derefs to the segments, oldest first.
+/// A snapshot of a bucket's sealed segments and their indexes. It derefs to the segments, oldest first.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Sealed {
     segments: Vec<Arc<SealedSegment>>,
     sources: Vec<Source>,
 }
 
-/// An index file that look-ups ask, and those of its filters that are in memory.
+/// An index file that lookups search, with its loaded filters.
 #[derive(Debug, Clone)]
 pub(crate) struct Source {
     pub(crate) index: Index,
@@ -36,7 +36,7 @@ pub(crate) struct Source {
     stream_filter: Option<Arc<Filter>>,
 }
 
-/// An index file of either kind.
+/// The index file of one segment, or a run that merges several.
 #[derive(Debug, Clone)]
 pub(crate) enum Index {
     Segment(Arc<SealedSegment>),
@@ -44,12 +44,12 @@ pub(crate) enum Index {
 }
 
 impl Sealed {
-    /// Without runs and filters.
+    /// Creates a list with no runs and no loaded filters.
     pub(crate) fn new(segments: Vec<Arc<SealedSegment>>) -> Self {
         Self { sources: segments.iter().map(Source::of_segment).collect(), segments }
     }
 
-    /// Oldest first.
+    /// Returns the index files and runs to search, oldest first.
     pub(crate) fn sources(&self) -> &[Source] {
         &self.sources
     }
@@ -74,12 +74,12 @@ impl Sealed {
         (segments.last()?.file.number == span.last).then_some(segments)
     }
 
-    /// The sources that are about `span`, if they are about nothing else.
+    /// Returns the sources that cover exactly `span`, or `None` if their boundaries do not align with it.
     pub(crate) fn sources_of(&self, span: Span) -> Option<&[Source]> {
         self.sources.get(self.places_of(span)?)
     }
 
-    /// The segment that holds `sequence` of a partition, and what it has of that partition.
+    /// Finds the segment that holds `sequence` of a partition, and its index entry for that partition.
     pub(crate) fn with_sequence(
         &self,
         partition: u16,
@@ -100,7 +100,8 @@ impl Sealed {
         None
     }
 
-    /// The runs that can be made now if `inputs` sources make one: small ones first, of those the newest.
+    /// Returns the runs that can be built now with a fan-in of `inputs`: smallest first, and newest first within a
+    /// size.
     pub(crate) fn due_runs(&self, inputs: u64) -> impl Iterator<Item = Span> {
         let widths = std::iter::successors(Some(inputs), move |width| width.checked_mul(inputs));
         let spans = widths.take_while(|width| *width <= MAX_RUN_SEGMENTS).flat_map(|width| {
@@ -124,7 +125,7 @@ impl Sealed {
         places.map(|places| self.sources.splice(places, [source])).is_some()
     }
 
-    /// Its segments answer for themselves again.
+    /// Replaces a run with the index files of its segments.
     pub(crate) fn drop_run(&mut self, span: Span) {
         if let Some((places, segments)) = self.places_of(span).zip(self.segments_of(span)) {
             let sources: Vec<Source> = segments.iter().map(Source::of_segment).collect();
@@ -132,7 +133,7 @@ impl Sealed {
         }
     }
 
-    /// A segment has a new index file. A run that was made of another one fails.
+    /// Installs a segment's rebuilt index. A run that was built from a different index file is marked as failed.
     pub(crate) fn replace(&mut self, segment: &Arc<SealedSegment>) {
         let number = segment.file.number;
         if let Some(old) = self.segments.iter_mut().find(|old| old.file.number == number) {
@@ -147,7 +148,7 @@ impl Sealed {
         }
     }
 
-    /// Keeps a filter of `index` in memory, or none; nothing happens if that is no source any more.
+    /// Sets or unloads a filter of `index`. Does nothing if `index` is no longer in the list.
     pub(crate) fn set_filter(&mut self, index: &Index, keys: Keys, filter: Option<Filter>) {
         let source = self.places_of(index.span()).and_then(|at| self.sources.get_mut(at.start));
         if let Some(source) = source.filter(|source| source.index.is_same(index)) {
@@ -197,12 +198,12 @@ impl Source {
         }
     }
 
-    /// Whether memory proves that no stream here has this hash.
+    /// Whether the loaded filter proves that no stream in this source has this hash.
     pub(crate) fn lacks_stream(&self, hash: u64) -> bool {
         self.stream_filter.as_ref().is_some_and(|filter| filter.lacks(hash))
     }
 
-    /// Whether memory proves that no event here has this id, which has this hash.
+    /// Whether the id times or the loaded filter prove that this source does not have the event.
     pub(crate) fn lacks_event(&self, event_id: &Uuid, hash: u64) -> bool {
         let times = match &self.index {
             Index::Segment(segment) => &segment.index.footer().id_times,
@@ -220,7 +221,7 @@ impl Index {
         }
     }
 
-    /// What a filter takes of memory.
+    /// Returns the memory that a filter needs when loaded.
     pub(crate) fn filter_bytes(&self, keys: Keys) -> u64 {
         match self {
             Self::Segment(segment) => segment.index.footer().extent(keys.filter()).entries,
@@ -254,7 +255,7 @@ impl Index {
         }
     }
 
-    /// That of its streams' entries.
+    /// Returns the format of the index's stream entries.
     pub(crate) fn format(&self) -> Format {
         match self {
             Self::Segment(segment) => segment.index.footer().format,

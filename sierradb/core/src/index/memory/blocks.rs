@@ -1,14 +1,14 @@
 //! A growable array of fixed-size blocks that never moves its elements.
 //!
-//! A plain `Vec` doubles, which at millions of entries is a pause of milliseconds and up to half its memory unused.
-//! Here only the first block doubles (so that small ones stay small); later ones are allocated whole. The block that
-//! grows is at hand without the way through the list of the others.
+//! A plain `Vec` doubles, which at millions of entries pauses for milliseconds and leaves up to half its memory unused.
+//! Here only the first block grows by doubling, so that small arrays stay small. Later blocks are allocated at full
+//! size. The last block is stored separately, which saves an indirection on each push.
 
 /// Values at positions 0, 1, 2 …, in blocks of `N`.
 #[derive(Debug)]
 pub(crate) struct Blocks<T, const N: usize> {
     full: Vec<Vec<T>>,
-    /// What follows the full blocks; at most as long as one.
+    /// The block that is being filled, with at most `N` values.
     tail: Vec<T>,
     len: u32,
 }

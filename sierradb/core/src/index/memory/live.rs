@@ -1,16 +1,16 @@
-//! The index of one unsealed segment, in memory only: event id, stream version, partition sequence → frame.
+//! The in-memory index of one unsealed segment: event id, stream version or partition sequence → frame.
 //!
-//! Events are numbered by *ordinal*, 0, 1, 2 … in the order of the segment. Per ordinal there are the offset of its
-//! frame and the ordinal of the stream's event before it; beside that, one hash table entry per id and one ordinal per
-//! event of a partition: about 24 B per event at 10 events per stream. Everything grows in blocks, so a push never
-//! pauses to move what is there.
+//! Events are numbered by *ordinal*, 0, 1, 2 … in segment order. For each ordinal the index stores the frame offset and
+//! the ordinal of the stream's previous event. With one hash table entry per id and a list of ordinals per partition,
+//! that is about 24 B per event at 10 events per stream. Everything grows in blocks, so a push never pauses to move
+//! existing data.
 //!
-//! It is fed with committed frames alone, in log order, and asserts what the planner promised:
-//! * sequences of a partition and versions of a stream have no gap within the segment;
-//! * offsets of frames ascend.
+//! Only committed frames are added, in log order. The index asserts the planner's guarantees:
+//! * the sequences of a partition and the versions of a stream have no gaps within the segment;
+//! * frame offsets ascend.
 //!
-//! It finds *frames*. The caller reads and verifies the frame, and there finds its event: by sequence, by stream
-//! and version, or by id. It does no reads and knows nothing of other segments.
+//! Lookups return *frames*. The caller reads and verifies the frame, and finds the event in it by sequence, by stream
+//! and version, or by id. The index does no I/O and is independent of other segments.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +24,7 @@ use super::table::OrdinalTable;
 /// Frames start at multiples of this many bytes.
 const FRAME_ALIGN: u64 = 8;
 
-/// What the index needs of a committed frame beside its events.
+/// The fields of a committed frame that the index needs, apart from its events.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct LiveFrame {
     /// Where the frame starts in the segment file.
@@ -36,7 +36,7 @@ pub(crate) struct LiveFrame {
     pub(crate) partition_key: Uuid,
 }
 
-/// What the index needs of an event.
+/// The fields of an event that the index needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct LiveEvent<'a> {
     /// Upper 32 bits of the hash of its id.
@@ -50,13 +50,13 @@ pub(crate) struct LiveEvent<'a> {
 /// The stream of an event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LiveStream<'a> {
-    /// One that was found in this very index before.
+    /// A stream that was already looked up in this index.
     Known(StreamRef),
-    /// Its id; the index may have it or not.
+    /// A stream id, which may or may not be in the index yet.
     Named(&'a [u8]),
 }
 
-/// An event as a checkpoint delta recalls it; versions follow from the order.
+/// An event that was decoded from a checkpoint delta. Its version is implied by the order.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct RecalledEvent<'a> {
     pub(crate) id_hash: u32,
@@ -64,16 +64,16 @@ pub(crate) struct RecalledEvent<'a> {
     pub(crate) key_hash: Option<u32>,
 }
 
-/// The stream of a recalled event.
+/// The stream of an event from a checkpoint delta.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum RecalledStream<'a> {
-    /// One that the index has.
+    /// A stream that is already in the index.
     Known(StreamRef),
-    /// One that the index does not have.
+    /// A stream that must be added to the index.
     New(NewStream<'a>),
 }
 
-/// The frame that was pushed last: what a checkpoint delta needs of it.
+/// The most recently pushed frame, in the form that a checkpoint delta needs.
 #[derive(Debug)]
 pub(crate) struct LastFrame {
     pub(crate) events: Vec<LastEvent>,
@@ -102,7 +102,7 @@ pub(crate) struct EventAt {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct PartitionSpan {
     pub(crate) first_sequence: u64,
-    /// One above the last.
+    /// The sequence after the partition's last event in the segment.
     pub(crate) next_sequence: u64,
 }
 
@@ -139,7 +139,7 @@ pub(crate) struct LiveIndex {
 }
 
 impl LiveIndex {
-    /// An index of no events. `hash_seed` is the manifest's.
+    /// Creates an empty index. `hash_seed` comes from the manifest.
     pub(crate) const fn new(hash_seed: u64) -> Self {
         Self {
             rows: Blocks::new(),
@@ -151,10 +151,10 @@ impl LiveIndex {
         }
     }
 
-    /// Adds one committed frame. It then is [`last_frame`](Self::last_frame).
+    /// Adds a committed frame, which becomes the [`last_frame`](Self::last_frame).
     ///
     /// # Panics
-    /// If a sequence or version is not the next one, if offsets do not ascend, or without events.
+    /// Panics if a sequence or version is not the next one, the offset does not ascend, or there are no events.
     pub(crate) fn push_frame<'a>(
         &mut self,
         frame: LiveFrame,
@@ -178,11 +178,11 @@ impl LiveIndex {
         });
     }
 
-    /// Adds one frame of a checkpoint delta, which names the streams that are known by their number. They are found by
-    /// their ids only after [`Self::end_recall`].
+    /// Adds a frame from a checkpoint delta, which refers to known streams by number. Streams cannot be looked up by id
+    /// until [`Self::end_recall`].
     ///
     /// # Panics
-    /// As `push_frame`, and if a stream number is unknown: the decoder has checked all that.
+    /// Panics like `push_frame`, or if a stream number is unknown. The delta decoder rules both out.
     pub(crate) fn push_recalled(&mut self, frame: LiveFrame, events: &[RecalledEvent<'_>]) {
         self.push_events(frame, events, |streams, event| {
             let stream = match event.stream {
@@ -195,23 +195,22 @@ impl LiveIndex {
         });
     }
 
-    /// All frames so far were recalled, and no more will be. False if they brought a stream twice.
+    /// Finishes loading a checkpoint by building the stream hash table. Returns `false` if a stream appears twice.
     pub(crate) fn end_recall(&mut self) -> bool {
         self.streams.link_all()
     }
 
-    /// Looks at the places that events of many frames will change: each has the hash of its id and, if it is known, its
-    /// stream. Each place is far from the processor; met one by one on the way through the frames they cost a wait each,
-    /// met at once they come together.
+    /// Prefetches the memory that a batch of events will modify, given each event's id hash and, if known, its stream.
+    /// The CPU cache misses then overlap instead of stalling one at a time.
     pub(crate) fn touch(&self, events: impl Iterator<Item = (u32, Option<StreamRef>)>) {
         let seen = events.fold(0, |seen, (id_hash, stream)| {
             seen ^ self.ids.touch(id_hash) ^ stream.map_or(0, |stream| self.streams.touch(stream))
         });
-        std::hint::black_box(seen); // else the looks are left out as useless
+        std::hint::black_box(seen); // keep the prefetches from being optimized away
     }
 
-    /// Turns names of streams into references where this index has them. `streams` tells of each event the partition, and
-    /// the hash of its stream. For many events at once this takes less than to find one after the other.
+    /// Resolves the stream ids of `events` to references, where this index has them. `streams` gives each event's
+    /// partition and stream hash. This is faster in a batch than one event at a time.
     pub(crate) fn recognize(&self, events: &mut [LiveEvent<'_>], streams: &[(u16, u64)]) {
         std::hint::black_box(self.streams.touch_hashed(streams.iter().map(|(_, hash)| *hash)));
         for (event, (partition, hash)) in events.iter_mut().zip(streams) {
@@ -259,8 +258,8 @@ impl LiveIndex {
         &self.last
     }
 
-    /// Frames that may hold an event with this id hash or idempotency key hash (upper 32 bits), newest first. Nearly
-    /// always none, or the right one alone.
+    /// Returns the offsets of the frames that may hold this id hash or idempotency key hash (upper 32 bits), newest
+    /// first. False positives are rare.
     pub(crate) fn event_offsets(&self, hash: u32) -> Vec<u64> {
         let mut ordinals = Vec::new();
         self.ids.candidates(hash, &mut ordinals);
@@ -331,7 +330,7 @@ impl LiveIndex {
         self.streams.hash_seed()
     }
 
-    /// The same of a stream known by reference.
+    /// Like `stream`, for a stream given by reference.
     #[cfg(test)]
     pub(crate) fn stream_span(&self, stream: StreamRef) -> Option<StreamSpan> {
         self.streams.span(stream)
@@ -401,7 +400,7 @@ impl LiveIndex {
         self.streams.new_count
     }
 
-    /// Bytes allocated, but for the allocator's own.
+    /// Returns the allocated bytes, excluding allocator overhead.
     pub(crate) fn memory_bytes(&self) -> usize {
         let per_partition = size_of::<PartitionEvents>() + size_of::<u16>();
         let partitions: usize = self

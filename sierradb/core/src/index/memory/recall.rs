@@ -1,15 +1,15 @@
 //! Recovers the index entries of corrupt frames from the in-memory index.
 //!
-//! Everything but their bytes: which events they hold, of which streams, with which versions and sequences. Of event
-//! ids and idempotency keys it knows some hashes each, of 32 bits, among them the right one: those under which its own
-//! table finds the event. An index file made of them finds no less and no more than the live index does.
+//! The index has the stream, version and sequence of each event. For event ids and idempotency keys it can only list
+//! the 32-bit hashes under which its table finds the event, one of which is the real hash. An index file built from
+//! those finds exactly the same candidates as the in-memory index.
 
 use std::ops::RangeInclusive;
 
 use super::live::LiveIndex;
 use super::streams::StreamRef;
 
-/// A frame with events.
+/// A transaction frame, as reconstructed from the in-memory index.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct KnownFrame {
     pub(crate) offset: u64,
@@ -19,16 +19,16 @@ pub(crate) struct KnownFrame {
     pub(crate) events: Vec<KnownEvent>,
 }
 
-/// An event of such a frame.
+/// An event, as reconstructed from the in-memory index.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct KnownEvent {
     pub(crate) stream_id: Vec<u8>,
     pub(crate) version: u64,
-    /// Upper 32 bits of hashes under which its id, or its transaction's idempotency key, may have been noted.
+    /// The candidate hashes (upper 32 bits) of the event's id and of its transaction's idempotency key.
     pub(crate) hashes: Vec<u32>,
 }
 
-/// What is known of one ordinal so far.
+/// The fields of one event that have been recovered so far.
 #[derive(Clone, Default)]
 struct Known {
     place: Option<(u16, u64)>,
@@ -37,13 +37,13 @@ struct Known {
 }
 
 impl LiveIndex {
-    /// Where the first frame with events at or behind `offset` begins.
+    /// Returns the offset of the first frame with events at or after `offset`.
     pub(crate) fn next_frame(&self, offset: u64) -> Option<u64> {
         self.frame_offset(self.first_ordinal(offset))
     }
 
-    /// All frames that begin in `offsets`, ascending. Looks at every stream and at every event behind the first
-    /// offset: for the rare case alone.
+    /// Reconstructs all frames that begin in `offsets`, in ascending order. This scans every stream and every event
+    /// after the first offset, so it is only for rare cases.
     pub(crate) fn recall(&self, offsets: RangeInclusive<u64>) -> Vec<KnownFrame> {
         let first = self.first_ordinal(*offsets.start());
         let end = self.first_ordinal(offsets.end().saturating_add(1));
@@ -112,7 +112,7 @@ impl LiveIndex {
         }
     }
 
-    /// The first ordinal whose frame begins at or behind `offset`; the number of events if there is none.
+    /// Returns the first ordinal whose frame begins at or after `offset`, or the number of events if there is none.
     fn first_ordinal(&self, offset: u64) -> u32 {
         partition_point(self.len(), |ordinal| self.frame_offset(ordinal) < Some(offset))
     }

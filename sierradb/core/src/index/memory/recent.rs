@@ -1,7 +1,7 @@
 //! Keeps the most recently committed frames in memory, so that caught-up subscribers need no disk read.
 //!
-//! They are kept as they were written, a stretch of frames in one piece. While nobody follows, only a few are: their
-//! memory is soon used again, and the processor still has it at hand.
+//! The frames stay in the buffers that they were written from. Without subscribers only a few buffers are kept, so that
+//! their memory is reused while it is still in the CPU cache.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,13 +15,13 @@ use crate::base::limits::{RECENT_FRAMES_BYTES, UNREAD_FRAMES_BYTES};
 pub(crate) struct RecentFrames {
     stretches: VecDeque<Stretch>,
     bytes: usize,
-    /// Somebody has asked for one since the last was added.
+    /// Whether a reader has requested a frame since the last push.
     is_wanted: AtomicBool,
-    /// Bytes to be added until nobody counts as a follower any more.
+    /// The number of bytes that can still be pushed without a read before the smaller size limit applies.
     followed_bytes: usize,
 }
 
-/// A part of a segment, cut between frames.
+/// A buffer of consecutive, whole frames from one segment.
 #[derive(Debug)]
 struct Stretch {
     segment: u64,
@@ -30,8 +30,8 @@ struct Stretch {
 }
 
 impl RecentFrames {
-    /// Keeps a stretch of whole frames, with the header of the segment if it begins at 0; older ones make room. Returns
-    /// the last of those.
+    /// Adds a buffer of whole frames, which starts with the segment header if `offset` is 0. Evicts old buffers as
+    /// needed, and returns the last one evicted.
     pub(crate) fn push(&mut self, segment: u64, offset: u64, bytes: Bytes) -> Option<Bytes> {
         self.bytes += bytes.len();
         self.followed_bytes = if std::mem::take(self.is_wanted.get_mut()) {
@@ -51,9 +51,9 @@ impl RecentFrames {
         left
     }
 
-    /// The frame at a place, if it is still kept, and what was written behind it.
+    /// Returns the bytes from the frame at this position to the end of its buffer, if that is still kept.
     pub(crate) fn get(&self, segment: u64, offset: u64) -> Option<Bytes> {
-        self.is_wanted.store(true, Ordering::Relaxed); // it guards nothing
+        self.is_wanted.store(true, Ordering::Relaxed); // the flag guards no other memory
         let key = (segment, offset);
         let behind = self.stretches.partition_point(|it| (it.segment, it.offset) <= key);
         let stretch = self.stretches.get(behind.checked_sub(1)?)?;
@@ -87,7 +87,7 @@ mod tests {
         }
     }
 
-    /// Adds stretches of `len` bytes, one behind the other, and returns where they begin.
+    /// Pushes `count` consecutive buffers of `len` bytes, and returns their offsets.
     fn push_many(recent: &mut RecentFrames, from: u64, len: usize, count: u64) -> Vec<u64> {
         let begins = (0..count).map(|nth| from + nth * len as u64);
         begins.inspect(|begin| drop(recent.push(1, *begin, vec![1; len].into()))).collect()
@@ -96,7 +96,7 @@ mod tests {
     #[test]
     fn the_oldest_stretches_make_room() {
         let mut recent = RecentFrames::default();
-        assert_eq!(recent.get(1, 0), None); // somebody follows
+        assert_eq!(recent.get(1, 0), None); // a read enables the larger size limit
         let third = RECENT_FRAMES_BYTES / 3;
         let begins = push_many(&mut recent, 0, third, 3);
         assert_eq!(recent.get(1, begins[0]).map(|bytes| bytes.len()), Some(third));

@@ -15,20 +15,20 @@ use super::blocks::Blocks;
 use crate::base::hash::stream_hash;
 use crate::base::limits::MAX_STREAM_ID_LEN;
 
-/// Every this many versions of a stream, one ordinal is in its skip list.
+/// The number of versions between two entries of a stream's skip list.
 const SKIP_EVERY: u32 = 64;
 
-/// Length of a partition key behind an id.
+/// The length of a partition key, which is stored after the stream id.
 const KEY_LEN: usize = 16;
 
 /// One stream of one unsealed segment, numbered in order of appearance. Meaningless for another segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct StreamRef(pub(crate) u32);
 
-/// What a segment knows about one of its streams.
+/// The version range and partition key of a stream in one segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct StreamSpan {
-    /// Names the stream in further questions to the same index.
+    /// The handle for further lookups in the same index.
     pub(crate) stream: StreamRef,
     /// Version of its first event in this segment.
     pub(crate) first_version: u64,
@@ -106,7 +106,7 @@ impl StreamTable {
         self.find_entry(partition, id, hash).map(|(stream, _)| stream)
     }
 
-    /// As [`Self::find`], with the [`stream_hash`] of the stream; tells all about it.
+    /// Like [`Self::find`] with a precomputed [`stream_hash`], but also returns the stream's versions and key.
     pub(crate) fn find_hashed(&self, partition: u16, id: &[u8], hash: u64) -> Option<StreamSpan> {
         let (stream, entry) = self.find_entry(partition, id, hash)?;
         Some(self.span_of(stream, entry))
@@ -167,8 +167,8 @@ impl StreamTable {
         StreamRef(number)
     }
 
-    /// Makes the chains of a table that has none yet: no chain is split, and no step waits for the memory of the one
-    /// before. False if a stream is there twice.
+    /// Builds all hash chains of an unlinked table at once, which avoids chain splits and lets CPU cache misses
+    /// overlap. Returns `false` if a stream appears twice.
     pub(crate) fn link_all(&mut self) -> bool {
         assert_eq!(self.chains.len(), 0, "no stream is linked");
         let numbers = 0..self.entries.len();
@@ -202,13 +202,13 @@ impl StreamTable {
         std::mem::replace(&mut entry.last_ordinal, ordinal)
     }
 
-    /// Looks at a stream, so that it is at hand when its next event is noted.
+    /// Prefetches a stream's entry into the CPU cache before its next event is added.
     pub(crate) fn touch(&self, stream: StreamRef) -> u32 {
         self.entries.get(stream.0).map_or(0, |entry| entry.last_ordinal)
     }
 
-    /// Looks at what is found on the way to the streams with these hashes: all chains, then their first entries, then the
-    /// ids of those. Each look may be a wait; those of one kind wait together.
+    /// Prefetches the lookups of these hashes in three passes: chain heads, first entries, and stream ids. The CPU
+    /// cache misses within each pass overlap.
     pub(crate) fn touch_hashed(&self, hashes: impl Iterator<Item = u64>) -> usize {
         let chains = self.chains.len();
         let first = |hash| self.chains.get(chain_of(upper_half(hash), chains)?)?.checked_sub(1);
@@ -233,7 +233,7 @@ impl StreamTable {
         }
     }
 
-    /// Partition and id.
+    /// Returns the partition and id of a stream.
     pub(crate) fn name(&self, stream: StreamRef) -> Option<(u16, &[u8])> {
         let entry = self.entries.get(stream.0)?;
         let id = self.ids.get(entry.id, usize::from(entry.id_len));
@@ -253,7 +253,7 @@ impl StreamTable {
         Uuid::from_slice(id_and_key.get(usize::from(entry.id_len)..)?).ok()
     }
 
-    /// Versions in this segment.
+    /// Returns the stream's versions in this segment.
     pub(crate) fn versions(&self, stream: StreamRef) -> Option<Range<u64>> {
         let entry = self.entries.get(stream.0)?;
         Some(entry.first_version..entry.first_version + u64::from(entry.count))
@@ -286,7 +286,7 @@ impl StreamTable {
         self.ids.get(entry.id, usize::from(entry.id_len))
     }
 
-    /// One more chain, with the entries that belong into it from the one chain that had them.
+    /// Adds a hash chain by splitting an existing one (one step of linear hashing).
     fn split_a_chain(&mut self) {
         let added = self.chains.len();
         self.chains.push(0);
@@ -323,7 +323,7 @@ const fn source_of(added: u32) -> Option<u32> {
     if added == 0 { None } else { Some(added & !(1 << added.ilog2())) }
 }
 
-/// Ids one after another, each within a chunk, never moved.
+/// Packed storage for stream ids. An id never spans chunks, and its position never changes.
 #[derive(Debug)]
 struct Arena {
     chunks: Vec<Vec<u8>>,
@@ -332,14 +332,14 @@ struct Arena {
 impl Arena {
     const CHUNK_LEN: usize = 64 << 10;
 
-    /// Positions are multiples of this, so that 32 bits reach through the ids of a 10 GiB segment.
+    /// Positions are multiples of this, so that 32 bits can address all ids of a 10 GiB segment.
     const ALIGN: usize = 2;
 
     const fn new() -> Self {
         Self { chunks: Vec::new() }
     }
 
-    /// Where `id`, then `key`, now start.
+    /// Stores `id` followed by `key`, and returns their position.
     fn push(&mut self, id: &[u8], key: Option<Uuid>) -> u32 {
         let needed = id.len() + KEY_LEN + Self::ALIGN;
         match self.chunks.last() {

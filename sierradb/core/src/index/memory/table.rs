@@ -1,18 +1,18 @@
 //! Hash → ordinals, for event ids and idempotency keys of an unsealed segment.
 //!
-//! A row of open-addressing tables, each filled to three quarters and then left alone: nothing is ever hashed
-//! again, so an insert takes the same time at a thousand and at ten million events. A slot is 16 bits of tag and
-//! 16 bits of position within the block. With the block's home slot (other 16 bits of the hash) a miss meets a
-//! wrong tag about 0.0001 times per block; every hit is verified against its frame by the caller.
+//! This is a list of open-addressing tables (blocks), each filled to three quarters and then frozen. Nothing is ever
+//! rehashed, so an insert takes the same time at a thousand and at ten million events. A slot has a 16-bit tag and a
+//! 16-bit position within the block. The other 16 hash bits select the home slot, which gives about 0.0001 false
+//! positives per block and lookup. The caller verifies every hit against its frame.
 //!
-//! The first blocks are small, each four times the one before, so that a quiet bucket costs kilobytes.
+//! The first blocks are small, each four times the previous one, so that a quiet bucket uses only kilobytes.
 
 use std::ops::Range;
 
-/// Slots of the smallest block.
+/// log2 of the number of slots in the smallest block.
 const MIN_SLOT_BITS: u32 = 10;
 
-/// Slots of a full-grown block: as many as 16 bits of a hash can tell apart.
+/// log2 of the number of slots in the largest block, limited by the 16 hash bits that select a slot.
 const MAX_SLOT_BITS: u32 = 16;
 
 /// log2 of how much larger than its predecessor a block is, until it is full-grown.
@@ -20,13 +20,13 @@ const GROWTH_BITS: u32 = 2;
 
 const _: () = assert!((MAX_SLOT_BITS - MIN_SLOT_BITS).is_multiple_of(GROWTH_BITS));
 
-/// Bits of the position within a block, plus one, in a slot; the tag is above them.
+/// The number of low bits of a slot that hold the position + 1. The high bits hold the tag.
 const POSITION_BITS: u32 = 16;
 
 /// The part of a slot that holds the position plus one; an empty slot is 0.
 const POSITION_MASK: u32 = (1 << POSITION_BITS) - 1;
 
-/// Finds the ordinals that were inserted under a hash, and sometimes others.
+/// Maps hashes to event ordinals, with rare false positives.
 #[derive(Debug, Default)]
 pub(crate) struct OrdinalTable {
     blocks: Vec<Block>,
@@ -46,7 +46,7 @@ impl OrdinalTable {
         Self { blocks: Vec::new() }
     }
 
-    /// Notes `ordinal` under `hash`. Ordinals must not descend.
+    /// Inserts `ordinal` under `hash`. Ordinals must not decrease.
     pub(crate) fn insert(&mut self, hash: u32, ordinal: u32) {
         if let Some(block) = self.blocks.last_mut()
             && block.insert(hash, ordinal)
@@ -60,13 +60,13 @@ impl OrdinalTable {
         self.blocks.push(block);
     }
 
-    /// Looks at where an insert under `hash` would begin, so that what lies there is at hand by then.
+    /// Prefetches the slot at which an insert of `hash` starts into the CPU cache.
     pub(crate) fn touch(&self, hash: u32) -> u32 {
         let slot = self.blocks.last().and_then(|block| block.slots.get(block.home(hash)));
         slot.copied().unwrap_or(0)
     }
 
-    /// Appends to `out` every ordinal noted under `hash`, newest first, and rarely others.
+    /// Appends to `out` every ordinal inserted under `hash`, newest first, and rarely a false positive.
     pub(crate) fn candidates(&self, hash: u32, out: &mut Vec<u32>) {
         for block in self.blocks.iter().rev() {
             let before = out.len();
@@ -79,7 +79,8 @@ impl OrdinalTable {
         }
     }
 
-    /// Every hash under which one of `ordinals` is found: its own and, since a slot does not keep all bits, others.
+    /// Returns every (ordinal, hash) pair for which a lookup finds one of `ordinals`. A slot does not store all hash
+    /// bits, so this includes more than the inserted hashes.
     pub(crate) fn hashes_of(&self, ordinals: Range<u32>) -> Vec<(u32, u32)> {
         let mut found = Vec::new();
         for block in &self.blocks {
@@ -101,7 +102,7 @@ impl Block {
         Self { slots, slot_bits, first_ordinal, entries: 0 }
     }
 
-    /// False if the block is full or `ordinal` lies beyond its reach.
+    /// Inserts an entry. Returns `false` if the block is full or `ordinal` is too far from its first ordinal.
     fn insert(&mut self, hash: u32, ordinal: u32) -> bool {
         let position = ordinal.checked_sub(self.first_ordinal).expect("ordinals do not descend");
         let capacity = (1_u32 << self.slot_bits) / 4 * 3;
@@ -122,7 +123,7 @@ impl Block {
 
     fn candidates(&self, hash: u32, out: &mut Vec<u32>) {
         let mut at = self.home(hash);
-        // Ends at an empty slot: at least a quarter of them are.
+        // Probing ends at an empty slot, and at least a quarter of the slots are empty.
         while let Some(slot) = self.slots.get(at).copied().filter(|slot| *slot != 0) {
             if (slot ^ (hash << POSITION_BITS)) >> POSITION_BITS == 0 {
                 out.push(self.first_ordinal + (slot & POSITION_MASK) - 1);
@@ -132,14 +133,15 @@ impl Block {
     }
 
     fn hashes_of(&self, ordinals: &Range<u32>, out: &mut Vec<(u32, u32)>) {
-        // Between home and tag there are bits that a small block does not keep.
+        // A small block does not store the hash bits between those of the home slot and the tag.
         let lost_bits = MAX_SLOT_BITS - self.slot_bits;
         for (at, slot) in self.slots.iter().enumerate().filter(|(_, slot)| **slot != 0) {
             let ordinal = self.first_ordinal + (slot & POSITION_MASK) - 1;
             if !ordinals.contains(&ordinal) {
                 continue;
             }
-            // Whatever has its home here, or further ahead in a row of taken slots, may have come to rest here.
+            // With linear probing, the entry's home may be this slot or any earlier one in the same run of occupied
+            // slots.
             let mut home = at;
             while self.slots.get(home).is_some_and(|slot| *slot != 0) {
                 let upper =
@@ -152,7 +154,7 @@ impl Block {
         }
     }
 
-    /// Upper half of the hash; the lower half is the tag.
+    /// Returns the first slot to probe, from the upper bits of the hash. The lower half is the tag.
     const fn home(&self, hash: u32) -> usize {
         (hash >> (u32::BITS - self.slot_bits)) as usize
     }

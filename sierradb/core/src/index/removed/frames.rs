@@ -78,8 +78,8 @@ impl RemovalState {
         }
     }
 
-    /// Passes the missing notes before version `end`. Those below `blank_below` have no effect, and the others that of a
-    /// placeholder.
+    /// Skips the missing notes before version `end`. Those below `blank_below` have no effect, and the others count as
+    /// lost.
     pub(crate) fn lose_notes_before(&mut self, end: u64, blank_below: u64) {
         if end > self.notes.max(blank_below) {
             self.apply(None, self.next_sequence, Bugs::default());

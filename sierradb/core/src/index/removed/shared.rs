@@ -18,15 +18,16 @@ use crate::base::removal::Removal;
 #[derive(Debug)]
 pub(crate) struct Removals {
     state: RwLock<RemovalState>,
-    /// The state after notes that are committed elsewhere, for a replica without room to reach them. Only compaction uses it.
+    /// The state after notes that other replicas have committed, but that this one has no disk space to store. Only
+    /// compaction uses it.
     preview: Mutex<Option<RemovalState>>,
     /// The partition of the bucket's notes, if the database has one.
     pub(crate) hidden: Option<PartitionId>,
-    /// The watermark of that partition before the notes were last loaded.
+    /// The watermark of the `hidden` partition just before the notes were last loaded.
     pub(crate) loaded_at: AtomicU64,
     /// The monotonic time at which the last note `elapsed` was applied, or the bucket was opened.
     aged_at: AtomicU64,
-    /// The tombstones among this many notes are redacted.
+    /// The number of leading notes whose erasures are all redacted on disk.
     redacted_notes: AtomicU64,
     /// The number of finished rounds of redaction.
     rounds: AtomicU64,
@@ -50,7 +51,7 @@ impl Removals {
         }
     }
 
-    /// The effect of the notes that were loaded so far.
+    /// Locks and returns the state after the notes that were loaded so far.
     pub(crate) fn state(&self) -> RwLockReadGuard<'_, RemovalState> {
         self.state.read().unwrap_or_else(PoisonError::into_inner)
     }
@@ -59,7 +60,7 @@ impl Removals {
         self.state.write().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The same for one partition, if any of its events were ever removed.
+    /// Returns the removed sequences of one partition, if any of its events were ever removed.
     pub(crate) fn of(&self, partition: u16) -> Option<Arc<Removed>> {
         self.state().partitions.get(&partition).cloned()
     }
@@ -98,7 +99,7 @@ impl Removals {
         self.lock_preview().as_ref().map_or_else(|| self.state().notes, |it| it.notes)
     }
 
-    /// Applies committed notes to the preview, as far as they continue it.
+    /// Applies committed notes to the preview, skipping any that is not the next in order.
     pub(crate) fn preview(&self, notes: &[EventRecord]) {
         let mut preview = self.lock_preview();
         let state = preview.get_or_insert_with(|| self.state().clone());
@@ -116,7 +117,7 @@ impl Removals {
         previewed.unwrap_or_else(|| self.state().partitions.clone())
     }
 
-    /// A time that has certainly passed since the last note `elapsed` in `_state`.
+    /// Returns a lower bound on the time since the last `elapsed` note in `_state`.
     pub(crate) fn elapsed(&self, _state: &RemovalState, now: Mono) -> Duration {
         now.since(Mono(self.aged_at.load(Ordering::Acquire)))
     }
@@ -136,7 +137,7 @@ impl Removals {
             || self.redacted_notes.load(Ordering::Acquire) >= notes
     }
 
-    /// A number that rises before a redaction is reported as done.
+    /// Returns the number of redaction rounds. It is incremented before a round is reported as done.
     pub(crate) fn rounds(&self) -> u64 {
         self.rounds.load(Ordering::Acquire)
     }

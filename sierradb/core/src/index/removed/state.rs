@@ -16,7 +16,7 @@ pub(crate) struct RemovalState {
     pub(crate) notes: u64,
     /// The sequence of the hidden partition that follows the last of those notes.
     pub(crate) next_sequence: u64,
-    /// A reader keeps its partition's sets for the whole read.
+    /// The removed sequences by partition. A reader holds its partition's `Arc` for the whole read.
     pub(crate) partitions: BTreeMap<u16, Arc<Removed>>,
     /// The erased events whose content may still be in a file of this replica.
     pub(crate) unredacted: EventSet,
@@ -122,7 +122,7 @@ impl RemovalState {
         }
     }
 
-    /// Whether a note `elapsed` is due, if the last one is `elapsed` ago.
+    /// Whether a new `elapsed` note is due, given the time since the last one.
     pub(crate) fn is_grace_note_due(&self, elapsed: Duration, grace: Duration) -> bool {
         let left = self
             .batches

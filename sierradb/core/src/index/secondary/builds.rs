@@ -13,7 +13,7 @@ use crate::index::file::run::Span;
 /// The work in progress on the secondary indexes of one bucket.
 #[derive(Debug, Default)]
 pub(crate) struct Builds {
-    /// By a number of their own. A build has a token that cancels it, and a pause has none.
+    /// The active claims by id. A build has a cancellation token, and a pause has none.
     claims: Mutex<BTreeMap<u64, (Span, Option<Shutdown>)>>,
     ended: Notify,
 }

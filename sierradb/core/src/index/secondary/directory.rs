@@ -91,7 +91,7 @@ impl SecondaryFooter {
     }
 }
 
-/// What a file has of one partition.
+/// The part of one partition that a file covers.
 #[derive(Debug, Clone)]
 pub(super) struct Covered {
     pub(super) sequences: Range<u64>,

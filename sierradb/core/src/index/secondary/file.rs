@@ -32,7 +32,7 @@ pub(crate) fn span_of(name: &str) -> Option<Span> {
     (file_name(span) == name).then_some(span)
 }
 
-/// An open file.
+/// An open secondary index file.
 #[derive(Debug)]
 pub(crate) struct SecondaryFile {
     pub(crate) span: Span,
@@ -104,10 +104,11 @@ impl SecondaryFile {
         Ok(postings::candidates(posting, next..sequences.end))
     }
 
-    /// The same for names, categories and a time, in the file of one segment.
+    /// Returns the first candidates from `next` on for the names, categories and time in `query`. Only the file of a
+    /// single segment supports this.
     ///
     /// # Errors
-    /// As [`Self::by_term`].
+    /// Fails like [`Self::by_term`].
     pub(crate) async fn by_rows(
         &self,
         partition: u16,

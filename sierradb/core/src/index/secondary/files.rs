@@ -25,7 +25,7 @@ use crate::index::file::run::Span;
 use crate::index::lookup::SealedSegment;
 use crate::index::lookup::sources::Sealed;
 
-/// The files of one bucket.
+/// The secondary index files of one bucket.
 #[derive(Debug)]
 pub(crate) struct SecondaryFiles {
     pub(super) io: Io,
@@ -42,11 +42,11 @@ pub(crate) struct SecondaryFiles {
 
 #[derive(Debug, Default)]
 struct State {
-    /// Each with the value of `uses` at its last use.
+    /// The open files, each with the value of `uses` at its last use.
     open: BTreeMap<Span, (Arc<SecondaryFile>, u64)>,
     uses: u64,
     missing: BTreeSet<Span>,
-    /// By segment.
+    /// The deleted indexes that are kept to speed up their rebuild, by segment.
     outdated: BTreeMap<u64, Outdated>,
     /// The files that were listed or written, whether or not they are usable.
     stored: BTreeSet<Span>,

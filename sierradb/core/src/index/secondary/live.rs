@@ -7,7 +7,7 @@ use super::purge::RemovedTags;
 use super::terms::Terms;
 use crate::base::limits::SECONDARY_SAVE_GROWTH;
 
-/// Covers a segment from its first frame on, or not at all.
+/// The secondary index of an unsealed segment. It either covers the segment from its first frame, or is absent.
 #[derive(Debug)]
 pub(crate) struct LiveSecondary {
     /// `None` from startup until a background task has restored it, because a checkpoint does not contain it.
@@ -24,7 +24,7 @@ impl LiveSecondary {
         Self { index: Some(Arc::default()), ..Self::missing() }
     }
 
-    /// The index of a segment whose first frames are known from a checkpoint.
+    /// Creates an absent index, for a segment whose first frames were loaded from a checkpoint.
     pub(crate) fn missing() -> Self {
         Self { index: None, deferred: None, saved_len: 0 }
     }
@@ -65,7 +65,8 @@ impl LiveSecondary {
         }
     }
 
-    /// Takes an index that ends where the deferred commits begin, and of which `saved_len` bytes of the segment are saved.
+    /// Installs an index that ends where the deferred commits begin. Its saved copy covers `saved_len` bytes of the
+    /// segment.
     pub(crate) fn restore(&mut self, index: MemoryIndex, saved_len: u64) {
         (self.index, self.saved_len) = (Some(Arc::new(index)), saved_len);
     }

@@ -87,19 +87,19 @@ impl MemoryIndex {
         Some(sequences)
     }
 
-    /// The sequences of a partition that it covers.
+    /// Returns the sequences of a partition that the index covers.
     pub(crate) fn sequences(&self, partition: u16) -> Range<u64> {
         self.partitions.get(&partition).map_or(0..0, |rows| rows.sequences.clone())
     }
 
-    /// The first candidates for a tag or key from `next` on, which it must cover.
+    /// Returns the first candidates for a tag or key from `next` on. The index must cover `next`.
     pub(crate) fn by_term(&self, partition: u16, hash: u64, next: u64) -> Range<u64> {
         let first = self.postings.range(PostingKey::new(hash, next)..).next();
         let posting = first.and_then(|(key, count)| key.sequences(hash, *count));
         postings::candidates(posting, next..self.sequences(partition).end)
     }
 
-    /// The same for names, categories and a time.
+    /// Returns the first candidates from `next` on for the names, categories and time in `query`.
     pub(crate) fn by_rows(&self, partition: u16, query: &RowQuery, next: u64) -> Range<u64> {
         let rows = self.partitions.get(&partition).expect("it covers the partition");
         let Range { start, end } = rows.sequences;

@@ -7,9 +7,9 @@ use std::ops::Range;
 
 use super::terms::Class;
 
-/// The rows of a chunk. Eight chunks fill a page.
+/// The number of rows in a chunk. Eight chunks fill a page.
 pub(crate) const CHUNK_ROWS: usize = 284;
-/// The bytes of a chunk.
+/// The size of a chunk in bytes.
 pub(crate) const CHUNK_LEN: usize = CHUNK_ROWS * ROW_BITS / 8 + size_of::<u64>();
 const ROW_BITS: usize = 14;
 const NAME_BITS: u32 = 8;
@@ -43,7 +43,7 @@ pub(crate) struct Dictionary<const CODES: u32>(
 );
 
 impl<const CODES: u32> Dictionary<CODES> {
-    /// `Err` has the place for a hash that has not been added.
+    /// Returns the code of `hash`, or its insertion position as `Err` if it has no code yet.
     fn find(&self, hash: u32) -> Result<u32, usize> {
         match self.0.binary_search_by_key(&hash, |entry| entry.0) {
             Ok(at) => Ok(self.0.get(at).map_or(0, |entry| entry.1.into())),
@@ -89,7 +89,7 @@ pub(crate) struct Codes {
 }
 
 impl Codes {
-    /// The row of an event.
+    /// Returns the row for an event, assigning codes to its name and category if needed.
     pub(crate) fn add(&mut self, class: Class) -> u32 {
         self.names.add(class.name) | self.categories.add(class.category) << NAME_BITS
     }
@@ -119,7 +119,8 @@ pub(crate) struct RowTest {
 }
 
 impl RowTest {
-    /// The first candidates among the sequences `wanted`, as far as `chunks` go. Those begin with sequence `first`.
+    /// Returns the first candidates among the sequences `wanted`, searching only `chunks`, which start at sequence
+    /// `first`.
     pub(crate) fn candidates(
         &self,
         chunks: &[Chunk],

@@ -37,10 +37,10 @@ pub(crate) async fn scan(
     scan_from(file, None, end_offset, seed).await
 }
 
-/// The same, but continues an index that is `known` up to a position, if there is one.
+/// Like `scan`, but resumes from `known`: a partial index and the log position at which it ends.
 ///
 /// # Errors
-/// As [`scan`].
+/// Fails like [`scan`].
 pub(crate) async fn scan_from(
     file: &Arc<dyn File>,
     known: Option<(MemoryIndex, LogEnd)>,

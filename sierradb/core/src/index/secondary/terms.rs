@@ -31,12 +31,12 @@ pub(crate) fn may_be_default(key: Uuid) -> bool {
     key.get_version() == Some(uuid::Version::Sha1)
 }
 
-/// What the secondary index stores about one transaction.
+/// The values that the secondary index stores for one transaction.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Terms {
     /// The latest timestamp of its events.
     pub(crate) newest_ns: u64,
-    /// One for each event.
+    /// The name and category hashes of each event.
     pub(crate) classes: SmallVec<[Class; 1]>,
     /// The hash of each tag, with the position of its event.
     pub(crate) tags: Vec<(u64, u16)>,

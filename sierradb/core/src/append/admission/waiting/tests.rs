@@ -13,7 +13,7 @@ use crate::append::planner::{PlanStart, Planner};
 use crate::base::transaction::{NewEvent, Transaction};
 use crate::index::lookup::FoundStream;
 
-/// Sealed segments, of each of which memory knows some hundred ids more that it does not have.
+/// A view in which each sealed segment makes another 100 event ids need a disk read.
 struct Sealed {
     last: Cell<u64>,
 }
@@ -63,7 +63,7 @@ fn admission(in_flight: usize) -> Admission {
     Admission::new(0, limits, Planner::new(0, 1, 7, start), Health::Serving)
 }
 
-/// Brings the append of event `id`, so many milliseconds after the start.
+/// Submits an append of event `id`, with a start time of `id` milliseconds.
 fn submit(admission: &mut Admission, view: &Sealed, (id, partition): (u128, u16)) -> PendingAppend {
     let event = NewEvent {
         event_id: Uuid::from_u128(id),
@@ -88,7 +88,7 @@ fn resume(admission: &mut Admission, view: &Sealed) -> Wakes {
     wakes
 }
 
-/// Reads for all who wait that sealed segments have nothing of theirs, but for the event `hangs`.
+/// Completes all pending reads with "not found", except that of event `hangs`. Returns how many were pending.
 fn read(admission: &mut Admission, view: &Sealed, hangs: u128) -> usize {
     let needs = admission.take_needs(10);
     let count = needs.len();
@@ -108,7 +108,7 @@ fn those_behind_a_read_are_read_for_as_well_and_wait_no_longer_than_it() {
     assert_eq!(resume(&mut admission, &view), Wakes::default());
     assert_eq!(admission.in_flight_count(), 0, "the first one is missing");
     let mut answers = Answers::default();
-    admission.expire(Mono(1_020_000_000), &mut answers); // after a second and 20 ms: the first one alone
+    admission.expire(Mono(1_020_000_000), &mut answers); // only the first append times out
     answers.give();
     assert!(resume(&mut admission, &view).writer);
     assert_eq!((admission.waiting_count(), admission.in_flight_count()), (0, 2));

@@ -21,17 +21,17 @@ use crate::index::lookup::segments::SealedSegment;
 /// Magic and major version.
 const HEAD: [u8; 10] = *b"SIERRRUN\x01\0";
 
-/// See the module.
+/// The decoded footer of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct RunFooter {
     pub(super) offset_bits: u8,
-    /// See [`origin`].
+    /// The hash of the index files that the run was built from; see [`origin`].
     pub(super) origin: u64,
     pub(super) events: Sections,
     pub(super) streams: Sections,
 }
 
-/// Where a run has what finds events, or streams.
+/// The extents of a run's sections for one kind of key: events or streams.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Sections {
     pub(super) entries: Extent,
@@ -84,7 +84,8 @@ impl RunFooter {
     }
 }
 
-/// Names the index files of `segments`: each footer has the hash seed, the format and a digest of the segment.
+/// Returns a hash that identifies the index files of `segments`. It covers their footers, each of which has the hash
+/// seed, the format and the segment's digest.
 pub(crate) fn origin(segments: &[Arc<SealedSegment>]) -> u64 {
     let mut hasher = Xxh3::new();
     segments.iter().for_each(|segment| hasher.update(&segment.index.footer().encode()));

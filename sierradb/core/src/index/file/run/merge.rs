@@ -1,10 +1,10 @@
 //! Merges segment indexes or smaller runs into one run.
 //!
-//! Keys are hashes, so a range of them holds a known share of all entries. The merge takes one range after the other
-//! from all inputs, sorts it and writes it; filters are then made range by range from what was written. Beside the
-//! fences it needs the same memory for a run of any size.
+//! Keys are hashes, so a key range holds a predictable share of all entries. The merge reads one range at a time from
+//! all inputs, sorts it and writes it. Filters are then built range by range from the output. Apart from the fences,
+//! memory use does not depend on the size of the run.
 //!
-//! The bytes depend on the segments alone, not on the runs that they came through: a run is checked by making it again.
+//! The bytes depend only on the segments, not on intermediate runs, so a run can be verified by rebuilding it.
 
 use bytes::Bytes;
 use sierradb_io::{DiskError, File, Io, mutant};
@@ -23,22 +23,22 @@ use crate::index::lookup::sources::{Index, Sealed, Source};
 /// Entries that are sorted together, on average.
 const STEP_ENTRIES: u64 = 8_192;
 
-/// Entries that one part of a filter is made of, on average: to build it takes some 4 MB. Part of the format.
+/// The average number of entries per filter part, which takes about 4 MB to build. This is part of the format.
 const FILTER_PART_ENTRIES: u64 = 131_072;
 
-/// Bytes that all inputs together have read ahead.
+/// The total read-ahead budget of all inputs.
 const READ_AHEAD_BYTES: usize = 4 << 20;
 
-/// Where the pages of a run go.
+/// The destination for the pages of a run.
 pub(crate) trait Output {
-    /// The next pages.
+    /// Appends the next pages.
     fn put(&mut self, pages: Bytes) -> impl Future<Output = Result<(), MergeError>> + Send;
 
-    /// The file that has all pages so far.
+    /// Returns a file from which the pages written so far can be read back.
     fn file(&self) -> &dyn File;
 }
 
-/// Why no run was made.
+/// The reason why a merge failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum MergeError {
     #[error("the index of segments {span} cannot be read")]
@@ -55,10 +55,10 @@ pub(crate) enum MergeError {
     GivenUp { why: &'static str },
 }
 
-/// Merges the sources of `sealed` that make up `span`.
+/// Merges the index files and runs of `sealed` that make up `span`.
 ///
 /// # Errors
-/// [`MergeError`]; what was put out is of no use then.
+/// Fails with [`MergeError`], after which the output must be discarded.
 pub(crate) async fn merge(
     io: &Io,
     sealed: &Sealed,
@@ -67,7 +67,7 @@ pub(crate) async fn merge(
 ) -> Result<(), MergeError> {
     let found = sealed.sources_of(span).zip(sealed.segments_of(span));
     let (inputs, segments) = found.ok_or(MergeError::GivenUp { why: "its inputs have changed" })?;
-    // A segment that was sealed around damage knows fewer bits of its hashes. Then so does the run.
+    // The index of a segment with corrupt frames stores fewer hash bits, so the run must do the same.
     let offset_bits = inputs.iter().map(|input| input.index.offset_bits()).max().unwrap_or(0);
     let writer = PageWriter::new(span.page_owner());
     let mut merge = Merge { io, inputs, span, offset_bits, writer, output };
@@ -79,7 +79,7 @@ pub(crate) async fn merge(
 
 struct Merge<'a, O> {
     io: &'a Io,
-    /// Oldest first.
+    /// The indexes to merge, oldest first.
     inputs: &'a [Source],
     span: Span,
     offset_bits: u8,
@@ -88,7 +88,7 @@ struct Merge<'a, O> {
 }
 
 impl<O: Output> Merge<'_, O> {
-    /// All sections about `keys`, whose entries have `N` bytes.
+    /// Writes all sections for `keys`, whose entries have `N` bytes.
     async fn put<const N: usize>(&mut self, keys: Keys) -> Result<Sections, MergeError> {
         let (entries, fences) = self.put_entries::<N>(keys).await?;
         let (fingerprints, shapes) = self.put_filter(keys, entries).await?;
@@ -98,7 +98,7 @@ impl<O: Output> Merge<'_, O> {
         Ok(Sections { entries, fingerprints, shapes, fences })
     }
 
-    /// Also returns the fences.
+    /// Writes the merged entries, and returns their extent and the fences.
     async fn put_entries<const N: usize>(
         &mut self,
         keys: Keys,
@@ -135,7 +135,7 @@ impl<O: Output> Merge<'_, O> {
         Ok((extent, fences))
     }
 
-    /// Also returns the shapes of its parts.
+    /// Writes the filter's fingerprints, and returns their extent and the encoded shapes of its parts.
     async fn put_filter(
         &mut self,
         keys: Keys,
@@ -175,11 +175,11 @@ impl<O: Output> Merge<'_, O> {
     }
 }
 
-/// What makes an entry of the run out of one of an input.
+/// Converts the entries of one input to entries of the run.
 struct Change {
-    /// Segments of the run before the input's first.
+    /// The number of the run's segments that precede this input.
     segments_before: u16,
-    /// Bits of a key that are hash in the input and offset in the run.
+    /// The mask of the key bits that belong to the hash in the input but to the offset in the run.
     cleared: u64,
     lacks_check_word: bool,
 }
@@ -212,11 +212,11 @@ impl Change {
     }
 }
 
-/// Goes through the entries of a section, range of keys by range.
+/// Iterates over the entries of a section, one key range at a time.
 struct Cursor {
     reader: SectionReader,
     read: Vec<u8>,
-    /// Bytes of `read` that were taken.
+    /// The number of bytes of `read` that have been consumed.
     taken: usize,
 }
 
@@ -225,7 +225,7 @@ impl Cursor {
         Self { reader, read: Vec::new(), taken: 0 }
     }
 
-    /// Shows what is left of the entries up to the end of the `nth` of `count` ranges.
+    /// Calls `each` for the remaining entries up to the end of the `nth` of `count` key ranges.
     async fn take(
         &mut self,
         file: &dyn File,

@@ -21,11 +21,11 @@ use crate::index::file::sorted_pages::SortedPages;
 use crate::index::file::tail::Tail;
 use crate::index::lookup::segments::SealedSegment;
 
-/// See the module.
+/// An open index file that merges the stream and event entries of several segments.
 #[derive(Debug)]
 pub(crate) struct Run {
     pub(crate) span: Span,
-    /// Those of its segments together.
+    /// The union of the id time intervals of the run's segments.
     pub(crate) id_times: IdTimes,
     pages: Pages,
     footer: RunFooter,
@@ -77,12 +77,12 @@ impl Run {
         self.footer.origin == origin(segments)
     }
 
-    /// Nobody is to ask it again. Returns whether that is news.
+    /// Marks the run as unusable. Returns `false` if it was already marked.
     pub(crate) fn fail(&self) -> bool {
         !self.has_failed.swap(true, Ordering::Relaxed)
     }
 
-    /// It [fails](Self::fail) for `error`, unless that may pass.
+    /// Calls [`fail`](Self::fail) and returns its result, unless `error` is a disk error that may still be transient.
     pub(crate) fn fail_for(&self, error: &IndexError) -> bool {
         let may_pass = matches!(error, IndexError::Disk(_))
             && self.disk_errors.fetch_add(1, Ordering::Relaxed) < RUN_READ_ATTEMPTS - 1;
@@ -97,7 +97,7 @@ impl Run {
         u64::from(self.pages.count()) * PAGE_LEN as u64
     }
 
-    /// Bytes that it holds in memory whatever the cache does.
+    /// Returns the memory that the run uses outside the block cache.
     pub(crate) fn pinned_bytes(&self) -> usize {
         size_of::<Self>() + size_of_val(&*self.event_fences) + size_of_val(&*self.stream_fences)
     }

@@ -4,7 +4,7 @@ use std::fmt;
 
 use crate::base::limits::{MAX_RUN_SEGMENTS, MAX_SEGMENT_NUMBER};
 
-/// Numbers of neighbouring segments, both ends included.
+/// An inclusive range of segment numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Span {
     pub(crate) first: u64,
@@ -35,7 +35,8 @@ impl Span {
         self.last - self.first + 1
     }
 
-    /// What the checksums of its pages cover in place of a segment's number. No segment has this one.
+    /// Returns the value that a run's page checksums use instead of a segment number. It differs from every segment
+    /// number.
     pub(crate) fn page_owner(self) -> u64 {
         self.count() << 40 | self.first
     }

@@ -36,7 +36,8 @@ impl Output for MemFile {
     }
 }
 
-/// Segments from 1 on. The second has the older format; by `seed` the third keeps 32 bits of its ids' hashes.
+/// Builds segments 1 to `count`. The second has format 1, and with an odd `seed` the third stores only 32-bit id
+/// hashes.
 fn segments(seed: u64, count: u64, shape: Shape) -> (Vec<Sample>, Sealed) {
     let made = (1..=count).map(|number| {
         let mut sample = Sample::new(seed.wrapping_mul(1_000).wrapping_add(number), shape);
@@ -61,7 +62,7 @@ fn merged(sealed: &Sealed, span: Span) -> Vec<u8> {
     file.content()
 }
 
-/// Makes a run of these bytes a source, with those filters that can be read.
+/// Opens `bytes` as a run, loads its readable filters, and adds it to `sealed`.
 fn add(sealed: &mut Sealed, span: Span, bytes: Vec<u8>) -> Result<(), IndexError> {
     let disk = MemDisk::default();
     disk.put(format!("/b/{}", span.file_name()), bytes);
@@ -75,13 +76,13 @@ fn add(sealed: &mut Sealed, span: Span, bytes: Vec<u8>) -> Result<(), IndexError
     Ok(())
 }
 
-/// A step of a search, which may let others go first once.
+/// Completes one search step, which may yield once.
 fn in_turn<T>(step: impl Future<Output = T>) -> T {
     let mut step = std::pin::pin!(step);
     step.as_mut().now_or_never().unwrap_or_else(|| now(step))
 }
 
-/// By hash, the parts of each stream and the frames of each id, newest first, each with its segment.
+/// Lookup results by hash: the entries of each stream and the frames of each id, newest first and with their segment.
 type Answers = (BTreeMap<u64, Vec<(u64, StreamEntry)>>, BTreeMap<u64, Vec<(u64, u64)>>);
 
 fn answers(samples: &[Sample], sealed: &Sealed, step: usize) -> Answers {
@@ -152,7 +153,7 @@ proptest! {
         edits.iter().for_each(|(at, byte)| forged[*at] = *byte);
         PagePlace { segment_number: ALL.page_owner(), page: page.try_into().unwrap() }.seal(forged);
         if add(&mut sealed, ALL, bytes).is_ok() {
-            answers(&samples, &sealed, 1); // they may be wrong, since somebody forged them
+            answers(&samples, &sealed, 1); // results from a forged page may be wrong
         }
     }
 }

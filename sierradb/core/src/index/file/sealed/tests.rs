@@ -11,7 +11,7 @@ use crate::base::hash::{check_word, event_id_hash, second_hash, stream_hash};
 use crate::index::testing::{KEY, SEED, Sample, Shape, now, open};
 
 const SMALL: Shape = Shape { frames: 150, partitions: 3, streams: 20, events_per_frame: 4 };
-/// Several pages in every section that grows.
+/// A segment large enough that the main sections of its index span several pages.
 const LARGE: Shape = Shape { frames: 12_000, partitions: 5, streams: 900, events_per_frame: 3 };
 
 fn shapes() -> impl Strategy<Value = Shape> {
@@ -33,7 +33,7 @@ fn ids_agree(index: &SealedIndex, sample: &Sample) -> Result<(), IndexError> {
     Ok(())
 }
 
-/// Every list from its beginning, and pieces of it from elsewhere.
+/// Checks each stream's entry against the sample, as well as its whole offset list and a random slice of it.
 fn streams_agree(index: &SealedIndex, sample: &Sample, prng: &mut Prng) -> Result<(), IndexError> {
     for ((partition, id), (first_version, offsets)) in sample.streams() {
         let hash = stream_hash(SEED, partition, &id);
@@ -132,7 +132,7 @@ proptest! {
         let (_, index) = open(bytes, Some(sample.expect()));
         let Ok(index) = index else { return Ok(()) };
         prop_assert!(now(index.check()).is_err(), "byte {} is in no page that is checked", at);
-        // Asserts inside: whatever is answered is right.
+        // The helpers assert that every successful lookup is correct.
         let mut prng = Prng::new(seed);
         let page = u32::try_from(at / PAGE_LEN).unwrap();
         let answers = [
@@ -165,7 +165,7 @@ proptest! {
         body[..4].copy_from_slice(&crc.to_le_bytes());
         let (_, index) = open(bytes, None);
         let Ok(index) = index else { return Ok(()) };
-        // Answers may be wrong, since somebody forged them; they only have to come.
+        // Results from a forged page may be wrong. The lookups only have to return.
         drop(now(index.check()));
         for hash in sample.hashes().into_keys() {
             drop(now(index.event_offsets(hash)));
@@ -243,7 +243,7 @@ fn a_cold_hit_reads_one_page() {
     let sample = Sample::new(1, LARGE);
     let bytes = sample.build();
     let hashes: Vec<u64> = sample.hashes().into_keys().collect();
-    // No cache at all: every block is read again, so reads are counted as if all were cold.
+    // Reopen the index with an empty cache for each lookup, so that every read is cold.
     for hash in hashes.iter().step_by(100) {
         let (file, index) = open(bytes.clone(), None);
         let index = index.unwrap();

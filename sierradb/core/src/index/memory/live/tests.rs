@@ -6,13 +6,13 @@ use sierradb_protocol::id::default_partition_key;
 
 use super::*;
 
-/// One event as a test submits it: stream number and whether it has an idempotency key.
+/// A generated frame: its partition, and for each event the stream number and whether it has an idempotency key.
 type Drawn = (u16, Vec<(u8, bool)>);
 
 /// Id hash, stream, version, key hash.
 type Event = (u32, String, u64, Option<u32>);
 
-/// What a plain map knows after the same frames.
+/// A reference model of the index, built from plain maps.
 #[derive(Default)]
 struct Model {
     frames: Vec<(LiveFrame, Vec<Event>)>,
@@ -208,7 +208,7 @@ fn an_empty_index_answers() {
     assert!(index.memory_bytes() < 1_000, "{}", index.memory_bytes());
 }
 
-/// 200,000 events of 350 B, ten per stream, in eight partitions: the load of the memory target, a fifth of it.
+/// Indexes 200,000 events of 350 B, ten per stream, in eight partitions: a fifth of the memory target's workload.
 fn usual_load(has_chosen_keys: bool) -> LiveIndex {
     let mut index = LiveIndex::new(1);
     let mut prng = Prng::new(1);
