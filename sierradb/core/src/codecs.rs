@@ -154,7 +154,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_row_gives_back_its_events() {
+    fn scanning_a_frame_row_finds_all_pushed_events() {
         let mut row = FrameRow::new(1 << 20);
         for _ in 0..100 {
             row.push(&[7; 256]);
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_row_starts_anew() {
+    fn a_frame_row_is_cleared_when_its_segment_is_full() {
         let mut row = FrameRow::new(64 << 10);
         for _ in 0..1000 {
             row.push(&[7; 256]);

@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_last_entry_of_a_stream_takes_its_head_away() {
+    fn a_head_is_removed_only_when_the_last_entry_of_its_stream_is_released() {
         let (mut overlay, stream) = (Overlay::new(1), StreamId::new("a").unwrap());
         set(&mut overlay, &stream, 7, 1);
         set(&mut overlay, &stream, 7, 2);
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn committed_heads_leave_at_once_when_there_are_too_many_and_none_that_is_in_flight() {
+    fn eviction_removes_all_committed_heads_and_keeps_those_in_flight() {
         let (mut overlay, stream) = (Overlay::new(1), StreamId::new("a").unwrap());
         let count = u64::try_from(KEPT_HEADS).unwrap();
         for index in 1..=count {
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn names_of_any_length_are_told_apart() {
+    fn stream_ids_of_any_length_are_distinguished() {
         let mut overlay = Overlay::new(1);
         let lens = [1, Name::SHORT_LEN - 1, Name::SHORT_LEN, Name::SHORT_LEN + 1, 255];
         let streams = lens.map(|len| StreamId::new(&*"x".repeat(len)).unwrap());
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn streams_with_equal_hashes_are_kept_apart_and_all_leave() {
+    fn streams_with_colliding_hashes_are_distinguished_and_all_released() {
         let mut overlay = Overlay::new(1);
         let [a, b, other] = ["a", "b", "c"].map(|name| StreamId::new(name).unwrap());
         set(&mut overlay, &a, 7, 1);

@@ -65,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn a_no_that_rests_on_entries_in_flight_is_held() {
+    fn a_conflict_that_depends_on_in_flight_entries_is_held() {
         let held = judge(ExpectedVersion::Exact(2), standing(3, 5));
         assert_eq!(held, Judgement::Held { current: CurrentVersion::Current(4), index: 77 });
         let held = judge(ExpectedVersion::Empty, standing(0, 1));
@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn a_no_that_is_committed_is_said_at_once_with_the_committed_version() {
+    fn a_committed_conflict_is_reported_immediately_with_the_committed_version() {
         let refused = judge(ExpectedVersion::Exact(1), standing(3, 5));
         assert_eq!(refused, Judgement::Refused { current: CurrentVersion::Current(2) });
         let refused = judge(ExpectedVersion::Exists, standing(0, 0));
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn a_yes_may_rest_on_entries_in_flight() {
+    fn in_flight_entries_can_satisfy_an_expected_version() {
         for expected in [ExpectedVersion::Any, ExpectedVersion::Exists, ExpectedVersion::Exact(4)] {
             assert_eq!(judge(expected, standing(0, 5)), Judgement::Met);
         }

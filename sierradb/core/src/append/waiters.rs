@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_wakes_whoever_polled_last_and_comes_once() {
+    fn an_answer_calls_the_latest_waker_and_is_delivered_once() {
         let (waiter, mut pending) = PendingAppend::waiting(3);
         let (first, second) = (Arc::new(Woken::default()), Arc::new(Woken::default()));
         assert!(poll(&mut pending, &first).is_pending());
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_needs_to_listen() {
+    fn answering_a_dropped_append_is_harmless() {
         let (waiter, pending) = PendingAppend::waiting(0);
         drop(pending);
         waiter.answer(Err(AppendError::Closing));

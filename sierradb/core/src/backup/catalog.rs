@@ -395,7 +395,7 @@ mod tests {
     }
 
     #[test]
-    fn format_1_is_read_and_written_as_it_is() {
+    fn a_format_1_catalog_round_trips_unchanged() {
         assert_eq!(read(TEXT).unwrap().text(), TEXT);
         let erasing = format!("{TEXT}removals = notes redaction\nunapplied.0 = 3 8\n");
         assert_eq!(read(&erasing).unwrap().text(), erasing);
@@ -407,7 +407,7 @@ mod tests {
         #![proptest_config(Config { rng_seed: RngSeed::Fixed(45), failure_persistence: None, ..Config::default() })]
 
         #[test]
-        fn whatever_is_read_can_be_written_again(at in 0..TEXT.len(), len in 0..4_usize, put in "[0-9]{0,21}|[ -~\n]{0,3}") {
+        fn every_accepted_catalog_round_trips(at in 0..TEXT.len(), len in 0..4_usize, put in "[0-9]{0,21}|[ -~\n]{0,3}") {
             let mut text = TEXT.to_owned();
             text.replace_range(at..TEXT.len().min(at + len), &put);
             if let Some(catalog) = read(&text) {

@@ -81,7 +81,7 @@ async fn mirrored(host: &SimHost) -> (Io, Database, [Moment; 2]) {
 }
 
 #[test]
-fn every_moment_of_a_mirror_can_be_restored() {
+fn every_snapshot_of_a_backup_can_be_restored() {
     run(1, |host| async move {
         let (io, database, moments) = mirrored(&host).await;
         assert_eq!(check(&io, Path::new("/mirror"), &mut |_| {}).await.unwrap(), moments);
@@ -95,7 +95,7 @@ fn every_moment_of_a_mirror_can_be_restored() {
 }
 
 #[test]
-fn what_others_keep_in_a_directory_is_never_written_over() {
+fn backup_and_restore_never_overwrite_unrelated_data() {
     run(2, |host| async move {
         let (io, database, _) = mirrored(&host).await;
         let other = Database::open_with(io.clone(), Path::new("/other"), options()).await.unwrap();
@@ -123,7 +123,7 @@ fn what_others_keep_in_a_directory_is_never_written_over() {
 }
 
 #[test]
-fn damage_of_a_mirror_is_found_and_what_was_restored_of_it_does_not_open() {
+fn backup_corruption_is_detected_and_the_partial_restore_does_not_open() {
     run(3, |host| async move {
         let (io, _database, [first, _]) = mirrored(&host).await;
         host.flip_bit(SEGMENT, 40_000, 1);
@@ -141,7 +141,7 @@ fn damage_of_a_mirror_is_found_and_what_was_restored_of_it_does_not_open() {
 }
 
 #[test]
-fn a_log_that_went_another_way_does_not_continue_its_mirror() {
+fn a_diverged_log_cannot_extend_its_backup() {
     run(4, |host| async move {
         let (io, database, [first, _]) = mirrored(&host).await;
         restored(&io, "/copy", Some(first.time_ms)).await.unwrap();
@@ -160,7 +160,7 @@ fn a_log_that_went_another_way_does_not_continue_its_mirror() {
 }
 
 #[test]
-fn what_file_systems_put_into_a_directory_does_not_make_it_used() {
+fn a_directory_with_only_file_system_metadata_counts_as_empty() {
     run(5, |host| async move {
         for dir in ["/data", "/data/buckets", "/mirror", "/new"] {
             for name in [".snapshot/hourly.0", "lost+found", "@eaDir", ".zfs"] {
@@ -177,7 +177,7 @@ fn what_file_systems_put_into_a_directory_does_not_make_it_used() {
 }
 
 #[test]
-fn where_directories_cannot_be_synced_backups_work_and_databases_refuse() {
+fn without_directory_sync_backups_work_but_databases_refuse_to_open() {
     const EINVAL: i32 = 22;
     run(6, |host| async move {
         let io = host.boot();
@@ -203,7 +203,7 @@ fn where_directories_cannot_be_synced_backups_work_and_databases_refuse() {
 }
 
 #[test]
-fn old_moments_are_thinned_out_and_the_first_one_stays() {
+fn old_snapshots_are_thinned_out_but_the_first_is_kept() {
     const HOUR_MS: u64 = 3_600_000;
     let at = |hours: u64| Moment {
         database: Uuid::nil(),

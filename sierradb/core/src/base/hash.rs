@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn seed_domain_and_partition_all_count() {
+    fn seed_domain_and_partition_all_affect_the_hash() {
         let id = Uuid::from_u128(1);
         assert_ne!(event_id_hash(0, &id), event_id_hash(1, &id));
         assert_ne!(stream_hash(0, 1, b"a"), stream_hash(0, 2, b"a"));
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn an_input_of_any_length_hashes_as_one() {
+    fn split_inputs_of_any_length_hash_like_their_concatenation() {
         for len in [0, 1, SHORT_LEN - 3, SHORT_LEN - 2, STACK_LEN - 3, STACK_LEN - 2, 1_000] {
             let key = vec![3; len];
             let whole = [&[2, 44, 1], key.as_slice()].concat();

@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_such_file_says_why() {
+    fn malformed_files_give_descriptive_errors() {
         let told = |bytes: &[u8]| decode(bytes).unwrap_err().to_string();
         assert_eq!(told(&[0xff]), "the file is not valid UTF-8");
         assert_eq!(told(b"format = 1\n"), "the checksum line is missing");

@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_written_is_read_back_and_the_rest_is_left() {
+    fn a_membership_round_trips_and_leaves_trailing_bytes() {
         let bytes = [sample().encode(), b"table".to_vec()].concat();
         let mut rest = bytes.as_slice();
         assert_eq!(Membership::decode(&mut rest), Some(sample()));
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn members_that_no_bucket_can_have_are_refused() {
+    fn invalid_or_truncated_memberships_are_rejected() {
         let impossible = [
             Membership { voters: Vec::new(), ..sample() },
             Membership { voters: vec![2, 1], ..sample() },
@@ -115,7 +115,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn whatever_is_read_is_written_the_same_way(at in 0..64_usize, byte: u8) {
+        fn every_decoded_membership_encodes_to_the_same_bytes(at in 0..64_usize, byte: u8) {
             let mut bytes = sample().encode();
             bytes[at] = byte;
             if let Some(members) = Membership::decode(&mut bytes.as_slice()) {

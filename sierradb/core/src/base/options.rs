@@ -144,7 +144,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_fast_log_gets_no_zeros() {
+    fn a_fast_growing_log_is_preallocated_without_zeroing() {
         let second = Duration::from_secs(1);
         assert_eq!(Preallocate::Zero.at_rate(32 << 20, second), Preallocate::Zero);
         assert_eq!(Preallocate::Zero.at_rate(33 << 20, second), Preallocate::Reserve);

@@ -51,7 +51,7 @@ mod tests {
     }
 
     #[test]
-    fn many_items_are_compared_a_few_times_each() {
+    fn the_number_of_comparisons_is_not_quadratic() {
         let compared = Cell::new(0);
         let least = least_shared(scattered(&compared), scattered(&compared).filter(|it| it.0 > 9));
         assert_eq!(least.map(|it| it.0), Some(10));
@@ -59,7 +59,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_shared_is_not_found() {
+    fn disjoint_lists_have_no_shared_item() {
         assert_eq!(least_shared([1, 3].into_iter(), [2, 4].into_iter()), None);
     }
 }

@@ -73,7 +73,7 @@ mod tests {
     use crate::segment::testing::{file, now};
 
     #[test]
-    fn what_a_walk_leaves_out_is_read() {
+    fn gaps_between_supplied_ranges_are_read_from_the_file() {
         let bytes: Vec<u8> = (0..=250).cycle().take(10_000).collect();
         let disk = file(bytes.clone());
         let mut digest = Digest::default();

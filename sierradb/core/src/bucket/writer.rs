@@ -296,7 +296,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_writer_is_alone_until_another_comes_and_once_it_has_left() {
+    fn a_writer_is_alone_only_while_no_other_writer_is_active() {
         let active = ActiveWriters::default();
         let first = active.join();
         assert!(first.is_alone());

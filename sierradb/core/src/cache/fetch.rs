@@ -406,7 +406,7 @@ mod tests {
     }
 
     #[test]
-    fn the_unstable_tail_is_read_anew_each_time() {
+    fn the_unstable_tail_is_not_cached() {
         let (file, cached) = open(MemFile::new(content(2 * BLOCK)), 6000);
         assert_eq!(get(&cached, 5000, 4), content(2 * BLOCK)[5000..5004]);
         file.change(|bytes| bytes[5000] ^= 1);
@@ -420,7 +420,7 @@ mod tests {
     }
 
     #[test]
-    fn what_must_wait_is_left_to_the_waiting_path() {
+    fn try_get_returns_none_when_the_read_would_block() {
         let mut file = MemFile::new(content(BLOCK));
         file.gate = Some(Notify::new());
         file.cold.store(true, SeqCst);
@@ -435,7 +435,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_are_reported_and_not_kept() {
+    fn read_errors_are_reported_and_not_cached() {
         let (file, cached) = open(MemFile::new(content(BLOCK)), u64::MAX);
         file.broken.store(true, SeqCst);
         assert_eq!(cached.try_get(0, 8), None);
@@ -445,7 +445,7 @@ mod tests {
     }
 
     #[test]
-    fn a_huge_range_passes_the_cache_by() {
+    fn a_huge_range_bypasses_the_cache() {
         let (_, cached) = open(MemFile::new(content(MAX_CACHED_RANGE + 9)), u64::MAX);
         assert_eq!(
             get(&cached, 1, MAX_CACHED_RANGE + 1),
@@ -455,7 +455,7 @@ mod tests {
     }
 
     #[test]
-    fn few_long_reads_take_memory_while_they_wait_for_the_disk() {
+    fn concurrent_long_reads_are_limited() {
         let mut file = MemFile::new(content(MAX_CACHED_RANGE + 9));
         file.gate = Some(Notify::new());
         file.cold.store(true, SeqCst);
@@ -483,7 +483,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]
         #[test]
-        fn every_range_reads_as_the_file(
+        fn every_range_matches_the_file_content(
             len in 0_usize..5 * BLOCK,
             stable_end in 0_u64..6 * 4096,
             ranges in prop::collection::vec((0_u64..6 * 4096, 0_usize..3 * BLOCK), 1..20),
@@ -501,7 +501,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_that_no_file_can_have_is_refused_or_empty() {
+    fn an_overflowing_range_is_refused_and_an_empty_range_reads_nothing() {
         let (_, cached) = open(MemFile::new(content(10)), u64::MAX);
         assert!(cached.try_get(u64::MAX, 2).is_none());
         assert_eq!(cached.try_get(10, 0).unwrap().len(), 0);

@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn its_bytes_never_change() {
+    fn the_checkpoint_header_encoding_is_stable() {
         let page = EXAMPLE.encode();
         let mut expected = b"SIERRCKP\x01\0\0\0\x02\x01\0\0\x07\0\0\0\0\0\0\0".to_vec();
         expected.extend(b"\x44\x33\x22\x11\0\0\0\0\x11\x22\x33\x44\x55\x66\x77\x88");

@@ -109,7 +109,7 @@ mod tests {
         }
 
         #[test]
-        fn the_newest_readable_slot_counts(written in 1..400_u32, lost in proptest::collection::btree_set(0..128_usize, 0..128)) {
+        fn the_newest_intact_marker_is_used(written in 1..400_u32, lost in proptest::collection::btree_set(0..128_usize, 0..128)) {
             let mut ring = ring(0..written);
             for slot in &lost {
                 ring[slot * SLOT_LEN + 5] ^= 1;
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_slot_and_a_slot_in_a_wrong_place_say_nothing() {
+    fn empty_and_misplaced_slots_are_ignored() {
         assert_eq!(SyncMarker::decode(&[0; SLOT_LEN]), None);
         let mut ring = ring(0..1);
         ring.rotate_right(SLOT_LEN);
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn its_bytes_never_change() {
+    fn the_sync_marker_encoding_is_stable() {
         let slot =
             SyncMarker { index: 0x0102, end_offset: 0x0304, chain: 0x0506, count: 0x0708 }.encode();
         let mut expected = vec![

@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_cannot_be_written_over_is_removed() {
+    fn a_checkpoint_whose_markers_cannot_be_cleared_is_removed() {
         run(1, |host| async move {
             let (io, dir) = (host.boot(), Path::new("/data"));
             io.disk().create_dir(dir).await.unwrap();

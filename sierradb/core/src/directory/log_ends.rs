@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_never_change() {
+    fn the_ends_file_encoding_is_stable() {
         let expected = "format = 1\nbucket.0 = 3 9000 120\nbucket.7 = 1 4200 1\ncrc32c = ";
         let encoded = sample().encode();
         assert!(encoded.starts_with(expected.as_bytes()), "{encoded:?}");
@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn an_end_only_rises() {
+    fn a_recorded_log_end_never_decreases() {
         let mut ends = sample();
         ends.raise(0, End { place: (2, 10_000), events: 500 });
         assert_eq!(ends, sample());

@@ -407,7 +407,7 @@ mod tests {
     const MIB: u64 = 1 << 20;
 
     #[test]
-    fn a_stopped_room_makes_nothing_ready() {
+    fn nothing_is_preallocated_after_stop() {
         sierradb_io::sim::run(1, |host| async move {
             let (io, dir) = (host.boot(), PathBuf::from("/log"));
             host.make_dir(&dir);
@@ -426,7 +426,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_is_filled_up_with_what_is_ready_of_its_last_block() {
+    fn a_write_is_padded_only_if_its_last_block_is_preallocated() {
         sierradb_io::sim::run(1, |host| async move {
             let io = host.boot();
             host.make_dir("/log");
@@ -465,7 +465,7 @@ mod tests {
     }
 
     #[test]
-    fn quiet_times_make_ready_what_a_burst_may_take() {
+    fn an_idle_log_preallocates_about_its_own_length() {
         sierradb_io::sim::run(1, |host| async move {
             let io = host.boot();
             host.make_dir("/log");
@@ -485,7 +485,7 @@ mod tests {
     }
 
     #[test]
-    fn zeros_come_in_small_steps_one_after_another_until_enough_is_ready() {
+    fn space_is_zeroed_in_small_steps_until_enough_is_preallocated() {
         let folder = tempfile::tempdir().unwrap();
         let place = (folder.path().to_owned(), 32 * MIB);
         sierradb_io::os::wait(async move {
@@ -511,7 +511,7 @@ mod tests {
     }
 
     #[test]
-    fn how_fast_a_log_grows_is_found_over_some_time() {
+    fn the_preallocation_mode_follows_growth_rate_and_write_size() {
         let (since, long_write_bytes) = (Progress { at: Mono(0), bytes: 0, writes: 0 }, MIB / 64);
         let mut growth = Growth { mode: Preallocate::Zero, since, long_write_bytes };
         for (millis, end, writes, mode) in [
@@ -528,7 +528,7 @@ mod tests {
     }
 
     #[test]
-    fn space_of_long_writes_gets_its_zeros_afterwards_but_for_what_is_claimed() {
+    fn reserved_space_is_zeroed_when_idle_except_for_the_claimed_range() {
         sierradb_io::sim::run(1, |host| async move {
             let (io, dir) = (host.boot(), PathBuf::from("/log"));
             host.make_dir(&dir);
@@ -555,7 +555,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_made_ready_for_a_burst_is_filled_with_zeros_however_fast() {
+    fn idle_preallocation_writes_zeros_regardless_of_growth_rate() {
         let folder = tempfile::tempdir().unwrap();
         let dir = folder.path().to_owned();
         sierradb_io::os::wait(async move {
@@ -584,7 +584,7 @@ mod tests {
     }
 
     #[test]
-    fn later_segments_are_as_good_as_long_ones_and_little_free_space_is_left_alone() {
+    fn idle_preallocation_in_later_segments_is_capped_by_free_space() {
         sierradb_io::sim::run(2, |host| async move {
             let io = host.boot();
             host.make_dir("/log");

@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_never_change() {
+    fn the_manifest_encoding_is_stable() {
         let expected = "format = 1.0\nrequires =\ndatabase_uuid = 00000000-0000-0000-0000-000000000001\n\
             incarnation = 00000000-0000-0000-0000-000000000002\ncreated_ms = 1729247400000\npartition_count = 32\n\
             bucket_count = 4\nsegment_size_bytes = 268435456\nhash_seed = 7\nmax_transaction_bytes = 16777216\n\
@@ -305,12 +305,12 @@ mod tests {
     }
 
     #[test]
-    fn what_was_written_is_read_back() {
+    fn a_manifest_round_trips() {
         assert_eq!(Manifest::decode(&sample().encode()), Ok(sample()));
     }
 
     #[test]
-    fn another_major_format_is_named() {
+    fn the_error_names_an_unsupported_major_format() {
         let text = "format = 2.0\nrequires =\n";
         let bytes = format!("{text}crc32c = {:08x}\n", crc32c::crc32c(text.as_bytes()));
         assert_eq!(
@@ -320,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_required_feature_is_named() {
+    fn the_error_names_an_unknown_required_feature() {
         let text = "format = 1.3\nrequires = shredding\n";
         let bytes = format!("{text}crc32c = {:08x}\n", crc32c::crc32c(text.as_bytes()));
         assert_eq!(
@@ -330,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes_that_no_database_has_are_refused() {
+    fn invalid_counts_and_sizes_are_rejected() {
         let changes: [fn(&mut Manifest); 5] = [
             |it| (it.partition_count, it.bucket_count) = (0, 0),
             |it| it.partition_count = 33,

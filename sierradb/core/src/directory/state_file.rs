@@ -369,13 +369,13 @@ mod tests {
     }
 
     #[test]
-    fn what_was_written_is_read_back() {
+    fn a_state_slot_round_trips() {
         assert_eq!(State::decode(&sample().encode()), Ok(sample()));
         assert_eq!(sample().encode().len(), SLOT_LEN);
     }
 
     #[test]
-    fn the_first_bytes_never_change() {
+    fn the_state_slot_encoding_is_stable() {
         let encoded = State::solo(5, Uuid::from_u128(0x0102)).encode();
         let head: String = encoded[..120].iter().map(|byte| format!("{byte:02x}")).collect();
         assert_eq!(

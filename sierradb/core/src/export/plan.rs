@@ -170,7 +170,7 @@ mod tests {
     ];
 
     #[test]
-    fn a_checkpoint_comes_before_its_segment_and_an_index_behind() {
+    fn a_checkpoint_is_exported_before_its_segment_and_an_index_after() {
         assert_eq!(
             jobs_of(&NAMES, ExportDepth::Tail),
             [
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn copies_of_damage_say_where_they_began() {
+    fn the_offset_of_a_damaged_copy_is_parsed_from_its_name() {
         assert_eq!(offset_of_copy("0000000007-4096.bin"), Some(4096));
         assert_eq!(offset_of_copy("0000000007-4096.bin.2"), Some(4096));
         assert_eq!(offset_of_copy("0000000007.seg.1"), Some(0));

@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_cannot_be_read_does_not_hold_up_the_others() {
+    fn a_failed_source_does_not_block_the_others() {
         let mut sources = Sources::new(vec![partition(0, 0), partition(1, 0)]);
         sources.next_behind(|_| 1).unwrap().cut();
         let healthy = sources.next_behind(|_| 1).unwrap();
@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stream_is_looked_at_once_per_rise_of_its_partition() {
+    fn a_stream_is_read_once_each_time_its_partition_watermark_rises() {
         let stream = StreamId::new("s").unwrap();
         let source = Source::new(PartitionId::new(0), Subject::Stream(stream), 3);
         let mut sources = Sources::new(vec![source]);

@@ -60,7 +60,7 @@ fn is_unknown(pending: PendingAppend) -> bool {
 }
 
 #[test]
-fn poison_tells_what_may_be_written_from_what_is_not() {
+fn poison_reports_started_writes_as_unknown_and_rejects_the_rest() {
     let mut admission = admission();
     let begun = submit(&mut admission, 11, ExpectedVersion::Any);
     let begun_again = submit(&mut admission, 11, ExpectedVersion::Any);
@@ -79,7 +79,7 @@ fn poison_tells_what_may_be_written_from_what_is_not() {
 }
 
 #[test]
-fn a_stopped_desk_finishes_what_is_written_and_refuses_the_rest() {
+fn a_stopped_admission_commits_written_entries_and_rejects_the_rest() {
     let mut admission = admission();
     let written = submit(&mut admission, 11, ExpectedVersion::Any);
     let taken = submit(&mut admission, 12, ExpectedVersion::Any);
@@ -136,7 +136,7 @@ fn commit(admission: &mut Admission, index: u64) {
 }
 
 #[test]
-fn a_retry_of_what_is_in_flight_gets_its_answer_and_another_use_of_its_id_a_refusal() {
+fn an_in_flight_id_is_accepted_for_a_retry_and_rejected_for_another_event() {
     let mut admission = admission();
     let first = submit(&mut admission, 11, ExpectedVersion::Any);
     let retry = submit(&mut admission, 11, ExpectedVersion::Any);
@@ -153,7 +153,7 @@ fn a_retry_of_what_is_in_flight_gets_its_answer_and_another_use_of_its_id_a_refu
 }
 
 #[test]
-fn a_retry_of_what_is_just_committed_waits_until_that_is_released() {
+fn a_retry_of_a_just_committed_entry_waits_until_the_entry_is_released() {
     let mut admission = admission();
     let first = submit(&mut admission, 11, ExpectedVersion::Any);
     assert_eq!(take(&mut admission), 1);
@@ -176,7 +176,7 @@ fn a_retry_of_what_is_just_committed_waits_until_that_is_released() {
 }
 
 #[test]
-fn what_is_being_answered_when_the_disk_fails_is_answered() {
+fn entries_synced_before_a_disk_failure_are_still_acknowledged() {
     let mut admission = admission();
     let first = submit(&mut admission, 11, ExpectedVersion::Any);
     let retry = submit(&mut admission, 11, ExpectedVersion::Any);
@@ -193,7 +193,7 @@ fn what_is_being_answered_when_the_disk_fails_is_answered() {
 }
 
 #[test]
-fn what_was_taken_back_keeps_its_answer_when_its_index_is_given_out_again() {
+fn a_rolled_back_append_stays_rejected_when_its_log_index_is_reused() {
     let mut admission = admission();
     let refused = submit(&mut admission, 11, ExpectedVersion::Any);
     let full = Health::Full { free_bytes: 0, needed_bytes: 1 };
@@ -207,7 +207,7 @@ fn what_was_taken_back_keeps_its_answer_when_its_index_is_given_out_again() {
 }
 
 #[test]
-fn an_append_in_work_does_not_keep_what_was_received_with_it() {
+fn a_pending_append_does_not_retain_the_receive_buffer() {
     let received = Bytes::from(b"streamNamemetapayload, and megabytes of others".to_vec());
     let draft = |id, id_origin, expected| EventDraft {
         event_id: Uuid::from_u128(id),
@@ -246,7 +246,7 @@ fn an_append_in_work_does_not_keep_what_was_received_with_it() {
 }
 
 #[test]
-fn the_end_of_a_desk_leaves_nobody_waiting() {
+fn dropping_the_admission_fails_all_pending_appends() {
     let mut admission = admission();
     let planned = submit(&mut admission, 11, ExpectedVersion::Any);
     let held = submit(&mut admission, 12, ExpectedVersion::Exact(5));
@@ -269,7 +269,7 @@ fn the_writer_is_woken_for_the_first_entry_that_it_has_not_taken() {
 }
 
 #[test]
-fn answers_that_a_panic_drops_wake_whoever_waits_for_them() {
+fn dropping_unsent_answers_wakes_their_waiters() {
     use std::pin::pin;
     use std::sync::atomic::{AtomicBool, Ordering};
     use std::task::{Context, Wake};

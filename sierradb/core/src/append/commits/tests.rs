@@ -37,7 +37,7 @@ fn unknown_after(polled: Poll<Result<(), AppendError>>) -> Option<Duration> {
 }
 
 #[test]
-fn a_commit_answers_all_up_to_it_and_wakes_who_polled_last() {
+fn a_commit_resolves_all_earlier_entries_and_calls_the_latest_waker() {
     let commits = Commits::new(3, TIMEOUT, 4);
     let [first, second, late] = [(); 3].map(|()| Arc::new(Woken::default()));
     assert_eq!(poll(&commits, 4, &first), Poll::Ready(Ok(())));
@@ -54,7 +54,7 @@ fn a_commit_answers_all_up_to_it_and_wakes_who_polled_last() {
 }
 
 #[test]
-fn a_disk_error_ends_what_was_not_synced_and_tells_apart_what_may_be_written() {
+fn a_disk_error_fails_unsynced_entries_and_reports_started_writes_as_unknown() {
     let (commits, woken) = (Commits::new(3, TIMEOUT, 4), Arc::new(Woken::default()));
     for index in 5..=7 {
         assert!(poll(&commits, index, &woken).is_pending());
@@ -72,7 +72,7 @@ fn a_disk_error_ends_what_was_not_synced_and_tells_apart_what_may_be_written() {
 }
 
 #[test]
-fn what_nobody_can_commit_any_more_is_unknown() {
+fn abandoned_entries_have_an_unknown_outcome() {
     let (commits, woken) = (Commits::new(3, TIMEOUT, 4), Arc::new(Woken::default()));
     assert!(poll(&commits, 5, &woken).is_pending());
     assert_eq!(wakes(|wakers| commits.end(0, Ending::Abandoned, wakers)), 1);
@@ -81,7 +81,7 @@ fn what_nobody_can_commit_any_more_is_unknown() {
 }
 
 #[test]
-fn a_wait_that_takes_too_long_ends_also_where_nobody_polled() {
+fn an_entry_times_out_even_if_it_was_never_polled() {
     let (commits, woken) = (Commits::new(3, TIMEOUT, 4), Arc::new(Woken::default()));
     assert!(poll(&commits, 5, &woken).is_pending());
     assert!(poll(&commits, 7, &woken).is_pending());
@@ -143,7 +143,7 @@ fn woken(
 }
 
 #[test]
-fn nobody_sleeps_through_a_commit_on_another_thread() {
+fn a_commit_on_another_thread_never_loses_a_wakeup() {
     const ROUNDS: u64 = 20_000;
     let poll =
         |commits: &Commits, index, context: &Context<'_>| commits.poll((index, Mono(0)), context);

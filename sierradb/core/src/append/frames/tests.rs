@@ -68,7 +68,7 @@ fn made(lens: &[u64], has_header: bool) -> Made {
 }
 
 #[test]
-fn memory_of_an_earlier_batch_carries_the_next_if_it_is_about_as_long() {
+fn a_batch_reuses_an_earlier_buffer_of_similar_size() {
     let mut outbox = Outbox::default();
     let mut before = ActiveSegment::new(SegmentHeader::first(1, 1 << 20, 32));
     let mut batch_of_100 = |spare: Option<Vec<u8>>| {
@@ -93,7 +93,7 @@ fn memory_of_an_earlier_batch_carries_the_next_if_it_is_about_as_long() {
 }
 
 #[test]
-fn what_is_kept_of_a_batch_lies_where_it_is_written() {
+fn retained_buffers_match_the_written_bytes_at_their_offsets() {
     let long = JOINED_FRAME_BYTES + 1;
     for lens in [&[10, long, 20, 30][..], &[long, 10], &[10, long], &[long, long], &[10, 20]] {
         for has_header in [true, false] {
@@ -126,7 +126,7 @@ fn what_is_kept_of_a_batch_lies_where_it_is_written() {
 }
 
 #[test]
-fn a_batch_takes_what_fits_and_announces_what_it_makes() {
+fn a_batch_takes_the_frames_that_fit_and_predicts_its_size() {
     let segment_size = FIRST_FRAME_OFFSET + (40 << 10);
     let before = ActiveSegment::new(SegmentHeader::first(1, segment_size, 32));
     let first = before.end().next_index;
@@ -171,7 +171,7 @@ fn a_batch_takes_what_fits_and_announces_what_it_makes() {
 }
 
 #[test]
-fn a_batch_ends_where_recovery_expects_its_end() {
+fn batches_respect_the_size_limits_that_recovery_assumes() {
     let mut outbox = Outbox::default();
     let count = MAX_BATCH_FRAMES + 5;
     for index in 1..=count {

@@ -60,7 +60,7 @@ fn version(planned: &Planned) -> u64 {
 }
 
 #[test]
-fn what_fits_what_is_in_flight_follows_it_without_a_look_at_the_index() {
+fn an_append_matching_the_in_flight_head_needs_no_index_lookup() {
     let mut bench = Bench::new(3);
     assert_eq!(version(&bench.planned(ExpectedVersion::Exact(2))), 3);
     assert_eq!(bench.view.looks.get(), 1);
@@ -70,7 +70,7 @@ fn what_fits_what_is_in_flight_follows_it_without_a_look_at_the_index() {
 }
 
 #[test]
-fn a_committed_head_is_known_without_a_look_at_the_index_of_its_segment() {
+fn a_committed_head_stays_cached_until_the_segment_changes() {
     let mut bench = Bench::new(3);
     let first = bench.planned(ExpectedVersion::Any);
     bench.planner.release(&[first], PLACE.segment);
@@ -87,7 +87,7 @@ fn a_committed_head_is_known_without_a_look_at_the_index_of_its_segment() {
 }
 
 #[test]
-fn what_does_not_fit_what_is_in_flight_is_refused_once_that_is_committed() {
+fn a_conflict_with_an_in_flight_entry_is_held_until_that_entry_commits() {
     let mut bench = Bench::new(0);
     let first = bench.planned(ExpectedVersion::Empty).index;
     let verdict = bench.plan(key(1), &[ExpectedVersion::Empty]);
@@ -106,7 +106,7 @@ fn what_does_not_fit_what_is_in_flight_is_refused_once_that_is_committed() {
 }
 
 #[test]
-fn a_refusal_that_is_committed_is_said_at_once_whatever_is_in_flight() {
+fn a_conflict_with_committed_events_is_rejected_immediately() {
     let mut bench = Bench::new(3);
     bench.planned(ExpectedVersion::Any);
     for expected in
@@ -123,7 +123,7 @@ fn a_refusal_that_is_committed_is_said_at_once_whatever_is_in_flight() {
 }
 
 #[test]
-fn an_entry_knows_which_segment_had_all_its_streams() {
+fn known_in_returns_the_segment_that_indexes_all_streams_of_an_entry() {
     let mut bench = Bench::new(3);
     for _ in 0..2 {
         let planned = bench.planned(ExpectedVersion::Any);
@@ -145,7 +145,7 @@ fn an_entry_knows_which_segment_had_all_its_streams() {
 }
 
 #[test]
-fn a_default_key_is_that_of_the_events_stream_whoever_made_it() {
+fn a_stream_with_a_default_key_accepts_only_the_key_derived_from_its_own_id() {
     let mut bench = Bench::new(3);
     bench.view.key = Some(StreamKey::Default);
     let [own, other] = ["s", "t"].map(|id| DefaultKey::of(&StreamId::new(id).unwrap()));

@@ -85,7 +85,7 @@ fn runs_reread_the_old_segments_in_turn() {
 }
 
 #[test]
-fn a_check_names_the_files_and_the_next_run_repairs_them() {
+fn a_check_lists_corrupt_files_and_the_next_backup_repairs_them() {
     run_with(2, small_share(), |host| async move {
         let (io, database, [first, second]) = mirrored(&host).await;
         let good = segments(&host);
@@ -105,7 +105,7 @@ fn a_check_names_the_files_and_the_next_run_repairs_them() {
 }
 
 #[test]
-fn runs_fail_for_as_long_as_neither_side_has_the_data() {
+fn backups_fail_while_a_frame_is_corrupt_in_both_mirror_and_origin() {
     run_with(3, small_share(), |host| async move {
         let (io, database, _) = mirrored(&host).await;
         let (good, at_origin) = (segments(&host), "/data/buckets/00000/0000000002.seg");

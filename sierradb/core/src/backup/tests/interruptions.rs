@@ -21,7 +21,7 @@ async fn run_briefly(io: &Io, database: &Database) -> bool {
 }
 
 #[test]
-fn a_first_backup_that_keeps_losing_power_ends_all_the_same() {
+fn a_first_backup_finishes_despite_repeated_power_loss() {
     run(1, |host| async move {
         let mut io = host.boot();
         let mut database = open(&io, "/data").await.unwrap();
@@ -42,7 +42,7 @@ fn a_first_backup_that_keeps_losing_power_ends_all_the_same() {
 }
 
 #[test]
-fn a_resume_point_that_the_origin_does_not_continue_is_dropped() {
+fn a_resume_point_is_dropped_if_the_origin_has_diverged() {
     run(2, |host| async move {
         let (io, database, _) = mirrored(&host).await;
         restored(&io, "/copy", None).await.unwrap();
@@ -96,7 +96,7 @@ async fn interrupt_restore(host: SimHost, operation: u64, kind: CrashKind) -> u6
 }
 
 #[test]
-fn wherever_a_restore_ends_no_server_starts_on_a_part_and_it_can_be_repeated() {
+fn an_interrupted_restore_never_opens_with_partial_data_and_can_be_rerun() {
     let total = run(3, |host| interrupt_restore(host, 100_000, CrashKind::Kill));
     // The operations in between all happen inside the staging directory, so a sample of them is enough.
     let is_tried = |it: &u64| *it <= 25 || *it + 30 > total || it.is_multiple_of(20);
@@ -122,7 +122,7 @@ fn a_repeated_restore_is_durable_even_if_a_killed_one_created_its_parent() {
 }
 
 #[test]
-fn a_restore_does_not_take_a_used_database_for_its_own_remains() {
+fn a_restore_does_not_mistake_a_used_database_for_an_interrupted_restore() {
     run(4, |host| async move {
         let (io, _database, _) = mirrored(&host).await;
         restored(&io, "/new", None).await.unwrap();

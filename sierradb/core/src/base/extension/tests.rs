@@ -26,7 +26,7 @@ fn raw(kind: u16, value: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn extensions_have_these_bytes() {
+fn the_extension_encoding_is_stable() {
     let hex: String = built(&all()).iter().map(|byte| format!("{byte:02x}")).collect();
     let expected = "0100010061010001006202000400636f7272030005006361757365040007007375626a656374\
         0500050001686173681100030\
@@ -35,7 +35,7 @@ fn extensions_have_these_bytes() {
 }
 
 #[test]
-fn values_are_replaced_but_for_what_names_a_transaction() {
+fn replacing_values_keeps_idempotency_keys_and_transaction_ids() {
     let swap = |value: &[u8]| value.iter().map(|byte| byte ^ 3).collect();
     let original = built(&all());
     let replaced = replaced(&original, swap).unwrap();
@@ -58,7 +58,7 @@ fn the_order_of_insertion_does_not_matter() {
 }
 
 #[test]
-fn only_tags_may_repeat_and_only_with_another_text() {
+fn only_tags_may_repeat_and_only_with_different_values() {
     let bytes = built(&all());
     for extension in all() {
         let kind = extension.kind();
@@ -108,7 +108,7 @@ fn unknown_types_are_kept_but_not_written() {
 }
 
 #[test]
-fn an_unknown_type_that_must_be_known_makes_the_event_unreadable() {
+fn an_unknown_required_extension_makes_the_event_unreadable() {
     let bytes = Bytes::from(raw(0x4077, b"later"));
     let refused = ExtensionError::MustKnow { kind: 0x4077 };
     assert_eq!(decode(&bytes), Err(refused.clone()));
@@ -116,7 +116,7 @@ fn an_unknown_type_that_must_be_known_makes_the_event_unreadable() {
 }
 
 #[test]
-fn keys_and_transaction_ids_stand_in_the_first_event_only() {
+fn an_idempotency_key_is_allowed_only_on_the_first_event() {
     let key = built(&[Extension::IdempotencyKey(Bytes::from_static(b"k"))]);
     assert!(check_writable(&key, 0).is_ok());
     let refused = ExtensionError::FirstEventOnly { kind: IDEMPOTENCY_KEY };
@@ -133,7 +133,7 @@ fn keys_and_transaction_ids_are_found() {
 }
 
 #[test]
-fn disorder_is_an_error() {
+fn unsorted_extensions_are_rejected() {
     let swapped = [raw(CAUSATION_ID, b"x"), raw(CORRELATION_ID, b"x")].concat();
     let order = ExtensionError::Order { previous: CAUSATION_ID, kind: CORRELATION_ID };
     assert_eq!(check_readable(&swapped), Err(order));
@@ -142,7 +142,7 @@ fn disorder_is_an_error() {
 }
 
 #[test]
-fn the_area_of_an_event_is_bounded() {
+fn the_total_size_of_extensions_is_limited() {
     let filler = raw(0x77, &vec![0; 65_531]);
     assert_eq!(filler.len(), MAX_EXTENSIONS_LEN);
     let tag = Extension::Tag("t".to_owned());

@@ -40,7 +40,7 @@ fn load_now(cache: &BlockCache, key: BlockKey, tag: u8) -> Bytes {
 }
 
 #[test]
-fn a_block_is_loaded_once_while_it_stays() {
+fn a_cached_block_is_not_loaded_again() {
     let cache = cache(4);
     assert_eq!(load_now(&cache, key(1, 1), 7), block(7));
     assert_eq!(load_now(&cache, key(1, 1), 8), block(7), "the second load must not run");
@@ -63,7 +63,7 @@ fn a_touched_block_outlives_an_untouched_one() {
 }
 
 #[test]
-fn everyone_who_misses_together_shares_one_load() {
+fn concurrent_misses_share_one_load() {
     let cache = cache(4);
     let Entered::Load(flight) = cache.enter(key(1, 1)) else { panic!("nobody loads it yet") };
     let loads = Cell::new(0);
@@ -112,7 +112,7 @@ fn bytes_read_before_an_invalidation_are_not_kept() {
 }
 
 #[test]
-fn a_cache_smaller_than_a_block_still_answers() {
+fn a_cache_smaller_than_a_block_still_serves_reads() {
     let cache = BlockCache::new(CacheOptions { capacity_bytes: 100, block_bytes: 1 });
     assert_eq!(cache.block_len(), 4096);
     assert_eq!(load_now(&cache, key(1, 1), 7), block(7));
@@ -123,7 +123,7 @@ fn a_cache_smaller_than_a_block_still_answers() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
     #[test]
-    fn every_answer_is_what_was_loaded_and_the_bound_holds(
+    fn lookups_return_the_loaded_bytes_and_memory_stays_within_capacity(
         blocks in 1_u64..200,
         steps in prop::collection::vec((0_u64..3, 0_u64..60, 0_u8..12), 1..300),
     ) {

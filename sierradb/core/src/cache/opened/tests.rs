@@ -132,7 +132,7 @@ fn a_large_transaction_is_read_from_the_disk_once_however_many_pages_it_takes() 
 }
 
 #[test]
-fn a_long_read_lets_others_run() {
+fn a_long_read_yields_to_other_tasks() {
     let (segment_set, _) = segment_set(EVENTS);
     let mut found: Vec<EventRecord> = Vec::new();
     let visibility = Visibility::POSITIONS;
@@ -157,7 +157,7 @@ fn a_long_read_lets_others_run() {
 }
 
 #[test]
-fn frames_that_were_not_used_for_long_make_room() {
+fn the_least_recently_used_frame_is_evicted() {
     let bytes = frame_bytes(EVENTS);
     let start = usize::try_from(FIRST_FRAME_OFFSET).unwrap();
     let frame = decode(Bytes::from(bytes).slice(start..), FIRST_FRAME_OFFSET).unwrap();

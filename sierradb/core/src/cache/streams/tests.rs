@@ -48,7 +48,7 @@ fn cached(cache: &StreamCache, version: u64) -> Option<EventRecord> {
 }
 
 #[test]
-fn reads_that_touch_are_joined_within_each_range_of_versions() {
+fn adjacent_reads_are_merged_within_each_range_of_versions() {
     let cache = cache(1 << 20);
     fill(&cache, (10..20).map(|it| event(it, 9)));
     fill(&cache, (20..70).rev().map(|it| event(it, 9)));

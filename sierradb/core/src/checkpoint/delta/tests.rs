@@ -112,14 +112,14 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn deltas_bring_the_same_index_back(frames in frames(), per_delta in 1..20_usize) {
+    fn applying_deltas_restores_the_original_index(frames in frames(), per_delta in 1..20_usize) {
         let (index, deltas) = saved(&frames, per_delta);
         let again = recalled(&deltas.concat()).unwrap();
         prop_assert_eq!(told(&again, &frames), told(&index, &frames));
     }
 
     #[test]
-    fn every_flipped_bit_and_every_cut_is_refused(frames in frames(), at: prop::sample::Index) {
+    fn every_bit_flip_and_truncation_is_rejected(frames in frames(), at: prop::sample::Index) {
         let (_, deltas) = saved(&frames, usize::MAX);
         let bit = at.index(deltas[0].len() * 8);
         let mut bytes = deltas[0].to_vec();
@@ -156,7 +156,7 @@ proptest! {
 }
 
 #[test]
-fn a_delta_fits_only_behind_the_ones_before_it() {
+fn deltas_must_be_applied_in_order() {
     let frames = vec![(0, false, vec![(2, 0)]), (0, false, vec![(4, 0)])];
     let (_, deltas) = saved(&frames, 1);
     assert_eq!(recalled(&deltas[1]).unwrap_err(), DeltaError::Order { found: 1, expected: 0 });
@@ -166,7 +166,7 @@ fn a_delta_fits_only_behind_the_ones_before_it() {
 }
 
 #[test]
-fn a_stream_that_is_new_twice_in_a_frame_is_refused() {
+fn a_stream_declared_twice_in_one_frame_is_rejected() {
     let frames = vec![(0, false, vec![(2, 0), (4, 1)])];
     let (_, deltas) = saved(&frames, usize::MAX);
     // Rename the second stream from "bb" to "a", the id of the first. An id is encoded as length and bytes.
@@ -179,7 +179,7 @@ fn a_stream_that_is_new_twice_in_a_frame_is_refused() {
 }
 
 #[test]
-fn the_zeros_behind_the_last_delta_are_not_one() {
+fn zero_padding_does_not_decode_as_a_delta() {
     assert!(matches!(Delta::decode(&[0; 4_096]), Err(DeltaError::Checksum { .. })));
     assert!(matches!(Delta::decode(&[]), Err(DeltaError::Short { needed: 28, available: 0 })));
 }
@@ -193,7 +193,7 @@ fn a_usual_event_takes_eight_bytes() {
 }
 
 #[test]
-fn its_bytes_never_change() {
+fn the_delta_encoding_is_stable() {
     let frames = vec![
         (1, true, vec![(1, 0), (0x0403_0201, 1)]),
         (1, false, vec![(2, 1)]),

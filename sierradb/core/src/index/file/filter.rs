@@ -173,7 +173,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(128))]
         #[test]
-        fn every_member_passes_and_answers_equal_the_crate_s(
+        fn every_member_passes_and_results_match_xorf(
             mut hashes in prop::collection::vec(any::<u64>(), 1..2000),
             absent in prop::collection::vec(any::<u64>(), 200),
         ) {
@@ -189,7 +189,7 @@ mod tests {
         }
 
         #[test]
-        fn a_sound_shape_never_looks_outside(
+        fn probes_of_a_valid_shape_stay_in_bounds(
             seed: u64,
             bits in 0_u32..20,
             segments in 1_u32..50,

@@ -284,7 +284,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(256))]
         #[test]
-        fn a_footer_comes_back_and_every_flipped_bit_is_noticed(
+        fn a_footer_round_trips_and_every_bit_flip_is_detected(
             numbers: [u64; 9], digest: u128, bit in 0..PAGE_LEN * 8,
         ) {
             let [segment_number, hash_seed, first_index, last_index, last_term, used_len, events,
@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn contradictions_are_refused() {
+    fn inconsistent_footers_are_rejected() {
         let refused = |change: fn(&mut Footer)| {
             let mut footer = sample();
             change(&mut footer);
@@ -334,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_format_is_refused_by_name() {
+    fn a_newer_format_gives_a_version_error() {
         let footer = sample();
         let mut body = footer.encode();
         body[8] = 3;

@@ -105,7 +105,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_id_is_denied_that_was_added_joined_or_stored(
+        fn added_ids_are_never_ruled_out_after_a_join_and_a_round_trip(
             own in prop::collection::vec(0_u64..300, 0..40),
             other in prop::collection::vec(0_u64..300, 0..40),
         ) {
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn a_few_clocks_far_off_leave_the_present_ruled_out() {
+    fn new_ids_are_ruled_out_despite_a_few_outlier_timestamps() {
         let times = of([5, 1 << 47].into_iter().chain((1_000_000..1_010_000).step_by(3)));
         assert!(times.lacks(&id(1_010_001)));
         assert!(!times.lacks(&Uuid::from_u128(9)), "other ids tell no time");

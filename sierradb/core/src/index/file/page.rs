@@ -457,7 +457,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(256))]
         #[test]
-        fn entries_come_back_and_every_flipped_bit_is_noticed(
+        fn page_entries_round_trip_and_every_bit_flip_is_detected(
             hashes in prop::collection::vec(any::<u64>(), 1..511),
             bit in 0..PAGE_LEN * 8,
         ) {
@@ -492,7 +492,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_page_version_is_refused_by_name() {
+    fn a_newer_page_version_gives_a_version_error() {
         let mut page = one_page(Section::Log, &[1; 24]);
         page[5] = 2;
         let crc = PLACE.checksum(&page[4..]);
@@ -509,7 +509,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_run_over_pages_and_sections_say_where_they_lie() {
+    fn byte_sections_span_pages_and_report_their_extent() {
         let mut writer = PageWriter::new(7);
         writer.begin(Section::StreamPostings);
         let bytes: Vec<u8> =

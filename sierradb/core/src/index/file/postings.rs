@@ -130,7 +130,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(128))]
         #[test]
-        fn every_suffix_of_a_list_comes_back(
+        fn a_list_can_be_decoded_from_any_position(
             first in 0_u32..1 << 20,
             deltas in prop::collection::vec(
                 prop_oneof![Just(0_u32), 0_u32..300, 0_u32..5_000_000], 0..600),

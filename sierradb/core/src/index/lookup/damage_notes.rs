@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_never_change() {
+    fn the_damage_list_encoding_is_stable() {
         let expected = "format = 1\n2 4096 = a = b\n2 12000 = crc32c = 0\n11 0 = \ncrc32c = ";
         let encoded = encode(&sample());
         assert!(encoded.starts_with(expected.as_bytes()), "{encoded:?}");
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cause_stays_on_its_line_and_has_an_end() {
+    fn a_cause_is_stored_as_one_line_of_limited_length() {
         let long = "x".repeat(1_000);
         let read = decode(&encode(&[place(1, 2, "one\ntwo"), place(1, 3, &long)])).unwrap();
         assert_eq!(read[0], place(1, 2, "one two"));

@@ -168,7 +168,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_place_is_noted_once_and_the_list_is_bounded() {
+    fn a_corrupt_location_is_recorded_once_and_the_list_is_bounded() {
         let list = DamageList::default();
         assert!(list.note(2, 4096, "first"));
         assert!(!list.note(2, 4096, "again"));
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_are_kept_once_and_each_place_is_read_again_in_turn() {
+    fn changes_are_saved_once_and_locations_are_rechecked_round_robin() {
         use futures_util::FutureExt;
 
         let (list, wake) = (DamageList::default(), Arc::new(Notify::new()));
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn a_segment_is_mended_once_for_all_that_was_noted_before() {
+    fn a_segment_with_several_corrupt_locations_is_queued_for_repair_once() {
         use futures_util::FutureExt;
 
         let list = DamageList::default();

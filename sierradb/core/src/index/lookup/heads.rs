@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn what_it_answers_is_the_newest_and_it_never_exceeds_its_bound() {
+    fn hits_return_the_newest_head_and_memory_stays_within_the_limit() {
         let (cache, mut told, mut prng) = (cache(100_000), BTreeMap::new(), Prng::new(5));
         let mut hits = 0;
         for step in 1..60_000 {
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn nearly_all_heads_of_a_seal_are_kept_although_they_come_sorted() {
+    fn inserting_heads_in_hash_order_evicts_few_of_them() {
         let (cache, mut prng) = (cache(1 << 30), Prng::new(5));
         let mut hashes: Vec<u64> = (0..50_000).map(|_| prng.next_u64()).collect();
         hashes.sort_unstable();
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_not_seen_the_newest_segment_adds_nothing() {
+    fn an_insert_that_predates_the_latest_seal_is_ignored() {
         let cache = cache(1 << 20);
         cache.begin_segment(2);
         cache.insert(1, 7, 1, 5);
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn a_head_that_cannot_be_kept_still_ends_the_older_one() {
+    fn an_uncacheable_head_still_invalidates_the_old_entry() {
         for (check, next_version) in [(NO_CHECK_WORD, 6), (1, 1 << 32)] {
             let cache = cache(1 << 20);
             cache.insert(1, 7, 1, 5);

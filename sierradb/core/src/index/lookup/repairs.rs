@@ -132,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_index_without_hope_is_not_asked_for_again() {
+    fn an_index_that_cannot_be_rebuilt_is_not_queued_again() {
         let repairs = IndexRepairs::default();
         repairs.want(3);
         repairs.want(2);

@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn a_small_one_takes_little_and_a_large_one_wastes_at_most_a_block() {
+    fn a_small_array_uses_little_memory_and_a_large_one_wastes_at_most_a_block() {
         let mut blocks = Blocks::<u64, 4_096>::new();
         blocks.push(1);
         assert!(blocks.memory_bytes() < 200, "{}", blocks.memory_bytes());

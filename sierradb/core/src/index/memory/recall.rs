@@ -145,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_frame_is_recalled_as_it_was_pushed() {
+    fn every_pushed_frame_can_be_reconstructed_from_the_index() {
         let mut prng = Prng::new(7);
         let (mut index, mut pushed) = (LiveIndex::new(3), Vec::new());
         let (mut sequences, mut versions) = ([100_u64; 3], [0_u64; 30]);

@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_frame_is_found_within_its_stretch_alone() {
+    fn only_offsets_inside_a_kept_buffer_are_found() {
         let mut recent = RecentFrames::default();
         recent.push(1, 4_096, Bytes::from_static(b"frame-01frame-02"));
         recent.push(1, 8_192, Bytes::from_static(b"frame-03"));
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_stretches_make_room() {
+    fn the_oldest_buffers_are_evicted_first() {
         let mut recent = RecentFrames::default();
         assert_eq!(recent.get(1, 0), None); // a read enables the larger size limit
         let third = RECENT_FRAMES_BYTES / 3;
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn little_is_kept_until_somebody_follows_and_once_nobody_does() {
+    fn few_frames_are_kept_while_there_are_no_readers() {
         let mut recent = RecentFrames::default();
         let (len, fitting) =
             (UNREAD_FRAMES_BYTES / 4, RECENT_FRAMES_BYTES / UNREAD_FRAMES_BYTES * 4);

@@ -394,7 +394,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stream_is_its_partition_and_its_exact_id() {
+    fn a_stream_is_identified_by_its_partition_and_exact_id() {
         let table = table_of(5_000);
         for number in 0..5_000_u32 {
             let id = format!("stream-{}", number / 2);
@@ -411,7 +411,7 @@ mod tests {
     }
 
     #[test]
-    fn streams_that_are_linked_at_once_are_found_and_none_may_be_there_twice() {
+    fn link_all_makes_streams_findable_and_detects_duplicates() {
         let ids: Vec<String> = (0..3_000).map(|number| format!("stream-{number}")).collect();
         let new = |number: usize| {
             let id = ids[number].as_bytes();
@@ -470,7 +470,7 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "versions are gapless")]
-    fn a_gap_in_a_stream_is_a_bug() {
+    fn a_gap_in_stream_versions_panics() {
         table_of(1).note(StreamRef(0), 7, 1);
     }
 }

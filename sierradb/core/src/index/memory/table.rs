@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn every_ordinal_is_found_and_misses_rarely_name_one() {
+    fn every_ordinal_is_found_and_false_positives_are_rare() {
         let mut prng = Prng::new(1);
         let hashes: Vec<u32> = (0..200_000).map(|_| draw(&mut prng)).collect();
         let mut table = OrdinalTable::new();
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn the_hashes_of_an_ordinal_are_those_that_find_it() {
+    fn hashes_of_returns_the_hashes_that_find_an_ordinal() {
         let mut prng = Prng::new(2);
         let mut table = OrdinalTable::new();
         let hashes: Vec<u32> = (0..70_000).map(|_| draw(&mut prng)).collect();
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn a_quiet_table_is_small() {
+    fn a_nearly_empty_table_uses_little_memory() {
         let mut table = OrdinalTable::new();
         assert_eq!(table.memory_bytes(), 0);
         table.insert(1, 0);

@@ -101,7 +101,7 @@ fn read(admission: &mut Admission, view: &Sealed, hangs: u128) -> usize {
 }
 
 #[test]
-fn those_behind_a_read_are_read_for_as_well_and_wait_no_longer_than_it() {
+fn appends_behind_a_stalled_read_are_prefetched_and_proceed_when_it_times_out() {
     let (mut admission, view) = (admission(10), view());
     let appends = [1, 50, 99].map(|id| submit(&mut admission, &view, (id, 0)));
     assert_eq!(read(&mut admission, &view, 1), 3);
@@ -116,7 +116,7 @@ fn those_behind_a_read_are_read_for_as_well_and_wait_no_longer_than_it() {
 }
 
 #[test]
-fn what_was_read_before_another_seal_is_read_again_for_all() {
+fn finished_reads_are_repeated_after_a_segment_is_sealed() {
     let (mut admission, view) = (admission(10), view());
     let appends = [1, 2, 3].map(|id| submit(&mut admission, &view, (id, 0)));
     assert_eq!(read(&mut admission, &view, 1), 3);
@@ -127,7 +127,7 @@ fn what_was_read_before_another_seal_is_read_again_for_all() {
 }
 
 #[test]
-fn what_comes_after_a_seal_and_was_read_before_is_read_again_for_all() {
+fn reads_in_progress_while_a_segment_is_sealed_are_repeated() {
     let (mut admission, view) = (admission(10), view());
     let appends = [1, 2, 3].map(|id| submit(&mut admission, &view, (id, 0)));
     let needs = admission.take_needs(10);
@@ -145,7 +145,7 @@ fn what_comes_after_a_seal_and_was_read_before_is_read_again_for_all() {
 }
 
 #[test]
-fn a_retry_that_met_the_first_one_half_committed_is_read_for_again_after_a_seal() {
+fn a_retry_racing_with_the_original_commit_repeats_its_read_after_a_seal() {
     let (mut admission, view) = (admission(10), view());
     let appends = [1, 1].map(|id| submit(&mut admission, &view, (id, 0)));
     let mut needs = admission.take_needs(10);
@@ -170,7 +170,7 @@ fn a_retry_that_met_the_first_one_half_committed_is_read_for_again_after_a_seal(
 }
 
 #[test]
-fn what_needed_no_read_before_another_seal_may_need_one() {
+fn sealing_a_segment_can_make_a_queued_append_need_a_disk_read() {
     let (mut admission, view) = (admission(10), view());
     let appends = [1, 101, 102].map(|id| submit(&mut admission, &view, (id, 0)));
     assert_eq!(read(&mut admission, &view, 1), 1);
@@ -181,7 +181,7 @@ fn what_needed_no_read_before_another_seal_may_need_one() {
 }
 
 #[test]
-fn a_read_holds_up_its_partition_alone() {
+fn a_disk_read_blocks_only_its_own_partition() {
     let (mut admission, view) = (admission(10), view());
     let cold = submit(&mut admission, &view, (1, 0));
     let behind = submit(&mut admission, &view, (101, 0)); // needs no read
@@ -191,7 +191,7 @@ fn a_read_holds_up_its_partition_alone() {
 }
 
 #[test]
-fn those_who_wait_for_room_come_before_new_ones() {
+fn new_appends_queue_behind_appends_waiting_for_capacity() {
     let (mut admission, view) = (admission(1), view());
     let first = submit(&mut admission, &view, (101, 0));
     let second = submit(&mut admission, &view, (102, 0));

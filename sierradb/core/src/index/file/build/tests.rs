@@ -12,7 +12,7 @@ fn refused(change: impl FnOnce(&mut Sample)) -> BuildError {
 }
 
 #[test]
-fn the_bytes_of_a_file_never_change() {
+fn the_format_1_index_encoding_is_stable() {
     let mut sample = Sample::new(5, SHAPE);
     sample.options.format = Format::V1;
     let bytes = sample.build();
@@ -58,7 +58,7 @@ fn contradictions_between_events_are_refused() {
 }
 
 #[test]
-fn the_first_of_several_contradictions_is_told() {
+fn the_first_of_several_inconsistencies_is_reported() {
     let both = |s: &mut Sample| {
         let mut filled = s.frames.iter_mut().filter(|(_, events)| !events.is_empty());
         filled.nth(20).unwrap().1[0].version += 1;
@@ -68,7 +68,7 @@ fn the_first_of_several_contradictions_is_told() {
 }
 
 #[test]
-fn an_end_that_does_not_fit_is_refused() {
+fn a_segment_end_that_does_not_match_the_frames_is_rejected() {
     let field = |change: fn(&mut SegmentEnd)| match refused(|s| change(&mut s.end)) {
         BuildError::End { field, .. } => field,
         other => panic!("{other}"),

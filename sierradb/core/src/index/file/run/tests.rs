@@ -115,7 +115,7 @@ fn answers(samples: &[Sample], sealed: &Sealed, step: usize) -> Answers {
 proptest! {
     #![proptest_config(ProptestConfig { rng_seed: prop::test_runner::RngSeed::Fixed(1), ..ProptestConfig::with_cases(32) })]
     #[test]
-    fn a_run_answers_as_its_segments_and_is_the_same_through_smaller_runs(seed: u64, frames in 0_u64..200) {
+    fn a_run_matches_its_segments_and_is_independent_of_intermediate_merges(seed: u64, frames in 0_u64..200) {
         let (samples, mut sealed) = segments(seed, 5, Shape { frames, ..SMALL });
         let (expected, direct) = (answers(&samples, &sealed, 1), merged(&sealed, ALL));
         for span in [Span { first: 3, last: 4 }, Span { first: 1, last: 2 }, ALL] {
@@ -130,7 +130,7 @@ proptest! {
     }
 
     #[test]
-    fn no_flipped_bit_changes_an_answer(at: prop::sample::Index, bit in 0_u8..8) {
+    fn no_bit_flip_in_a_run_changes_a_lookup_result(at: prop::sample::Index, bit in 0_u8..8) {
         let (samples, mut sealed) = segments(1, 4, SMALL);
         let (expected, mut bytes) = (answers(&samples, &sealed, 1), merged(&sealed, ALL));
         *at.get_mut(&mut bytes) ^= 1_u8 << bit;
@@ -142,7 +142,7 @@ proptest! {
     }
 
     #[test]
-    fn nothing_panics_on_pages_with_sound_checksums_and_any_content(
+    fn forged_pages_with_valid_checksums_do_not_cause_a_panic(
         page: prop::sample::Index,
         edits in prop::collection::vec((6_usize..170, any::<u8>()), 1..8),
     ) {
@@ -159,7 +159,7 @@ proptest! {
 }
 
 #[test]
-fn a_filter_of_several_parts_knows_all_and_denies_most_others() {
+fn a_multi_part_filter_has_no_false_negatives_and_few_false_positives() {
     let (samples, mut sealed) =
         segments(2, 4, Shape { frames: 2_000, streams: 3_000, events_per_frame: 40, ..SMALL });
     assert!(samples.iter().map(Sample::event_count).sum::<u64>() > 140_000);
@@ -173,7 +173,7 @@ fn a_filter_of_several_parts_knows_all_and_denies_most_others() {
 }
 
 #[test]
-fn a_stream_may_have_more_parts_than_a_page_holds() {
+fn the_entries_of_one_stream_can_span_several_pages() {
     let (samples, mut sealed) =
         segments(2, 256, Shape { frames: 3, partitions: 1, streams: 2, ..SMALL });
     let expected = answers(&samples, &sealed, 100);
@@ -187,7 +187,7 @@ fn a_stream_may_have_more_parts_than_a_page_holds() {
 }
 
 #[test]
-fn a_run_counts_only_for_the_index_files_that_it_was_made_of() {
+fn a_run_is_valid_only_for_the_index_files_it_was_built_from() {
     let ((_, mut sealed), (_, mut other)) = (segments(1, 4, SMALL), segments(2, 4, SMALL));
     let bytes = merged(&sealed, ALL);
     assert!(matches!(add(&mut other, ALL, bytes.clone()), Err(IndexError::Mismatch { .. })));
@@ -207,7 +207,7 @@ fn the_bytes_of_a_run_never_change() {
 }
 
 #[test]
-fn only_names_of_runs_are_taken_for_them() {
+fn only_valid_run_file_names_are_parsed() {
     assert_eq!(Span::parse("0000000001-0000000004.idx"), Some(ALL));
     for name in
         ["0000000001.idx", "1-4.idx", "0000000004-0000000001.idx", "0000000001-0000070000.idx"]

@@ -106,7 +106,7 @@ fn everything_agrees(index: &SealedIndex, sample: &Sample, seed: u64) -> Result<
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
     #[test]
-    fn answers_equal_a_map(seed: u64, shape in shapes()) {
+    fn index_lookups_match_a_reference_map(seed: u64, shape in shapes()) {
         let sample = Sample::new(seed, shape);
         let (_, index) = open(sample.build(), Some(sample.expect()));
         let index = index.unwrap();
@@ -150,7 +150,7 @@ proptest! {
     }
 
     #[test]
-    fn nothing_panics_on_pages_with_sound_checksums_and_any_content(
+    fn forged_pages_with_valid_checksums_do_not_cause_a_panic(
         seed in 0_u64..4,
         page in any::<prop::sample::Index>(),
         edits in prop::collection::vec((8_usize..200, any::<u8>()), 1..40),
@@ -184,7 +184,7 @@ proptest! {
 }
 
 #[test]
-fn a_large_segment_answers_like_a_map() {
+fn lookups_in_a_large_index_match_a_reference_map() {
     let sample = Sample::new(1, LARGE);
     let bytes = sample.build();
     let (_, index) = open(bytes, Some(sample.expect()));
@@ -208,7 +208,7 @@ fn opening_takes_one_read_and_little_memory() {
 }
 
 #[test]
-fn a_tail_beyond_the_first_read_is_fetched_by_a_second() {
+fn opening_an_index_with_many_partitions_takes_two_reads() {
     let shape = Shape { frames: 7_000, partitions: 5_000, streams: 2, events_per_frame: 1 };
     let sample = Sample::new(2, shape);
     let (file, index) = open(sample.build(), Some(sample.expect()));
@@ -219,7 +219,7 @@ fn a_tail_beyond_the_first_read_is_fetched_by_a_second() {
 }
 
 #[test]
-fn absent_ids_mostly_cost_no_page_of_entries() {
+fn filters_rule_out_most_absent_hashes() {
     let sample = Sample::new(1, LARGE);
     let (_, index) = open(sample.build(), None);
     let index = index.unwrap();
@@ -323,7 +323,7 @@ fn swapped_pages_are_refused() {
 }
 
 #[test]
-fn a_disk_that_fails_or_forgets_while_serving_is_an_error() {
+fn read_failures_and_truncation_after_opening_give_errors() {
     let sample = Sample::new(1, SMALL);
     let (file, index) = open(sample.build(), None);
     let index = index.unwrap();

@@ -136,7 +136,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
     #[test]
-    fn it_knows_what_a_plain_map_knows(frames in frames(), seed: u64) {
+    fn the_live_index_matches_a_reference_model(frames in frames(), seed: u64) {
         let (mut index, mut model, mut prng) = (LiveIndex::new(seed), Model::default(), Prng::new(seed));
         for drawn in &frames {
             model.push(&mut index, drawn, &mut prng);
@@ -146,7 +146,7 @@ proptest! {
 }
 
 #[test]
-fn it_knows_what_a_plain_map_knows_beyond_the_first_blocks() {
+fn a_live_index_of_many_blocks_matches_a_reference_model() {
     let (mut index, mut model, mut prng) = (LiveIndex::new(1), Model::default(), Prng::new(1));
     for nth in 0..9_000_u16 {
         let stream = u8::try_from(prng.below(200)).unwrap();
@@ -191,18 +191,18 @@ fn push_at(offset: u64, first_sequence: u64) {
 
 #[test]
 #[should_panic(expected = "sequences are gapless")]
-fn a_gap_in_a_partition_is_a_bug() {
+fn a_gap_in_partition_sequences_panics() {
     push_at(4_104, 2);
 }
 
 #[test]
 #[should_panic(expected = "offsets ascend")]
-fn a_frame_pushed_twice_is_a_bug() {
+fn pushing_a_frame_twice_panics() {
     push_at(4_096, 1);
 }
 
 #[test]
-fn an_empty_index_answers() {
+fn an_empty_index_finds_nothing_and_uses_little_memory() {
     let index = LiveIndex::new(0);
     assert_eq!((index.len(), index.stream_count(), index.event_offsets(0)), (0, 0, Vec::new()));
     assert!(index.memory_bytes() < 1_000, "{}", index.memory_bytes());
