@@ -1,6 +1,8 @@
-//! Appends to a real directory: one after another (each waits for its own sync), and many at a time (they share one).
+//! Benchmarks appends to a real directory: sequential ones, which each wait for a sync, and concurrent ones, which
+//! share one.
 //!
-//! `bare` writes and syncs frames of the same size without a store: the device's part of the first number.
+//! `bare` writes and syncs frames of the same size without a store, which shows the device's share of a sequential
+//! append.
 
 use std::hint::black_box;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,7 +17,7 @@ use sierradb_io::{DiskError, Io, OpenOptions};
 mod support;
 
 const FRAME_BYTES: usize = 400;
-/// A power of two of sectors.
+/// The size of the preallocated file. Its number of sectors is a power of two.
 const ROOM: u64 = 16 << 20;
 const ROOM_LEN: usize = 16 << 20;
 
@@ -28,7 +30,8 @@ fn bare(c: &mut Criterion) {
         b.iter_custom(|rounds| {
             wait(async {
                 let file = io.disk().open(&path, OpenOptions::OPEN_OR_CREATE).await?;
-                // Written zeros, as the store makes its space ready: unwritten extents cost each sync a conversion.
+                // Preallocate by writing zeros, as the store does. Otherwise each sync would have to convert unwritten
+                // extents.
                 file.write_all_at(vec![Bytes::from(vec![0; ROOM_LEN])], 0).await?;
                 file.sync_data().await?;
                 let begun = io.clock().now();

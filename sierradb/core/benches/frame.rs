@@ -1,4 +1,4 @@
-//! Cost of frames with one event of 256 bytes: made, read as events, read as index keys.
+//! Benchmarks frames with one 256-byte event: encoding, decoding as events, and decoding as index keys.
 
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use sierradb::codecs::{FrameRow, scan_events, scan_keys};

@@ -1,4 +1,4 @@
-//! What a store holds in memory, and writes, per event of 256 bytes. Prints; measures no time.
+//! Prints the memory use and the log size of a store with 256-byte events. It measures no time.
 
 #![expect(clippy::print_stdout, reason = "the result of this program is a table")]
 

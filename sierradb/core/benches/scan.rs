@@ -1,5 +1,5 @@
-//! Reads of a store of small segments, from the cache: scans of a partition and a stream, events by id, ids that
-//! nobody has. All but the newest of its segments are sealed, so most answers come from index files.
+//! Benchmarks cached reads: partition and stream scans, and lookups of existing and absent event ids. The segments are
+//! small and all but the newest are sealed, so most lookups use index files.
 
 use std::hint::black_box;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use sierradb_io::os::wait;
 mod support;
 
 const EVENTS: u64 = 100_000;
-/// Events between two reads, so that neighbours do not share a block.
+/// The distance in events between consecutive reads, so that they hit different blocks.
 const STRIDE: u64 = 7_919;
 const SEGMENT_BYTES: u64 = 2 << 20;
 
@@ -44,7 +44,7 @@ fn range(start: u64, max_events: usize) -> ReadRange {
     ReadRange { start, end, direction, max_events, max_bytes }
 }
 
-/// Time of `rounds` steps, one after another, on one thread that may block.
+/// Returns the time that `rounds` sequential steps take on one thread that may block.
 fn timed<F: Future<Output = ()> + Send>(
     rounds: u64,
     step: impl Fn(u64) -> F + Send + Sync,

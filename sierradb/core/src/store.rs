@@ -61,14 +61,14 @@ mod stream_count;
 use folders::{create, create_dirs, lock, make_missing};
 use launcher::{Launcher, Running};
 
-/// Which buckets a store opens, and as what.
+/// The buckets that a store opens, and whether they are replicas.
 #[derive(Debug)]
 pub(crate) enum Holding {
-    /// All, for itself.
+    /// All buckets, as a single node.
     Alone,
-    /// These replicas.
+    /// Only the listed replicas.
     Listed(Members),
-    /// These, and whichever others the directory has.
+    /// The listed replicas, and any others found in the directory.
     Found(Members),
 }
 
@@ -80,7 +80,7 @@ pub(crate) struct Store {
     pub(crate) max_transaction_bytes: u64,
     pub(crate) feed: Arc<Feed>,
     buckets: Arc<OpenBuckets>,
-    /// The same if it is alone. Then they never change, and requests find them without a lock.
+    /// The buckets of a single-node store. They never change, so requests access them without a lock.
     fixed: Option<Vec<Arc<Bucket>>>,
     pub(crate) indexes: Arc<Indexes>,
     pub(crate) scrub: Arc<Scrub>,
@@ -100,7 +100,7 @@ pub(crate) struct Store {
     manifest_turn: Arc<tokio::sync::Mutex<()>>,
 }
 
-/// What a start found, before any task runs.
+/// The result of recovery, before any task is started.
 struct Opened {
     lock: Arc<DirLock>,
     max_transaction_bytes: u64,
@@ -227,7 +227,8 @@ impl Store {
         self.running.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The lock of the directory, for work that must end before another process begins; `None` once it closes.
+    /// Returns the directory lock, for work that must finish before another process opens the directory. Returns `None`
+    /// once the store is closing.
     fn dir_lock(&self) -> Option<Arc<DirLock>> {
         let lock = self.lock.lock().unwrap_or_else(PoisonError::into_inner).clone();
         lock.filter(|_| !self.is_closing.load(Ordering::Acquire))
@@ -259,7 +260,7 @@ impl Store {
             .filter(|_| partition.get() < self.settings.partition_count)
     }
 
-    /// The same, also for a hidden partition.
+    /// Like `bucket`, but also accepts a hidden partition.
     fn bucket_with_hidden(&self, partition: PartitionId) -> Option<Cow<'_, Arc<Bucket>>> {
         let number = partition.get();
         let id = number.checked_rem(self.settings.bucket_count)?;
@@ -334,15 +335,16 @@ impl Store {
         }
     }
 
-    /// Waits until [`Store::close`] has written all it will.
+    /// Waits until [`Store::close`] has stopped the log writers.
     pub(crate) async fn closed(&self) {
         self.stop.cancelled().await;
     }
 
-    /// Ends in order: no new appends, those in work finished (bounded), tasks ended, lock released.
+    /// Shuts down cleanly: rejects new appends, waits a bounded time for those in flight, stops the tasks and releases
+    /// the lock.
     pub(crate) async fn close(&self) {
         self.is_closing.store(true, Ordering::Release);
-        let replicas = self.replicas(); // first: one that is being added is among them now, or never
+        let replicas = self.replicas(); // a replica being added is either listed here or never started
         self.buckets().iter().for_each(|bucket| bucket.close());
         replicas.iter().for_each(ReplicaLog::close);
         let (log_writers, helpers): (Vec<_>, Vec<_>) =
@@ -370,7 +372,8 @@ impl Store {
 
 impl Drop for Store {
     fn drop(&mut self) {
-        // As a crash would: nothing is written here. The tasks hold no reference to the store, so tell them.
+        // As in a crash, nothing is written here. The tasks hold no reference to the store, so they are cancelled
+        // explicitly.
         self.stop.cancel();
         self.cache.clear();
         self.buckets().iter().for_each(|bucket| bucket.is_dropped.store(true, Ordering::Release));
@@ -382,20 +385,20 @@ impl Drop for Store {
     }
 }
 
-/// Runs `work` where it may block.
+/// Runs `work` on a dedicated thread, where it may block.
 async fn on_own_thread<T: Send + 'static>(
     io: &Io,
     work: impl Future<Output = Result<T, OpenError>> + Send + 'static,
 ) -> Result<T, OpenError> {
     let (sender, receiver) = oneshot::channel();
     let body: Fut<'static, ()> = Box::pin(async move {
-        drop(sender.send(work.await)); // nobody waits any more: then nobody wants it
+        drop(sender.send(work.await)); // fails only if the caller has stopped waiting
     });
     io.spawner().dedicated(TaskName { role: "open", key: 0 }, body);
     receiver.await.unwrap_or(Err(OpenError::Interrupted))
 }
 
-/// Locks the directory, reads or creates its manifest, recovers all buckets side by side.
+/// Locks the directory, reads or creates its manifest, and recovers all buckets in parallel.
 async fn prepare(
     io: Io,
     dir: PathBuf,
@@ -407,7 +410,7 @@ async fn prepare(
     let mut settings = match Manifest::load(&io, &dir).await? {
         Some(manifest) => {
             manifest.check(&options)?;
-            // A process killed while it created the directory may have left this name in the cache alone.
+            // If the creating process was killed, the manifest's directory entry may not be durable yet.
             io.disk().sync_dir(&dir).await?;
             manifest
         }
@@ -449,7 +452,7 @@ async fn prepare(
         io.spawner().dedicated(TaskName { role: "recover", key: u64::from(bucket_id) }, body);
         running.push(receiver);
     }
-    // All of them, also if one has failed: they write, and the lock is returned behind them.
+    // Wait for all buckets even if one fails. Recovery writes, so the lock must be held until all have finished.
     let mut outcomes = Vec::with_capacity(running.len());
     for bucket in running {
         outcomes.push(bucket.await.unwrap_or(Err(OpenError::Interrupted)));
@@ -461,7 +464,7 @@ async fn prepare(
     Ok(Opened { lock, max_transaction_bytes, recovery: shared, recovered })
 }
 
-/// The buckets that are opened, and in a cluster whose replicas some of them must be.
+/// Returns the buckets to open and, in a cluster, the expected members.
 async fn held_buckets(
     io: &Io,
     dir: &Path,

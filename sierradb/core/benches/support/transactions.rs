@@ -1,4 +1,4 @@
-//! Transactions of one event of 256 bytes, ten per stream.
+//! Generates benchmark transactions with one 256-byte event each, and ten events per stream.
 
 use bytes::Bytes;
 use sierradb::{EventDraft, EventName, ExpectedVersion, IdOrigin, StreamId, Transaction};
@@ -7,19 +7,19 @@ use uuid::Uuid;
 /// Bytes of an event's payload.
 pub(crate) const PAYLOAD: [u8; 256] = [0x5a; 256];
 
-/// Number of the stream that the nth event belongs to: a thousand streams are written in turns.
+/// Returns the stream number of the nth event. A thousand streams at a time are written round-robin.
 pub(crate) fn stream_of(nth: u64) -> u64 {
     nth / 10_000 * 1_000 + nth % 1_000
 }
 
-/// The stream with a number, and its key.
+/// Returns the id and the partition key of the stream with this number.
 pub(crate) fn stream(number: u64) -> (StreamId, Uuid) {
     let stream_id = StreamId::new(format!("stream-{number}")).expect("short and without NUL");
     let key = sierradb_protocol::id::default_partition_key(stream_id.as_bytes());
     (stream_id, key)
 }
 
-/// The nth event; its id is made from its number.
+/// Returns a transaction with the nth event, whose id is derived from `nth`.
 pub(crate) fn transaction(nth: u64) -> Transaction {
     let (stream_id, key) = stream(stream_of(nth));
     let draft = EventDraft {
@@ -36,7 +36,7 @@ pub(crate) fn transaction(nth: u64) -> Transaction {
     Transaction::from_drafts(key, key, vec![draft]).expect("valid")
 }
 
-/// Id of the nth event. Its bits hint at no partition, as those of foreign ids.
+/// Returns the id of the nth event. Like an externally generated id, it has no partition hint.
 pub(crate) fn event_id(nth: u64) -> Uuid {
     Uuid::from_u128(u128::from(nth).wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835))
 }

@@ -9,12 +9,12 @@ use crate::checkpoint::file::append_delta;
 use crate::checkpoint::header::CheckpointHeader;
 use crate::segment::reader::read_segment_header;
 
-/// Writes what the live index learned since the last checkpoint, if that is much, or anything at all when `is_idle`.
+/// Appends the live index's new entries to the checkpoint once there are enough of them, or any at all if `is_idle`.
 pub(crate) async fn extend_checkpoint(bucket: &Bucket, dir: &Path, is_idle: bool) {
     let due = {
         let mut segments = bucket.segment_set.write();
         if segments.damage.is_some() {
-            return; // the checkpoint there is may know more than can be read now: it is evidence
+            return; // keep the old checkpoint as evidence of frames that are now unreadable
         }
         let Some(active) = segments.live.last_mut() else { return };
         let is_due = active.wants_delta() || (is_idle && active.delta.len() > 0);
@@ -34,7 +34,7 @@ pub(crate) async fn extend_checkpoint(bucket: &Bucket, dir: &Path, is_idle: bool
     let header = CheckpointHeader::of(&header, bucket.segment_set.hash_seed());
     match append_delta(&bucket.io, dir, header, delta, offset).await {
         Ok(()) => bucket.io.mark(site!("checkpoint.extended")),
-        // Later deltas stay unread behind the hole: the next start reads more of the log, that is all.
+        // Deltas after the resulting gap are ignored, which only makes the next startup replay more of the log.
         Err(error) => {
             tracing::warn!(bucket = bucket.id, segment = file.number, %error, "failed to write a checkpoint; no events are affected, but the next startup may take longer");
         }

@@ -68,7 +68,7 @@ struct Survey {
     bucket: Weak<Bucket>,
     /// The last result for each segment.
     examined: BTreeMap<u64, Examined>,
-    /// For each segment that has changed since then: when that was first seen.
+    /// For each segment that has changed since it was examined, the time when the change was first seen.
     changed_at: BTreeMap<u64, Mono>,
     /// The position of the next segment to look at.
     next: usize,
@@ -77,17 +77,18 @@ struct Survey {
     retries: Retries,
 }
 
-/// The estimate for a segment. It is valid as long as the segment has these finally trimmed events and this generation.
+/// The estimated gain for a segment. It is valid until the segment's generation or count of finally trimmed events
+/// changes.
 #[derive(Clone, Copy)]
 struct Examined {
     final_count: u64,
     generation: u64,
     gain_percent: u64,
-    /// The free space that was too little for its compaction, if one has failed for that reason.
+    /// The free disk space at the last attempt, if that attempt failed for lack of space.
     too_little_bytes: Option<u64>,
 }
 
-/// The end of an attempt to compact a segment.
+/// The result of an attempt to compact a segment.
 enum Outcome {
     Done,
     GaveWay,

@@ -22,10 +22,10 @@ use crate::segment::redact::redact;
 
 type Failure = Box<dyn Error + Send + Sync>;
 
-/// Returns the percentage of a segment's file that its removed events would give back.
+/// Returns the percentage of a segment's file that dropping its removed events would free.
 ///
 /// # Errors
-/// A sampled event cannot be read.
+/// Fails if a sampled event cannot be read.
 pub(super) async fn gain_percent(
     bucket: &Bucket,
     segment: &SealedSegment,
@@ -59,7 +59,7 @@ struct Trial<'a> {
 }
 
 impl Trial<'_> {
-    /// Estimates the bytes that `events` give back when they get `flags`. Only redacted events count.
+    /// Estimates the bytes freed by redacting `events` with `flags`. Events that stay unredacted do not count.
     async fn gain_bytes(
         &self,
         events: &[(u16, RoaringTreemap)],
@@ -95,7 +95,7 @@ impl Trial<'_> {
     }
 }
 
-/// Adds up the size of bytes, some of which are compressed in blocks.
+/// Adds up the stored size of data, part of which is compressed in blocks.
 #[derive(Default)]
 struct Blocks {
     block: Vec<u8>,

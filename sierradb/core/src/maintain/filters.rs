@@ -10,10 +10,10 @@ use super::retries::Retries;
 use crate::bucket::running::Bucket;
 use crate::index::file::page::Keys;
 
-/// Filters that are put in place together: each time the list of all sources is copied.
+/// The number of filters installed at once. They are batched because each update copies the list of sources.
 const BATCH_FILTERS: usize = 64;
 
-/// Never ends.
+/// Loads and evicts filters whenever the sources or the budget change. Never returns.
 pub(super) async fn keep(indexes: &Indexes) {
     let mut retries = Retries::default();
     loop {
@@ -42,7 +42,7 @@ async fn fit(bucket: &Bucket, mut room: u64, retries: &mut Retries, now: Mono) {
             }
         }
     }
-    drop(sealed); // it would keep what is dropped
+    drop(sealed); // this reference would keep evicted filters alive
     if !dropped.is_empty() {
         bucket.io.mark(site!("index.filter_dropped"));
         segment_set.change_sealed(|sealed| {

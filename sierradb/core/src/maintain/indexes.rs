@@ -27,9 +27,9 @@ pub(crate) struct Indexes {
     pub(super) io: Io,
     pub(super) buckets: Arc<OpenBuckets>,
     pub(super) cache: Arc<BlockCache>,
-    /// Below this appends are refused.
+    /// The free disk space below which appends are refused.
     pub(super) min_free_bytes: u64,
-    /// Sources that make one run.
+    /// The number of sources that are merged into one run.
     pub(super) run_inputs: u64,
     pub(super) changed: Arc<Notify>,
     pub(super) merged_bytes: AtomicU64,
@@ -100,18 +100,19 @@ impl Indexes {
         stats
     }
 
-    /// A bucket was opened or closed: the shares of all are others now.
+    /// Redistributes the memory budgets after a bucket was opened or closed.
     pub(crate) fn buckets_changed(&self) {
         self.share_memory();
         self.changed.notify_waiters();
     }
 
-    /// Takes over the runs that a start finds, then works whenever sources change.
+    /// Adopts the run files found at startup, then maintains the indexes whenever sources change.
     pub(crate) async fn run(self: Arc<Self>, stop: Shutdown) {
         for open in self.buckets.each() {
             merge::adopt_runs(&self, &open).await;
         }
-        // Side by side, since a merge may take an hour. The others write nothing, so they may end at any point.
+        // These run concurrently, since a merge may take an hour. The first three write nothing, so they can be
+        // cancelled at any point.
         let filters = stop.run_until_cancelled(filters::keep(&self));
         let failed = stop.run_until_cancelled(merge::drop_failed_runs(&self));
         let live = stop.run_until_cancelled(live_secondary::keep_restoring(&self));
@@ -157,7 +158,7 @@ impl Indexes {
         self.merge_retries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What each bucket gets of a budget.
+    /// Returns each bucket's share of a budget.
     pub(super) fn share_of(&self, bytes: u64) -> u64 {
         bytes / self.buckets.len().max(1) as u64
     }
@@ -166,14 +167,14 @@ impl Indexes {
     pub(super) async fn wait(&self, changed: Notified<'_>, retry: Option<Mono>) {
         let Some(retry) = retry else { return changed.await };
         tokio::select! {
-            biased; // either will do
+            biased; // the order does not matter
             () = changed => {}
             () = self.io.clock().sleep_until(retry) => {}
         }
     }
 }
 
-/// An index file cannot be read: it is to be made again, as if a reader had met that.
+/// Schedules the rebuild of an unreadable index file, as a failed read would.
 pub(super) fn report(bucket: &Bucket, index: &Index, error: &IndexError) {
     match index {
         Index::Run(run) => bucket.segment_set.run_failed(run, error),

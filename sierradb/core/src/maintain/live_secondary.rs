@@ -19,7 +19,7 @@ use crate::index::secondary::builds::Claim;
 use crate::index::secondary::scan::{ScanFailure, scan_from};
 use crate::index::secondary::unsealed;
 
-/// Saves the index of the active segment if that has grown much, or at all when `is_closing`.
+/// Saves the index of the active segment if the segment has grown enough, or at all if `is_closing`.
 pub(super) async fn save(bucket: &Bucket, dir: &Path, is_closing: bool) {
     if bucket.is_read_only() {
         return;

@@ -1,8 +1,8 @@
 //! Builds the [runs](crate::index::file::run) that are due, one at a time, and removes unused run files.
 //!
-//! A run is written, synced and renamed, then takes the place of its inputs in one step; only then smaller runs are
-//! removed. Which runs are due follows from the numbers of segments, so nothing else is stored: after a crash the widest
-//! ones count that fit their segments.
+//! A run is written, synced and renamed, and then atomically replaces its inputs. Only then are the smaller runs
+//! removed. The segment numbers determine which runs are due, so no other state is stored. After a crash, the widest
+//! runs that match their segments are used.
 
 use std::cmp::Reverse;
 use std::error::Error;
@@ -26,11 +26,11 @@ use crate::index::file::pages::IndexError;
 use crate::index::file::run::{MergeError, Output, Run, Span, merge};
 use crate::index::lookup::sources::{Index, Sealed, Source};
 
-/// How often, and after which pause, a run that is no source any more is checked for readers; then they free it.
+/// How many times, and at what interval, a replaced run is checked for readers. After that, its last reader frees it.
 const RETIRE_LOOKS: u32 = 100;
 const RETIRE_PAUSE: Duration = Duration::from_millis(10);
 
-/// Takes over the runs in the folder of a bucket, once.
+/// Opens the run files in a bucket's directory and adds them as sources. Later calls do nothing.
 pub(super) async fn adopt_runs(indexes: &Indexes, open: &OpenBucket) {
     if open.has_adopted_runs.swap(true, Ordering::Relaxed) {
         return;
@@ -68,7 +68,7 @@ pub(super) async fn adopt_runs(indexes: &Indexes, open: &OpenBucket) {
     remove_unused(bucket, dir, names).await;
 }
 
-/// Takes runs that have failed out of the sources, so that they are due again. Never ends.
+/// Removes failed runs from the sources, so that they are merged again. Never returns.
 pub(super) async fn drop_failed_runs(indexes: &Indexes) {
     loop {
         let changed = indexes.changed.notified();
@@ -79,7 +79,7 @@ pub(super) async fn drop_failed_runs(indexes: &Indexes) {
             let Some(run) = failed else { continue };
             bucket.io.mark(site!("index.run_dropped"));
             bucket.segment_set.change_sealed(|sealed| sealed.drop_run(run.span));
-            // A disk may spoil each new one.
+            // Back off, because a faulty disk may corrupt every rebuilt run.
             indexes.merge_retries().failed(bucket.id, run.span, bucket.io.clock().now());
             indexes.changed.notify_waiters();
             retire(bucket, vec![run]).await;
@@ -102,7 +102,7 @@ pub(super) async fn keep_merging(indexes: &Indexes, stop: &Shutdown) {
     }
 }
 
-/// The turn of one bucket.
+/// The context for merging the indexes of one bucket.
 pub(super) struct Merger<'a> {
     pub(super) indexes: &'a Indexes,
     pub(super) bucket: &'a Bucket,
@@ -136,7 +136,7 @@ impl Merger<'_> {
             Err(error) => self.failed(&sealed, span, &error),
         }
         drop(sealed);
-        indexes.changed.notify_waiters(); // for filters, and for the next round here
+        indexes.changed.notify_waiters(); // wakes the filter loader and the next merge
         retire(bucket, inputs).await;
         remove_unused(bucket, dir, run_files(bucket, dir).await).await;
     }
@@ -174,7 +174,7 @@ impl Merger<'_> {
         let mut source = Source::new(Index::Run(Arc::new(run)));
         let inputs = sealed.sources_of(span).unwrap_or_default();
         for keys in Keys::ALL {
-            // Look-ups are not left without a filter that they had.
+            // If all inputs had their filter loaded, load the run's too, so that lookups are never without it.
             if inputs.iter().all(|input| input.has_filter(keys)) {
                 source.set_filter(keys, Some(source.index.read_filter(keys).await?));
             }
@@ -183,7 +183,8 @@ impl Merger<'_> {
         is_added.then_some(()).ok_or(MergeError::GivenUp { why: "an input index was rebuilt" })
     }
 
-    /// A run of `bytes`, of which some are `written`, must leave as much to appends as all runs take.
+    /// Checks that finishing a run of `bytes`, of which `written` are on disk, leaves appends as much free space as all
+    /// runs occupy.
     pub(super) async fn check_space(&self, bytes: u64, written: u64) -> Result<(), MergeError> {
         let free = self.bucket.io.disk().space(self.dir).await?.free_bytes;
         let of_bucket = |bucket: &Bucket| -> u64 {
@@ -196,7 +197,7 @@ impl Merger<'_> {
     }
 }
 
-/// Writes a run without getting in the way of logs.
+/// A rate-limited writer for a run, so that merging does not slow down appends.
 pub(super) struct Paced<'a> {
     pub(super) merger: &'a Merger<'a>,
     pub(super) draft: Draft,
@@ -225,7 +226,7 @@ impl Output for Paced<'_> {
     }
 }
 
-/// Frees runs here, not on the thread of their last reader: each looks through the whole block cache then.
+/// Waits for the readers of `runs`, so that this thread drops them. Dropping a run scans the whole block cache.
 async fn retire(bucket: &Bucket, runs: Vec<Arc<Run>>) {
     for _ in 0..RETIRE_LOOKS {
         if runs.iter().all(|run| Arc::strong_count(run) == 1) {
@@ -235,7 +236,7 @@ async fn retire(bucket: &Bucket, runs: Vec<Arc<Run>>) {
     }
 }
 
-/// Names of runs in the folder of a bucket, also of half-written ones. What cannot be listed is merged again.
+/// Lists the run files in a bucket's directory, including drafts. If listing fails, the runs are merged again.
 async fn run_files(bucket: &Bucket, dir: &Path) -> Vec<String> {
     let entries = bucket.io.disk().list(dir).await.unwrap_or_default();
     let is_run =
@@ -243,7 +244,7 @@ async fn run_files(bucket: &Bucket, dir: &Path) -> Vec<String> {
     entries.into_iter().map(|entry| entry.name).filter(is_run).collect()
 }
 
-/// Removes those of these files that are no source. One that stays, or is back after a crash, goes the next time.
+/// Deletes the files in `names` that are not in use. A file that survives a failure or a crash is deleted next time.
 async fn remove_unused(bucket: &Bucket, dir: &Path, names: Vec<String>) {
     let used: Vec<Span> = bucket.segment_set.read().sealed.runs().map(|run| run.span).collect();
     for name in names {

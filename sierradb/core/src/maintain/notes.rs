@@ -1,7 +1,7 @@
 //! Saves the log end positions and the known corrupt locations for the next startup.
 //!
-//! Notes are small files that are replaced whole, apart from the log: no append waits for them. One that cannot be
-//! written is written at the next occasion.
+//! These notes are small files outside the log that are replaced whole, so no append waits for them. A failed write is
+//! retried at the next opportunity.
 
 use std::path::{Path, PathBuf};
 
@@ -15,12 +15,12 @@ use crate::index::lookup::damage_notes;
 use crate::segment::file::FIRST_FRAME_OFFSET;
 use crate::segment::reader::{read_frame, read_segment_header};
 
-/// The notes of a directory.
+/// Writes the log ends and the corruption lists of a data directory.
 #[derive(Debug)]
 pub(crate) struct Notes {
     io: Io,
     dir: PathBuf,
-    /// As the file has them.
+    /// The log ends as last saved.
     ends: Mutex<Ends>,
 }
 
@@ -29,7 +29,7 @@ impl Notes {
         Self { io: io.clone(), dir: dir.to_owned(), ends: Mutex::new(ends) }
     }
 
-    /// Notes how far the logs of `buckets` go, if they have grown.
+    /// Saves the log ends of `buckets`, if any log has grown.
     pub(super) async fn note_ends(&self, buckets: impl Iterator<Item = &Bucket>) {
         let mut noted = self.ends.lock().await;
         let mut ends = noted.clone();
@@ -49,10 +49,10 @@ impl Notes {
         }
     }
 
-    /// Forgets how far the log of a bucket went, which is not open. Durable on return.
+    /// Durably removes the saved log end of a bucket that is not open.
     ///
     /// # Errors
-    /// The disk's.
+    /// Fails if the file cannot be written.
     pub(crate) async fn forget_end(&self, bucket_id: u16) -> Result<(), DiskError> {
         let mut noted = self.ends.lock().await;
         let mut ends = noted.clone();
@@ -63,7 +63,7 @@ impl Notes {
         Ok(())
     }
 
-    /// Notes the damaged places of a bucket, if there are others than before.
+    /// Saves the corrupt locations of a bucket, if they have changed.
     pub(super) async fn note_damage(&self, bucket: &Bucket, dir: &Path) {
         let damages = &bucket.segment_set.damages;
         let Some(places) = damages.take_changed() else { return };
@@ -74,9 +74,10 @@ impl Notes {
     }
 }
 
-/// Where the log of a bucket ends, behind what is committed and durable. Not told of a damaged one: it went further.
+/// Returns the end of a bucket's committed, durable log. Returns `None` for a corrupt log, whose real end is further
+/// on.
 fn end_of(bucket: &Bucket) -> Option<End> {
-    let events = bucket.next_sequences().iter().sum(); // first: there may be more by now
+    let events = bucket.next_sequences().iter().sum(); // read first, so that it is a lower bound
     let segments = bucket.segment_set.read();
     if segments.damage.is_some() {
         return None;
@@ -87,7 +88,7 @@ fn end_of(bucket: &Bucket) -> Option<End> {
     live.or(sealed).map(|place| End { place, events })
 }
 
-/// Reads one damaged place of a bucket again; if it is sound by now, it leaves the list.
+/// Rereads one corrupt location of a bucket, and removes it from the list if it is now intact.
 pub(super) async fn look_again(bucket: &Bucket) {
     let damages = &bucket.segment_set.damages;
     let Some((segment, offset)) = damages.next_to_read() else { return };
@@ -110,7 +111,7 @@ async fn is_sound(segment_set: &SegmentSet, (segment, offset): (u64, u64)) -> bo
         let mut files = live.chain(segments.sealed.iter().map(|it| &it.file));
         match files.find(|file| file.number == segment) {
             Some(file) => file.clone(),
-            // Behind damage nobody reads; else there is no such segment any more.
+            // Either the segment comes after corruption and was not opened, or it no longer exists.
             None => return segments.damage.is_none(),
         }
     };
@@ -119,7 +120,7 @@ async fn is_sound(segment_set: &SegmentSet, (segment, offset): (u64, u64)) -> bo
         offset => read_frame(file.raw.as_ref(), offset).await.is_ok(),
     };
     if is_sound {
-        file.data.invalidate(); // what was read of it before may be damaged yet
+        file.data.invalidate(); // cached blocks may still be corrupt
     }
     is_sound
 }

@@ -157,7 +157,7 @@ struct Round<'a> {
 struct Targets {
     events: EventSet,
     tags: RemovedTags,
-    /// Their keys in the stream cache.
+    /// The keys of these events in the stream cache.
     cached: Vec<(u64, u64)>,
 }
 
@@ -299,7 +299,7 @@ impl Round<'_> {
         Ok(())
     }
 
-    /// Adds the events of the batch that `frame` has to `targets`.
+    /// Adds the events of `frame` that belong to the batch to `targets`.
     fn list_targets(&self, frame: &Frame, targets: &mut Targets) -> Result<(), Failure> {
         let (segment_set, partition) = (&self.open.bucket.segment_set, frame.header.partition);
         for (event, sequence) in event_keys(frame)?.1.flatten().zip(frame.header.first_sequence..) {

@@ -7,7 +7,7 @@ use sierradb_io::Mono;
 use crate::base::limits::{INDEX_RETRY_INTERVAL, INDEX_RETRY_MAX};
 use crate::index::file::run::Span;
 
-/// By bucket and segments: failures so far, and the time of the next attempt.
+/// The failure count and the time of the next attempt, by bucket and segment span.
 #[derive(Debug, Default)]
 pub(super) struct Retries(BTreeMap<(u16, Span), (u32, Mono)>);
 
@@ -16,9 +16,9 @@ impl Retries {
         self.0.get(&(bucket_id, span)).is_none_or(|(_, not_before)| *not_before <= now)
     }
 
-    /// Returns whether it is the first failure.
+    /// Records a failure, and returns whether it is the first.
     pub(super) fn failed(&mut self, bucket_id: u16, span: Span, now: Mono) -> bool {
-        // What has not failed again for so long has succeeded, or is not wanted any more.
+        // Drop old entries: work that has not failed again for this long has succeeded or is no longer needed.
         self.0.retain(|key, (_, not_before)| {
             *key == (bucket_id, span) || now < *not_before + INDEX_RETRY_MAX
         });
@@ -28,7 +28,7 @@ impl Retries {
         *failures == 1
     }
 
-    /// When something may be tried that could not be at `then`.
+    /// Returns the earliest retry time after `then`.
     pub(super) fn next_after(&self, then: Mono) -> Option<Mono> {
         self.0.values().map(|(_, not_before)| *not_before).filter(|at| *at > then).min()
     }

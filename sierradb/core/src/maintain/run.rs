@@ -1,12 +1,11 @@
-//! Seals rolled segments and extends checkpoints, bucket after bucket.
+//! Seals rolled segments and extends checkpoints, one bucket at a time.
 //!
-//! To seal takes a processor for a good part of a second. While a log grows fast, one rolled segment waits: what comes
-//! in a burst is better answered first, and all of it is indexed in memory.
+//! Sealing occupies a core for much of a second. So while a log grows fast, one rolled segment is left unsealed, and
+//! the burst of appends is served first. That segment stays fully indexed in memory.
 //!
-//! A seal that fails is tried again, with growing pauses, as long as its cause may pass. Once it cannot, or has not
-//! for too many attempts, the bucket refuses appends: its log must not grow in memory alone, and a wait without end
-//! would tell nobody. All that it holds stays readable. A cut or sync that fails is never tried again: it poisons the
-//! bucket.
+//! A failed seal is retried with backoff while the error may be transient. After a permanent error or too many
+//! attempts, the bucket refuses appends: its in-memory index must not keep growing, and stalling forever would hide the
+//! problem. Its events stay readable. A failed truncation or sync is never retried; it poisons the bucket.
 
 use std::sync::Arc;
 
@@ -31,35 +30,35 @@ pub(crate) struct Maintenance {
     io: Io,
     notes: Arc<Notes>,
     open: Arc<OpenBuckets>,
-    /// Those that were open at the last look.
+    /// The buckets that were open at the last check.
     buckets: Vec<Kept>,
     cache: Arc<BlockCache>,
     wake: Arc<Notify>,
-    /// Since logs were noted last.
+    /// Whether a segment was sealed since the log ends were last saved.
     has_sealed: bool,
 }
 
-/// A bucket that is looked after.
+/// An open bucket and its maintenance state.
 struct Kept {
     open: Arc<OpenBucket>,
     sealing: Sealing,
     growth: Growth,
 }
 
-/// How fast a log grows.
+/// Tracks the growth rate of a log.
 #[derive(Default)]
 struct Growth {
-    /// Since when it is watched, and where it ended then.
+    /// The start time of the current measurement, and the log's end at that time.
     watched: Option<(Mono, LogEnd)>,
 }
 
 /// Where a log ends: segment and offset.
 type LogEnd = (u64, u64);
 
-/// How sealing goes in a bucket.
+/// Whether sealing is succeeding or failing in a bucket.
 enum Sealing {
     Well,
-    /// The oldest rolled segment has failed this often; not to be tried before then.
+    /// Sealing the oldest rolled segment has failed `attempts` times, and is retried at `not_before`.
     Failing {
         attempts: u32,
         not_before: Mono,
@@ -76,7 +75,7 @@ impl Maintenance {
         Self { io, notes, open, buckets: Vec::new(), cache, wake, has_sealed: false }
     }
 
-    /// Lets go of buckets that were closed, and takes up new ones.
+    /// Drops the buckets that were closed, and adds newly opened ones.
     fn look_at_buckets(&mut self) {
         let mut before = std::mem::take(&mut self.buckets).into_iter().peekable();
         for open in self.open.each() {
@@ -91,7 +90,7 @@ impl Maintenance {
         self.buckets.iter().map(|kept| kept.open.as_ref())
     }
 
-    /// Works whenever something was rolled or grew, and on idle. Ends tidily: with checkpoints up to the end.
+    /// Runs maintenance when a segment rolls or grows, and when idle. At shutdown, it checkpoints every log to its end.
     pub(crate) async fn run(mut self, stop: Shutdown) {
         loop {
             self.look_at_buckets();
@@ -100,7 +99,7 @@ impl Maintenance {
             let idle_from = now + CHECKPOINT_IDLE_INTERVAL;
             let deadline = self.seal_all(now).await.unwrap_or(idle_from).min(idle_from);
             let is_idle = tokio::select! {
-                biased; // the end first: what is due by then is done below
+                biased; // shutdown first: the remaining work is done after the loop
                 () = stop.cancelled() => break,
                 () = self.wake.notified() => false,
                 () = self.io.clock().sleep_until(deadline) => deadline == idle_from,
@@ -125,7 +124,7 @@ impl Maintenance {
         }
     }
 
-    /// Notes for the next start what is known of damage, and, if `is_time`, where the logs end.
+    /// Saves the known corrupt locations for the next startup, and also the log ends if `is_time`.
     async fn note(&self, is_time: bool) {
         for OpenBucket { bucket, dir, .. } in self.each() {
             self.notes.note_damage(bucket, dir).await;
@@ -136,7 +135,7 @@ impl Maintenance {
         }
     }
 
-    /// Builds index files anew that were found damaged.
+    /// Rebuilds the index files that were found to be corrupt.
     async fn mend_all(&self) {
         for OpenBucket { bucket, dir, .. } in self.each() {
             while let Some(segment) = bucket.segment_set.repairs.next() {
@@ -159,7 +158,7 @@ impl Maintenance {
         }
     }
 
-    /// Seals what can be sealed; returns when to look again, if something is left.
+    /// Seals the segments that are due. Returns when to check again, if any remain.
     async fn seal_all(&mut self, now: Mono) -> Option<Mono> {
         let mut next_look: Option<Mono> = None;
         let mut look_at = |at: Mono| next_look = Some(next_look.map_or(at, |next| next.min(at)));
@@ -184,7 +183,7 @@ impl Maintenance {
 }
 
 impl Growth {
-    /// Whether a log that ends at `end` now is in a burst, or nobody can tell yet.
+    /// Returns whether a log that now ends at `end` is growing fast, or has not been measured for long enough.
     fn may_be_burst(&mut self, now: Mono, end: LogEnd) -> bool {
         match self.watched {
             Some((since, _)) if now.since(since) < SEAL_WATCH_INTERVAL => true,
@@ -203,9 +202,9 @@ impl Growth {
 }
 
 impl Kept {
-    /// Whether the oldest rolled segment is better sealed later. Never with as many as may wait, or the log would; a
-    /// short one takes no time worth it, one of many streams holds too much memory, and one that has failed has its own
-    /// time.
+    /// Returns whether to postpone sealing the oldest rolled segment. It is never postponed at the limit of rolled
+    /// segments (appends would stall), if it is small (sealing is quick), if its index uses too much memory, or after a
+    /// failure (the backoff applies).
     fn may_wait(&mut self, now: Mono) -> bool {
         if let Sealing::Failing { .. } = self.sealing {
             return false;
@@ -230,8 +229,8 @@ impl Kept {
         may_wait
     }
 
-    /// When to try the oldest rolled segment; `None` if never in this life: after an error, and around damage that
-    /// the start found, segment files stay as they are.
+    /// Returns when to try sealing the oldest rolled segment, or `None` if not before a restart. Segment files are left
+    /// untouched after an error, or if startup found corruption.
     fn next_try(&self) -> Option<Mono> {
         if self.open.bucket.is_read_only() {
             return None;
@@ -287,11 +286,11 @@ mod tests {
         const FAST: u64 = SEAL_BURST_BYTES_PER_SECOND;
         let mut growth = Growth::default();
         for (millis, end, may_be_burst) in [
-            (0, (1, 0), true), // nobody knows yet
+            (0, (1, 0), true), // not measured yet
             (100, (1, 0), true),
             (250, (1, FAST / 4), true),
             (500, (1, FAST / 2), true),
-            (1_500, (2, FAST), true), // of this the segment before may have had a part
+            (1_500, (2, FAST), true), // only the growth of the new segment counts
             (2_500, (2, 2 * FAST - 5_000), false),
         ] {
             let now = Mono(0) + Duration::from_millis(millis);

@@ -48,35 +48,36 @@ pub(crate) struct Scrub {
     dir: PathBuf,
     buckets: Arc<OpenBuckets>,
     state: Mutex<State>,
-    /// The pace has changed.
+    /// Notified when the pace changes or a pass is requested.
     changed: Notify,
 }
 
 #[derive(Debug)]
 struct State {
-    /// Zero: no pass goes on by itself.
+    /// The target duration of a pass. Zero disables automatic passes.
     interval: Duration,
     bytes_per_second: u64,
-    /// All before it was read in this pass.
+    /// The next segment to read in this pass.
     next: Position,
-    /// Where the pass leaves the bucket that it is in: a log may grow faster than it is read.
+    /// The last segment that this pass reads in the current bucket. It is fixed because a log may grow faster than it
+    /// is read.
     last_in_bucket: Option<u64>,
     haste: Haste,
     passes: u64,
     read_bytes: u64,
 }
 
-/// Whether an operator waits for a pass.
+/// Whether an operator has requested an immediate pass.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Haste {
     No,
-    /// It begins behind the segment that is being read.
+    /// The requested pass starts after the segment that is being read.
     Wanted,
-    /// It makes no pauses between segments.
+    /// The requested pass is running, without pauses between segments.
     Begun,
 }
 
-/// A segment in the order of a pass.
+/// The position of a segment within a pass.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Position {
     bucket: u16,
@@ -87,7 +88,7 @@ struct Position {
 struct Target {
     bucket: Arc<Bucket>,
     file: Arc<DataFile>,
-    /// Where they end.
+    /// The end of the committed frames.
     end_offset: u64,
     sealed: Option<Arc<SealedSegment>>,
 }
@@ -114,7 +115,7 @@ impl Scrub {
         self.changed.notify_one();
     }
 
-    /// Has a whole pass made without pauses, unless such a one is under way.
+    /// Requests a full pass without pauses, unless one is already running.
     pub(crate) fn hurry(&self) {
         let mut state = self.state();
         if state.haste == Haste::No {
@@ -140,7 +141,7 @@ impl Scrub {
     /// Reads segment after segment until `stop`.
     pub(crate) async fn run(self: Arc<Self>, stop: Shutdown) {
         let mut noted_at = self.io.clock().now();
-        // A process that never lives through a whole pause would never read anything.
+        // Keep the first pause short, or a process that restarts often would never scrub anything.
         let first_pause = self.pause(noted_at, SCRUB_FIRST_PAUSE);
         if stop.run_until_cancelled(first_pause).await.is_none() {
             return;
@@ -178,14 +179,14 @@ impl Scrub {
             }
             let wake = until.min(now + SCRUB_FIRST_PAUSE); // more segments may have come by then
             tokio::select! {
-                biased; // either way it is looked again
+                biased; // both branches repeat the loop
                 () = self.changed.notified() => {}
                 () = self.io.clock().sleep_until(wake), if !interval.is_zero() => {}
             }
         }
     }
 
-    /// Reads the next segment, and ends the pass behind the last one.
+    /// Reads the next segment, and ends the pass after the last one.
     async fn step(&self) {
         let mut next = {
             let mut state = self.state();
@@ -212,7 +213,7 @@ impl Scrub {
         }
     }
 
-    /// Where the pass goes on.
+    /// Returns the position at which the pass continues after this target.
     fn behind(&self, Target { bucket, file, .. }: &Target) -> Position {
         let newest = last_segment(bucket);
         let mut state = self.state();
@@ -223,7 +224,7 @@ impl Scrub {
         Position { bucket: bucket.id + 1, segment: 1 }
     }
 
-    /// The first segment from `next` on.
+    /// Returns the first segment at or after `next`.
     fn target(&self, next: Position) -> Option<Target> {
         self.buckets.each().find_map(|open| {
             let bucket = Arc::clone(&open.bucket);
@@ -252,7 +253,8 @@ impl Scrub {
             bucket.segment_set.damages.remind(file.number, offset);
             bucket.segment_set.note_damage(file.number, offset, &cause);
         } else if sealed.as_ref().is_some_and(|it| it.index.footer().segment_digest == NO_DIGEST) {
-            // It was sealed around corruption that is gone, and a shutdown has prevented the rebuild of its index.
+            // The segment was sealed with corruption that has since been repaired, but a shutdown prevented the index
+            // rebuild.
             bucket.rebuild_index(file.number).await;
         }
         if let Some(sealed) = sealed
@@ -306,7 +308,7 @@ impl Scrub {
         Ok(())
     }
 
-    /// Ends at the first damage: where frames go on behind it, only a repair or `verify` finds out.
+    /// Verifies frames up to the first corrupt one. Only a repair or `verify` looks for intact frames after it.
     async fn read_frames(&self, target: &Target) -> Result<(), Finding> {
         let file = &target.file.raw;
         let header = read_segment_header(file.as_ref()).await.map_err(|it| Finding::at(0, it))?;
@@ -334,7 +336,7 @@ impl Scrub {
         }
     }
 
-    /// Leaves the disk to others for as long as `bytes` may take.
+    /// Counts `bytes` as read, and sleeps long enough to stay within the rate limit.
     async fn pay(&self, bytes: u64) {
         let bytes_per_second = {
             let mut state = self.state();
@@ -345,7 +347,7 @@ impl Scrub {
         self.io.sleep(Duration::from_micros(micros)).await;
     }
 
-    /// Goes on where the last process was. Without a note that can be read a pass begins.
+    /// Restores the saved position. If it is missing or unreadable, a new pass starts.
     async fn recall(&self) {
         let bytes = lines::read(&self.io, (&self.dir, SCRUB_NAME), MAX_NOTE_BYTES).await;
         let noted = bytes.ok().flatten().and_then(|bytes| Position::decode(&bytes));
@@ -367,7 +369,7 @@ impl Scrub {
 }
 
 impl Position {
-    /// The first segment of a bucket that is not before it; `None` if all are.
+    /// Returns the first segment of `bucket` at or after this position, or `None` if the position is past that bucket.
     fn first_in(self, bucket: u16) -> Option<u64> {
         let first = if bucket == self.bucket { self.segment.max(1) } else { 1 };
         (bucket >= self.bucket).then_some(first)
@@ -380,7 +382,7 @@ impl Position {
     }
 }
 
-/// Where a segment is damaged.
+/// The offset and the cause of corruption in a segment.
 struct Finding {
     offset: u64,
     cause: String,
@@ -392,7 +394,7 @@ impl Finding {
     }
 }
 
-/// Number of the newest segment with committed frames, and so how many there are.
+/// Returns the number of the newest segment with committed frames, which is also the count of such segments.
 fn last_segment(bucket: &Bucket) -> u64 {
     let segments = bucket.segment_set.read();
     let live = segments.live.iter().rev().find(|it| it.end.is_some());

@@ -58,7 +58,7 @@ pub(super) fn note_failure(
     }
 }
 
-/// The turn of one bucket.
+/// Builds the secondary index files of one bucket.
 struct Builder<'a> {
     merger: Merger<'a>,
     files: &'a SecondaryFiles,
@@ -102,7 +102,7 @@ impl Builder<'_> {
         true
     }
 
-    /// Finds the files of the last run, and removes those that it left unfinished.
+    /// Lists the files written before the restart, and removes unfinished drafts.
     async fn list(&self, last_sealed: u64) -> Result<(), Failure> {
         let Merger { bucket, dir, .. } = self.merger;
         let entries = bucket.io.disk().list(dir).await?;
@@ -149,7 +149,7 @@ impl Builder<'_> {
             match self.files.get(sealed, part).await {
                 Some(file) => inputs.push(file),
                 None if self.files.has(part) => return Err("an input cannot be opened".into()),
-                None => return Ok(()), // that input is due now
+                None => return Ok(()), // the missing input must be built first
             }
         }
         let identity = Identity::of(sealed.segments_of(span).ok_or("a segment is missing")?);

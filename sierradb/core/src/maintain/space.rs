@@ -12,27 +12,27 @@ use crate::bucket::running::Bucket;
 use crate::directory::log_space::LogSpace;
 use crate::directory::reserve::Reserve;
 
-/// The task that looks after space.
+/// The task that monitors free space and preallocates log space.
 pub(crate) struct SpaceWatch {
     io: Io,
     buckets: Arc<OpenBuckets>,
-    /// Some log has grown noticeably.
+    /// Notified when a log has grown significantly.
     grown: Arc<Notify>,
     dir: std::path::PathBuf,
     reserve: Arc<Reserve>,
 }
 
-/// When the logs grew last.
+/// Detects idle periods, in which the logs hardly grow.
 struct Quiet {
     since: Mono,
-    /// By how much they had grown then.
+    /// The total growth of the logs at `since`.
     grown_bytes: u64,
-    /// Nothing is left to make ready.
+    /// Whether preallocation for this idle period is complete.
     is_used: bool,
 }
 
 impl Quiet {
-    /// `None` while times are quiet and something may be made ready; else when that may begin.
+    /// Returns when idle preallocation may begin, or `None` if it may run now.
     fn begins(&mut self, now: Mono, grown_bytes: u64) -> Option<Mono> {
         if grown_bytes.abs_diff(self.grown_bytes) >= SPACE_QUIET_BYTES {
             *self = Self { since: now, grown_bytes, is_used: false };
@@ -52,7 +52,8 @@ impl SpaceWatch {
         Self { io, buckets, grown, dir, reserve }
     }
 
-    /// Looks once a second. Makes space ready then, and whenever a log has grown; in quiet times some for a burst.
+    /// Checks free space once a second, and preallocates then and whenever a log has grown. While idle, it preallocates
+    /// extra space for a burst.
     pub(crate) async fn run(self, stop: Shutdown) {
         let mut next_look = self.io.clock().now();
         let mut quiet = Quiet { since: next_look, grown_bytes: 0, is_used: false };
@@ -66,7 +67,7 @@ impl SpaceWatch {
             let mut is_behind = false;
             for open in self.buckets.each() {
                 let OpenBucket { bucket, space, .. } = &*open;
-                // Nothing will be written there, and around damage nothing may change.
+                // A read-only bucket needs no space, and the files of a corrupt one must not change.
                 if bucket.is_read_only() {
                     continue;
                 }
@@ -83,7 +84,7 @@ impl SpaceWatch {
             quiet.is_used |= begins.is_none() && !has_more;
             let wake = begins.map_or(next_look, |begins| begins.min(next_look));
             tokio::select! {
-                biased; // the end first: nothing is owed; then what is urgent
+                biased; // shutdown first, since no work must finish; then by urgency
                 () = stop.cancelled() => return,
                 () = self.grown.notified() => {}
                 () = std::future::ready(()), if has_more => {}
@@ -92,7 +93,8 @@ impl SpaceWatch {
         }
     }
 
-    /// One step for each bucket that may need it, unless times are quiet no longer. False if there is nothing to do.
+    /// Preallocates one step in each bucket that needs it. Returns false if nothing is left to do or the idle period
+    /// has ended.
     async fn prepare_for_burst(&self, grown_then: u64) -> bool {
         let spare_bytes = self.reserve.free_bytes().saturating_sub(self.reserve.resume_bytes());
         let mut has_more = false;
@@ -121,7 +123,7 @@ impl SpaceWatch {
         self.buckets.each().map(|open| open.space.grown_bytes()).sum()
     }
 
-    /// What follows from an attempt to make space ready.
+    /// Handles the result of a preallocation. A fatal error poisons the bucket.
     fn settle(&self, bucket: &Bucket, space: &LogSpace, prepared: Result<(), DiskError>) {
         let Err(error) = prepared else { return };
         if stops_bucket(&error) {
@@ -130,14 +132,15 @@ impl SpaceWatch {
             space.stop();
             return;
         }
-        // The writer meets the same error when it needs the space, and answers for it.
+        // The writer gets the same error when it needs the space, and reports it then.
         tracing::debug!(bucket = bucket.id, %error, "failed to preallocate log space");
         if error.kind != DiskErrorKind::NoSpace {
             self.io.mark(site!("space.prepare_failed"));
         }
     }
 
-    /// The data directory was moved or replaced: what is written now goes where no start looks.
+    /// Poisons all buckets after the data directory was moved or replaced, because a restart would not find further
+    /// writes.
     fn stop_all(&self) {
         for open in self.buckets.each().filter(|open| !open.bucket.is_read_only()) {
             open.bucket.poison(&format!(

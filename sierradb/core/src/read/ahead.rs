@@ -1,11 +1,11 @@
 //! Read-ahead for scans: fetches adjacent frames in one read and prefetches them into the CPU caches.
 //!
-//! The events of a stream lie far apart. Decoded one by one, each begins with a wait for main memory, and the next
-//! wait cannot begin before this frame is understood. Here a byte of every cache line is read first, of all frames
-//! one after another: these reads depend on nothing, so the processor has many of them under way at a time.
+//! The events of a stream lie far apart, so decoding them one by one causes a series of CPU cache misses that cannot
+//! overlap. This module first reads one byte of every cache line of all the frames. Those loads are independent, so the
+//! processor runs many of them in parallel.
 //!
-//! Nothing is decided here. Frames that are not in memory are left to whoever reads them; but those of a stream have
-//! been asked for by then, so the disk fetches them side by side.
+//! Read-ahead never changes a result. The scan itself reads the frames that are not in memory. For a stream, they have
+//! already been requested by then, so the disk fetches them in parallel.
 
 use std::hint::black_box;
 use std::ops::RangeInclusive;
@@ -17,16 +17,17 @@ use crate::cache::fetch::Keep;
 use crate::index::lookup::{DataFile, Place, Places};
 use crate::segment::frame::unverified_frame_len;
 
-/// Bytes that come from memory at once.
+/// The size of a CPU cache line in bytes.
 const CACHE_LINE: usize = 64;
 
-/// Of a longer body only the start is brought: the rest follows it in memory, which processors notice by themselves.
+/// The most bytes prefetched per frame. The hardware prefetcher handles the rest, which is contiguous.
 const MAX_TOUCHED_BYTES: usize = 1 << 10;
 
-/// Frames of a stream that begin no further apart are read together: a read costs as much as to copy several times this.
+/// Frames of a stream that start within this distance are read together. A read costs several times more than copying
+/// this much.
 const NEAR_BYTES: u64 = 4 << 10;
 
-/// And so far apart at most begin the first and the last of them.
+/// The maximum distance between the starts of the first and the last frame of a combined read.
 const MAX_NEIGHBOURS_BYTES: u64 = 64 << 10;
 
 /// The most bytes of a stream that are held ahead of a scan, which may end before them.
@@ -35,10 +36,10 @@ const AHEAD_BYTES: usize = 128 << 10;
 /// A read holds a buffer of about this size, however short its frame is.
 const MIN_HELD_BYTES: usize = 1 << 10;
 
-/// What a scan of a stream may still read ahead.
+/// The remaining read-ahead budget of a stream scan.
 pub(super) struct Allowance {
     bytes: usize,
-    /// Reads that the disk carries out in the background.
+    /// The number of background disk reads that may still be started.
     requests: u64,
     keep: Keep,
 }
@@ -49,8 +50,8 @@ impl Allowance {
     }
 }
 
-/// Gives each place its bytes where memory has them, and touches them. Once the allowed number of requests is in flight, it
-/// removes the remaining places, and returns whether there were any.
+/// Fills in the bytes of each place whose frame is in memory, and prefetches them. Once the allowed number of requests
+/// is in flight, it removes the remaining places, and returns whether there were any.
 pub(super) fn fetch_ahead(
     source: Source<'_>,
     located: &mut Vec<Places>,
@@ -85,7 +86,7 @@ pub(super) fn fetch_ahead(
     is_cut
 }
 
-/// Gives the first of a stream's `places` its bytes, and its neighbours theirs, unless the disk fails.
+/// Reads the frame of the first of `places` together with its neighbours. After a disk error, their bytes stay unset.
 pub(super) async fn read_neighbours(file: &DataFile, places: &mut [Place], keep: Keep) {
     if let Some((count, starts)) = neighbours(places)
         && let Some(bytes) = file.data.frames(starts.clone(), keep).await
@@ -129,7 +130,7 @@ fn try_read(
     bytes
 }
 
-/// How many places from the first on lack their bytes and are read together, and where their frames begin.
+/// Returns how many leading `places` are unread and close enough for one read, and the range of their frame offsets.
 fn neighbours(places: &[Place]) -> Option<(usize, RangeInclusive<u64>)> {
     let first = places.first()?.offset;
     let (mut count, mut last) = (0, first);
@@ -144,7 +145,7 @@ fn neighbours(places: &[Place]) -> Option<(usize, RangeInclusive<u64>)> {
     (count > 0).then(|| (count, first.min(last)..=first.max(last)))
 }
 
-/// Gives places their parts of `bytes`, which begin at `start`.
+/// Assigns each place its slice of `bytes`, which begin at the file offset `start`.
 fn share(places: &mut [Place], start: u64, bytes: Bytes) {
     if let [only] = places {
         only.bytes = Some(bytes);
@@ -156,7 +157,7 @@ fn share(places: &mut [Place], start: u64, bytes: Bytes) {
     }
 }
 
-/// Events that lie in one frame are read together, from the first one's bytes.
+/// Returns the first place in each frame. All events of a frame are read from that place's bytes.
 fn firsts(places: &mut [Place]) -> impl Iterator<Item = &mut Place> {
     places.chunk_by_mut(|a, b| a.offset == b.offset).filter_map(<[Place]>::first_mut)
 }

@@ -1,4 +1,4 @@
-//! Reads a stream without a future, if memory knows its length and the stream cache has the events.
+//! Reads a stream synchronously, if its length is in memory and its events are in the stream cache.
 
 use sierradb_protocol::{PartitionId, StreamId};
 use smallvec::SmallVec;
@@ -18,7 +18,7 @@ pub enum Immediate {
     Done(Visited),
     /// Nothing was visited. The read would return at most this many events now.
     Uncached(u64),
-    /// Nothing was visited, and memory does not know the length of the stream.
+    /// Nothing was visited, and the length of the stream is not in memory.
     Unknown,
 }
 

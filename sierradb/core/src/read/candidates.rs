@@ -18,7 +18,7 @@ use crate::index::lookup::SegmentSet;
 use crate::index::secondary::rows::{CHUNK_ROWS, RowQuery};
 use crate::index::secondary::terms::{category_of, class_hash, may_be_default};
 
-/// The work that a search may do, and has done.
+/// The work budget of a search, and how much of it is spent.
 pub(super) struct Work {
     limit: u64,
     done: u64,
@@ -35,7 +35,7 @@ impl Work {
         self.done >= self.limit
     }
 
-    /// Counts `units`, and yields to other tasks when their turn has come.
+    /// Adds `units` of work, and periodically yields to other tasks.
     pub(super) async fn add(&mut self, units: u64) {
         self.done += units;
         if self.done - self.yielded_at >= SEARCH_TURN_WORK {
@@ -45,12 +45,12 @@ impl Work {
     }
 }
 
-/// What the index says about the sequences from a position up to, but not including, a later one.
+/// The index's verdict on the sequences from the current position up to an exclusive end.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Step {
-    /// They may match.
+    /// The sequences before this end may match.
     Read(u64),
-    /// None of them matches.
+    /// No sequence before this end matches.
     Skip(u64),
 }
 
@@ -79,7 +79,7 @@ pub(super) struct Candidates<'a> {
     key: Option<(Probe, Option<OwnStream<'a>>)>,
     /// The first sequence at which an alternative without tags can match. Before it, tags narrow the search enough.
     key_start: u64,
-    /// The first sequence that each can match, and its probes.
+    /// For each alternative, the first sequence that it can match, and its probes.
     alternatives: Vec<(u64, Vec<Probe>)>,
 }
 
@@ -116,7 +116,7 @@ impl<'a> Candidates<'a> {
         Self { segment_set, partition, key, key_start, alternatives }
     }
 
-    /// The step from `position`, which must be committed.
+    /// Returns whether to read or skip from `position`, and how far. `position` must be committed.
     pub(super) async fn step(&mut self, position: u64, work: &mut Work) -> Step {
         let place = (self.segment_set, self.partition.get());
         let mut key_end = u64::MAX;
@@ -166,7 +166,7 @@ enum Question {
     Rows(RowQuery),
 }
 
-/// One question to the index, with its last result.
+/// An index query and its last result.
 struct Probe {
     question: Question,
     known: Range<u64>,

@@ -16,10 +16,10 @@ use crate::index::lookup::{SegmentSet, StreamEnd};
 /// The segment and the offset of a frame.
 type FramePlace = (u64, u64);
 
-/// The versions of a stream that share a frame with `version`. `None` if the indexes lack an entry.
+/// Returns the versions of a stream that share a frame with `version`, or `None` if the indexes lack an entry.
 ///
 /// # Errors
-/// An index cannot be read.
+/// Fails if an index cannot be read.
 pub(crate) async fn versions_beside(
     segment_set: &SegmentSet,
     end: &StreamEnd<'_>,
@@ -30,10 +30,10 @@ pub(crate) async fn versions_beside(
     positions_at(place, end.next_version, place_of).await
 }
 
-/// The sequences of all events in the frame that holds `version` of a stream. `None` if the indexes lack an entry.
+/// Returns the sequences in the frame that holds `version` of a stream, or `None` if the indexes lack an entry.
 ///
 /// # Errors
-/// An index cannot be read.
+/// Fails if an index cannot be read.
 pub(crate) async fn sequences_beside(
     segment_set: &SegmentSet,
     stream: &Wanted<'_>,

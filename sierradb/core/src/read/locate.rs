@@ -1,11 +1,11 @@
 //! Locates the frames that a scan reads next.
 //!
-//! One pass over the sources, newest first, finds the parts of a stream that hold a range of versions, however many
-//! segments those are. Each of these versions exists. So where only one part has it, that part is of the stream, and
-//! needs no proof.
+//! One pass over the index sources, newest first, finds the parts of a stream that hold a range of versions, across any
+//! number of segments. Parts are found by hash, but every requested version exists. So if only one part has a version,
+//! it belongs to the stream, and its stream id need not be verified.
 //!
-//! Places come in the order in which they are read, from the reader's end of the range on, without a gap. They may end
-//! early: what cannot be read is an error only for a reader who has come that far.
+//! Locations are returned in reading order and without gaps. They may end early, because unreadable data is an error
+//! only once the scan reaches it.
 
 use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
@@ -18,10 +18,10 @@ use crate::index::lookup::search::{Part, Search};
 use crate::index::lookup::sources::Sealed;
 use crate::index::lookup::{DataFile, Place, Places, SealedSegment, SegmentSet, overlap};
 
-/// Parts that a stream is expected to have at most, to save growing.
+/// The initial capacity for the parts of a stream, which usually avoids reallocation.
 const USUAL_PARTS: usize = 16;
 
-/// Places of the versions `wanted` of a stream. None if no index knows the first one.
+/// Locates the `wanted` versions of a stream. The result is empty if no index has the first one.
 pub(super) async fn of_stream(
     segment_set: &SegmentSet,
     stream: &Wanted<'_>,
@@ -71,7 +71,8 @@ pub(super) async fn of_stream(
     Ok(located)
 }
 
-/// Places of the sequences `wanted` of a partition, as far as one segment has them. None if no index knows the first one.
+/// Locates the `wanted` sequences of a partition, within one segment. The result is empty if no index has the first
+/// one.
 pub(super) async fn of_partition(
     segment_set: &SegmentSet,
     partition: u16,
@@ -98,7 +99,7 @@ pub(super) async fn of_partition(
 /// Returns the segment and the offset of the frame that holds a sequence.
 ///
 /// # Errors
-/// The index cannot be read.
+/// Fails if the index cannot be read.
 pub(crate) async fn frame_of(
     segment_set: &SegmentSet,
     partition: u16,
@@ -144,7 +145,7 @@ async fn collect<'a>(
                 continue;
             }
             parts.push(*part);
-            // Without proof the search goes on, and the damage is told to whoever reads it.
+            // If the stream id cannot be verified, keep searching. The read that reaches the corrupt frame reports it.
             if held.start <= versions.start
                 && let Ok(Some(_)) = segment_set.identify(part, stream, Some(versions.start)).await
             {
@@ -154,7 +155,7 @@ async fn collect<'a>(
     }
 }
 
-/// Places of `wanted` in the part on the reader's side, ascending; at least one.
+/// Locates the `wanted` versions in the part that is read first. The places are ascending and never empty.
 async fn in_part(
     segment_set: &SegmentSet,
     parts: &[Part<'_>],
@@ -190,7 +191,7 @@ fn sealed_places(segment: &SealedSegment, start: u64, offsets: &[u64]) -> Places
     Places { file: Arc::clone(&segment.file), frames }
 }
 
-/// Ascending places as the reader wants them.
+/// Puts ascending places into reading order.
 fn in_order(mut places: Places, direction: Direction) -> Places {
     if direction == Direction::Backward {
         places.frames.reverse();
@@ -198,7 +199,7 @@ fn in_order(mut places: Places, direction: Direction) -> Places {
     places
 }
 
-/// As [`overlap`], also counted from the start of what is `held`.
+/// Like [`overlap`], but also returns the index of the overlap's start within `held`.
 fn nth_of(held: Range<u64>, anchor: u64, wanted: &RangeInclusive<u64>) -> Option<(u64, u32, u32)> {
     let (start, count) = overlap(held.clone(), anchor, wanted)?;
     Some((start, u32::try_from(start - held.start).ok()?, u32::try_from(count).ok()?))

@@ -95,7 +95,7 @@ impl<'a> Outlet<'a> {
         }
     }
 
-    /// How many more events it takes.
+    /// Returns how many more events the scan may return.
     pub(super) fn room(&self) -> usize {
         self.range.max_events.saturating_sub(self.events)
     }
@@ -108,7 +108,7 @@ impl<'a> Outlet<'a> {
         }
     }
 
-    /// Passes the next event on, unless it is hidden or exceeds the size limit. It must not be full.
+    /// Passes an event to the visitor, unless it is hidden or exceeds the size limit. The outlet must not be full.
     pub(super) fn push(&mut self, event: &EventRef<'_>) {
         if self.visibility.leaves(event) {
             return self.pass_on(event);
@@ -133,7 +133,7 @@ impl<'a> Outlet<'a> {
         self.is_full = self.events >= self.range.max_events;
     }
 
-    /// Passes on the events of `window`, which `entry` has, until it is full.
+    /// Passes on the events of `window` from `entry`, until the outlet is full.
     pub(super) fn push_cached(&mut self, entry: &Entry, window: Window) {
         let events = entry.events(window.first..window.last + 1);
         match self.range.direction {
@@ -152,7 +152,7 @@ impl<'a> Outlet<'a> {
         }
     }
 
-    /// The result of a scan of `window`, which holds versions if it `is_stream`. Its far end must not be trimmed.
+    /// Returns the result of scanning `window`, a range of versions if `is_stream`. Its far end must not be trimmed.
     pub(super) fn finish(&self, window: Window, is_stream: bool) -> Visited {
         let far_end = match self.range.direction {
             Direction::Forward => window.last,

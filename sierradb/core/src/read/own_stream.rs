@@ -54,7 +54,7 @@ impl<'a> OwnStream<'a> {
         }
     }
 
-    /// The step from `position`. It holds for the events that were committed before the first call.
+    /// Returns whether to read or skip from `position`. The result is valid for events committed before the first call.
     pub(super) async fn step(&mut self, position: u64, work: &mut Work) -> Step {
         loop {
             while self.ahead.pop_front_if(|sequence| *sequence < position).is_some() {}

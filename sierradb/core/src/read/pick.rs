@@ -14,18 +14,18 @@ use crate::index::lookup::identify::Wanted;
 use crate::segment::event_codec::{EventError, EventFlags, EventKeys, event_keys};
 use crate::segment::frame::Frame;
 
-/// What is read.
+/// The stream or partition that a scan reads.
 #[derive(Clone, Copy)]
 pub(crate) enum Source<'a> {
     Stream(&'a Wanted<'a>),
     Partition { partition: u16 },
 }
 
-/// Why a frame shows none of its events.
+/// The reason why none of a frame's events can be returned.
 pub(crate) enum Refused {
-    /// It is damaged.
+    /// The frame is corrupt.
     Malformed(EventError),
-    /// An extension in it must be understood, and is not.
+    /// The frame has a mandatory extension that this version does not understand.
     Unreadable(ExtensionError),
 }
 
@@ -37,14 +37,14 @@ impl From<EventError> for Refused {
 
 /// The events of one source in a frame.
 pub(crate) enum Picked<'a> {
-    /// Of a frame that was looked through for them.
+    /// The events were collected by scanning the frame.
     Walked(Walked<'a>),
-    /// Of one that is open: they are found when they are asked for.
+    /// The frame is indexed, so events are looked up on demand.
     Opened { source: Source<'a>, opened: &'a OpenedFrame, transaction_id: Uuid },
 }
 
 impl<'a> Picked<'a> {
-    /// An event that nobody may read without understanding it hides the others of its frame, too.
+    /// Selects the events of `source`. One event with an unknown mandatory extension makes the whole frame unreadable.
     pub(crate) fn new(source: Source<'a>, frame: &'a ReadFrame) -> Result<Self, Refused> {
         let opened = match frame {
             ReadFrame::Plain(frame) => return Walked::new(source, frame).map(Self::Walked),
@@ -85,14 +85,14 @@ fn find<'a>(source: Source<'_>, opened: &'a OpenedFrame, position: u64) -> Optio
     }
 }
 
-/// The events of one source in a frame, found by a look at all.
+/// The events of one source in a frame, collected by scanning all of its events.
 pub(crate) struct Walked<'a> {
     frame: &'a Frame,
     partition_key: Uuid,
     transaction_id: Uuid,
     /// Version or sequence of the first of `events`; the others follow without a gap.
     first_position: u64,
-    /// Nearly always one.
+    /// The matching events. There is nearly always exactly one.
     events: SmallVec<[EventKeys<'a>; 1]>,
 }
 
@@ -174,7 +174,7 @@ pub(super) fn event_ref<'a>(
     })
 }
 
-/// The record of `event_id` in a frame that holds it. Only the extensions of that event and the first are looked into.
+/// Returns the record of `event_id` from its frame. Only the extensions of that event and of the first are parsed.
 pub(crate) fn record_of(
     frame: &ReadFrame,
     event_id: Uuid,
@@ -207,8 +207,8 @@ pub(crate) fn record_of(
     Ok(None)
 }
 
-/// The id that a transaction was given, or a hash of its partition and first event id in the shape of a version 8
-/// UUID: equal for all its events, and for no others, since an event id is used once per partition.
+/// Returns the transaction's explicit id, or else a version 8 UUID hashed from its partition and first event id. The
+/// derived id is unique to the transaction, since event ids are unique within a partition.
 pub(super) fn transaction_id(frame: &Frame, first: &EventKeys<'_>) -> Uuid {
     if let Ok(Some(given)) = extension::transaction_id(first.extensions) {
         return given;

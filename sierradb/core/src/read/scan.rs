@@ -1,8 +1,7 @@
-//! Reading a stream or a partition, both ways, in bounded batches.
+//! Reads a stream or a partition, forwards or backwards, in bounded batches.
 //!
-//! The end of a range is fixed once, at the start: nothing above it is returned however long the scan takes, and
-//! everything below it exists for ever. Trimmed events are taken off both ends, so whether more follows is known without
-//! reading it.
+//! The end of the range is fixed at the start: later events are not returned however long the scan takes, and earlier
+//! positions always exist. Trimmed events are excluded from both ends, so `has_more` is known without reading further.
 
 use sierradb_protocol::{PartitionId, StreamId};
 
@@ -22,7 +21,7 @@ use crate::index::lookup::{Damage, DataFile, Place, Places, SegmentSet, StreamEn
 use crate::read::ahead::{Allowance, fetch_ahead, read_neighbours};
 use crate::read::locate;
 
-/// Shows events of a stream by version. Nothing was shown if it fails.
+/// Visits the events of a stream by version. If it fails, no event was visited.
 pub(crate) async fn visit_stream(
     segment_set: &SegmentSet,
     (partition, stream_id): (PartitionId, &StreamId),
@@ -37,7 +36,7 @@ pub(crate) async fn visit_stream(
         .await
 }
 
-/// Shows events of a partition by sequence. Nothing was shown if it fails.
+/// Visits the events of a partition by sequence. If it fails, no event was visited.
 pub(crate) async fn visit_partition(
     segment_set: &SegmentSet,
     partition: PartitionId,
@@ -67,7 +66,7 @@ async fn scan(
         }
         Source::Stream(_) | Source::Partition { .. } => None,
     };
-    // Behind damage there may be more of this range: a scan that would end there must not look complete.
+    // The range may continue after the corruption, so a scan that ends there must not look complete.
     let hides_more = damage.filter(|_| range.end >= next && range.start <= range.end);
     let window = match (Window::of(range, next), visibility.trims(), source) {
         (window, ..) if segment_set.bugs.counts_trimmed.is_on() => window,
@@ -80,7 +79,7 @@ async fn scan(
         (window, ..) => window,
     };
     let window = match (window, &hides_more) {
-        // A backward scan begins behind the damage: what lies before it is not the newest.
+        // A backward scan would start after the corruption, so the readable events may not be the newest.
         (Some(_), Some(damage)) if range.direction == Direction::Backward => {
             return Err(segment_set.damaged(damage));
         }
@@ -132,7 +131,7 @@ async fn read_window(
     Ok(())
 }
 
-/// Reads a chunk from the log, or a part of it on the reader's side. Returns how many of its events.
+/// Reads a chunk from the log, or only its first part in reading order. Returns the number of positions covered.
 async fn read_chunk(
     segment_set: &SegmentSet,
     source: Source<'_>,
@@ -170,7 +169,7 @@ async fn read_chunk(
             let named = |error| at(error, source, position);
             let frame = segment_set.frame(file, place).await.map_err(named)?;
             let picked = pick(segment_set, source, file, &frame).map_err(named)?;
-            // One after another in the same frame are looked up in it together.
+            // Take consecutive events of the same frame without reading the frame again.
             while let [next, ..] = left
                 && next.offset == offset
                 && !out.is_full
@@ -209,7 +208,7 @@ fn pick<'a>(
     })
 }
 
-/// Places of the chunk from the reader's side on, in the order of reading; at least one.
+/// Locates the first events of the chunk, in reading order. The result is never empty.
 async fn places_of(
     segment_set: &SegmentSet,
     source: Source<'_>,
@@ -244,7 +243,7 @@ fn describe(source: Source<'_>) -> String {
     }
 }
 
-/// Names what was wanted of a frame that cannot be read.
+/// Adds the requested source and position to a corruption error.
 fn at(error: ReadError, source: Source<'_>, position: u64) -> ReadError {
     match error {
         ReadError::Damaged { bucket_id, segment, offset, cause } => {

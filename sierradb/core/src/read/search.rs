@@ -16,7 +16,7 @@ use crate::base::search::{Matches, Search};
 use crate::index::lookup::SegmentSet;
 use crate::segment::event_codec::append_time_of_body;
 
-/// Returns the matches in `range`, as far as about `work` units get. It always gets past the first sequence.
+/// Returns the matches in `range`, stopping after about `work` units. It always advances past the first sequence.
 ///
 /// # Errors
 /// [`ReadError`] if the first sequence cannot be read or ruled out.

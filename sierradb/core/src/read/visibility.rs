@@ -10,7 +10,7 @@ use crate::index::removed::Removed;
 /// The events that a reader asks for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Showing {
-    /// Those that are not trimmed.
+    /// Only events that are not trimmed.
     Visible,
     /// Trimmed events too.
     WithTrimmed,

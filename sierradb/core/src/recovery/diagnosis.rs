@@ -16,19 +16,19 @@ use crate::index::memory::recent::RecentFrames;
 use crate::segment::around::Unreadable;
 use crate::segment::file::ActiveSegment;
 
-/// What a start would find.
+/// The state in which recovery would find a bucket.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Diagnosis {
     pub(crate) state: State,
-    /// The first damage of the log, if there is any.
+    /// The first corruption in the log, if any.
     pub(crate) damage: Option<Damage>,
-    /// Index of the last good frame before it; 1 if there is none.
+    /// The index of the last valid frame before the corruption, or 1 if there is none.
     pub(crate) last_index: u64,
-    /// By partition: what would be the next sequence.
+    /// The next sequence of each partition.
     pub(crate) next_sequences: Vec<(u16, u64)>,
 }
 
-/// Looks at bucket `bucket_id` as a start would, and changes nothing.
+/// Examines bucket `bucket_id` as recovery would, but changes nothing.
 ///
 /// # Errors
 /// As [`recover`](super::open::recover).
@@ -42,22 +42,23 @@ pub(crate) async fn diagnose(
     Ok(Diagnosis { state, damage: walk.damage, last_index: walk.last_index, next_sequences })
 }
 
-/// What a damaged segment follows: all that is needed to write it anew.
+/// The state of the log before a corrupt segment, with everything needed to rewrite that segment.
 pub(crate) struct Before {
     pub(crate) damage: Damage,
-    /// The segment, without frames.
+    /// The segment to rewrite, with its header and no frames yet.
     pub(crate) segment: ActiveSegment,
-    /// The segments before it.
+    /// The segments before the corrupt one.
     pub(crate) segment_set: SegmentSet,
-    /// By partition.
+    /// The next sequence of each partition at the start of the corrupt segment.
     pub(crate) next_sequences: Vec<(u16, u64)>,
-    /// The same behind all that an index file or a checkpoint knows, also of the segments to be written anew.
+    /// The next sequence of each partition according to all index files and checkpoints, including those of the
+    /// segments to rewrite.
     pub(crate) known_sequences: Vec<(u16, u64)>,
-    /// What checkpoints know of those segments.
+    /// The checkpointed indexes of the segments to rewrite.
     pub(crate) checkpoints: Vec<LiveIndex>,
-    /// All segments with an index file, those to be written anew included.
+    /// All segments with an index file, including the ones to rewrite.
     pub(crate) sealed: SegmentSet,
-    /// When the last event known was appended, before the segment or in it.
+    /// The append time of the newest known event before or in the corrupt segment.
     pub(crate) last_append_time_ns: u64,
     /// The log is known to have been durable up to this index.
     pub(crate) durable_index: u64,
@@ -65,8 +66,8 @@ pub(crate) struct Before {
     pub(crate) members_index: u64,
 }
 
-/// What comes before the segment of bucket `bucket_id` where a start meets damage, or before that of `passed`, which a start
-/// passes, if that is an earlier one; `None` if there is neither. Changes nothing.
+/// Returns the state of the log before its first corrupt segment, or `None` if there is none. That segment has either
+/// the corruption that recovery finds, or `passed`, which recovery does not detect. Changes nothing.
 ///
 /// # Errors
 /// As [`recover`](super::open::recover).

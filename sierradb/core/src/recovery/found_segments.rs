@@ -1,7 +1,7 @@
 //! Lists the segment files of a bucket, and classifies the position where their valid frames end.
 //!
-//! Starts and checks share it, so that they never disagree. They differ in what they do then: a start repairs what it may
-//! and stops at damage, a check reports it and goes on behind it.
+//! Recovery and `verify` share this code, so that they never disagree. Recovery then fixes what it safely can and stops
+//! at corruption, while `verify` reports corruption and continues after it.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -27,33 +27,33 @@ use crate::segment::view::SegmentView;
 pub(crate) struct FoundSegment {
     pub(crate) number: u64,
     pub(crate) file: Arc<dyn File>,
-    /// The same for a look that would rather see the device than what lies in memory.
+    /// The same file, for scans that should read from the device rather than the page cache.
     pub(crate) scanned: Arc<dyn File>,
-    /// What both are, if the file is compacted or may be half overwritten.
+    /// The view that backs `file` and `scanned`, if the file is compacted or may be partly overwritten.
     pub(crate) view: Option<Arc<SegmentView>>,
     pub(crate) len: u64,
     pub(crate) header: Result<SegmentHeader, ReadHeaderError>,
     pub(crate) has_index: bool,
 }
 
-/// Who looks for segments.
+/// The purpose for which segments are opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Purpose {
-    /// A start: it writes, and need not see the device where a segment is sealed.
+    /// Recovery, which needs write access and may read sealed segments from the page cache.
     Serve,
-    /// A check of everything.
+    /// Verification, which reads everything from the device.
     Check,
 }
 
-/// Segment files in order, with their headers; `entries` is what the directory holds.
+/// Opens the segment files among the directory's `entries`, and returns them in order with their headers.
 ///
-/// An index file does not prove that its segment is sealed: where the first batch of the successor was torn, the
-/// segment was written to again. Only a successor proves it, since all of a segment is synced before that begins. So
-/// the last file is looked at first, and one without a successor is read frame by frame, index or not, and rather from the
-/// device: after a failed sync the page cache shows what that never got.
+/// An index file does not prove that its segment is sealed: if the first batch of the next segment was torn, appends
+/// resumed in this one. Only a successor proves it, since a segment is fully synced before the next begins. So the
+/// files are examined newest first, and one without a successor is read frame by frame even if it has an index. That
+/// read bypasses the page cache, which after a failed sync can hold data that never reached the device.
 ///
 /// # Errors
-/// The disk's.
+/// Fails on a disk error.
 pub(crate) async fn find_segments(
     io: &Io,
     (dir, entries): (&Path, &[Entry]),
@@ -107,8 +107,7 @@ pub(crate) async fn find_segments(
     Ok(found)
 }
 
-/// The header of a segment. One that the disk cannot read is a damaged one if `unreadable` says so, and the disk is
-/// asked a few times more.
+/// Reads the header of a segment. If `unreadable` says so, an unreadable header counts as corrupt after a few retries.
 async fn read_header(
     io: &Io,
     file: &Arc<dyn File>,
@@ -130,23 +129,24 @@ async fn read_header(
     }
 }
 
-/// What is known of a log before its end is judged.
+/// The known facts about a log that are used to classify its end.
 pub(crate) struct Evidence<'a> {
     pub(crate) manifest: &'a Manifest,
     /// Highest index known to have been durable here.
     pub(crate) durable_index: u64,
-    /// In a cluster others may have committed what was never durable here.
+    /// Whether the log is replicated. If so, other nodes may have committed entries that were never durable here.
     pub(crate) is_replica: bool,
-    /// Where it ended at least.
+    /// The last saved end of the log. The log reached at least this far.
     pub(crate) noted: Option<End>,
     pub(crate) unreadable: Unreadable,
 }
 
 impl Evidence<'_> {
-    /// What it means that the frames of `segment` end at `expected`, and what is there. Offset 0 asks about the header.
+    /// Scans and classifies the position `expected`, where the valid frames of `segment` end. Offset 0 refers to the
+    /// segment header.
     ///
     /// # Errors
-    /// The disk's.
+    /// Fails on a disk error.
     pub(crate) async fn judge(
         &self,
         io: &Io,
@@ -184,8 +184,8 @@ impl Evidence<'_> {
     }
 }
 
-/// What the checkpoint of a segment knows that has lost its header, and should begin with entry `first_index`; and up to
-/// where that proves it to have been durable.
+/// Loads the checkpoint of a segment that has lost its header and should begin with entry `first_index`. Also returns
+/// the highest index that the checkpoint proves durable.
 pub(crate) async fn recall_without_header(
     io: &Io,
     (dir, bucket_id): (&Path, u16),
@@ -196,7 +196,7 @@ pub(crate) async fn recall_without_header(
     let lost = SegmentHeader { number, first_index, ..first };
     let recalled = checkpoint::file::recall(io, dir, &lost, manifest.hash_seed).await;
     let marked = recalled.marker.map_or(0, |marker| marker.index);
-    // It covers entries of that segment, hence the first one.
+    // A checkpoint that covers any entry of the segment covers the first one.
     let covered = if recalled.end.is_some() { first_index } else { 0 };
     (recalled, marked.max(covered))
 }

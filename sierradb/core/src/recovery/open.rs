@@ -52,7 +52,7 @@ use crate::segment::around::Unreadable;
 use crate::segment::file::{ActiveSegment, FIRST_FRAME_OFFSET, SegmentFile, SegmentHeader};
 use crate::segment::space::SegmentSpace;
 
-/// What all buckets of a start share.
+/// The settings and resources shared by the recovery of all buckets.
 #[derive(Debug, Clone)]
 pub(crate) struct RecoverySettings {
     pub(crate) dir: PathBuf,
@@ -60,24 +60,25 @@ pub(crate) struct RecoverySettings {
     pub(crate) feed: Arc<Feed>,
     pub(crate) cache: Arc<BlockCache>,
     pub(crate) preallocate: Preallocate,
-    /// Wakes the task that makes space ready; shared by all buckets.
+    /// Wakes the preallocation task. All buckets share it.
     pub(crate) space_wanted: Arc<Notify>,
-    /// Wakes the task that merges indexes and keeps filters; shared likewise.
+    /// Wakes the task that merges indexes and loads filters. All buckets share it.
     pub(crate) sources_changed: Arc<Notify>,
-    /// In a cluster: whose replicas some of these must be. The others say themselves whose they are.
+    /// In a cluster, the expected replica id and voters of the listed buckets. Other buckets take theirs from the state
+    /// file.
     pub(crate) members: Option<Members>,
-    /// Where the logs ended at least.
+    /// The last saved log ends. Each log reached at least this far.
     pub(crate) ends: Ends,
 }
 
 impl RecoverySettings {
-    /// The same for a replica that has its id from a leader, and has promised nothing yet.
+    /// Returns the settings for a new replica, which gets its id from a leader and has no saved vote or log end.
     pub(crate) fn for_new_replica(&self) -> Self {
         let members = Some(Members { own: 0, voters: BTreeMap::new() });
         Self { members, ends: Ends::default(), ..self.clone() }
     }
 
-    /// Settings for a look at a directory that nobody serves.
+    /// Returns the settings for inspecting a directory offline.
     pub(crate) fn to_look(dir: &Path, manifest: Manifest, ends: Ends) -> Self {
         let cache = CacheOptions { capacity_bytes: DEFAULT_CACHE_BYTES, ..CacheOptions::default() };
         Self {
@@ -101,26 +102,26 @@ pub(crate) struct Recovered {
     pub(crate) start: PlanStart,
     pub(crate) health: Health,
     pub(crate) log: Log,
-    /// In a cluster.
+    /// The replication state, if the bucket is in a cluster.
     pub(crate) replica: Option<RecoveredReplica>,
 }
 
-/// What consensus needs of a bucket beside that.
+/// The additional recovered state that Raft needs.
 pub(crate) struct RecoveredReplica {
     pub(crate) tail: Tail,
     /// Where unsealed segments begin.
     pub(crate) marks: Vec<Mark>,
     pub(crate) start: LogStart,
-    /// In force at what is known to be committed.
+    /// The membership in effect at the last known commit index.
     pub(crate) members: Membership,
     /// The segment that is written to.
     pub(crate) segment: Arc<TailSegment>,
 }
 
-/// Recovers bucket `bucket_id`. What the disk cannot read in several attempts is damage.
+/// Recovers bucket `bucket_id`. Data that stays unreadable over several attempts counts as corrupt.
 ///
 /// # Errors
-/// [`OpenError`] if the disk fails or the directory belongs to a cluster. Damage is not an error here.
+/// [`OpenError`] if the disk fails or the directory belongs to a cluster. Corruption is not an error here.
 pub(crate) async fn recover(
     io: &Io,
     bucket_id: u16,
@@ -160,7 +161,7 @@ async fn recover_once(
     walk.finish(state, removals).await
 }
 
-/// The state; quarantined if what it held before is lost.
+/// Reads or creates the state file. A replica that has lost its previous state is quarantined.
 async fn read_state(
     io: &Io,
     dir: &Path,
@@ -214,7 +215,7 @@ async fn read_state(
             io.disk().sync_dir(dir).await?;
             slots.current().clone()
         }
-        // Another start may read what this replica has promised.
+        // Fail rather than forget this replica's vote: the next startup may be able to read it.
         Found::Unreadable(error) if is_shared => return Err(error.into()),
         Found::BothDamaged | Found::Unreadable(_) => {
             tracing::warn!(
@@ -234,7 +235,8 @@ async fn read_state(
     if !is_stored || state.is_alone() {
         return Ok(state);
     }
-    // A crash may have left its last promise in one slot alone, a failed sync in memory alone.
+    // Save the term and vote again. A crash may have left them in only one slot, and a failed sync only in the page
+    // cache.
     let mut slots = Slots::open(io, dir, state).await?;
     slots.promise(|_| {}).await?;
     Ok(slots.current().clone())
@@ -262,7 +264,7 @@ pub(super) fn alone(
     Ok(state)
 }
 
-/// The segments of a bucket; none if a repair of it was interrupted.
+/// Lists the segments of a bucket. Fails if a repair of the bucket was interrupted.
 pub(super) async fn list_segments(
     io: &Io,
     (bucket_id, settings): (u16, &RecoverySettings),
@@ -277,7 +279,7 @@ pub(super) async fn list_segments(
 }
 
 impl Replay<'_> {
-    /// A bucket without segments gets its first one; one whose log ends in damage gets none to write to.
+    /// Creates the first segment of an empty bucket. A bucket whose log ends in corruption gets no writable segment.
     async fn begin(&mut self, state: &State) -> Result<(), OpenError> {
         let header = self.settings.manifest.first_header(self.bucket_id);
         let last = self.sealed.last().map(|segment| segment.file.clone());
@@ -311,7 +313,7 @@ impl Replay<'_> {
         Ok(())
     }
 
-    /// What a cluster needs to know. The log is as it was found.
+    /// Builds the replication state from the log as it was found, or returns `None` on a single node.
     async fn replica(&mut self, state: &State) -> Result<Option<RecoveredReplica>, OpenError> {
         let (Some(tail), Some((active, file))) = (self.tail.take(), &self.active) else {
             return Ok(None);

@@ -12,7 +12,7 @@ impl Replay<'_> {
     /// Returns the removals of the replayed log.
     ///
     /// # Errors
-    /// A file that no longer matches the log cannot be deleted.
+    /// Fails if a file that no longer matches the log cannot be deleted.
     pub(super) async fn removals(&self, has_file: bool) -> Result<Removals, DiskError> {
         let (io, manifest) = (self.io, &self.settings.manifest);
         let hidden = note::count_with_hidden(manifest.partition_count, manifest.bucket_count)

@@ -50,7 +50,7 @@ use crate::segment::reader::{BadCause, FrameReader, ScanError, read_frame};
 use crate::segment::space::SegmentSpace;
 use crate::segment::view::SegmentView;
 
-/// Recovery on its way through the segments of one bucket.
+/// The state of recovery while it replays the segments of one bucket.
 pub(super) struct Replay<'a> {
     pub(super) io: &'a Io,
     pub(super) settings: &'a RecoverySettings,
@@ -68,21 +68,21 @@ pub(super) struct Replay<'a> {
     pub(super) last_append_time_ns: u64,
     /// Index of the last good frame.
     pub(super) last_index: u64,
-    /// Where the last segment passed ends.
+    /// The end of the last replayed segment.
     end: Option<LogEnd>,
-    /// What of it may not have reached the disk.
+    /// The frames of the last replayed segment that may not have reached the disk.
     unproven: Option<Unproven>,
-    /// For a look alone: what checkpoints know of frames that are lost.
+    /// The checkpointed indexes of lost frames. Only `Mode::LookOnly` collects them.
     pub(super) unused: Vec<LiveIndex>,
     pub(super) mode: Mode,
     pub(super) unreadable: Unreadable,
-    /// In a cluster: what may be replaced.
+    /// In a cluster, the uncommitted entries, which a leader may replace.
     pub(super) tail: Option<Tail>,
-    /// The segments passed, oldest first.
+    /// The replayed segments, oldest first.
     pub(super) spans: Vec<Span>,
 }
 
-/// Whether what a start repairs is repaired.
+/// Whether the replay may modify files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Mode {
     Repair,
@@ -144,7 +144,7 @@ impl<'a> Replay<'a> {
                 None if self.tail.is_some() => return self.make_writable(candidate).await,
                 None => break,
             };
-            self.unproven = None; // all before a segment is synced before it begins
+            self.unproven = None; // earlier segments were synced before this one began
             let end = match self.sealed(candidate, header, later).await? {
                 Some(end) => Some(end),
                 None => {
@@ -182,7 +182,7 @@ impl<'a> Replay<'a> {
             self.write_again(candidate.number, expected, &candidate.file);
             return Ok(None);
         }
-        // No header: prepared and never used, or its first batch was torn.
+        // There is no header: the file was preallocated and never used, or its first batch was torn.
         let scene_end = LogEnd { end_offset: 0, ..end };
         let (verdict, nonzero_end) = self.verdict(candidate, scene_end, later).await?;
         match verdict {
@@ -220,8 +220,8 @@ impl<'a> Replay<'a> {
             self.durable_index = self.durable_index.max(marker.index);
         }
         if later.iter().any(|later| later.has_index) {
-            // Only damage brings it here, and before a sealed segment none may be in memory: the log ends at the
-            // damage, which a checkpoint left behind by a seal would pass over.
+            // Only corruption leads here. No unsealed segment may precede a sealed one, so the log must end at the
+            // corruption. Ignore any checkpoint left over from the seal, because it would skip the corrupt frame.
             recalled.index = LiveIndex::new(hash_seed);
             recalled.end = None;
         }
@@ -263,7 +263,7 @@ impl<'a> Replay<'a> {
         Ok(None)
     }
 
-    /// Judges where the frames of a segment end. Whether the log goes on in the next one.
+    /// Classifies and handles the end of a segment's frames. Returns whether the log continues in the next segment.
     async fn is_rolled(
         &mut self,
         candidate: &FoundSegment,
@@ -294,8 +294,8 @@ impl<'a> Replay<'a> {
         }
     }
 
-    /// Files prepared behind the end of the log must be all zero before they are written: what a torn first batch
-    /// left in them is cut.
+    /// Truncates the remains of a torn first batch in the preallocated files after the end of the log. These files must
+    /// be all zeros before they are used.
     async fn clear_successors(
         &mut self,
         end: LogEnd,
@@ -318,7 +318,7 @@ impl<'a> Replay<'a> {
         self.empty(all).await
     }
 
-    /// A live segment with what its checkpoint taught, and where to read on.
+    /// Restores a live segment from its checkpoint, and returns it with the position at which replay continues.
     async fn resume(
         &mut self,
         candidate: &FoundSegment,
@@ -417,7 +417,7 @@ impl<'a> Replay<'a> {
         }
     }
 
-    /// What a bad position means, and where the last byte behind it that is not zero ends.
+    /// Classifies a position without a valid frame. Also returns the end of the non-zero bytes after it.
     async fn verdict(
         &mut self,
         candidate: &FoundSegment,
@@ -469,7 +469,7 @@ impl<'a> Replay<'a> {
 }
 
 impl Replay<'_> {
-    /// What the checkpoint of a segment that lost its header knows to have been durable.
+    /// Raises `durable_index` from the checkpoint of a segment that has lost its header.
     pub(super) async fn recall_marker(&mut self, number: u64, first_index: u64) {
         let (place, manifest) = ((self.dir.as_path(), self.bucket_id), &self.settings.manifest);
         let (recalled, durable_index) =
@@ -480,7 +480,7 @@ impl Replay<'_> {
         }
     }
 
-    /// Puts a copy of a torn end aside and cuts it off. Durable on return.
+    /// Saves a copy of a torn write, then durably truncates it.
     pub(super) async fn cut(
         &self,
         candidate: &FoundSegment,
@@ -501,9 +501,10 @@ impl Replay<'_> {
         self.clear(candidate, offset).await
     }
 
-    /// Ends a segment's file at `offset`; space is made ready there again before it is written to. Durable on return. Zeros
-    /// written over what is there would do as well, but where their sync fails, the next start finds them in memory and what
-    /// they should replace is still on the disk; lengths are in the file system's journal.
+    /// Durably truncates a segment's file at `offset`. The space is preallocated again before the next write.
+    ///
+    /// Overwriting with zeros would be unsafe: if the sync failed, the next startup would see zeros in the page cache
+    /// while the old bytes remained on disk. File lengths are journaled by the file system.
     pub(super) async fn clear(
         &self,
         candidate: &FoundSegment,
@@ -514,7 +515,8 @@ impl Replay<'_> {
         Ok(())
     }
 
-    /// Before an unreadable place counts as damage: if it can be read by now, the start had better begin anew.
+    /// Confirms that a position is unreadable before it counts as corrupt. If a retry succeeds, this returns the
+    /// original error, so that recovery starts over.
     pub(super) async fn confirm(
         &self,
         candidate: &FoundSegment,
@@ -531,8 +533,8 @@ impl Replay<'_> {
         Ok(())
     }
 
-    /// Behind the end of the log nothing was ever written, but the disk cannot read all of it. An append to a part of such
-    /// a page would fail; once the whole page is written, the disk gives it another place.
+    /// Truncates the unused space after the end of the log if part of it is unreadable. A partial write to an
+    /// unreadable page would fail, but the disk remaps the page once all of it is rewritten.
     pub(super) async fn renew(
         &self,
         candidate: &FoundSegment,
@@ -562,9 +564,10 @@ impl Replay<'_> {
     }
 }
 
-/// Where the log stands behind what a checkpoint covers, if the log says so: by the last frame of that, or, since
-/// that may have rotted, by the one behind, which continues it. If neither does, it is damage at the end of the log,
-/// or a checkpoint of another one. The last frame comes with it, if it is good.
+/// Returns the log's state at the end of a checkpoint, and the last covered frame if it is intact.
+///
+/// The position is confirmed by that frame or, if it is corrupt, by the next frame's link to it. `None` means that
+/// neither confirms it: the end of the log is corrupt, or the checkpoint belongs to another log.
 pub(super) async fn log_end(file: &dyn File, end: LogPosition) -> Option<(LogEnd, Option<Frame>)> {
     let last = read_frame(file, end.last_frame_offset).await.ok().filter(|frame| {
         frame.header.header_crc == end.chain && frame.end_offset() == end.end_offset
@@ -581,8 +584,8 @@ pub(super) async fn log_end(file: &dyn File, end: LogPosition) -> Option<(LogEnd
     Some((LogEnd { next_index, last_term, chain, end_offset }, last))
 }
 
-/// When the newest readable event was appended of those that a checkpoint covers, if `last` is the last frame. That may hold
-/// no event, or have rotted.
+/// Returns the append time of the newest readable event that a checkpoint covers. Earlier frames are read if `last`,
+/// the last covered frame, is corrupt or has no events.
 pub(super) async fn newest_time_ns(
     file: &dyn File,
     index: &LiveIndex,

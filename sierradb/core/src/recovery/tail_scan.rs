@@ -25,23 +25,23 @@ use crate::segment::window::Window;
 /// The shortest frame: a header and one pad.
 const MIN_FRAME_LEN: u64 = frame::frame_len(0);
 
-/// Smallest step of the search, as a length in memory.
+/// The step size of the search: `FRAME_ALIGN` as a `usize`.
 const STEP: usize = 8;
 
-/// Zeros looked for at once.
+/// The number of bytes that are compared with zero at once.
 const ZERO_BLOCK: usize = 256;
 
 const _: () = assert!(STEP as u64 == FRAME_ALIGN);
 const _: () = assert!(ZERO_BLOCK.is_multiple_of(STEP));
 
-/// What stands at the bad position.
+/// The kind of data at the first position without a valid frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Nature {
     /// Zeros up to the end of the file.
     Zeros,
     /// No valid frame header.
     Header(Slices),
-    /// A valid header of the right frame, or of another; the body or pad behind it is bad.
+    /// A valid frame header, not necessarily the expected one, followed by an invalid body or padding.
     Body(Slices),
     /// A valid frame that does not continue the log.
     Link,
@@ -49,12 +49,12 @@ pub(crate) enum Nature {
     SegmentHeader(Slices),
 }
 
-/// Whether something that should be there was never written.
+/// Whether any slice of a frame (its part within one sector) was never written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Slices {
     /// At least one slice is all zero, as it was before the write.
     SomeZero,
-    /// Every slice was written, or none of the frame's slices can tell (mask 255).
+    /// Every slice was written, or zeros prove nothing for this frame (mask 255).
     NoneZero,
 }
 
@@ -71,12 +71,12 @@ pub(crate) struct Run {
     pub(crate) offset: u64,
     /// Header of its first frame.
     pub(crate) first: FrameHeader,
-    /// Where the log stands after its last frame.
+    /// The state of the log after the run's last frame.
     pub(crate) end: LogEnd,
 }
 
 impl Run {
-    /// Where the log stands before its first frame.
+    /// Returns the state of the log before the run's first frame.
     pub(crate) fn start(&self) -> LogEnd {
         LogEnd {
             next_index: self.first.index,
@@ -111,19 +111,19 @@ fn end_of(frame: &Frame) -> LogEnd {
 /// Facts about a segment file from its first bad position on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct TailScan {
-    /// Where the log stood before the bad position, and the position itself.
+    /// The state of the log before the bad position. Its `end_offset` is that position.
     pub(crate) expected: LogEnd,
-    /// What is there.
+    /// The kind of data at the bad position.
     pub(crate) nature: Nature,
-    /// End of the last bytes that are not zero; the bad position if all are.
+    /// The end of the last non-zero bytes, or the bad position if only zeros follow.
     pub(crate) nonzero_end: u64,
     /// End of the last page further on that the disk cannot read; the bad position if there is none.
     pub(crate) unreadable_end: u64,
-    /// Highest commit index that a valid header behind the bad position knew of; 0 if none.
+    /// The highest commit hint in a valid header after the bad position, or 0.
     pub(crate) commit_hint: u64,
-    /// Highest log index of a valid header behind the bad position; 0 if none.
+    /// The highest log index in a valid header after the bad position, or 0.
     pub(crate) last_index: u64,
-    /// The frames that end in the last valid one behind the bad position.
+    /// The last run of valid frames after the bad position.
     pub(crate) last_run: Option<Run>,
 }
 
@@ -134,10 +134,10 @@ impl TailScan {
     }
 }
 
-/// Looks at `file` from `expected.end_offset` to its end; offset 0 asks about the segment header.
+/// Scans `file` from `expected.end_offset` to its end. Offset 0 refers to the segment header.
 ///
 /// # Errors
-/// The disk's.
+/// Fails on a disk error.
 pub(crate) async fn inspect(
     file: Arc<dyn File>,
     expected: LogEnd,
@@ -173,7 +173,7 @@ pub(crate) async fn inspect(
             continue;
         }
         offset = if offset < start + bad_len {
-            // Inside the bad thing: not searched, only its last byte matters.
+            // Do not search inside the bad frame. Only the end of its non-zero bytes matters.
             found.nonzero_end = offset + FRAME_ALIGN;
             found.nonzero_end
         } else {
@@ -200,11 +200,11 @@ pub(crate) async fn inspect(
     Ok(found)
 }
 
-/// Whether anything but zeros is in `file`, or the disk cannot read whether it is. Reads no further than to the first
-/// other byte.
+/// Returns whether `file` has a non-zero byte, or unreadable pages make it impossible to tell. Stops at the first such
+/// byte.
 ///
 /// # Errors
-/// The disk's.
+/// Fails on a disk error.
 pub(crate) async fn holds_bytes(
     file: Arc<dyn File>,
     unreadable: Unreadable,
@@ -228,9 +228,9 @@ pub(crate) async fn holds_bytes(
     Ok(false)
 }
 
-/// Bytes at the start of `bytes` that are whole steps of zeros.
+/// Returns the number of leading zero bytes, in whole steps.
 pub(crate) fn leading_zero_steps(bytes: &[u8]) -> u64 {
-    // Large blocks first: `==` on arrays compares words, and most of what is asked about is all zero.
+    // Compare large blocks first: `==` on arrays compares words, and most input is all zeros.
     let blocks = bytes.chunks_exact(ZERO_BLOCK).take_while(|block| **block == [0; ZERO_BLOCK]);
     let skipped = blocks.count() * ZERO_BLOCK;
     let rest = bytes.get(skipped..).unwrap_or_default();
@@ -243,8 +243,8 @@ fn end_of_unreadable(window: &Window, offset: u64) -> Option<u64> {
     window.around()?.end_of_unreadable(offset)
 }
 
-/// Whether the disk can read neither the header of a segment nor where its first frame begins. They are written together,
-/// so one of them tells whether there is anything.
+/// Returns whether both the segment header and the start of the first frame are unreadable. They are written together,
+/// so either one would show whether the segment was used.
 fn is_header_lost(window: &Window) -> bool {
     end_of_unreadable(window, 0).and_then(|first| end_of_unreadable(window, first)).is_some()
 }
@@ -278,7 +278,7 @@ async fn valid_frame_at(
     Ok(frame::decode_body(header, bytes, offset).ok())
 }
 
-/// Nature of what is at `offset`, and how many bytes of it need no search.
+/// Returns the kind of data at `offset`, and how many of its bytes the search can skip.
 async fn look(window: &mut Window, offset: u64) -> Result<(Nature, u64), DiskError> {
     if offset == 0 {
         let bytes = window.at_least(0, SEGMENT_FIELDS_LEN).await?;
@@ -298,15 +298,15 @@ async fn look(window: &mut Window, offset: u64) -> Result<(Nature, u64), DiskErr
     }
     let mut rest = bytes.get(FRAME_HEADER_LEN..).unwrap_or_default();
     rest = rest.get(..want.saturating_sub(FRAME_HEADER_LEN)).unwrap_or(rest);
-    // What the file is too short for was never written either.
+    // Sectors beyond the end of the file also count as unwritten.
     let is_cut = offset.saturating_add(frame_len).next_multiple_of(SECTOR)
         > window.len().next_multiple_of(SECTOR);
     let is_zero = header.mask != mask::NONE_HELPS && (is_cut || mask::has_zero_slice(rest, offset));
     Ok((Nature::Body(Slices::some_zero(is_zero)), frame_len))
 }
 
-/// Whether a sector border leaves a part of the header at `offset` that is all zero. Bytes behind the end of the
-/// file count as zeros.
+/// Checks whether the header at `offset` is all zeros within one of its sectors. Bytes beyond the end of the file count
+/// as zeros.
 fn header_slices(bytes: &[u8], offset: u64) -> Slices {
     let header = bytes.get(..FRAME_HEADER_LEN).unwrap_or(bytes);
     let in_sector = usize::try_from(SECTOR - offset % SECTOR).unwrap_or(usize::MAX);

@@ -1,7 +1,8 @@
 //! Finds the log index at which each term begins. This is done once at startup, because consensus may ask for the term
 //! of any entry.
 //!
-//! Headers of segments tell the terms at their borders. Most segments have one alone; only others are looked into.
+//! Segment headers give the terms at segment boundaries. Most segments have a single term, and only the others are
+//! searched.
 
 use std::sync::Arc;
 
@@ -18,7 +19,7 @@ use crate::segment::reader::{BadFrame, FrameReader, ScanError, read_segment_head
 /// The entry before the first one of any log.
 pub(crate) const BASE_INDEX: u64 = 1;
 
-/// A segment whose terms are asked for.
+/// A segment to search for term changes.
 pub(crate) struct Span {
     pub(crate) header: SegmentHeader,
     pub(crate) file: Arc<dyn File>,
@@ -32,10 +33,10 @@ pub(crate) struct Hidden {
     pub(crate) bad: BadFrame,
 }
 
-/// Where terms begin in a log that ends in `last`: (index, term).
+/// Returns the first index and the number of each term in a log that ends at `last_index`.
 ///
 /// # Errors
-/// The disk's.
+/// Fails on a disk error.
 pub(crate) async fn terms(
     spans: &[Span],
     (last_index, last_term): (u64, u64),
@@ -62,7 +63,8 @@ pub(crate) async fn terms(
     Ok(Ok(terms))
 }
 
-/// Halves the segment until each change is found; `false` if its index file cannot tell.
+/// Finds the term changes in a segment by binary search of its index file. Returns `false` if that file is missing or
+/// unusable.
 async fn by_index(
     span: &Span,
     next_index: u64,
@@ -98,7 +100,7 @@ async fn by_index(
     true
 }
 
-/// Reads the headers of the segment below entry `next_index`. What bodies hold is not asked: they may be damaged.
+/// Finds term changes by reading the frame headers before `next_index`. Bodies are ignored, since they may be corrupt.
 async fn by_frames(
     span: &Span,
     next_index: u64,
@@ -117,11 +119,11 @@ async fn by_frames(
 }
 
 impl ReplicaLog {
-    /// Where terms begin, once more: `start` could not tell, since a damaged entry hid it. That entry is noted for
-    /// [`damaged`](Self::damaged), and to be mended first.
+    /// Searches again for the start of each term, after a corrupt entry prevented that at startup. The entry is
+    /// reported through [`damaged`](Self::damaged), and must be repaired first.
     ///
     /// # Errors
-    /// [`ReadError`] while it is not.
+    /// [`ReadError`] until that entry is repaired.
     pub async fn terms(&self, start: &LogStart) -> Result<Vec<(u64, u64)>, ReadError> {
         let segment_set = &self.shared.bucket.segment_set;
         let disk = |source| ReadError::Disk { bucket_id: self.bucket_id(), source };

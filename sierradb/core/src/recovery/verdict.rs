@@ -1,22 +1,22 @@
 //! Classifies the first bad position of a log as its clean end, a torn write, or corruption. Does no I/O.
 //!
-//! Only an append that nobody was told about may be cut, and the only proof of that is physical: a slice of the
-//! frame is all zero, so it was never written ([`mask`](crate::segment::mask) sees to it that no written slice is).
-//! A frame known to have been durable here cannot be torn, whatever it looks like now. That is decided by
-//! *evidence*: what the caller knows (state file, sync marker, checkpoint), what later headers say the leader had
-//! committed, and the rule that one batch at a time is unsynced and lies in one file.
+//! Only an unacknowledged append may be truncated, and the only proof of that is physical: a slice of the frame is all
+//! zeros, so it was never written ([`mask`](crate::segment::mask) ensures that no written slice is all zeros). A frame
+//! known to have been durable here cannot be torn, whatever it looks like now. The *evidence* of durability comes from
+//! the caller (state file, sync marker, checkpoint), from the commit hints in later headers, and from the rule that
+//! only one batch, within one file, is unsynced at a time.
 //!
-//! | Bytes at the position | durable or beyond one batch | not |
+//! | Bytes at the position | Durable, or followed by more than one batch | Otherwise |
 //! |---|---|---|
 //! | zeros to the end of the file | corrupt tail | clean end |
 //! | bad header or body with a zero slice | corrupt | torn |
 //! | anything else | corrupt | corrupt |
 //!
-//! *Corrupt* is a *middle* if frames behind it are valid and lead to the last valid frame of the log, so that the
-//! damage has two ends; otherwise it is a *tail*, and nobody knows what it held. A later segment whose header
-//! continues the log makes any position a clean end: rolling is a pure function of the log, so no frame is missing.
-//! If the next file has content but no valid header, zeros are a clean end too, and the caller must ask about that
-//! file (offset 0) before it goes on: a torn first batch is cut there, damage is found there.
+//! Corruption is in the *middle* if valid frames follow it and lead to the last valid frame of the log, so that its
+//! extent is known. Otherwise it is a *tail* of unknown extent. A later segment whose header continues the log makes
+//! any position a clean end: rolling is a pure function of the log, so no frame is missing. If the next file has
+//! content but no valid header, zeros are a clean end too. The caller must then classify that file at offset 0, where
+//! it finds either a torn first batch or corruption.
 
 use crate::base::limits::{MAX_BATCH_BYTES, MAX_BATCH_FRAMES};
 use crate::directory::manifest::Manifest;
@@ -24,7 +24,7 @@ use crate::recovery::tail_scan::{Nature, Slices, TailScan};
 use crate::segment::file::SegmentHeader;
 use crate::segment::frame::frame_len;
 
-/// All that a judgement rests on.
+/// The inputs for classifying a bad position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Scene {
     /// The bad position and what follows it in its file.
@@ -34,11 +34,11 @@ pub(crate) struct Scene {
     pub(crate) durable_index: u64,
     /// Length of the largest frame that this database may hold.
     pub(crate) max_frame_len: u64,
-    /// What the files of later segments hold.
+    /// The contents of later segment files.
     pub(crate) later: Later,
 }
 
-/// Room for the transaction header and rounding above the sum rule of the transaction limit.
+/// The allowance for the transaction header and padding, which the transaction size limit does not count.
 const BODY_SLACK: u64 = 4096;
 
 /// Length of the largest frame that a database may hold.
@@ -47,18 +47,18 @@ pub(crate) fn max_frame_len(manifest: &Manifest) -> u64 {
     frame_len(u32::try_from(limit).unwrap_or(u32::MAX))
 }
 
-/// What the files behind the one in question hold.
+/// The contents of the segment files after the one being classified.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Later {
-    /// There are none, or zeros only.
+    /// There are no later files, or they contain only zeros.
     Nothing,
-    /// The next one with a valid header.
+    /// The first valid header among the later files.
     Segment(SegmentHeader),
     /// Non-zero bytes, but no valid header.
     Unreadable,
 }
 
-/// Where the log can be read again behind a damaged middle.
+/// The position at which valid frames resume after corruption.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum NextGood {
     /// In the same file.
@@ -77,23 +77,23 @@ pub(crate) enum NextGood {
     },
 }
 
-/// What a bad position means.
+/// The classification of a position without a valid frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Verdict {
     /// The log ends here, or goes on in the next segment.
     CleanEnd,
-    /// A write that never became durable, hence never was answered: cut here, with everything behind.
+    /// A write that never became durable, and so was never acknowledged. The log is truncated here.
     Torn,
-    /// Durable frames are damaged or missing; those from `next` on are good.
+    /// Durable frames are corrupt or missing, but valid frames resume at `next`.
     CorruptMiddle {
-        /// First good frame behind the damage.
+        /// The first valid frame after the corruption.
         next: NextGood,
     },
-    /// Durable frames are damaged or missing, and nothing good follows.
+    /// Durable frames are corrupt or missing, and no valid frame follows.
     CorruptTail,
 }
 
-/// Judges a bad position.
+/// Classifies a position without a valid frame.
 pub(crate) fn judge(scene: &Scene) -> Verdict {
     let found = &scene.tail_scan;
     if let Later::Segment(header) = &scene.later
@@ -102,7 +102,7 @@ pub(crate) fn judge(scene: &Scene) -> Verdict {
     {
         return Verdict::CleanEnd;
     }
-    // What the next file holds explains why something is missing here; it has its own judgement.
+    // The missing frame may be in the next file, which is classified separately.
     let goes_on_unreadably = found.is_in_frames() && scene.later == Later::Unreadable;
     let was_durable = was_durable(scene);
     match found.nature {

@@ -8,8 +8,8 @@ use sierradb_io::{DirLock, DiskError, DiskErrorKind, Io};
 use crate::base::error::{OpenError, ReadError};
 use crate::directory::data_dir::{self, BUCKETS_NAME};
 
-/// Why a repair was not made. The directory is as it was, unless the disk failed half-way; then the same repair can
-/// be asked for again.
+/// The reason why a repair failed. The directory is unchanged, unless the disk failed partway through. In that case the
+/// same repair can be retried.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 #[expect(missing_docs, reason = "each message names its fields")]

@@ -1,7 +1,7 @@
 //! Repairs a hole in a log: keeps the readable events after it, and writes placeholder events for the lost ones.
 //!
-//! All numbers stay what they were: sequences, versions, ids and times of the events that are left. The damaged segment
-//! and those behind it are written anew, so only the frames around the events change.
+//! The remaining events keep their sequences, versions, ids and timestamps. The corrupt segment and all later ones are
+//! rewritten, which changes only the framing around the events.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -31,36 +31,37 @@ use crate::segment::frame::{Frame, LogEntry};
 use crate::segment::reader::read_segment_header;
 use crate::store::folders::create_dirs;
 
-/// An event takes more than this.
+/// A lower bound on the stored size of an event.
 const MIN_EVENT_BYTES: u64 = EVENT_HEADER_LEN as u64;
 
-/// What accepting a hole in a log means.
+/// The events that repairing a hole in a log would keep and lose.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HoleLoss {
     /// The bucket.
     pub bucket_id: u16,
-    /// The segment where the damage begins. It and those behind it are written anew.
+    /// The segment where the corruption begins. It and all later segments are rewritten.
     pub segment: u64,
-    /// Where in it the damage begins, in bytes.
+    /// The byte offset of the corruption in that segment.
     pub offset: u64,
-    /// What is wrong there.
+    /// A description of the corruption.
     pub cause: String,
-    /// Events in these segments that stay as they are.
+    /// The number of events in the rewritten segments that are kept unchanged.
     pub kept_events: u64,
-    /// Events that get stand-ins, by partition, by number.
+    /// The lost events that get placeholders, grouped by partition in ascending order.
     pub partitions: Vec<LostPartition>,
-    /// Those of them whose stream is not known. If they were its last ones, their versions are given again.
+    /// The number of lost events whose stream is unknown. If they were the last of their stream, their versions are
+    /// reused.
     pub unknown_streams: u64,
-    /// Frames lost of which not even the partition is known. If they held the last events of one, the numbers of those are
-    /// given again.
+    /// The number of lost frames whose partition is unknown. If they held the last events of a partition, those events'
+    /// sequences and versions are reused.
     pub unnamed_frames: u64,
-    /// Bytes behind the last frame that belong to none. They may be an append that was never answered, or lost frames.
+    /// The number of stray bytes after the last frame. They may be an unacknowledged append, or lost frames.
     pub unnamed_bytes: u64,
-    /// Frames that do not continue what is there, or were never stored as a whole. They are left out.
+    /// The number of frames that are dropped because they do not continue the log or were never completely written.
     pub refused_frames: u64,
 }
 
-/// A bucket with damage, as found.
+/// The analysis of a corrupt bucket.
 struct Case<'a> {
     dir: PathBuf,
     before: &'a Before,
@@ -68,7 +69,7 @@ struct Case<'a> {
     ledger: Ledger<'a>,
     unnamed_frames: u64,
     unnamed_bytes: u64,
-    /// By segment and offset.
+    /// The segment and offset of each rejected frame.
     refused: BTreeSet<(u64, u64)>,
     /// The content of the file `removals`, if it is intact.
     saved: Option<RemovalState>,
@@ -79,7 +80,7 @@ struct Case<'a> {
 /// Finds what accepting the hole in the log of bucket `bucket_id` would keep and lose. Changes nothing.
 ///
 /// # Errors
-/// [`RepairError::LogSound`] if all of the log is readable; others if the bucket cannot be looked at.
+/// [`RepairError::LogSound`] if all of the log is readable, or another error if the bucket cannot be inspected.
 pub async fn find_hole_loss(io: &Io, dir: &Path, bucket_id: u16) -> Result<HoleLoss, RepairError> {
     let _lock = lock(io, dir).await?;
     let (before, _) = before(io, dir, bucket_id).await?;
@@ -101,13 +102,13 @@ pub async fn find_hole_effects(
     Ok((case.loss(), case.keep_removals(io, &manifest).await?.0))
 }
 
-/// Writes the log anew without the hole that `accepted` names. On return the next start serves the bucket, with all
-/// readable events and with a [stand-in](crate::repair::LOST_EVENT_NAME) for each lost one that can be counted, and
-/// takes appends. The corrupt segments are in `damaged/`.
+/// Rewrites the log without the hole that `accepted` describes. After the next startup, the bucket accepts appends and
+/// serves all readable events, with a [placeholder](crate::repair::LOST_EVENT_NAME) for each event known to be lost.
+/// The corrupt segments are moved to `damaged/`.
 ///
 /// # Errors
-/// [`RepairError::Changed`] if the bucket is not as it was found; others if the disk fails. Then the bucket is as it was,
-/// or [`finish_repair`] goes on.
+/// [`RepairError::Changed`] if the bucket no longer matches `accepted`, or another error if the disk fails. Then either
+/// the bucket is unchanged, or [`finish_repair`] completes the repair.
 pub async fn accept_hole(io: &Io, dir: &Path, accepted: &HoleLoss) -> Result<(), RepairError> {
     let _lock = lock(io, dir).await?;
     let (before, manifest) = before(io, dir, accepted.bucket_id).await?;
@@ -116,7 +117,7 @@ pub async fn accept_hole(io: &Io, dir: &Path, accepted: &HoleLoss) -> Result<(),
         if case.loss() != *accepted {
             return Err(RepairError::Changed);
         }
-        // What the disk cannot read for a moment is not lost.
+        // Inspect again after a pause, so that a transient read error does not lose events.
         io.sleep(START_READ_PAUSE).await;
         case = Case::find(io, dir, &before).await?;
     }
@@ -132,7 +133,7 @@ pub async fn accept_hole(io: &Io, dir: &Path, accepted: &HoleLoss) -> Result<(),
     let (last, rest) = match case.write(io, &ending).await {
         Ok(written) => written,
         Err(error) => {
-            replace::clear_new(io, &case.dir).await?; // there may be no room
+            replace::clear_new(io, &case.dir).await?; // free the space, as the disk may be full
             return Err(error);
         }
     };
@@ -145,13 +146,13 @@ pub async fn accept_hole(io: &Io, dir: &Path, accepted: &HoleLoss) -> Result<(),
     replacement.make(io, dir, accepted.bucket_id).await
 }
 
-/// Finishes a repair of bucket `bucket_id` that was interrupted after it was accepted; false if there is none.
+/// Finishes a repair of bucket `bucket_id` that was interrupted after it was accepted. Returns false if there is none.
 ///
 /// # Errors
-/// The disk's; it can be tried again.
+/// Fails on a disk error. The call can be retried.
 pub async fn finish_repair(io: &Io, dir: &Path, bucket_id: u16) -> Result<bool, RepairError> {
     let _lock = lock(io, dir).await?;
-    tail::settings(io, dir, bucket_id).await?; // it exists
+    tail::settings(io, dir, bucket_id).await?; // checks that the bucket exists
     replace::finish(io, dir, bucket_id).await
 }
 
@@ -161,7 +162,8 @@ async fn before(io: &Io, dir: &Path, bucket_id: u16) -> Result<(Before, Manifest
     let is_enough = match &before {
         // An earlier hole may hide removal notes, which only this repair can still take from the file `removals`.
         Some(_) if settings.manifest.requires.allow_removals() => false,
-        // A hole that a start passes may hide to what streams the events behind the damage belong.
+        // An earlier hole that startup does not detect may prevent looking up the streams of the events after the
+        // corruption.
         Some(before) => !matches!(Case::find(io, dir, before).await, Err(RepairError::Read(_))),
         None => false,
     };
@@ -178,7 +180,7 @@ async fn before(io: &Io, dir: &Path, bucket_id: u16) -> Result<(Before, Manifest
         let first = segments.live.first().map(|live| live.file.number);
         first.filter(|first| *first < segments.last_sealed())
     };
-    // What is in memory counts as newer than all that is sealed.
+    // Lookups assume that segments indexed in memory are newer than all sealed ones.
     match unindexed {
         Some(segment) => Err(RepairError::Unindexed { bucket_id, segment }),
         None => Ok((before, settings.manifest)),
@@ -219,7 +221,7 @@ impl<'a> Case<'a> {
                     (frame.header.index, frame.offset, is_taken)
                 }
                 Remain::Damaged { header, offset, body, is_torn } => {
-                    // As a start would judge: nobody was told that this was stored.
+                    // As in recovery, a torn frame that is not known to be durable was never acknowledged.
                     let was_stored = !is_torn || header.index <= before.durable_index;
                     let is_taken = was_stored && case.ledger.lose(&header, &body, max_lost);
                     (header.index, offset, is_taken)
@@ -311,7 +313,7 @@ impl<'a> Case<'a> {
             frame.iter().for_each(&mut add);
         }
         if note_count != next_sequence {
-            return Err(RepairError::Changed); // the disk reads less than before
+            return Err(RepairError::Changed); // more frames have become unreadable
         }
         let bucket_id = self.before.segment_set.bucket_id();
         let plan = replays.finish((io, bucket_id), &mut self.ledger.gaps);
@@ -385,7 +387,7 @@ impl<'a> Case<'a> {
         io: &Io,
         ending: &[LogEntry],
     ) -> Result<(u64, Option<Rest>), RepairError> {
-        // Times never decrease, and the last one known may be that of an event that stays.
+        // Append times must not decrease, and the last known time may belong to a kept event after the placeholders.
         let last = self.before.last_append_time_ns;
         let time_ns = self.ledger.first_time_ns.map_or(last, |first| first.min(last));
         let start = (self.before.segment, time_ns);
@@ -409,7 +411,7 @@ impl<'a> Case<'a> {
         if kept_events != self.intact.map_or(self.ledger.kept_events, |(_, events)| events)
             || gaps.peek().is_some_and(|it| it.at_index < AT_END)
         {
-            return Err(RepairError::Changed); // the disk reads less than before
+            return Err(RepairError::Changed); // more frames have become unreadable
         }
         for gap in gaps.filter(|_| !mutant!(io, repair_omits_last_gap)) {
             log.fill(gap).await?;
@@ -427,19 +429,19 @@ impl<'a> Case<'a> {
     }
 }
 
-/// All that is left of a log from a segment on.
+/// Iterates over the frames and fragments that remain of a log, starting at a given segment.
 struct LogRemains {
     dir: PathBuf,
     segments: std::vec::IntoIter<u64>,
     next_number: u64,
     segment_size_bytes: u64,
-    /// The segment that is looked at.
+    /// The number of the current segment.
     number: u64,
     open: Option<Remains>,
     log: Known,
-    /// So many bytes have been passed that belong to no whole frame, or may be missing.
+    /// The number of bytes so far that belong to no intact frame, or may be missing.
     lost_bytes: u64,
-    /// The same before the last frame.
+    /// The value of `lost_bytes` before the last frame.
     lost_before: u64,
 }
 
@@ -468,7 +470,7 @@ impl LogRemains {
         }
     }
 
-    /// The last frame is none of this log.
+    /// Rejects the last returned frame as not belonging to this log.
     fn refuse(&mut self) {
         self.lost_bytes = self.lost_before;
         self.open.iter_mut().for_each(Remains::refuse);
@@ -482,7 +484,7 @@ impl LogRemains {
             (header.first_index, header.chain) == (self.log.end.next_index, self.log.end.chain)
         });
         if !is_next {
-            // The end of the segment before may be lost, and whole segments.
+            // The end of the previous segment may be lost, as well as whole segments.
             let segments = number.saturating_sub(self.next_number).saturating_add(1);
             let lost_bytes = segments.saturating_mul(self.segment_size_bytes);
             self.log.lost_bytes = self.log.lost_bytes.saturating_add(lost_bytes);

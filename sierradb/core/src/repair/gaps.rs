@@ -1,8 +1,8 @@
 //! Works out which events a corrupt log has lost: their sequences and, where later events reveal them, their streams.
 //!
-//! Neither sequences nor versions have gaps. So what is missing before a good frame was lost: the sequences say how
-//! many events, the versions of its streams say which of them are whose. What is left over belonged to streams without a
-//! later event.
+//! Sequences and versions are gapless, so any that are missing before a valid frame were lost. The sequences give the
+//! number of lost events, and the stream versions assign them to streams. The remaining ones belonged to streams
+//! without a later event.
 
 use std::collections::BTreeMap;
 
@@ -21,26 +21,26 @@ use crate::index::removed::frames::removals;
 use crate::segment::event_codec::{append_time_ns, event_keys, timed_event_keys};
 use crate::segment::frame::{Frame, FrameHeader, FrameKind};
 
-/// Log index of what belongs behind all frames.
+/// The log index used for a gap after the last frame.
 pub(super) const AT_END: u64 = u64::MAX;
 
-/// Lost events of one partition that follow each other.
+/// Consecutive lost events of one partition.
 #[derive(Debug)]
 pub(super) struct Gap {
-    /// Log index of the frame that they come before, or that they were in.
+    /// The log index of the frame that held the lost events, or that follows them.
     pub(super) at_index: u64,
-    /// Log index of the last kept frame of their partition before them; 0 if it is in an earlier segment.
+    /// The log index of the partition's last kept frame before the gap, or 0 if that is in an earlier segment.
     pub(super) after_index: u64,
     pub(super) partition: u16,
     pub(super) first_sequence: u64,
     pub(super) count: u64,
-    /// Those whose stream is known, in the order of its versions.
+    /// The lost events whose stream is known, in version order for each stream.
     pub(super) runs: Vec<LostRun>,
-    /// How many others there are.
+    /// The number of lost events whose stream is unknown.
     pub(super) unknown: u64,
 }
 
-/// Lost events of one stream that follow each other.
+/// Consecutive lost events of one stream.
 #[derive(Debug, Clone)]
 pub(super) struct LostRun {
     pub(super) stream_id: Bytes,
@@ -49,7 +49,7 @@ pub(super) struct LostRun {
     pub(super) count: u64,
     /// The sequence of the next kept event of the stream, if there is one.
     pub(super) next_sequence: Option<u64>,
-    /// The note that takes the place of each, if that is not a placeholder.
+    /// The removal note to write for each lost event instead of a placeholder, if any.
     pub(super) note: Option<Removal>,
 }
 
@@ -67,9 +67,9 @@ impl LostRun {
     }
 }
 
-/// Passes through what is left of a log, in order, and finds the gaps.
+/// Tracks sequences and versions through the remaining frames of a log, to find the gaps.
 pub(super) struct Ledger<'a> {
-    /// What lies before.
+    /// The segments before the corrupt one.
     segment_set: &'a SegmentSet,
     partition_count: u16,
     next_sequences: BTreeMap<u16, u64>,
@@ -77,24 +77,24 @@ pub(super) struct Ledger<'a> {
     last_indexes: BTreeMap<u16, u64>,
     streams: BTreeMap<(u16, Bytes), Seen>,
     pub(super) gaps: Vec<Gap>,
-    /// What damaged frames say.
+    /// The streams and versions decoded from corrupt frames, which may be wrong.
     hints: Vec<Hint>,
     pub(super) kept_events: u64,
-    /// When the first event that is kept was appended.
+    /// The append time of the first kept event.
     pub(super) first_time_ns: Option<u64>,
-    /// When the last one was.
+    /// The append time of the last kept event.
     pub(super) last_time_ns: u64,
     /// All events lost so far.
     lost_events: u64,
 }
 
-/// A stream up to its last event so far.
+/// The state of a stream after its last event so far.
 #[derive(Debug, Clone, Copy, Default)]
 struct Seen {
     next_version: u64,
-    /// That of its events; `None` if it has none yet.
+    /// The stream's partition key, or `None` if it has no events yet.
     partition_key: Option<Uuid>,
-    /// So many gaps lie before that.
+    /// The number of gaps before the stream's last event.
     gaps: usize,
 }
 
@@ -105,7 +105,7 @@ struct Run {
     next_version: u64,
 }
 
-/// Lost events of a stream, by what a damaged frame says.
+/// Lost events of a stream, according to a corrupt frame or an index.
 struct Hint {
     partition: u16,
     partition_key: Uuid,
@@ -133,8 +133,8 @@ impl<'a> Ledger<'a> {
         }
     }
 
-    /// The body of a frame is damaged, and its events are lost. False if it does not belong behind what is there: no more
-    /// than `max_lost` events can be missing in all.
+    /// Records the events of a frame with a corrupt body as lost. Returns false if the frame cannot continue the log,
+    /// given that at most `max_lost` events can be missing in total.
     pub(super) fn lose(&mut self, header: &FrameHeader, body: &[u8], max_lost: u64) -> bool {
         match header.kind {
             FrameKind::Transaction => {}
@@ -161,10 +161,10 @@ impl<'a> Ledger<'a> {
         }
     }
 
-    /// All frames have been passed, and a checkpoint knows of streams that went on.
+    /// Assigns lost events to the streams for which `checkpoint` has later versions. Call it after the last frame.
     ///
     /// # Errors
-    /// If a stream cannot be looked up.
+    /// Fails if a stream cannot be looked up.
     pub(super) async fn believe(&mut self, checkpoint: &LiveIndex) -> Result<(), RepairError> {
         for (partition, stream_id, span) in checkpoint.streams() {
             let stream_id = Bytes::copy_from_slice(stream_id);
@@ -178,7 +178,8 @@ impl<'a> Ledger<'a> {
         Ok(())
     }
 
-    /// The same for index files. They tell of streams by name alone, so only of those that are left.
+    /// Like `believe`, but for index files. These only support lookups by name, so only streams already seen are
+    /// checked.
     pub(super) async fn believe_sealed(&mut self, sealed: &SegmentSet) {
         let streams: Vec<_> = self.streams.iter().map(|(key, seen)| (key.clone(), *seen)).collect();
         for ((partition, stream_id), seen) in streams {
@@ -186,7 +187,7 @@ impl<'a> Ledger<'a> {
                 continue;
             }
             let Ok(name) = StreamId::from_bytes(stream_id.clone()) else { continue };
-            // What cannot be looked up is not known.
+            // If the lookup fails, the lost events stay unassigned.
             let Ok(Some(head)) = sealed.head(partition, &name).await else { continue };
             let (first_version, next_version) = (seen.next_version, head.next_version);
             let run = Run { stream_id, first_version, next_version };
@@ -195,7 +196,7 @@ impl<'a> Ledger<'a> {
         }
     }
 
-    /// Events that a stream had behind its last one that was found, if so many are missing.
+    /// Assigns lost events to the end of a stream, if enough of them are unassigned.
     fn add_to_end(&mut self, hint: Hint, seen: Seen) {
         let Hint { partition, partition_key, run } = hint;
         let count = run.next_version.saturating_sub(run.first_version);
@@ -230,11 +231,11 @@ impl<'a> Ledger<'a> {
         Ok(())
     }
 
-    /// All frames have been passed, and the file `removals` knows how many removal notes there were, and which
-    /// sequences they listed.
+    /// Accounts for the removal notes and the removed sequences that the file `removals` records. Call it after the
+    /// last frame.
     ///
     /// # Errors
-    /// If the stream cannot be looked up.
+    /// Fails if the stream cannot be looked up.
     pub(super) async fn believe_removals(
         &mut self,
         saved: &RemovalState,
@@ -285,20 +286,20 @@ impl<'a> Ledger<'a> {
         Ok(known)
     }
 
-    /// Only the gaps are wanted from now on.
+    /// Frees the per-stream state once only the gaps are needed.
     pub(super) fn forget_streams(&mut self) {
         self.streams = BTreeMap::new();
     }
 
-    /// All frames have been passed. What damaged ones say of streams without a later event is believed where the rest of
-    /// the log confirms it; such streams would otherwise give the same versions again.
+    /// Assigns lost events to the streams named in corrupt frames, where the rest of the log confirms them. Streams
+    /// without a later event would otherwise reuse versions. Call it after the last frame.
     ///
     /// # Errors
-    /// If a stream cannot be looked up.
+    /// Fails if a stream cannot be looked up.
     pub(super) async fn believe_hints(&mut self) -> Result<(), RepairError> {
         for hint in std::mem::take(&mut self.hints) {
             let seen = self.seen(hint.partition, &hint.run.stream_id).await?;
-            // A number in its place confirms the name, and so does a key that is made of it.
+            // The stream id is trusted if both the version and the partition key are the expected ones.
             let default_key = || default_partition_key(&hint.run.stream_id);
             let expected_key = seen.partition_key.unwrap_or_else(default_key);
             if hint.run.first_version == seen.next_version && hint.partition_key == expected_key {
@@ -308,10 +309,10 @@ impl<'a> Ledger<'a> {
         Ok(())
     }
 
-    /// A whole frame. False if it does not belong behind what is there.
+    /// Records an intact frame. Returns false if it cannot continue the log.
     ///
     /// # Errors
-    /// If a stream cannot be looked up, or the frame contradicts others.
+    /// Fails if a stream cannot be looked up, or the frame contradicts others.
     pub(super) async fn take(&mut self, frame: &Frame, max_lost: u64) -> Result<bool, RepairError> {
         let header = &frame.header;
         match header.kind {
@@ -391,7 +392,7 @@ impl<'a> Ledger<'a> {
         let stream_id = StreamId::from_bytes(stream_id.clone());
         let head = match stream_id {
             Ok(stream_id) => self.segment_set.head(partition, &stream_id).await?,
-            Err(_) => None, // what a damaged frame says
+            Err(_) => None, // an invalid stream id from a corrupt frame
         };
         Ok(Seen {
             next_version: head.map_or(0, |head| head.next_version),
@@ -400,22 +401,22 @@ impl<'a> Ledger<'a> {
         })
     }
 
-    /// Whether a frame can belong behind what is there: in one of the bucket's partitions, and with no more events
-    /// missing before it than there was room for.
+    /// Returns whether a frame can continue the log: its partition is in this bucket, and the events missing before it
+    /// fit into the lost bytes.
     fn can_pass(&self, header: &FrameHeader, max_lost: u64) -> bool {
         let next = self.next_sequences.get(&header.partition);
         let missing = next.and_then(|next| header.first_sequence.checked_sub(*next));
         missing.is_some_and(|missing| missing <= max_lost.saturating_sub(self.lost_events))
     }
 
-    /// The log ends. An index may know of events that are lost with their frames.
+    /// Records final gaps for the events that an index lists but no remaining frame has.
     pub(super) fn end(&mut self, next_sequences: &[(u16, u64)]) {
         for (partition, next_sequence) in next_sequences {
             self.pass(AT_END, *partition, *next_sequence);
         }
     }
 
-    /// The sequences of a partition up to `upto` that no frame had are lost.
+    /// Records the unseen sequences of a partition below `upto` as lost.
     fn pass(&mut self, at_index: u64, partition: u16, upto: u64) {
         let next = self.next_sequences.entry(partition).or_default();
         let first_sequence = std::mem::replace(next, upto.max(*next));
@@ -436,14 +437,14 @@ impl<'a> Ledger<'a> {
         }
     }
 
-    /// Lost events of a partition, from a gap on, whose stream is not known.
+    /// Returns the number of lost events of a partition that have no stream yet, from `first_gap` on.
     fn room(&self, partition: u16, first_gap: usize) -> u64 {
         let gaps = self.gaps.iter().skip(first_gap).filter(|gap| gap.partition == partition);
         gaps.map(|gap| gap.unknown).sum()
     }
 
-    /// Gives lost events of a stream their places: the earliest that are left since its last event. Others may need the
-    /// later ones, this stream cannot. Returns the last gap used.
+    /// Assigns the lost events of a stream to the earliest free positions after its last event, since other streams may
+    /// need the later ones. Returns the last gap used.
     fn place(&mut self, partition: u16, first_gap: usize, mut lost: LostRun) -> Option<usize> {
         let mut last = None;
         let gaps = self.gaps.iter_mut().enumerate().skip(first_gap);
@@ -466,7 +467,7 @@ fn first_sequence_of(frame: &Frame, stream_id: &[u8]) -> Option<u64> {
     Some(frame.header.first_sequence + u64::from(event.position))
 }
 
-/// The events of a transaction by stream, and its partition key; `None` if this is no such body.
+/// Returns a transaction's partition key and its events grouped by stream, or `None` if the body is invalid.
 fn runs_of(header: &FrameHeader, body: &[u8]) -> Option<(Uuid, Vec<Run>)> {
     let (partition_key, _, events) = timed_event_keys(header, body).ok()?;
     let mut runs: BTreeMap<&[u8], (u64, u64)> = BTreeMap::new();

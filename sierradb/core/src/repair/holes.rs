@@ -1,8 +1,8 @@
 //! Finds corruption in the parts of a log that startup does not read.
 //!
-//! A start reads a bounded part of the log: it trusts index files and checkpoints for the rest. So it passes rot
-//! below them, which reads then meet. This looks at every byte. Its events are lost unless there is a copy elsewhere, or it
-//! is [filled](super::fill).
+//! Startup reads a bounded part of the log, and trusts index files and checkpoints for the rest. So it misses bit rot
+//! there, which reads run into later. This module checks every byte. The events in a hole are lost unless there is a
+//! copy elsewhere, but the hole can be [filled](super::fill) with placeholders.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -21,44 +21,44 @@ use crate::segment::frame::{self, FRAME_ALIGN, FrameError, FrameHeader, FrameKin
 use crate::segment::reader::read_segment_header;
 use crate::segment::window::Window;
 
-/// What cannot be read of a bucket's log, up to where a start would end it.
+/// The unreadable ranges of a bucket's log, up to where recovery would end it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Holes {
     /// The bucket.
     pub bucket_id: u16,
-    /// In log order, at most [`MAX_LOST_FRAMES_LISTED`].
+    /// The first holes in log order, at most [`MAX_LOST_FRAMES_LISTED`].
     pub holes: Vec<Hole>,
-    /// All of them, listed or not.
+    /// The total number of holes, including unlisted ones.
     pub hole_count: u64,
-    /// The events in them by partition, by number. None of them is readable.
+    /// The unreadable events in the holes, grouped by partition in ascending order.
     pub partitions: Vec<LostPartition>,
 }
 
-/// Frames that cannot be read, between such that can.
+/// A range of unreadable frames between readable ones.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Hole {
-    /// Segment.
+    /// The segment number.
     pub segment: u64,
-    /// Where it begins there, in bytes.
+    /// The byte offset at which the hole begins in the segment.
     pub offset: u64,
     /// Log index of its first frame.
     pub first_index: u64,
     /// Log index of its last frame.
     pub last_index: u64,
-    /// What is wrong where it begins.
+    /// A description of the corruption at the start of the hole.
     pub cause: String,
 }
 
-/// Reads the whole log of bucket `bucket_id` and finds what of it cannot be read. Changes nothing.
+/// Reads the whole log of bucket `bucket_id` and finds its unreadable ranges. Changes nothing.
 ///
 /// # Errors
-/// If the bucket cannot be looked at. A log without holes is no error.
+/// Fails if the bucket cannot be inspected. A log without holes is not an error.
 pub async fn find_holes(io: &Io, dir: &Path, bucket_id: u16) -> Result<Holes, RepairError> {
     let _lock = lock(io, dir).await?;
     find(io, dir, bucket_id).await
 }
 
-/// The same for who has the lock.
+/// Like `find_holes`, for a caller that already holds the directory lock.
 pub(super) async fn find(io: &Io, dir: &Path, bucket_id: u16) -> Result<Holes, RepairError> {
     let diagnosis = tail::diagnose(io, dir, bucket_id).await?;
     let mut search = Search {
@@ -92,17 +92,17 @@ pub(super) async fn find(io: &Io, dir: &Path, bucket_id: u16) -> Result<Holes, R
     Ok(search.found)
 }
 
-/// What was seen so far.
+/// The state of a search for holes.
 struct Search {
     found: Holes,
-    /// By partition: the sequence that follows those passed.
+    /// The next expected sequence of each partition.
     next_sequences: BTreeMap<u16, u64>,
     /// Log index that the next frame must have.
     next_index: u64,
 }
 
 impl Search {
-    /// Looks at a segment up to its frame of `last_index`.
+    /// Scans a segment up to the frame with `last_index`.
     async fn look(
         &mut self,
         segment: u64,
@@ -136,7 +136,8 @@ impl Search {
                 }
                 Err(error) => {
                     open.get_or_insert_with(|| hole(error.to_string()));
-                    // Stepped over as a whole if it is surely the next one: what users store is not searched.
+                    // Skip the whole frame if it is certainly the next one, so that user data is not mistaken for
+                    // frames.
                     let is_next = header.index == first_index;
                     self.next_index += u64::from(is_next);
                     offset += if is_next { header.frame_len() } else { FRAME_ALIGN };
@@ -161,7 +162,7 @@ impl Search {
         }
     }
 
-    /// A hole ends with frame `last_index`.
+    /// Records `hole`, if any, as ending with frame `last_index`.
     fn close(&mut self, hole: Option<Hole>, last_index: u64) {
         let Some(hole) = hole else { return };
         self.found.hole_count += 1;
@@ -170,7 +171,7 @@ impl Search {
         }
     }
 
-    /// The log goes on with sequence `first` of a partition: those before it that were not seen are lost.
+    /// Records the sequences `first..next` of a partition as seen. Unseen sequences before `first` are lost.
     fn passed(&mut self, partition_id: u16, first: u64, next: u64) {
         let expected = self.next_sequences.insert(partition_id, next).unwrap_or(0);
         let Some(events) = first.checked_sub(expected).filter(|events| *events > 0) else { return };
@@ -178,7 +179,7 @@ impl Search {
     }
 }
 
-/// Why a header is not that of a frame that belongs here.
+/// Describes why a header is invalid or unexpected at this position.
 fn not_here(header: Result<FrameHeader, FrameError>) -> String {
     match header {
         Ok(header) => format!("unexpected frame with index {}", header.index),

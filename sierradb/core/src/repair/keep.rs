@@ -10,7 +10,7 @@ use crate::base::limits::{REPAIR_COPY_BYTES, START_READ_ATTEMPTS, START_READ_PAU
 use crate::directory::damaged::DAMAGED_NAME;
 use crate::segment::around::Around;
 
-/// A name inside `damaged/` of the bucket directory `dir` that nothing has yet. Creates the directory.
+/// Returns an unused path in `damaged/` of the bucket directory `dir`, creating `damaged/` if needed.
 async fn free_place(io: &Io, dir: &Path, name: &str) -> Result<PathBuf, DiskError> {
     let kept = make_dir(io, dir).await?;
     let taken = io.disk().list(&kept).await?;
@@ -24,10 +24,10 @@ async fn free_place(io: &Io, dir: &Path, name: &str) -> Result<PathBuf, DiskErro
     Ok(kept.join(free))
 }
 
-/// Creates `damaged/` in the bucket directory `dir` unless it is there, and returns its path. Durable on return.
+/// Durably creates `damaged/` in the bucket directory `dir` if it is missing, and returns its path.
 ///
 /// # Errors
-/// The disk's.
+/// Fails on a disk error.
 pub(super) async fn make_dir(io: &Io, dir: &Path) -> Result<PathBuf, DiskError> {
     let kept = dir.join(DAMAGED_NAME);
     match io.disk().create_dir(&kept).await {
@@ -38,10 +38,10 @@ pub(super) async fn make_dir(io: &Io, dir: &Path) -> Result<PathBuf, DiskError> 
     Ok(kept)
 }
 
-/// Copies `file` from `from` to `to` into `damaged/`, without what the disk cannot read. Durable on return.
+/// Durably copies the bytes `from..to` of `file` into `damaged/`, except for unreadable pages.
 ///
 /// # Errors
-/// The disk's, also for lack of space: nothing is taken out then.
+/// Fails on a disk error, including a full disk. The repair then removes nothing.
 pub(super) async fn copy(
     io: &Io,
     dir: &Path,
@@ -65,7 +65,7 @@ pub(super) async fn copy(
     io.disk().sync_dir(&dir.join(DAMAGED_NAME)).await
 }
 
-/// What cannot be read now is asked for again: there will be no other copy of it.
+/// Reads a range and retries unreadable pages, because this will be the only copy of the data.
 async fn read_patiently(
     io: &Io,
     file: &Arc<dyn File>,
@@ -84,10 +84,10 @@ async fn read_patiently(
     }
 }
 
-/// Moves a whole file of the bucket into `damaged/`. Durable on return.
+/// Durably moves a file of the bucket into `damaged/`.
 ///
 /// # Errors
-/// The disk's.
+/// Fails on a disk error.
 pub(super) async fn put_aside(io: &Io, dir: &Path, name: &str) -> Result<(), DiskError> {
     let place = free_place(io, dir, name).await?;
     io.disk().rename(&dir.join(name), &place).await?;

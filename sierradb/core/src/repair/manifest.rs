@@ -24,40 +24,39 @@ use crate::segment::around::Unreadable;
 use crate::segment::file::SegmentFile;
 use crate::segment::reader::read_segment_header;
 
-/// Where the damaged manifest goes.
+/// The file name under which the corrupt manifest is kept.
 const DAMAGED_MANIFEST_NAME: &str = "manifest.damaged";
 
-/// What a rebuilt manifest will say. Its database id is new.
+/// The contents of a rebuilt manifest. Its database id is new.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ManifestPlan {
-    /// Partitions, as all readable segment headers say.
+    /// The number of partitions, on which all readable segment headers agree.
     pub partition_count: u16,
-    /// Buckets: directories without a gap.
+    /// The number of buckets, counted from the consecutively numbered bucket directories.
     pub bucket_count: u16,
-    /// Size limit of a segment, as all readable segment headers say.
+    /// The segment size limit, on which all readable segment headers agree.
     pub segment_size_bytes: u64,
     /// Segment headers that were read.
     pub headers: u64,
-    /// The seed of index files, if one of them or a checkpoint tells; else all index files are built anew at the
-    /// next start.
+    /// The hash seed, if an index file or a checkpoint has it. Otherwise the next startup rebuilds all index files.
     pub hash_seed: Option<u64>,
-    /// The id of this copy of the data, if a bucket's state tells.
+    /// The id of this copy of the data, if any bucket's state file is readable.
     pub incarnation: Option<Uuid>,
 }
 
-/// Finds what a rebuilt manifest of `dir` would say. Changes nothing.
+/// Derives the contents of a new manifest for `dir`. Changes nothing.
 ///
 /// # Errors
-/// [`RepairError::ManifestSound`] if the manifest is readable; others if the segments do not tell.
+/// [`RepairError::ManifestSound`] if the manifest is readable, or another error if the segments do not determine it.
 pub async fn find_manifest(io: &Io, dir: &Path) -> Result<ManifestPlan, RepairError> {
     let _lock = lock(io, dir).await?;
     find(io, dir).await
 }
 
-/// Writes the manifest that `accepted` describes. The damaged one becomes `manifest.damaged`. Durable on return.
+/// Durably writes the manifest that `accepted` describes. The corrupt one is renamed to `manifest.damaged`.
 ///
 /// # Errors
-/// [`RepairError::Changed`] if the segments say something else now; others if the disk fails.
+/// [`RepairError::Changed`] if the segments no longer match `accepted`, or another error if the disk fails.
 pub async fn rebuild_manifest(
     io: &Io,
     dir: &Path,
@@ -71,7 +70,7 @@ pub async fn rebuild_manifest(
         partition_count: accepted.partition_count,
         bucket_count: accepted.bucket_count,
         segment_size_bytes: accepted.segment_size_bytes,
-        max_transaction_bytes: Some(accepted.segment_size_bytes / 4), // the most it can have been
+        max_transaction_bytes: Some(accepted.segment_size_bytes / 4), // the largest valid limit
         ..DatabaseOptions::default()
     };
     let fresh = Manifest::create(io, &options);
@@ -135,7 +134,7 @@ async fn find(io: &Io, dir: &Path) -> Result<ManifestPlan, RepairError> {
     })
 }
 
-/// Bucket directories are numbered without a gap.
+/// Counts the bucket directories, which must be numbered consecutively.
 async fn count_buckets(io: &Io, dir: &Path) -> Result<u16, RepairError> {
     let mut count = 0u16;
     for entry in io.disk().list(&dir.join(BUCKETS_NAME)).await? {
@@ -148,7 +147,7 @@ async fn count_buckets(io: &Io, dir: &Path) -> Result<u16, RepairError> {
     Ok(count)
 }
 
-/// Whether the file has a readable header of this bucket; all must agree.
+/// Returns whether the segment's header is readable. Fails if it names another bucket or disagrees with `sizes`.
 async fn take_header(
     io: &Io,
     path: &Path,
@@ -179,7 +178,7 @@ async fn seed_of(io: &Io, path: &Path, kind: SegmentFile) -> Result<Option<u64>,
         let file = io.disk().open(path, OpenOptions::READ).await?;
         let (page, read) = file.read_at(BytesMut::zeroed(PAGE_LEN), 0).await;
         if read.as_ref().is_err_and(DiskError::is_unreadable) {
-            return Ok(None); // others may tell
+            return Ok(None); // another file may have the seed
         }
         read?;
         return Ok(CheckpointHeader::decode(&page).ok().map(|header| header.hash_seed));

@@ -20,17 +20,17 @@ use crate::segment::file::{ActiveSegment, FIRST_FRAME_OFFSET};
 use crate::segment::frame::{self, Frame, FrameHeader, FrameKind, LogEntry};
 use crate::segment::reader::{FrameReader, ReadHeaderError, ScanError, read_segment_header};
 
-/// Name of the event that stands in the place of one that is lost. It has no payload and no metadata.
+/// The name of the placeholder event that replaces a lost one. It has no payload and no metadata.
 pub const LOST_EVENT_NAME: &str = PLACEHOLDER_NAME;
 
-/// Stand-ins for events of which nobody knows the stream are in streams of their own, whose names begin like this and end
-/// with their partition key, which no other stream has.
+/// The prefix of the streams that hold placeholders for lost events whose stream is unknown. The rest of the name is
+/// the stream's partition key, which no other stream has.
 pub const LOST_STREAM_PREFIX: &str = "sierradb.lost.";
 
-/// End of the name of a segment until it replaces another.
+/// The file name suffix of a new segment until it replaces the old one.
 pub(super) const NEW_SUFFIX: &str = ".new";
 
-/// That name.
+/// Returns the temporary file name of a new segment.
 pub(super) fn new_name(segment: u64) -> String {
     format!("{segment:010}{NEW_SUFFIX}")
 }
@@ -41,20 +41,20 @@ pub(super) struct NewLog<'a> {
     dir: &'a Path,
     active: ActiveSegment,
     file: Arc<dyn File>,
-    /// What is not written yet.
+    /// Buffered bytes that are not written yet.
     pending: Vec<u8>,
     append_time_ns: u64,
-    /// Of the frames in the current segment.
+    /// The space that removed events take up in the current segment.
     waste: Waste,
     /// The full segments that wait for [`Self::compact`].
     to_compact: Vec<u64>,
 }
 
 impl<'a> NewLog<'a> {
-    /// Begins with an empty segment.
+    /// Starts a new log with an empty segment.
     ///
     /// # Errors
-    /// The disk's, here and below.
+    /// Fails on a disk error, as do the other methods.
     pub(super) async fn create(
         io: &'a Io,
         dir: &'a Path,
@@ -74,10 +74,10 @@ impl<'a> NewLog<'a> {
         })
     }
 
-    /// Continues the new segment `number` after its first `len` bytes. No stand-ins may follow.
+    /// Continues the new segment `number` after its first `len` bytes. No placeholders may be appended afterwards.
     ///
     /// # Errors
-    /// These bytes are corrupt, or the disk fails.
+    /// Fails if these bytes are corrupt, or on a disk error.
     pub(super) async fn reopen(
         io: &'a Io,
         dir: &'a Path,
@@ -137,7 +137,7 @@ impl<'a> NewLog<'a> {
         }
     }
 
-    /// Appends entries without effect until the next entry has at least this index.
+    /// Appends no-op entries until the next entry has at least this index.
     async fn pad_before(&mut self, index: u64) -> Result<(), DiskError> {
         while self.active.end().next_index < index {
             self.write(no_op(), self.active.end().last_term).await?;
@@ -145,7 +145,7 @@ impl<'a> NewLog<'a> {
         Ok(())
     }
 
-    /// Appends stand-ins for lost events.
+    /// Appends placeholders for lost events.
     pub(super) async fn fill(&mut self, gap: &Gap) -> Result<(), DiskError> {
         let mut sequence = gap.first_sequence;
         for run in &gap.runs {
@@ -179,7 +179,7 @@ impl<'a> NewLog<'a> {
         Ok(())
     }
 
-    /// Appends `ending`, and entries without effect up to `members_index`. All is durable on return, but for the names.
+    /// Appends `ending`, pads with no-op entries up to `members_index`, and syncs the data but not the directory.
     pub(super) async fn finish(
         &mut self,
         ending: &[LogEntry],
@@ -262,7 +262,7 @@ impl<'a> NewLog<'a> {
     }
 }
 
-/// An entry without effect, with the bytes that every replica gives it.
+/// Returns a no-op entry, encoded exactly as on every replica.
 fn no_op() -> LogEntry {
     LogEntry::without_events(FrameKind::NoOp, 0, Bytes::new())
 }
@@ -284,7 +284,7 @@ pub(super) fn note_body(
     stand_ins(io, &LostRun { note: Some(removal), ..run }, version..version + 1, time_ns)
 }
 
-/// The name and the payload of the stand-ins of `run`.
+/// Returns the event name and the payload of the placeholders for `run`.
 fn content_of(run: &LostRun) -> (&'static str, Bytes) {
     run.note.as_ref().map_or((LOST_EVENT_NAME, Bytes::new()), Removal::encode)
 }
@@ -317,7 +317,7 @@ fn stand_in<'a>(
     }
 }
 
-/// An empty file for a new segment, whatever an earlier attempt has left there.
+/// Creates an empty file for a new segment, truncating any leftover from an earlier attempt.
 async fn create(io: &Io, dir: &Path, segment: &ActiveSegment) -> Result<Arc<dyn File>, DiskError> {
     let path: PathBuf = dir.join(new_name(segment.header().number));
     let file = io.disk().open(&path, OpenOptions::OPEN_OR_CREATE).await?;

@@ -20,10 +20,11 @@ use crate::segment::file::{ActiveSegment, SegmentFile};
 use crate::segment::frame::FrameKind;
 use crate::segment::reader::{FrameReader, read_segment_header};
 
-/// Whether a log of `dir`, which has the sizes of `manifest`, contains a note. Only segments without an index are scanned.
+/// Returns whether any log in `dir`, laid out as in `manifest`, contains a note. Only segments without an index are
+/// scanned.
 ///
 /// # Errors
-/// The disk's, if a bucket cannot be listed or a segment cannot be opened.
+/// Fails if a bucket cannot be listed or a segment cannot be opened.
 pub(super) async fn has_notes(
     io: &Io,
     dir: &Path,
@@ -66,7 +67,7 @@ async fn has_partition(io: &Io, path: &Path, partition: u16) -> Result<bool, Rep
 /// This reads all logs, because the notes that enabled these features may be lost, or stored on other nodes.
 ///
 /// # Errors
-/// The disk fails.
+/// Fails on a disk error.
 pub(super) async fn removal_features(
     io: &Io,
     dir: &Path,

@@ -39,11 +39,11 @@ pub(super) struct Rest {
 }
 
 impl Rest {
-    /// Copies frames until an old or a new segment ends, and appends `ending` after the last one. Returns what is left. The
-    /// new segments are durable on return, but for their names.
+    /// Copies frames until an old or a new segment ends, and appends `ending` after the last frame. Returns the frames
+    /// still to copy. It syncs the new segments, but not the directory.
     ///
     /// # Errors
-    /// A frame is no longer readable, or the disk fails.
+    /// Fails if a frame is no longer readable, or on a disk error.
     pub(super) async fn step(
         mut self,
         (io, dir): (&Io, &Path),
@@ -81,7 +81,7 @@ impl Rest {
     /// Deletes the intact segments before segment `end`. The new log must have all their frames.
     ///
     /// # Errors
-    /// The disk's.
+    /// Fails on a disk error.
     pub(super) async fn delete_before(
         self,
         (io, dir): (&Io, &Path),
@@ -96,10 +96,10 @@ impl Rest {
     }
 }
 
-/// Saves the entries that end the new log. This is durable on return.
+/// Durably saves the entries that end the new log.
 ///
 /// # Errors
-/// The disk's.
+/// Fails on a disk error.
 pub(super) async fn store_ending(
     (io, dir): (&Io, &Path),
     ending: &[LogEntry],

@@ -23,49 +23,49 @@ pub(super) struct Remains {
     window: Window,
     offset: u64,
     log: Known,
-    /// The same before the last frame, and where that began.
+    /// The offset of the last frame and the value of `log` before it, which `refuse` restores.
     before: (u64, Known),
     /// Whether it has corrected a frame header.
     pub(super) has_corrected: bool,
 }
 
-/// What is known of the log up to some point.
+/// The known state of the log at a position of the scan.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Known {
-    /// Where it stood then.
+    /// The end of the last accepted frame.
     pub(super) end: LogEnd,
-    /// Bytes of it that may have been lost since, in other files.
+    /// The number of bytes after `end` that may have been lost in other files.
     pub(super) lost_bytes: u64,
-    /// Whatever looks like a later frame is taken for one.
+    /// Whether to accept any valid header with a later index, without checking that it fits the log.
     pub(super) is_credulous: bool,
 }
 
-/// Something that is not zero.
+/// A piece of non-zero data found in a segment.
 pub(super) enum Remain {
-    /// A whole frame.
+    /// An intact frame.
     Frame {
         frame: Frame,
-        /// A flipped bit was put right.
+        /// Whether a flipped bit was corrected.
         is_corrected: bool,
     },
-    /// A frame whose body is damaged.
+    /// A frame with a valid header and a corrupt body.
     Damaged {
         header: FrameHeader,
         offset: u64,
-        /// What is stored of it, some of which may be right. Empty if the file ends before.
+        /// The stored body, which may be partly correct. It is empty if the file ends within the frame.
         body: Bytes,
-        /// A part of it looks as if it was never written.
+        /// Whether part of the frame appears never to have been written.
         is_torn: bool,
     },
-    /// So many bytes that belong to neither.
+    /// A number of bytes that belong to no identifiable frame.
     Bytes(u64),
 }
 
 impl Remains {
-    /// Those of `file` from `start` on.
+    /// Starts scanning `file` at the offset `start`.
     ///
     /// # Errors
-    /// The disk's.
+    /// Fails on a disk error.
     pub(super) async fn open(
         file: Arc<dyn File>,
         start: u64,
@@ -75,26 +75,26 @@ impl Remains {
         Ok(Self { window, offset: start, log, before: (start, log), has_corrected: false })
     }
 
-    /// Where the last one ended.
+    /// Returns the end offset of the last returned item.
     pub(super) fn offset(&self) -> u64 {
         self.offset
     }
 
-    /// What is known of the log behind the last frame.
+    /// Returns the known state of the log after the last frame.
     pub(super) fn log(&self) -> &Known {
         &self.log
     }
 
-    /// The last frame is none of this log: what comes next is looked for from its second step on.
+    /// Rejects the last frame as not belonging to this log. The scan resumes 8 bytes after that frame's start.
     pub(super) fn refuse(&mut self) {
         let (offset, log) = self.before;
         (self.offset, self.log) = (offset + FRAME_ALIGN, log);
     }
 
-    /// The next one; `None` at the end.
+    /// Returns the next item, or `None` at the end of the file.
     ///
     /// # Errors
-    /// The disk's.
+    /// Fails on a disk error.
     pub(super) async fn next(&mut self) -> Result<Option<Remain>, DiskError> {
         loop {
             if self.offset >= self.window.len() {
@@ -119,8 +119,8 @@ impl Remains {
         }
     }
 
-    /// The frame with this header, or what is left of it. `None` if the header alone speaks for itself: where a frame was
-    /// lost, what users store is searched too, and may look like one.
+    /// Returns the intact or corrupt frame with this header, or `None` if neither its body nor a neighbouring frame
+    /// confirms the header. The scan passes over the user data of lost frames, which may look like a header.
     async fn take(&mut self, header: FrameHeader) -> Result<Option<Remain>, DiskError> {
         let offset = self.offset;
         let end_offset = offset.saturating_add(header.frame_len()).min(self.window.len());
@@ -152,7 +152,8 @@ impl Remains {
         Ok(Some(found))
     }
 
-    /// Whether there was room for as many frames as would be missing before this one.
+    /// Returns whether `header` is plausible here. In particular, the frames missing before it must fit into the lost
+    /// bytes.
     fn can_be(&self, header: &FrameHeader) -> bool {
         let Known { end, lost_bytes, is_credulous } = self.log;
         let lost_bytes = lost_bytes.saturating_add(self.offset.saturating_sub(end.end_offset));
@@ -167,7 +168,7 @@ impl Remains {
         (header.index, header.prev_crc) == (end.next_index, end.chain)
     }
 
-    /// Whether the frame that begins at `end_offset` was written behind this one.
+    /// Returns whether the frame at `end_offset` is chained to `header`.
     async fn is_continued(
         &mut self,
         header: &FrameHeader,
@@ -178,7 +179,7 @@ impl Remains {
         Ok(next.is_ok_and(|next| next.prev_crc == header.header_crc))
     }
 
-    /// The header of the next frame but for one bit, if a frame belongs here.
+    /// Returns the header of the next expected frame, if flipping one bit of `bytes` yields it.
     fn corrected(&self, bytes: &[u8]) -> Option<FrameHeader> {
         let is_expected = self.log.end.end_offset == self.offset;
         let header = is_expected.then(|| flipped::header(bytes)).flatten();
@@ -189,7 +190,7 @@ impl Remains {
 /// Visits the frames of a segment that begin before `end` and are intact or can be corrected.
 ///
 /// # Errors
-/// The disk fails.
+/// Fails on a disk error.
 pub(crate) async fn visit_readable_frames(
     file: Arc<dyn File>,
     end: u64,

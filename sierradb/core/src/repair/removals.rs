@@ -19,7 +19,7 @@ use crate::directory::manifest::Manifest;
 use crate::index::removed::{EventSet, RemovalState};
 use crate::segment::frame::Frame;
 
-/// What a repair means for the erasures and trims of its bucket.
+/// The effect of a repair on the erasures and trims of its bucket.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RemovalLoss {
@@ -38,10 +38,11 @@ pub(super) struct Replays<'a> {
     manifest: &'a Manifest,
     /// The number of notes that the file reflects.
     saved_notes: u64,
-    /// These start with the file. In the first, later lost notes are placeholders, and in the second they have no effect.
+    /// Two states that start from the saved file. Later lost notes are placeholders in `goal`, and have no effect in
+    /// `unharmed`.
     goal: RemovalState,
     unharmed: RemovalState,
-    /// These start with nothing. In the first, the lost notes that the file reflects have no effect.
+    /// Two states that start empty. In `blanked`, the lost notes that the file reflects have no effect.
     blanked: RemovalState,
     plain: RemovalState,
 }
@@ -83,7 +84,7 @@ impl<'a> Replays<'a> {
         }
     }
 
-    /// Decides what stands in for the lost events and notes of `gaps`, and what the log needs at its end.
+    /// Chooses the replacements for the lost events and notes of `gaps`, and the notes to append to the log.
     pub(super) fn finish(mut self, (io, bucket_id): (&Io, u16), gaps: &mut [Gap]) -> Plan {
         let (manifest, stream_id) = (self.manifest, NoteStream::Removals.id());
         let is_hidden = |gap: &Gap| gap.partition >= manifest.partition_count;

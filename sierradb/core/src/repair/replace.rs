@@ -27,20 +27,20 @@ use crate::recovery::tail_scan::holds_bytes;
 use crate::segment::around::Unreadable;
 use crate::segment::file::SegmentFile;
 
-/// What replaces what.
+/// The contents of the marker file: which segments are being replaced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Replacement {
-    /// The first segment replaced. All behind it go, too.
+    /// The first segment to replace. All later ones are replaced too.
     pub(super) first: u64,
-    /// The last new one.
+    /// The number of the last new segment.
     pub(super) last: u64,
-    /// Log index of the last frame before them.
+    /// The log index of the last frame before the replaced segments.
     pub(super) kept_index: u64,
     /// The frames that the new segments still lack.
     pub(super) rest: Option<Rest>,
 }
 
-/// The length of a marker with a rest: ten numbers and a checksum.
+/// The length of a marker that includes a `Rest`: ten numbers and a checksum.
 const MAX_LEN: usize = 11 * size_of::<u64>();
 
 impl Replacement {
@@ -83,10 +83,11 @@ impl Replacement {
         (found.encode() == bytes).then_some(found)
     }
 
-    /// Replaces the segments of a bucket in the data directory `root`. The new ones are durable, but for their names.
+    /// Replaces the segments of a bucket in the data directory `root`. The new files must be synced, but their
+    /// directory need not be.
     ///
     /// # Errors
-    /// The disk's; then [`finish`] goes on, or nothing has happened.
+    /// Fails on a disk error. Then either nothing has changed, or [`finish`] completes the replacement.
     pub(super) async fn make(
         self,
         io: &Io,
@@ -96,7 +97,7 @@ impl Replacement {
         let dir = &bucket_dir(root, bucket_id);
         if let Err(error) = self.begin(io, dir).await {
             if !has(io, dir, REPLACING_NAME).await? {
-                clear_new(io, dir).await?; // there may be no room
+                clear_new(io, dir).await?; // free the space, as the disk may be full
             }
             return Err(error.into());
         }
@@ -110,7 +111,7 @@ impl Replacement {
         file.set_len(0).await?;
         file.write_all_at(vec![self.encode()], 0).await?;
         file.sync_data().await?;
-        // The names of the new segments first, then the one that refers to them.
+        // Make the names of the new segments durable before the marker that refers to them.
         io.disk().sync_dir(dir).await?;
         io.disk().rename(&path, &dir.join(REPLACING_NAME)).await?;
         io.mark(site!("repair.begun"));
@@ -137,7 +138,7 @@ impl Replacement {
     async fn carry_out(mut self, io: &Io, root: &Path, bucket_id: u16) -> Result<(), RepairError> {
         let dir = &bucket_dir(root, bucket_id);
         log_ends::forget(io, root, bucket_id).await?; // the new log may be shorter
-        // Neither a slot nor a checkpoint may tell of a log that is no longer there.
+        // Neither the state file nor a checkpoint may refer to entries of the replaced log.
         if let Found::State(state) = Slots::read(io, dir, Unreadable::IsDamage).await? {
             let mut slots = Slots::open(io, dir, state).await?;
             for _ in 0..2 {
@@ -174,7 +175,7 @@ impl Replacement {
         for number in self.first..=self.last {
             let new = dir.join(new_name(number));
             match io.disk().rename(&new, &dir.join(SegmentFile::Log.name(number))).await {
-                Err(error) if error.kind == DiskErrorKind::NotFound => {} // done before
+                Err(error) if error.kind == DiskErrorKind::NotFound => {} // already renamed
                 done => done?,
             }
         }
@@ -185,10 +186,10 @@ impl Replacement {
     }
 }
 
-/// Goes on with a replacement that was interrupted in a bucket of the data directory `root`; false if there is none.
+/// Resumes an interrupted replacement in a bucket of the data directory `root`. Returns false if there is none.
 ///
 /// # Errors
-/// The disk's; it can be tried again.
+/// Fails on a disk error. The call can be retried.
 pub(super) async fn finish(io: &Io, root: &Path, bucket_id: u16) -> Result<bool, RepairError> {
     let dir = &bucket_dir(root, bucket_id);
     let path = dir.join(REPLACING_NAME);
@@ -207,10 +208,10 @@ pub(super) async fn finish(io: &Io, root: &Path, bucket_id: u16) -> Result<bool,
     Ok(true)
 }
 
-/// Removes new segments that never replaced any.
+/// Deletes new segments that were never swapped in.
 ///
 /// # Errors
-/// The disk's.
+/// Fails on a disk error.
 pub(super) async fn clear_new(io: &Io, dir: &Path) -> Result<(), DiskError> {
     for entry in files_of(io, dir).await? {
         if entry.name.ends_with(NEW_SUFFIX) {
@@ -220,10 +221,11 @@ pub(super) async fn clear_new(io: &Io, dir: &Path) -> Result<(), DiskError> {
     Ok(())
 }
 
-/// Deletes the secondary indexes from segment `first` on, which could keep the tags of erased events whose frames are lost.
+/// Deletes the secondary indexes from segment `first` on, which could keep the tags of erased events whose frames are
+/// lost.
 ///
 /// # Errors
-/// The disk fails.
+/// Fails on a disk error.
 pub(super) async fn delete_tag_indexes(
     io: &Io,
     (root, bucket_id): (&Path, u16),
@@ -235,7 +237,7 @@ pub(super) async fn delete_tag_indexes(
     Ok(())
 }
 
-/// Puts an old segment aside, unless it was made ready and never used.
+/// Moves an old segment to `damaged/`, or deletes it if it was preallocated and never used.
 async fn remove(io: &Io, dir: &Path, name: &str) -> Result<(), DiskError> {
     let path = dir.join(name);
     let file = io.disk().open(&path, OpenOptions::READ).await?;

@@ -10,7 +10,7 @@ use crate::base::limits::MAX_LOST_FRAMES_LISTED;
 use crate::segment::file::LogEnd;
 use crate::segment::frame::FrameHeader;
 
-/// What was found behind a damage so far.
+/// The frames and stray bytes found so far after a corrupt position.
 #[derive(Debug, Default)]
 pub(super) struct Survey {
     pub(super) frames: Vec<LostFrame>,
@@ -22,13 +22,12 @@ pub(super) struct Survey {
 }
 
 impl Survey {
-    /// Nothing found yet; the log is good up to `last_index`.
+    /// Starts an empty survey of a log that is intact up to `last_index`.
     pub(super) fn behind(last_index: u64) -> Self {
         Self { next_index: last_index.saturating_add(1), ..Self::default() }
     }
 
-    /// Looks at a file from `start` to its end in steps of 8 bytes. Returns the end of the last bytes that are not
-    /// zero.
+    /// Scans a file from `start` to its end in steps of 8 bytes. Returns the end of the last non-zero bytes.
     pub(super) async fn look(
         &mut self,
         segment: u64,

@@ -23,52 +23,52 @@ use crate::segment::around::Unreadable;
 use crate::segment::file::{FIRST_FRAME_OFFSET, SegmentFile};
 use crate::store::folders::create_dirs;
 
-/// What accepting the loss of a log's tail means. Whatever is named here was acknowledged, or may have been.
+/// The data that truncating a corrupt log would discard. Any of it may have been acknowledged.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TailLoss {
     /// The bucket.
     pub bucket_id: u16,
     /// The segment that the log will end in or before.
     pub segment: u64,
-    /// Where in it the damage begins; 0 if the whole segment is given up.
+    /// The offset of the corruption in that segment, or 0 if the whole segment is discarded.
     pub offset: u64,
-    /// What is wrong there.
+    /// A description of the corruption.
     pub cause: String,
     /// Log index of the last frame that is kept; 1 if none is.
     pub last_index: u64,
-    /// Frames given up that can be named, in log order, at most
+    /// The identifiable discarded frames in log order, at most
     /// [`MAX_LOST_FRAMES_LISTED`](crate::base::limits::MAX_LOST_FRAMES_LISTED).
     pub frames: Vec<LostFrame>,
-    /// All frames given up that can be named, listed or not.
+    /// The total number of identifiable discarded frames, including unlisted ones.
     pub frame_count: u64,
-    /// The same by partition, by number.
+    /// The discarded events, grouped by partition in ascending order.
     pub partitions: Vec<LostPartition>,
-    /// Bytes given up that belong to no frame that can be named. What they held is not known.
+    /// The number of discarded bytes that belong to no identifiable frame. Their content is unknown.
     pub unnamed_bytes: u64,
-    /// Segments behind the damaged one that are given up as a whole.
+    /// The segments after the corrupt one, which are discarded entirely.
     pub later_segments: Vec<u64>,
 }
 
-/// A frame that is given up.
+/// A frame that the truncation discards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LostFrame {
-    /// Its segment.
+    /// The number of the frame's segment.
     pub segment: u64,
-    /// Where it begins there, in bytes.
+    /// The byte offset of the frame in its segment.
     pub offset: u64,
-    /// Its log index.
+    /// The log index of the frame.
     pub index: u64,
     /// The partition of its events.
     pub partition_id: u16,
     /// Sequence of its first event.
     pub first_sequence: u64,
-    /// Its events; 0 for a frame without.
+    /// The number of events in the frame, which may be 0.
     pub events: u16,
-    /// Whether it is whole: given up only for what lies before it.
+    /// Whether the frame is intact, and is discarded only because it follows the corruption.
     pub is_readable: bool,
 }
 
-/// What a partition loses, as far as it can be named.
+/// The identifiable events that a partition loses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LostPartition {
     /// The partition.
@@ -77,9 +77,9 @@ pub struct LostPartition {
     pub first_sequence: u64,
     /// Highest sequence lost.
     pub last_sequence: u64,
-    /// Events named.
+    /// The number of identified lost events.
     pub events: u64,
-    /// Those of them that are whole.
+    /// The number of lost events that are still intact.
     pub readable_events: u64,
 }
 
@@ -109,29 +109,29 @@ impl LostPartition {
     }
 }
 
-/// A bucket with damage, as found.
+/// The analysis of a corrupt bucket.
 struct Case {
     loss: TailLoss,
     dir: PathBuf,
     diagnosis: Diagnosis,
-    /// Where the last byte of the damaged segment that is not zero ends; `None` if the file is missing.
+    /// The end of the non-zero bytes in the corrupt segment, or `None` if the file is missing.
     nonzero_end: Option<u64>,
 }
 
-/// Finds what accepting the loss of the tail of bucket `bucket_id` would give up. Changes nothing.
+/// Finds the data that truncating the log of bucket `bucket_id` would discard. Changes nothing.
 ///
 /// # Errors
-/// [`RepairError::LogSound`] if there is no damage; others if the bucket cannot be looked at.
+/// [`RepairError::LogSound`] if there is no corruption, or another error if the bucket cannot be inspected.
 pub async fn find_tail_loss(io: &Io, dir: &Path, bucket_id: u16) -> Result<TailLoss, RepairError> {
     let _lock = lock(io, dir).await?;
     Ok(find(io, dir, bucket_id).await?.loss)
 }
 
-/// Gives up what `accepted` names: copies it to `damaged/`, then ends the log before it. On return the next start
-/// serves the bucket and takes appends, which get the numbers that follow the last kept ones.
+/// Copies the data that `accepted` describes to `damaged/`, and truncates the log before it. After the next startup,
+/// the bucket accepts appends, which continue from the last kept sequences and versions.
 ///
 /// # Errors
-/// [`RepairError::Changed`] if the bucket is not as it was found; others if the disk fails.
+/// [`RepairError::Changed`] if the bucket no longer matches `accepted`, or another error if the disk fails.
 pub async fn accept_tail_loss(io: &Io, dir: &Path, accepted: &TailLoss) -> Result<(), RepairError> {
     let _lock = lock(io, dir).await?;
     let case = find(io, dir, accepted.bucket_id).await?;
@@ -140,7 +140,7 @@ pub async fn accept_tail_loss(io: &Io, dir: &Path, accepted: &TailLoss) -> Resul
     }
     let (state, bucket_id) = (&case.diagnosis.state, accepted.bucket_id);
     if !state.is_alone() {
-        // The cut would remove the entries that added its learners.
+        // Truncating would remove the entries that added the bucket's learners.
         let (dir, voters) = (dir.to_owned(), state.members.voters.len());
         return Err(OpenError::Clustered { dir, bucket_id, voters }.into());
     }
@@ -148,18 +148,18 @@ pub async fn accept_tail_loss(io: &Io, dir: &Path, accepted: &TailLoss) -> Resul
     Ok(log_ends::forget(io, dir, accepted.bucket_id).await?)
 }
 
-/// Whether the state file of a bucket says that no other replica votes in it. Changes nothing.
+/// Returns whether the state file of a bucket lists this replica as the only voter. Changes nothing.
 ///
 /// # Errors
-/// If the bucket cannot be looked at.
+/// Fails if the bucket cannot be inspected.
 pub async fn is_sole_voter(io: &Io, dir: &Path, bucket_id: u16) -> Result<bool, RepairError> {
     let _lock = lock(io, dir).await?;
-    settings(io, dir, bucket_id).await?; // it exists
+    settings(io, dir, bucket_id).await?; // checks that the bucket exists
     let found = Slots::read(io, &bucket_dir(dir, bucket_id), Unreadable::IsDamage).await?;
     Ok(matches!(found, Found::State(state) if state.is_sole_voter()))
 }
 
-/// Looks at a bucket as a start would.
+/// Examines a bucket as recovery would.
 pub(super) async fn diagnose(
     io: &Io,
     dir: &Path,
@@ -169,7 +169,7 @@ pub(super) async fn diagnose(
     Ok(diagnosis::diagnose(io, bucket_id, &settings).await?)
 }
 
-/// For a look at a bucket that must exist.
+/// Returns the settings for inspecting a bucket. Fails if the bucket does not exist.
 pub(super) async fn settings(
     io: &Io,
     dir: &Path,
@@ -196,7 +196,7 @@ async fn find(io: &Io, dir: &Path, bucket_id: u16) -> Result<Case, RepairError> 
     let mut survey = Survey::behind(diagnosis.last_index);
     let start = damage.offset.max(FIRST_FRAME_OFFSET);
     let nonzero_end = look(io, &dir, damage.segment, start, &mut survey).await?;
-    // Of a file that is gone nothing can be named but what was noted elsewhere.
+    // For a missing file, only the saved log end indicates how much was lost.
     let noted = settings.ends.behind(bucket_id, (damage.segment, damage.offset));
     if let Some(end) = noted.filter(|_| nonzero_end.is_none()) {
         damage.cause = format!("{}, but the log went up to {end}", damage.cause);
@@ -251,7 +251,8 @@ pub(super) async fn segments_from(
     Ok(found)
 }
 
-/// A crash in between leaves a bucket with the same damage, or less behind it: it stays read-only, or this is done.
+/// Truncates the log. After a crash, either the truncation is complete, or the bucket is still read-only with the same
+/// corruption and perhaps less data after it.
 async fn cut(io: &Io, root: &Path, case: &Case) -> Result<(), RepairError> {
     let Case { loss, dir, diagnosis, nonzero_end } = case;
     if nonzero_end.is_none() {
@@ -280,7 +281,7 @@ async fn cut(io: &Io, root: &Path, case: &Case) -> Result<(), RepairError> {
         }
     }
     io.disk().sync_dir(dir).await?;
-    // Both slots: the older one must not claim more either.
+    // Write both slots, so that the older one does not claim a longer log either.
     let mut slots = Slots::open(io, dir, diagnosis.state.clone()).await?;
     for _ in 0..2 {
         slots

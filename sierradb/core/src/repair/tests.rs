@@ -66,7 +66,7 @@ fn flip(path: &Path, at: usize) {
     std::fs::write(path, bytes).unwrap();
 }
 
-/// Damages the first frame of the last segment, and has the next start read that far back.
+/// Corrupts the first frame of the last segment, and deletes its checkpoint so that startup reads that frame.
 fn damage_early(dir: &Path) {
     std::fs::remove_file(file(dir, "0000000003.ckp")).unwrap();
     flip(&file(dir, "0000000003.seg"), 4096 + 100);

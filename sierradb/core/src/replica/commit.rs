@@ -13,10 +13,10 @@ use crate::index::lookup::Segments;
 use crate::read::extend::extend_streams_of_replica;
 
 impl ReplicaLog {
-    /// Entries up to `index` are committed: makes them visible, and answers for those that were planned here.
+    /// Commits the entries up to `index`: makes them visible, and acknowledges the appends that this node planned.
     ///
     /// # Panics
-    /// If one of them is not durable here.
+    /// If one of the entries is not durable on this node.
     pub fn commit(&self, index: u64) {
         let committed = {
             let mut state = self.shared.lock();
@@ -87,7 +87,7 @@ impl Shared {
         bucket.maintain_if_due();
     }
 
-    /// Remembers where entries lie, for nodes that ask for them again.
+    /// Records the file positions of entries, so that they can be fetched for other nodes.
     fn note(&self, runs: &[TailRun], last_append_time_ns: u64) {
         let last_sealed = self.bucket.segment_set.read().last_sealed();
         let mut state = self.lock();
@@ -108,12 +108,12 @@ impl Shared {
         }
     }
 
-    /// Answers appends whose entries, up to `index`, are in the index of `segment` now.
+    /// Acknowledges the appends up to `index`, whose entries are now indexed in `segment`.
     fn answer(&self, index: u64, segment: u64) {
         let mut planned = Vec::new();
         self.bucket.admission().take_committed(index, &mut planned);
         if planned.is_empty() {
-            return; // planned elsewhere
+            return; // another node planned these entries
         }
         let now_ns = self.bucket.io.clock().wall_ns();
         self.bucket.with_admission(|admission, view, answers| {

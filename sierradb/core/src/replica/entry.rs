@@ -1,7 +1,7 @@
 //! A log entry as it is sent between nodes.
 //!
-//! It travels as it lies on disk. All logs of a bucket hold the same bytes in the same places, so who leads makes a frame
-//! once, and the others write it as it came.
+//! An entry is sent in its on-disk format. All replicas of a bucket store the same bytes at the same positions, so the
+//! leader encodes a frame once, and followers write it unchanged.
 
 use bytes::Bytes;
 
@@ -12,14 +12,14 @@ use crate::segment::frame::{
     self, Bugs, Frame, FrameError, FrameHeader, FrameKind, FramePlace, LogEntry,
 };
 
-/// An entry of a bucket's log with its place, checked. Cloning copies no content.
+/// A validated entry of a bucket's log, with its index and term. Cloning does not copy the content.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReplicaEntry {
-    /// Its place in the log, from 2.
+    /// The log index. The first entry has index 2.
     pub index: u64,
-    /// The term of the leader that made it, from 1.
+    /// The term of the leader that created the entry. Terms start at 1.
     pub term: u64,
-    /// As its leader made it for that place; empty for an entry without effect, which each node makes for itself.
+    /// The frame as the leader encoded it. It is empty for a no-op, which each node encodes itself.
     frame: Bytes,
 }
 
@@ -53,12 +53,13 @@ impl From<EventError> for EntryError {
 }
 
 impl ReplicaEntry {
-    /// An entry without effect: the first one of a leader.
+    /// Returns a no-op entry, which a new leader appends first.
     pub fn no_op(index: u64, term: u64) -> Self {
         Self { index, term, frame: Bytes::new() }
     }
 
-    /// The entry that names `members`, and carries `table` unless that is empty. All before it are committed.
+    /// Returns a membership entry with `members` and, unless it is empty, `table`. All earlier entries must be
+    /// committed.
     ///
     /// # Panics
     /// With more than [`MAX_CHANGED_MEMBERS`], or an index of 0.
@@ -66,14 +67,14 @@ impl ReplicaEntry {
         assert!(members.replicas().count() <= MAX_CHANGED_MEMBERS, "too many: {members:?}");
         let (index, body) = (members.index, [&members.encode(), table].concat());
         let entry = LogEntry::without_events(FrameKind::Membership, index - 1, body.into());
-        // Each replica makes the frame anew for its place.
+        // Each replica re-encodes the frame for its actual position.
         let place = FramePlace { index, term, prev_crc: 0, offset: FIRST_FRAME_OFFSET };
         let mut frame = Vec::new();
         frame::append(&entry, place, &mut frame);
         Self { index, term, frame: frame.into() }
     }
 
-    /// Whether a [frame](Self::frame) that was checked names members.
+    /// Returns whether a validated [frame](Self::frame) is a membership change.
     pub fn is_change(frame: &[u8]) -> bool {
         match frame::kind_of(frame) {
             Some(FrameKind::Membership) => true,
@@ -81,15 +82,15 @@ impl ReplicaEntry {
         }
     }
 
-    /// The members that it names, if it does, with the table that it carries; that is empty if it has none.
+    /// Returns the members and the (possibly empty) table of a membership entry, or `None` for other entries.
     pub fn members(&self) -> Option<(Membership, Vec<u8>)> {
         members_in(&self.frame)
     }
 
-    /// The entry with this [frame](Self::frame); that is empty for one without effect.
+    /// Validates a [frame](Self::frame) and returns its entry. An empty frame is a no-op.
     ///
     /// # Errors
-    /// [`EntryError`] if a checksum, a length or a rule does not hold.
+    /// [`EntryError`] if its checksum, length, kind, position or body is invalid.
     pub fn from_frame((index, term): (u64, u64), frame: Bytes) -> Result<Self, EntryError> {
         if frame.is_empty() {
             return Ok(Self::no_op(index, term));
@@ -115,12 +116,12 @@ impl ReplicaEntry {
         Ok(Self { index, term, frame })
     }
 
-    /// The same for a frame that was checked when it came: it is not looked at again.
+    /// Like `from_frame`, but skips validation because the frame was already validated.
     pub fn from_checked_frame((index, term): (u64, u64), frame: Bytes) -> Self {
         Self { index, term, frame }
     }
 
-    /// The entry in a frame that was read back.
+    /// Returns the entry for a frame that was read from disk.
     pub(crate) fn read(frame: &Frame) -> Self {
         let FrameHeader { index, term, kind, .. } = frame.header;
         match kind {
@@ -132,22 +133,22 @@ impl ReplicaEntry {
         Self { index, term, frame: bytes.into() }
     }
 
-    /// What travels of it beside index and term.
+    /// Returns the encoded frame, which is sent along with the index and the term.
     pub fn frame(&self) -> &Bytes {
         &self.frame
     }
 
-    /// The same without a copy.
+    /// Converts the entry into its encoded frame without copying.
     pub fn into_frame(self) -> Bytes {
         self.frame
     }
 
-    /// Bytes that it takes in the log.
+    /// Returns the size of the entry in the log, in bytes.
     pub fn stored_len(&self) -> u64 {
         stored_len(self.frame.len())
     }
 
-    /// Appends it to `out` as it lies at `place`, which may be another one than it was made for.
+    /// Appends the frame to `out`, re-encoding it if it was encoded for a position other than `place`.
     pub(crate) fn put(&self, place: FramePlace, out: &mut Vec<u8>) -> FrameHeader {
         if let Some(header) = frame::header_at(&self.frame, place) {
             out.extend_from_slice(&self.frame);
@@ -156,7 +157,7 @@ impl ReplicaEntry {
         frame::append(&self.content(), place, out)
     }
 
-    /// What its leader chose of it.
+    /// Returns the part of the entry that does not depend on its position.
     fn content(&self) -> LogEntry {
         if self.frame.is_empty() {
             return LogEntry::without_events(FrameKind::NoOp, 0, Bytes::new());
@@ -185,7 +186,7 @@ pub(super) fn members_in(frame: &[u8]) -> Option<(Membership, Vec<u8>)> {
     Some((Membership::decode(&mut rest)?, rest.to_vec()))
 }
 
-/// Bytes in the log of an entry whose frame has so many; one without effect has none yet.
+/// Returns the stored size of an entry with a frame of `frame_len` bytes. Zero means a no-op that is not encoded yet.
 pub(super) fn stored_len(frame_len: usize) -> u64 {
     match u64::try_from(frame_len) {
         Ok(0) => frame::frame_len(0),
@@ -193,20 +194,20 @@ pub(super) fn stored_len(frame_len: usize) -> u64 {
     }
 }
 
-/// Entries on their way to the writer, one behind the other in memory that is nobody else's: most are written from there,
-/// and on that thread nothing is counted that others count as well.
+/// Entries queued for the writer, copied into one unshared buffer. Most are written straight from it, and the writer's
+/// thread does not contend for shared reference counts.
 #[derive(Debug, Default)]
 pub(super) struct Packed {
-    /// Index of the first one.
+    /// The index of the first entry.
     pub(super) first: u64,
-    /// Term and length of each; no length where the frame is still to be made.
+    /// The term and frame length of each entry. The length is 0 if the frame is not encoded yet.
     pub(super) places: Vec<(u64, usize)>,
     pub(super) frames: Vec<u8>,
 }
 
 impl Packed {
     /// # Panics
-    /// If they do not follow each other.
+    /// If the indexes of the entries are not consecutive.
     pub(super) fn new(entries: Vec<ReplicaEntry>) -> Self {
         let len = entries.iter().map(|entry| entry.frame.len()).sum();
         let mut packed = Self {

@@ -20,7 +20,7 @@ impl ReplicaLog {
             .map_or(entry, |frame| ReplicaEntry::read(&frame))
     }
 
-    /// The same for a frame of this log.
+    /// Converts a frame of this log into an entry without erased content.
     pub(super) fn entry_to_send(&self, frame: Frame) -> ReplicaEntry {
         let bucket = &self.shared.bucket;
         let frame = bucket.without_erased(&frame).unwrap_or(frame);

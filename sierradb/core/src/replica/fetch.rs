@@ -17,10 +17,10 @@ use crate::segment::frame::Frame;
 use crate::segment::reader::{FrameReader, ReadFrameError, ScanError, read_frame};
 
 impl ReplicaLog {
-    /// Whether an event with this id is visible in `partition`.
+    /// Returns whether an event with this id is visible in `partition`.
     ///
     /// # Errors
-    /// [`ReadError`]: it cannot be told.
+    /// [`ReadError`] if corruption or a disk error prevents the lookup.
     pub async fn holds_event(
         &self,
         partition: PartitionId,
@@ -35,11 +35,11 @@ impl ReplicaLog {
         }
     }
 
-    /// Committed entries from `index` on: at least one, and further ones of the same segment below `end` as long as they
-    /// take no more than `max_bytes` together.
+    /// Returns the committed entry `index`, and the following ones that are below `end`, in the same segment and within
+    /// `max_bytes` in total.
     ///
     /// # Errors
-    /// [`ReadError`].
+    /// [`ReadError`] if the log cannot be read.
     pub async fn fetch(
         &self,
         index: u64,
@@ -155,8 +155,8 @@ impl ReplicaLog {
             .or_else(|| sealed.map(|it| (Arc::clone(&it.file), it.index.footer().used_len)))
     }
 
-    /// Remembers where the next read will begin. A start knows no place in an unsealed segment but its first, and each read
-    /// would walk through all that lies before it.
+    /// Remembers where the next fetch will begin. After startup, few positions in an unsealed segment are known, so
+    /// each fetch would otherwise scan from the start of the segment.
     fn mark(&self, mark: Mark) {
         let is_sealed = mark.segment <= self.shared.bucket.segment_set.read().last_sealed();
         let marks = &mut self.shared.lock().marks;
@@ -167,7 +167,7 @@ impl ReplicaLog {
         }
     }
 
-    /// A frame at or shortly before entry `index`.
+    /// Returns the position of a frame at or shortly before entry `index`.
     pub(super) async fn place_of(&self, index: u64) -> Result<(Arc<DataFile>, u64), ReadError> {
         let segment_set = &self.shared.bucket.segment_set;
         let sealed = segment_set.read().sealed.clone();
@@ -188,7 +188,7 @@ impl ReplicaLog {
         let of = |mark: Mark| segments.live.iter().find(|live| live.file.number == mark.segment);
         match mark.and_then(|mark| Some((of(mark)?.file.clone(), mark.offset))) {
             Some(place) => Ok(place),
-            // Sealed a moment ago, or gone with damage.
+            // The segment was sealed a moment ago, or the entry was lost to corruption.
             None => Err(ReadError::Damaged {
                 bucket_id: self.bucket_id(),
                 segment: 0,

@@ -22,59 +22,60 @@ use crate::segment::file::ActiveSegment;
 /// Index of the first entry of any log.
 const FIRST_INDEX: u64 = 2;
 
-/// What is to be made durable, in this order: the state, then the cut, then the entries.
+/// A write request from consensus. Its parts become durable in this order: the vote, the truncation, the entries.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Order {
-    /// First of all, whatever lies behind the last good entry is put aside: a start found it damaged.
+    /// Whether to first move aside everything after the last valid entry, because recovery found it corrupt.
     pub clears_damage: bool,
-    /// With these entries it holds again all that it held before the damage. A start before that finds it damaged still.
+    /// Whether these entries complete the restoration of a corrupt log. Until then, a restart still treats the log as
+    /// corrupt.
     pub ends_repair: bool,
-    /// Rises from order to order; tells them apart in [`ReplicaLog::stored`].
+    /// An increasing number that identifies this order in [`ReplicaLog::stored`].
     pub ticket: u64,
-    /// A new term, and the vote in it; 0 for nobody.
+    /// A new term, and the replica voted for in it (0 for none).
     pub vote: Option<(u64, u64)>,
-    /// Entries from this index on are taken back. None of them is committed.
+    /// The index from which entries are truncated. None of them may be committed.
     pub cut_from: Option<u64>,
-    /// Entries behind the last one.
+    /// The entries to append.
     pub entries: Vec<ReplicaEntry>,
 }
 
-/// The log of one bucket, for one owner.
+/// The log of one bucket, used by a single owner.
 ///
-/// Orders are carried out one after another, as many as wait with one sync. Nothing of an order is durable before
-/// [`ReplicaLog::stored`] says so, and nothing is visible before [`ReplicaLog::commit`].
+/// Orders are executed in sequence, and all queued ones share one sync. No part of an order is durable until
+/// [`ReplicaLog::stored`] reports it, or visible until [`ReplicaLog::commit`].
 #[derive(Debug, Clone)]
 pub struct ReplicaLog {
     pub(crate) shared: Arc<Shared>,
 }
 
-/// What the log's owner and its writer share.
+/// The state shared by the log's owner and its writer task.
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub(crate) bucket: Arc<Bucket>,
-    /// Its files, which stay while anybody holds this.
+    /// The bucket's files, which are kept as long as this reference exists.
     pub(super) files: Arc<OpenBucket>,
-    /// As the start found them.
+    /// The membership at startup.
     members: Membership,
     state: Mutex<State>,
-    /// An order came.
+    /// Notified when an order is queued.
     pub(super) ordered: Notify,
-    /// An order was carried out, or none will be any more.
+    /// Notified when an order has completed or the writer has failed.
     pub(super) carried_out: Notify,
 }
 
 #[derive(Debug)]
 pub(super) struct State {
-    /// Each with its entries, which are no longer in it.
+    /// The queued orders. The entries of each have been moved into its `Packed`.
     pub(super) orders: VecDeque<(Order, Packed)>,
     /// Ticket of the last order that was carried out.
     pub(super) stored: u64,
-    /// Why no more orders are carried out.
+    /// The error that stopped the writer, if any.
     pub(super) failure: Option<String>,
     pub(super) tail: Tail,
-    /// The segment written to, behind the last durable entry.
+    /// The write position after the last durable entry.
     pub(super) end: ActiveSegment,
-    /// While this node leads: the same behind the last entry that was planned.
+    /// While this node leads, the write position after the last planned entry.
     planned: ActiveSegment,
     pub(super) last_append_time_ns: u64,
     /// The last term in which this replica has led, or 0.
@@ -84,7 +85,7 @@ pub(super) struct State {
     start: Option<LogStart>,
 }
 
-/// Where an entry lies.
+/// The file position of a log entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Mark {
     pub(crate) index: u64,
@@ -125,27 +126,27 @@ impl ReplicaLog {
         self.shared.bucket.id
     }
 
-    /// Whether appends may be planned here: the disk has room, and nothing is damaged.
+    /// Returns whether this node may plan appends: the disk has room, and the log is not corrupt.
     pub fn takes_appends(&self) -> bool {
         *self.shared.bucket.admission().health() == Health::Serving
     }
 
-    /// What the start found; for the first who asks.
+    /// Returns the recovered state of the log on the first call, and `None` afterwards.
     pub fn take_start(&self) -> Option<LogStart> {
         self.shared.lock().start.take()
     }
 
-    /// The members that were in force at the start. Changes up to their index are to be passed over.
+    /// Returns the membership in effect at startup. The caller must skip membership changes up to its index.
     pub fn members_at_start(&self) -> &Membership {
         &self.shared.members
     }
 
-    /// Whether it holds no entry.
+    /// Returns whether the log has no entries.
     pub fn is_empty(&self) -> bool {
         self.shared.lock().end.end().next_index <= FIRST_INDEX
     }
 
-    /// Other nodes have its entries from now on, and damage will be mended from there.
+    /// Records that other nodes now replicate this log, so corruption can be repaired from their copies.
     pub fn expect_mender(&self) {
         self.shared.bucket.segment_set.damages.expect_mender();
     }
@@ -165,26 +166,26 @@ impl ReplicaLog {
         self.shared.ordered.notify_one();
     }
 
-    /// Its bucket is closed, and no more orders will come: those that wait are carried out, as far as the disk has room, then
-    /// the writer ends.
+    /// Wakes the writer after the bucket was closed. It completes the queued orders, as far as disk space allows, and
+    /// exits.
     pub(crate) fn close(&self) {
         self.shared.ordered.notify_one();
     }
 
-    /// Tickets begin at one again: all orders are carried out, and another owner comes.
+    /// Restarts tickets at 1 for a new owner of the log.
     ///
     /// # Panics
-    /// If one is not.
+    /// If orders are still queued.
     pub fn reset_tickets(&self) {
         let mut state = self.shared.lock();
         assert!(state.orders.is_empty(), "orders are left");
         state.stored = 0;
     }
 
-    /// Waits until an order behind `ticket` is carried out; returns the ticket of the last one that is. Cancel-safe.
+    /// Waits until an order after `ticket` is durable, and returns the ticket of the last durable one. Cancel-safe.
     ///
     /// # Errors
-    /// The disk failed: nothing more will be stored until the process restarts.
+    /// Fails after a disk error. Nothing more is stored until the process restarts.
     pub async fn stored(&self, ticket: u64) -> Result<u64, String> {
         loop {
             let told = self.shared.carried_out.notified();
@@ -201,17 +202,18 @@ impl ReplicaLog {
         }
     }
 
-    /// Appends for `term` are planned here from now on: this node leads in it, and all entries of the log are committed.
+    /// Starts planning appends on this node as the leader of `term`.
     ///
     /// # Panics
-    /// If one is not.
+    /// If the log has uncommitted entries.
     pub fn lead(&self, term: u64) {
         let bucket = &self.shared.bucket;
         let start = {
             let mut state = self.shared.lock();
             state.planned = state.end;
             assert!(state.tail.runs().next().is_none(), "a leader begins with a committed log");
-            // An earlier leader may have closed the order up to the end of its lease.
+            // An earlier leader may have promised ordered readers that no append gets a time before the end of its
+            // lease.
             let has_leases = std::mem::replace(&mut state.led_term, term) != term
                 && bucket.feed.features().contains(Feature::Order)
                 && !sierradb_io::mutant!(bucket.io, new_leader_skips_lease);
@@ -227,8 +229,8 @@ impl ReplicaLog {
         bucket.admission().lead(term, start);
     }
 
-    /// Appends are planned elsewhere from now on. Those in work end with
-    /// [`AppendError::NotLeader`](crate::AppendError::NotLeader), whatever becomes of their entries.
+    /// Stops planning appends on this node. In-flight appends fail with
+    /// [`AppendError::NotLeader`](crate::AppendError::NotLeader), even if their entries are committed later.
     pub fn follow(&self) {
         self.shared.bucket.with_admission(|admission, _, answers| {
             admission.follow(answers);
@@ -242,7 +244,7 @@ impl ReplicaLog {
         self.shared.bucket.admission().untaken_count() > 0
     }
 
-    /// Waits until all that is planned by now is visible. That may be never, if appends are planned elsewhere before.
+    /// Waits until all entries planned so far are visible. It may never return if this node loses leadership first.
     pub async fn settled(&self) {
         let bucket = &self.shared.bucket;
         let Some(last) = bucket.admission().last_in_flight() else { return };
@@ -262,8 +264,8 @@ impl ReplicaLog {
         }
     }
 
-    /// The entries planned since the last call, for `term`, in order. Each must become the entry of its index, or this
-    /// node no longer leads.
+    /// Returns the entries planned since the last call, for `term`, in order. The caller must append each at its index,
+    /// or step down as leader.
     pub fn take_planned(&self, term: u64) -> Vec<ReplicaEntry> {
         let mut batches = Vec::new();
         {
@@ -271,7 +273,7 @@ impl ReplicaLog {
             while admission.untaken_count() > 0 {
                 let batch = admission.take_batch();
                 if !batch.last_index().is_some_and(|last| admission.begin_write(last)) {
-                    break; // a disk error: everybody was told
+                    break; // a disk error has already failed these appends
                 }
                 batches.push(batch);
             }

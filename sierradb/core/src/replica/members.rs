@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-/// The replicas of which a directory holds one each.
+/// The replica id of a data directory, and the voters of its buckets.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Members {
     /// Id of this directory's replicas, the same in every bucket.

@@ -1,7 +1,7 @@
 //! Repairs corrupt log entries in place from another node's copy.
 //!
-//! All nodes write the same bytes for the same entries. So nothing else changes: neither what lies before and behind, nor
-//! an index. Before anything is written, the links between frames must prove it, as far as they are left.
+//! All nodes write the same bytes for the same entries, so neighbouring frames and indexes are unaffected. Before a
+//! copy is written, it is verified against the surviving links of the checksum chain.
 
 use std::sync::Arc;
 
@@ -24,17 +24,17 @@ use crate::segment::reader::{FrameReader, ScanError, read_segment_header};
 use crate::segment::redact::filler_len;
 use crate::segment::space::zeros;
 
-/// Walks over a segment in which damage was met, and stops at each committed entry that cannot be read.
+/// Repairs one segment. It scans the segment and stops at each committed entry that is unreadable.
 #[derive(Debug)]
 pub struct Mender {
     log: ReplicaLog,
     file: Arc<DataFile>,
-    /// Up to where it is whole.
+    /// The position up to which the segment is intact on disk.
     whole: ActiveSegment,
-    /// The same with the entries that are not written yet, and their frames.
+    /// The position after the frames in `pending`, which are not written yet.
     segment: ActiveSegment,
     pending: Vec<u8>,
-    /// Where its committed frames end.
+    /// The end offset of the segment's committed frames.
     end: u64,
     /// Entries are checked, but not written.
     is_dry_run: bool,
@@ -54,8 +54,8 @@ pub enum MendError {
 }
 
 impl ReplicaLog {
-    /// Waits until damage of committed entries is met, by a read say, and begins to look through its segment. Damage of a
-    /// segment's own header cannot be mended so. Cancel-safe.
+    /// Waits until a corrupt committed entry is found, for example by a read, and starts repairing its segment. A
+    /// corrupt segment header cannot be repaired this way. Cancel-safe.
     pub async fn damaged(&self) -> Mender {
         let segment_set = &self.shared.bucket.segment_set;
         loop {
@@ -78,7 +78,7 @@ impl ReplicaLog {
         self.segment_file(segment).map_or(0, |(_, end)| end)
     }
 
-    /// Begins to look through a segment. Returns `None` if the log has no such segment, or its header cannot be read.
+    /// Starts repairing a segment. Returns `None` if the log has no such segment, or its header cannot be read.
     pub async fn mender(&self, segment: u64) -> Option<Mender> {
         let (file, end) = self.segment_file(segment)?;
         let segment = ActiveSegment::new(read_segment_header(file.raw.as_ref()).await.ok()?);
@@ -93,7 +93,7 @@ impl Mender {
         self.file.number
     }
 
-    /// Makes it change nothing: it only finds out whether the entries that it is given would repair the segment.
+    /// Switches to a dry run, which only checks whether the given entries would repair the segment.
     #[must_use]
     pub fn dry_run(self) -> Self {
         Self { is_dry_run: true, ..self }
@@ -104,7 +104,7 @@ impl Mender {
         self.segment.end().end_offset
     }
 
-    /// Index of the next entry to [`write`](Self::write); `None` once the segment is whole.
+    /// Returns the index of the next entry to [`write`](Self::write), or `None` once the segment is intact.
     ///
     /// # Errors
     /// [`ReadError::Disk`] if the disk cannot read the segment at all.
@@ -130,7 +130,7 @@ impl Mender {
         if self.is_dry_run {
             return Ok(None);
         }
-        self.file.data.invalidate(); // what was read of it before may be damaged yet
+        self.file.data.invalidate(); // cached blocks may still be corrupt
         let was_hopeless = bucket.segment_set.repairs.revive(self.file.number);
         if was_hopeless || self.is_index_suspect() {
             bucket.rebuild_index(self.file.number).await;
@@ -139,11 +139,12 @@ impl Mender {
         Ok(None)
     }
 
-    /// Takes the entry that [`Self::next`] named. Once it is proven to be what was there, it is durable on return, and what
-    /// lay in its place is kept in `damaged/`; else the next one is needed first.
+    /// Accepts a copy of the entry that [`Self::next`] returned. If the copy provably matches the original, it is
+    /// written durably, and the corrupt bytes are saved in `damaged/`. Otherwise it is buffered until a later entry
+    /// confirms it.
     ///
     /// # Errors
-    /// [`MendError`]; unless the disk has failed, nothing was written.
+    /// [`MendError`]. Nothing was written, unless the disk has failed.
     pub async fn write(&mut self, entry: &ReplicaEntry) -> Result<(), MendError> {
         let before = self.segment.end();
         let is_next = entry.index == before.next_index && entry.term >= before.last_term;
@@ -172,8 +173,8 @@ impl Mender {
         }
     }
 
-    /// Whether the frame at `start` of those that wait is the one that was at `offset`: its old header says so, or else the
-    /// link of the one behind it. `None` if neither can be read.
+    /// Returns whether the pending frame at `start` matches the original at `offset`, judging by the old header or else
+    /// by the next frame's link. Returns `None` if neither is readable.
     async fn is_proven(&self, start: usize, offset: u64) -> Result<Option<bool>, DiskError> {
         let file = self.file.raw.as_ref();
         let old = header_bytes(file, offset).await?;
@@ -183,7 +184,7 @@ impl Mender {
         }
         let end = self.segment.end();
         if end.end_offset == self.end {
-            return Ok(Some(true)); // nothing is behind it
+            return Ok(Some(true)); // no later frame exists to check against
         }
         let next = header_bytes(file, end.end_offset).await?;
         Ok(frame::decode_header(&next).ok().map(|next| next.prev_crc == end.chain))
@@ -203,7 +204,7 @@ impl Mender {
         let _turn = self.file.rewrite_turn().await;
         expand(io, (&shared.files.dir, self.file.number), &self.file.view).await?;
         if !start.is_multiple_of(PAGE_BYTES) {
-            read(file.as_ref(), start - 1, 1).await?; // its page keeps what lies before
+            read(file.as_ref(), start - 1, 1).await?; // a partly written page must be readable
         }
         keep_copy(io, &shared.files.dir, (self.file.number, file), start..end).await?;
         // The other node may have redacted fewer of these events than this one, or more.
@@ -230,9 +231,10 @@ impl Mender {
         Ok(())
     }
 
-    /// How many zeros must follow what waits, if it can be written as it is. A write that covers only a part of its last page
-    /// reads that first. If the disk cannot do that, the entries that follow on the page are needed too, or, where the file
-    /// ends, the rest of the page.
+    /// Returns the number of zeros to write after the pending frames, or `None` if more entries are needed first.
+    ///
+    /// A partial write to a page makes the kernel read that page. If the last page is unreadable, the write must cover
+    /// all of it, either with the following entries or, at the end of the file, with zeros.
     async fn pad(&self) -> Result<Option<u64>, DiskError> {
         let (file, end) = (&self.file.raw, self.segment.end().end_offset);
         if end.is_multiple_of(PAGE_BYTES) {
@@ -242,13 +244,13 @@ impl Mender {
             Ok(_) => Ok(Some(0)),
             Err(error) if !error.is_unreadable() => Err(error),
             Err(_) if end < self.end => Ok(None),
-            Err(error) if file.len().await? > end => Err(error), // others may be writing there
+            Err(error) if file.len().await? > end => Err(error), // the writer may be using that space
             Err(_) => Ok(Some(PAGE_BYTES - end % PAGE_BYTES)),
         }
     }
 }
 
-/// What stands where a header should; nothing if the disk cannot read it.
+/// Reads the bytes of the frame header at `offset`. The result is empty if they are unreadable.
 async fn header_bytes(file: &dyn File, offset: u64) -> Result<Bytes, DiskError> {
     match read(file, offset, FRAME_HEADER_LEN).await {
         Err(error) if error.is_unreadable() => Ok(Bytes::new()),

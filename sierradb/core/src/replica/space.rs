@@ -36,7 +36,8 @@ impl ReplicaLog {
         self.shared.bucket.removals.previewed_notes()
     }
 
-    /// Shows compaction committed removal notes that this log has no room to reach. They continue [`Self::previewed_notes`].
+    /// Gives compaction the committed removal notes that this log has no room to store yet. They must continue from
+    /// [`Self::previewed_notes`].
     pub fn preview_notes(&self, notes: &[EventRecord]) {
         self.shared.bucket.removals.preview(notes);
     }

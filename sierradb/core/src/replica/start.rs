@@ -2,41 +2,41 @@
 
 use super::entry::ReplicaEntry;
 
-/// Whether a replica may take part at once.
+/// Whether a recovered replica may immediately take part in consensus.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Standing {
-    /// It holds all that it ever promised to hold.
+    /// The replica still has every entry and vote that it acknowledged.
     Sound,
-    /// Entries that it may have promised to hold are damaged or missing: it must neither vote nor acknowledge until it
-    /// has them again.
+    /// Entries that the replica may have acknowledged are corrupt or missing. It must neither vote nor acknowledge
+    /// until they are restored.
     Damaged {
-        /// Where and why.
+        /// The location and the cause of the corruption.
         cause: String,
     },
-    /// What it has voted is not readable any more: it must never vote again under its id.
+    /// The replica has lost its record of votes, so it must never vote again under its id.
     Forgotten,
 }
 
-/// The state of a replica's log at a start: what consensus begins with.
+/// The recovered state of a replica's log, from which consensus starts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogStart {
     /// Id of this replica.
     pub replica: u64,
     /// All voters, ascending.
     pub voters: Vec<u64>,
-    /// The term it was in.
+    /// The replica's current term.
     pub term: u64,
-    /// Whom it voted for in that term; 0 for nobody.
+    /// The replica that it voted for in that term, or 0 for none.
     pub vote: u64,
-    /// The last entry known to be committed: it and all before are visible.
+    /// The index of the last entry known to be committed. All entries up to it are visible.
     pub committed: u64,
-    /// Those behind it, which are durable here.
+    /// The entries after `committed` that are durable on this node.
     pub open: Vec<ReplicaEntry>,
-    /// Index and term of the last entry before the log's end, or before its damage.
+    /// The index and term of the log's last entry, or of the last one before corruption.
     pub last: (u64, u64),
-    /// Where terms begin: index and term, ascending, from (1, 1). Empty if a damaged entry hides one of them: then
-    /// [`ReplicaLog::terms`](super::ReplicaLog::terms) tells, once that is mended.
+    /// The first index and the number of each term, ascending from (1, 1). It is empty if a corrupt entry hides a term
+    /// change. In that case, call [`ReplicaLog::terms`](super::ReplicaLog::terms) after the repair.
     pub terms: Vec<(u64, u64)>,
-    /// Whether it may take part.
+    /// Whether the replica may take part in consensus.
     pub standing: Standing,
 }

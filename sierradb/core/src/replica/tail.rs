@@ -18,7 +18,7 @@ pub(crate) struct TailSegment {
     pub(crate) file: Arc<DataFile>,
 }
 
-/// Entries of one segment that lie one behind the other: at least one.
+/// One or more consecutive entries of one segment.
 #[derive(Debug, Clone)]
 pub(crate) struct TailRun {
     pub(crate) segment: Arc<TailSegment>,
@@ -35,17 +35,17 @@ pub(crate) struct TailFrame {
     pub(crate) term_before: u64,
 }
 
-/// What the entries of a run hold, as far as it is at hand.
+/// The in-memory content of a run's entries.
 #[derive(Debug, Clone)]
 pub(crate) enum Content {
-    /// The frames that were written together, which begin at this offset.
+    /// The file offset and the bytes of frames that were written together.
     Written(u64, Bytes),
-    /// The body of a single one, which was read back.
+    /// The body of a single frame that was read from disk.
     Read(Bytes),
 }
 
 impl TailRun {
-    /// An entry that was read back.
+    /// Creates a run of one frame that was read from disk.
     pub(crate) fn read(frame: Frame, segment: Arc<TailSegment>, term_before: u64) -> Self {
         let Frame { header, offset, body } = frame;
         let frames = vec![TailFrame { header, offset, term_before }];
@@ -56,7 +56,7 @@ impl TailRun {
         self.frames.last().map_or(0, |last| last.header.index)
     }
 
-    /// The body of one of its entries, without mask.
+    /// Returns the unmasked body of one of the run's entries.
     pub(crate) fn body(&self, of: &TailFrame) -> Cow<'_, [u8]> {
         match &self.content {
             Content::Read(body) => Cow::Borrowed(body),
@@ -67,12 +67,12 @@ impl TailRun {
         }
     }
 
-    /// Its entries with their bodies.
+    /// Returns the run's entries with their bodies.
     pub(crate) fn bodies(&self) -> impl Iterator<Item = (&TailFrame, Cow<'_, [u8]>)> {
         self.frames.iter().map(|it| (it, self.body(it)))
     }
 
-    /// What its entries were written from, and where that begins; `None` if they were read back.
+    /// Returns the file offset and the encoded bytes of the run, or `None` if it was read from disk.
     pub(crate) fn stretch(&self) -> Option<(u64, Bytes)> {
         let Content::Written(start, bytes) = &self.content else { return None };
         let (first, last) = (self.frames.first()?, self.frames.last()?);
@@ -80,7 +80,7 @@ impl TailRun {
         Some((first.offset, bytes.slice(place(first.offset)..place(last.end_offset()))))
     }
 
-    /// Its entries as they are read back.
+    /// Returns the run's entries as decoded frames.
     pub(crate) fn read_back(&self) -> impl Iterator<Item = Frame> {
         self.frames.iter().map(|it| {
             let body = Bytes::copy_from_slice(&self.body(it));
@@ -101,7 +101,7 @@ impl TailFrame {
         self.offset + self.header.frame_len()
     }
 
-    /// Where the log stands before it.
+    /// Returns the end of the log before this entry.
     pub(crate) fn before(&self) -> LogEnd {
         LogEnd {
             next_index: self.header.index,
@@ -112,7 +112,7 @@ impl TailFrame {
     }
 }
 
-/// All of them in order, behind the committed ones.
+/// The entries after the committed ones, in log order.
 #[derive(Debug)]
 pub(crate) struct Tail {
     /// The last entry known to be committed.
@@ -121,17 +121,17 @@ pub(crate) struct Tail {
 }
 
 impl Tail {
-    /// An empty one behind entry `committed`.
+    /// Creates an empty tail after entry `committed`.
     pub(crate) fn new(committed: u64) -> Self {
         Self { committed, runs: VecDeque::new() }
     }
 
-    /// The last entry known to be committed; it may be one that is not here yet.
+    /// Returns the highest index known to be committed. This node may not have that entry yet.
     pub(crate) fn committed(&self) -> u64 {
         self.committed
     }
 
-    /// Entries up to `index` are committed.
+    /// Records that the entries up to `index` are committed.
     pub(crate) fn commit(&mut self, index: u64) {
         self.committed = self.committed.max(index);
     }
@@ -144,16 +144,16 @@ impl Tail {
         self.runs.push_back(run);
     }
 
-    /// Takes out those that are committed.
+    /// Removes and returns the committed entries.
     pub(crate) fn take_committed(&mut self) -> Vec<TailRun> {
         let rest = self.split_off(self.committed + 1);
         std::mem::replace(&mut self.runs, rest).into()
     }
 
-    /// Takes out all from entry `index` on, each with its segment.
+    /// Removes and returns the entries from `index` on, each with its segment.
     ///
     /// # Panics
-    /// If a committed one is among them.
+    /// If one of them is committed.
     pub(crate) fn cut(&mut self, index: u64) -> VecDeque<(Arc<TailSegment>, TailFrame)> {
         assert!(index > self.committed, "entry {index} is committed and cannot be replaced");
         let placed = |run: TailRun| {
@@ -163,7 +163,7 @@ impl Tail {
         self.split_off(index).into_iter().flat_map(placed).collect()
     }
 
-    /// Keeps what lies before entry `index`, and returns the rest.
+    /// Keeps the entries before `index`, and returns the rest.
     fn split_off(&mut self, index: u64) -> VecDeque<TailRun> {
         let kept = self.runs.partition_point(|run| run.last_index() < index);
         let mut rest = self.runs.split_off(kept);
@@ -177,7 +177,7 @@ impl Tail {
         rest
     }
 
-    /// The entries.
+    /// Returns the runs in log order.
     pub(crate) fn runs(&self) -> impl DoubleEndedIterator<Item = &TailRun> {
         self.runs.iter()
     }

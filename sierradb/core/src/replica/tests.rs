@@ -120,9 +120,9 @@ fn a_log_is_settled_once_all_that_was_planned_is_visible_however_its_appends_wer
     });
 }
 
-/// Writes noise over the log, as if nothing were prepared for what comes next, and returns where it begins after `write`.
+/// Fills the segment with a byte pattern, runs `write`, and returns the offset at which the pattern resumes.
 async fn end_of_writing(host: &SimHost, io: &Io, write: impl AsyncFnOnce()) -> usize {
-    io.sleep(Duration::from_secs(1)).await; // the segment is prepared
+    io.sleep(Duration::from_secs(1)).await; // wait for preallocation
     let files = host.files();
     let (path, len) = files.iter().find(|(path, _)| path.ends_with("0000000001.seg")).unwrap();
     assert!(host.overwrite(path, 0, &vec![0xaa; usize::try_from(*len).unwrap()]));
@@ -162,7 +162,7 @@ fn what_is_not_committed_can_be_replaced_across_segments_and_survives_a_start() 
         let (database, log) = open(&io, 1).await;
         log.lead(2);
         let numbers: Vec<u32> = (1..=20).collect();
-        let entries = planned(&io, &database, &log, &numbers); // three segments of up to seven
+        let entries = planned(&io, &database, &log, &numbers); // fills three segments
         let vote = Some((2, 1));
         store(&log, Order { ticket: 1, vote, entries: entries.clone(), ..Order::default() }).await;
         log.commit(4);
@@ -201,7 +201,7 @@ fn a_torn_batch_of_a_replica_is_no_damage_though_its_entries_are_committed_elsew
         log.lead(2);
         let mut all = Vec::new();
         for number in 1..=3 {
-            let entries = planned(&io, &database, &log, &[number]); // each knows that those before it are committed
+            let entries = planned(&io, &database, &log, &[number]); // its commit hint covers all earlier entries
             all.extend(entries.clone());
             store(&log, Order { ticket: number.into(), entries, ..Order::default() }).await;
             log.commit(u64::from(number) + 1);
@@ -245,7 +245,7 @@ fn who_waits_for_several_entries_is_woken_by_the_last_of_them() {
         assert_eq!(waited, Duration::from_secs(3));
         assert_eq!(log.take_planned(2).len(), 3);
         begin(4);
-        log.planned(0).await; // one is enough again
+        log.planned(0).await; // returns as soon as one entry is planned
         assert!(io.timeout(Duration::from_secs(1), log.planned(2)).await.is_none());
     });
 }
@@ -271,11 +271,11 @@ async fn cuts_twice(host: SimHost, first_cut: u64) {
 #[test]
 fn a_segment_that_a_cut_left_empty_is_cut_with_the_one_before_it() {
     for first_cut in 7..=9 {
-        simulated(async |host| cuts_twice(host, first_cut).await); // one of them is where the second segment begins
+        simulated(async |host| cuts_twice(host, first_cut).await); // segment 2 begins at one of these indexes
     }
 }
 
-/// The files of a log that holds a short entry where a long one began the second segment before.
+/// Replaces the long entry that began the second segment with a short one, and returns both segment files.
 async fn replaced(host: SimHost, has_crashed: bool) -> [Vec<u8>; 2] {
     let io = host.boot();
     let (database, log) = open(&io, 1).await;
@@ -384,7 +384,7 @@ fn a_damaged_entry_is_written_again_and_no_other_one() {
         log.commit(21);
         database.close().await;
         drop((database, log));
-        // The body of the second entry, and the header of the fourth.
+        // Corrupt the body of the second entry and the header of the fourth.
         let path = format!("{DIR}/buckets/00000/0000000001.seg");
         let place = |nth: u64| 4096 + nth * entries[0].stored_len();
         let whole = host.durable_image(&path).unwrap();
@@ -403,7 +403,7 @@ fn a_damaged_entry_is_written_again_and_no_other_one() {
             for other in [&entries[5], &other] {
                 assert!(matches!(mender.write(other).await, Err(MendError::Misfit { .. })));
             }
-            // A shorter one leaves nothing that speaks against it at once. What follows will not fit.
+            // A wrong, shorter entry may be accepted at first, but the entries after it then do not fit.
             let mut taken = mender.write(&ReplicaEntry::no_op(index, 2)).await;
             while taken.is_ok() {
                 let next = usize::try_from(mender.next().await.unwrap().unwrap()).unwrap();
@@ -434,7 +434,7 @@ fn a_copy_gets_a_fetch_past_corrupt_entries_before_its_range() {
             store(log, Order { ticket: 1, entries, ..Order::default() }).await;
             log.commit(count as u64 + 1);
         }
-        // The body of entry 3, and the header of entry 4.
+        // Corrupt the body of entry 3 and the header of entry 4.
         let path = format!("{DIR}/buckets/00000/0000000001.seg");
         let place = |nth: u64| 4096 + nth * entries[0].stored_len();
         assert!(host.flip_bit(&path, place(1) + 200, 3) && host.flip_bit(&path, place(2) + 20, 3));
@@ -462,7 +462,7 @@ async fn mends_until_power_is_lost(host: SimHost, operation: u64) {
         let (database, log) = open(&host.boot(), 1).await;
         log.commit(21);
         if database.read_partition(PartitionId::new(0), ReadRange::from(1, 1)).await.is_ok() {
-            break; // it was durable in time
+            break; // the repair was durable before the power failed
         }
         let mut mender = log.damaged().await;
         assert_eq!(mender.next().await.unwrap(), Some(3));
@@ -493,7 +493,7 @@ fn damage_hides_no_term_from_a_start() {
         later.iter_mut().skip(2).for_each(|entry| entry.term = 5);
         store(&log, Order { ticket: 1, entries: later.clone(), ..Order::default() }).await;
         log.commit(5);
-        database.close().await; // with a checkpoint: the next start does not read the entries
+        database.close().await; // writes a checkpoint, so startup does not read the entries
         drop((database, log));
         let path = format!("{DIR}/buckets/00000/0000000001.seg");
         let second = 4096 + entries[0].stored_len();

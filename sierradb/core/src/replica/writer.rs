@@ -1,7 +1,8 @@
 //! The task that writes a replica's state, truncations and entries, in the order in which they were requested.
 //!
-//! What waits is written together, with one sync. A cut writes zeros over what is taken back, from the end, in pieces that
-//! recovery would take for a torn batch: a crash in between leaves a shorter log, never a wrong one.
+//! Queued entries are written together, with one sync. A truncation zeroes the removed entries from the end backwards,
+//! in pieces small enough for recovery to treat as a torn batch. So a crash leaves a shorter log, never an incorrect
+//! one.
 
 use std::sync::Arc;
 
@@ -26,17 +27,17 @@ pub(crate) struct ReplicaWriter {
     shared: Arc<Shared>,
     io: Io,
     writer: LogWriter,
-    /// The segment written to.
+    /// The active segment.
     segment: Arc<TailSegment>,
 }
 
 /// Frames for one write.
 struct Batch {
-    /// Where it begins, without a header of the segment.
+    /// The file offset of the batch's first frame.
     offset: u64,
     bytes: u64,
     count: u64,
-    /// One behind the other.
+    /// Contiguous buffers, each with the frames that it holds.
     pieces: Vec<(Bytes, Vec<TailFrame>)>,
 }
 
@@ -52,9 +53,9 @@ impl Batch {
     }
 }
 
-/// Entries that lie one behind the other and are written as they are.
+/// Consecutive entries that are written without re-encoding.
 struct Run {
-    /// Behind them lie those that come next.
+    /// The run's `len` bytes, followed by the frames of later entries.
     bytes: Bytes,
     len: usize,
     frames: Vec<TailFrame>,
@@ -66,7 +67,7 @@ impl Run {
         self.bytes.get(self.len..).and_then(|rest| rest.get(..len)).unwrap_or_default()
     }
 
-    /// Ends it; another one begins with the next entry.
+    /// Returns the entries collected so far, and starts a new run at the next entry.
     fn end(&mut self) -> (Bytes, Vec<TailFrame>) {
         (self.bytes.split_to(std::mem::take(&mut self.len)), std::mem::take(&mut self.frames))
     }
@@ -93,7 +94,7 @@ impl ReplicaWriter {
         self.finish().await;
     }
 
-    /// Waits for orders; with none for a while it notes how far the log is durable.
+    /// Waits for orders. When idle, it writes a sync marker that records how far the log is durable.
     async fn next_orders(&mut self) -> Option<Vec<(Order, Packed)>> {
         let shared = Arc::clone(&self.shared);
         loop {
@@ -207,8 +208,8 @@ impl ReplicaWriter {
         self.flush(batch).await
     }
 
-    /// Notes the members of the entry that is written next, so that a start knows them without a search. Those before are
-    /// committed, or no leader would have made it. Durable on return.
+    /// Durably saves the membership of the next entry in the state file, so that startup need not search the log. The
+    /// previous membership is committed, or the leader would not have proposed this change.
     async fn note_change(&mut self, members: Membership) -> Result<(), Failure> {
         let slots = &mut self.writer.log.slots;
         if members.index <= slots.current().members.index || mutant!(self.io, change_not_noted) {
@@ -222,8 +223,8 @@ impl ReplicaWriter {
         Ok(())
     }
 
-    /// Puts the next entry of `run`, with this index and term and so long a frame, at the end of the log. A frame that was
-    /// made for another place is made anew.
+    /// Adds the next entry of `run` to the end of the log in `batch`. A frame that was encoded for another position is
+    /// re-encoded.
     fn place(&mut self, batch: &mut Batch, run: &mut Run, (index, term, len): (u64, u64, usize)) {
         let place = self.writer.log.active.place(term);
         assert_eq!(place.index, index, "entries are stored in order");
@@ -283,7 +284,7 @@ impl ReplicaWriter {
         Ok(())
     }
 
-    /// Puts aside what lies behind the last good entry, and makes room for it to be written again. Durable on return.
+    /// Saves a copy of the bytes after the last valid entry, then durably clears them so that the log can be rewritten.
     async fn clear_damage(&mut self) -> Result<(), Failure> {
         let (number, dir) = (self.segment.header.number, self.writer.log.dir.clone());
         let start =
@@ -302,8 +303,7 @@ impl ReplicaWriter {
         Ok(())
     }
 
-    /// Later segments than this one are written again; its index and checkpoint are of what it held before. Durable on
-    /// return.
+    /// Durably removes the segments after `number`, and the stale index files and checkpoints from `number` on.
     async fn remove_behind(&self, number: u64) -> Result<(), DiskError> {
         let dir = &self.writer.log.dir;
         self.writer.log.space.remove_successors().await?;
@@ -317,7 +317,7 @@ impl ReplicaWriter {
         self.io.disk().sync_dir(dir).await
     }
 
-    /// Takes back entries from `index` on. Durable on return.
+    /// Durably truncates the entries from `index` on.
     async fn cut(&mut self, index: u64) -> Result<(), Failure> {
         let cut = self.shared.lock().tail.cut(index);
         let Some((segment, first)) = cut.front().cloned() else {
@@ -334,7 +334,7 @@ impl ReplicaWriter {
         }
         let mut end = self.writer.log.active.end().end_offset;
         if let Some((_, newest)) = cut.back().filter(|(newest, _)| newest.header.number != last) {
-            // The segment written to holds a header alone, which continues what is cut.
+            // The active segment has only a header, which links to the truncated entries.
             self.writer.log.file.zero_range(0, end).await?;
             self.writer.log.file.sync_data().await?;
             end = newest.end_offset();
@@ -359,7 +359,7 @@ impl ReplicaWriter {
         self.go_back_to(segment, first.before()).await
     }
 
-    /// The log ends in `segment` now, at `end`.
+    /// Moves the write position back to `end` in `segment`.
     async fn go_back_to(&mut self, segment: Arc<TailSegment>, end: LogEnd) -> Result<(), Failure> {
         let header = segment.header;
         if header.number != self.writer.log.active.header().number {
@@ -398,7 +398,7 @@ impl ReplicaWriter {
         self.shared.carried_out.notify_waiters();
     }
 
-    /// The end of a tidy life: notes how far the log is committed and durable.
+    /// Records at a clean shutdown how far the log is committed and durable.
     async fn finish(&mut self) {
         let committed = self.shared.lock().tail.committed();
         if !self.shared.bucket.is_read_only() {
@@ -409,11 +409,11 @@ impl ReplicaWriter {
 }
 
 impl ReplicaWriter {
-    /// Before an entry of this length is written as the first of a segment: goes back to the one before if it fits there.
+    /// Returns to the previous segment if the active one is empty and an entry of `stored_len` bytes fits there.
     ///
-    /// Where one segment ends and the next begins is determined by the log alone, so that the files of all replicas are
-    /// equal: a new one begins where an entry has no room any more. That entry may be taken back before any behind it is
-    /// committed, or lost by a crash, and a shorter one come in its place. Then the log goes on in the segment before.
+    /// Segment boundaries depend only on the log's contents, so that all replicas have identical files: a new segment
+    /// begins with the first entry that does not fit. If that entry is truncated or lost in a crash, a shorter one may
+    /// replace it, and the log must then continue in the previous segment.
     async fn settle_boundary(&mut self, stored_len: u64) -> Result<(), Failure> {
         let active = self.writer.log.active;
         if active.end().end_offset != FIRST_FRAME_OFFSET || mutant!(self.io, boundary_kept) {
@@ -436,7 +436,7 @@ impl ReplicaWriter {
         self.go_back_to(segment, end).await
     }
 
-    /// The segment before the one written to, with the end of its frames; `None` if there is none that can be written to.
+    /// Returns the segment before the active one and the end of its frames, or `None` if it is missing or not writable.
     async fn segment_before(&self) -> Result<Option<(Arc<TailSegment>, u64)>, Failure> {
         let number = self.writer.log.active.header().number - 1;
         let last = {
@@ -447,7 +447,7 @@ impl ReplicaWriter {
         if let Some((segment, Some(end_offset))) = last {
             return Ok((segment.header.number == number).then_some((segment, end_offset)));
         }
-        // All of it is committed, and nothing behind it is: the index has it as the one written to.
+        // All of that segment is committed and nothing after it is, so the index still lists it as the last one.
         let found = {
             let segments = self.shared.bucket.segment_set.read();
             let last = segments.live.last().filter(|it| it.file.number == number);
@@ -459,7 +459,7 @@ impl ReplicaWriter {
             Err(ReadHeaderError::Disk(error)) if error.kind != DiskErrorKind::Io => {
                 Err(error.into())
             }
-            Err(_) => Ok(None), // damaged: what is in it stays as it is
+            Err(_) => Ok(None), // leave a corrupt segment unchanged
         }
     }
 }

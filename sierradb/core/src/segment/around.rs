@@ -1,8 +1,8 @@
 //! Reads that skip unreadable pages, so that one bad sector does not abort a startup, a verification or a repair.
 //!
-//! Kernels read whole pages, hence a page is the smallest hole. Its place is taken by bytes that no frame and no header
-//! consists of, and that are not zero: zeros would say that nothing was ever written there. Those who serve events do not
-//! read like this, they report the disk's error.
+//! Kernels read whole pages, so a page is the smallest unreadable unit. It is replaced by a byte pattern that is no
+//! valid frame or header. The pattern is non-zero, because zeros would mean that nothing was written there. Reads for
+//! clients do not use this module; they report the disk error.
 
 use std::collections::BTreeMap;
 
@@ -11,32 +11,32 @@ use sierradb_io::{DiskError, File};
 
 use crate::base::limits::MAX_UNREADABLE_PAGES;
 
-/// Stands for each byte that cannot be read.
+/// The value substituted for each unreadable byte.
 pub(super) const UNREADABLE: u8 = 0xdb;
 
-/// What is read, or cannot be read, as a whole.
+/// The page size. A page is either entirely readable or entirely unreadable.
 pub(crate) const PAGE_BYTES: u64 = 4 << 10;
 
-/// What becomes of a look at a file once the disk cannot read some of it.
+/// How a scan handles an unreadable part of a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Unreadable {
-    /// It ends with the disk's error: another attempt may succeed.
+    /// The scan fails with the disk error. A retry may succeed.
     Fails,
-    /// It goes on behind that place, which is damaged.
+    /// The scan treats that part as corrupt, and continues after it.
     IsDamage,
 }
 
-/// What one look at a file could not read.
+/// The unreadable pages found during one scan of a file.
 #[derive(Debug, Default)]
 pub(crate) struct Around {
-    /// By number of the page.
+    /// The error for each unreadable page, by page number.
     errors: BTreeMap<u64, DiskError>,
-    /// Something could be read: so it is not the disk as a whole that fails.
+    /// Whether any read has succeeded, which shows that the whole disk has not failed.
     has_read: bool,
 }
 
 impl Around {
-    /// For another look at a file of which something could be read before.
+    /// Starts a new scan of a file that is already known to be partly readable.
     pub(crate) fn again() -> Self {
         Self { has_read: true, ..Self::default() }
     }
@@ -44,7 +44,8 @@ impl Around {
     /// Fills `buffer` from `offset` on, as [`File::read_at`] does.
     ///
     /// # Errors
-    /// The disk's, if it has read nothing yet for this look, or if more than [`MAX_UNREADABLE_PAGES`] cannot be read.
+    /// Returns the disk error if no read of this scan has succeeded, or if more than [`MAX_UNREADABLE_PAGES`] are
+    /// unreadable.
     pub(crate) async fn read(
         &mut self,
         file: &dyn File,
@@ -101,7 +102,7 @@ impl Around {
         (found, Ok(count))
     }
 
-    /// The same for up to `len` bytes, fewer only at the end of the file.
+    /// Reads `len` bytes into a new buffer, or fewer at the end of the file.
     ///
     /// # Errors
     /// As [`Self::read`].
@@ -116,7 +117,7 @@ impl Around {
         Ok(buffer.freeze())
     }
 
-    /// Why something in a range could not be read, if that is so.
+    /// Returns the error of the first unreadable page in a range, if any.
     pub(crate) fn error_in(&self, offset: u64, len: u64) -> Option<&DiskError> {
         let pages = offset / PAGE_BYTES..offset.saturating_add(len).div_ceil(PAGE_BYTES);
         let is_known = !self.errors.is_empty() && pages.start < pages.end;

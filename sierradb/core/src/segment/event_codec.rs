@@ -40,12 +40,12 @@ const _: () = assert!(MAX_EVENT_NAME_LEN == u8::MAX as usize);
 const _: () = assert!(MAX_EXTENSIONS_LEN == u16::MAX as usize);
 const _: () = assert!(MAX_EVENTS_PER_TRANSACTION == u16::MAX as usize);
 
-/// What the node filled in for the client. Bits without a meaning yet are kept as they are.
+/// The flags of a stored event, such as which fields the server assigned. Unknown bits are preserved.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct EventFlags(u16);
 
 impl EventFlags {
-    /// Nothing was filled in.
+    /// No flag is set.
     pub(crate) const NONE: Self = Self(0);
     /// The timestamp is the append time, not the client's.
     pub(crate) const TIMESTAMP_ASSIGNED: Self = Self(1);
@@ -53,7 +53,7 @@ impl EventFlags {
     pub(crate) const ID_ASSIGNED: Self = Self(2);
     /// The content was replaced with filler.
     pub(crate) const REDACTED: Self = Self(4);
-    /// The same because of a final trim.
+    /// The content was replaced with filler because of a final trim.
     pub(crate) const COMPACTED: Self = Self(4 | 8);
     /// The last extension is the salt of the transaction.
     const SALTED: Self = Self(16);
@@ -62,13 +62,13 @@ impl EventFlags {
         self.0
     }
 
-    /// These and those.
+    /// Returns the union of both sets of flags.
     #[must_use]
     pub(crate) const fn with(self, other: Self) -> Self {
         Self(self.0 | other.0)
     }
 
-    /// These without the flag that announces a salt.
+    /// Returns these flags without `SALTED`.
     #[must_use]
     pub(super) const fn without_salt(self) -> Self {
         Self(self.0 & !Self::SALTED.0)
@@ -83,13 +83,11 @@ impl EventFlags {
 /// An event to be written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct NewEventRef<'a> {
-    /// Event id.
     pub(crate) event_id: Uuid,
-    /// Number in its stream, from 0.
+    /// The event's version in its stream, starting at 0.
     pub(crate) stream_version: u64,
     /// Client's time or append time, ns since 1970.
     pub(crate) timestamp_ns: u64,
-    /// What was filled in.
     pub(crate) flags: EventFlags,
     /// Stream id, 1..=255 bytes.
     pub(crate) stream_id: &'a [u8],
@@ -97,21 +95,19 @@ pub(crate) struct NewEventRef<'a> {
     pub(crate) name: &'a [u8],
     /// Extensions as [`crate::base::extension`] encodes them, at most 65 535 bytes.
     pub(crate) extensions: &'a [u8],
-    /// Metadata.
     pub(crate) metadata: &'a [u8],
-    /// Payload.
     pub(crate) payload: &'a [u8],
 }
 
 impl NewEventRef<'_> {
-    /// Bytes that it takes.
+    /// Returns the encoded size of the event in bytes.
     pub(crate) fn encoded_len(&self) -> usize {
         let parts = [self.stream_id, self.name, self.extensions, self.metadata, self.payload];
         parts.iter().fold(EVENT_HEADER_LEN, |sum, part| sum.saturating_add(part.len()))
     }
 }
 
-/// Bytes that [`encode_transaction`] makes of `events`.
+/// Returns the size of the body that [`encode_transaction`] produces for `events`.
 pub(crate) fn encoded_len(events: &[NewEventRef<'_>]) -> usize {
     let events = events.iter().map(NewEventRef::encoded_len);
     events.fold(TRANSACTION_HEADER_LEN, usize::saturating_add)
@@ -139,7 +135,7 @@ pub(crate) fn put_transaction<'a>(
     assert!(event_count <= MAX_EVENTS_PER_TRANSACTION, "{event_count} events");
 }
 
-/// Encodes a transaction by itself.
+/// Encodes a transaction into a new buffer.
 ///
 /// # Panics
 /// As [`put_transaction`].
@@ -179,35 +175,28 @@ fn put_event(event: &NewEventRef<'_>, salt: Option<Salt>, out: &mut Vec<u8>) {
     out.extend_from_slice(event.payload);
 }
 
-/// An event as borrowed bytes: what indexes and recovery need, without a reference count touched.
+/// A decoded event that borrows from its frame, so that indexing and recovery avoid reference counting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct EventKeys<'a> {
-    /// Place among the frame's events, from 0.
+    /// The event's position in its frame, starting at 0.
     pub(crate) position: u16,
-    /// Event id.
     pub(crate) event_id: Uuid,
-    /// Number in its stream.
     pub(crate) stream_version: u64,
     /// Client's time or append time, ns since 1970.
     pub(crate) timestamp_ns: u64,
-    /// What was filled in.
     pub(crate) flags: EventFlags,
-    /// Stream id.
     pub(crate) stream_id: &'a [u8],
-    /// Event name.
     pub(crate) name: &'a [u8],
     /// Extensions without the salt, still encoded.
     pub(crate) extensions: &'a [u8],
-    /// The salt of the transaction, or the fix bytes that have replaced it.
+    /// The salt of the transaction or, after a redaction, the bytes that keep the checksum valid.
     pub(crate) salt: Option<Salt>,
-    /// Metadata.
     pub(crate) metadata: &'a [u8],
-    /// Payload.
     pub(crate) payload: &'a [u8],
 }
 
 impl EventKeys<'_> {
-    /// Bytes that it takes in its frame.
+    /// Returns the encoded size of the event in bytes.
     pub(crate) fn encoded_len(&self) -> u32 {
         let parts = [self.stream_id, self.name, self.extensions, self.metadata, self.payload];
         let len = parts.iter().fold(EVENT_HEADER_LEN, |sum, part| sum.saturating_add(part.len()));
@@ -215,7 +204,7 @@ impl EventKeys<'_> {
     }
 }
 
-/// Walks over the encoded events behind a transaction's header.
+/// An iterator over the encoded events after a transaction's header.
 #[derive(Debug, Clone)]
 struct Events<'a> {
     rest: &'a [u8],
@@ -245,7 +234,7 @@ impl<'a> Events<'a> {
         if stream_id_len == 0 {
             return Err(EventError::StreamId { position: self.next_position });
         }
-        // A length that memory cannot hold cannot be available either.
+        // A length that overflows `usize` saturates, and then fails the bounds check.
         let metadata_len = usize::try_from(metadata_len).unwrap_or(usize::MAX);
         let payload_len = usize::try_from(payload_len).unwrap_or(usize::MAX);
         let mut event = EventKeys {
@@ -279,7 +268,7 @@ impl<'a> Iterator for Events<'a> {
         if self.next_position < self.event_count {
             let event = self.read_event();
             if event.is_err() {
-                (self.rest, self.event_count) = (&[], 0); // what follows a bad event cannot be found
+                (self.rest, self.event_count) = (&[], 0); // later events cannot be located
             }
             return Some(event);
         }
@@ -306,7 +295,7 @@ fn split_header<'a>(
     Ok((partition_key, append_time_ns, events))
 }
 
-/// Partition key and time of the transaction with this header and body, and its events, as [`event_keys`].
+/// Like [`event_keys`], but takes a header and a body, and also returns the append time.
 ///
 /// # Errors
 /// As [`event_keys`].
@@ -317,19 +306,19 @@ pub(crate) fn timed_event_keys<'a>(
     split_header(header, body)
 }
 
-/// Whether all events of the transaction with this header and body can be found.
+/// Checks that all events of a transaction can be decoded.
 ///
 /// # Errors
-/// As [`event_keys`], for the first that cannot.
+/// As [`event_keys`], for the first invalid event.
 pub(crate) fn check_events(header: &FrameHeader, body: &[u8]) -> Result<(), EventError> {
     let (.., mut events) = split_header(header, body)?;
     events.try_for_each(|event| event.map(drop))
 }
 
-/// The events of `frame` as borrowed bytes, with the frame's partition key. Ends after the first error.
+/// Returns the partition key of `frame` and an iterator over its borrowed events, which ends after the first error.
 ///
 /// # Errors
-/// [`EventError`] if the frame holds no transaction; per event if its lengths lead out of the body.
+/// [`EventError`] if the frame is not a transaction. The iterator fails if an event extends beyond the body.
 pub(crate) fn event_keys(
     frame: &Frame,
 ) -> Result<(Uuid, impl Iterator<Item = Result<EventKeys<'_>, EventError>>), EventError> {
@@ -342,7 +331,7 @@ pub(crate) fn first_event_at() -> u32 {
     u32::try_from(TRANSACTION_HEADER_LEN).expect("24 bytes")
 }
 
-/// Event number `position` of a body, which begins at `start`.
+/// Decodes event number `position`, which begins at offset `start` of `body`.
 ///
 /// # Errors
 /// As [`event_keys`], for this event.
@@ -355,10 +344,10 @@ pub(crate) fn event_at(
     Events { rest, next_position: position, event_count: u16::MAX }.read_event()
 }
 
-/// The stream id of each of the `event_count` events in `body`, which this process has just encoded.
+/// Returns the stream id of each of the `event_count` events in `body`, which this process has just encoded.
 ///
 /// # Panics
-/// If it is no such body.
+/// If the body is malformed.
 pub(crate) fn stream_ids(body: &[u8], event_count: u16) -> impl Iterator<Item = &[u8]> {
     let rest = body.get(TRANSACTION_HEADER_LEN..).unwrap_or_default();
     let events = Events { rest, next_position: 0, event_count };
@@ -370,7 +359,7 @@ pub(crate) fn append_time_ns(frame: &Frame) -> Option<u64> {
     split_header(&frame.header, &frame.body).ok().map(|(_, append_time_ns, _)| append_time_ns)
 }
 
-/// The same from the body of a frame that is known to be a transaction.
+/// Returns the append time from the body of a frame that is known to be a transaction.
 pub(crate) fn append_time_of_body(body: &[u8]) -> Option<u64> {
     body.get(size_of::<Uuid>()..)?.try_get_u64_le().ok()
 }
@@ -383,7 +372,7 @@ pub(crate) fn is_salted(body: &[u8]) -> bool {
 /// A transaction in a verified frame.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct TransactionView<'a> {
-    /// Key all its events share.
+    /// The partition key shared by all events of the transaction.
     pub(crate) partition_key: Uuid,
     /// Leader's wall clock, ns since 1970; never decreases within a bucket.
     pub(crate) append_time_ns: u64,
@@ -393,7 +382,7 @@ pub(crate) struct TransactionView<'a> {
 }
 
 impl TransactionView<'_> {
-    /// Its events in order. Ends after the first error; bytes left behind the last event are an error too.
+    /// Returns the events in order, ending after the first error. Trailing bytes after the last event are an error too.
     pub(crate) fn events(&self) -> impl Iterator<Item = Result<EventView, EventError>> {
         let rest = self.body.get(TRANSACTION_HEADER_LEN..).unwrap_or_default();
         let events = Events { rest, next_position: 0, event_count: self.header.event_count };
@@ -413,25 +402,18 @@ pub(crate) fn decode_transaction(frame: &Frame) -> Result<TransactionView<'_>, E
 /// An event whose parts are slices of its frame's body.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct EventView {
-    /// Place among the frame's events, from 0.
+    /// The event's position in its frame, starting at 0.
     pub(crate) position: u16,
-    /// Event id.
     pub(crate) event_id: Uuid,
-    /// Number in its stream.
     pub(crate) stream_version: u64,
     /// Client's time or append time, ns since 1970.
     pub(crate) timestamp_ns: u64,
-    /// What was filled in.
     pub(crate) flags: EventFlags,
-    /// Stream id.
     pub(crate) stream_id: Bytes,
-    /// Event name.
     pub(crate) name: Bytes,
     /// Extensions, still encoded.
     pub(crate) extensions: Bytes,
-    /// Metadata.
     pub(crate) metadata: Bytes,
-    /// Payload.
     pub(crate) payload: Bytes,
 }
 
@@ -452,25 +434,26 @@ impl EventView {
     }
 }
 
-/// Why the body of a verified frame is not a transaction. Its checksums hold, so it was written like this.
+/// The reason why the body of a verified frame is not a valid transaction. Its checksums match, so it was written that
+/// way.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum EventError {
     /// Another kind of log entry.
     #[error("frame holds a {kind:?} entry, expected a transaction")]
     Kind { kind: FrameKind },
-    /// Not even a transaction header.
+    /// The body is shorter than a transaction header.
     #[error("transaction header needs {TRANSACTION_HEADER_LEN} bytes, {available} available")]
     Header { available: usize },
-    /// A part leads out of the body.
+    /// A field extends beyond the end of the body.
     #[error("event {position} needs {needed} more bytes, {available} available")]
     Short { position: u16, needed: usize, available: usize },
     /// Stream ids have at least one byte.
     #[error("stored event {position} of the frame is corrupt: its stream id is empty")]
     StreamId { position: u16 },
-    /// Bytes behind the last event.
+    /// There are extra bytes after the last event.
     #[error("{trailing} unexpected bytes after the last event")]
     Trailing { trailing: usize },
-    /// It cannot be shown.
+    /// The event's extensions are malformed or not understood, so it cannot be returned.
     #[error("event {position} has invalid extensions")]
     Extensions {
         position: u16,

@@ -77,7 +77,7 @@ impl SegmentFile {
         format!("{number:0NUMBER_DIGITS$}.{}", self.extension())
     }
 
-    /// Which file of which segment has this name; `None` for every other name.
+    /// Parses a file name into its kind and segment number. Returns `None` for unrelated files.
     pub(crate) fn parse(name: &str) -> Option<(Self, u64)> {
         let (number, extension) = name.split_once('.')?;
         let kind = [Self::Log, Self::Index, Self::Checkpoint]
@@ -99,13 +99,13 @@ pub(crate) struct SegmentHeader {
     pub(crate) number: u64,
     /// Log index of the first frame.
     pub(crate) first_index: u64,
-    /// Term of the entry before it.
+    /// The term of the entry before the first frame.
     pub(crate) prev_term: u64,
     /// Header CRC of the frame before; 0 in segment 1.
     pub(crate) chain: u32,
     /// Size limit that decides when to roll.
     pub(crate) segment_size_bytes: u64,
-    /// Partitions of the database.
+    /// The number of partitions in the database.
     pub(crate) partition_count: u32,
 }
 
@@ -123,7 +123,7 @@ impl SegmentHeader {
         }
     }
 
-    /// The whole header, zeros included.
+    /// Encodes the header, including its zero padding.
     pub(crate) fn encode(&self) -> Bytes {
         let mut out = BytesMut::with_capacity(SEGMENT_HEADER_LEN);
         out.put_slice(&SEGMENT_MAGIC);
@@ -188,7 +188,7 @@ impl SegmentHeader {
     }
 }
 
-/// Why bytes are not a segment header.
+/// The reason why a segment header is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum SegmentHeaderError {
     /// The file ends inside the header.
@@ -208,12 +208,12 @@ pub(crate) enum SegmentHeaderError {
     /// Written by a later release.
     #[error("segment header of {found} bytes, expected {SEGMENT_HEADER_LEN}")]
     Length { found: u32 },
-    /// The zeros behind the fields are part of the header.
+    /// The padding after the fields is not all zeros.
     #[error("byte {offset} of the segment header is not zero")]
     Rest { offset: usize },
 }
 
-/// Where a log stands: everything the next frame depends on except its content.
+/// The end of a log: everything that the next frame depends on, except its content.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct LogEnd {
     /// Index of the next entry.
@@ -250,7 +250,6 @@ impl ActiveSegment {
         Self { header, end }
     }
 
-    /// Its header.
     pub(crate) fn header(&self) -> &SegmentHeader {
         &self.header
     }
@@ -260,7 +259,7 @@ impl ActiveSegment {
         self.end
     }
 
-    /// Whether a frame of `frame_len` bytes still belongs into this segment; if not, it must be rolled first.
+    /// Returns whether a frame of `frame_len` bytes fits into this segment. If not, the segment must be rolled first.
     pub(crate) fn fits(&self, frame_len: u64) -> bool {
         self.end.end_offset.saturating_add(frame_len) <= self.header.segment_size_bytes
     }
@@ -279,16 +278,16 @@ impl ActiveSegment {
         }
     }
 
-    /// Counts a frame that was made for [`Self::place`] of `term`.
+    /// Advances the end past a frame that was encoded for [`Self::place`] of `term`.
     pub(crate) fn push(&mut self, header_crc: u32, frame_len: u64, term: u64) {
         self.advance(term, header_crc, frame_len);
     }
 
-    /// Counts a frame that was read at `offset`, its end.
+    /// Advances the end past a frame that was read at `offset`.
     ///
     /// # Errors
-    /// [`LinkError`] if it does not continue this log: another index, a lower term, another chain, or it lies
-    /// across the size limit.
+    /// [`LinkError`] if the frame does not continue this log: it has the wrong index, a lower term or a broken chain,
+    /// or it crosses the size limit.
     pub(crate) fn follow(&mut self, header: &FrameHeader, offset: u64) -> Result<(), LinkError> {
         if header.index != self.end.next_index {
             return Err(LinkError::Index { expected: self.end.next_index, found: header.index });
@@ -322,7 +321,7 @@ impl ActiveSegment {
         assert!(end <= limit, "segment {} of {limit} bytes ends at {end}", self.header.number);
     }
 
-    /// Ends it because the next frame does not fit.
+    /// Closes the segment because the next frame does not fit.
     pub(crate) fn roll(self) -> RolledSegment {
         RolledSegment { header: self.header, end: self.end }
     }
@@ -336,7 +335,7 @@ pub(crate) struct RolledSegment {
 }
 
 impl RolledSegment {
-    /// Header of the segment after it.
+    /// Returns the header of the next segment.
     pub(crate) fn next_header(&self) -> SegmentHeader {
         SegmentHeader {
             number: self.header.number + 1,
@@ -351,16 +350,16 @@ impl RolledSegment {
 /// Why a valid frame does not continue the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum LinkError {
-    /// Not the next entry.
+    /// The frame does not have the next index.
     #[error("log index {found}, expected {expected}")]
     Index { expected: u64, found: u64 },
-    /// Written after another frame.
+    /// The frame is chained to a different predecessor.
     #[error("broken checksum chain: the frame follows {found:08x}, expected {expected:08x}")]
     Chain { expected: u32, found: u32 },
-    /// Terms never decrease.
+    /// The frame's term is lower than its predecessor's.
     #[error("term {found} is lower than the previous term {last}")]
     Term { last: u64, found: u64 },
-    /// Lies where the roll rule does not allow it.
+    /// The frame is at the wrong offset, or crosses the segment size limit.
     #[error("a frame of {len} bytes at offset {offset} exceeds the segment size of {limit}")]
     Place { offset: u64, len: u64, limit: u64 },
 }

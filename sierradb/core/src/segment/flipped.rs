@@ -1,8 +1,8 @@
-//! Corrects a single flipped bit. The checksum that notices it also says which one it was: CRC-32C tells all single
-//! flips of a frame apart (Koopman, "32-Bit Cyclic Redundancy Codes for Internet Applications", DSN 2002).
+//! Corrects a single flipped bit. The checksum also locates the bit, because CRC-32C distinguishes all single flips in
+//! a frame (Koopman, "32-Bit Cyclic Redundancy Codes for Internet Applications", DSN 2002).
 //!
-//! For repairs, which have nothing better: where more than one bit is wrong, a single flip explains it by chance once
-//! in 100,000 cases, with the longest bodies that are looked at.
+//! Only repairs use this, as a last resort: for the longest supported bodies, about one multi-bit error in 100,000 is
+//! mistaken for a single flip.
 
 use bytes::Bytes;
 
@@ -12,7 +12,8 @@ use crate::base::limits::MAX_CORRECTED_BYTES;
 /// The polynomial of CRC-32C, lowest power in the highest bit.
 const POLYNOMIAL: u32 = 0x82f6_3b78;
 
-/// The header at the start of `bytes` if it is good but for one bit. Its place in the log must confirm it.
+/// Returns the header at the start of `bytes` if flipping one bit makes it valid. The caller must check that it fits
+/// the log.
 pub(crate) fn header(bytes: &[u8]) -> Option<FrameHeader> {
     let mut bytes: [u8; FRAME_HEADER_LEN] = *bytes.first_chunk()?;
     (0..FRAME_HEADER_LEN * 8).find_map(|bit| {
@@ -23,8 +24,8 @@ pub(crate) fn header(bytes: &[u8]) -> Option<FrameHeader> {
     })
 }
 
-/// The frame with this header at the start of `bytes`, `offset` in its file, if the rest of it is good but for one bit
-/// of the body, or for its pad.
+/// Returns the frame at the start of `bytes` (at file offset `offset`), correcting at most one flipped bit in its body
+/// and ignoring its padding.
 pub(crate) fn body(header: FrameHeader, bytes: &[u8], offset: u64) -> Option<Frame> {
     let len = usize::try_from(header.frame_len()).ok()?;
     if bytes.len() < len {

@@ -33,13 +33,13 @@ use super::mask;
 /// Bytes of a frame header.
 pub(crate) const FRAME_HEADER_LEN: usize = 64;
 
-/// Bytes of magic and checksum: the header's checksum is that of the rest.
+/// The offset at which the checksummed part of the header starts, after the magic and the checksum.
 const CHECKED_FROM: usize = 8;
 
 /// Frames start at multiples of this.
 pub(crate) const FRAME_ALIGN: u64 = 8;
 
-/// What a device writes whole or not at all, by file offset.
+/// The sector size. A device writes each aligned sector atomically.
 pub(crate) const SECTOR: u64 = 512;
 
 /// First bytes of every frame.
@@ -51,7 +51,7 @@ const FRAME_VERSION: u8 = 1;
 /// The only codec written so far: the body is not compressed.
 const CODEC_NONE: u8 = 0;
 
-/// Pads by their length less one.
+/// The padding of each length, indexed by that length minus one.
 const PADS: [&[u8]; 8] = [&[1], &[2; 2], &[3; 3], &[4; 4], &[5; 5], &[6; 6], &[7; 7], &[8; 8]];
 
 const _: () = assert!((FRAME_HEADER_LEN as u64).is_multiple_of(FRAME_ALIGN));
@@ -61,11 +61,12 @@ const _: () = assert!(FRAME_HEADER_LEN - CHECKED_FROM == 7 * size_of::<u64>());
 
 /// Bytes that a body of `body_len` occupies as a frame.
 pub(crate) const fn frame_len(body_len: u32) -> u64 {
-    // Always at least one pad byte, so that the last byte of a frame is never zero. Widening, `const` has no `from`.
+    // At least one pad byte ensures that a frame never ends in zero. The casts widen; `From` is unavailable in a `const
+    // fn`.
     ((FRAME_HEADER_LEN as u64 + body_len as u64) / FRAME_ALIGN + 1) * FRAME_ALIGN
 }
 
-/// The length of the frame that `bytes` begin with, by a header that nobody has checked: only to tell how much to fetch.
+/// Returns the frame length from the unverified header at the start of `bytes`. Use it only to decide how much to read.
 pub(crate) fn unverified_frame_len(bytes: &[u8]) -> Option<usize> {
     const BODY_LEN_AT: usize = 12;
     let body_len = u32::from_le_bytes(*bytes.get(BODY_LEN_AT..)?.first_chunk()?);
@@ -78,9 +79,9 @@ pub(crate) fn kind_of(frame: &[u8]) -> Option<FrameKind> {
     FrameKind::from_code(*frame.get(KIND_AT)?).ok()
 }
 
-/// Pad behind a body of `body_len` bytes.
+/// Returns the padding that follows a body of `body_len` bytes.
 pub(crate) fn pad_for(body_len: usize) -> &'static [u8] {
-    // The header is a multiple of 8, so only the body decides.
+    // The header length is a multiple of 8, so the padding depends only on the body.
     PADS.get(7 - body_len % 8).copied().unwrap_or_default()
 }
 
@@ -89,7 +90,7 @@ fn check_body(body: &[u8], stored: u32) -> Result<(), FrameError> {
     if stored == actual { Ok(()) } else { Err(FrameError::BodyChecksum { stored, actual }) }
 }
 
-/// Where in the log an entry is put: all that a node derives for itself.
+/// The position of an entry in the log, which each node derives for itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct FramePlace {
     /// Log index.
@@ -116,13 +117,13 @@ pub(crate) struct Appended {
 /// Appends the frame of `entry` at `place` to `out`, and returns its header as it would be read back.
 ///
 /// # Panics
-/// If the body no longer has its checksum (memory went bad since the entry was made), or the place is impossible.
+/// If the body no longer matches its checksum (memory corruption), or `place` is invalid.
 pub(crate) fn append(entry: &LogEntry, place: FramePlace, out: &mut Vec<u8>) -> FrameHeader {
     let start = out.len();
     open(out, |out| out.extend_from_slice(&entry.body));
     let frame = out.get_mut(start..).unwrap_or_default();
     let made = close(&entry.fields, place, frame, entry.body_len());
-    // The copy is checked: what is wrong here would be written.
+    // Check the copy rather than the original, because the copy is what gets written.
     let is_intact = made.body_crc == entry.body_crc;
     assert!(is_intact, "body of index {} changed in memory", place.index);
     let EntryFields { kind, partition, event_count, first_sequence, commit_hint } = entry.fields;
@@ -151,21 +152,20 @@ pub(crate) fn open(out: &mut Vec<u8>, put_body: impl FnOnce(&mut Vec<u8>)) {
     out.extend_from_slice(pad_for(out.len() - start));
 }
 
-/// The body of an open frame.
+/// Returns the body of an open frame.
 ///
 /// # Panics
-/// If the frame is shorter than that.
+/// If the frame is too short for `body_len`.
 pub(crate) fn open_body(frame: &[u8], body_len: u32) -> &[u8] {
     let end = usize::try_from(body_len).ok().and_then(|len| len.checked_add(FRAME_HEADER_LEN));
     let body = end.and_then(|end| frame.get(FRAME_HEADER_LEN..end));
     body.expect("an open frame has a header, a body and a pad")
 }
 
-/// Closes an [open] frame with a body of this length: reads the body for its checksum, masks it where needed, and
-/// fills in the header.
+/// Completes an [open] frame: checksums its body, masks it if needed, and fills in the header.
 ///
 /// # Panics
-/// If `frame` has another length than such a frame, or the place is impossible.
+/// If the length of `frame` does not match `body_len`, or `place` is invalid.
 pub(crate) fn close(
     fields: &EntryFields,
     place: FramePlace,
@@ -196,7 +196,7 @@ fn put_header(
     assert!(place.term > 0, "index {} in term 0", place.index);
     let [partition, event_count] = [fields.partition, fields.event_count].map(u64::from);
     let shape = [CODEC_NONE, mask, fields.kind.code(), FRAME_VERSION];
-    // The fields behind the checksum, eight bytes at a time: one after another they cost a look at the room left each.
+    // Pack the fields after the checksum into 8-byte words, to avoid a bounds check for each field.
     let words = [
         u64::from(body_crc) | u64::from(body_len) << 32,
         u64::from(place.prev_crc) | partition << 32 | event_count << 48,
@@ -216,27 +216,27 @@ fn put_header(
     header_crc
 }
 
-/// The header of `frame` if that was made for `place`: then it lies there as it is. Its link stands for all before it,
-/// and so for its offset.
+/// Returns the header of `frame` if it was encoded for `place`, and so can be written unchanged. A matching `prev_crc`
+/// implies the same preceding log, and thus the same offset.
 pub(crate) fn header_at(frame: &[u8], place: FramePlace) -> Option<FrameHeader> {
     let header = decode_header(frame).ok()?;
     let (of, at) = ((header.index, header.term), (place.index, place.term));
     (of == at && header.prev_crc == place.prev_crc).then_some(header)
 }
 
-/// The body of a frame that was checked before, from bytes that begin with it; not copied unless it was masked.
+/// Returns the unmasked body of an already verified frame. Only a masked body is copied.
 ///
 /// # Panics
-/// If `frame` is shorter than that.
+/// If `frame` is shorter than its header says.
 pub(crate) fn plain_body<'a>(header: &FrameHeader, frame: &'a [u8]) -> Cow<'a, [u8]> {
     unmasked(header, open_body(frame, header.body_len))
 }
 
-/// Changes the link of a header whose body is damaged. `stored` is that body, which fits the new checksum no better than
-/// the old one. Returns the checksum of the header.
+/// Rewrites the header of a frame with the corrupt body `stored` for a new `place`, and returns the header checksum.
+/// The body checksum is deliberately wrong, so the frame still reads as corrupt.
 ///
 /// # Panics
-/// If `header` is shorter than one, or the place is impossible.
+/// If `header` is too short, or `place` is invalid.
 pub(crate) fn relink_damaged(
     header: &mut [u8],
     fields: &FrameHeader,
@@ -248,7 +248,7 @@ pub(crate) fn relink_damaged(
     put_header(header, &fields.fields(), (wrong_crc, fields.body_len, fields.mask), place)
 }
 
-/// A checked frame header: its checksum holds and every field is allowed.
+/// A verified frame header: its checksum matches and all fields are valid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct FrameHeader {
     /// CRC of the header; `prev_crc` of the next frame.
@@ -261,7 +261,7 @@ pub(crate) struct FrameHeader {
     pub(crate) prev_crc: u32,
     /// Partition of a transaction, else 0.
     pub(crate) partition: u16,
-    /// Events of a transaction, else 0.
+    /// The number of events in a transaction, or 0 for other kinds.
     pub(crate) event_count: u16,
     /// Sequence of the first event, else 0.
     pub(crate) first_sequence: u64,
@@ -273,7 +273,6 @@ pub(crate) struct FrameHeader {
     pub(crate) term: u64,
     /// Which pattern the stored body is masked with: 0, 1..=7, or 255.
     pub(crate) mask: u8,
-    /// What it is.
     pub(crate) kind: FrameKind,
 }
 
@@ -283,7 +282,7 @@ impl FrameHeader {
         frame_len(self.body_len)
     }
 
-    /// What its leader chose beside the body.
+    /// Returns the header fields that the leader chose, which do not depend on the frame's position.
     pub(crate) fn fields(&self) -> EntryFields {
         EntryFields {
             kind: self.kind,
@@ -387,17 +386,18 @@ impl Frame {
         parts.iter().for_each(|part| out.extend_from_slice(part));
     }
 
-    /// The log entry in it, as its leader made it.
+    /// Returns the frame's log entry, without its position.
     pub(crate) fn entry(&self) -> LogEntry {
         let fields = self.header.fields();
         LogEntry { fields, body_crc: self.header.body_crc, body: self.body.clone() }
     }
 }
 
-/// Reads and verifies the frame that `bytes` start with; more may follow. `offset` is where it lies in the file.
+/// Decodes and verifies the frame at the start of `bytes`, ignoring any later data. `offset` is its position in the
+/// file.
 ///
 /// # Errors
-/// [`FrameError`]; [`FrameError::Short`] if the frame goes on behind `bytes`, with the length needed.
+/// [`FrameError`]. [`FrameError::Short`] gives the needed length if `bytes` ends within the frame.
 pub(crate) fn decode(bytes: Bytes, offset: u64) -> Result<Frame, FrameError> {
     Bugs::default().decode(bytes, offset)
 }
@@ -430,7 +430,7 @@ fn decode_body_with(
         Cow::Owned(plain) => Bytes::from(plain),
         Cow::Borrowed(stored) => {
             let body_end = FRAME_HEADER_LEN + stored.len();
-            // Cut in place: no reference is counted for it.
+            // Trim in place, which avoids updating a reference count.
             bytes.truncate(body_end);
             bytes.advance(FRAME_HEADER_LEN);
             bytes
@@ -439,7 +439,7 @@ fn decode_body_with(
     Ok(Frame { header, offset, body })
 }
 
-/// The body of the frame that `bytes` start with, without mask; its pad and its checksum hold.
+/// Verifies the body checksum and the padding of the frame at the start of `bytes`, and returns the unmasked body.
 fn checked_body<'a>(
     header: &FrameHeader,
     bytes: &'a [u8],
@@ -453,7 +453,7 @@ fn checked_body<'a>(
     let found = rest.get(..pad.len()).ok_or_else(short)?;
     let body = unmasked(header, stored);
     if !bugs.no_body_crc.is_on() {
-        // A bad body is the worse news, and told first.
+        // A corrupt body is more serious than corrupt padding, so it is reported first.
         check_body(&body, header.body_crc)?;
         if found != pad {
             return Err(FrameError::Pad { expected: pad, found: Bytes::copy_from_slice(found) });
@@ -480,7 +480,7 @@ fn unmasked<'a>(header: &FrameHeader, stored: &'a [u8]) -> Cow<'a, [u8]> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub(crate) enum FrameKind {
-    /// Nothing; a new leader's first entry.
+    /// An entry without effect, which a new leader appends first.
     NoOp = 1,
     /// Events of one partition.
     Transaction = 2,
@@ -520,7 +520,7 @@ impl FrameKind {
     }
 }
 
-/// Why bytes are not a frame or a log entry.
+/// The reason why a frame or a log entry is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum FrameError {
     /// The bytes end too early.
@@ -541,7 +541,7 @@ pub(crate) enum FrameError {
     /// Written by a later release.
     #[error("unknown codec {codec} with {raw_len} bytes before compression")]
     Codec { codec: u8, raw_len: u32 },
-    /// Not a mask.
+    /// The mask number is out of range.
     #[error("invalid frame mask {found}, expected 0..=7 or 255")]
     Mask { found: u8 },
     /// Terms begin at 1.
@@ -564,14 +564,13 @@ impl FrameError {
     }
 }
 
-/// What a leader chooses of an entry beside its body.
+/// The fields of an entry, other than its body, that the leader chooses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct EntryFields {
-    /// What it is.
     pub(crate) kind: FrameKind,
     /// Partition of a transaction, else 0.
     pub(crate) partition: u16,
-    /// Events of a transaction, from 1; else 0.
+    /// The number of events: at least 1 for a transaction, and 0 for other kinds.
     pub(crate) event_count: u16,
     /// Sequence of a transaction's first event, else 0.
     pub(crate) first_sequence: u64,
@@ -582,16 +581,15 @@ pub(crate) struct EntryFields {
 /// A log entry as its leader made it: equal on all nodes, without a place in the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct LogEntry {
-    /// All but the body.
     pub(crate) fields: EntryFields,
     /// CRC-32C of `body`.
     pub(crate) body_crc: u32,
-    /// Content, by kind.
+    /// The content, whose format depends on the kind.
     pub(crate) body: Bytes,
 }
 
 impl EntryFields {
-    /// Those of an entry with events.
+    /// Returns the fields of a transaction entry.
     ///
     /// # Panics
     /// If `event_count` is 0.
@@ -666,7 +664,7 @@ impl LogEntry {
         u32::try_from(self.body.len()).expect("constructors refuse bodies of 4 GiB")
     }
 
-    /// Bytes it occupies in a segment.
+    /// Returns the size of the entry's frame in bytes.
     pub(crate) fn frame_len(&self) -> u64 {
         frame_len(self.body_len())
     }

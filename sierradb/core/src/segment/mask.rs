@@ -17,10 +17,11 @@ use super::frame::{FRAME_HEADER_LEN, SECTOR, pad_for};
 /// The body is stored as it is.
 pub(crate) const NO_MASK: u8 = 0;
 
-/// Every pattern leaves a zero slice: the body is stored as it is and the frame can never be called torn.
+/// The mask value used when every pattern leaves a zero slice. The body is stored unmasked, and is never classified as
+/// torn.
 pub(crate) const NONE_HELPS: u8 = 255;
 
-/// Non-zero bytes that every slice of a frame has.
+/// The minimum number of non-zero bytes in each slice of a frame.
 const SOLID: usize = 2;
 
 /// Number of patterns, numbered from 1.
@@ -42,7 +43,7 @@ pub(super) fn key_of(mask: u8) -> Option<[u8; 8]> {
     (1..=PATTERNS).contains(&mask).then(|| pattern(mask))
 }
 
-/// XORs `body` with pattern `mask`; twice gives the body back.
+/// XORs `body` with pattern `mask`. Applying it twice restores the body.
 pub(crate) fn apply(mask: u8, body: &mut [u8]) {
     let pattern = pattern(mask);
     for (byte, key) in body.iter_mut().zip(pattern.iter().cycle()) {
@@ -59,15 +60,15 @@ fn shielded_len(offset: u64) -> usize {
     start.next_multiple_of(sector) - start
 }
 
-/// Slices of `bytes`, which follow the header of a frame at `offset`, that each lie in a sector of their own
-/// beyond the header's last one.
+/// Splits `bytes`, which follow the header of a frame at `offset`, at sector boundaries. The part in the header's last
+/// sector is skipped.
 pub(crate) fn slices(bytes: &[u8], offset: u64) -> std::slice::Chunks<'_, u8> {
     let sector = usize::try_from(SECTOR).unwrap_or(usize::MAX);
     bytes.get(shielded_len(offset)..).unwrap_or_default().chunks(sector)
 }
 
-/// Whether a sector that holds nothing of a frame but a part of `bytes`, which follow the header of a frame at
-/// `offset`, is all zero.
+/// Returns whether `bytes`, which follow the header of a frame at `offset`, are all zeros within any sector after the
+/// header's.
 pub(crate) fn has_zero_slice(bytes: &[u8], offset: u64) -> bool {
     slices(bytes, offset).any(|slice| slice.iter().all(|byte| *byte == 0))
 }
@@ -81,14 +82,14 @@ pub(crate) fn choose(body: &[u8], offset: u64) -> u8 {
     (1..=PATTERNS).find(|mask| leaves_solid(*mask)).unwrap_or(NONE_HELPS)
 }
 
-/// Non-zero bytes that a slice of this length must have by itself.
+/// Returns how many non-zero bytes a body slice of this length needs, besides the padding.
 fn needed_of(slice_len: usize, pad_len: usize) -> usize {
     // The pad shares the last slice unless that fills its sector.
     let has_pad = u64::try_from(slice_len).is_ok_and(|len| len < SECTOR);
     if has_pad { SOLID.saturating_sub(pad_len) } else { SOLID }
 }
 
-/// Whether all slices of `body` are solid: so are nearly all bodies.
+/// Returns whether every slice of the unmasked `body` has enough non-zero bytes, as nearly all bodies do.
 fn is_solid_as_it_is(body: &[u8], offset: u64) -> bool {
     let pad_len = pad_for(body.len()).len();
     slices(body, offset).all(|slice| {
@@ -97,7 +98,7 @@ fn is_solid_as_it_is(body: &[u8], offset: u64) -> bool {
     })
 }
 
-/// Whether all slices of `body` are solid once it is XORed with `pattern`.
+/// Returns whether every slice of `body` has enough non-zero bytes after it is XORed with `pattern`.
 fn is_solid(body: &[u8], offset: u64, pattern: [u8; 8]) -> bool {
     let pad_len = pad_for(body.len()).len();
     let mut start = shielded_len(offset);
@@ -174,7 +175,7 @@ mod tests {
 
     #[test]
     fn the_pad_counts_for_the_slice_it_shares() {
-        // Two pad bytes or more are solid by themselves, a single one is not.
+        // Two or more pad bytes are enough non-zero bytes for a slice, but one is not.
         assert_eq!(choose(&[0; 6], 4096 + 448), NO_MASK);
         assert_eq!(choose(&[0; 7], 4096 + 448), 1);
         assert_eq!(choose(&[0, 0, 0, 0, 0, 0, 1], 4096 + 448), NO_MASK);

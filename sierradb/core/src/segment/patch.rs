@@ -13,7 +13,7 @@ pub(crate) struct Patch {
     /// The distance from the start of the frame's body.
     pub(crate) start: usize,
     pub(crate) len: usize,
-    /// It is repeated up to `len`, and is not empty.
+    /// The non-empty pattern, which is repeated to fill `len` bytes.
     pub(crate) pattern: SmallVec<[u8; 16]>,
 }
 

@@ -20,7 +20,7 @@ use super::window::Window;
 /// The shortest frame: a header and one pad.
 const MIN_FRAME_LEN: u64 = frame::frame_len(0);
 
-/// First read for a single frame; most frames end within it.
+/// The size of the first read for a single frame. Most frames fit into it.
 const SINGLE_READ_LEN: usize = 4096;
 
 /// Walks over the frames of one segment file.
@@ -32,11 +32,11 @@ pub(crate) struct FrameReader {
 }
 
 impl FrameReader {
-    /// Starts at the end of `segment`: behind its header, or further on where a checkpoint or an index vouches for
-    /// what lies before. The length of the file is taken now.
+    /// Starts reading at the end of `segment`: after its header, or later if a checkpoint or an index covers the
+    /// earlier frames. The file length is read once, here.
     ///
     /// # Errors
-    /// The disk's.
+    /// Fails on a disk error.
     pub(crate) async fn open(
         file: Arc<dyn File>,
         segment: ActiveSegment,
@@ -44,13 +44,13 @@ impl FrameReader {
         Ok(Self { window: Window::open(file).await?, segment, bugs: frame::Bugs::default() })
     }
 
-    /// The same for one that does that with what the disk cannot read.
+    /// Sets how unreadable pages are handled.
     #[must_use]
     pub(crate) fn where_unreadable(self, unreadable: Unreadable) -> Self {
         Self { window: self.window.with(unreadable), ..self }
     }
 
-    /// The same with deliberate bugs.
+    /// Enables deliberate decoder bugs.
     #[must_use]
     pub(crate) fn with(self, bugs: frame::Bugs) -> Self {
         Self { bugs, ..self }
@@ -69,8 +69,8 @@ impl FrameReader {
         Ok(Some(frame))
     }
 
-    /// Sees to it that the next frame, whose header is returned, lies in memory as a whole, and as many behind it as a
-    /// read brings. `None` as [`Self::next`].
+    /// Loads the whole next frame into the buffer, with read-ahead, and returns its header. Returns `None` as
+    /// [`Self::next`] does.
     ///
     /// # Errors
     /// As [`Self::next`].
@@ -103,7 +103,8 @@ impl FrameReader {
         Ok(Some(header))
     }
 
-    /// The header of the next frame, for those who need no more: its body may be damaged. `None` as [`Self::next`].
+    /// Advances past the next frame and returns its header, even if its body is corrupt. Returns `None` as
+    /// [`Self::next`] does.
     ///
     /// # Errors
     /// As [`Self::next`].
@@ -114,7 +115,7 @@ impl FrameReader {
         Ok(Some(header))
     }
 
-    /// The next frame, verified like any other, if it was loaded as a whole. Nothing is waited for, copied or counted.
+    /// Verifies and returns the next frame if it is fully buffered, without I/O, copying or reference counting.
     ///
     /// # Errors
     /// As [`Self::next`].
@@ -143,7 +144,7 @@ impl FrameReader {
         usize::try_from(len).ok().and_then(|len| loaded.get(..len)).unwrap_or_default()
     }
 
-    /// The last frame returned as it lies in the file.
+    /// Returns the stored bytes of `frame`, which must be the last frame returned.
     pub(crate) fn bytes_of(&self, frame: &Frame) -> Bytes {
         let mut bytes = self.window.share(frame.offset);
         bytes.truncate(usize::try_from(frame.header.frame_len()).unwrap_or(usize::MAX));
@@ -163,7 +164,8 @@ impl FrameReader {
         self.bad_in(MIN_FRAME_LEN, cause)
     }
 
-    /// The same with the length of what was looked at: if the disk could not read all of it, that is the cause.
+    /// Builds the error for `len` invalid bytes at the current position. A disk error within them takes precedence over
+    /// `cause`.
     fn bad_in(&self, len: u64, cause: BadCause) -> ScanError {
         let end = self.segment.end();
         let (offset, index) = (end.end_offset, end.next_index);
@@ -172,7 +174,7 @@ impl FrameReader {
     }
 }
 
-/// A verified frame that lies in the memory of its reader.
+/// A verified frame that borrows from its reader's buffer.
 #[derive(Debug)]
 pub(crate) struct LoadedFrame<'a> {
     /// Checked header.
@@ -212,7 +214,7 @@ pub(crate) async fn read_segment_header(file: &dyn File) -> Result<SegmentHeader
     Ok(SegmentHeader::decode(&bytes)?)
 }
 
-/// Why a walk over frames stopped.
+/// The reason why a scan of frames stopped.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ScanError {
     /// The disk failed.
@@ -223,7 +225,7 @@ pub(crate) enum ScanError {
     Bad(#[from] BadFrame),
 }
 
-/// The first position of a segment at which the log does not go on.
+/// The first position in a segment without a valid next frame.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("no valid frame for log entry {index} at offset {offset}")]
 pub(crate) struct BadFrame {
@@ -231,13 +233,12 @@ pub(crate) struct BadFrame {
     pub(crate) offset: u64,
     /// Log index of the frame that was expected.
     pub(crate) index: u64,
-    /// What was found.
     #[source]
     pub(crate) cause: BadCause,
 }
 
 impl BadFrame {
-    /// For people: what the disk said, if that is the cause.
+    /// Returns a message for operators, which includes the disk error if that is the cause.
     pub(crate) fn told(&self) -> String {
         match &self.cause {
             BadCause::Unread(error) => format!("{self}: {error}"),
@@ -246,16 +247,16 @@ impl BadFrame {
     }
 }
 
-/// What stands in the place of a frame.
+/// The reason why there is no valid frame at a position.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum BadCause {
-    /// Bytes that are no frame.
+    /// The bytes are not a valid frame.
     #[error(transparent)]
     Frame(#[from] FrameError),
-    /// A frame of another log.
+    /// The frame is valid, but does not continue this log.
     #[error(transparent)]
     Link(#[from] LinkError),
-    /// The disk cannot read what is there.
+    /// The disk cannot read the bytes.
     #[error(transparent)]
     Unread(DiskError),
 }

@@ -1,9 +1,9 @@
 //! Creates segment files and allocates their blocks before frames are written to them.
 //!
-//! A [`SegmentSpace`] belongs to the maintenance thread. It grows its file in steps of [`SPACE_STEP_BYTES`], or of
-//! [`ZERO_STEP_BYTES`] if zeros are written, never beyond the segment's size limit, and raises the [`ReadyMark`] once a
-//! step is durable. The writer looks at the mark and never passes it: so every byte it writes into was zero before, and
-//! durably so, which is what recovery's reasoning about torn writes rests on. A file is created without header; that goes out with the first frames.
+//! A [`SegmentSpace`] belongs to the maintenance thread. It grows its file up to the segment size in steps of
+//! [`SPACE_STEP_BYTES`], or of [`ZERO_STEP_BYTES`] if zeros are written, and raises the [`ReadyMark`] once a step is
+//! durable. The writer never writes past that mark, so it only overwrites durable zeros. Recovery relies on this to
+//! detect torn writes. A file is created without a header, which is written with the first frames.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use crate::base::limits::{
 };
 use crate::base::options::Preallocate;
 
-/// How far a segment file is ready to be written. It falls only by [`SegmentSpace::take_back`].
+/// The end of the preallocated space in a segment file. Only [`SegmentSpace::take_back`] lowers it.
 #[derive(Debug, Clone)]
 pub(crate) struct ReadyMark(Arc<AtomicU64>);
 
@@ -30,23 +30,23 @@ impl ReadyMark {
     }
 }
 
-/// A segment file and how much of it is ready.
+/// A segment file and its preallocation state.
 #[derive(Clone)]
 pub(crate) struct SegmentSpace {
     file: Arc<dyn File>,
     limit_bytes: u64,
     ready: ReadyMark,
-    /// Where the first step without zeros began; `u64::MAX` if there is none.
+    /// The offset of the first step that reserved blocks without writing zeros, or `u64::MAX` if there is none.
     reserved_from: Arc<AtomicU64>,
     stop: StopSign,
 }
 
-/// Says that a write or sync of the log has failed: its files must not be touched again.
+/// A flag that is set once a write or sync of the log has failed. The log's files must not be modified afterwards.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct StopSign(Arc<AtomicBool>);
 
 impl StopSign {
-    /// For good.
+    /// Sets the flag permanently.
     pub(crate) fn raise(&self) {
         self.0.store(true, Ordering::Release);
     }
@@ -57,10 +57,10 @@ impl StopSign {
 }
 
 impl SegmentSpace {
-    /// Creates the file of segment `number` in `dir`, with nothing ready. Its name is durable on return.
+    /// Durably creates the empty file of segment `number` in `dir`.
     ///
     /// # Errors
-    /// The disk's; `Exists` if the segment has been prepared before, see [`Self::open`].
+    /// Fails on a disk error, or with `Exists` if the file was created before (see [`Self::open`]).
     pub(crate) async fn create(
         io: &Io,
         dir: &Path,
@@ -75,11 +75,11 @@ impl SegmentSpace {
         Ok(Self::ready_up_to(file, limit_bytes, 0))
     }
 
-    /// Opens the file of segment `number` again, all of its length ready: recovery has found it to be zero behind
-    /// the log. Its name and length are made durable, since a crash may have come before they were.
+    /// Reopens the file of segment `number`. Its whole length counts as preallocated, because recovery found only zeros
+    /// after the log. Its name and length are synced, in case a crash prevented that.
     ///
     /// # Errors
-    /// The disk's.
+    /// Fails on a disk error.
     pub(crate) async fn open(
         io: &Io,
         dir: &Path,
@@ -100,22 +100,21 @@ impl SegmentSpace {
         Self { file, limit_bytes, ready, reserved_from, stop: StopSign::default() }
     }
 
-    /// The same, obeying `stop`.
+    /// Makes preallocation stop once `stop` is raised.
     pub(crate) fn with_stop(self, stop: StopSign) -> Self {
         Self { stop, ..self }
     }
 
-    /// The file.
     pub(crate) fn file(&self) -> &Arc<dyn File> {
         &self.file
     }
 
-    /// The mark, to be shared with the writer.
+    /// Returns the end mark of the preallocated space, to share with the writer.
     pub(crate) fn mark(&self) -> ReadyMark {
         self.ready.clone()
     }
 
-    /// Whether a log that ends at `end_offset` needs another step.
+    /// Returns whether a log that ends at `end_offset` needs more preallocated space.
     pub(crate) fn wants_step(&self, end_offset: u64) -> bool {
         let ready = self.ready.get();
         ready < self.limit_bytes && ready.saturating_sub(end_offset) < SPACE_AHEAD_BYTES
@@ -126,12 +125,12 @@ impl SegmentSpace {
         end_offset >= self.limit_bytes / 4 * 3
     }
 
-    /// Makes one more step ready; durable, then visible in the mark. Does nothing at the size limit, and goes no
-    /// further once the stop sign is up.
+    /// Preallocates one more step, syncs it, and then raises the mark. Does nothing at the size limit, and stops early
+    /// once `stop` is raised.
     ///
     /// # Errors
-    /// The disk's. The mark stays; `NoSpace` may be tried again, after any other error the file must not be
-    /// written any more.
+    /// Fails on a disk error, without moving the mark. `NoSpace` may be retried, but after any other error the file
+    /// must not be written again.
     pub(crate) async fn step(&self, mode: Preallocate, haste: Haste<'_>) -> Result<(), DiskError> {
         let from = self.ready.get();
         let step = match (haste, mode) {
@@ -156,8 +155,8 @@ impl SegmentSpace {
         Ok(())
     }
 
-    /// What is only reserved from `offset` on is ready no longer, so that further steps fill it with zeros. Nobody may
-    /// have been told that he may write there. False if there is no such space.
+    /// Lowers the mark to exclude the space from `offset` on that is reserved but not zeroed, so that later steps zero
+    /// it. The writer must not have been granted that space. Returns false if there is none.
     pub(crate) fn take_back(&self, offset: u64) -> bool {
         let from = self.reserved_from.swap(u64::MAX, Ordering::AcqRel).max(offset);
         self.ready.0.fetch_min(from, Ordering::AcqRel) > from
@@ -177,19 +176,19 @@ impl SegmentSpace {
     }
 }
 
-/// What the file's writer does while a step is made.
+/// The activity of the log writer during a preallocation step.
 #[derive(Clone, Copy)]
 pub(crate) enum Haste<'a> {
-    /// It writes, too, and a file takes one write at a time: on Linux whoever waits for his turn may get it after 4 ms
-    /// only, as long as the other one keeps writing. So zeros are written with pauses.
+    /// The writer is using the same file, so zeros are written with pauses. Linux serialises writes to a file, and
+    /// continuous writes can starve another writer for 4 ms.
     WriterWrites(&'a Io),
-    /// Nothing: it has not come to this file, or to this part of it, yet.
+    /// The writer has not reached this file, or this part of it, yet.
     NobodyWrites,
-    /// It makes the step itself, since it needs the space now: a short one.
+    /// The writer needs the space now, and performs a short step itself.
     WriterWaits,
 }
 
-/// So many zeros, from memory that is short enough to stay in the processor's cache.
+/// Returns `len` zeros as slices of a static buffer that is small enough to stay in the CPU cache.
 pub(crate) fn zeros(len: usize) -> Vec<Bytes> {
     static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
     let part = |at| ZEROS.get(..len - at).unwrap_or(&ZEROS);
@@ -210,7 +209,7 @@ mod tests {
     const KIB: u64 = 1 << 10;
     const MIB: u64 = 1 << 20;
 
-    /// Runs `body` with the machine's disk and a directory of its own.
+    /// Runs `body` with the real disk and a temporary directory.
     fn with_dir<F: Future<Output = ()> + Send + 'static>(
         body: impl FnOnce(Io, std::path::PathBuf) -> F,
     ) {

@@ -44,7 +44,7 @@ impl TestSegment {
         frame::decode(bytes.into(), place.offset).unwrap()
     }
 
-    /// Its bytes, zeros up to `len`.
+    /// Returns the segment's bytes, padded with zeros to `len`.
     pub(crate) fn image(&self, len: usize) -> Vec<u8> {
         let mut image = self.bytes.clone();
         image.resize(len.max(image.len()), 0);

@@ -18,30 +18,30 @@ pub(crate) struct Window {
     next_read: usize,
     /// The bytes before this offset are from an earlier read than the others.
     seam: u64,
-    /// If it goes on behind what the disk cannot read.
+    /// The unreadable pages found so far, or `None` if read errors are not skipped.
     around: Option<Around>,
 }
 
 impl Window {
-    /// Nothing read yet. The length of the file is taken now and kept.
+    /// Creates an empty buffer for `file`. The file length is read once, here.
     ///
     /// # Errors
-    /// The disk's.
+    /// Fails on a disk error.
     pub(crate) async fn open(file: Arc<dyn File>) -> Result<Self, DiskError> {
         let len = file.len().await?;
         let next_read = MIN_READ_AHEAD_BYTES;
         Ok(Self { file, len, start: 0, bytes: Bytes::new(), next_read, seam: 0, around: None })
     }
 
-    /// The same for one that does that with what the disk cannot read.
+    /// Sets how unreadable pages are handled.
     #[must_use]
     pub(crate) fn with(self, unreadable: Unreadable) -> Self {
         let goes_around = unreadable == Unreadable::IsDamage;
         Self { around: goes_around.then(Around::again), ..self }
     }
 
-    /// For the first look at a file: a disk that reads nothing of it has failed. A file of one page does not tell that from
-    /// one bad sector.
+    /// Marks this as the first scan of the file, so that it fails if no page is readable. A one-page file is exempt,
+    /// because one bad sector would look the same as a failed disk.
     #[must_use]
     pub(crate) fn at_first(self) -> Self {
         let is_telling = self.len > PAGE_BYTES;
@@ -54,19 +54,19 @@ impl Window {
         self.len
     }
 
-    /// At least `want` bytes from `offset`, fewer only at the end of the file, more if they have been read already.
+    /// Returns at least `want` bytes from `offset`: fewer only at the end of the file, and more if they are buffered.
     ///
     /// # Errors
-    /// The disk's.
+    /// Fails on a disk error.
     pub(crate) async fn at_least(&mut self, offset: u64, want: usize) -> Result<Bytes, DiskError> {
         self.load(offset, want).await?;
         Ok(self.share(offset))
     }
 
-    /// Reads on unless `want` bytes from `offset` are there, or all up to the end of the file.
+    /// Ensures that `want` bytes from `offset` are buffered, or all bytes up to the end of the file.
     ///
     /// # Errors
-    /// The disk's.
+    /// Fails on a disk error.
     pub(crate) async fn load(&mut self, offset: u64, want: usize) -> Result<(), DiskError> {
         let left = usize::try_from(self.len.saturating_sub(offset)).unwrap_or(usize::MAX);
         let want = want.min(left);
@@ -81,7 +81,7 @@ impl Window {
                 buffer = read;
                 buffer.truncate(result?);
             }
-            // A frame that crosses the end of what was read is not read twice.
+            // Keep the buffered part of a frame, and read only the rest.
             None => {
                 let rest = buffer.split_off(known);
                 let behind = offset + u64::try_from(known).unwrap_or(u64::MAX);
@@ -106,29 +106,29 @@ impl Window {
         self.bytes.clear();
     }
 
-    /// What of the bytes read so far could not be, if it goes on behind that.
+    /// Returns the unreadable pages found so far, or `None` if read errors are not skipped.
     pub(crate) fn around(&self) -> Option<&Around> {
         self.around.as_ref()
     }
 
-    /// What has been read from `offset` on.
+    /// Returns the buffered bytes from `offset` on.
     pub(crate) fn loaded(&self, offset: u64) -> &[u8] {
         self.skip(offset).and_then(|skip| self.bytes.get(skip..)).unwrap_or_default()
     }
 
-    /// The same, to be kept.
+    /// Like `loaded`, but returns reference-counted bytes that the caller can keep.
     pub(crate) fn share(&self, offset: u64) -> Bytes {
         self.skip(offset).map(|skip| self.bytes.slice(skip..)).unwrap_or_default()
     }
 
-    /// Where `offset` lies in what has been read.
+    /// Converts a file offset to an index into the buffer.
     fn skip(&self, offset: u64) -> Option<usize> {
         let skip = usize::try_from(offset.checked_sub(self.start)?).ok()?;
         (skip <= self.bytes.len()).then_some(skip)
     }
 
-    /// Memory for `len` bytes from `offset`, which begins with those that are known; how many those are. It is that of the
-    /// read before if nobody kept a part of it: fresh pages cost as much as a read.
+    /// Returns a buffer for `len` bytes from `offset`, and how many of them are already filled in. It reuses the
+    /// previous allocation unless that is still shared, because faulting in new pages costs as much as a read.
     fn buffer(&mut self, offset: u64, len: usize) -> (BytesMut, usize) {
         let skip = self.skip(offset).unwrap_or(self.bytes.len());
         let known = (self.bytes.len() - skip).min(len);

@@ -554,7 +554,7 @@ impl Database {
         )
     }
 
-    /// Returns the number of events that a stream has on this node, if memory knows it.
+    /// Returns the number of events that a stream has on this node, if that is known without reading the disk.
     pub fn known_stream_len(&self, partition: PartitionId, stream_id: &StreamId) -> Option<u64> {
         self.bucket_or_error(partition).ok()?.segment_set.known_len(partition.get(), stream_id)
     }

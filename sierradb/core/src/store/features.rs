@@ -181,7 +181,7 @@ impl Database {
         if self.features().union(features) == self.features() {
             return Ok(());
         }
-        // The turn moves to the writing thread, which goes on even if this future is dropped.
+        // The mutex guard moves to the writing thread, which continues even if this future is dropped.
         let turn = Arc::clone(&store.manifest_turn).lock_owned().await;
         let requires = self.features().union(features);
         if requires == self.features() {

@@ -50,10 +50,10 @@ pub(super) async fn create(
     Ok(manifest)
 }
 
-/// Makes the folders of `buckets` that are gone: what was in them can come from other nodes alone.
+/// Recreates the missing folders of `buckets`. Their former contents can only be restored from other nodes.
 ///
 /// # Errors
-/// The disk's.
+/// Fails on a disk error.
 pub(super) async fn make_missing(io: &Io, dir: &Path, buckets: &[u16]) -> Result<(), OpenError> {
     for bucket_id in buckets {
         match io.disk().list(&bucket_dir(dir, *bucket_id)).await {
@@ -75,8 +75,8 @@ async fn make_dir(io: &Io, dir: &Path) -> Result<(), OpenError> {
     }
 }
 
-/// Creates `dir` and its missing parents, each durably. The lowest one that is there may have been made by a process
-/// that was killed before its name was durable; those above it were durable before it was made.
+/// Durably creates `dir` and its missing parents. The deepest existing directory is made durable too, since its creator
+/// may have been killed before the sync. Its ancestors were durable before it was created.
 pub(crate) async fn create_dirs(io: &Io, dir: &Path) -> Result<(), OpenError> {
     let mut missing = Vec::new();
     let mut at = dir;
@@ -96,9 +96,9 @@ pub(crate) async fn create_dirs(io: &Io, dir: &Path) -> Result<(), OpenError> {
         }
     };
     match sync_parent(io, lowest).await {
-        // Where names may not be read, nobody like us made one.
+        // If we lack permission to read the parent, an earlier server process did not create this directory.
         Err(OpenError::Disk(error)) if error.kind == DiskErrorKind::ReadOnly => {}
-        // A mount point may lie on such a file system. If `dir` itself does, its own syncs fail.
+        // The parent of a mount point may not support directory syncs. If `dir` itself does not, its own syncs fail.
         Err(OpenError::Disk(error)) if error.cannot_sync_directories() => {}
         other => other?,
     }
@@ -117,10 +117,11 @@ async fn sync_parent(io: &Io, dir: &Path) -> Result<(), OpenError> {
     }
 }
 
-/// Locks the directory. An instance that was dropped or told to end a moment ago may hold it yet.
+/// Locks the directory. It retries briefly, because an instance that was just dropped or stopped may still hold the
+/// lock.
 ///
 /// # Errors
-/// [`OpenError::Locked`], or the disk's.
+/// [`OpenError::Locked`], or a disk error.
 pub(crate) async fn lock(io: &Io, dir: &Path) -> Result<DirLock, OpenError> {
     let latest = io.clock().now() + LOCK_PATIENCE;
     loop {

@@ -21,7 +21,7 @@ use crate::directory::reserve::Reserve;
 use crate::recovery::open::{Recovered, RecoveredReplica};
 use crate::replica::{ReplicaLog, ReplicaWriter};
 
-/// What all buckets of a store are started with.
+/// The shared settings and resources for starting the buckets of a store.
 pub(super) struct Launcher {
     pub(super) io: Io,
     pub(super) settings: Manifest,
@@ -40,14 +40,15 @@ pub(super) struct Running {
     pub(super) helper: Arc<Task>,
     /// In a cluster: the task that writes its log.
     pub(super) writer: Option<Arc<Task>>,
-    /// In a cluster, until the bucket is closed.
+    /// In a cluster, the replica's log until the bucket is closed.
     pub(super) log: Option<ReplicaLog>,
     /// As [`OpenBucket::released`].
     pub(super) released: Shutdown,
 }
 
 impl Launcher {
-    /// Adds a bucket to those that are open. Its writer is returned if it is no replica: such ones share threads.
+    /// Starts a bucket and registers it as open. On a single node it returns the writer unstarted, because those
+    /// writers share threads.
     pub(super) fn start(
         &self,
         recovered: Recovered,

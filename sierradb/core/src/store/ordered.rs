@@ -41,7 +41,7 @@ impl Database {
         self.store.feed.clock.last()
     }
 
-    /// How far that time is ahead of this node's wall clock.
+    /// Returns how far `order_clock_ns` is ahead of this node's wall clock.
     pub fn order_clock_ahead(&self) -> Duration {
         Duration::from_nanos(self.order_clock_ns().saturating_sub(self.store.io.clock().wall_ns()))
     }
@@ -51,7 +51,7 @@ impl Database {
         self.store.feed.clock.raise(time_ns);
     }
 
-    /// No event that is visible on this node has a later append time.
+    /// Returns an upper bound on the append times of the events visible on this node.
     pub fn newest_event_ns(&self) -> u64 {
         let buckets = self.store.buckets();
         buckets.iter().map(|it| it.times.newest_event.load(Ordering::Acquire)).max().unwrap_or(0)
@@ -71,8 +71,8 @@ impl Database {
         Ok(Horizon::new(time_ns, &buckets))
     }
 
-    /// Closes `time_ns` in a bucket. In a cluster, this node must lead the bucket in `term`, and the caller must
-    /// afterwards confirm that it still does.
+    /// Closes `time_ns` in a bucket, so that no further event can appear at or before that time. In a cluster, this
+    /// node must lead the bucket in `term`, and the caller must afterwards confirm that it still does.
     ///
     /// # Errors
     /// [`ReadError::NoLeader`] if this node does not lead the bucket, and otherwise as [`Database::horizon`].
@@ -109,7 +109,8 @@ impl Database {
         Ok(ClosedBucket { newest_ns, ends: partitions.map(end).collect() })
     }
 
-    /// Commits a tick, unless the log already keeps later leaders beyond `time_ns`.
+    /// Extends the lease by committing a tick note, unless the log already forces later leaders to assign times after
+    /// `time_ns`.
     async fn renew_lease(&self, bucket: &Bucket, time_ns: u64, term: u64) -> Result<(), ReadError> {
         let io = &self.store.io;
         let _turn = bucket.times.tick_turn.lock().await;

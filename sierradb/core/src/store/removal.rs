@@ -126,7 +126,7 @@ impl Database {
         Ok(outlines.found)
     }
 
-    /// The same for a partition.
+    /// Like `outline_stream`, but for a partition.
     ///
     /// # Errors
     /// As [`Database::read_partition`].
@@ -206,7 +206,7 @@ impl Database {
         Ok(is_due.then(|| self.grace_note_of(&bucket, grace)))
     }
 
-    /// Returns that note even if it is not due.
+    /// Returns the note that advances the grace period, even if it is not due.
     ///
     /// # Errors
     /// As [`Database::removal_status`].
@@ -222,7 +222,8 @@ impl Database {
     fn grace_note_of(&self, bucket: &Bucket, grace: Duration) -> Transaction {
         let state = bucket.removals.state();
         let elapsed = bucket.removals.elapsed(&state, self.store.io.clock().now());
-        // A later note means that the bucket has accepted no writes, and so no undo either. That time does not count.
+        // An overdue note means that the bucket accepted no writes, and so no undo either. The extra time does not
+        // count.
         let [elapsed_ms, grace_ms] = [elapsed.min(GRACE_SAVE_INTERVAL), grace]
             .map(|it| u64::try_from(it.as_millis()).unwrap_or(u64::MAX));
         // The expected version keeps two leaders from counting the same time twice.

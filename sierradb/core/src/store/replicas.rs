@@ -21,7 +21,7 @@ use crate::segment::file::SegmentFile;
 pub(super) const DIVERGED_PREFIX: &str = "diverged-";
 
 impl Store {
-    /// Opens a bucket as replica `id`, which has promised nothing so far. A log that is there is kept.
+    /// Opens a bucket as replica `id`, which must not have voted or acknowledged anything yet. An existing log is kept.
     pub(crate) async fn add_replica(
         &self,
         bucket_id: u16,
@@ -68,7 +68,7 @@ impl Store {
             if files_of(&io, &dir).await?.is_empty() {
                 return Ok(notes.forget_end(bucket_id).await?);
             }
-            // A rename needs no room, and a start finds either the replica or the word that it is gone.
+            // A rename needs no disk space and is atomic, so startup finds either the replica or its removal marker.
             match io.disk().rename(&dir.join(STATE_NAME), &dir.join(REMOVED_NAME)).await {
                 Err(error) if error.kind != DiskErrorKind::NotFound => return Err(error.into()),
                 Ok(()) | Err(_) => {}
@@ -97,7 +97,7 @@ impl Store {
             let numbers = entries.iter().filter_map(|it| it.name.strip_prefix(DIVERGED_PREFIX));
             let last = numbers.filter_map(|number| number.parse::<u32>().ok()).max();
             let name = format!("{DIVERGED_PREFIX}{}", last.unwrap_or(0).saturating_add(1));
-            // After this rename, a start finds no replica here, and finishes the move.
+            // After this rename, startup finds no replica here, and finishes the move.
             let marker = dir.join(format!("{name}.{STATE_NAME}"));
             io.disk().rename(&dir.join(STATE_NAME), &marker).await?;
             io.disk().sync_dir(&dir).await?;
@@ -109,7 +109,7 @@ impl Store {
         on_own_thread(&self.io, work).await
     }
 
-    /// Returns once nothing works on the files of a bucket any more.
+    /// Closes a bucket, and waits until no task uses its files.
     async fn close_replica(&self, bucket_id: u16) {
         assert!(self.fixed.is_none(), "a database that is alone holds all of its buckets");
         if let Some(open) = self.buckets.remove(bucket_id) {
@@ -133,10 +133,10 @@ impl Store {
     }
 }
 
-/// Whether the folder of a bucket holds a replica, or what is left of one. An interrupted removal or move is finished.
+/// Returns whether a bucket's folder holds a replica, even an incomplete one. Finishes an interrupted removal or move.
 ///
 /// # Errors
-/// The disk's.
+/// Fails on a disk error.
 pub(super) async fn has_replica(io: &Io, dir: &Path) -> Result<bool, DiskError> {
     let entries = files_of(io, dir).await?;
     if entries.iter().any(|entry| set_aside_folder(entry).is_some()) {
@@ -192,7 +192,8 @@ async fn finish_set_aside(io: &Io, dir: &Path) -> Result<(), DiskError> {
     Ok(())
 }
 
-/// Deletes the files of a bucket, last the one that says so. Folders stay: they hold copies for people. Durable on return.
+/// Durably deletes the files of a bucket, and the removal marker last. Subfolders stay, since they hold copies for the
+/// operator.
 async fn delete_files(io: &Io, dir: &Path) -> Result<(), DiskError> {
     let files = files_of(io, dir).await?.into_iter().filter(|entry| entry.kind == EntryKind::File);
     let (last, first): (Vec<_>, Vec<_>) = files.partition(|entry| entry.name == REMOVED_NAME);
@@ -205,7 +206,7 @@ async fn delete_files(io: &Io, dir: &Path) -> Result<(), DiskError> {
     Ok(())
 }
 
-/// Puts a new state file in the place of the old one. What that knew of the log is kept. Durable on return.
+/// Durably replaces the state file, keeping the old term and durable commit index.
 async fn renew_state(io: &Io, dir: &Path, mut state: State) -> Result<(), DiskError> {
     if let Found::State(old) = Slots::read(io, dir, Unreadable::IsDamage).await? {
         (state.term, state.durable_commit) = (old.term, old.durable_commit);
@@ -217,6 +218,6 @@ async fn renew_state(io: &Io, dir: &Path, mut state: State) -> Result<(), DiskEr
         io.remove_if_present(&dir.join(STATE_NAME)).await?;
         return Err(error);
     }
-    slots.save(|_| {}).await?; // both slots hold a promise
+    slots.save(|_| {}).await?; // write the second slot too
     io.disk().sync_dir(dir).await
 }

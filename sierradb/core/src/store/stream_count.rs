@@ -25,10 +25,10 @@ impl Store {
         Ok(total)
     }
 
-    /// Counts the streams of a bucket without those of notes.
+    /// Counts the streams of a bucket, excluding the internal note streams.
     async fn count_visible(&self, bucket: &Bucket) -> Result<u64, ReadError> {
         let mut hidden = self.note_streams(bucket).await?;
-        // This repeats only when a stream of notes begins, which each of them does once.
+        // The loop repeats only if a note stream is created meanwhile, which happens once per note stream.
         loop {
             let all = count(bucket).await?;
             if std::mem::replace(&mut hidden, self.note_streams(bucket).await?) == hidden {
@@ -49,7 +49,7 @@ impl Store {
         Ok(streams)
     }
 
-    /// The streams of notes in a bucket, as far as memory knows them.
+    /// Counts the note streams of a bucket that are known without reading the disk.
     pub(super) fn known_note_streams(&self, bucket: &Bucket) -> u64 {
         let Some(hidden) = self.used_hidden_partition(bucket) else { return 0 };
         let len = |stream: NoteStream| bucket.segment_set.known_len(hidden.get(), &stream.id());

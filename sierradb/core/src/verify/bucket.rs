@@ -29,10 +29,10 @@ use crate::segment::around::Unreadable;
 use crate::segment::file::{ActiveSegment, LogEnd, SegmentHeader};
 use crate::segment::reader::{FrameReader, ScanError};
 
-/// Progress is told every this many bytes.
+/// The number of bytes between progress reports.
 const PROGRESS_STEP: u64 = 16 << 20;
 
-/// Good frames that follow each other, to be read again by later passes.
+/// A range of consecutive valid frames, which later passes read again.
 struct Run {
     number: u64,
     file: Arc<dyn File>,
@@ -42,9 +42,9 @@ struct Run {
 
 /// How a segment ended.
 enum Step {
-    /// Its frames are all there; the log goes on at this place, or ends.
+    /// The segment ended cleanly. The log continues from this position, or ends there.
     Next(LogEnd),
-    /// Damage reaches to its end; the next segment says itself where it begins.
+    /// Corruption extends to the end of the segment, so the next segment's header is taken as given.
     Damaged,
     /// The log ends here.
     Last(LogEnding),
@@ -60,16 +60,16 @@ pub(super) struct BucketCheck<'a> {
     continuity: Continuity,
     report: BucketReport,
     durable_index: u64,
-    /// Other nodes have this log, too.
+    /// Whether the log is replicated on other nodes.
     is_replica: bool,
-    /// Up to where the checkpoint of the segment being read covers it.
+    /// The offset up to which a checkpoint covers the current segment.
     checkpointed: u64,
     /// Whether the segment being read has a redacted event.
     is_redacted: bool,
     runs: Vec<Run>,
-    /// How far the log went when that was noted.
+    /// The last saved end of the log.
     noted: Option<End>,
-    /// Behind the last good frame: segment and byte.
+    /// The segment and offset after the last valid frame.
     reached: (u64, u64),
 }
 
@@ -108,12 +108,12 @@ impl<'a> BucketCheck<'a> {
         }
     }
 
-    /// It is known where the log ended at least.
+    /// Sets the last saved end, which the log must reach.
     pub(super) fn with_end(self, noted: Option<End>) -> Self {
         Self { noted, ..self }
     }
 
-    /// Checks everything.
+    /// Runs all checks, and returns the reports for the bucket and its partitions.
     pub(super) async fn run(
         mut self,
         on_progress: OnProgress<'_>,
@@ -128,7 +128,7 @@ impl<'a> BucketCheck<'a> {
             self.compare_end(&found);
         }
         if found.is_empty() && self.noted.is_none() && self.durable_index > BASE_INDEX {
-            // Only the state file tells that the log had entries.
+            // Only the state file shows that the log had entries.
             self.findings.damage(Place::segment(first_number), Problem::MissingSegment);
             self.end(LogEnding::Damaged);
         }
@@ -198,11 +198,11 @@ impl<'a> BucketCheck<'a> {
         Ok(())
     }
 
-    /// Whether the log is as long as it was once.
+    /// Reports corruption if the log is shorter than its saved end.
     fn compare_end(&mut self, found: &[FoundSegment]) {
         let Some(noted) = self.noted.filter(|noted| noted.place > self.reached) else { return };
         let (segment, _) = noted.place;
-        // Behind it may lie files that were made ready and never used.
+        // Ignore later files, which may be preallocated and unused.
         let last = found.iter().map(|found| found.number).filter(|number| *number <= segment).max();
         for missing in (last.unwrap_or(0) + 1..=segment).take(MAX_FINDINGS) {
             self.findings.damage(Place::segment(missing), Problem::MissingSegment);
@@ -212,7 +212,7 @@ impl<'a> BucketCheck<'a> {
         self.end(LogEnding::Damaged);
     }
 
-    /// The first damage decides.
+    /// Records how the log ends, unless an earlier problem has already determined that.
     fn end(&mut self, ending: LogEnding) {
         if self.report.ending == LogEnding::Clean {
             self.report.ending = ending;
@@ -257,7 +257,7 @@ impl<'a> BucketCheck<'a> {
             Verdict::CorruptMiddle { .. } | Verdict::CorruptTail => {
                 self.findings.damage(place, Problem::SegmentHeader { cause });
                 self.report.ending = LogEnding::Damaged;
-                // All of it follows from the segment before: its frames can still be checked.
+                // The previous segment determines the whole header, so the frames can still be checked.
                 return Ok(expected);
             }
         }
@@ -330,7 +330,7 @@ impl<'a> BucketCheck<'a> {
         Ok(step)
     }
 
-    /// Takes over what the index file says; `None` if it is not usable.
+    /// Takes a segment's counts and end from its index file. Returns `None` if that file is unusable.
     async fn trust_index(
         &mut self,
         segment: &FoundSegment,
@@ -442,7 +442,7 @@ impl<'a> BucketCheck<'a> {
         }
     }
 
-    /// Takes in the frames from `from` on; returns where they end and why.
+    /// Checks consecutive valid frames starting at `from`. Returns where they end, and why.
     async fn good_frames(
         &mut self,
         segment: &FoundSegment,
@@ -483,7 +483,7 @@ impl<'a> BucketCheck<'a> {
         on_progress(VerifyProgress { bucket_id, segment, offset, pass });
     }
 
-    /// Reads all good frames again, for ids and streams that did not fit before.
+    /// Rereads all valid frames, to check the ids and streams that did not fit into memory in earlier passes.
     async fn pass_again(&mut self, on_progress: OnProgress<'_>) -> Result<(), DiskError> {
         let runs = std::mem::take(&mut self.runs);
         for run in &runs {
@@ -495,7 +495,7 @@ impl<'a> BucketCheck<'a> {
                 let frame = match reader.next().await {
                     Ok(Some(frame)) => frame,
                     Err(ScanError::Disk(error)) => return Err(error),
-                    // Good before and bad now: the next check will tell.
+                    // The frame was valid in the first pass. The next verification will report it.
                     Ok(None) | Err(ScanError::Bad(_)) => break,
                 };
                 let place = Place::at(run.number, frame.offset);
@@ -506,7 +506,7 @@ impl<'a> BucketCheck<'a> {
         Ok(())
     }
 
-    /// What it means that the frames of a segment end at `expected`, and what is there.
+    /// Scans and classifies the position where the valid frames of a segment end.
     async fn judge(
         &self,
         found: (&FoundSegment, LogEnd),

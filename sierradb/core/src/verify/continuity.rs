@@ -16,17 +16,17 @@ use crate::directory::manifest::Manifest;
 use crate::segment::event_codec::{EventKeys, append_time_ns, event_keys};
 use crate::segment::frame::{Frame, FrameKind};
 
-/// A partition and an event id, exactly, in 18 bytes.
+/// A partition and a full (unhashed) event id, in 18 bytes.
 type PartitionAndId = (u16, [u8; 16]);
 
-/// Where a stream stands.
+/// The state of a stream after its last event so far.
 #[derive(Debug, Clone, Copy)]
 struct StreamEnd {
     next_version: u64,
     partition_key: Uuid,
 }
 
-/// See the module. One per bucket.
+/// Checks the sequences, versions, partition keys and ids of one bucket.
 #[derive(Debug)]
 pub(super) struct Continuity {
     bucket_id: u16,
@@ -34,7 +34,7 @@ pub(super) struct Continuity {
     budget: usize,
     pass: u64,
     passes: u64,
-    /// Streams and ids can be judged only if no event was passed over.
+    /// Whether no event was skipped. Otherwise streams and ids cannot be checked.
     has_all_events: bool,
     last_append_ns: u64,
     partitions: BTreeMap<u16, PartitionReport>,
@@ -60,7 +60,7 @@ impl Continuity {
         }
     }
 
-    /// Which pass it is, from 0.
+    /// Returns the number of the current pass, starting at 0.
     pub(super) fn pass(&self) -> u64 {
         self.pass
     }
@@ -70,7 +70,7 @@ impl Continuity {
         self.partitions.into_values()
     }
 
-    /// Counts what an index file says of a partition, in place of reading its events.
+    /// Counts a partition's events from an index file instead of reading them.
     pub(super) fn count_partition(
         &mut self,
         part: PartitionReport,
@@ -82,7 +82,7 @@ impl Continuity {
         self.has_all_events = false;
     }
 
-    /// Takes the next frame of the log in. Returns how many events it holds.
+    /// Checks the next frame of the log, and returns its number of events.
     pub(super) fn take(&mut self, frame: &Frame, place: Place, findings: &mut Findings) -> u64 {
         match frame.header.kind {
             FrameKind::Transaction => {}
@@ -192,7 +192,7 @@ impl Continuity {
         hash % self.passes == self.pass
     }
 
-    /// Halves the share of this and all later passes.
+    /// Halves the range of hashes that this pass and each later one covers.
     fn split(&mut self) {
         self.passes *= 2;
         let (pass, passes) = (self.pass, self.passes);
@@ -202,7 +202,7 @@ impl Continuity {
         self.streams.retain(|hash, _| is_mine(low_half(*hash)));
     }
 
-    /// Ends a pass: repeated ids are reported. Whether another one is needed.
+    /// Ends a pass and reports duplicate ids. Returns whether another pass is needed.
     pub(super) fn end_pass(&mut self, findings: &mut Findings) -> bool {
         self.ids.sort_unstable();
         for pair in self.ids.windows(2) {
@@ -251,7 +251,7 @@ fn check_stream(
     }
 }
 
-/// What is wrong inside an event, if anything.
+/// Describes the problem with an event's stream id, name or extensions, if there is one.
 fn content_problem(event: &EventKeys<'_>) -> Option<String> {
     let is_text = |bytes: &[u8]| std::str::from_utf8(bytes).is_ok();
     if !is_text(event.stream_id) || event.stream_id.contains(&0) {
@@ -261,7 +261,7 @@ fn content_problem(event: &EventKeys<'_>) -> Option<String> {
         return Some(format!("the name of event {} is not valid UTF-8", event.position));
     }
     match extension::check_readable(event.extensions) {
-        // The event is hidden, not damaged: a later release shows it.
+        // An unknown mandatory extension is not corruption: a later release can read the event.
         Ok(()) | Err(ExtensionError::MustKnow { .. }) => None,
         Err(error) => Some(format!("event {} has invalid extensions: {error}", event.position)),
     }

@@ -14,7 +14,7 @@ use crate::segment::file::{ActiveSegment, SegmentHeader};
 use crate::segment::frame::{Frame, FrameKind};
 use crate::segment::reader::{FrameReader, ReadHeaderError, ScanError, read_segment_header};
 
-/// One thing in a segment file. Its `Display` is one line, without end of line.
+/// An item found in a segment file. It displays as one line, without a newline.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum DumpItem {
@@ -31,17 +31,17 @@ pub enum DumpItem {
         /// Size limit of the segment.
         segment_size_bytes: u64,
     },
-    /// A good frame.
+    /// A valid frame.
     Frame {
-        /// Where it begins.
+        /// The file offset of the frame.
         offset: u64,
-        /// Bytes it occupies.
+        /// The size of the frame in bytes.
         len: u64,
         /// Log index.
         index: u64,
-        /// Term.
+        /// The Raft term of the entry.
         term: u64,
-        /// What it is: `NoOp`, `Transaction`, `Membership` or `Control`.
+        /// The kind of entry: `NoOp`, `Transaction`, `Membership` or `Control`.
         kind: String,
         /// Partition of a transaction.
         partition_id: u16,
@@ -52,7 +52,7 @@ pub enum DumpItem {
         /// Pattern that its body is masked with; 0 if none.
         mask: u8,
     },
-    /// An event of the frame before.
+    /// An event in the preceding frame.
     Event {
         /// Sequence in its partition.
         sequence: u64,
@@ -71,18 +71,18 @@ pub enum DumpItem {
         /// Bytes of metadata.
         metadata_len: usize,
     },
-    /// Something that cannot be read.
+    /// Invalid or unreadable data.
     Bad {
-        /// Where it begins.
+        /// The file offset at which the invalid data begins.
         offset: u64,
-        /// What is wrong with it.
+        /// A description of the problem.
         cause: String,
     },
     /// The end of the log in this file.
     End {
-        /// Where it is.
+        /// The file offset after the last frame.
         offset: u64,
-        /// Length of the file; zeros in between.
+        /// The length of the file. All bytes from `offset` on are zero.
         file_len: u64,
     },
     /// The file is compacted. All other items have the offsets and lengths from before the compaction.
@@ -148,14 +148,14 @@ impl fmt::Display for DumpItem {
     }
 }
 
-/// Who is told what a segment file holds, item by item.
+/// A callback that receives each item of a segment file.
 pub type OnItem<'a> = &'a mut (dyn FnMut(DumpItem) + Send);
 
-/// Reads the segment file at `path` and tells what it holds, past damage as far as that can be. Changes nothing;
-/// needs no lock, but the end of a segment that is being written is a matter of luck.
+/// Reads the segment file at `path` and passes each item to `on_item`, continuing past corruption where possible. It
+/// changes nothing and needs no lock, but the end of a segment that is being written may look incomplete.
 ///
 /// # Errors
-/// The disk's.
+/// Fails on a disk error.
 pub async fn dump_segment(io: &Io, path: &Path, on_item: OnItem<'_>) -> Result<(), DiskError> {
     let file = open_segment(io, path, OpenOptions::READ).await?;
     let header = match read_segment_header(file.as_ref()).await {

@@ -38,12 +38,12 @@ pub(super) async fn open(
     SealedIndex::open(io, &path, Some(expect), no_cache()).await.map_err(with_causes)
 }
 
-/// Pages are read once each: nothing to keep.
+/// Returns a cache with no capacity, since each page is read only once.
 pub(super) fn no_cache() -> Arc<BlockCache> {
     Arc::new(BlockCache::new(CacheOptions { capacity_bytes: 0, ..CacheOptions::default() }))
 }
 
-/// What an index says of a partition.
+/// Returns the event count and sequence range of a partition according to `index`.
 pub(super) fn partition(index: &SealedIndex, partition_id: u16) -> Option<PartitionReport> {
     let entry = index.partition(partition_id).filter(|entry| entry.count > 0)?;
     let events = u64::from(entry.count);
@@ -52,13 +52,13 @@ pub(super) fn partition(index: &SealedIndex, partition_id: u16) -> Option<Partit
     Some(PartitionReport { partition_id, events, first_sequence, last_sequence })
 }
 
-/// Builds the index of a segment again and compares it with its file: equal facts give equal bytes, so each entry
-/// has its frame and each frame its entries. Returns the first page that differs.
+/// Rebuilds the index of a segment and compares it with the stored file. The encoding is deterministic, so equal bytes
+/// prove that entries and frames match. Returns the first page that differs.
 ///
 /// A redaction changes the segment but not its index file, so the digest of a redacted segment is not compared.
 ///
 /// # Errors
-/// What makes the file unusable, as a text.
+/// Returns a message that explains why the file is unusable.
 pub(super) async fn compare(
     (io, dir, hash_seed): (&Io, &Path, u64),
     file: Arc<dyn File>,

@@ -8,10 +8,10 @@ use uuid::Uuid;
 
 use crate::base::error::OpenError;
 
-/// What to check.
+/// The options of an integrity check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct VerifyOptions {
-    /// One bucket only; all of them without.
+    /// The bucket to check, or `None` for all.
     pub bucket_id: Option<u16>,
     /// How much is read.
     pub depth: VerifyDepth,
@@ -23,18 +23,18 @@ pub enum VerifyDepth {
     /// Every byte of every segment.
     #[default]
     Full,
-    /// What a start reads: headers, index footers, unsealed segments.
+    /// Only the data that startup reads: headers, index footers and unsealed segments.
     Quick,
 }
 
-/// How a directory, or a finding, is to be taken.
+/// The severity of a finding, or the overall health of a directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Soundness {
-    /// Nothing to do.
+    /// No problem was found.
     Sound,
-    /// A start repairs it, and no answered append is lost.
+    /// Startup repairs the problem, and no acknowledged append is lost.
     Repairable,
-    /// Answered appends may be lost or unreadable.
+    /// Acknowledged appends may be lost or unreadable.
     Damaged,
 }
 
@@ -43,74 +43,74 @@ pub enum Soundness {
 pub struct VerifyReport {
     /// The buckets checked.
     pub buckets: Vec<BucketReport>,
-    /// The partitions of these buckets that hold events, by number.
+    /// The non-empty partitions of these buckets, in ascending order.
     pub partitions: Vec<PartitionReport>,
-    /// What is not as it should be, in the order found.
+    /// The problems, in the order in which they were found.
     pub findings: Vec<Finding>,
-    /// Findings beyond [`MAX_FINDINGS`](crate::base::limits::MAX_FINDINGS).
+    /// The number of findings beyond [`MAX_FINDINGS`](crate::base::limits::MAX_FINDINGS).
     pub unlisted_findings: u64,
     /// The worst of all findings, listed or not.
     pub soundness: Soundness,
 }
 
-/// One bucket.
+/// The result of checking one bucket.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BucketReport {
-    /// Which.
+    /// The bucket's id.
     pub bucket_id: u16,
-    /// Segment files with frames.
+    /// The number of segment files with frames.
     pub segments: u64,
-    /// Frames.
+    /// The number of valid frames.
     pub frames: u64,
-    /// Events.
+    /// The number of events.
     pub events: u64,
-    /// Bytes of frames.
+    /// The total size of the valid frames.
     pub frame_bytes: u64,
     /// Log index of the last good frame; 1 if there is none.
     pub last_index: u64,
-    /// What a start would make of the end of its log.
+    /// How recovery would treat the end of the log.
     pub ending: LogEnding,
 }
 
-/// What a start would make of the end of a log.
+/// How recovery would treat the end of a log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LogEnding {
-    /// It ends as it should.
+    /// The log ends cleanly.
     Clean,
-    /// A write that was never answered is cut.
+    /// The log ends with an unacknowledged torn write, which recovery truncates.
     Torn,
-    /// Damage that a start passes, since an index file or a checkpoint covers it: all but the damaged frames is
-    /// served, and the bucket takes appends.
+    /// The log has corruption that recovery skips, because an index file or a checkpoint covers it. The bucket serves
+    /// all other frames and accepts appends.
     Holed,
-    /// Damage: the bucket opens read-only up to the first of it.
+    /// The log is corrupt. The bucket opens read-only, with the events before the first corruption.
     Damaged,
 }
 
-/// One partition.
+/// The events found in one partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PartitionReport {
-    /// Which.
+    /// The partition's id.
     pub partition_id: u16,
     /// Events read, or counted by index files.
     pub events: u64,
-    /// Sequence of the first of them.
+    /// The sequence of the first event.
     pub first_sequence: u64,
-    /// Sequence of the last.
+    /// The sequence of the last event.
     pub last_sequence: u64,
 }
 
-/// Something that is not as it should be.
+/// A problem found by a check, and its location.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Finding {
-    /// How bad it is.
+    /// The severity of the problem.
     pub soundness: Soundness,
-    /// In which bucket.
+    /// The affected bucket.
     pub bucket_id: u16,
-    /// In which segment, if in one.
+    /// The affected segment, if any.
     pub segment: Option<u64>,
-    /// At which byte of its file, if at one.
+    /// The byte offset in the segment file, if any.
     pub offset: Option<u64>,
-    /// What it is.
+    /// The kind of problem and its details.
     pub problem: Problem,
 }
 
@@ -127,7 +127,7 @@ impl fmt::Display for Finding {
     }
 }
 
-/// What can be wrong.
+/// A problem that a check can find.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 #[expect(missing_docs, reason = "each message names its fields")]
@@ -206,16 +206,16 @@ pub enum Problem {
     BlockTable,
 }
 
-/// How far a check is.
+/// The progress of a check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct VerifyProgress {
     /// The bucket being read.
     pub bucket_id: u16,
     /// The segment being read.
     pub segment: u64,
-    /// Where in its file.
+    /// The current offset in the segment file.
     pub offset: u64,
-    /// Which pass over the bucket, from 1; further passes compare ids that did not fit into memory before.
+    /// The number of the pass over the bucket, starting at 1. Later passes check the ids that did not fit into memory.
     pub pass: u64,
 }
 
@@ -234,7 +234,7 @@ pub enum VerifyError {
     Disk(#[from] DiskError),
 }
 
-/// Collects findings, a bounded number of them in full.
+/// Collects findings. Beyond `MAX_FINDINGS`, they are only counted.
 #[derive(Debug)]
 pub(super) struct Findings {
     bucket_id: u16,
@@ -252,12 +252,12 @@ impl Findings {
         self.bucket_id = bucket_id;
     }
 
-    /// Something that a start repairs without loss.
+    /// Records a problem that startup repairs without data loss.
     pub(super) fn repairable(&mut self, place: Place, problem: Problem) {
         self.push(Soundness::Repairable, place, problem);
     }
 
-    /// Something that may mean loss.
+    /// Records a problem that may mean data loss.
     pub(super) fn damage(&mut self, place: Place, problem: Problem) {
         self.push(Soundness::Damaged, place, problem);
     }
@@ -273,7 +273,7 @@ impl Findings {
     }
 }
 
-/// Where in a bucket something was found.
+/// The location of a finding within a bucket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Place {
     segment: Option<u64>,

@@ -16,22 +16,22 @@ use crate::directory::manifest::Manifest;
 use crate::recovery::diagnosis;
 use crate::recovery::open::RecoverySettings;
 
-/// What is told about progress, and to whom.
+/// A callback that receives progress reports.
 pub type OnProgress<'a> = &'a mut (dyn FnMut(VerifyProgress) + Send);
 
 /// Checks the directory `dir`, which no process may have open. Changes nothing in it.
 ///
-/// `on_progress` is called once in a while from the thread that reads.
+/// `on_progress` is called periodically from the reading thread.
 ///
 /// # Errors
-/// [`VerifyError`] if it cannot be checked. What is wrong with it is no error but in the report.
+/// [`VerifyError`] if the check cannot run. Corruption is not an error, but is listed in the report.
 pub async fn verify(
     io: &Io,
     dir: &Path,
     options: VerifyOptions,
     on_progress: OnProgress<'_>,
 ) -> Result<VerifyReport, VerifyError> {
-    // Looked at first, since taking the lock creates its file.
+    // Check for a manifest first, because taking the lock creates a lock file.
     let Some(_) = Manifest::load(io, dir).await? else {
         return Err(VerifyError::NoDatabase { dir: dir.to_owned() });
     };
@@ -48,7 +48,7 @@ pub async fn verify(
     verify_with_budget(io, (dir, &manifest), options, on_progress, budget).await
 }
 
-/// The same, once the directory is locked, with another limit of entries in memory.
+/// Like `verify`, for an already locked directory, with at most `budget` ids and streams in memory.
 pub(super) async fn verify_with_budget(
     io: &Io,
     (dir, manifest): (&Path, &Manifest),
@@ -86,7 +86,7 @@ pub(super) async fn verify_with_budget(
     Ok(VerifyReport { buckets, partitions, findings, unlisted_findings, soundness })
 }
 
-/// Whether a start passes the damage of a bucket.
+/// Returns whether recovery would open the bucket without detecting its corruption.
 async fn is_passed(
     io: &Io,
     (dir, manifest): (&Path, &Manifest),
@@ -95,7 +95,7 @@ async fn is_passed(
     let settings = RecoverySettings::to_look(dir, manifest.clone(), ends.clone());
     match diagnosis::diagnose(io, bucket_id, &settings).await {
         Ok(diagnosis) => Ok(diagnosis.damage.is_none()),
-        Err(OpenError::Clustered { .. } | OpenError::Repairing { .. }) => Ok(false), // no start yet, or another
+        Err(OpenError::Clustered { .. } | OpenError::Repairing { .. }) => Ok(false), // cannot be diagnosed
         Err(error) => Err(error.into()),
     }
 }

@@ -19,11 +19,11 @@ use crate::recovery::found_segments::FoundSegment;
 use crate::segment::file::SegmentFile;
 use crate::segment::view::SegmentView;
 
-/// Merges each run of a bucket again and compares it with its file. One that was made of other index files is no
-/// finding: repairs leave those behind, and a start removes them.
+/// Merges each run of a bucket again and compares the result with its file. A run built from outdated index files is
+/// not reported: repairs leave those behind, and startup removes them.
 ///
 /// # Errors
-/// The folder cannot be listed.
+/// Fails if the directory cannot be listed.
 pub(super) async fn check(
     io: &Io,
     dir: &Path,
@@ -34,7 +34,7 @@ pub(super) async fn check(
         let Some(span) = Span::parse(&entry.name) else { continue };
         let Some(sealed) = inputs(io, dir, found, span).await else { continue };
         match compare(io, dir, &sealed, span).await {
-            // A bad input is a finding of its own.
+            // A corrupt input file is reported separately.
             Ok(())
             | Err(MergeError::Input { .. } | MergeError::Output(IndexError::Mismatch { .. })) => {}
             Err(error) => {
@@ -74,7 +74,7 @@ async fn compare(io: &Io, dir: &Path, sealed: &Sealed, span: Span) -> Result<(),
     merge(io, sealed, span, &mut Compared::new(file)).await
 }
 
-/// A file that must have the pages that are put out.
+/// An output that compares pages with an existing file instead of writing them.
 pub(super) struct Compared {
     file: Arc<dyn File>,
     offset: u64,

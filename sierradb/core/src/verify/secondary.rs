@@ -18,11 +18,11 @@ use crate::index::secondary::scan::scan;
 use crate::index::secondary::write::{merge, pages_of};
 use crate::recovery::found_segments::FoundSegment;
 
-/// Builds each file of a bucket again and compares the two. A file that is missing, or was built from other segments, is no
-/// finding: the server does not use it, and builds a new one.
+/// Rebuilds each secondary index of a bucket and compares it with its file. A file that is missing, or was built from
+/// other segments, is not reported: the server ignores it and builds a new one.
 ///
 /// # Errors
-/// The directory cannot be listed.
+/// Fails if the directory cannot be listed.
 pub(super) async fn check(
     io: &Io,
     dir: &Path,
@@ -33,7 +33,7 @@ pub(super) async fn check(
         let Some(span) = span_of(&entry.name) else { continue };
         let Some(sealed) = inputs(io, dir, found, span).await else { continue };
         match compare(io, dir, &sealed, span).await {
-            // A bad input is a finding of its own.
+            // A corrupt input file is reported separately.
             Ok(())
             | Err(MergeError::Input { .. } | MergeError::Output(IndexError::Mismatch { .. })) => {}
             Err(error) => {
@@ -66,7 +66,7 @@ async fn compare(io: &Io, dir: &Path, sealed: &Sealed, span: Span) -> Result<(),
         Compared::new(io.disk().open(&dir.join(file_name(span)), OpenOptions::READ).await?);
     if let [segment] = &**sealed {
         let footer = segment.index.footer();
-        // Corrupt frames are a finding of their own.
+        // Corrupt frames are reported separately.
         let Ok(index) = scan(&segment.file.raw, footer.used_len, footer.hash_seed).await else {
             return Ok(());
         };

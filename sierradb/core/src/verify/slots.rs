@@ -8,7 +8,8 @@ use super::report::{Findings, Place, Problem};
 use crate::directory::state_file::{SLOT_LEN, STATE_NAME, State};
 use crate::segment::around::Around;
 
-/// The newer readable slot; `None` if there is none. A slot that was never written is all zero and no finding.
+/// Checks both slots, and returns the state in the newer valid one, if any. An all-zero slot was never written, and is
+/// not reported.
 pub(super) async fn check(
     io: &Io,
     dir: &Path,
@@ -35,7 +36,7 @@ pub(super) async fn check(
     if newest.is_none() && !bad.is_empty() {
         findings.repairable(Place::BUCKET, Problem::State);
     } else {
-        // A crash while a slot is written leaves this; the other one counts.
+        // A crash during a write can leave one slot invalid. The other slot is then used.
         for (slot, cause) in bad {
             findings.repairable(Place::BUCKET, Problem::StateSlot { slot, cause });
         }

@@ -110,7 +110,7 @@ fn rot_in_a_sealed_segment_is_damage_of_that_frame_alone() {
         assert_eq!(first_index, last_index);
         assert_eq!(report.findings[0].segment, Some(2));
         assert_eq!((report.buckets[0].events, report.buckets[0].ending), (599, LogEnding::Holed));
-        // Quick trusts the index file, as a start does.
+        // A quick check trusts the index file, as startup does.
         assert_eq!(check(&io, VerifyDepth::Quick).await.soundness, Soundness::Sound);
     });
 }
@@ -224,7 +224,7 @@ fn a_torn_write_is_repairable_and_a_garbled_one_is_not() {
         assert_eq!(report.findings[0].offset, Some(at));
         assert_eq!(report.soundness, Soundness::Repairable);
         assert_eq!(report.buckets[0].ending, LogEnding::Torn);
-        // Every sector is there, but one bit is wrong: that was not torn.
+        // All sectors are present but one bit is wrong, so this is corruption and not a torn write.
         whole[1000] ^= 1;
         assert!(host.overwrite(&path, at, &whole));
         let report = check(&io, VerifyDepth::Quick).await;
@@ -233,7 +233,7 @@ fn a_torn_write_is_repairable_and_a_garbled_one_is_not() {
     });
 }
 
-/// What proves that the last frame was durable: the file it stands in, and the bytes there.
+/// Returns the file and byte range of each record that proves the last frame durable.
 fn proofs(number: u64) -> [(PathBuf, Range<u64>); 4] {
     let state = Path::new(DIR).join("buckets/00000/state");
     let checkpoint = || file_of(SegmentFile::Checkpoint, number);
@@ -245,7 +245,7 @@ fn proofs(number: u64) -> [(PathBuf, Range<u64>); 4] {
     ]
 }
 
-/// Makes zeros of `bytes`, as far as the file has them.
+/// Zeroes the range `bytes`, up to the end of the file.
 fn wipe(host: &SimHost, path: &Path, bytes: &Range<u64>) {
     let len = host.current_image(path).unwrap().len();
     let end = bytes.end.min(u64::try_from(len).unwrap());
@@ -389,7 +389,7 @@ fn a_dump_shows_every_frame_and_what_is_bad() {
     });
 }
 
-/// Transactions of one event each, given as (partition, key, event id, stream, version).
+/// Returns the problems found in single-event transactions, given as (partition, key, event id, stream, version).
 fn judge_frames(budget: usize, rows: &[(u16, u64, u128, &str, u64)]) -> Vec<String> {
     let manifest = Manifest {
         requires: crate::Features::default(),

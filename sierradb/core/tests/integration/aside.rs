@@ -1,4 +1,4 @@
-//! Which syncs the serving thread waits for itself, and which are carried out elsewhere.
+//! Tests when the log writer syncs inline, and when it offloads the sync to another thread.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use std::path::Path;
@@ -9,7 +9,7 @@ use uuid::Uuid;
 
 use crate::support::one_event;
 
-/// Syncs carried out elsewhere: while appends came one after another, and in all after some came together.
+/// Returns the number of offloaded syncs after sequential appends, and the total after concurrent ones.
 fn syncs_aside(syncs_share_thread: bool) -> (u64, u64) {
     let (tell, told) = std::sync::mpsc::sync_channel(1);
     let config = SimConfig { syncs_share_thread, ..SimConfig::default() };

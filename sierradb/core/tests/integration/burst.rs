@@ -1,4 +1,5 @@
-//! What is left to quiet times: space in front of the log, as much as the log is long, and the sealing of a segment.
+//! Tests the work that is deferred until the logs are idle: preallocating as much space as a log already uses, and
+//! sealing.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking, in its helpers too")]
 
 use std::path::Path;
@@ -33,7 +34,7 @@ fn key_of(db: &Database, bucket: u16) -> Uuid {
     keys.find(|key| db.partition_of_key(*key) == PartitionId(bucket)).unwrap()
 }
 
-/// Appends so many events of a size that leaves 16 of them in 16 MiB.
+/// Appends one event per version, sized so that 16 of them fit into 16 MiB.
 async fn append(db: &Database, bucket: u16, versions: std::ops::Range<u64>) {
     for version in versions {
         let event = one_event(key_of(db, bucket), version + 1, 1_000_000);
@@ -57,7 +58,7 @@ fn a_log_that_rests_finds_as_much_space_as_it_is_long() {
         append(&db, 0, 0..40).await;
         io.sleep(Duration::from_millis(200)).await;
         assert_eq!(log_file_mib(&io, 0).await, 48, "as far as a log at work needs");
-        // Once nothing has come for a while, all steps follow at once.
+        // Once the log has been idle for a while, all preallocation steps run back to back.
         io.sleep(Duration::from_millis(800)).await;
         assert_eq!(log_file_mib(&io, 0).await, 78, "and as long again behind its end");
         db.close().await;
@@ -87,7 +88,7 @@ fn an_append_ends_the_quiet_time_of_all_logs() {
         append(&db, 0, 0..20).await;
         append(&db, 1, 0..20).await;
         io.sleep(Duration::from_millis(100)).await;
-        // The first step of the quiet time takes so long that the append surely comes during it.
+        // Stall the first idle preallocation step, so that the append arrives during it.
         let target = Target::Suffix("00000/0000000001.seg".into());
         let fault = OpFault::Stall(Duration::from_millis(20));
         host.inject(Fault::On { op: DiskOp::Sync, target, after: 0, fault });
@@ -96,7 +97,7 @@ fn an_append_ends_the_quiet_time_of_all_logs() {
         }
         append(&db, 1, 20..21).await;
         io.sleep(Duration::from_millis(200)).await;
-        // The other one gets a step of a log at work, which is a larger one as long as that has grown fast.
+        // Bucket 1 gets the regular step for a busy log, which is larger because it has grown fast.
         assert_eq!((log_file_mib(&io, 0).await, log_file_mib(&io, 1).await), (30, 32));
         db.close().await;
     });

@@ -1,4 +1,4 @@
-//! Appends whose event ids only the disk can answer for.
+//! Tests appends whose check for duplicate event ids must read from disk.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking, in its helpers too")]
 
 use std::path::Path;
@@ -26,8 +26,8 @@ fn options() -> DatabaseOptions {
     }
 }
 
-/// Runs `body` on a disk that takes 2 ms for each read, with memory that keeps nothing of it. Ids 1 to 610 are in the
-/// partition of [`KEY`]; all segments but the last have their index files.
+/// Runs `body` with no caching, on a disk that takes 2 ms per read. Ids 1 to 610 are in the partition of [`KEY`], and
+/// all segments but the last are sealed.
 fn with_sealed_segments<F: Future<Output = ()> + Send + 'static>(
     body: impl FnOnce(SimHost, Io, Database) -> F + Send + 'static,
 ) {
@@ -53,7 +53,7 @@ fn ids_of_appends_are_looked_up_together() {
             append.await.unwrap();
         }
         let taken = io.clock().now().since(begun);
-        // One after the other, 320 ids would take 2 ms in each of some ten segments.
+        // Sequential lookups would take 2 ms for each of 320 ids in each of about ten segments.
         assert!(taken < Duration::from_millis(500), "{taken:?}");
         db.close().await;
     });
@@ -66,7 +66,7 @@ fn a_read_that_hangs_holds_up_its_partition_alone_and_no_longer_than_its_append_
         let fault = OpFault::Stall(TIMEOUT * 10);
         host.inject(Fault::On { op: DiskOp::Read, target, after: 0, fault });
         let begun = io.clock().now();
-        let hangs = db.begin_append(one_event(KEY, 1, 1_000)); // the first one again
+        let hangs = db.begin_append(one_event(KEY, 1, 1_000)); // reuses the first event id
         io.sleep(TIMEOUT / 2).await;
         let behind = db.begin_append(one_event(KEY, 2_000, 10));
         let mut keys = (1..0xffff).map(|hash| Uuid::from_u128(hash * (u128::MAX / 0xffff)));
@@ -102,7 +102,7 @@ fn readers_of_the_newest_frame_share_its_reads() {
         db.append_events(events(KEY, 1_000..1_100, 1)).await.unwrap();
         db.close().await;
         let db = Database::open_with(host.boot(), Path::new("/data"), options()).await.unwrap();
-        // Two reads bring the frame; a third would hang.
+        // Fetching the frame takes two reads. A third would hang.
         let (target, fault) = (Target::Suffix(".seg".into()), OpFault::Stall(TIMEOUT));
         host.inject(Fault::On { op: DiskOp::Read, target, after: 2, fault });
         let begun = host.world_time();

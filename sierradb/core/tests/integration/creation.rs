@@ -1,4 +1,4 @@
-//! A process that is killed while it creates a directory, and a power cut in the life after.
+//! Tests a kill during the creation of a database, followed by a power failure in the next process.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use std::path::Path;
@@ -12,7 +12,7 @@ use crate::support::one_event;
 
 const DIR: &str = "/srv/events/data";
 
-/// More than a creation needs.
+/// An upper bound on the disk operations needed to create a database.
 const MOST_OPERATIONS: u64 = 60;
 
 async fn open(io: Io) -> Database {

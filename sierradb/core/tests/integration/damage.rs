@@ -1,5 +1,6 @@
-//! One damage at a time on real files: a flipped bit anywhere, a side file emptied, cut or gone. After it every event
-//! is returned byte for byte or its read says "damaged"; nothing is silently missing, changed or numbered twice.
+//! Injects one fault at a time into real files: a flipped bit anywhere, or an emptied, truncated or deleted auxiliary
+//! file. Afterwards every event must be returned byte for byte, or its read must report corruption. No event may be
+//! silently missing or changed, and no number may be reused.
 #![expect(
     clippy::disallowed_methods,
     clippy::unwrap_used,
@@ -19,7 +20,7 @@ use sierradb_io::Prng;
 use sierradb_io::sim::search_size;
 use uuid::Uuid;
 
-/// The size of the long search.
+/// The numbers of rounds in a long test run.
 const FLIPS: u64 = 150;
 const SIDE_FILES: u64 = 60;
 
@@ -40,7 +41,7 @@ fn small() -> DatabaseOptions {
     }
 }
 
-/// What the database is known to hold.
+/// The expected contents of the database.
 #[derive(Clone, Default)]
 struct Known {
     streams: BTreeMap<(PartitionId, String), Vec<EventRecord>>,
@@ -48,7 +49,7 @@ struct Known {
     appends: Vec<(Transaction, AppendResult)>,
 }
 
-/// Five keys of all four partitions; two streams share each.
+/// Five keys that cover all four partitions. Two streams share each key.
 const KEYS: [&str; 5] = ["stream-0", "stream-1", "stream-2", "stream-6", "stream-4"];
 
 fn key_of(stream: u64) -> Uuid {
@@ -102,7 +103,7 @@ impl Known {
         Transaction::new(key, key, events).unwrap()
     }
 
-    /// Takes an answered append in: it must continue what is known.
+    /// Records an acknowledged append, and checks that it continues the known sequences and versions.
     fn take(&mut self, db: &Database, sent: Transaction, result: AppendResult) -> Check {
         let partition = result.partition_id;
         let next = self.partitions.get(&partition).map_or(0, |events| events.len() as u64);
@@ -135,7 +136,7 @@ struct Origin {
     known: Known,
 }
 
-/// In memory where the machine offers that: nothing here is about syncs, and they would take most of the time.
+/// Creates a temporary directory, in memory if possible. Syncs are irrelevant here and would dominate the run time.
 fn scratch() -> tempfile::TempDir {
     tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap()
 }
@@ -151,7 +152,7 @@ fn build() -> Origin {
         let result = wait(db.append_events(transaction.clone())).unwrap();
         known.take(&db, transaction, result).unwrap();
     }
-    // Every rolled segment is sealed soon; a copy taken half-way through would be no crash image.
+    // Wait until all rolled segments are sealed, because a copy taken during a seal would not be a valid crash image.
     let is_settled = |bucket: &sierradb::BucketStats| bucket.sealed + 1 == bucket.segments;
     while !db.stats().buckets.iter().all(is_settled) {
         std::thread::yield_now();
@@ -176,7 +177,7 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// Files of a kind, sorted.
+/// Returns the sorted paths of the files under `dir` whose names match `is_wanted`.
 fn files(dir: &Path, is_wanted: &dyn Fn(&str) -> bool) -> Vec<PathBuf> {
     let mut found = Vec::new();
     let mut open = vec![dir.to_owned()];
@@ -198,7 +199,7 @@ fn is_side_file(name: &str) -> bool {
     name == "state" || name == "ends" || name.ends_with(".idx") || name.ends_with(".ckp")
 }
 
-/// Flips one bit: in any file of the log or beside it; at times in the manifest.
+/// Flips one random bit in a segment, an auxiliary file or, occasionally, the manifest.
 fn flip(dir: &Path, prng: &mut Prng) -> String {
     let wanted: &dyn Fn(&str) -> bool = match prng.below(10) {
         0..=4 => &|name| name.ends_with(".seg"),
@@ -213,7 +214,7 @@ fn flip(dir: &Path, prng: &mut Prng) -> String {
         .collect();
     let path = prng.pick(&files).unwrap();
     let mut bytes = std::fs::read(path).unwrap();
-    // Headers and the last used bytes decide most: they get a third of the hits.
+    // Headers and the last used bytes matter most, so they get a third of the flips.
     let used = bytes.iter().rposition(|byte| *byte != 0).map_or(1, |last| last as u64 + 1);
     let at = match prng.below(6) {
         0 => prng.below(64.min(bytes.len() as u64)),
@@ -227,7 +228,7 @@ fn flip(dir: &Path, prng: &mut Prng) -> String {
     format!("bit {bit} of byte {at} of {used} used in {}", path.display())
 }
 
-/// Empties, cuts or removes a side file.
+/// Empties, truncates or deletes a random auxiliary file.
 fn lose(dir: &Path, prng: &mut Prng) -> String {
     let files = files(dir, &is_side_file);
     let path = prng.pick(&files).unwrap();
@@ -249,7 +250,7 @@ fn lose(dir: &Path, prng: &mut Prng) -> String {
     }
 }
 
-/// What happened over a campaign.
+/// The counts of outcomes over all rounds.
 #[derive(Debug, Default)]
 struct Tally {
     rounds: u64,
@@ -314,7 +315,7 @@ fn one_round(
     Ok(())
 }
 
-/// Compares all that can be read with what is known.
+/// Compares all readable data with the expected contents.
 fn check(db: &Database, known: &Known, prng: &mut Prng, tally: &mut Tally) -> Check {
     for ((partition, stream), events) in &known.streams {
         let id = StreamId::new(stream.as_str()).unwrap();
@@ -368,7 +369,7 @@ fn check_head(
 
 type Read<'a> = &'a dyn Fn(ReadRange) -> Result<EventBatch, ReadError>;
 
-/// Reads from each position on that a read before has not shown. Each read shows the right events or is refused.
+/// Reads forwards over all positions. Each read must return the right events or report corruption.
 fn forward(events: &[EventRecord], read: Read<'_>, tally: &mut Tally) -> Check {
     let mut next = 0;
     while next < events.len() {
@@ -427,7 +428,8 @@ fn backward(events: &[EventRecord], read: Read<'_>, tally: &mut Tally) -> Check 
     Ok(())
 }
 
-/// Appends to every stream: each is refused for the damage, or gets the next numbers. A retry is never stored twice.
+/// Makes random appends and retries. Each append must fail because of the corruption or get the next numbers, and no
+/// retry may be stored twice.
 fn append(db: &Database, known: &mut Known, prng: &mut Prng, tally: &mut Tally) -> Check {
     for _ in 0..STREAMS {
         let transaction = known.draw(db, prng);

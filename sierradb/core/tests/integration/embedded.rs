@@ -414,7 +414,7 @@ fn nobody_writes_to_a_directory_any_more_once_another_has_opened_it() {
         let db = open();
         let append = |_| db.begin_append(one("s", ExpectedVersion::Any, &[7; 60_000]));
         let pending: Vec<_> = (0..900).map(append).collect();
-        drop(db); // with most of them in its queue
+        drop(db); // most appends are still queued
         let db = open();
         let found = count(&db);
         wait(sierradb_io::Io::os().sleep(std::time::Duration::from_millis(50)));

@@ -1,4 +1,5 @@
-//! What proves that a lost frame was durable, and so is damage and no torn write, outlives starts and closes.
+//! Tests that the evidence of a lost frame's durability survives restarts, so that the loss is never taken for a torn
+//! write.
 #![expect(
     clippy::unwrap_used,
     clippy::indexing_slicing,
@@ -40,7 +41,7 @@ async fn append(db: &Database, n: u64) -> Result<u64, AppendError> {
     Ok(result.first_partition_sequence)
 }
 
-/// The bucket tells of damage, to writers and readers.
+/// Asserts that the bucket reports corruption to both writers and readers.
 async fn assert_damaged(db: &Database) {
     assert!(matches!(append(db, 999).await, Err(AppendError::ReadOnly { .. })));
     assert!(matches!(db.partition_sequence(PARTITION), Err(ReadError::Damaged { .. })));
@@ -51,14 +52,15 @@ fn file(name: &str) -> PathBuf {
     Path::new(DIR).join("buckets/00000").join(name)
 }
 
-/// Segment files as they are now.
+/// Returns the current contents of all segment files.
 fn segments(host: &SimHost) -> Vec<(PathBuf, Vec<u8>)> {
     let is_segment = |path: &PathBuf| path.extension().is_some_and(|it| it == "seg");
     let paths = host.files().into_iter().map(|(path, _)| path).filter(is_segment);
     paths.map(|path| (path.clone(), host.current_image(path).unwrap())).collect()
 }
 
-/// The last frame loses a sector, as if it had never been written; only the state slot knows better.
+/// Zeroes a sector of the last frame so that it looks torn, and deletes the checkpoint. The state file still proves it
+/// durable.
 async fn lose_the_last_frame(host: &SimHost) {
     let (_, db) = open(host).await;
     for n in 0..20 {
@@ -77,7 +79,7 @@ fn a_close_over_damage_keeps_the_evidence_of_it() {
     run(1, |host| async move {
         lose_the_last_frame(&host).await;
         let before = segments(&host);
-        // Each start judges by what the one before left behind.
+        // Each startup relies on the files that the previous run left behind.
         for _ in 0..3 {
             let (_, db) = open(&host).await;
             assert_damaged(&db).await;
@@ -103,12 +105,13 @@ fn a_torn_append_that_only_a_raised_limit_allows_is_no_damage() {
         let large = one_event(Uuid::from_u128(1), 7, 3 << 20);
         db.append_events(large).await.unwrap();
         host.kill();
-        // Power was lost before the large one was synced: nobody knows of it, and a part never arrived.
+        // Simulate a power failure before the large append was synced: one sector is missing, and no file records it as
+        // durable.
         assert!(host.overwrite(file("0000000001.seg"), 1 << 20, &[0; 512]));
         for proof in [file("0000000001.ckp"), file("state"), Path::new(DIR).join("ends")] {
             host.remove_file(proof);
         }
-        let db = open(64 << 10).await; // lowered again, which changes nothing of what there may be
+        let db = open(64 << 10).await; // recovery must still allow for the earlier, higher limit
         assert_eq!(db.partition_sequence(PARTITION), Ok(Some(0)));
         assert_eq!(append(&db, 1).await, Ok(1));
     });
@@ -148,7 +151,7 @@ fn a_bucket_without_its_segment_files_is_damaged_not_new() {
         let options = options();
         let refused = Database::open_with(host.boot(), Path::new(DIR), options).await;
         assert!(matches!(refused, Err(OpenError::Incomplete { .. })));
-        // As in directories from before there were notes of where logs end.
+        // Simulate a directory from a release that did not write the file `ends`.
         assert!(host.remove_file(Path::new(DIR).join("ends")));
         for _ in 0..2 {
             let (_, db) = open(&host).await;
@@ -163,10 +166,10 @@ fn a_witness_proves_that_a_lost_header_was_written() {
     run(4, |host| async move {
         let (io, db) = open(&host).await;
         assert_eq!(append(&db, 0).await, Ok(0));
-        io.sleep(Duration::from_millis(100)).await; // the witness is written once nobody waits for the writer
+        io.sleep(Duration::from_millis(100)).await; // the sync marker is written once the writer is idle
         host.kill();
         drop(db);
-        // As after a torn first batch, but that this one was answered; no later frame and no state slot knows of it.
+        // This looks like a torn first batch, but was acknowledged. Only the sync marker proves that.
         assert!(host.overwrite(file("0000000001.seg"), 0, &[0; 512]));
         let before = segments(&host);
         let (_, db) = open(&host).await;

@@ -1,4 +1,4 @@
-//! An exported directory is the same database with other payloads, whatever state or damage the original is in.
+//! Tests that an export reproduces the database with its payloads replaced, even if the original is running or corrupt.
 #![expect(
     clippy::unwrap_used,
     clippy::indexing_slicing,
@@ -34,7 +34,7 @@ fn options() -> DatabaseOptions {
     }
 }
 
-/// Several segments per bucket, the last ones without index.
+/// Creates a database with several segments per bucket, of which the last is unsealed.
 async fn fill(io: &Io) -> Database {
     let database = Database::open_with(io.clone(), Path::new(DIR), options()).await.unwrap();
     for number in 0..600_u64 {
@@ -87,7 +87,7 @@ async fn check(io: &Io, dir: &str) -> VerifyReport {
     verify(io, Path::new(dir), VerifyOptions::default(), &mut |_| {}).await.unwrap()
 }
 
-/// What a check says but for the values of checksums.
+/// Summarizes a verification report, omitting checksum values.
 fn gist(report: &VerifyReport) -> Vec<String> {
     let findings = report.findings.iter().map(|finding| {
         let text = finding.to_string();
@@ -171,7 +171,7 @@ fn the_tail_of_a_served_directory_is_what_a_crash_would_leave() {
     });
 }
 
-/// What a tail leaves out, from the original.
+/// Copies a file that a tail export omits from the original directory.
 async fn copy_file(io: &Io, name: &str) {
     let from = io.disk().open(&Path::new(DIR).join(name), OpenOptions::READ).await.unwrap();
     let to = Path::new(COPY).join(name);
@@ -197,7 +197,7 @@ fn damage_stays_where_and_what_it_was() {
     }
 }
 
-/// Writes over some bytes of a segment, or of a checkpoint or index.
+/// Corrupts a random range of a random segment.
 async fn damage(io: &Io, prng: &mut Prng) {
     let dir = format!("{DIR}/buckets/0000{}", prng.below(2));
     let names = io.disk().list(Path::new(&dir)).await.unwrap();

@@ -1,4 +1,4 @@
-//! Directories of which a part is missing, and damage that was known before a start.
+//! Tests for incomplete data directories, and for remembering known corruption across restarts.
 #![expect(
     clippy::unwrap_used,
     clippy::indexing_slicing,
@@ -35,13 +35,13 @@ async fn open(host: &SimHost) -> Result<Database, OpenError> {
     Database::open_with(host.boot(), Path::new(DIR), options()).await
 }
 
-/// A key of a partition, and so of its bucket.
+/// Returns a key that hashes to `partition`, and thus to the bucket with the same number.
 fn key(db: &Database, partition: u16) -> Uuid {
     let mut keys = (1..=u8::MAX).map(|byte| Uuid::from_bytes([byte; 16]));
     keys.find(|key| db.partition_of_key(*key) == PartitionId(partition)).unwrap()
 }
 
-/// Appends 100 events to each bucket: some two segments.
+/// Appends 100 events to each bucket, which fill about two segments.
 async fn fill(db: &Database, from: u64) {
     for number in from..from + 100 {
         for partition in 0..2 {
@@ -68,7 +68,7 @@ fn bucket(number: u16) -> PathBuf {
     Path::new(DIR).join(format!("buckets/{number:05}"))
 }
 
-/// Removes the files of a bucket whose names `is_left_out` says; returns them with what they held.
+/// Removes the files of bucket 1 that match `is_left_out`, and returns their paths and contents.
 fn leave_out(host: &SimHost, is_left_out: impl Fn(&str) -> bool) -> Vec<(PathBuf, Vec<u8>)> {
     let mut left_out = Vec::new();
     for (path, _) in host.files() {
@@ -101,7 +101,7 @@ async fn missing_segments(host: &SimHost) -> Vec<u64> {
     missing.filter_map(|it| it.segment).collect()
 }
 
-/// The start is refused with both positions, changes nothing, and works once the files are back.
+/// Checks that startup fails with the saved log end, changes nothing, and succeeds once the files are restored.
 async fn is_refused_until_it_is_whole(host: &SimHost, left_out: Vec<(PathBuf, Vec<u8>)>) {
     let before = host.files();
     let refused = open(host).await.unwrap_err();
@@ -125,7 +125,7 @@ async fn is_refused_until_it_is_whole(host: &SimHost, left_out: Vec<(PathBuf, Ve
 fn a_copy_without_the_newest_segment_of_a_bucket_is_refused() {
     run(1, |host| async move {
         filled(&host).await;
-        // The state as well: it would know.
+        // Remove the state file too, because it would reveal the loss by itself.
         let left_out = leave_out(&host, |name| name.starts_with("0000000002") || name == "state");
         assert_eq!(missing_segments(&host).await, [2]);
         is_refused_until_it_is_whole(&host, left_out).await;
@@ -205,7 +205,7 @@ fn a_log_that_is_shorter_than_it_was_is_read_only_and_says_where_it_went() {
         db.append_events(one_event(key(&db, 1), 901, 10)).await.unwrap();
         db.close().await;
         host.kill();
-        // One bucket of an older copy, whole in itself.
+        // Replace one bucket with an older, self-consistent copy.
         for (path, bytes) in copy {
             host.put_file(path, &bytes);
         }
@@ -276,7 +276,7 @@ fn a_replica_without_its_files_has_forgotten_its_votes() {
         let notes = format!("{notes}crc32c = {crc:08x}\n");
         host.put_file(Path::new(DIR).join("ends"), notes.as_bytes());
         leave_out(&host, |_| true);
-        // For good: others may count on a vote that it does not know of.
+        // This must persist across restarts, because other nodes may rely on a vote that the replica has lost.
         for _ in 0..2 {
             assert_eq!(standings(&host).await, [Standing::Sound, Standing::Forgotten]);
         }

@@ -25,7 +25,7 @@ const DIR: &str = "/data";
 const STEPS: usize = 1500;
 const SEEDS: std::ops::Range<u64> = 0..8;
 
-/// What was stored of an event.
+/// The model's record of a stored event.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Stored {
     id: Uuid,
@@ -125,7 +125,7 @@ impl World {
         Uuid::from_u128(u128::from(self.prng.next_u64()) << 64 | u128::from(self.prng.next_u64()))
     }
 
-    /// What an event may expect of a stream whose next version is `next`; seldom what cannot be.
+    /// Picks a random expected version for a stream whose next version is `next`. It is occasionally wrong.
     fn expectation(&mut self, next: u64) -> ExpectedVersion {
         match self.prng.below(12) {
             0 => ExpectedVersion::Exact(next),
@@ -136,7 +136,7 @@ impl World {
         }
     }
 
-    /// One append that may be refused, and what must become of it.
+    /// Makes a random append, and checks that it is accepted or rejected as the model predicts.
     async fn append(&mut self) {
         let nth = self.below(self.keys.len());
         let key = self.keys[nth];
@@ -176,12 +176,12 @@ impl World {
         }
         let transaction = Transaction::new(key, key, events.clone()).unwrap();
         if transaction.size_bytes() > 32 << 10 {
-            return; // a quarter of a segment
+            return; // over the size limit, a quarter of a segment
         }
         let before = self.model.partitions.get(&partition).map_or(0, Vec::len);
         match self.db.append_events(transaction.clone()).await {
             Ok(result) if result.duplicate => {
-                // Drawn by chance: the very content that its id has already.
+                // By chance, a reused id got exactly its original content, so this counts as a retry.
                 for (event, sequence) in events.iter().zip(result.first_partition_sequence..) {
                     let stored = self.model.event(partition, sequence);
                     let drawn = (event.event_id, &event.stream_id, &event.payload);
@@ -299,7 +299,7 @@ impl World {
     }
 }
 
-/// `position` of the nth event of `all` is n.
+/// Checks the result of reading `range` against `all`, in which each event's index is its version or sequence.
 fn check_batch(
     found: &[EventRecord],
     has_more: bool,
@@ -394,7 +394,7 @@ fn appends_that_filters_in_memory_can_judge_wait_for_no_read() {
             append(more).await;
         }
         let cold = host.mark_hits("append.cold_read") - before;
-        // Each of some six filters of ids, and of streams, lets one in 256 pass; each is loaded once.
+        // There are about six id filters and six stream filters. Each is loaded once, and has 1 false positive in 256.
         assert!((1..40).contains(&cold), "{cold} of 200 appends waited");
         db.close().await;
     });

@@ -22,7 +22,7 @@ fn single(id: u64, payload: &[u8]) -> Transaction {
     Transaction::new(Uuid::nil(), PARTITION, [event(id, 0, payload)]).unwrap()
 }
 
-/// Fills two segments, and trims all streams but one for good.
+/// Fills two segments, trims all streams but one, and waits until the trims are final.
 async fn trim_most(world: &mut World) {
     world.fill(60).await;
     world.remove(Removal::Trim, |it| it.stream_id != stream(0).as_bytes()).await;

@@ -1,4 +1,5 @@
-//! Rot in frames that were good when they were written: what it hides, who is told, and that appends stay right.
+//! Tests for bit rot in stored frames: which events become unreadable, how that is reported, and that appends stay
+//! correct.
 #![expect(
     clippy::unwrap_used,
     clippy::indexing_slicing,
@@ -68,7 +69,7 @@ async fn append(db: &Database, sequences: std::ops::Range<u64>) {
     }
 }
 
-/// Appends from sequence `next` on until the bucket takes no more; the sequence refused, and why.
+/// Appends from sequence `next` on until the bucket is read-only. Returns the refused sequence and the cause.
 async fn append_until_read_only(db: &Database, mut next: u64) -> (u64, String) {
     loop {
         match db.append_events(transaction(next)).await {
@@ -95,7 +96,7 @@ fn rot(host: &SimHost, number: u64, offset: u64) {
     assert!(host.flip_bit(segment(number), offset + 200, 3));
 }
 
-/// Sequences that a forward scan finds, reading on behind what is damaged; and those that are damaged.
+/// Scans forwards, skipping corrupt events. Returns the readable sequences and the corrupt ones.
 async fn scan(db: &Database, end: u64) -> (Vec<u64>, Vec<u64>) {
     let (mut found, mut damaged) = (Vec::new(), Vec::new());
     let mut next = 0;
@@ -138,7 +139,7 @@ fn a_damaged_first_frame_hides_no_later_event_of_its_stream() {
         settle(&io, &db).await;
         db.close().await;
         let places = frames(&host, 1);
-        // The first frame of stream a and, of stream b, the first and the last one.
+        // Corrupt the first frame of stream `a`, and the first and last frames of stream `b`.
         let back = if places.len().is_multiple_of(2) { 1 } else { 2 };
         let last_of_b = places.len() - back;
         for nth in [0, 1, last_of_b] {
@@ -176,7 +177,7 @@ fn rot_in_a_rolled_segment_stops_neither_sealing_nor_appends() {
     run(2, |host| async move {
         let (io, db) = open(&host).await;
         append(&db, 0..30).await;
-        // In one go until the segment rolls: it is sealed later than its frames rot.
+        // Corrupt these frames before the segment rolls, so that the seal runs into them.
         let places = frames(&host, 1);
         for nth in [0, 7, 8, 20] {
             rot(&host, 1, places[nth]);
@@ -190,7 +191,7 @@ fn rot_in_a_rolled_segment_stops_neither_sealing_nor_appends() {
         assert!(stats.buckets[0].damaged.iter().any(|it| it.offset == places[7]));
         check_around_damage(&db, &[0, 7, 8, 20], 400).await;
         db.close().await;
-        // The index file was made from memory: a start relies on it, and serves all that is healthy.
+        // The index file was built from the in-memory index. Startup relies on it, and serves all intact events.
         let (_, db) = open(&host).await;
         check_around_damage(&db, &[0, 7, 8, 20], 400).await;
         append(&db, 400..450).await;
@@ -198,7 +199,7 @@ fn rot_in_a_rolled_segment_stops_neither_sealing_nor_appends() {
     });
 }
 
-/// Everything but `lost` is readable, by sequence and by id; nothing is stored twice.
+/// Checks that all events except `lost` are readable by sequence and by id, and that no retry is stored twice.
 async fn check_around_damage(db: &Database, lost: &[u64], end: u64) {
     let (found, damaged) = scan(db, end).await;
     assert_eq!(damaged, lost);
@@ -271,7 +272,7 @@ fn unreadable_sectors_are_sealed_around() {
         db.close().await;
         let (_, db) = open(&host).await;
         append(&db, 400..450).await;
-        // The sector takes its page with it, not the block that readers share.
+        // A bad sector makes only its page unreadable, not the whole cache block.
         let page = |offset: u64| offset / 4_096;
         let bad = page(places[9] + 600);
         for (n, place) in (0..).zip(&places[..30]) {
@@ -293,7 +294,7 @@ fn a_checkpoint_left_behind_puts_nothing_in_memory_before_a_sealed_segment() {
         append(&db, 30..150).await;
         settle(&io, &db).await;
         db.close().await;
-        // Rot, a lost index file, and a checkpoint that the seal did not get rid of.
+        // Combine bit rot, a lost index file, and a checkpoint that the seal failed to delete.
         rot(&host, 1, frames(&host, 1)[5]);
         assert!(host.remove_file(segment(1).with_extension("idx")));
         host.put_file(segment(1).with_extension("ckp"), &checkpoint);
@@ -305,7 +306,7 @@ fn a_checkpoint_left_behind_puts_nothing_in_memory_before_a_sealed_segment() {
     });
 }
 
-/// What an offline check and an offline repair say of holes that a start passes.
+/// Returns the results of `verify` and `find_holes` for corruption that startup does not detect.
 async fn check_offline(io: &Io) -> (BucketReport, Holes) {
     let report = verify(io, Path::new(DIR), VerifyOptions::default(), &mut |_| {}).await.unwrap();
     assert_eq!(report.soundness, Soundness::Damaged);
@@ -343,7 +344,7 @@ fn rot_below_a_checkpoint_is_met_by_reads_and_found_offline() {
             check_around_damage(&db, &lost, end).await;
             let met: Vec<u64> = known(&db);
             assert_eq!(met, all_lost);
-            // On behind the damage, and at last into the next segment.
+            // Keep appending after the corruption, eventually into the next segment.
             append(&db, end..end + 10).await;
             end += 10;
             db.close().await;

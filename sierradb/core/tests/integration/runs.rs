@@ -1,4 +1,4 @@
-//! Merged index files and what memory keeps of them: what look-ups cost, and that no answer depends on either.
+//! Tests for merged index files and their in-memory caches: the cost of lookups, and that results depend on neither.
 #![expect(
     clippy::unwrap_used,
     clippy::indexing_slicing,
@@ -22,7 +22,7 @@ const KEY: Uuid = Uuid::from_u128(1);
 const PARTITION: PartitionId = PartitionId::new(0);
 const RUN: &str = "/data/buckets/00000/0000000001-0000000016.idx";
 const STREAMS: u64 = 10;
-/// Four fill a segment: these seal 17.
+/// Four events fill a segment, so this many seal 17 segments.
 const EVENTS: u64 = 70;
 
 async fn open(host: &SimHost) -> (Io, Database) {
@@ -92,7 +92,7 @@ async fn problems(io: &Io) -> Vec<Problem> {
     report.unwrap().findings.into_iter().map(|finding| finding.problem).collect()
 }
 
-/// Pages and frames that `work` reads; the cache keeps none.
+/// Returns the number of pages and frames that `work` reads. The block cache is disabled.
 async fn reads<T>(db: &Database, work: impl Future<Output = T>) -> u64 {
     let before = db.stats().cache.misses;
     work.await;
@@ -280,7 +280,7 @@ fn streams_with_the_same_hash_are_told_apart() {
             }
             settle(&io).await;
             db.close().await;
-            // The second entry of the page of streams gets the hash of the first, and by seed its place.
+            // Give the second stream entry the hash of the first, and swap the two for odd seeds.
             let path = "/data/buckets/00000/0000000001.idx";
             let mut index = host.durable_image(path).unwrap();
             let entries = &mut index.chunks_mut(4096).find(|page| page[4] == 2).unwrap()[8..72];

@@ -1,4 +1,4 @@
-//! The scrub finds damage that no reader meets, at its pace and over restarts.
+//! Tests that the scrub finds corruption in unread data, keeps its pace, and resumes after restarts.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking, in its helpers too")]
 
 use std::path::Path;

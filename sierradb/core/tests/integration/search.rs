@@ -43,14 +43,14 @@ impl Store {
         self.io.sleep(Duration::from_secs(30)).await;
     }
 
-    /// Small numbers are much more frequent than large ones.
+    /// Returns a random number up to `limit`, strongly biased towards small ones.
     fn skewed(&mut self, limit: u64) -> u64 {
         let limit = self.draws.between(0, limit);
         let limit = self.draws.between(0, limit);
         self.draws.between(0, limit)
     }
 
-    /// There are more names and categories than a segment has codes for.
+    /// Returns a random transaction. It draws from more names and categories than a segment's index has codes for.
     fn transaction(&mut self, payload_len: usize) -> Transaction {
         let key_name = *self.draws.pick(&KEYS).unwrap();
         let events: Vec<_> = (0..=self.skewed(4))
@@ -144,7 +144,7 @@ impl Store {
         }
     }
 
-    /// Pages and frames that a search of everything reads.
+    /// Returns the number of pages and frames read when searching the whole partition.
     async fn reads(&self, search: &Search) -> u64 {
         let before = self.db.stats().cache.misses;
         self.found(search, ReadRange::from(0, 1_000)).await.unwrap();

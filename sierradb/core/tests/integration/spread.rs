@@ -64,7 +64,7 @@ fn reading_it_asks_each_segment_once() {
         assert_eq!(forward, (0..SEGMENTS).collect::<Vec<_>>());
         let (backward, taken_back) = read(Direction::Backward, 1_000).await;
         assert_eq!(backward, (0..SEGMENTS).rev().collect::<Vec<_>>());
-        // Some ten reads of a millisecond for each; to begin anew for each event would take a hundred.
+        // Each segment takes about ten 1 ms reads. Restarting the search for each event would take a hundred.
         assert!(taken.max(taken_back) < Duration::from_secs(3), "{taken:?} {taken_back:?}");
         db.close().await;
     });

@@ -1,4 +1,4 @@
-//! A failed write or sync of any segment file, by whichever task, ends the appends of its bucket until the next start.
+//! Tests that a failed write or sync of any segment file, by any task, makes its bucket read-only until a restart.
 #![expect(clippy::unwrap_used, clippy::panic, reason = "a test fails by panicking")]
 
 use std::path::{Path, PathBuf};
@@ -43,7 +43,8 @@ fn segment(number: u64) -> PathBuf {
     Path::new(DIR).join(format!("buckets/00000/{number:010}.seg"))
 }
 
-/// Appends until the fault has struck: that may be told "unknown", and everything after it is refused.
+/// Appends until `fault` occurs. The affected append may have an unknown outcome, and later ones must be refused until
+/// a restart.
 async fn stops_when_struck(host: &SimHost, fault: Fault) {
     let db = open(host).await;
     host.inject(fault);
@@ -58,7 +59,7 @@ async fn stops_when_struck(host: &SimHost, fault: Fault) {
         }
         number += 1;
     }
-    // This one may still have been on its way when the fault was noticed.
+    // This append may race with the detection of the fault.
     append(&db, 1_999).await.ok();
     let refused = append(&db, 2_000).await;
     assert!(matches!(refused, Err(AppendError::ReadOnly { .. })), "{refused:?}");
@@ -94,7 +95,8 @@ fn a_poisoned_bucket_seals_nothing_any_more() {
             number += 1;
             assert!(number < 1_000, "the fault never strikes");
         }
-        // It struck once: another attempt would succeed, and behind a failed cut nobody knows what that means.
+        // The fault occurs only once, so a retry would succeed. But the file's state is unknown after a failed
+        // truncation.
         io.sleep(Duration::from_secs(60)).await;
         let tried = host.mark_hits("segment.seal_sync_failed");
         assert_eq!((tried, host.mark_hits("segment.sealed")), (1, 0));
@@ -116,7 +118,7 @@ fn a_failed_sync_of_space_made_ready_stops_its_bucket() {
 #[test]
 fn a_bucket_that_stops_while_it_waits_for_sealing_closes_at_once() {
     run(3, |host| async move {
-        // Nothing is sealed for lack of handles, so that the log waits; then the seal fails for good.
+        // Sealing first fails for lack of file handles, which stalls the log, and then fails permanently.
         let index = Target::Suffix(".idx.tmp".to_owned());
         for after in [0, 1, 2] {
             let fault = OpFault::Errno(24);
@@ -137,7 +139,7 @@ fn a_bucket_that_stops_while_it_waits_for_sealing_closes_at_once() {
     });
 }
 
-/// Two buckets and a key of each.
+/// Opens a database with two buckets, and returns a key for each.
 async fn open_two(io: &Io, segment_size_bytes: u64) -> (Database, [Uuid; 2]) {
     let two = DatabaseOptions {
         partition_count: 2,
@@ -151,7 +153,7 @@ async fn open_two(io: &Io, segment_size_bytes: u64) -> (Database, [Uuid; 2]) {
     (db, keys)
 }
 
-/// Appends of a key are answered soon, also in batches of several, one after another.
+/// Asserts that several consecutive batches of appends to `key` are acknowledged promptly.
 async fn goes_on(io: &Io, db: &Database, key: Uuid) {
     for batch in 0..4u64 {
         let number = |nth: u64| 5_000 + 10 * batch + nth;
@@ -165,7 +167,7 @@ async fn goes_on(io: &Io, db: &Database, key: Uuid) {
 #[test]
 fn a_bucket_that_waits_for_its_seal_holds_up_no_other() {
     run(4, |host| async move {
-        // The first bucket can seal nothing for a while, for lack of handles.
+        // The first bucket temporarily cannot seal, for lack of file handles.
         let index = Target::Path(segment(1).with_extension("idx.tmp"));
         for after in 0..2 {
             let (target, fault) = (index.clone(), OpFault::Errno(24));
@@ -194,7 +196,8 @@ fn a_bucket_that_waits_for_space_holds_up_no_other() {
     run(5, |host| async move {
         let io = host.boot();
         let (db, keys) = open_two(&io, SEGMENT_SIZE_BYTES).await;
-        // In the background the next segment finds no handle, so its writer makes the space, and that takes long.
+        // Background preallocation of the next segment gets no file handle, so the writer allocates the space itself
+        // and stalls.
         let stall = OpFault::Stall(Duration::from_secs(3));
         for (op, fault) in [(DiskOp::Open, OpFault::Errno(24)), (DiskOp::Allocate, stall)] {
             let target = Target::Path(segment(2));
@@ -221,7 +224,7 @@ fn a_bucket_that_outruns_its_space_holds_up_no_other() {
     run(6, |host| async move {
         let io = host.boot();
         let (db, keys) = open_two(&io, 256 << 20).await;
-        // The next step of the same segment takes long in the background.
+        // Stall the next background preallocation step in the active segment.
         let fault = OpFault::Stall(Duration::from_secs(3));
         host.inject(Fault::On {
             op: DiskOp::Allocate,
@@ -260,7 +263,7 @@ fn an_append_whose_read_hangs_is_answered_in_time() {
         let (target, fault) = (Target::Suffix(".idx".into()), OpFault::Stall(HANGS));
         host.inject(Fault::On { op: DiskOp::Read, target, after: 0, fault });
         let begun = host.world_time();
-        let answer = append(&db, 0).await; // whether it is a retry stands in the first segment
+        let answer = append(&db, 0).await; // the duplicate check must read the first segment
         assert!(matches!(answer, Err(AppendError::Busy { .. })), "{answer:?}");
         let waited = host.world_time() - begun;
         assert!(waited < options().append_timeout * 2, "answered after {waited:?}");
@@ -284,7 +287,7 @@ fn an_index_that_was_built_again_and_cannot_be_read_ends_the_start() {
             host.inject(Fault::On { op, target, after, fault });
         }
         let refused = Database::open_with(host.boot(), Path::new(DIR), options()).await;
-        // Kept in memory, the second segment would count as newer than the third.
+        // If the second segment stayed indexed in memory, lookups would treat it as newer than the third.
         let refused = refused.err().unwrap();
         assert!(matches!(refused, OpenError::Index { segment: 2, .. }), "{refused}");
         assert_eq!(host.mark_hits("recovery.index_rebuilt"), 1);
@@ -307,7 +310,7 @@ fn a_log_that_may_open_no_further_file_waits_until_it_may() {
         }
         assert!(host.mark_hits("append.waits_for_handle") > 0);
         assert_eq!(count(&db).await, 100);
-        // The same for a name that could not be made durable.
+        // The writer also waits if a directory sync fails for lack of file handles.
         for after in 0..5 {
             let (op, target, fault) = (DiskOp::SyncDir, Target::Any, OpFault::Errno(24));
             host.inject(Fault::On { op, target, after, fault });

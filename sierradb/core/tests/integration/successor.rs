@@ -67,7 +67,7 @@ fn a_torn_first_batch_of_a_successor_is_cut_before_the_file_is_used() {
         host.put_file(segment(2), &torn_first_batch());
         let (io, db) = open(&host).await;
         assert_eq!(host.mark_hits("recovery.torn_tail_zeroed"), 1);
-        // On into the second segment and beyond: nothing of the torn batch is left in it.
+        // Fill the second segment and more, to check that nothing of the torn batch remains.
         append(&db, 50..300).await;
         db.close().await;
         drop(db);
@@ -99,11 +99,11 @@ fn a_garbled_successor_is_damage_and_stops_appends() {
     });
 }
 
-/// Frames of this payload leave the end of a segment to three small ones.
+/// A payload size that leaves room for three small frames at the end of a segment.
 const ROOM_LEFT_PAYLOAD_BYTES: usize = 1_040;
 
-/// Fills the first segment until it has its index file; then the first batch of the second is torn. How many events
-/// are left.
+/// Fills the first segment until it is sealed, tears the first batch of the second, and reopens. Returns the number of
+/// remaining events.
 async fn sealed_and_reopened(host: &SimHost) -> u64 {
     let (_, db) = open(host).await;
     let mut stored = 0;
@@ -119,7 +119,7 @@ async fn sealed_and_reopened(host: &SimHost) -> u64 {
     let (_, db) = open(host).await;
     let left = u64::try_from(count(&db).await).unwrap();
     assert!(left < stored, "the first segment is the last one again");
-    // The rest of its file is made ready with this one.
+    // This append preallocates the rest of the first segment again.
     db.append_events(one_event(Uuid::from_u128(1), left + 1, 10)).await.unwrap();
     let (_, len) = host.files().into_iter().find(|(path, _)| *path == segment(1)).unwrap();
     assert_eq!(len, 128 << 10, "it was written to");
@@ -153,7 +153,7 @@ fn a_start_does_not_believe_the_page_cache_about_a_segment_that_was_sealed_too_e
     }
 }
 
-/// Cuts a sealed segment without a sync, as a seal that is killed half-way does, and takes away its index file.
+/// Simulates a seal that was killed halfway: truncates a segment without a sync, and removes its index file.
 async fn cut_without_sync(host: &SimHost, number: u64) {
     let path = segment(number);
     let (_, used_len) = host.files().into_iter().find(|(file, _)| *file == path).unwrap();

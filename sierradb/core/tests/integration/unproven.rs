@@ -1,4 +1,4 @@
-//! What a failed sync left in memory alone looks like any other byte to the next start.
+//! Tests recovery after a failed sync, when data that is only in the page cache looks durable to the next process.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking, in its helpers too")]
 
 use std::path::{Path, PathBuf};
@@ -50,20 +50,20 @@ fn fail_next_sync(host: &SimHost) {
     host.inject(Fault::On { op: DiskOp::Sync, target, after: 0, fault: OpFault::Eio });
 }
 
-/// A machine that loses with its power all that was not synced.
+/// Configures a machine that loses all unsynced data in a power failure.
 fn config() -> SimConfig {
     SimConfig { survival: Survival::Permille(0), ..SimConfig::default() }
 }
 
-/// Stores five events, then four in one transaction whose sync fails. What a start says about them must hold when the
-/// power is gone, too. Whether that start showed them, and wrote them again.
+/// Stores five events, then four more in a transaction whose sync fails. Checks that the recovered state survives a
+/// power failure. Returns whether recovery kept the four events, and whether it rewrote any frames.
 async fn after_a_failed_sync(host: &SimHost) -> (bool, bool) {
     let io = host.boot();
     let db = try_open(io.clone()).await.unwrap();
     for id in 0..5 {
         db.append_events(one_event(KEY, 100 + id, 1_000)).await.unwrap();
     }
-    io.sleep(Duration::from_secs(5)).await; // space is ready, and its syncs are over
+    io.sleep(Duration::from_secs(5)).await; // wait until preallocation has finished syncing
     fail_next_sync(host);
     assert!(db.append_events(events(KEY, 1..5, 800)).await.is_err());
     host.kill();

@@ -12,7 +12,7 @@ use crate::segment::file::{ActiveSegment, LogEnd, SegmentHeader};
 use crate::segment::frame::Frame;
 
 impl Replay<'_> {
-    /// Takes the next frame: into the index, or, where it may be replaced, into the tail.
+    /// Adds the next frame to the index, or to the tail if it is not known to be committed.
     pub(super) fn take_frame(
         &mut self,
         frame: Frame,
@@ -28,15 +28,14 @@ impl Replay<'_> {
         self.index_committed(live)
     }
 
-    /// What the checkpoint of `live` covers is committed, and so is all before it.
+    /// Indexes the tail entries before the checkpoint of `live`, which proves that they are committed.
     pub(super) fn index_before_checkpoint(&mut self, live: &mut LiveSegment) {
         if let Err(cause) = self.index_committed(live) {
             self.damaged(live.file.number, 0, &cause.to_string());
         }
     }
 
-    /// Entries of the tail that turned out to be committed go into the index of their segment, which may be an earlier
-    /// one than `newest`.
+    /// Moves the committed entries of the tail into the index of their segment, which may be older than `newest`.
     fn index_committed(&mut self, newest: &mut LiveSegment) -> Result<(), EventError> {
         let Some(tail) = &mut self.tail else { return Ok(()) };
         for found in tail.take_committed() {
@@ -51,8 +50,8 @@ impl Replay<'_> {
         Ok(())
     }
 
-    /// The index begins a segment with the first entry committed there: those in which none is are for the writer alone.
-    /// And no reader may keep what can be replaced.
+    /// Drops trailing segments without a committed entry from the index, since only the writer uses them. Then marks
+    /// the committed bytes as stable: readers must not cache entries that may be replaced.
     pub(in crate::recovery) fn settle(&mut self) {
         if self.tail.is_some() {
             while self.live.len() > 1 && self.live.last().is_some_and(|last| last.end.is_none()) {
@@ -67,7 +66,7 @@ impl Replay<'_> {
         }
     }
 
-    /// In a cluster others know what a lost segment held: it is written again from its header on.
+    /// In a cluster, prepares a lost segment to be rewritten from its header on, with entries from other nodes.
     pub(super) fn write_again(
         &mut self,
         number: u64,
@@ -86,7 +85,7 @@ impl Replay<'_> {
         }
     }
 
-    /// The header of segment `number`, whose own is lost, if it is the one behind those passed.
+    /// Reconstructs the lost header of segment `number`, which must directly follow the replayed segments.
     pub(in crate::recovery) fn header_after(&self, number: u64) -> SegmentHeader {
         self.header_of(number, self.end)
     }

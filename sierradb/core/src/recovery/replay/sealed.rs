@@ -19,7 +19,7 @@ use crate::segment::reader::ScanError;
 use crate::segment::view::SegmentView;
 
 impl Replay<'_> {
-    /// Takes a segment over by its index file; `None` if it is not sealed.
+    /// Loads a segment through its index file and returns its end, or `None` if it is not sealed.
     pub(super) async fn sealed(
         &mut self,
         candidate: &FoundSegment,
@@ -28,7 +28,7 @@ impl Replay<'_> {
     ) -> Result<Option<LogEnd>, OpenError> {
         let next = later.first().and_then(|next| next.header.as_ref().ok());
         let Some(next) = next.filter(|next| next.first_index > header.first_index) else {
-            return Ok(None); // never the last one
+            return Ok(None); // the last segment is never sealed
         };
         let end = LogEnd {
             next_index: next.first_index,
@@ -38,7 +38,7 @@ impl Replay<'_> {
         };
         let is_behind_live = self.mode == Mode::Repair && !self.live.is_empty();
         if is_behind_live && !mutant!(self.io, unread_index_passed) {
-            return Ok(None); // what is in memory counts as newer than all that is sealed
+            return Ok(None); // a sealed segment must not follow an unsealed one
         }
         if candidate.has_index
             && let Some(sealed) = self.open_old_index(candidate, &end).await
@@ -46,9 +46,9 @@ impl Replay<'_> {
             self.take_sealed(sealed);
             return Ok(Some(end));
         }
-        // Rolled and not yet sealed, or its index is gone. A few newest may stay in memory; others get one now.
-        // Never one before a sealed one. And in a cluster, none whose end may yet move: until an entry behind it is
-        // committed, a shorter one may come in its place, and have room here.
+        // The segment is rolled but not sealed, or its index is lost. The newest few may stay indexed in memory, unless
+        // a sealed segment follows; the others are sealed now. In a cluster, a segment also stays unsealed until an
+        // entry after it is committed, because a shorter replacement for that entry could still fit into this segment.
         let is_sealed_later = later.iter().any(|later| later.has_index);
         // A compacted segment would have to be expanded to stay in memory.
         let is_compacted =
@@ -63,7 +63,7 @@ impl Replay<'_> {
         self.rebuilt(candidate, (header, end)).await
     }
 
-    /// The same for one that is indexed again, first of all.
+    /// Rebuilds the index file of a segment, and then loads the segment as sealed.
     async fn rebuilt(
         &mut self,
         candidate: &FoundSegment,
@@ -96,7 +96,7 @@ impl Replay<'_> {
             }
             Err(error) => {
                 tracing::error!(bucket = self.bucket_id, segment = candidate.number, %error, "failed to rebuild an index from its segment, which is probably corrupt; replaying the segment to locate the corruption. The next log lines give the result");
-                return Ok(None); // reading it frame by frame will tell where it is damaged
+                return Ok(None); // replaying the frames will locate the corruption
             }
         }
         match self.open_index(candidate, &end).await {
@@ -105,7 +105,7 @@ impl Replay<'_> {
                 Ok(Some(end))
             }
             Err(_) if mutant!(self.io, unread_index_passed) => Ok(None),
-            // Another start may read it.
+            // The next startup may be able to read the index.
             Err(error) => Err(OpenError::Index {
                 bucket_id: self.bucket_id,
                 segment: candidate.number,
@@ -114,13 +114,14 @@ impl Replay<'_> {
         }
     }
 
-    /// Whether the disk's error is damage of the place that it cannot read.
+    /// Returns whether a disk error counts as corruption at that position instead of failing recovery.
     fn is_passed(&self, error: &DiskError) -> bool {
         error.is_unreadable() && self.unreadable == Unreadable::IsDamage
     }
 
-    /// Whether a segment that got no index stands before one that has one. Then the log ends with it: what is in memory
-    /// counts as newer than all that is sealed.
+    /// Returns whether a segment whose index could not be rebuilt precedes a sealed one, and records that as
+    /// corruption. The log must end there, because lookups assume that unsealed segments are newer than all sealed
+    /// ones.
     pub(super) fn is_before_sealed(
         &mut self,
         candidate: &FoundSegment,
@@ -136,8 +137,8 @@ impl Replay<'_> {
         true
     }
 
-    /// The index file that a start finds. One more attempt, if it is the disk that fails: where the segment has rotted, a
-    /// new index would be poorer.
+    /// Opens an existing index file. A disk error is retried once, because a rebuilt index would be incomplete if the
+    /// segment is corrupt.
     async fn open_old_index(
         &self,
         candidate: &FoundSegment,

@@ -7,7 +7,7 @@ use crate::segment::event_codec::{EventFlags, NewEventRef, encode_transaction};
 use crate::segment::frame::{Frame, LogEntry};
 use crate::segment::testing::{TestSegment, file, now};
 
-/// Three frames, the position behind the second, and the file with what `change` does to it.
+/// Writes three frames, applies `change` to the file, and calls `log_end` for a checkpoint that ends after the second.
 fn log_end_after(change: impl FnOnce(&mut Vec<u8>, &[Frame; 3])) -> (Option<LogEnd>, [Frame; 3]) {
     let mut log = TestSegment::first(1 << 20);
     let frames = [b"one", b"two", b"six"].map(|body| log.push(body, 1));
@@ -49,7 +49,7 @@ fn the_end_of_a_checkpoint_is_proven_by_its_last_frame_or_by_the_one_behind_it()
 fn a_frame_of_another_log_proves_nothing() {
     let (end, _) = log_end_after(|bytes, frames| {
         bytes[at(frames[1].offset) + 65] ^= 1;
-        // A good frame at the right place, left from a log that went another way.
+        // A valid frame at the right offset, but from a log that has diverged.
         let mut other = TestSegment::first(1 << 20);
         let others = [b"one", b"TWO", b"six"].map(|body| other.push(body, 1));
         assert_eq!(others[2].offset, frames[2].offset);

@@ -1,13 +1,13 @@
 //! Rewrites the part of the log that recovery accepted without proof that it was synced.
 //!
-//! After a failed sync a kernel takes pages for clean that never reached the disk. The next process reads them like all
-//! others, and another sync finds nothing to do; a loss of power takes them away. No read is sure to tell, since dropping
-//! what lies in memory is advice to a kernel and no more. So whatever is accepted without proof is written again, which
-//! makes its pages dirty, and synced, before anything rests on it. These are the bytes that were verified: read once more,
-//! they could be others.
+//! After a failed sync, the kernel marks pages as clean although they never reached the disk. The next process reads
+//! them normally and another sync skips them, but they are lost in a power failure. A read cannot reliably detect this,
+//! because dropping cached pages is only a hint to the kernel. So recovery rewrites such frames, which dirties their
+//! pages, and syncs them before anything depends on them. It writes the bytes that it verified, since a second read
+//! could return different ones.
 //!
-//! The state file, a sync marker or a checkpoint proves a sync. So does the header of the next segment, which is written
-//! only after this segment is synced. On a single node, the commit hint of a frame also proves earlier frames.
+//! The state file, a sync marker or a checkpoint proves a sync. So does the header of the next segment, which is
+//! written only after this segment is synced. On a single node, the commit hint of a frame also proves earlier frames.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -21,20 +21,21 @@ use crate::base::limits::UNPROVEN_IN_MEMORY_BYTES;
 use crate::recovery::found_segments::FoundSegment;
 use crate::segment::file::{ActiveSegment, FIRST_FRAME_OFFSET};
 
-/// The end of a segment's frames, as far as nothing proves that it was synced.
+/// The trailing frames of a segment that are not known to have been synced.
 pub(super) struct Unproven {
     file: Arc<dyn File>,
-    /// Where it begins.
+    /// The file offset of the first piece.
     start: u64,
-    /// From there on without a gap, each piece with the index that proves it.
+    /// The contiguous bytes from `start`, each piece with its log index.
     pieces: VecDeque<(u64, Bytes)>,
     len: u64,
-    /// Some of it did not fit into memory and is written, but not synced.
+    /// Whether some pieces exceeded the memory limit and are already written, but not synced.
     is_begun: bool,
 }
 
 impl Unproven {
-    /// Of a segment that is read on from `position`. Its header goes out with its first frame.
+    /// Starts tracking at `position`. At the start of a segment this includes the header, which is written with the
+    /// first frame.
     pub(super) fn new(file: Arc<dyn File>, position: &ActiveSegment) -> Self {
         let start = position.end().end_offset;
         let mut found = Self { file, start, pieces: VecDeque::new(), len: 0, is_begun: false };
@@ -45,10 +46,10 @@ impl Unproven {
         found
     }
 
-    /// The next frame was read; all up to `durable_index` is known to have been synced.
+    /// Adds the next frame, and drops the frames up to `durable_index`, which are known to be synced.
     ///
     /// # Errors
-    /// The disk's.
+    /// Fails on a disk error.
     pub(super) async fn pass(
         &mut self,
         (index, frame): (u64, Bytes),
@@ -82,10 +83,10 @@ impl Unproven {
 }
 
 impl Replay<'_> {
-    /// Makes durable what the start has accepted of the log.
+    /// Rewrites and syncs the frames that recovery accepted without proof of a sync.
     ///
     /// # Errors
-    /// The disk's.
+    /// Fails on a disk error.
     pub(in crate::recovery) async fn store_unproven(&mut self) -> Result<(), OpenError> {
         let Some(mut unproven) = self.unproven.take() else { return Ok(()) };
         unproven.prove(self.durable_index);
@@ -100,8 +101,8 @@ impl Replay<'_> {
         Ok(())
     }
 
-    /// Ends files behind the end of the log, of which all is zero. What a cut left there that failed to reach the disk would
-    /// come back with a loss of power.
+    /// Truncates the all-zero files after the end of the log. If an earlier truncation never reached the disk, their
+    /// old contents could otherwise reappear after a power failure.
     pub(super) async fn empty(&self, later: &[FoundSegment]) -> Result<(), OpenError> {
         for candidate in later.iter().filter(|it| it.len > 0 && self.mode == Mode::Repair) {
             candidate.file.set_len(0).await?;

@@ -7,7 +7,7 @@ fn look_at(image: Vec<u8>, expected: LogEnd) -> TailScan {
     now(inspect(file(image), expected, Unreadable::IsDamage)).unwrap()
 }
 
-/// A log with 5 frames of 1000 bytes; where it stood before each, and behind the last.
+/// Returns a log with five 1000-byte frames, and its end before each frame and after the last.
 fn five() -> (TestSegment, Vec<LogEnd>) {
     let mut log = TestSegment::first(1 << 20);
     let mut ends = vec![log.segment.end()];
@@ -96,7 +96,7 @@ fn a_lost_sector_of_the_body_is_a_zero_slice() {
     let mut image = log.image(20_000);
     image[sector..sector + 512].fill(0);
     assert_eq!(look_at(image, ends[2]).nature, Nature::Body(Slices::SomeZero));
-    // Zeros that leave a part of each sector are no lost sector.
+    // Zeros that cover no whole sector do not count as a lost sector.
     let mut image = log.image(20_000);
     image[sector - 8..sector + 500].fill(0);
     assert_eq!(look_at(image, ends[2]).nature, Nature::Body(Slices::NoneZero));
@@ -130,7 +130,7 @@ fn frames_inside_a_payload_are_not_found() {
     let mut log = TestSegment::first(1 << 20);
     let first = log.segment.end();
     log.push(b"first", 0);
-    // A good header with a bad body: its content is stepped over.
+    // This frame later gets a bad body. Its header stays valid, so the scan skips its content.
     log.push(&inner.bytes[4096..], 0);
     let end = log.segment.end();
     log.push(b"behind", 1);

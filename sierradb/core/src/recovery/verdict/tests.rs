@@ -109,7 +109,7 @@ fn an_unreadable_later_segment_spares_only_a_clean_end() {
     for nature in TORN {
         assert_eq!(judge(&Scene { later, ..scene(nature) }), Verdict::CorruptTail);
     }
-    // An empty file in front of one with content is no end: first batches come one at a time.
+    // An empty file before a non-empty one is not a clean end, because segments are started in order.
     let mut empty = Scene { later, ..scene(Nature::Zeros) };
     empty.tail_scan.expected.end_offset = 0;
     assert_eq!(judge(&empty), Verdict::CorruptTail);
@@ -133,7 +133,7 @@ fn frames_that_lead_to_the_last_valid_one_make_it_a_middle() {
     assert_eq!(judge(&inside), Verdict::CorruptMiddle { next });
 }
 
-/// A small generator, so that one number makes a whole crash image.
+/// A small random generator, so that one seed determines a whole crash image.
 struct Draw(u64);
 
 impl Draw {
@@ -161,7 +161,7 @@ impl Draw {
     }
 }
 
-/// What a device may hold after a power cut.
+/// A possible disk image after a power failure.
 struct Crash {
     image: Vec<u8>,
     start: ActiveSegment,
@@ -211,7 +211,7 @@ fn rot(crash: &mut Crash, draw: &mut Draw) -> Option<u64> {
     (crash.image[at] != before).then_some(at as u64)
 }
 
-/// Where a start would stop, and its verdict, given what is known to be durable.
+/// Returns where recovery would stop, and its verdict, if the log was durable up to `durable_index`.
 fn start_up(crash: &Crash, durable_index: u64) -> (LogEnd, Verdict) {
     let disk = file(crash.image.clone());
     let mut reader = now(FrameReader::open(disk.clone(), crash.start)).unwrap();
@@ -228,7 +228,7 @@ fn start_up(crash: &Crash, durable_index: u64) -> (LogEnd, Verdict) {
     (end, judge(&Scene { tail_scan, durable_index, max_frame_len, later: Later::Nothing }))
 }
 
-// Nightly runs 20 000 images of each by PROPTEST_CASES.
+// The nightly run sets `PROPTEST_CASES` to check 20,000 images per test.
 proptest! {
     #[test]
     fn an_unsynced_batch_is_never_damage_and_no_synced_frame_is_cut(seed: u64) {

@@ -1,4 +1,4 @@
-//! A start knows its members without a search, and replicas come and go while a store runs.
+//! Tests for recovering the membership at startup, and for adding and removing replicas in a running store.
 
 use super::*;
 
@@ -11,7 +11,7 @@ async fn open_found(io: &Io) -> (Database, Vec<ReplicaLog>) {
     Database::open_all_replicas(io.clone(), Path::new(DIR), options(), none).await.unwrap()
 }
 
-/// The members that a start after a loss of power goes by.
+/// Cuts the power, restarts, and returns the recovered membership.
 async fn members_after_crash(host: &SimHost) -> Membership {
     host.power_loss();
     let (_, logs) = open_found(&host.boot()).await;
@@ -122,7 +122,7 @@ fn a_removal_that_is_interrupted_leaves_the_whole_replica_or_nothing() {
     assert_eq!(found.len(), 2, "crashes came before it and in it");
 }
 
-/// A new replica got 3 MB in a second from a leader that had just started.
+/// Rescanning the segment for each fetch would make catching up from a freshly restarted leader very slow.
 #[test]
 fn reading_an_unsealed_segment_piece_by_piece_does_not_begin_at_its_start_each_time() {
     simulated(async |host| {
@@ -137,7 +137,7 @@ fn reading_an_unsealed_segment_piece_by_piece_does_not_begin_at_its_start_each_t
         for first in [2, 102] {
             assert_eq!(log.fetch(first, 702, piece_bytes).await.map(|it| it.len()), Ok(100));
         }
-        // Whoever walks through the first entry again fails.
+        // Corrupt the first entry, so that a fetch fails if it rescans from the start.
         assert!(host.flip_bit(format!("{DIR}/buckets/00000/0000000001.seg"), 4_096 + 40, 1));
         assert_eq!(log.fetch(202, 702, piece_bytes).await.map(|it| it.len()), Ok(100));
     });

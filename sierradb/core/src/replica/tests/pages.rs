@@ -1,4 +1,4 @@
-//! Pages that the disk cannot read any more, below what a start reads.
+//! Tests for repairing unreadable pages in the parts of a log that startup does not read.
 
 use super::*;
 
@@ -26,7 +26,7 @@ fn whichever_page_is_lost_its_entries_are_written_again() {
             let path = format!("{DIR}/buckets/00000/0000000001.seg");
             let whole = host.durable_image(&path).unwrap();
             let used = whole.iter().rposition(|byte| *byte != 0).unwrap() + 1;
-            // The last page of a segment that is written to is for the next start.
+            // Skip the last page of the active segment, which recovery handles at the next startup.
             let is_sealed = host.durable_image(path.replace("seg", "idx")).is_some();
             let pages = if is_sealed { used.div_ceil(4_096) } else { used / 4_096 };
             for page in 1..pages {
@@ -59,7 +59,7 @@ fn a_kill_while_the_last_page_of_a_sealed_segment_is_mended_costs_nothing() {
         let entries = filled(&host, &[9_000; 20]).await;
         let path = format!("{DIR}/buckets/00000/0000000001.seg");
         let whole = host.durable_image(&path).unwrap();
-        // As if killed between the write, which fills the page, and the cut.
+        // Simulate a kill between the write, which pads the page, and the truncation.
         let mut longer = whole.clone();
         longer.resize(whole.len().next_multiple_of(4_096), 0);
         assert!(longer.len() > whole.len());

@@ -45,7 +45,8 @@ fn an_entry_that_is_repaired_during_a_seal_gets_a_complete_index() {
     });
 }
 
-/// `damage` strikes the first entry of a term, which a seal is the first to read; the `expected` ones are written again.
+/// Applies `damage` to the first entry of a term. Checks that the seal detects it, and that the `expected` entries are
+/// repaired.
 fn sealed_after(expected: &[u64], damage: fn(&SimHost, String, u64)) {
     simulated(async |host| {
         let io = host.boot();
@@ -56,7 +57,7 @@ fn sealed_after(expected: &[u64], damage: fn(&SimHost, String, u64)) {
         store(&log, Order { ticket: 1, entries: before.clone(), ..Order::default() }).await;
         log.commit(3);
         log.follow();
-        // It begins a term: what memory knows of the others is not enough for an index without it.
+        // This entry begins a term, so the in-memory index is not enough to build an index file without it.
         let lost = ReplicaEntry::no_op(4, 3);
         store(&log, Order { ticket: 2, entries: vec![lost.clone()], ..Order::default() }).await;
         log.commit(4);

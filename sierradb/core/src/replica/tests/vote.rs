@@ -1,4 +1,4 @@
-//! A vote must never be given twice, whatever becomes of the place where it was noted.
+//! Tests that a replica never votes twice in a term, even if its state file is corrupted or fails to sync.
 
 use sierradb_io::DiskOp;
 use sierradb_io::sim::{OpFault, Target};
@@ -50,7 +50,7 @@ fn a_vote_whose_sync_failed_is_forgotten_by_the_next_start_or_never() {
     }
 }
 
-/// Seed 0xc7ee4 of lane 2: the replica took no part for ever.
+/// Treating this as a lost vote would exclude the replica from consensus forever.
 #[test]
 fn a_first_start_that_was_torn_has_forgotten_nothing() {
     simulated(async |host| {

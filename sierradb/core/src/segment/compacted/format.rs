@@ -140,7 +140,7 @@ impl Block {
         self.decode_with(&mut Decompressor::default(), stored)
     }
 
-    /// The same for one of several blocks. In a virtual machine, creating `zstd` takes longer than using it.
+    /// Like `decode`, but reuses a decompressor. In a virtual machine, creating one takes longer than using it.
     pub(super) fn decode_with(
         &self,
         zstd: &mut Decompressor<'_>,

@@ -11,7 +11,7 @@ use super::format::{Block, HEAD_LEN, Head, len_of};
 use crate::segment::around::UNREADABLE;
 use crate::segment::file::{FIRST_FRAME_OFFSET, SEGMENT_MAGIC};
 
-/// A read-only segment. A corrupt block reads as bytes that are no frames, like any other corruption.
+/// A read-only segment. A corrupt block reads as invalid frames, like any other corruption.
 pub(crate) struct CompactedFile {
     file: Arc<dyn File>,
     path: PathBuf,
@@ -159,7 +159,7 @@ impl File for CompactedFile {
         self.refuse(DiskOp::Write)
     }
 
-    /// The file was synced before it got its name.
+    /// Does nothing, because the file was synced before it was renamed into place.
     fn sync_data(&self) -> DiskFut<'_, ()> {
         Box::pin(std::future::ready(Ok(())))
     }
@@ -176,7 +176,7 @@ impl File for CompactedFile {
         Box::pin(std::future::ready(Ok(self.original_len())))
     }
 
-    /// The rebuild of an index sets a segment to the length that it has.
+    /// Accepts only the current length, which an index rebuild sets.
     fn set_len(&self, len: u64) -> DiskFut<'_, ()> {
         if len == self.original_len() {
             Box::pin(std::future::ready(Ok(())))

@@ -7,7 +7,7 @@ use sierradb_io::{Io, MutantFlag, mutant_flag};
 
 use super::{Frame, FrameError, FrameHeader, checked_body, decode_body_with, decode_header_with};
 
-/// Deliberate bugs in the decoder; none, and of no size, without feature `mutants`.
+/// Deliberate bugs in the decoder. Without the feature `mutants`, this is zero-sized and all are off.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Bugs {
     pub(super) no_header_crc: MutantFlag,
@@ -15,7 +15,7 @@ pub(crate) struct Bugs {
 }
 
 impl Bugs {
-    /// Those that are switched on in this world.
+    /// Returns the bugs that are enabled in `io`.
     pub(crate) fn of(io: &Io) -> Self {
         Self {
             no_header_crc: mutant_flag!(io, no_header_crc),
@@ -23,27 +23,27 @@ impl Bugs {
         }
     }
 
-    /// As the function of this name.
+    /// Like `frame::decode`, with these bugs.
     ///
     /// # Errors
-    /// As there.
+    /// Fails if the frame is invalid.
     pub(crate) fn decode(self, bytes: Bytes, offset: u64) -> Result<Frame, FrameError> {
         let header = decode_header_with(&bytes, self)?;
         decode_body_with(header, bytes, offset, self)
     }
 
-    /// As the function of this name.
+    /// Like `frame::decode_header`, with these bugs.
     ///
     /// # Errors
-    /// As there.
+    /// Fails if the header is invalid.
     pub(crate) fn decode_header(self, bytes: &[u8]) -> Result<FrameHeader, FrameError> {
         decode_header_with(bytes, self)
     }
 
-    /// As the function of this name.
+    /// Like `frame::decode_body`, with these bugs.
     ///
     /// # Errors
-    /// As there.
+    /// Fails if the body or the padding is invalid.
     pub(crate) fn decode_body(
         self,
         header: FrameHeader,
@@ -53,8 +53,8 @@ impl Bugs {
         decode_body_with(header, bytes, offset, self)
     }
 
-    /// The body of a frame whose header was checked, from the bytes that begin with the frame; not copied unless it was
-    /// masked.
+    /// Verifies and returns the body of the frame at the start of `bytes`, whose header is already verified. Only a
+    /// masked body is copied.
     ///
     /// # Errors
     /// As [`decode`](super::decode).

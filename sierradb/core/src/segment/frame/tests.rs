@@ -10,7 +10,7 @@ fn entry(body: &[u8]) -> LogEntry {
     LogEntry::transaction(5, 2, 41, 6, Bytes::copy_from_slice(body))
 }
 
-/// The frame of `entry` by itself.
+/// Encodes the frame of `entry` into a new buffer.
 fn encode(entry: &LogEntry, place: FramePlace) -> Vec<u8> {
     let mut out = Vec::new();
     append(entry, place, &mut out);
@@ -97,7 +97,7 @@ fn a_transaction_without_events_is_not_made() {
     LogEntry::transaction(1, 0, 0, 0, Bytes::new());
 }
 
-/// A header whose checksum is right again after `change`.
+/// Returns a frame with `change` applied and its header checksum recomputed.
 fn resealed(change: impl FnOnce(&mut [u8])) -> Vec<u8> {
     let mut bytes = encode(&entry(b"body"), place(8));
     change(&mut bytes);
@@ -189,7 +189,7 @@ proptest! {
     #[test]
     fn arbitrary_bytes_never_panic(bytes: Vec<u8>, fields: [u8; 56]) {
         prop_assert!(decode(bytes.into(), 0).is_err());
-        // The same with a right checksum, so that the fields are looked at.
+        // Repeat with a valid checksum, so that the fields get validated.
         let mut sealed = b"SFR1".to_vec();
         sealed.extend(crc32c::crc32c(&fields).to_le_bytes());
         sealed.extend(fields);

@@ -23,7 +23,7 @@ fn read_all(reader: &mut FrameReader) -> (Vec<Frame>, Option<BadFrame>) {
     }
 }
 
-/// The same by way of the frames that lie in memory.
+/// Like `read_all`, but uses `load` and `next_loaded`.
 fn read_loaded(reader: &mut FrameReader) -> (Vec<Frame>, Option<BadFrame>) {
     let mut frames = Vec::new();
     loop {

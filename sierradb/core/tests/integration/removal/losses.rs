@@ -254,7 +254,7 @@ fn a_backup_continues_after_a_frame_that_is_corrupt_only_on_the_server() {
     });
 }
 
-/// Trims a few events of two streams with two notes for good, and one more that can still be undone.
+/// Makes two small final trims, one erasure, and one trim that can still be undone. Then closes the database.
 async fn trim_in_steps(world: &mut World) {
     append_singles(world, 150, 1000, 1000).await;
     for versions in [0..3, 3..6] {

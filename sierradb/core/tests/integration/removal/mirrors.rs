@@ -22,7 +22,7 @@ const FIRST: &str = "/mirror/buckets/00000/0000000001.seg";
 struct Snapshot {
     time_ms: u64,
     events: usize,
-    /// The segments that the run has read for erasures.
+    /// The number of segments that the backup run has read for erasures.
     searched: usize,
 }
 

@@ -44,7 +44,7 @@ pub(super) struct World {
     pub(super) io: Io,
     pub(super) db: Database,
     pub(super) prng: Prng,
-    /// By sequence.
+    /// The expected events, indexed by sequence.
     pub(super) events: Vec<Expected>,
 }
 
@@ -153,7 +153,7 @@ impl World {
         self.io.sleep(Duration::from_secs(6)).await;
     }
 
-    /// The sequences whose words are durably stored in some file, without mask or compression.
+    /// Returns the sequences whose `<secret N>` marker is durably stored in some file, unmasked and uncompressed.
     pub(super) fn words_on_disk(&self) -> Vec<u64> {
         let images =
             self.host.files().into_iter().filter_map(|(path, _)| self.host.durable_image(path));

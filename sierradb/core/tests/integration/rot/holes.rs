@@ -1,4 +1,4 @@
-//! Holes in what a start must read, accepted: all that is readable stays, with its numbers.
+//! Tests that repairing a hole keeps all readable events, with their sequences and versions.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -11,7 +11,7 @@ use super::*;
 
 const PARTITIONS: u16 = 4;
 
-/// Numbers that are always the same.
+/// A deterministic random number generator.
 struct Dice(u64);
 
 impl Dice {
@@ -59,7 +59,7 @@ async fn all_events(db: &Database) -> Vec<Vec<EventRecord>> {
     all
 }
 
-/// Damages a place between `from` and `to`, and returns what that was.
+/// Corrupts a random range between `from` and `to`, and returns that range.
 fn damage(host: &SimHost, dice: &mut Dice, path: &Path, (from, to): (u64, u64)) -> Range<u64> {
     let at = from + dice.below(to - from);
     match dice.below(4) {
@@ -112,8 +112,8 @@ fn log(host: &SimHost) -> Vec<Framed> {
     unreachable!("segments end somewhere")
 }
 
-/// Accepts the hole, perhaps with a loss of power on the way. `None` if there is none, else whether anything was lost that
-/// cannot be counted.
+/// Repairs the first hole, sometimes with a power failure partway through. Returns `None` if there is no hole, and
+/// otherwise whether unidentifiable data was lost.
 async fn accept(host: &SimHost, dice: &mut Dice) -> Option<bool> {
     let io = host.boot();
     let dir = Path::new(DIR);
@@ -140,12 +140,12 @@ async fn accept(host: &SimHost, dice: &mut Dice) -> Option<bool> {
     Some(loss.unnamed_frames + loss.unnamed_bytes > 0)
 }
 
-/// Damages the log, accepts that, and checks what is left.
+/// Corrupts the log, repairs it, and checks the remaining events.
 async fn damage_and_accept(host: &SimHost, dice: &mut Dice, before: &[Vec<EventRecord>]) {
     let log = log(host);
     let last = log.last().unwrap().segment;
     for number in 1..=last {
-        // Without these a start reads the log itself.
+        // Without these files, startup replays the segment.
         for extension in ["ckp", "idx"] {
             if dice.below(2) == 0 {
                 host.remove_file(segment(number).with_extension(extension));
@@ -202,7 +202,7 @@ async fn check_versions(db: &Database, events: &[Vec<EventRecord>]) {
     }
 }
 
-/// A log of 40 events that the next start reads as a whole.
+/// Creates a log of 40 events without a checkpoint, so that the next startup replays all of it.
 async fn filled(host: &SimHost) -> Vec<EventRecord> {
     let (_, db) = open(host).await;
     append(&db, 0..40).await;
@@ -223,7 +223,7 @@ async fn filled_two(host: &SimHost) -> Vec<EventRecord> {
     before
 }
 
-/// Accepts the hole, and appends behind it. Returns what it said, and the events that were there.
+/// Repairs the hole and appends more events. Returns the reported loss, and the events right after the repair.
 async fn filled_again(host: &SimHost) -> (HoleLoss, Vec<EventRecord>) {
     let io = host.boot();
     let loss = find_hole_loss(&io, Path::new(DIR), 0).await.unwrap();
@@ -285,7 +285,7 @@ fn a_checkpoint_knows_what_the_end_of_the_log_held() {
         for (sequence, event) in (0..).zip(&after) {
             assert_eq!(event.event_name == LOST_EVENT_NAME, sequence >= loss.kept_events);
         }
-        // In which order is not known.
+        // The repair cannot know the order of the lost events, so compare them as sets.
         let [was, is] = [&before, &after].map(|events| {
             let places = events.iter().map(|it| (it.stream_id.clone(), it.stream_version));
             places.collect::<BTreeSet<_>>()
@@ -331,7 +331,8 @@ fn an_index_file_knows_how_long_a_stream_was() {
     });
 }
 
-/// A repair whose power goes at this point, and what is left once it was repeated.
+/// Cuts the power at `point` during a repair, repeats the repair, and checks the events. Returns whether the first
+/// attempt finished.
 async fn repaired_until_power_is_lost(host: SimHost, point: CrashPoint, segments: u64) -> bool {
     let before = if segments == 1 { filled(&host).await } else { filled_two(&host).await };
     assert!(host.overwrite(segment(1), frames(&host, 1)[20] + 300, &[1, 2, 3]));
@@ -339,7 +340,7 @@ async fn repaired_until_power_is_lost(host: SimHost, point: CrashPoint, segments
     let dir = Path::new(DIR);
     let loss = find_hole_loss(&io, dir, 0).await.unwrap();
     if segments > 1 {
-        // From an earlier repair. To make it would sync all names.
+        // Create `damaged/` in advance, or the repair would sync the whole directory when it creates it.
         io.disk().create_dir(&segment(1).with_file_name("damaged")).await.unwrap();
     }
     host.crash_at(point, CrashKind::Power);

@@ -1,8 +1,8 @@
-//! Sectors that the disk cannot read any more, where a start has to read.
+//! Tests for unreadable sectors in the data that startup must read.
 
 use super::*;
 
-/// Closes, and lets the next start read everything.
+/// Closes the database and deletes its checkpoint, so that the next startup replays the whole log.
 async fn close(host: &SimHost, db: Database) {
     db.close().await;
     host.remove_file(segment(1).with_extension("ckp"));
@@ -115,7 +115,7 @@ fn an_unreadable_page_that_is_all_of_a_file_does_not_stop_a_start() {
     run(15, |host| async move {
         let (_, db) = open(&host).await;
         close(&host, db).await;
-        // A segment whose first entries were taken back: it ends behind its header.
+        // Simulate a segment whose entries were all truncated, so that only the header's page is left.
         host.put_file(segment(1), &[0; 4_096]);
         spoil(&host, 0);
         let (_, db) = open(&host).await;

@@ -1,4 +1,4 @@
-//! What becomes of appends when a segment cannot be sealed.
+//! Tests how appends behave when a segment cannot be sealed.
 
 use super::*;
 
@@ -24,7 +24,7 @@ fn a_seal_that_the_disk_keeps_refusing_ends_in_a_clear_refusal() {
         assert!((50..70).contains(&waited.as_secs()), "1 + 2 + 13 × 4: {waited:?}");
         assert_eq!(scan(&db, n).await, ((0..n).collect(), vec![]));
         db.close().await;
-        // What was not answered was not written, and the next start tries again.
+        // The unacknowledged appends were not written, and sealing is retried after the restart.
         let (io, db) = open(&host).await;
         append(&db, n..n + 100).await;
         settle(&io, &db).await;
@@ -78,7 +78,7 @@ fn what_is_written_when_appends_stop_is_answered_and_kept() {
         db.close().await;
         assert!(host.flip_bit(segment(1), 20, 1), "the header is good again");
         let (_, db) = open(&host).await;
-        append(&db, stored..stored + 10).await; // what was refused is not there
+        append(&db, stored..stored + 10).await; // the refused appends were not stored
         db.close().await;
     });
 }
@@ -89,7 +89,8 @@ fn what_is_being_synced_when_appends_stop_is_answered() {
         let (io, db) = open(&host).await;
         append(&db, 0..30).await;
         assert!(host.flip_bit(segment(1), 20, 1), "a header, which memory cannot replace");
-        // The first sync is that of the space; the next one, of the first batch, is under way when the seal fails.
+        // The first sync is for preallocation. Stall the second, for the first batch, so that it is in flight when the
+        // seal fails.
         let fault = OpFault::Stall(Duration::from_secs(1));
         host.inject(Fault::On {
             op: DiskOp::Sync,

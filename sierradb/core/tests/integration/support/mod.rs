@@ -1,4 +1,4 @@
-//! What several tests of the embedded store need.
+//! Shared helpers for the integration tests.
 
 pub(crate) mod transaction;
 

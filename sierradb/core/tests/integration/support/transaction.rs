@@ -1,4 +1,4 @@
-//! Transactions of which only ids, key and size matter.
+//! Builds transactions for tests in which only the event ids, the key and the size matter.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking, in its helpers too")]
 
 use std::ops::Range;
@@ -11,7 +11,7 @@ pub(crate) fn one_event(key: Uuid, event_id: u64, payload_len: usize) -> Transac
     events(key, event_id..event_id + 1, payload_len)
 }
 
-/// The same with one event for each id.
+/// Like `one_event`, but with one event for each id.
 pub(crate) fn events(key: Uuid, event_ids: Range<u64>, payload_len: usize) -> Transaction {
     let event = |event_id| NewEvent {
         event_id: Uuid::from_u128(u128::from(event_id)),
