@@ -520,7 +520,7 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_belongs_behind_others_if_its_versions_do() {
+    fn repeated_versions_are_rejected_and_skipped_versions_count_as_lost() {
         let feed = Arc::new(Feed::new(1));
         let segments = Segments {
             live: Vec::new(),

@@ -101,7 +101,7 @@ fn accept(dir: &Path, before: &[EventRecord]) -> (TailLoss, usize) {
 }
 
 #[test]
-fn the_placeholder_of_a_lost_note_begins_no_stream() {
+fn placeholder_for_a_lost_note_does_not_count_as_a_stream() {
     let (dir, io) = (tempfile::tempdir().unwrap(), Io::os());
     let db = options().open(dir.path()).unwrap();
     os::wait(db.require_features(crate::Feature::Notes.into())).unwrap();
@@ -122,7 +122,7 @@ fn the_placeholder_of_a_lost_note_begins_no_stream() {
 }
 
 #[test]
-fn a_damaged_last_frame_is_given_up_by_name() {
+fn corrupt_last_frame_is_reported_copied_and_truncated() {
     let (dir, before) = filled();
     let path = file(dir.path(), "0000000003.seg");
     let bytes = std::fs::read(&path).unwrap();
@@ -141,7 +141,7 @@ fn a_damaged_last_frame_is_given_up_by_name() {
 }
 
 #[test]
-fn good_frames_behind_a_damaged_one_are_listed_and_kept_aside() {
+fn tail_loss_lists_intact_frames_after_a_corrupt_one() {
     let (dir, before) = filled();
     damage_early(dir.path());
     let (loss, left) = accept(dir.path(), &before);
@@ -154,7 +154,7 @@ fn good_frames_behind_a_damaged_one_are_listed_and_kept_aside() {
 }
 
 #[test]
-fn a_lost_header_gives_up_the_segment_and_those_behind() {
+fn corrupt_segment_header_discards_that_segment_and_later_ones() {
     let (dir, before) = filled();
     flip(&file(dir.path(), "0000000002.seg"), 20);
     let (loss, left) = accept(dir.path(), &before);
@@ -165,7 +165,7 @@ fn a_lost_header_gives_up_the_segment_and_those_behind() {
 }
 
 #[test]
-fn a_missing_segment_gives_up_those_behind() {
+fn tail_loss_discards_the_segments_after_a_missing_one() {
     let (dir, before) = filled();
     std::fs::remove_file(file(dir.path(), "0000000002.seg")).unwrap();
     let (loss, left) = accept(dir.path(), &before);
@@ -176,7 +176,7 @@ fn a_missing_segment_gives_up_those_behind() {
 }
 
 #[test]
-fn what_has_changed_is_not_given_up() {
+fn truncation_is_refused_if_the_loss_differs_from_the_accepted_one() {
     let (dir, _) = filled();
     let path = file(dir.path(), "0000000003.seg");
     damage_early(dir.path());

@@ -83,7 +83,7 @@ fn simulated(test: impl AsyncFnOnce(SimHost)) {
 }
 
 #[test]
-fn an_entry_is_visible_once_it_is_committed_and_its_append_answered() {
+fn commit_makes_an_entry_visible_and_acknowledges_its_append() {
     simulated(async |host| {
         let io = host.boot();
         let (database, log) = open(&io, 1).await;
@@ -103,7 +103,7 @@ fn an_entry_is_visible_once_it_is_committed_and_its_append_answered() {
 }
 
 #[test]
-fn a_log_is_settled_once_all_that_was_planned_is_visible_however_its_appends_were_answered() {
+fn settled_waits_for_the_commit_even_after_the_append_timed_out() {
     simulated(async |host| {
         let io = host.boot();
         let (database, log) = open(&io, 1).await;
@@ -134,7 +134,7 @@ async fn end_of_writing(host: &SimHost, io: &Io, write: impl AsyncFnOnce()) -> u
 }
 
 #[test]
-fn a_write_covers_its_last_block() {
+fn writes_are_padded_with_zeros_to_a_block_boundary() {
     simulated(async |host| {
         let io = host.boot();
         let (database, log) = open(&io, 1).await;
@@ -156,7 +156,7 @@ fn a_write_covers_its_last_block() {
 }
 
 #[test]
-fn what_is_not_committed_can_be_replaced_across_segments_and_survives_a_start() {
+fn replacing_uncommitted_entries_across_segments_survives_a_restart() {
     simulated(async |host| {
         let io = host.boot();
         let (database, log) = open(&io, 1).await;
@@ -194,7 +194,7 @@ fn what_is_not_committed_can_be_replaced_across_segments_and_survives_a_start() 
 }
 
 #[test]
-fn a_torn_batch_of_a_replica_is_no_damage_though_its_entries_are_committed_elsewhere() {
+fn torn_batch_is_not_corruption_even_if_committed_on_other_nodes() {
     let entries = sierradb_io::sim::run(1, |host| async move {
         let io = host.boot();
         let (database, log) = open(&io, 1).await;
@@ -223,7 +223,7 @@ fn a_torn_batch_of_a_replica_is_no_damage_though_its_entries_are_committed_elsew
 }
 
 #[test]
-fn who_waits_for_several_entries_is_woken_by_the_last_of_them() {
+fn planned_waits_for_the_requested_number_of_entries() {
     simulated(async |host| {
         let io = host.boot();
         let (database, log) = open(&io, 1).await;
@@ -269,7 +269,7 @@ async fn cuts_twice(host: SimHost, first_cut: u64) {
 }
 
 #[test]
-fn a_segment_that_a_cut_left_empty_is_cut_with_the_one_before_it() {
+fn second_truncation_clears_a_segment_that_the_first_left_empty() {
     for first_cut in 7..=9 {
         simulated(async |host| cuts_twice(host, first_cut).await); // segment 2 begins at one of these indexes
     }
@@ -306,7 +306,7 @@ async fn replaced(host: SimHost, has_crashed: bool) -> [Vec<u8>; 2] {
 }
 
 #[test]
-fn segments_end_where_those_of_other_replicas_do() {
+fn segment_boundaries_depend_only_on_the_final_entries() {
     let [first, second] = [false, true].map(|has_crashed| {
         let files = std::cell::Cell::default();
         simulated(async |host| files.set(replaced(host, has_crashed).await));
@@ -318,7 +318,7 @@ fn segments_end_where_those_of_other_replicas_do() {
 }
 
 #[test]
-fn a_log_goes_on_over_what_was_cut() {
+fn new_entries_overwrite_truncated_ones() {
     simulated(async |host| {
         let io = host.boot();
         let (database, log) = open(&io, 1).await;
@@ -344,7 +344,7 @@ fn a_log_goes_on_over_what_was_cut() {
 }
 
 #[test]
-fn a_log_that_waits_for_space_does_not_hold_up_the_end() {
+fn writer_waiting_for_disk_space_does_not_delay_shutdown() {
     simulated(async |host| {
         let io = host.boot();
         let (database, log) = open(&io, 1).await;
@@ -374,7 +374,7 @@ fn a_log_that_waits_for_space_does_not_hold_up_the_end() {
 }
 
 #[test]
-fn a_damaged_entry_is_written_again_and_no_other_one() {
+fn repair_restores_corrupt_entries_and_rejects_wrong_copies() {
     simulated(async |host| {
         let io = host.boot();
         let (database, log) = open(&io, 1).await;
@@ -420,7 +420,7 @@ fn a_damaged_entry_is_written_again_and_no_other_one() {
 }
 
 #[test]
-fn a_copy_gets_a_fetch_past_corrupt_entries_before_its_range() {
+fn fetch_uses_another_replica_to_skip_corrupt_entries_before_its_range() {
     simulated(async |host| {
         let io = host.boot();
         let (database, log) = open(&io, 1).await;
@@ -476,14 +476,14 @@ async fn mends_until_power_is_lost(host: SimHost, operation: u64) {
 }
 
 #[test]
-fn power_may_go_at_any_moment_of_mending() {
+fn repair_survives_a_power_failure_at_any_point() {
     for operation in 1..16 {
         simulated(|host| mends_until_power_is_lost(host, operation));
     }
 }
 
 #[test]
-fn damage_hides_no_term_from_a_start() {
+fn term_boundaries_are_recovered_despite_corrupt_entries() {
     simulated(async |host| {
         let io = host.boot();
         let (database, log) = open(&io, 1).await;
@@ -516,7 +516,7 @@ fn damage_hides_no_term_from_a_start() {
 }
 
 #[test]
-fn a_directory_of_others_is_refused() {
+fn directory_cannot_be_opened_as_another_replica_or_a_single_node() {
     simulated(async |host| {
         let (database, _) = open(&host.boot(), 1).await;
         database.close().await;

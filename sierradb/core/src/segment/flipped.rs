@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn two_flipped_bits_are_no_single_one() {
+    fn two_flipped_bits_are_not_mistaken_for_one() {
         let (bytes, frame) = written(&[5; 300]);
         for (first, second) in [(0, 1), (9, 1600), (2000, 2399)] {
             let mut damaged = bytes.clone();

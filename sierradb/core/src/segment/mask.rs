@@ -160,12 +160,12 @@ mod tests {
     }
 
     #[test]
-    fn a_header_that_ends_a_sector_shields_nothing() {
+    fn zero_body_starting_at_a_sector_boundary_is_masked() {
         assert_eq!(choose(&[0; 512], 4096 + 448), 1);
     }
 
     #[test]
-    fn one_byte_alone_does_not_make_a_sector_solid() {
+    fn sector_needs_two_non_zero_bytes_to_stay_unmasked() {
         let mut body = [0; 512];
         body[100] = 1;
         assert_eq!(choose(&body, 4096 + 448), 1);
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn the_pad_counts_for_the_slice_it_shares() {
+    fn padding_counts_towards_the_non_zero_bytes_of_its_sector() {
         // Two or more pad bytes are enough non-zero bytes for a slice, but one is not.
         assert_eq!(choose(&[0; 6], 4096 + 448), NO_MASK);
         assert_eq!(choose(&[0; 7], 4096 + 448), 1);
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pattern_that_the_body_cancels_is_passed_over() {
+    fn pattern_that_would_zero_a_sector_is_skipped() {
         let offset = 4096 + 448;
         let (mask, stored) = masked(&cancels_up_to(1), offset);
         assert_eq!(mask, 2);
@@ -201,12 +201,12 @@ mod tests {
     }
 
     #[test]
-    fn a_body_that_cancels_every_pattern_says_so() {
+    fn body_that_cancels_every_pattern_is_marked_unmaskable() {
         assert_eq!(choose(&cancels_up_to(PATTERNS), 4096 + 448), NONE_HELPS);
     }
 
     #[test]
-    fn applying_twice_gives_the_body_back() {
+    fn masking_twice_restores_the_body() {
         let body: Vec<u8> = (0..=255).collect();
         let mut twice = body.clone();
         apply(3, &mut twice);

@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_segment_has_a_name_and_no_bytes() {
+    fn new_segment_is_created_as_an_empty_file() {
         with_dir(async |io, dir| {
             let space = SegmentSpace::create(&io, &dir, 3, MIB).await.unwrap();
             assert_eq!(space.mark().get(), 0);
@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_of_a_stopped_log_is_left_alone() {
+    fn stopped_log_is_not_preallocated() {
         with_dir(async |io, dir| {
             let stop = StopSign::default();
             let space = SegmentSpace::create(&io, &dir, 1, MIB).await.unwrap();
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn a_step_ends_at_the_size_limit() {
+    fn preallocation_ends_at_the_size_limit() {
         with_dir(async |io, dir| {
             for (number, mode) in [(1, Preallocate::Zero), (2, Preallocate::Reserve)] {
                 let space = SegmentSpace::create(&io, &dir, number, 128 * KIB).await.unwrap();
@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn steps_follow_the_log() {
+    fn preallocation_stays_ahead_of_the_log() {
         with_dir(async |io, dir| {
             let space = SegmentSpace::create(&io, &dir, 1, 20 * MIB).await.unwrap();
             space.step(Preallocate::Reserve, Haste::NobodyWrites).await.unwrap();
@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn a_prepared_segment_is_found_ready_again() {
+    fn reopened_segment_keeps_its_preallocated_space() {
         with_dir(async |io, dir| {
             let missing = SegmentSpace::open(&io, &dir, 1, MIB).await.err().unwrap();
             assert_eq!(missing.kind, DiskErrorKind::NotFound);
@@ -316,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn zeros_end_at_the_next_piece_once_the_log_has_failed() {
+    fn zeroing_stops_after_the_current_write_once_the_log_has_failed() {
         with_dir(async |io, dir| {
             let stop = StopSign::default();
             let space = SegmentSpace::create(&io, &dir, 1, 2 * MIB).await.unwrap();

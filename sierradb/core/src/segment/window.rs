@@ -161,7 +161,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn memory_serves_the_next_read_unless_a_part_of_it_is_kept() {
+    fn buffer_is_reused_unless_a_slice_of_it_is_still_held() {
         let step = MAX_READ_AHEAD_BYTES;
         let bytes: Vec<u8> = (0..=250).cycle().take(8 * step).collect();
         let mut window = now(Window::open(file(bytes.clone()))).unwrap();
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_read_on_from_within_the_last_piece_goes_on_without_a_seam() {
+    fn overlapping_reads_return_contiguous_bytes() {
         let bytes: Vec<u8> = (0..=250).cycle().take(5 * MAX_READ_AHEAD_BYTES).collect();
         let mut window = now(Window::open(file(bytes.clone()))).unwrap();
         let mut kept = Vec::new();

@@ -71,7 +71,7 @@ fn problems(report: &VerifyReport) -> Vec<String> {
 }
 
 #[test]
-fn a_sound_directory_is_sound_and_counted() {
+fn intact_directory_has_no_findings_and_correct_counts() {
     run(1, |host| async move {
         let io = filled(&host).await;
         let before = host.files();
@@ -98,7 +98,7 @@ fn a_sound_directory_is_sound_and_counted() {
 }
 
 #[test]
-fn rot_in_a_sealed_segment_is_damage_of_that_frame_alone() {
+fn bit_rot_in_a_sealed_segment_affects_only_one_frame() {
     run(2, |host| async move {
         let io = filled(&host).await;
         assert!(host.flip_bit(file_of(SegmentFile::Log, 2), 50_000, 3));
@@ -116,7 +116,7 @@ fn rot_in_a_sealed_segment_is_damage_of_that_frame_alone() {
 }
 
 #[test]
-fn rot_in_an_index_is_repairable() {
+fn bit_rot_in_an_index_is_repairable() {
     run(3, |host| async move {
         let io = filled(&host).await;
         assert!(host.flip_bit(file_of(SegmentFile::Index, 1), 5000, 0));
@@ -158,7 +158,7 @@ fn the_index_of_another_segment_is_not_usable() {
 }
 
 #[test]
-fn a_missing_segment_is_damage_and_the_others_are_read() {
+fn missing_segment_is_reported_and_the_others_are_still_checked() {
     run(6, |host| async move {
         let io = filled(&host).await;
         assert!(host.remove_file(file_of(SegmentFile::Log, 2)));
@@ -254,7 +254,7 @@ fn wipe(host: &SimHost, path: &Path, bytes: &Range<u64>) {
 }
 
 #[test]
-fn each_proof_alone_tells_a_lost_last_frame_from_a_clean_end() {
+fn any_one_durability_record_reveals_a_lost_last_frame() {
     for kept in [None, Some(0), Some(1), Some(2), Some(3)] {
         run(20, move |host| async move {
             let io = filled(&host).await;
@@ -278,7 +278,7 @@ fn each_proof_alone_tells_a_lost_last_frame_from_a_clean_end() {
 }
 
 #[test]
-fn each_proof_alone_tells_a_lost_segment_from_one_never_used_to_checks_and_to_starts() {
+fn any_one_durability_record_reveals_a_zeroed_segment_to_verify_and_startup() {
     for kept in [None, Some(0), Some(1), Some(2), Some(3)] {
         run(21, move |host| async move {
             let io = filled(&host).await;
@@ -334,7 +334,7 @@ fn one_bad_state_slot_is_repairable() {
 }
 
 #[test]
-fn what_cannot_be_checked_is_an_error() {
+fn verify_fails_for_a_missing_database_an_unknown_bucket_or_a_held_lock() {
     run(10, |host| async move {
         let io = host.boot();
         let all = VerifyOptions::default();
@@ -354,7 +354,7 @@ fn what_cannot_be_checked_is_an_error() {
 }
 
 #[test]
-fn more_passes_find_the_same() {
+fn multiple_passes_give_the_same_report_as_one() {
     run(11, |host| async move {
         let io = filled(&host).await;
         let manifest = Manifest::load(&io, Path::new(DIR)).await.unwrap().unwrap();
@@ -369,7 +369,7 @@ fn more_passes_find_the_same() {
 }
 
 #[test]
-fn a_dump_shows_every_frame_and_what_is_bad() {
+fn dump_lists_every_frame_and_marks_corrupt_ones() {
     run(12, |host| async move {
         let io = filled(&host).await;
         let path = file_of(SegmentFile::Log, 1);
@@ -449,14 +449,14 @@ fn gaps_in_versions_are_found() {
 }
 
 #[test]
-fn another_key_of_a_stream_is_found() {
+fn stream_that_changes_its_partition_key_is_reported() {
     let problems = judge_frames(100, &[(0, 1, 1, "a", 0), (0, 9, 2, "a", 1), (2, 9, 3, "a", 0)]);
     assert_eq!(problems.len(), 1, "{problems:?}");
     assert!(problems[0].contains("changes its partition key"));
 }
 
 #[test]
-fn a_partition_of_another_bucket_is_found() {
+fn partition_in_the_wrong_bucket_is_reported() {
     let problems = judge_frames(100, &[(1, 1, 1, "a", 0)]);
     assert_eq!(problems, ["partition 1 does not belong to this bucket"]);
 }

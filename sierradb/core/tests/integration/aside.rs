@@ -32,13 +32,13 @@ fn syncs_aside(syncs_share_thread: bool) -> (u64, u64) {
 }
 
 #[test]
-fn a_thread_that_serves_others_waits_for_the_sync_of_a_single_append_only() {
+fn writer_on_a_shared_thread_syncs_inline_only_for_a_single_append() {
     let (one_by_one, together) = syncs_aside(true);
     assert_eq!(one_by_one, 0);
     assert!(together > 0);
 }
 
 #[test]
-fn a_writer_with_a_thread_of_its_own_waits_for_its_syncs() {
+fn writer_on_a_dedicated_thread_always_syncs_inline() {
     assert_eq!(syncs_aside(false), (0, 0));
 }

@@ -51,7 +51,7 @@ async fn log_file_mib(io: &Io, bucket: u16) -> u64 {
 }
 
 #[test]
-fn a_log_that_rests_finds_as_much_space_as_it_is_long() {
+fn idle_log_preallocates_its_own_length_again() {
     run(1, |host| async move {
         let io = host.boot();
         let db = open(&io, 1).await;
@@ -66,7 +66,7 @@ fn a_log_that_rests_finds_as_much_space_as_it_is_long() {
 }
 
 #[test]
-fn a_log_at_work_gets_no_more_than_it_needs() {
+fn busy_log_preallocates_no_extra_space() {
     run(2, |host| async move {
         let io = host.boot();
         let db = open(&io, 1).await;
@@ -81,7 +81,7 @@ fn a_log_at_work_gets_no_more_than_it_needs() {
 }
 
 #[test]
-fn an_append_ends_the_quiet_time_of_all_logs() {
+fn append_stops_idle_preallocation_in_all_buckets() {
     run(3, |host| async move {
         let io = host.boot();
         let db = open(&io, 2).await;
@@ -104,7 +104,7 @@ fn an_append_ends_the_quiet_time_of_all_logs() {
 }
 
 #[test]
-fn a_long_segment_is_sealed_behind_the_burst_that_filled_it() {
+fn large_segment_is_sealed_after_the_burst_that_filled_it() {
     run(4, |host| async move {
         let io = host.boot();
         let db = open(&io, 1).await;

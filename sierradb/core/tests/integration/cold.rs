@@ -60,7 +60,7 @@ fn ids_of_appends_are_looked_up_together() {
 }
 
 #[test]
-fn a_read_that_hangs_holds_up_its_partition_alone_and_no_longer_than_its_append_waits() {
+fn hanging_read_blocks_only_its_partition_and_only_until_the_append_timeout() {
     with_sealed_segments(|host, io, db| async move {
         let target = Target::Suffix("0000000001.seg".into());
         let fault = OpFault::Stall(TIMEOUT * 10);
@@ -82,7 +82,7 @@ fn a_read_that_hangs_holds_up_its_partition_alone_and_no_longer_than_its_append_
 }
 
 #[test]
-fn a_retry_is_known_by_its_first_id() {
+fn retry_is_recognized_by_looking_up_only_its_first_id() {
     with_sealed_segments(|_, _, db| async move {
         let misses = || db.stats().cache.misses;
         let before = misses();

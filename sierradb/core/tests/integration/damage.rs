@@ -460,7 +460,7 @@ fn refused(error: AppendError, tally: &mut Tally) -> Check {
 }
 
 #[test]
-fn no_damage_is_silent() {
+fn corruption_never_silently_loses_or_changes_events() {
     let origin = build();
     let tally = campaign(&origin, search_size(40, FLIPS), search_size(15, SIDE_FILES));
     println!("{tally:?}");

@@ -147,7 +147,7 @@ fn load_stream_continues_after_the_size_limit_of_one_read() {
 }
 
 #[test]
-fn what_was_appended_is_read_back_after_a_reopen() {
+fn appended_events_are_read_back_after_a_reopen() {
     let dir = tempfile::tempdir().unwrap();
     let stream = StreamId::new("user-123").unwrap();
     let id = {
@@ -238,7 +238,7 @@ fn check(db: &Database, streams: &[&str], count: u64) {
 }
 
 #[test]
-fn a_follower_goes_from_the_past_into_the_present() {
+fn follower_receives_stored_events_and_then_live_ones() {
     let dir = tempfile::tempdir().unwrap();
     let db = small().open(dir.path()).unwrap();
     for _ in 0..300 {
@@ -270,7 +270,7 @@ fn a_follower_goes_from_the_past_into_the_present() {
 }
 
 #[test]
-fn the_same_ids_get_the_first_answer_again() {
+fn retry_with_the_same_ids_returns_the_original_result() {
     let dir = tempfile::tempdir().unwrap();
     let db = small().open(dir.path()).unwrap();
     let transaction = one("orders", ExpectedVersion::Empty, b"paid");
@@ -289,7 +289,7 @@ fn the_same_ids_get_the_first_answer_again() {
 }
 
 #[test]
-fn an_append_in_flight_answers_its_retry_and_holds_back_refusals() {
+fn in_flight_append_deduplicates_its_retry_and_rejects_a_conflict() {
     let dir = tempfile::tempdir().unwrap();
     let db = small().open(dir.path()).unwrap();
     let transaction = one("orders", ExpectedVersion::Empty, b"paid");
@@ -316,7 +316,7 @@ fn a_watch_sees_the_append() {
 }
 
 #[test]
-fn another_partition_count_is_refused_by_name() {
+fn changed_partition_count_is_refused_with_the_setting_name() {
     let dir = tempfile::tempdir().unwrap();
     drop(small().open(dir.path()).unwrap());
     let other = DatabaseOptions { partition_count: 64, ..small() };
@@ -334,7 +334,7 @@ fn another_partition_count_is_refused_by_name() {
 }
 
 #[test]
-fn a_second_opener_is_told_who_is_in_the_way() {
+fn second_open_reports_that_the_directory_is_in_use() {
     let dir = tempfile::tempdir().unwrap();
     let _db = small().open(dir.path()).unwrap();
     let error = small().open(dir.path()).unwrap_err();
@@ -376,7 +376,7 @@ fn a_transaction_over_several_streams_is_numbered_in_order() {
 }
 
 #[test]
-fn an_append_that_claims_to_come_after_all_time_gets_the_latest_timestamp() {
+fn arrival_time_is_capped_at_the_maximum_timestamp() {
     let dir = tempfile::tempdir().unwrap();
     let io = sierradb_io::Io::os();
     let db = wait(Database::open_with(io.clone(), dir.path(), small())).unwrap();
@@ -402,7 +402,7 @@ fn an_append_that_claims_to_come_after_all_time_gets_the_latest_timestamp() {
 }
 
 #[test]
-fn nobody_writes_to_a_directory_any_more_once_another_has_opened_it() {
+fn dropped_database_stops_writing_before_the_directory_is_reopened() {
     let dir = tempfile::tempdir().unwrap();
     let open = || {
         let options =

@@ -75,7 +75,7 @@ async fn lose_the_last_frame(host: &SimHost) {
 }
 
 #[test]
-fn a_close_over_damage_keeps_the_evidence_of_it() {
+fn closing_a_corrupt_bucket_keeps_the_evidence_of_corruption() {
     run(1, |host| async move {
         lose_the_last_frame(&host).await;
         let before = segments(&host);
@@ -91,7 +91,7 @@ fn a_close_over_damage_keeps_the_evidence_of_it() {
 }
 
 #[test]
-fn a_torn_append_that_only_a_raised_limit_allows_is_no_damage() {
+fn torn_append_under_a_raised_size_limit_is_not_corruption() {
     run(10, |host| async move {
         let open = async |max_transaction_bytes| {
             let max_transaction_bytes = Some(max_transaction_bytes);
@@ -118,7 +118,7 @@ fn a_torn_append_that_only_a_raised_limit_allows_is_no_damage() {
 }
 
 #[test]
-fn nothing_is_prepared_around_damage() {
+fn corrupt_bucket_is_not_preallocated() {
     run(2, |host| async move {
         let (io, db) = open(&host).await;
         for n in 0..150 {
@@ -162,7 +162,7 @@ fn a_bucket_without_its_segment_files_is_damaged_not_new() {
 }
 
 #[test]
-fn a_witness_proves_that_a_lost_header_was_written() {
+fn sync_marker_proves_that_a_lost_header_was_written() {
     run(4, |host| async move {
         let (io, db) = open(&host).await;
         assert_eq!(append(&db, 0).await, Ok(0));
@@ -181,7 +181,7 @@ fn a_witness_proves_that_a_lost_header_was_written() {
 }
 
 #[test]
-fn a_close_over_damage_keeps_the_checkpoint() {
+fn closing_a_corrupt_bucket_keeps_its_checkpoint() {
     run(5, |host| async move {
         let (io, db) = open(&host).await;
         for n in 0..20 {

@@ -149,7 +149,7 @@ fn a_full_export_opens_with_the_same_events_and_other_payloads() {
 }
 
 #[test]
-fn the_tail_of_a_served_directory_is_what_a_crash_would_leave() {
+fn tail_export_of_a_running_database_recovers_like_a_crash_image() {
     sim::run(4, async |host| {
         let io = host.boot();
         let database = fill(&io).await;
@@ -183,7 +183,7 @@ async fn copy_file(io: &Io, name: &str) {
 }
 
 #[test]
-fn damage_stays_where_and_what_it_was() {
+fn export_preserves_the_location_and_kind_of_corruption() {
     for seed in 0..search_size(8, 40) {
         sim::run(seed, async |host| {
             let io = host.boot();

@@ -143,7 +143,7 @@ fn a_copy_without_the_content_of_a_bucket_is_refused() {
 }
 
 #[test]
-fn an_emptied_bucket_is_noticed_without_notes() {
+fn emptied_bucket_is_detected_without_the_ends_file() {
     run(3, |host| async move {
         filled(&host).await;
         assert!(host.remove_file(Path::new(DIR).join("ends")));
@@ -154,7 +154,7 @@ fn an_emptied_bucket_is_noticed_without_notes() {
 }
 
 #[test]
-fn a_killed_database_has_noted_its_ends_when_it_rested() {
+fn log_ends_are_saved_while_idle_and_survive_a_kill() {
     run(4, |host| async move {
         let io = host.boot();
         let db = Database::open_with(io.clone(), Path::new(DIR), options()).await.unwrap();
@@ -168,7 +168,7 @@ fn a_killed_database_has_noted_its_ends_when_it_rested() {
 }
 
 #[test]
-fn a_loss_that_was_accepted_is_not_told_again() {
+fn accepted_loss_is_not_reported_again() {
     for way in 0..3 {
         run(5, |host| async move {
             filled(&host).await;
@@ -195,7 +195,7 @@ fn a_loss_that_was_accepted_is_not_told_again() {
 }
 
 #[test]
-fn a_log_that_is_shorter_than_it_was_is_read_only_and_says_where_it_went() {
+fn shortened_log_is_read_only_and_reports_its_previous_end() {
     run(6, |host| async move {
         filled(&host).await;
         let copy = host.files().into_iter().filter(|(path, _)| path.starts_with(bucket(1)));
@@ -218,7 +218,7 @@ fn a_log_that_is_shorter_than_it_was_is_read_only_and_says_where_it_went() {
 }
 
 #[test]
-fn notes_that_are_missing_damaged_or_older_refuse_nothing() {
+fn missing_corrupt_or_stale_ends_file_does_not_prevent_startup() {
     run(7, |host| async move {
         filled(&host).await;
         let ends = Path::new(DIR).join("ends");
@@ -241,7 +241,7 @@ fn notes_that_are_missing_damaged_or_older_refuse_nothing() {
 }
 
 #[test]
-fn a_directory_that_lost_all_but_its_notes_is_not_taken_for_a_new_one() {
+fn directory_with_only_an_ends_file_is_not_treated_as_new() {
     run(8, |host| async move {
         filled(&host).await;
         for (path, _) in host.files() {
@@ -291,7 +291,7 @@ fn damaged(db: &Database) -> Vec<(u64, u64)> {
 }
 
 #[test]
-fn damage_stays_known_until_it_can_be_read_again() {
+fn corrupt_range_is_remembered_until_it_is_readable_again() {
     run(9, |host| async move {
         filled(&host).await;
         let segment = bucket(1).join("0000000001.seg");
@@ -326,7 +326,7 @@ fn damage_stays_known_until_it_can_be_read_again() {
 }
 
 #[test]
-fn damage_is_known_after_a_kill_and_forgotten_with_its_repair() {
+fn corruption_list_survives_a_kill_and_is_cleared_by_repair() {
     run(10, |host| async move {
         filled(&host).await;
         assert!(host.flip_bit(bucket(1).join("0000000001.seg"), 30_000, 3));

@@ -348,7 +348,7 @@ fn play(seed: u64, steps: usize) -> SimHost {
 }
 
 #[test]
-fn the_database_answers_like_plain_maps() {
+fn database_matches_an_in_memory_model() {
     let (mut sealed, mut cold) = (0, 0);
     for seed in SEEDS {
         let host = play(seed, STEPS);
@@ -360,7 +360,7 @@ fn the_database_answers_like_plain_maps() {
 }
 
 #[test]
-fn appends_that_filters_in_memory_can_judge_wait_for_no_read() {
+fn in_memory_filters_spare_most_appends_a_disk_read() {
     run_with(3, SimConfig::default(), |host| async move {
         let options = DatabaseOptions {
             partition_count: 1,

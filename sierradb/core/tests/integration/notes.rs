@@ -200,7 +200,7 @@ fn an_unknown_flag_in_the_manifest_or_in_a_note_is_refused() {
 }
 
 #[test]
-fn a_note_needs_its_flag_and_its_key_alone_does_not_make_one() {
+fn notes_need_their_feature_and_events_with_a_note_key_stay_visible() {
     run(5, |host| async move {
         let io = host.boot();
         let db = open(&io, DIR).await.unwrap();

@@ -173,7 +173,7 @@ fn a_damaged_first_frame_hides_no_later_event_of_its_stream() {
 }
 
 #[test]
-fn rot_in_a_rolled_segment_stops_neither_sealing_nor_appends() {
+fn bit_rot_in_a_rolled_segment_stops_neither_sealing_nor_appends() {
     run(2, |host| async move {
         let (io, db) = open(&host).await;
         append(&db, 0..30).await;
@@ -241,7 +241,7 @@ fn a_segment_that_cannot_be_sealed_refuses_appends_and_stays_readable() {
 }
 
 #[test]
-fn a_sound_frame_behind_damage_that_is_not_the_next_one_is_not_sealed_over() {
+fn seal_fails_if_a_misplaced_valid_frame_follows_corruption() {
     run(7, |host| async move {
         let (_, db) = open(&host).await;
         append(&db, 0..30).await;
@@ -258,7 +258,7 @@ fn a_sound_frame_behind_damage_that_is_not_the_next_one_is_not_sealed_over() {
 }
 
 #[test]
-fn unreadable_sectors_are_sealed_around() {
+fn segment_is_sealed_despite_unreadable_sectors() {
     run(4, |host| async move {
         let (io, db) = open(&host).await;
         append(&db, 0..30).await;
@@ -285,7 +285,7 @@ fn unreadable_sectors_are_sealed_around() {
 }
 
 #[test]
-fn a_checkpoint_left_behind_puts_nothing_in_memory_before_a_sealed_segment() {
+fn leftover_checkpoint_does_not_hide_corruption_before_a_sealed_segment() {
     run(5, |host| async move {
         let (io, db) = open(&host).await;
         append(&db, 0..30).await;
@@ -319,7 +319,7 @@ async fn check_offline(io: &Io) -> (BucketReport, Holes) {
 }
 
 #[test]
-fn rot_below_a_checkpoint_is_met_by_reads_and_found_offline() {
+fn checkpointed_bit_rot_is_detected_by_reads_and_offline_checks() {
     run(6, |host| async move {
         let (_, db) = open(&host).await;
         append(&db, 0..40).await;
@@ -361,7 +361,7 @@ fn rot_below_a_checkpoint_is_met_by_reads_and_found_offline() {
 }
 
 #[test]
-fn rot_at_the_checkpointed_end_stops_the_start_and_can_be_given_up() {
+fn corrupt_last_frame_makes_the_bucket_read_only_until_truncated() {
     run(7, |host| async move {
         let (_, db) = open(&host).await;
         append(&db, 0..40).await;
@@ -387,7 +387,7 @@ fn rot_at_the_checkpointed_end_stops_the_start_and_can_be_given_up() {
 }
 
 #[test]
-fn rot_in_sealed_segments_is_found_offline() {
+fn bit_rot_in_sealed_segments_is_found_offline() {
     run(8, |host| async move {
         let (io, db) = open(&host).await;
         append(&db, 0..200).await;
@@ -408,7 +408,7 @@ fn rot_in_sealed_segments_is_found_offline() {
 }
 
 #[test]
-fn rot_in_the_last_checkpointed_frame_is_passed_if_the_log_goes_on() {
+fn corrupt_last_checkpointed_frame_is_skipped_if_valid_frames_follow() {
     run(9, |host| async move {
         let (io, db) = open(&host).await;
         append(&db, 0..30).await;

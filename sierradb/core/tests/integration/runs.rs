@@ -100,7 +100,7 @@ async fn reads<T>(db: &Database, work: impl Future<Output = T>) -> u64 {
 }
 
 #[test]
-fn look_ups_read_as_little_behind_hundreds_of_segments() {
+fn lookups_need_few_reads_with_hundreds_of_segments() {
     run(1, |host| async move {
         let (io, db) = open(&host).await;
         for number in [100, 101] {
@@ -132,7 +132,7 @@ fn look_ups_read_as_little_behind_hundreds_of_segments() {
 }
 
 #[test]
-fn answers_are_the_same_without_any_memory() {
+fn results_are_the_same_without_cached_filters_or_stream_heads() {
     run(2, |host| async move {
         let (io, db) = open(&host).await;
         db.set_filter_memory(0);
@@ -145,7 +145,7 @@ fn answers_are_the_same_without_any_memory() {
 }
 
 #[test]
-fn another_key_is_refused_by_name_of_the_right_one_whatever_is_remembered() {
+fn key_mismatch_reports_the_expected_key_with_a_cached_stream_head() {
     run(3, |host| async move {
         let (io, db) = open(&host).await;
         append(&io, &db, 0..EVENTS).await;
@@ -162,7 +162,7 @@ fn another_key_is_refused_by_name_of_the_right_one_whatever_is_remembered() {
 }
 
 #[test]
-fn rot_in_any_page_of_a_run_is_found_by_verify_hides_nothing_and_is_mended() {
+fn corrupt_merged_index_is_found_by_verify_hides_nothing_and_is_rebuilt() {
     run(4, |host| async move {
         let (io, db) = open(&host).await;
         append(&io, &db, 0..EVENTS).await;
@@ -182,7 +182,7 @@ fn rot_in_any_page_of_a_run_is_found_by_verify_hides_nothing_and_is_mended() {
 }
 
 #[test]
-fn a_merge_has_a_rotten_input_built_again() {
+fn merge_triggers_the_rebuild_of_a_corrupt_input() {
     run(5, |host| async move {
         let (io, db) = open(&host).await;
         append(&io, &db, 0..40).await;
@@ -194,7 +194,7 @@ fn a_merge_has_a_rotten_input_built_again() {
 }
 
 #[test]
-fn nobody_waits_for_a_merge_that_hangs_or_fails_and_it_is_made_later() {
+fn stalled_or_failed_merge_blocks_no_request_and_completes_later() {
     let long = Duration::from_secs(600);
     let faults = [
         (DiskOp::Write, OpFault::NoSpace),
@@ -221,7 +221,7 @@ fn nobody_waits_for_a_merge_that_hangs_or_fails_and_it_is_made_later() {
 }
 
 #[test]
-fn a_merge_leaves_the_last_space_to_appends() {
+fn merge_waits_while_disk_space_is_low() {
     run(7, |host| async move {
         let (io, db) = open(&host).await;
         append(&io, &db, 0..EVENTS).await;
@@ -237,7 +237,7 @@ fn a_merge_leaves_the_last_space_to_appends() {
 }
 
 #[test]
-fn an_error_that_passes_costs_no_merge() {
+fn transient_error_does_not_discard_a_merged_index() {
     run(8, |host| async move {
         let (io, db) = open(&host).await;
         append(&io, &db, 0..EVENTS).await;

@@ -72,7 +72,7 @@ fn a_pass_finds_rot_in_frames_headers_and_index_files_and_nothing_else() {
 }
 
 #[test]
-fn a_pass_keeps_its_rate_and_a_close_does_not_wait_for_it() {
+fn scrub_obeys_its_rate_limit_and_does_not_delay_shutdown() {
     run(2, |host| async move {
         let io = host.boot();
         let db = filled(&io).await;
@@ -88,7 +88,7 @@ fn a_pass_keeps_its_rate_and_a_close_does_not_wait_for_it() {
 }
 
 #[test]
-fn a_pass_ends_although_no_process_lives_for_a_whole_pause() {
+fn scrub_pass_completes_despite_frequent_restarts() {
     run(3, |host| async move {
         filled(&host.boot()).await.close().await;
         assert!(host.flip_bit(file(4, "seg"), 5_000, 0));
@@ -122,7 +122,7 @@ fn a_pass_ends_although_the_log_grows_faster_than_it_is_read() {
 }
 
 #[test]
-fn the_pause_of_an_empty_store_gets_shorter_as_segments_come() {
+fn scrub_pause_shortens_as_segments_are_added() {
     run(5, |host| async move {
         let io = host.boot();
         let db = open(&io).await;

@@ -228,7 +228,7 @@ fn searches_equal_a_plain_read_with_and_without_their_index() {
 }
 
 #[test]
-fn conditions_are_judged_at_their_place_among_appends_in_flight() {
+fn conditions_take_earlier_in_flight_appends_into_account() {
     run(2, |host| async move {
         let mut refused = 0;
         for round in 0..6 {
@@ -313,7 +313,7 @@ fn all_conditions_of_a_write_are_checked_in_one_pass() {
 }
 
 #[test]
-fn a_search_that_outlasts_the_timeout_is_named_as_the_cause() {
+fn condition_check_that_times_out_reports_slow_conditions() {
     run(9, |host| async move {
         let mut store = Store::open(&host, 1).await;
         store.fill(60, 3_000).await;
@@ -494,7 +494,7 @@ fn the_saved_index_of_another_log_is_not_used() {
 }
 
 #[test]
-fn a_corrupt_event_that_may_match_fails_a_condition_and_no_other() {
+fn corrupt_event_fails_only_the_conditions_that_it_may_match() {
     run(7, |host| async move {
         let mut store = Store::open(&host, 1).await;
         store.db.append_events(claim(1, "ada")).await.unwrap();

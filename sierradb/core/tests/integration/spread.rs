@@ -28,7 +28,7 @@ fn event(stream: &str, id: u64, payload_len: usize) -> Transaction {
 }
 
 #[test]
-fn reading_it_asks_each_segment_once() {
+fn stream_read_searches_each_segment_only_once() {
     let latency = Some(Latency { base_us: 1_000, per_mib_us: 0, tail_us: 0 });
     let slow = SimConfig { latency, cache_miss_permille: 1_000, ..SimConfig::default() };
     run_with(1, slow, |host| async move {

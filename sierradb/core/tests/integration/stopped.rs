@@ -73,7 +73,7 @@ async fn stops_when_struck(host: &SimHost, fault: Fault) {
 }
 
 #[test]
-fn a_segment_that_could_not_be_cut_for_sealing_stops_its_bucket() {
+fn failed_truncation_during_a_seal_makes_the_bucket_read_only() {
     run(1, |host| async move {
         let target = Target::Path(segment(1));
         let fault = Fault::On { op: DiskOp::SetLen, target, after: 0, fault: OpFault::Eio };
@@ -106,7 +106,7 @@ fn a_poisoned_bucket_seals_nothing_any_more() {
 }
 
 #[test]
-fn a_failed_sync_of_space_made_ready_stops_its_bucket() {
+fn failed_preallocation_sync_makes_the_bucket_read_only() {
     run(2, |host| async move {
         let target = Target::Path(segment(2));
         let fault = Fault::On { op: DiskOp::Sync, target, after: 0, fault: OpFault::Eio };
@@ -165,7 +165,7 @@ async fn goes_on(io: &Io, db: &Database, key: Uuid) {
 }
 
 #[test]
-fn a_bucket_that_waits_for_its_seal_holds_up_no_other() {
+fn bucket_waiting_for_a_seal_does_not_block_other_buckets() {
     run(4, |host| async move {
         // The first bucket temporarily cannot seal, for lack of file handles.
         let index = Target::Path(segment(1).with_extension("idx.tmp"));
@@ -192,7 +192,7 @@ fn a_bucket_that_waits_for_its_seal_holds_up_no_other() {
 }
 
 #[test]
-fn a_bucket_that_waits_for_space_holds_up_no_other() {
+fn bucket_waiting_for_space_does_not_block_other_buckets() {
     run(5, |host| async move {
         let io = host.boot();
         let (db, keys) = open_two(&io, SEGMENT_SIZE_BYTES).await;
@@ -220,7 +220,7 @@ fn a_bucket_that_waits_for_space_holds_up_no_other() {
 }
 
 #[test]
-fn a_bucket_that_outruns_its_space_holds_up_no_other() {
+fn bucket_that_outruns_preallocation_does_not_block_other_buckets() {
     run(6, |host| async move {
         let io = host.boot();
         let (db, keys) = open_two(&io, 256 << 20).await;
@@ -246,7 +246,7 @@ fn a_bucket_that_outruns_its_space_holds_up_no_other() {
 }
 
 #[test]
-fn an_append_whose_read_hangs_is_answered_in_time() {
+fn append_times_out_if_its_index_read_hangs() {
     let config = SimConfig { cache_miss_permille: 1000, ..SimConfig::default() };
     run_with(7, config, |host| async move {
         let db = open(&host).await;
@@ -271,7 +271,7 @@ fn an_append_whose_read_hangs_is_answered_in_time() {
 }
 
 #[test]
-fn an_index_that_was_built_again_and_cannot_be_read_ends_the_start() {
+fn startup_fails_if_a_rebuilt_index_is_unreadable() {
     let config = SimConfig { cache_miss_permille: 1000, ..SimConfig::default() };
     run_with(8, config, |host| async move {
         let db = open(&host).await;
@@ -298,7 +298,7 @@ fn an_index_that_was_built_again_and_cannot_be_read_ends_the_start() {
 }
 
 #[test]
-fn a_log_that_may_open_no_further_file_waits_until_it_may() {
+fn writer_waits_while_file_handles_are_exhausted() {
     run(9, |host| async move {
         let db = open(&host).await;
         for after in 0..20 {

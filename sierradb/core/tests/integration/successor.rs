@@ -58,7 +58,7 @@ fn torn_first_batch() -> Vec<u8> {
 }
 
 #[test]
-fn a_torn_first_batch_of_a_successor_is_cut_before_the_file_is_used() {
+fn torn_first_batch_of_the_next_segment_is_truncated_before_reuse() {
     run(1, |host| async move {
         let (_, db) = open(&host).await;
         append(&db, 0..50).await;
@@ -81,7 +81,7 @@ fn a_torn_first_batch_of_a_successor_is_cut_before_the_file_is_used() {
 }
 
 #[test]
-fn a_garbled_successor_is_damage_and_stops_appends() {
+fn garbled_next_segment_is_corruption_and_stops_appends() {
     run(2, |host| async move {
         let (_, db) = open(&host).await;
         append(&db, 0..50).await;
@@ -128,7 +128,7 @@ async fn sealed_and_reopened(host: &SimHost) -> u64 {
 }
 
 #[test]
-fn a_start_does_not_believe_the_page_cache_about_a_segment_that_was_sealed_too_early() {
+fn startup_does_not_trust_the_page_cache_for_a_prematurely_sealed_segment() {
     for seed in 0..8 {
         run(seed, |host| async move {
             let stored = sealed_and_reopened(&host).await;
@@ -166,7 +166,7 @@ async fn cut_without_sync(host: &SimHost, number: u64) {
 }
 
 #[test]
-fn a_segment_whose_cut_a_start_takes_over_stays_cut() {
+fn startup_makes_the_truncation_of_an_interrupted_seal_durable() {
     for seed in 0..8 {
         run(seed, |host| async move {
             let (_, db) = open(&host).await;

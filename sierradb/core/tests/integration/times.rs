@@ -54,7 +54,7 @@ async fn times(db: &Database) -> Vec<u64> {
 }
 
 #[test]
-fn times_go_on_behind_a_checkpoint_though_the_clock_was_set_back() {
+fn timestamps_never_decrease_after_a_checkpointed_restart_with_an_earlier_clock() {
     run(1, |host| async move {
         let (io, db) = open(&host, 1).await;
         for id in 0..10 {

@@ -78,7 +78,7 @@ async fn after_a_failed_sync(host: &SimHost) -> (bool, bool) {
 }
 
 #[test]
-fn what_a_start_accepts_after_a_failed_sync_outlives_a_loss_of_power() {
+fn events_recovered_after_a_failed_sync_survive_a_power_failure() {
     let mut shown = 0;
     for seed in 0..SEEDS {
         let (is_shown, is_written) =
@@ -90,7 +90,7 @@ fn what_a_start_accepts_after_a_failed_sync_outlives_a_loss_of_power() {
 }
 
 #[test]
-fn a_start_writes_nothing_again_that_was_surely_synced() {
+fn recovery_does_not_rewrite_frames_known_to_be_synced() {
     run_with(1, config(), |host| async move {
         for id in 0..4 {
             let io = host.boot();
@@ -109,7 +109,7 @@ fn a_start_writes_nothing_again_that_was_surely_synced() {
 }
 
 #[test]
-fn a_torn_end_does_not_come_back_after_a_cut_that_failed() {
+fn torn_tail_does_not_reappear_after_a_failed_truncation() {
     for seed in 0..search_size(6, SEEDS) {
         run_with(seed, config(), |host| async move {
             let db = open(&host).await;

@@ -26,7 +26,7 @@ fn at(offset: u64) -> usize {
 }
 
 #[test]
-fn the_end_of_a_checkpoint_is_proven_by_its_last_frame_or_by_the_one_behind_it() {
+fn checkpoint_end_is_confirmed_by_its_last_frame_or_the_next() {
     let (proven, frames) = log_end_after(|_, _| {});
     let second = &frames[1];
     let expected = LogEnd {
@@ -46,7 +46,7 @@ fn the_end_of_a_checkpoint_is_proven_by_its_last_frame_or_by_the_one_behind_it()
 }
 
 #[test]
-fn a_frame_of_another_log_proves_nothing() {
+fn frame_from_another_log_does_not_confirm_a_checkpoint() {
     let (end, _) = log_end_after(|bytes, frames| {
         bytes[at(frames[1].offset) + 65] ^= 1;
         // A valid frame at the right offset, but from a log that has diverged.
@@ -77,7 +77,7 @@ fn event(sequence: u64, append_time_ns: u64) -> LogEntry {
 }
 
 #[test]
-fn the_newest_event_that_can_be_read_tells_the_time_of_a_checkpoint() {
+fn checkpoint_append_time_comes_from_the_newest_readable_event() {
     let mut log = TestSegment::first(1 << 20);
     let events = [event(0, 100), event(1, 200), event(2, 300)];
     let events = events.map(|entry| log.push_entry(&entry));

@@ -23,7 +23,7 @@ fn at(offset: u64) -> usize {
 }
 
 #[test]
-fn zeros_to_the_end_are_zeros() {
+fn unused_space_of_any_length_is_classified_as_zeros() {
     let (log, ends) = five();
     for len in [log.bytes.len(), 20_000, 2 << 20] {
         let found = look_at(log.image(len), ends[5]);
@@ -34,7 +34,7 @@ fn zeros_to_the_end_are_zeros() {
 }
 
 #[test]
-fn valid_frames_behind_a_bad_one_are_a_run_with_its_hint() {
+fn scan_finds_valid_frames_and_their_commit_hint_after_a_corrupt_frame() {
     let (log, ends) = five();
     let mut image = log.image(20_000);
     image[at(ends[1].end_offset) + 500] ^= 1;
@@ -48,7 +48,7 @@ fn valid_frames_behind_a_bad_one_are_a_run_with_its_hint() {
 }
 
 #[test]
-fn only_frames_up_to_the_last_valid_one_count_as_its_run() {
+fn last_run_starts_after_the_last_corrupt_frame() {
     let (log, ends) = five();
     let mut image = log.image(20_000);
     image[at(ends[0].end_offset)] ^= 1;
@@ -103,7 +103,7 @@ fn a_lost_sector_of_the_body_is_a_zero_slice() {
 }
 
 #[test]
-fn a_file_that_ends_inside_a_frame_lost_the_rest() {
+fn truncated_frame_body_counts_as_unwritten() {
     let (log, ends) = five();
     let start = at(ends[4].end_offset);
     for (len, nature) in [
@@ -147,7 +147,7 @@ fn frames_inside_a_payload_are_not_found() {
 }
 
 #[test]
-fn a_header_that_cannot_belong_here_is_no_evidence() {
+fn frame_with_an_impossibly_high_index_is_ignored() {
     let mut far = TestSegment::first(1 << 20);
     for _ in 0..50 {
         far.push(&[9; 10], 40);
@@ -163,7 +163,7 @@ fn a_header_that_cannot_belong_here_is_no_evidence() {
 }
 
 #[test]
-fn a_segment_header_is_looked_at_from_offset_0() {
+fn scan_from_offset_zero_classifies_the_segment_header() {
     let (log, ends) = five();
     let expected = LogEnd { end_offset: 0, ..ends[0] };
     assert_eq!(look_at(vec![0; 20_000], expected).nature, Nature::Zeros);

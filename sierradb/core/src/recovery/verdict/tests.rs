@@ -56,7 +56,7 @@ fn a_zero_slice_is_torn_unless_the_frame_was_durable() {
 }
 
 #[test]
-fn without_a_zero_slice_it_is_damage_in_any_case() {
+fn bad_frame_without_a_zero_slice_is_always_corruption() {
     for nature in BAD {
         assert_eq!(judge(&scene(nature)), Verdict::CorruptTail, "{nature:?}");
         assert_eq!(judge(&durable(nature)), Verdict::CorruptTail, "{nature:?}");
@@ -64,7 +64,7 @@ fn without_a_zero_slice_it_is_damage_in_any_case() {
 }
 
 #[test]
-fn a_later_leader_that_had_committed_the_frame_is_evidence() {
+fn later_commit_hint_rules_out_a_torn_write() {
     let mut scene = scene(TORN[0]);
     scene.tail_scan.commit_hint = 9;
     assert_eq!(judge(&scene), Verdict::Torn);
@@ -73,7 +73,7 @@ fn a_later_leader_that_had_committed_the_frame_is_evidence() {
 }
 
 #[test]
-fn more_than_one_batch_behind_it_is_evidence() {
+fn more_than_one_batch_of_later_data_rules_out_a_torn_write() {
     let mut long = scene(TORN[1]);
     long.tail_scan.nonzero_end = 5000 + MAX_BATCH_BYTES + 4096;
     assert_eq!(judge(&long), Verdict::Torn);
@@ -91,7 +91,7 @@ fn header(first_index: u64, chain: u32) -> SegmentHeader {
 }
 
 #[test]
-fn a_later_segment_is_evidence_unless_it_continues_here() {
+fn later_segment_means_corruption_unless_it_continues_the_log() {
     for nature in [Nature::Zeros, TORN[0], BAD[0], Nature::Link] {
         let going_on = Scene { later: Later::Segment(header(10, 77)), ..scene(nature) };
         assert_eq!(judge(&going_on), Verdict::CleanEnd, "{nature:?}");
@@ -102,7 +102,7 @@ fn a_later_segment_is_evidence_unless_it_continues_here() {
 }
 
 #[test]
-fn an_unreadable_later_segment_spares_only_a_clean_end() {
+fn unreadable_later_segment_allows_a_clean_end_but_not_a_torn_write() {
     let later = Later::Unreadable;
     assert_eq!(judge(&Scene { later, ..scene(Nature::Zeros) }), Verdict::CleanEnd);
     assert_eq!(judge(&Scene { later, ..durable(Nature::Zeros) }), Verdict::CleanEnd);
@@ -116,7 +116,7 @@ fn an_unreadable_later_segment_spares_only_a_clean_end() {
 }
 
 #[test]
-fn frames_that_lead_to_the_last_valid_one_make_it_a_middle() {
+fn corruption_followed_by_valid_frames_reports_where_they_resume() {
     let mut log = TestSegment::first(1 << 20);
     let first = log.push(b"good", 0).header;
     let end = LogEnd { next_index: 14, last_term: 1, chain: 5, end_offset: 7000 };
@@ -231,7 +231,7 @@ fn start_up(crash: &Crash, durable_index: u64) -> (LogEnd, Verdict) {
 // The nightly run sets `PROPTEST_CASES` to check 20,000 images per test.
 proptest! {
     #[test]
-    fn an_unsynced_batch_is_never_damage_and_no_synced_frame_is_cut(seed: u64) {
+    fn power_failure_never_looks_corrupt_or_truncates_synced_frames(seed: u64) {
         let mut draw = Draw(seed);
         let crash = crash(&mut draw);
         let known = [0, 2, crash.synced.next_index - 1][draw.below(3)];
@@ -241,7 +241,7 @@ proptest! {
     }
 
     #[test]
-    fn rot_is_never_torn(seed: u64) {
+    fn bit_rot_is_never_classified_as_a_torn_write(seed: u64) {
         let mut draw = Draw(seed);
         let mut crash = crash(&mut draw);
         if let Some(at) = rot(&mut crash, &mut draw) {
@@ -259,7 +259,7 @@ proptest! {
     }
 
     #[test]
-    fn garbage_in_space_that_should_be_zero_is_never_cut(seed: u64) {
+    fn garbage_after_the_log_is_classified_as_corruption(seed: u64) {
         let mut draw = Draw(seed);
         let mut crash = crash(&mut draw);
         let end = usize::try_from(crash.synced.end_offset).unwrap();

@@ -19,7 +19,7 @@ async fn members_after_crash(host: &SimHost) -> Membership {
 }
 
 #[test]
-fn a_change_counts_at_a_start_once_it_is_known_to_be_committed() {
+fn startup_applies_a_membership_change_only_if_known_to_be_committed() {
     simulated(async |host| {
         let (database, log) = open(&host.boot(), 1).await;
         let entries = vec![ReplicaEntry::change(2, &with_learner(2), b"table")];
@@ -40,7 +40,7 @@ fn a_change_counts_at_a_start_once_it_is_known_to_be_committed() {
 }
 
 #[test]
-fn a_change_that_was_cut_is_forgotten_whatever_takes_its_place() {
+fn truncated_membership_change_is_not_applied_at_startup() {
     simulated(async |host| {
         let (database, log) = open(&host.boot(), 1).await;
         let entries = vec![ReplicaEntry::change(2, &with_learner(2), &[])];
@@ -66,7 +66,7 @@ async fn with_events(io: &Io) -> Database {
 }
 
 #[test]
-fn a_replica_that_a_full_disk_kept_from_being_created_is_not_found_at_startup() {
+fn adding_a_replica_on_a_full_disk_leaves_no_replica_behind() {
     simulated(async |host| {
         let database = with_events(&host.boot()).await;
         database.remove_replica(0).await.unwrap();
@@ -124,7 +124,7 @@ fn a_removal_that_is_interrupted_leaves_the_whole_replica_or_nothing() {
 
 /// Rescanning the segment for each fetch would make catching up from a freshly restarted leader very slow.
 #[test]
-fn reading_an_unsealed_segment_piece_by_piece_does_not_begin_at_its_start_each_time() {
+fn consecutive_fetches_do_not_rescan_an_unsealed_segment() {
     simulated(async |host| {
         let (database, log) = open(&host.boot(), 1).await;
         let entries = (2..702).map(|index| ReplicaEntry::no_op(index, 2)).collect();

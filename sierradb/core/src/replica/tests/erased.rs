@@ -66,7 +66,7 @@ fn a_repair_from_a_node_that_has_not_redacted_restores_no_content() {
 }
 
 #[test]
-fn a_replica_that_copies_filler_before_its_tombstone_shows_it_as_erased_and_compacts_it() {
+fn redacted_events_copied_without_their_tombstone_are_erased_and_compacted() {
     simulated(async |host| {
         let io = host.boot();
         let leader = open(&io, 1).await;

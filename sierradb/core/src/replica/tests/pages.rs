@@ -19,7 +19,7 @@ async fn filled(host: &SimHost, lens: &[usize]) -> Vec<ReplicaEntry> {
 }
 
 #[test]
-fn whichever_page_is_lost_its_entries_are_written_again() {
+fn entries_on_any_unreadable_page_are_repaired() {
     for lens in [[9_000; 20], [300; 20].map(|len| len * 3), [15_000; 20]] {
         simulated(async |host| {
             let entries = filled(&host, &lens).await;
@@ -54,7 +54,7 @@ fn whichever_page_is_lost_its_entries_are_written_again() {
 }
 
 #[test]
-fn a_kill_while_the_last_page_of_a_sealed_segment_is_mended_costs_nothing() {
+fn kill_while_repairing_the_last_page_of_a_sealed_segment_loses_nothing() {
     simulated(async |host| {
         let entries = filled(&host, &[9_000; 20]).await;
         let path = format!("{DIR}/buckets/00000/0000000001.seg");

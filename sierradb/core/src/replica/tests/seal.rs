@@ -6,12 +6,12 @@ use sierradb_io::sim::{Fault, OpFault, SimHost, Target};
 use super::*;
 
 #[test]
-fn a_segment_is_sealed_once_its_damaged_entry_is_written_again() {
+fn segment_is_sealed_once_its_corrupt_entry_is_repaired() {
     sealed_after(&[4], |host, path, offset| assert!(host.flip_bit(path, offset + 20, 3)));
 }
 
 #[test]
-fn a_seal_that_meets_an_unreadable_page_has_it_written_again() {
+fn seal_triggers_the_repair_of_an_unreadable_page() {
     sealed_after(&[3, 4, 5], |host, path, offset| {
         host.inject(Fault::LatentSector { path: path.into(), offset })
     });

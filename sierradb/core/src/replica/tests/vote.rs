@@ -6,7 +6,7 @@ use sierradb_io::sim::{OpFault, Target};
 use super::*;
 
 #[test]
-fn a_vote_outlives_the_rot_of_either_slot() {
+fn vote_survives_corruption_of_either_state_slot() {
     simulated(async |host| {
         let path = format!("{DIR}/buckets/00000/state");
         for (ticket, slot) in [(1, 0), (2, 1), (3, 0), (4, 1)] {
@@ -27,7 +27,7 @@ fn a_vote_outlives_the_rot_of_either_slot() {
 }
 
 #[test]
-fn a_vote_whose_sync_failed_is_forgotten_by_the_next_start_or_never() {
+fn vote_recovered_after_a_failed_sync_is_stable_across_later_crashes() {
     for seed in 0..16 {
         sierradb_io::sim::run(seed, |host| async move {
             let (database, log) = open(&host.boot(), 1).await;
@@ -52,7 +52,7 @@ fn a_vote_whose_sync_failed_is_forgotten_by_the_next_start_or_never() {
 
 /// Treating this as a lost vote would exclude the replica from consensus forever.
 #[test]
-fn a_first_start_that_was_torn_has_forgotten_nothing() {
+fn torn_first_write_of_the_state_file_does_not_quarantine_the_replica() {
     simulated(async |host| {
         drop(open(&host.boot(), 1).await);
         host.power_loss();

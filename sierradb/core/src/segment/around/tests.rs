@@ -29,13 +29,13 @@ fn only_unreadable_pages_are_replaced() {
 }
 
 #[test]
-fn the_end_of_the_file_stays_where_it_is() {
+fn page_by_page_read_stops_at_the_end_of_the_file() {
     let (file, mut around) = (file([3]), Around::default());
     assert_eq!(read(&mut around, &file, 0, 1 << 20).unwrap().len(), 16 << 12);
 }
 
 #[test]
-fn a_disk_that_reads_nothing_has_failed() {
+fn unreadable_pages_are_an_error_until_some_read_succeeds() {
     let (file, mut around) = (file(1..16), Around::default());
     read(&mut around, &file, 4_096, 60_000).unwrap_err();
     read(&mut around, &file, 0, 10).unwrap();
@@ -43,7 +43,7 @@ fn a_disk_that_reads_nothing_has_failed() {
 }
 
 #[test]
-fn so_many_unreadable_pages_are_a_failing_disk() {
+fn too_many_unreadable_pages_are_an_error() {
     let pages = u64::try_from(MAX_UNREADABLE_PAGES).unwrap() + 2;
     let len = usize::try_from(pages * PAGE_BYTES).unwrap();
     let file = MemFile::new(vec![1; len]);

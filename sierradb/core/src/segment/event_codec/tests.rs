@@ -61,7 +61,7 @@ fn assert_same(view: &EventView, event: &Owned) {
 }
 
 #[test]
-fn a_transaction_has_these_bytes() {
+fn transaction_encoding_matches_the_golden_bytes() {
     let events = [
         event(1, [b"order-1", b"Created", b"", b"{}", b"payload"]),
         event(2, [b"s", b"", &[1, 0, 1, 0, b't'], b"", b""]),
@@ -86,7 +86,7 @@ fn flags_combine() {
 }
 
 #[test]
-fn parts_are_slices_of_the_frame() {
+fn decoded_fields_share_the_frame_buffer() {
     let frame = written(&[event(1, [b"stream", b"name", b"", b"meta", &[7; 1000]])]);
     let view = decode_transaction(&frame).unwrap().events().next().unwrap().unwrap();
     let range = frame.body.as_ptr_range();
@@ -95,7 +95,7 @@ fn parts_are_slices_of_the_frame() {
 }
 
 #[test]
-fn other_kinds_hold_no_events() {
+fn no_op_frame_does_not_decode_as_a_transaction() {
     let entry = LogEntry::without_events(FrameKind::NoOp, 0, Bytes::new());
     let place = FramePlace { index: 2, term: 1, prev_crc: 0, offset: 4096 };
     let mut bytes = Vec::new();
@@ -107,7 +107,7 @@ fn other_kinds_hold_no_events() {
 }
 
 #[test]
-fn bytes_behind_the_last_event_are_an_error() {
+fn bytes_after_the_last_event_are_an_error() {
     let whole = written(&[event(1, [b"s", b"n", b"", b"", b""])]).body;
     let frame = frame_of([whole.as_ref(), b"x"].concat().into(), 1);
     let read: Vec<_> = decode_transaction(&frame).unwrap().events().collect();
@@ -116,7 +116,7 @@ fn bytes_behind_the_last_event_are_an_error() {
 }
 
 #[test]
-fn a_body_cut_short_is_an_error_and_the_end() {
+fn truncated_body_yields_one_error_and_ends_the_iteration() {
     let whole = written(&[event(1, [b"s", b"n", b"e", b"m", b"p"])]).body;
     for len in 24..whole.len() {
         let frame = frame_of(whole.slice(..len), 2);
@@ -144,7 +144,7 @@ fn any_event() -> impl Strategy<Value = Owned> {
 
 proptest! {
     #[test]
-    fn a_transaction_comes_back(events in prop::collection::vec(any_event(), 1..6)) {
+    fn transaction_round_trips(events in prop::collection::vec(any_event(), 1..6)) {
         let frame = written(&events);
         let view = decode_transaction(&frame).unwrap();
         prop_assert_eq!(view.partition_key, Uuid::from_u128(0xaa));

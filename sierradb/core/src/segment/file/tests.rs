@@ -16,7 +16,7 @@ fn header() -> SegmentHeader {
 }
 
 #[test]
-fn names_have_ten_digits_and_come_back() {
+fn file_names_have_ten_digits_and_round_trip() {
     assert_eq!(SegmentFile::Log.name(7), "0000000007.seg");
     assert_eq!(SegmentFile::Index.name(MAX_SEGMENT_NUMBER), "9999999999.idx");
     for kind in [SegmentFile::Log, SegmentFile::Index, SegmentFile::Checkpoint] {
@@ -44,7 +44,7 @@ fn other_names_are_not_segments() {
 }
 
 #[test]
-fn a_segment_header_has_these_bytes() {
+fn segment_header_encoding_matches_the_golden_bytes() {
     let bytes = header().encode();
     let hex: String = bytes[..64].iter().map(|byte| format!("{byte:02x}")).collect();
     let expected = "534945525253454701000000040000000700000000000000e8030000000000000300000000000000\
@@ -55,7 +55,7 @@ fn a_segment_header_has_these_bytes() {
 }
 
 #[test]
-fn a_later_format_is_named() {
+fn newer_format_is_rejected_with_a_specific_error() {
     let mut bytes = header().encode().to_vec();
     bytes[8] = 2;
     let crc = crc32c::crc32c(&bytes[..60]);
@@ -70,7 +70,7 @@ fn a_later_format_is_named() {
 }
 
 #[test]
-fn a_short_or_empty_header_is_named() {
+fn short_or_zeroed_header_is_rejected_with_a_specific_error() {
     let short = SegmentHeaderError::Short { available: 4095 };
     assert_eq!(SegmentHeader::decode(&header().encode()[..4095]), Err(short));
     let zeros = SegmentHeaderError::Magic { found: [0; 8] };
@@ -120,7 +120,7 @@ fn the_next_segment_continues_index_term_and_chain() {
 }
 
 #[test]
-fn only_the_next_frame_of_the_chain_follows() {
+fn follow_accepts_only_the_next_frame_of_the_chain() {
     let mut writer = ActiveSegment::new(SegmentHeader::first(1, 8192, 32));
     let first = append(&mut writer, &entry(1), 2);
     let second = append(&mut writer, &entry(1), 2);
@@ -159,7 +159,7 @@ fn terms_never_decrease() {
 
 proptest! {
     #[test]
-    fn a_header_comes_back_and_every_flipped_bit_is_noticed(
+    fn header_round_trips_and_every_flipped_bit_is_detected(
         group: u16, number: u64, first_index: u64, prev_term: u64, chain: u32,
         segment_size_bytes: u64, partition_count: u32, bit in 0..4096 * 8_usize,
     ) {

@@ -18,7 +18,7 @@ fn encode(entry: &LogEntry, place: FramePlace) -> Vec<u8> {
 }
 
 #[test]
-fn a_frame_has_these_bytes() {
+fn frame_encoding_matches_the_golden_bytes() {
     let entry = entry(b"sixteen+bytes+xx");
     let hex: String =
         encode(&entry, place(4096)).iter().map(|byte| format!("{byte:02x}")).collect();
@@ -40,7 +40,7 @@ fn frames_are_aligned_and_end_in_their_pad_length() {
 }
 
 #[test]
-fn a_frame_is_the_same_behind_others_and_made_from_parts() {
+fn open_and_close_produce_the_same_frame_as_append() {
     let zeros = entry(&[0; 2000]);
     for entry in [entry(b"body"), entry(&[7; 64]), entry(&[]), zeros] {
         let encoded = encode(&entry, place(4096));
@@ -71,7 +71,7 @@ fn a_body_that_changed_in_memory_is_not_appended() {
 }
 
 #[test]
-fn a_frame_lies_as_it_is_where_it_was_made_for() {
+fn header_at_accepts_only_the_position_a_frame_was_encoded_for() {
     let made = encode(&entry(b"body"), place(4096));
     assert_eq!(header_at(&made, place(4096)), decode_header(&made).ok());
     let others = [
@@ -84,7 +84,7 @@ fn a_frame_lies_as_it_is_where_it_was_made_for() {
 }
 
 #[test]
-fn kinds_without_events_have_no_partition() {
+fn no_op_entry_round_trips() {
     let entry = LogEntry::without_events(FrameKind::NoOp, 9, Bytes::new());
     let decoded = decode(encode(&entry, place(16)).into(), 16).unwrap();
     assert_eq!(decoded.entry(), entry);
@@ -93,7 +93,7 @@ fn kinds_without_events_have_no_partition() {
 
 #[test]
 #[should_panic(expected = "breaks a rule")]
-fn a_transaction_without_events_is_not_made() {
+fn transaction_without_events_panics() {
     LogEntry::transaction(1, 0, 0, 0, Bytes::new());
 }
 
@@ -107,7 +107,7 @@ fn resealed(change: impl FnOnce(&mut [u8])) -> Vec<u8> {
 }
 
 #[test]
-fn what_a_later_release_may_write_is_named() {
+fn unsupported_header_fields_are_rejected_with_specific_errors() {
     let refused = |change: fn(&mut [u8])| decode_header(&resealed(change)).unwrap_err();
     assert_eq!(refused(|b| b[63] = 2), FrameError::Version { found: 2 });
     assert_eq!(refused(|b| b[62] = 9), FrameError::Kind { found: 9 });
@@ -119,7 +119,7 @@ fn what_a_later_release_may_write_is_named() {
 }
 
 #[test]
-fn a_frame_cut_short_says_how_much_is_missing() {
+fn truncated_frame_reports_the_needed_length() {
     let bytes = Bytes::from(encode(&entry(&[7; 100]), place(8)));
     for len in 0..bytes.len() {
         let needed = if len < 64 { 64 } else { 168 };
@@ -132,7 +132,7 @@ fn a_frame_cut_short_says_how_much_is_missing() {
 }
 
 #[test]
-fn a_pad_is_verified() {
+fn corrupt_padding_is_detected() {
     let mut bytes = encode(&entry(b"body"), place(8));
     bytes[68] ^= 1;
     assert!(matches!(decode(bytes.into(), 8), Err(FrameError::Pad { .. })));
@@ -149,7 +149,7 @@ fn any_body() -> impl Strategy<Value = Vec<u8>> {
 
 proptest! {
     #[test]
-    fn a_frame_comes_back(
+    fn frame_round_trips(
         body in any_body(), slot in 0..256_u64, index: u64, term in 1_u64.., more in 0..9_usize,
     ) {
         let entry = entry(&body);

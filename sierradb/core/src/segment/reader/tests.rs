@@ -54,7 +54,7 @@ fn some_frames(log: &mut TestSegment, count: usize) -> Vec<Frame> {
 }
 
 #[test]
-fn a_cut_file_ends_behind_its_last_frame() {
+fn reader_ends_cleanly_when_the_file_ends_with_a_frame() {
     let mut log = TestSegment::first(1 << 20);
     let start = log.segment;
     let written = some_frames(&mut log, 100);
@@ -64,7 +64,7 @@ fn a_cut_file_ends_behind_its_last_frame() {
 }
 
 #[test]
-fn zeros_behind_the_log_are_no_frame() {
+fn zeros_after_the_log_are_reported_as_a_bad_frame() {
     let mut log = TestSegment::first(1 << 20);
     let start = log.segment;
     some_frames(&mut log, 3);
@@ -85,7 +85,7 @@ fn reading_can_start_in_the_middle() {
 }
 
 #[test]
-fn frames_larger_than_a_read_come_back() {
+fn frames_larger_than_the_read_buffer_round_trip() {
     let mut log = TestSegment::first(64 << 20);
     let start = log.segment;
     let len = MAX_READ_AHEAD_BYTES * 2;
@@ -97,7 +97,7 @@ fn frames_larger_than_a_read_come_back() {
 }
 
 #[test]
-fn reads_are_few() {
+fn sequential_scan_needs_few_disk_reads() {
     let mut log = TestSegment::first(64 << 20);
     let start = log.segment;
     for _ in 0..40 {
@@ -111,7 +111,7 @@ fn reads_are_few() {
 }
 
 #[test]
-fn the_bytes_of_passed_frames_are_those_of_the_file() {
+fn passed_returns_the_stored_bytes_of_the_frames_read() {
     let mut log = TestSegment::first(1 << 20);
     let start = log.segment;
     let written = some_frames(&mut log, 3);
@@ -126,7 +126,7 @@ fn the_bytes_of_passed_frames_are_those_of_the_file() {
 }
 
 #[test]
-fn a_frame_that_the_file_cuts_is_too_short() {
+fn truncated_frame_is_reported_as_short() {
     let mut log = TestSegment::first(1 << 20);
     let start = log.segment;
     log.push(&[1; 100], 0);
@@ -137,7 +137,7 @@ fn a_frame_that_the_file_cuts_is_too_short() {
 }
 
 #[test]
-fn a_frame_that_is_cut_off_while_the_reader_walks_is_too_short() {
+fn frame_truncated_during_a_scan_is_reported_as_short() {
     let mut log = TestSegment::first(1 << 20);
     let start = log.segment;
     log.push(&[1; 100], 0);
@@ -150,7 +150,7 @@ fn a_frame_that_is_cut_off_while_the_reader_walks_is_too_short() {
 }
 
 #[test]
-fn a_frame_of_another_log_is_no_continuation() {
+fn frame_from_another_log_breaks_the_chain() {
     let mut log = TestSegment::first(1 << 20);
     let start = log.segment;
     log.push(b"one", 0);

@@ -189,7 +189,7 @@ fn a_restore_or_the_next_run_finishes_an_interrupted_erasure() {
 }
 
 #[test]
-fn checks_beside_an_erasing_run_find_no_corruption() {
+fn checks_during_a_backup_that_applies_erasures_find_no_corruption() {
     for seed in 0..4 {
         simulated(seed, async |mut world| {
             erase_after_backup(&mut world).await;

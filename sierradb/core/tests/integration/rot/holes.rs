@@ -236,7 +236,7 @@ async fn filled_again(host: &SimHost) -> (HoleLoss, Vec<EventRecord>) {
 }
 
 #[test]
-fn a_flipped_bit_is_put_right() {
+fn repair_corrects_single_flipped_bits() {
     run(20, |host| async move {
         let before = filled(&host).await;
         for nth in [3, 39] {
@@ -249,7 +249,7 @@ fn a_flipped_bit_is_put_right() {
 }
 
 #[test]
-fn a_lost_event_keeps_its_place_even_if_none_follows() {
+fn lost_event_gets_a_placeholder_even_at_the_end_of_the_log() {
     run(21, |host| async move {
         let before = filled(&host).await;
         for nth in [5, 39] {
@@ -269,7 +269,7 @@ fn a_lost_event_keeps_its_place_even_if_none_follows() {
 }
 
 #[test]
-fn a_checkpoint_knows_what_the_end_of_the_log_held() {
+fn repair_identifies_lost_trailing_events_from_the_checkpoint() {
     run(22, |host| async move {
         let (_, db) = open(&host).await;
         append(&db, 0..40).await;
@@ -295,7 +295,7 @@ fn a_checkpoint_knows_what_the_end_of_the_log_held() {
 }
 
 #[test]
-fn an_index_file_knows_how_long_a_stream_was() {
+fn repair_recovers_the_length_of_a_stream_from_the_index_file() {
     run(23, |host| async move {
         let (io, db) = open(&host).await;
         append(&db, 0..10).await;
@@ -372,7 +372,7 @@ fn loose() -> SimConfig {
 }
 
 #[test]
-fn power_may_go_at_any_moment_of_a_repair() {
+fn hole_repair_survives_a_power_failure_at_any_point() {
     for seed in 0..search_size(1, 4) {
         let is_done = |operation: &u64| {
             let (seed, point) = (seed * 1_000 + operation, CrashPoint::Completion(*operation));
@@ -384,7 +384,7 @@ fn power_may_go_at_any_moment_of_a_repair() {
 }
 
 #[test]
-fn all_new_segments_have_their_names_before_one_replaces_an_old_one() {
+fn all_new_segment_files_are_durable_before_the_swap_begins() {
     for seed in 0..search_size(10, 40) {
         let point = CrashPoint::Mark("repair.begun", 1);
         let repaired = move |host| repaired_until_power_is_lost(host, point, 2);
@@ -393,7 +393,7 @@ fn all_new_segments_have_their_names_before_one_replaces_an_old_one() {
 }
 
 #[test]
-fn all_that_is_readable_stays_whatever_is_damaged() {
+fn repair_keeps_all_readable_events_after_random_corruption() {
     for seed in 0..search_size(10, 60) {
         let metadata = [Metadata::Journal, Metadata::Loose][usize::try_from(seed % 2).unwrap()];
         run_with(seed, SimConfig { metadata, ..SimConfig::default() }, move |host| async move {

@@ -40,7 +40,7 @@ fn a_log_is_served_up_to_an_unreadable_sector_and_repaired_from_there() {
 }
 
 #[test]
-fn an_unreadable_sector_behind_the_log_is_written_again_before_it_is_needed() {
+fn unreadable_sector_in_unused_space_is_rewritten_before_use() {
     run(9, |host| async move {
         let (_, db) = open(&host).await;
         append(&db, 0..10).await;
@@ -59,7 +59,7 @@ fn an_unreadable_sector_behind_the_log_is_written_again_before_it_is_needed() {
 }
 
 #[test]
-fn one_unreadable_state_slot_is_no_loss() {
+fn one_unreadable_state_slot_loses_no_events() {
     run(10, |host| async move {
         let (_, db) = open(&host).await;
         append(&db, 0..10).await;
@@ -75,7 +75,7 @@ fn one_unreadable_state_slot_is_no_loss() {
 }
 
 #[test]
-fn a_start_reads_once_more_what_the_disk_could_not_for_a_moment() {
+fn startup_retries_transient_read_errors() {
     run(11, |host| async move {
         let (_, db) = open(&host).await;
         append(&db, 0..10).await;
@@ -94,7 +94,7 @@ fn a_start_reads_once_more_what_the_disk_could_not_for_a_moment() {
 }
 
 #[test]
-fn an_unreadable_page_alone_tells_nothing_of_a_segment_that_was_never_used() {
+fn unreadable_first_page_of_an_unused_segment_is_not_corruption() {
     run(12, |host| async move {
         let (_, db) = open(&host).await;
         append(&db, 0..45).await;
@@ -111,7 +111,7 @@ fn an_unreadable_page_alone_tells_nothing_of_a_segment_that_was_never_used() {
 }
 
 #[test]
-fn an_unreadable_page_that_is_all_of_a_file_does_not_stop_a_start() {
+fn unreadable_one_page_segment_does_not_prevent_startup() {
     run(15, |host| async move {
         let (_, db) = open(&host).await;
         close(&host, db).await;
@@ -126,7 +126,7 @@ fn an_unreadable_page_that_is_all_of_a_file_does_not_stop_a_start() {
 }
 
 #[test]
-fn a_lost_page_that_is_all_there_is_can_be_given_up() {
+fn log_whose_only_page_of_frames_is_unreadable_can_be_truncated() {
     run(13, |host| async move {
         let (_, db) = open(&host).await;
         append(&db, 0..2).await;
@@ -150,7 +150,7 @@ fn a_lost_page_that_is_all_there_is_can_be_given_up() {
 }
 
 #[test]
-fn a_server_alone_does_without_its_state() {
+fn single_node_starts_with_an_unreadable_state_file() {
     run(14, |host| async move {
         let (_, db) = open(&host).await;
         append(&db, 0..10).await;

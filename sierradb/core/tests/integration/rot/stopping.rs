@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn a_seal_that_the_disk_keeps_refusing_ends_in_a_clear_refusal() {
+fn repeated_seal_failures_make_the_bucket_read_only_with_a_clear_cause() {
     run(10, |host| async move {
         let (io, db) = open(&host).await;
         for after in 0..16 {
@@ -34,7 +34,7 @@ fn a_seal_that_the_disk_keeps_refusing_ends_in_a_clear_refusal() {
 }
 
 #[test]
-fn a_seal_that_finds_no_space_is_waited_for() {
+fn seal_keeps_retrying_while_the_disk_is_full() {
     run(11, |host| async move {
         let (_, db) = open(&host).await;
         for after in 0..20 {
@@ -55,7 +55,7 @@ fn a_seal_that_finds_no_space_is_waited_for() {
 }
 
 #[test]
-fn what_is_written_when_appends_stop_is_answered_and_kept() {
+fn in_flight_appends_are_either_stored_or_refused_when_a_seal_fails() {
     run(12, |host| async move {
         let (io, db) = open(&host).await;
         append(&db, 0..30).await;
@@ -84,7 +84,7 @@ fn what_is_written_when_appends_stop_is_answered_and_kept() {
 }
 
 #[test]
-fn what_is_being_synced_when_appends_stop_is_answered() {
+fn append_being_synced_when_a_seal_fails_is_acknowledged() {
     run(13, |host| async move {
         let (io, db) = open(&host).await;
         append(&db, 0..30).await;
