@@ -1,4 +1,4 @@
-//! What a request costs between socket and parser, and a reply on its way back.
+//! Benchmarks decoding requests and encoding replies.
 
 use std::hint::black_box;
 
@@ -8,7 +8,7 @@ use redis_protocol::resp2::decode::decode_bytes;
 use sierradb_net::{Decoder, Dialect, Encoder};
 use sierradb_protocol::Sink;
 
-/// Requests per buffer: what 64 clients with 16 requests each leave in one wake-up of the server.
+/// Requests per buffer: 64 clients with 16 pipelined requests each, read in one wake-up of the server.
 const REQUESTS: usize = 1_024;
 
 fn request(args: &[&[u8]]) -> Vec<u8> {

@@ -1,14 +1,14 @@
 //! The output memory budget, shared by the unsent output of all connections and the data being read for them.
 //!
-//! A connection holds up to [`limits::OWN_OUTPUT_BYTES`] without asking, so one that reads goes on whatever the others do.
-//! More is leased. Half of the budget is free for whoever comes ([`OutputBudget::try_take`]). The other half is given
-//! in turn to those who found nothing there ([`OutputBudget::take`]), large needs apart from small ones, which need not wait
-//! behind them.
+//! Each connection may hold [`limits::OWN_OUTPUT_BYTES`] outside the budget, so a client that keeps reading always
+//! makes progress. Anything more needs a lease. Half of the budget, the open pool, is leased without waiting
+//! ([`OutputBudget::try_take`]). The other half is leased in FIFO order when the open pool has no room
+//! ([`OutputBudget::take`]). Small leases have their own queue, so that they do not wait behind large ones.
 //!
 //! # Progress
-//! Only who needs nothing else but its client may hold a lease that was waited for: the oldest request of a connection, or an
-//! event of a subscription whose client has read all before it. So a lease ends as soon as a client reads, or is hung up on.
-//! A need larger than its half takes all of that: it comes through, alone.
+//! A task may wait for a lease only if it then depends on nothing but its client: the oldest request of a connection,
+//! or an event of a subscription whose client has read all earlier events. So a lease ends as soon as the client reads
+//! or is disconnected. A lease that is larger than its pool is granted too, and takes the whole pool.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -17,18 +17,18 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::limits;
 
-/// The budget; clones share it.
+/// A handle to the output memory budget. Clones share the same budget.
 #[derive(Debug, Clone)]
 pub struct OutputBudget(Arc<Lines>);
 
 #[derive(Debug)]
 struct Lines {
     max_bytes: usize,
-    /// For whoever comes.
+    /// The pool that is leased without waiting.
     open: Line,
-    /// In turn, needs of at most [`limits::SMALL_OUTPUT_BYTES`].
+    /// The FIFO pool for leases of at most [`limits::SMALL_OUTPUT_BYTES`].
     small: Line,
-    /// In turn, all others.
+    /// The FIFO pool for larger leases.
     large: Line,
     waiting: WaitCount,
 }
@@ -41,7 +41,7 @@ struct Line {
 
 impl Line {
     fn new(bytes: usize) -> Self {
-        // A lease counts in u32.
+        // A lease counts its semaphore permits in a `u32`.
         let bytes = bytes.clamp(1, usize::try_from(u32::MAX >> 1).unwrap_or(usize::MAX));
         Self { bytes, free: Arc::new(Semaphore::new(bytes)) }
     }
@@ -56,13 +56,13 @@ impl Line {
 }
 
 impl Default for OutputBudget {
-    /// Of the usual size, shared with nobody yet.
+    /// Creates a new budget of the default size.
     fn default() -> Self {
         Self::new(limits::OUTPUT_BUDGET_BYTES)
     }
 }
 
-/// Memory that is counted until this is dropped.
+/// Memory that counts against the budget until the lease is dropped.
 #[derive(Debug)]
 pub struct OutputLease {
     bytes: usize,
@@ -70,14 +70,14 @@ pub struct OutputLease {
 }
 
 impl OutputLease {
-    /// How much it is for.
+    /// Returns the size of the lease.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 }
 
 impl OutputBudget {
-    /// Leases of `max_bytes` in all.
+    /// Creates a budget of `max_bytes` in total.
     pub fn new(max_bytes: usize) -> Self {
         let in_turn = max_bytes / 2;
         Self(Arc::new(Lines {
@@ -89,7 +89,7 @@ impl OutputBudget {
         }))
     }
 
-    /// A lease of `bytes`, if there is room for whoever comes.
+    /// Leases `bytes` without waiting, if the open pool has room.
     pub fn try_take(&self, bytes: usize) -> Option<OutputLease> {
         let line = &self.0.open;
         let count = u32::try_from(bytes).ok()?;
@@ -97,9 +97,10 @@ impl OutputBudget {
         Some(OutputLease { bytes, _places: Some(places) })
     }
 
-    /// A lease of `bytes`, once it is its turn. To be asked for by those alone who hold up nobody: see above.
+    /// Waits in FIFO order for a lease of `bytes`. The caller must depend only on its client; see the module
+    /// documentation.
     ///
-    /// Cancel-safe: who gives up loses its place.
+    /// Cancel-safe: a cancelled call loses its place in the queue.
     pub async fn take(&self, bytes: usize) -> OutputLease {
         if let Some(lease) = self.try_take(bytes) {
             return lease;
@@ -108,10 +109,10 @@ impl OutputBudget {
         let line = if bytes <= limits::SMALL_OUTPUT_BYTES { &lines.small } else { &lines.large };
         let _waiting = lines.waiting.enter();
         let places = Arc::clone(&line.free).acquire_many_owned(line.charge(bytes)).await;
-        OutputLease { bytes, _places: places.ok() } // the lines are never closed
+        OutputLease { bytes, _places: places.ok() } // the semaphores are never closed
     }
 
-    /// Whether a connection with `waiting_bytes` may go on to fill its queue: the less is free, the shorter are the queues.
+    /// Whether a connection that has queued `waiting_bytes` may queue more. The limit shrinks with the free memory.
     pub fn has_room_behind(&self, waiting_bytes: usize) -> bool {
         waiting_bytes <= self.0.open.free.available_permits() / limits::OUTPUT_QUEUE_PART
     }
@@ -121,7 +122,7 @@ impl OutputBudget {
         self.0.open.free.available_permits()
     }
 
-    /// Whether little is left, or somebody waits.
+    /// Whether the open pool is nearly used up, or a task is waiting for a lease.
     pub fn is_short(&self) -> bool {
         let open = &self.0.open;
         open.free.available_permits() < open.bytes / limits::OUTPUT_SHORT_PART
@@ -134,28 +135,28 @@ impl OutputBudget {
         lines.open.used() + lines.small.used() + lines.large.used()
     }
 
-    /// Bytes that can be.
+    /// Returns the total size of the budget.
     pub fn max_bytes(&self) -> usize {
         self.0.max_bytes
     }
 }
 
-/// How many wait for something.
+/// A count of waiting tasks.
 #[derive(Debug, Default)]
 pub struct WaitCount(AtomicUsize);
 
-/// Somebody who waits, until this is dropped.
+/// A guard that counts one waiting task until it is dropped.
 #[derive(Debug)]
 pub struct Waiting<'a>(&'a AtomicUsize);
 
 impl WaitCount {
-    /// One more.
+    /// Counts the caller as waiting until the guard is dropped.
     pub fn enter(&self) -> Waiting<'_> {
         self.0.fetch_add(1, Ordering::Relaxed);
         Waiting(&self.0)
     }
 
-    /// Whether there is one.
+    /// Whether any task is waiting.
     pub fn is_anybody(&self) -> bool {
         self.0.load(Ordering::Relaxed) > 0
     }
@@ -167,7 +168,7 @@ impl Drop for Waiting<'_> {
     }
 }
 
-/// What one connection may have waiting in its buffer of replies, and the leases behind that.
+/// The number of reply bytes that one connection may buffer, and the leases that cover them.
 #[derive(Debug)]
 pub(crate) struct Allowance {
     budget: OutputBudget,
@@ -180,7 +181,7 @@ impl Allowance {
         Self { budget, leases: Vec::new(), bytes: limits::OWN_OUTPUT_BYTES }
     }
 
-    /// Whether further replies may follow `len` bytes of them. Takes more memory for that if there is any.
+    /// Whether a buffer with `len` bytes of replies may take more. Leases more memory if that is needed and available.
     #[inline]
     pub(crate) fn covers(&mut self, len: usize) -> bool {
         len < self.bytes.min(limits::REPLY_BUDGET_BYTES) || self.grows_above(len)
@@ -196,13 +197,13 @@ impl Allowance {
         len < limits::REPLY_BUDGET_BYTES
     }
 
-    /// Takes over the memory of a reply that is in the buffer from here on.
+    /// Takes over the lease of a reply that has moved into the buffer.
     pub(crate) fn add(&mut self, lease: OutputLease) {
         self.bytes = self.bytes.saturating_add(lease.bytes);
         self.leases.push(lease);
     }
 
-    /// Gives back what `len` bytes do not need.
+    /// Releases the leases that are not needed to cover `len` bytes.
     #[inline]
     pub(crate) fn shrink_to(&mut self, len: usize) {
         while let Some(last) = self.leases.pop_if(|last| self.bytes - last.bytes >= len) {

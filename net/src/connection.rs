@@ -24,21 +24,21 @@ use crate::limits;
 use crate::outgoing::Outgoing;
 use crate::resp::Decoder;
 
-/// Whether a turn may read.
+/// Whether `Connection::turn` may read from the socket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Reading {
     /// Read, unless too many replies are unsent.
     On,
-    /// Only write: enough requests are in work, or no more are wanted.
+    /// Only write, because enough requests are in flight or no more are accepted.
     Off,
 }
 
-/// What a turn brought.
+/// The reason why `Connection::turn` returned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Turn {
-    /// Bytes arrived: ask the decoder.
+    /// Bytes arrived, so the decoder may have new requests.
     Received,
-    /// The client sends no more. It may still read.
+    /// The client has closed its sending side. It may still read.
     Ended,
     /// Reading was off, and the last reply has been handed to the socket.
     Drained,
@@ -49,13 +49,13 @@ pub struct Connection {
     stream: Box<dyn Stream>,
     decoder: Decoder,
     outgoing: Outgoing,
-    /// Room for the next read.
+    /// The size of the next read, in bytes.
     chunk: usize,
     received_bytes: u64,
     sent_bytes: u64,
-    /// The stream may still hold some of them, as one that encrypts does.
+    /// Whether the stream may still buffer written bytes, as a TLS stream does.
     is_unflushed: bool,
-    /// A limit that the socket gets before the first push is written.
+    /// A limit on unsent bytes, to be set on the socket before the first push is written.
     max_unsent_bytes: Option<u32>,
 }
 
@@ -74,14 +74,14 @@ impl Connection {
         }
     }
 
-    /// The same with its output in `budget`, which other connections share. To be said before anything is written.
+    /// Charges the connection's output to the shared `budget`. Call this before writing anything.
     #[must_use]
     pub fn within(mut self, budget: OutputBudget) -> Self {
         self.outgoing = Outgoing::within(budget);
         self
     }
 
-    /// From the first push on, the socket takes only about `bytes` that it cannot send yet. Otherwise the kernel buffers
+    /// Limits the socket's unsent data to about `bytes`, starting with the first push. Otherwise the kernel buffers
     /// megabytes for a subscriber that does not read, and they look delivered.
     pub fn limit_unsent_pushes(&mut self, bytes: u32) {
         self.max_unsent_bytes = Some(bytes);
@@ -92,17 +92,17 @@ impl Connection {
         self.stream.peer_addr()
     }
 
-    /// The address it reached us at.
+    /// The local address that the client connected to.
     pub fn local_addr(&self) -> SocketAddr {
         self.stream.local_addr()
     }
 
-    /// Where requests come from.
+    /// Returns the decoder of incoming requests.
     pub fn decoder(&mut self) -> &mut Decoder {
         &mut self.decoder
     }
 
-    /// Where replies and pushes go to.
+    /// Returns the buffer of outgoing replies and pushes.
     pub fn outgoing(&mut self) -> &mut Outgoing {
         &mut self.outgoing
     }
@@ -117,26 +117,27 @@ impl Connection {
         self.sent_bytes
     }
 
-    /// Whether all that was written is with the system, which sends it also if the socket is closed.
+    /// Whether all written bytes have reached the kernel, which sends them even after the socket is closed.
     pub fn is_flushed(&self) -> bool {
         !self.is_unflushed
     }
 
-    /// Writes what waits and reads what comes, until there is something to do: see [`Turn`]. Goes on writing pushes
-    /// meanwhile. With [`Reading::Off`] and no replies it never returns by itself: wait for something else, too.
+    /// Writes pending output, including new pushes, and reads input until an event of [`Turn`] occurs. With
+    /// [`Reading::Off`] and no pending replies it never returns, so the caller must also wait for something else.
     ///
-    /// Cancel-safe: nothing is lost if it is dropped.
+    /// Cancel-safe: dropping the future loses no data.
     ///
     /// # Errors
-    /// The socket's; the connection is over then.
+    /// Fails if the socket does. The connection is then unusable.
     pub async fn turn(&mut self, reading: Reading) -> io::Result<Turn> {
         poll_fn(|context| self.poll_turn(context, reading)).await
     }
 
-    /// Writes all replies and the pushes sent so far. A client that does not read keeps this waiting: set a limit.
+    /// Writes all replies and the pushes queued so far. Use a timeout: this waits for as long as the client does not
+    /// read.
     ///
     /// # Errors
-    /// The socket's.
+    /// Fails if writing to the socket fails.
     pub async fn flush(&mut self) -> io::Result<()> {
         poll_fn(|context| {
             self.poll_write(context)?;
@@ -148,10 +149,10 @@ impl Connection {
         .await
     }
 
-    /// Tells the client that nothing follows. Flush first.
+    /// Closes the sending side of the socket. Call `flush` first.
     ///
     /// # Errors
-    /// The socket's.
+    /// Fails if the socket cannot be shut down.
     pub async fn shutdown(&mut self) -> io::Result<()> {
         poll_fn(|context| Pin::new(&mut self.stream).poll_shutdown(context)).await
     }
@@ -160,7 +161,7 @@ impl Connection {
         let had_replies = self.outgoing.unsent_reply_bytes() > 0;
         self.poll_write(context)?;
         if reading == Reading::On {
-            // Over budget the write above waits for the socket and comes back here.
+            // If the replies are over budget, the write above has already registered the waker.
             return if self.outgoing.is_over_budget() {
                 Poll::Pending
             } else {
@@ -173,7 +174,7 @@ impl Connection {
         Poll::Pending
     }
 
-    /// Writes until the socket takes no more, nothing is left, or others are to have their turn; the task will be woken.
+    /// Writes until the socket is full, the output is empty or the task has to yield. Arranges a wake-up in each case.
     fn poll_write(&mut self, context: &mut Context<'_>) -> io::Result<()> {
         let mut written_bytes = 0;
         while written_bytes < limits::WRITE_TURN_BYTES {

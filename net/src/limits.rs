@@ -2,152 +2,154 @@
 
 use std::time::Duration;
 
-/// Arguments of one request; more are a protocol error.
+/// Maximum number of arguments in a request. More are a protocol error.
 pub const REQUEST_MAX_ARGS: usize = 1_048_576;
 
-/// Bytes of a line (count, length, inline request, simple argument) with its end; longer is a protocol error.
+/// Maximum length of a line (count, length, inline request or simple argument), including its terminator. A longer line
+/// is a protocol error.
 pub const LINE_MAX_BYTES: usize = 64 << 10;
 
-/// Arguments of one request from a client that must still log in; more are a protocol error.
+/// Maximum number of arguments in a request before authentication. More are a protocol error.
 pub const BEFORE_AUTH_MAX_ARGS: usize = 10;
 
-/// Bytes of one argument from a client that must still log in; more are a protocol error.
+/// Maximum length of an argument before authentication. A longer one is a protocol error.
 pub const BEFORE_AUTH_MAX_ARG_BYTES: usize = 16 << 10;
 
-/// Places for argument positions kept from one request to the next; a request with more gives them back.
+/// Capacity for argument positions that the decoder keeps between requests. A larger allocation is freed.
 pub const KEPT_SPANS: usize = 1_024;
 
 /// Bytes of unsent replies beyond which no requests are read from their connection.
 pub const REPLY_BUDGET_BYTES: usize = 8 << 20;
 
-/// Bytes of pushes waiting on a connection, or one push of any size; then its subscriptions wait.
+/// Maximum size of a connection's queued pushes before its subscriptions wait. A single push may be larger.
 pub const PUSH_BUDGET_BYTES: usize = 8 << 20;
 
-/// What a waiting push is counted as beside its bytes.
+/// Overhead that is charged for each queued push, in addition to its length.
 pub const PUSH_OVERHEAD_BYTES: usize = 64;
 
-/// Output that each connection may hold without asking the budget of all: replies, pushes, events read for them.
+/// Output that each connection may hold outside the shared budget: replies, pushes and the events read for them.
 pub const OWN_OUTPUT_BYTES: usize = 4 << 10;
 
 /// Memory for the output of all connections unless configured otherwise.
 pub const OUTPUT_BUDGET_BYTES: usize = 128 << 20;
 
-/// Whoever needs more output at once waits apart from the others.
+/// Largest lease that waits in the output budget's queue for small leases.
 pub const SMALL_OUTPUT_BYTES: usize = 1 << 20;
 
-/// By how much the memory for unsent replies of a connection grows at a time, if they fill it.
+/// A connection that fills its reply allowance leases this multiple of the allowance in addition.
 pub const OUTPUT_GROWTH: usize = 3;
 
-/// A connection's pushes may take this part of the output memory that is free.
+/// A connection's queued pushes may take 1/N of the free output memory.
 pub const OUTPUT_QUEUE_PART: usize = 16;
 
-/// With less than this part of the output memory free, subscriptions read little at a time.
+/// When less than 1/N of the output memory is free, subscriptions read smaller batches.
 pub const OUTPUT_SHORT_PART: usize = 8;
 
-/// Pieces handed to the socket in one system call; more take another.
+/// Maximum number of slices in one vectored write.
 pub const WRITE_SLICES: usize = 128;
 
-/// Bytes handed to the socket before other connections have their turn.
+/// Bytes that a connection writes before it yields to other tasks.
 pub const WRITE_TURN_BYTES: usize = 256 << 10;
 
-/// Asked of one read from a quiet connection; memory is taken for what comes.
+/// Read size for a quiet connection. Memory is allocated only for the bytes that arrive.
 pub const READ_CHUNK_MIN_BYTES: usize = 4 << 10;
 
-/// Asked of one read from a busy connection.
+/// Read size for a busy connection.
 pub const READ_CHUNK_MAX_BYTES: usize = 256 << 10;
 
-/// Bytes of a read that go through memory on the stack, since the buffer can then be as large as what came, and none
-/// is needed when nothing came. Larger reads go straight into their buffer.
+/// Reads up to this size go through a stack buffer, so that heap memory is allocated only for bytes that arrived.
+/// Larger reads go straight into the decoder's buffer.
 pub const SMALL_READ_BYTES: usize = 16 << 10;
 
-/// The beginning of a request is moved if it is not longer; a longer one stays where it arrived.
+/// A partial request up to this size is copied to a new buffer. A longer one stays in place.
 pub const MOVED_REQUEST_BYTES: usize = 16 << 10;
 
-/// Room at the end of a buffer that is worth keeping for what comes next.
+/// Minimum spare capacity for which an input buffer is kept for the next read.
 pub const WORTH_FILLING_BYTES: usize = 512;
 
-/// Room made at once for replies, if the last ones needed as much; more is made when it is needed.
+/// Maximum capacity that is preallocated for replies, based on earlier ones. The buffer can still grow beyond it.
 pub const REPLY_ROOM_MAX_BYTES: usize = 64 << 10;
 
-/// How long nobody is accepted after accepting failed, which means that descriptors ran out.
+/// Pause after a failed `accept`, which means that the process ran out of file descriptors.
 pub const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Largest frame between nodes: a transaction of the largest size, and what travels with it.
+/// Largest frame between nodes: the largest transaction plus message overhead.
 pub const MAX_LINK_FRAME_BYTES: usize = 80 << 20;
 
-/// Frames of one class that wait for a peer.
+/// Maximum number of queued frames per peer and class.
 pub const LINK_QUEUE_FRAMES: usize = 1_024;
 
-/// The same in bytes, with the last frame beyond it.
+/// Maximum number of queued bytes per peer and class. The last frame may exceed it.
 pub const LINK_QUEUE_BYTES: usize = 128 << 20;
 
-/// Frames of all peers that wait to be taken by the owner of the links; then peers are not read.
+/// Maximum number of received frames, from all peers, that wait to be consumed. At the limit, reading pauses.
 pub const LINK_EVENTS: usize = 4_096;
 
-/// Memory for reads from a peer is taken in pieces of this size.
+/// Size of the buffers that are allocated for reads from a peer.
 pub const LINK_READ_BYTES: usize = 64 << 10;
 
-/// In larger ones where frames are longer: a piece then holds a whole frame of up to this size, and a quarter more.
+/// Read buffers grow for long frames, to hold a whole frame of up to this size plus a quarter.
 pub const LINK_READ_MAX_BYTES: usize = 512 << 10;
 
-/// A frame that takes less than this part of a piece gets memory of its own.
+/// A frame smaller than 1/N of its read buffer is copied into its own allocation.
 pub const LINK_PIECE_PART: usize = 16;
 
-/// With less room than this the next piece is taken.
+/// A new read buffer is allocated when the current one has less spare capacity than this.
 pub const LINK_READ_MIN_BYTES: usize = 4 << 10;
 
-/// The most that one read takes from a connection of libp2p.
+/// Maximum size of one read from a libp2p connection.
 pub const WIRE_READ_BYTES: usize = 16 << 10;
 
-/// Shorter bodies of frames are copied, which costs less than a piece of their own.
+/// Frame bodies shorter than this are copied, which is cheaper than a separate slice in a vectored write.
 pub const LINK_COPY_BYTES: usize = 1 << 10;
 
-/// Frames are written together until they have so many bytes.
+/// Frames are batched into one write until they reach this size.
 pub const LINK_WRITE_BYTES: usize = 256 << 10;
 
-/// A connection on which nothing was written for so long gets a sign of life.
+/// A ping is sent on a link after this long without a write.
 pub const LINK_PING_INTERVAL: Duration = Duration::from_millis(500);
 
-/// A connection on which nothing was heard for so long is dead.
+/// A link is considered dead after this long without incoming data.
 pub const LINK_SILENCE: Duration = Duration::from_secs(3);
 
-/// The longest wait for a connection, and for the greeting on it.
+/// Timeout for connecting to a peer, and separately for its greeting.
 pub const LINK_DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The first pause before a peer is tried again; each further one is twice as long.
+/// Initial delay before redialing a peer. It doubles with each failure.
 pub const LINK_RETRY_MIN: Duration = Duration::from_millis(50);
 
-/// The longest of them.
+/// Maximum delay before redialing a peer.
 pub const LINK_RETRY_MAX: Duration = Duration::from_secs(1);
 
-/// How often it is looked whether a peer is still connected.
+/// Interval between checks of whether a peer is still connected.
 pub const LINK_WATCH_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Attempts to reach a node that showed itself, before it has to do so again.
+/// Failed attempts after which a discovered address is dropped until it is discovered again.
 pub const LINK_SHORT_PATIENCE: u32 = 10;
 
-/// Addresses of other nodes that are taken up at a time.
+/// Maximum number of discovered addresses that are accepted at a time.
 pub const LINK_FOUND: usize = 64;
 
-/// After this long without a new one, all are tried again: each shows itself once.
+/// After this long without a discovery, all discovered addresses are retried, because mDNS reports each only once.
 pub const LINK_FOUND_AGAIN: Duration = Duration::from_secs(10);
 
-/// How often it is looked what a name among the seeds stands for.
+/// Interval between DNS lookups of a seed's host name.
 pub const LINK_LOOKUP_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Nodes that others have told of.
+/// Maximum number of nodes that are remembered from introductions by peers.
 pub const LINK_INTRODUCED: usize = 1_024;
 
-/// Connections made by others that have not said yet who they are.
+/// Maximum number of incoming connections that have not sent their greeting yet.
 pub const LINK_STRANGERS: usize = 64;
 
-/// Connections that wait because another process has a link under their node number. Further ones are closed.
+/// Maximum number of connections that wait because another process has a link with the same node id. Further ones are
+/// closed.
 pub const LINK_RIVALS: usize = 64;
 
-/// Processes that are remembered as refused. The oldest is forgotten.
+/// Maximum number of refused processes to remember. The oldest is evicted first.
 pub const LINK_REFUSED: usize = 64;
 
-/// How long a new directory listens for members of an existing cluster. A member redials within
+/// How long a node with a new data directory listens for members of an existing cluster. A member redials within
 /// [`LINK_DIAL_TIMEOUT`] plus [`LINK_RETRY_MAX`], and the rest is a margin.
 pub const LINK_CALL_WAIT: Duration = Duration::from_secs(4);
 
@@ -158,5 +160,5 @@ const _: () = assert!(
     LINK_CALL_WAIT.as_millis() > LINK_DIAL_TIMEOUT.as_millis() + LINK_RETRY_MAX.as_millis()
 );
 
-/// How often other nodes are asked to show themselves.
+/// Interval between mDNS queries for other nodes.
 pub const MDNS_QUERY_INTERVAL: Duration = Duration::from_secs(3);

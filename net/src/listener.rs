@@ -11,7 +11,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::limits;
 
-/// What a client beyond the limit is told before it is hung up on.
+/// The error that a client over the limit receives before it is disconnected.
 const REFUSAL: &[u8] = b"-ERR max number of clients reached\r\n";
 
 /// A listening socket with a limit of clients.
@@ -19,32 +19,33 @@ pub struct Acceptor {
     io: Io,
     listener: Box<dyn Listener>,
     counts: Arc<ClientCounts>,
-    /// That descriptors ran out is logged once.
+    /// Whether the warning about exhausted file descriptors has been logged.
     is_told: AtomicBool,
 }
 
-/// How many clients there are and were; shared with whoever reports it.
+/// Counters of current and past clients, shared with the code that reports them.
 #[derive(Debug)]
 pub struct ClientCounts {
     max_clients: u32,
     places: Arc<Semaphore>,
-    /// The free places do not tell this, because [`ClientCounts::drained`] takes them.
+    /// The number of open connections. It cannot be derived from the free permits, because [`ClientCounts::drained`]
+    /// takes them.
     open: AtomicUsize,
     accepted: AtomicU64,
     rejected: AtomicU64,
 }
 
-/// A client that got a place.
+/// An accepted client.
 pub struct Client {
-    /// Its socket.
+    /// The client's socket.
     pub stream: Box<dyn Stream>,
-    /// Its address.
+    /// The client's address.
     pub peer: SocketAddr,
-    /// Keep it as long as the client is served.
+    /// The client's connection slot. Keep it for as long as the client is served.
     pub place: ClientPlace,
 }
 
-/// A client's place among those allowed; free again when dropped.
+/// A slot within the client limit, released when dropped.
 #[derive(Debug)]
 pub struct ClientPlace {
     counts: Arc<ClientCounts>,
@@ -71,8 +72,8 @@ impl Acceptor {
         Self { io, listener, counts: Arc::new(counts), is_told: AtomicBool::new(false) }
     }
 
-    /// The next client that gets a place. Others are told so and hung up on, also when the machine has no descriptors
-    /// left.
+    /// Accepts the next client. A client over the limit receives an error and is disconnected, as is one that arrives
+    /// while no file descriptor is free.
     ///
     /// Cancel-safe.
     pub async fn next(&self) -> Client {
@@ -100,7 +101,8 @@ impl Acceptor {
         }
     }
 
-    /// Nobody can be accepted, most likely because descriptors ran out. Who waits is told if that is possible.
+    /// Handles a failed `accept`, which usually means that file descriptors ran out. Sends the refusal to the waiting
+    /// client if possible.
     async fn refuse_without_files(&self, error: &NetError) {
         if !self.is_told.swap(true, Ordering::Relaxed) {
             tracing::warn!(
@@ -115,41 +117,41 @@ impl Acceptor {
         }
     }
 
-    /// Where it listens, with the real port.
+    /// Returns the listening address, with the port that was actually bound.
     pub fn local_addr(&self) -> SocketAddr {
         self.listener.local_addr()
     }
 
-    /// The numbers, which outlive the listening socket. To stop, drop the acceptor and wait until they are drained.
+    /// Returns the client counters, which outlive the acceptor. To shut down, drop the acceptor and await `drained`.
     pub fn counts(&self) -> Arc<ClientCounts> {
         Arc::clone(&self.counts)
     }
 }
 
 impl ClientCounts {
-    /// Clients that have a place.
+    /// Returns the number of connected clients.
     pub fn open(&self) -> usize {
         self.open.load(Ordering::Relaxed)
     }
 
-    /// Clients that got a place since the start.
+    /// Returns the number of clients accepted since startup.
     pub fn accepted(&self) -> u64 {
         self.accepted.load(Ordering::Relaxed)
     }
 
-    /// Clients that found none.
+    /// Returns the number of clients rejected since startup.
     pub fn rejected(&self) -> u64 {
         self.rejected.load(Ordering::Relaxed)
     }
 
-    /// Ready once every place is free.
+    /// Waits until all clients have disconnected.
     pub async fn drained(&self) {
         // The semaphore is never closed, so this cannot fail.
         drop(self.places.acquire_many(self.max_clients).await);
     }
 }
 
-/// Says why, without waiting: a fresh socket has room for a line, and nobody else waits for a refusal.
+/// Sends the refusal without blocking. A new socket has room for one line, and other clients must not be delayed.
 fn refuse(stream: &mut dyn Stream) {
     let mut context = Context::from_waker(Waker::noop());
     let mut stream = Pin::new(stream);

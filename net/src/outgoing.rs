@@ -1,14 +1,14 @@
 //! The output buffer of one connection: replies first, then pushes.
 //!
-//! Replies go ahead of waiting pushes, but never into the middle of one. Each kind has its own budget of bytes: with
-//! too many unsent replies the connection reads no requests; with too many waiting pushes the subscriptions wait, in
-//! the order in which they asked. So a slow consumer costs a position in a log, not memory. Beyond a little, all of it is
+//! Replies go ahead of queued pushes, but never into the middle of one. Each kind has its own byte budget: with too
+//! many unsent replies the connection stops reading requests, and with too many queued pushes the subscriptions wait in
+//! FIFO order. So a slow consumer costs a position in a log, not memory. Except for a small allowance, the memory is
 //! leased from the [budget of all connections](OutputBudget).
 //!
 //! [`Outgoing`] belongs to the connection's task. Each subscription holds a [`PushSender`].
 //!
-//! Invariants: `front_written` is below the length of the first frame; every frame waiting or taken holds its charge
-//! of the push budget until its last byte is written or it is discarded.
+//! Invariants: `front_written` is below the length of the first frame, and every frame counts against the push budget
+//! until its last byte is written or it is discarded.
 
 use std::collections::VecDeque;
 use std::io::IoSlice;
@@ -24,37 +24,37 @@ use crate::budget::{Allowance, OutputBudget, OutputLease};
 use crate::limits;
 use crate::resp::{Dialect, Encoder};
 
-/// The connection's side.
+/// The unsent replies and pushes of a connection, owned by its task.
 #[derive(Debug)]
 pub struct Outgoing {
     replies: BytesMut,
-    /// How long they may become.
+    /// Limits the length of `replies`.
     allowance: Allowance,
-    /// Bytes of them written since there were none.
+    /// Reply bytes written since `replies` was last empty.
     burst: usize,
-    /// The same, until there were none again.
+    /// The size of the previous burst of replies, used to size the next buffer.
     last_burst: usize,
     /// Frames taken from the shared queue.
     frames: VecDeque<Frame>,
     /// Bytes of the first frame already written.
     front_written: usize,
-    /// Whom the next push wakes. Set while there is no frame and was no news.
+    /// The waker that is registered for the next push. Set only if the last `collect` found no frames.
     registered: Option<Waker>,
     shared: Arc<Shared>,
 }
 
-/// What senders and connection share.
+/// State shared between a connection and its push senders.
 #[derive(Debug)]
 struct Shared {
     /// Bytes that pushes may still take.
     budget: Semaphore,
-    /// Bytes that those have taken which are queued and not yet written.
+    /// Bytes charged to pushes that are queued and not yet written.
     queued: AtomicUsize,
-    /// Told when there are none any more, and when a way is closed.
+    /// Notified when `queued` reaches zero, and when a sender or the connection closes.
     drained: Notify,
-    /// A frame was sent since the connection's last look. Set under the lock of `waiting`.
+    /// Whether a frame was sent since the last `collect`. Set under the lock of `waiting`.
     has_news: AtomicBool,
-    /// A subscription was closed, so frames may have become void.
+    /// Whether a subscription was closed, so that its frames must be discarded.
     has_closed: AtomicBool,
     waiting: Mutex<Waiting>,
 }
@@ -62,7 +62,7 @@ struct Shared {
 #[derive(Debug, Default)]
 struct Waiting {
     frames: VecDeque<Frame>,
-    /// The connection's task, if it found nothing.
+    /// The waker of the connection's task, if it found no frames.
     waker: Option<Waker>,
 }
 
@@ -70,27 +70,27 @@ struct Waiting {
 struct Frame {
     bytes: Bytes,
     charge: u32,
-    /// Memory that it shares with others of its batch.
+    /// The memory lease that this frame shares with the rest of its batch.
     _lease: Option<Arc<OutputLease>>,
     origin: Arc<Origin>,
 }
 
-/// What a subscription shares with its frames.
+/// State shared between a subscription and its frames.
 #[derive(Debug, Default)]
 struct Origin {
-    /// Set by the subscription's end.
+    /// Set when the subscription closes.
     is_void: AtomicBool,
     /// Frames that are queued and not completely written. Only metrics read it.
     unwritten: AtomicUsize,
 }
 
 impl Outgoing {
-    /// Nothing to write, and a budget of its own.
+    /// Creates an empty buffer with its own budget.
     pub fn new() -> Self {
         Self::within(OutputBudget::default())
     }
 
-    /// Nothing to write.
+    /// Creates an empty buffer that leases its memory from `budget`.
     pub fn within(budget: OutputBudget) -> Self {
         let shared = Shared {
             budget: Semaphore::new(limits::PUSH_BUDGET_BYTES),
@@ -120,9 +120,9 @@ impl Outgoing {
     /// Writes the next replies, each exactly one value.
     #[inline]
     pub fn replies(&mut self) -> Replies<'_> {
-        // A little more, since numbers grow.
+        // Add some headroom, because the numbers in replies get longer.
         let room = (self.last_burst + self.last_burst / 8).min(limits::REPLY_ROOM_MAX_BYTES);
-        // In which dialect does not matter before the first.
+        // The dialect is a placeholder: `Replies::to` sets it for each reply.
         let encoder = Encoder::with_room(&mut self.replies, Dialect::Resp2, room);
         Replies { encoder, allowance: &mut self.allowance }
     }
@@ -132,30 +132,30 @@ impl Outgoing {
         self.replies.len()
     }
 
-    /// Whether so many replies wait that no more requests should be read: all that one connection may have, or all that
-    /// there is memory for.
+    /// Whether reading requests should pause, because unsent replies have reached the connection's limit or no more
+    /// memory can be leased.
     pub fn is_over_budget(&mut self) -> bool {
         !self.allowance.covers(self.replies.len())
     }
 
-    /// A way in for the pushes of one more subscription.
+    /// Creates a sender for the pushes of a new subscription.
     pub fn push_sender(&self) -> PushSender {
         let (shared, leaves_no_waker) = (Arc::clone(&self.shared), MutantFlag::default());
         PushSender { shared, origin: Arc::default(), leaves_no_waker }
     }
 
-    /// Bytes of the push budget in use: what waits here and in the shared queue, with overhead.
+    /// Returns the bytes of the push budget in use, including the shared queue and per-push overhead.
     pub fn waiting_push_bytes(&self) -> usize {
         self.shared.queued.load(Ordering::Acquire)
     }
 
-    /// Takes over what subscriptions have sent, drops what closed ones left behind, and has the task of `context`
-    /// woken by the next push if there is none. To be called before [`slices`](Self::slices).
+    /// Takes new frames from the shared queue and discards those of closed subscriptions. If there are no frames,
+    /// registers `context` to be woken by the next push. Call this before [`slices`](Self::slices).
     pub fn collect(&mut self, context: &Context<'_>) {
         let current = context.waker();
         let is_known = self.registered.as_ref().is_some_and(|known| known.will_wake(current));
         if is_known && !self.shared.has_news.load(Ordering::Acquire) {
-            return; // nearly always: there is no frame, so none to discard either, and no lock is taken
+            return; // fast path without the lock: there are no frames to take or discard
         }
         let mut waiting = self.shared.waiting();
         self.shared.has_news.store(false, Ordering::Release);
@@ -173,7 +173,7 @@ impl Outgoing {
         self.frames.is_empty().then_some(&self.replies)
     }
 
-    /// The pieces to write next, in order; returns how many.
+    /// Fills `slices` with the next bytes to write, in order, and returns the number of slices used.
     pub fn slices<'a>(&'a self, slices: &mut [IoSlice<'a>]) -> usize {
         let begun = self.frames.front().filter(|_| self.front_written > 0);
         let rest = begun.and_then(|frame| frame.bytes.get(self.front_written..));
@@ -188,10 +188,10 @@ impl Outgoing {
         used
     }
 
-    /// The first `count` bytes of [`slices`](Self::slices) are written.
+    /// Marks the first `count` bytes of [`slices`](Self::slices) as written.
     ///
     /// # Panics
-    /// If there were fewer.
+    /// Panics if fewer bytes were pending.
     pub fn written(&mut self, mut count: usize) {
         if self.front_written > 0 {
             count -= self.frame_written(count);
@@ -201,7 +201,7 @@ impl Outgoing {
         count -= replies;
         self.burst += replies;
         if self.burst > 0 && self.replies.is_empty() {
-            // The next connection gets this room while it is still in the processor's cache.
+            // Free the buffer, so that the next connection can reuse the memory while it is still in the CPU cache.
             self.replies = BytesMut::new();
             self.last_burst = std::mem::take(&mut self.burst);
         }
@@ -213,7 +213,7 @@ impl Outgoing {
         }
     }
 
-    /// Whether nothing waits here; subscriptions may have sent something since [`collect`](Self::collect).
+    /// Whether there is nothing to write. Ignores pushes sent since the last [`collect`](Self::collect).
     pub fn is_empty(&self) -> bool {
         self.replies.is_empty() && self.frames.is_empty()
     }
@@ -233,7 +233,8 @@ impl Outgoing {
         taken
     }
 
-    /// A frame begun is finished, or the client could not read on.
+    /// Discards the frames of closed subscriptions. A partly written frame is kept, or the client could not parse the
+    /// rest.
     fn discard_void(&mut self) {
         let mut is_begun = self.front_written > 0;
         let shared = Arc::clone(&self.shared);
@@ -248,7 +249,7 @@ impl Outgoing {
     }
 }
 
-/// Several replies written one after another: cheaper than each by itself.
+/// Writes several replies with one encoder, which is cheaper than one encoder per reply.
 #[derive(Debug)]
 pub struct Replies<'a> {
     encoder: Encoder<'a>,
@@ -262,7 +263,7 @@ impl<'a> Replies<'a> {
         &mut self.encoder
     }
 
-    /// Takes over the memory of a reply just written.
+    /// Takes over the memory lease of the reply that was just written.
     pub fn hold(&mut self, lease: OutputLease) {
         self.allowance.add(lease);
     }
@@ -306,12 +307,12 @@ impl Shared {
 #[error("the subscription or its connection is closed")]
 pub struct PushClosed;
 
-/// The way of one subscription's frames into its connection.
+/// Sends the push frames of one subscription to its connection.
 #[derive(Debug, Clone)]
 pub struct PushSender {
     shared: Arc<Shared>,
     origin: Arc<Origin>,
-    /// Deliberate bug: once it is closed, pushes of others wake nobody.
+    /// Deliberate bug: after this sender closes, pushes from other senders no longer wake the connection.
     pub leaves_no_waker: MutantFlag,
 }
 
@@ -326,10 +327,10 @@ impl PushSender {
         self.origin.unwritten.load(Ordering::Relaxed)
     }
 
-    /// Waits until the connection has room for at least a small push: the moment to read a batch.
+    /// Waits until the connection has room for at least a small push. Call this before reading a batch of events.
     ///
     /// # Errors
-    /// [`PushClosed`]
+    /// Fails with [`PushClosed`] if the subscription or connection is closed.
     pub async fn room(&self) -> Result<(), PushClosed> {
         let place = self.shared.budget.acquire().await.map_err(|_closed| PushClosed)?;
         drop(place);
@@ -339,10 +340,10 @@ impl PushSender {
     /// Waits until the connection has written all pushes.
     ///
     /// # Errors
-    /// [`PushClosed`]
+    /// Fails with [`PushClosed`] if the subscription or connection is closed.
     pub async fn drained(&self) -> Result<(), PushClosed> {
         loop {
-            let drained = self.shared.drained.notified(); // before the look: none is missed
+            let drained = self.shared.drained.notified(); // register first, so no wake-up is missed
             self.refuse_closed()?;
             if self.shared.queued.load(Ordering::Acquire) == 0 {
                 return Ok(());
@@ -351,16 +352,16 @@ impl PushSender {
         }
     }
 
-    /// Queues one complete frame as soon as the budget allows. Whoever waits longest comes first. Its memory is `lease`,
-    /// which others may share, or the little that every connection has.
+    /// Queues one complete frame, waiting in FIFO order for the push budget. `lease` covers the frame's memory and may
+    /// be shared with other frames. Without one, the frame uses the connection's own small allowance.
     ///
-    /// Cancel-safe: dropped while it waits, the frame is not sent.
+    /// Cancel-safe: if the future is dropped while it waits, the frame is not sent.
     ///
     /// # Errors
-    /// [`PushClosed`]
+    /// Fails with [`PushClosed`] if the subscription or connection is closed.
     ///
     /// # Panics
-    /// If the frame is empty.
+    /// Panics if the frame is empty.
     pub async fn send(
         &self,
         frame: Bytes,
@@ -368,7 +369,7 @@ impl PushSender {
     ) -> Result<(), PushClosed> {
         assert!(!frame.is_empty(), "a frame has a first byte");
         let counted = frame.len().saturating_add(limits::PUSH_OVERHEAD_BYTES);
-        // One push of any size may wait: it takes the whole budget.
+        // An oversized push is charged the whole budget, so that it can still be queued.
         let charge = u32::try_from(counted.min(limits::PUSH_BUDGET_BYTES)).unwrap_or(u32::MAX);
         let places = self.shared.budget.acquire_many(charge).await;
         let places = places.map_err(|_closed| PushClosed)?;
@@ -389,13 +390,13 @@ impl PushSender {
         Ok(())
     }
 
-    /// Ends the way: what waits is discarded, except a frame whose first bytes are written; what comes is refused.
-    /// A reply encoded after this call is not followed by any of these frames.
+    /// Closes the sender. Its queued frames are discarded, except a partly written one, and later sends fail. None of
+    /// its frames follows a reply that is encoded after this call.
     pub fn close(&self) {
         let mut waiting = self.shared.waiting();
         self.origin.is_void.store(true, Ordering::Release);
         self.shared.has_closed.store(true, Ordering::Release);
-        // The waker is used up: the connection has to leave another one, or the next push of others wakes nobody.
+        // The waker is consumed below. The connection must register a new one, or it would miss other senders' pushes.
         self.shared.has_news.store(!self.leaves_no_waker.is_on(), Ordering::Release);
         let waker = waiting.waker.take();
         drop(waiting);
@@ -405,10 +406,10 @@ impl PushSender {
         }
     }
 
-    /// Ready once nobody reads these pushes any more.
+    /// Waits until the sender or its connection is closed.
     pub async fn closed(&self) {
         loop {
-            let told = self.shared.drained.notified(); // before the look: none is missed
+            let told = self.shared.drained.notified(); // register first, so no wake-up is missed
             if self.refuse_closed().is_err() {
                 return;
             }

@@ -8,10 +8,10 @@ use std::task::{Context, Poll};
 use sierradb_io::Stream;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 
-/// Waits for the first byte of `stream`, and returns it beside a stream that begins with it.
+/// Waits for the first byte of `stream`. Returns that byte and a stream that still begins with it.
 ///
 /// # Errors
-/// The socket's; `UnexpectedEof` if nothing comes.
+/// Fails if the read fails, or with `UnexpectedEof` if the stream is empty.
 pub async fn peek(mut stream: Box<dyn Stream>) -> io::Result<(u8, Box<dyn Stream>)> {
     let first = stream.read_u8().await?;
     Ok((first, Box::new(Peeked { first: Some(first), stream })))

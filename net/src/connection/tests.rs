@@ -1,4 +1,4 @@
-//! A connection against a scripted socket.
+//! Tests `Connection` against a scripted socket.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
@@ -10,16 +10,16 @@ use sierradb_protocol::{Sink, Word};
 use super::*;
 use crate::{Dialect, PushSender};
 
-/// What the test sees of the socket.
+/// The state of the scripted socket.
 #[derive(Default)]
 struct Wire {
-    /// Pieces the client has sent; `None` is its end.
+    /// Chunks that the client has sent; `None` marks the end of the stream.
     incoming: VecDeque<Option<Vec<u8>>>,
     written: Vec<u8>,
     writes: usize,
-    /// Bytes the client's side still takes.
+    /// The number of bytes that the client can still receive.
     window: usize,
-    /// Flushes that are not ready yet.
+    /// The number of flushes that will return `Pending`.
     slow_flushes: usize,
 }
 
@@ -107,7 +107,7 @@ fn connection() -> (Connection, Scripted) {
     (Connection::new(Box::new(stream.clone()), 1 << 20), stream)
 }
 
-/// One poll of a turn.
+/// Polls `Connection::turn` once.
 fn turn(connection: &mut Connection, reading: Reading) -> Poll<Turn> {
     let mut context = Context::from_waker(std::task::Waker::noop());
     connection.poll_turn(&mut context, reading).map(Result::unwrap)
@@ -198,7 +198,7 @@ fn a_push_wakes_a_connection_at_rest() {
         let resting = async {
             let turn = connection.turn(Reading::On);
             tokio::select! {
-                biased; // the turn rests until the push wakes it; then it writes, and has nothing to report
+                biased; // the turn idles until the push wakes it, then writes without returning
                 turn = turn => Some(turn),
                 () = async {
                     tokio::task::yield_now().await;
@@ -233,7 +233,7 @@ fn room_for_reading_follows_the_traffic() {
         let len = connection.chunk;
         receive(&stream, &vec![b' '; len]);
         assert_eq!(turn(&mut connection, Reading::On), Poll::Ready(Turn::Received));
-        drop(connection.decoder().input().split()); // as requests are cut out
+        drop(connection.decoder().input().split()); // consume the input, as decoding would
         while turn(&mut connection, Reading::On) == Poll::Ready(Turn::Received) {
             drop(connection.decoder().input().split());
         }
@@ -242,7 +242,7 @@ fn room_for_reading_follows_the_traffic() {
     for _ in 0..10 {
         receive(&stream, b" ");
         assert_eq!(turn(&mut connection, Reading::On), Poll::Ready(Turn::Received));
-        drop(connection.decoder().input().split()); // as requests are cut out
+        drop(connection.decoder().input().split()); // consume the input, as decoding would
     }
     assert_eq!(connection.chunk, limits::READ_CHUNK_MIN_BYTES);
     assert_eq!(turn(&mut connection, Reading::On), Poll::Pending);

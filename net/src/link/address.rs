@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-/// Host and port of a multiaddr; what follows them is not looked at.
+/// Parses the host and TCP port of a multiaddr, ignoring any later components.
 pub fn host_and_port(address: &str) -> Option<(String, u16)> {
     let mut parts = address.strip_prefix('/')?.split('/');
     let (kind, host) = (parts.next()?, parts.next()?);
@@ -23,7 +23,7 @@ pub fn multiaddr(address: SocketAddr) -> String {
     format!("/{kind}/{ip}/tcp/{}", address.port())
 }
 
-/// A multiaddr that can be listened on.
+/// Converts a multiaddr to a socket address. Returns `None` unless its host is an IP address.
 pub fn socket_addr(address: &str) -> Option<SocketAddr> {
     let (host, port) = host_and_port(address)?;
     Some(SocketAddr::new(host.parse::<IpAddr>().ok()?, port))

@@ -1,7 +1,7 @@
-//! Connections that do not become links: probes of another node, and calls from members of another cluster.
+//! Connections that do not become links: probes of another node, and calls (incoming connections) from another cluster.
 //!
-//! A member that finds another cluster at the address of one of its peers says whom it expected there. That is how an empty
-//! directory learns that it stands in for a lost or unmounted one.
+//! A member that finds another cluster at a peer's address reports which node it expected there. That is how a node
+//! learns that its empty data directory has taken the place of a lost or unmounted one.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Mutex, PoisonError};
@@ -17,32 +17,33 @@ use super::session;
 use super::wires::NoWire;
 use crate::limits::{LINK_DIAL_TIMEOUT, LINK_WARN_AGAIN};
 
-/// A node of another cluster has called.
+/// An incoming connection from a node of another cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Call {
-    /// It expects a member of its cluster at this address.
+    /// The caller expects a member of its cluster at this address.
     ForMember {
-        /// Its cluster.
+        /// The caller's cluster id.
         cluster: u128,
-        /// The member that it expects; `None` if it only has this address as a seed.
+        /// The member that the caller expects; `None` if it knows this address only as a seed.
         node: Option<NodeId>,
         /// Where the caller listens, as a multiaddr; empty if that is not known.
         from: String,
     },
-    /// It proved the cluster secret and hung up, as released versions do when they find another cluster.
+    /// The caller authenticated with the cluster secret and then disconnected, as older versions do when they find
+    /// another cluster.
     Unidentified,
 }
 
 /// Why no node of the wanted cluster was found at an address.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProbeError {
-    /// Nothing answered, or not in time.
+    /// The connection failed or timed out.
     #[error("{0}")]
     Unreachable(String),
     /// The handshake failed.
     #[error("{0}")]
     Handshake(String),
-    /// A node of another cluster answered, or this very process.
+    /// The address belongs to a node of another cluster, or to this process.
     #[error("no node of the expected cluster listens at this address")]
     OtherCluster,
 }
@@ -67,23 +68,23 @@ impl Throttle {
 }
 
 impl Links {
-    /// Whether a node of another cluster has called.
+    /// Whether a node of another cluster has connected.
     pub fn was_called(&self) -> bool {
         self.shared.calls.borrow().is_some()
     }
 
-    /// Waits until a node of another cluster has made a call that `is_wanted`.
+    /// Waits for a call from another cluster that satisfies `is_wanted`.
     pub async fn call(&self, is_wanted: impl Fn(&Call) -> bool) -> Call {
         let mut calls = self.shared.calls.subscribe();
         let call = calls.wait_for(|call| call.as_ref().is_some_and(&is_wanted)).await;
         call.ok().and_then(|call| call.clone()).unwrap_or(Call::Unidentified) // the sender lives as long as `self`
     }
 
-    /// Checks that a node of `cluster` answers at `address` and has the same secret. Returns the multiaddr under which that node
-    /// would know this one.
+    /// Checks that a node of `cluster` answers at `address` and has the same secret. Returns the multiaddr at which
+    /// that node can reach this one.
     ///
     /// # Errors
-    /// [`ProbeError`].
+    /// Fails with a [`ProbeError`] if no such node answers.
     pub async fn probe(&self, address: &str, cluster: u128) -> Result<String, ProbeError> {
         let (peer, own_ip) = self.shared.look_at(address).await?;
         if peer.cluster != cluster {
@@ -96,7 +97,7 @@ impl Links {
 }
 
 impl Shared {
-    /// Hears who is at `address`, and hangs up. Also returns this machine's address on that connection.
+    /// Reads the greeting of the node at `address` and disconnects. Also returns the connection's local IP address.
     pub(super) async fn look_at(&self, address: &str) -> Result<(Hello, IpAddr), ProbeError> {
         let look = async {
             let mut wire = self.wires.connect(address).await.map_err(|error| match error {
@@ -135,7 +136,7 @@ impl Shared {
         });
     }
 
-    /// Records a call from a node that did not say who it is.
+    /// Records a call from a node that sent no greeting.
     pub(super) fn called_anonymously(&self) {
         self.calls.send_if_modified(|call| {
             let is_first = call.is_none();

@@ -14,39 +14,39 @@ use crate::limits::{
     LINK_RETRY_MAX, LINK_RETRY_MIN, LINK_SHORT_PATIENCE, LINK_WATCH_INTERVAL,
 };
 
-/// What is known of addresses.
+/// The known addresses of other nodes.
 #[derive(Default)]
 pub(super) struct Known {
-    /// Those that are looked after, and those of this very node.
+    /// Addresses that have a dial task, and addresses that lead to this node.
     kept: Mutex<BTreeSet<String>>,
-    /// Where other nodes are, as was told last.
+    /// The latest address that was learned for each node.
     introduced: Mutex<BTreeMap<NodeId, String>>,
-    /// A node was told of that nobody looked after.
+    /// Notified when an address is stored in `introduced`.
     met: Notify,
 }
 
-/// How long an address is tried that does not answer.
+/// How long to retry an address that does not answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Patience {
-    /// For ever: somebody has named it.
+    /// Forever, because the address is a configured seed.
     Endless,
     /// For as long as it is the last known address of a member.
     Member,
-    /// Not for long: it showed itself, or a name stood for it, and its turn comes again. Once it answers, its node is looked
-    /// after.
+    /// A few times, because the address came from mDNS or DNS and will be offered again. Once a node answers there, it
+    /// gets its own dial task.
     Short,
-    /// As long, without a word: it was tried before.
+    /// Like `Short`, but failures are not logged, because the address was tried before.
     Again,
-    /// Until another address of the node is told.
+    /// Until a newer address of the node is learned.
     Introduced,
 }
 
-/// Why an address is not looked after any more.
+/// Why an address is no longer dialed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum GivenUp {
-    /// It leads to this very node.
+    /// The address leads to this node.
     Own,
-    /// There is a better way, or none.
+    /// The address is outdated or unreachable, or another task has taken it over.
     Other,
 }
 
@@ -55,7 +55,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Shared {
-    /// Looks after an address from now on, if nobody does yet.
+    /// Starts a task that stays connected to `address`, unless there is one already.
     pub(super) fn keep(
         self: &Arc<Self>,
         address: String,
@@ -75,7 +75,7 @@ impl Shared {
         }
     }
 
-    /// Connects to all nodes that a name stands for, now and later.
+    /// Resolves `name` periodically and connects to all of its addresses.
     pub(super) async fn follow_name(self: Arc<Self>, name: String) {
         let mut told = String::new();
         loop {
@@ -92,7 +92,7 @@ impl Shared {
         }
     }
 
-    /// Connects to nodes that show themselves. Each does so once: an address that did not answer is tried again later.
+    /// Connects to nodes that mDNS discovers. Each is reported only once, so unreachable addresses are retried later.
     pub(super) async fn connect_to_found(self: Arc<Self>) {
         let mut found = BTreeSet::new();
         loop {
@@ -108,7 +108,7 @@ impl Shared {
         }
     }
 
-    /// A peer tells where another node is.
+    /// Handles an introduction frame, which carries the address of another node.
     pub(super) fn introduced(&self, body: &[u8]) {
         if let Some(Introduction { node, address }) = Introduction::decode(body)
             && !mutant!(self.io, introduction_ignored)
@@ -117,7 +117,7 @@ impl Shared {
         }
     }
 
-    /// From now on a node is looked after at this address.
+    /// Records the address at which to dial `node` from now on.
     fn note(&self, node: NodeId, address: String) {
         let mut introduced = lock(&self.known.introduced);
         let is_known = introduced.contains_key(&node);
@@ -142,7 +142,7 @@ impl Shared {
         }
     }
 
-    /// Connects whenever a node is not connected that others have told of.
+    /// Redials an introduced node at its latest address whenever it is disconnected.
     async fn look_after(self: Arc<Self>, node: NodeId) {
         loop {
             let address = lock(&self.known.introduced).get(&node).cloned().unwrap_or_default();
@@ -156,7 +156,7 @@ impl Shared {
         wanted.and_then(|node| introduced.get(&node)).is_some_and(|latest| latest != address)
     }
 
-    /// Connects whenever the node behind an address is not connected.
+    /// Dials `address` whenever its node is disconnected.
     async fn keep_connected(
         &self,
         address: &str,

@@ -14,18 +14,18 @@ use libp2p::{Multiaddr, PeerId, mdns};
 
 use crate::limits::{LINK_FOUND, MDNS_QUERY_INTERVAL};
 
-/// Whether nodes are looked for in the local network.
+/// The scope of mDNS discovery.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Finding {
-    /// Nobody looks, and this node does not show itself.
+    /// Neither discover other nodes nor announce this one.
     Off,
-    /// Those on this machine.
+    /// Discover only nodes on this machine.
     ThisMachine,
-    /// All.
+    /// Discover all nodes in the local network.
     Network,
 }
 
-/// Looks for other nodes.
+/// Discovers other nodes by mDNS.
 pub(super) struct Finder {
     mdns: mdns::tokio::Behaviour,
     finding: Finding,
@@ -33,7 +33,7 @@ pub(super) struct Finder {
     listening: Listening,
     /// Addresses of this machine.
     own: BTreeSet<IpAddr>,
-    /// Addresses of nodes that showed themselves.
+    /// Discovered addresses that `poll` has not returned yet.
     found: Vec<String>,
 }
 
@@ -42,7 +42,7 @@ struct Listening {
     at: SocketAddr,
     /// The listener's address if it has only one, until that was reported.
     only: Option<IpAddr>,
-    /// Set if it listens on all interfaces.
+    /// Watches the network interfaces, if the listener is bound to all of them.
     interfaces: Option<IfWatcher>,
 }
 
@@ -54,7 +54,7 @@ enum Change {
 }
 
 impl Finder {
-    /// Starts for the node `own` that listens `at`. `None` if it shall not look, or cannot.
+    /// Starts discovery for the node `own`, which listens on `at`. Returns `None` if mDNS is off or fails to start.
     pub(super) fn start(own: PeerId, at: SocketAddr, finding: Finding) -> Option<Self> {
         if finding == Finding::Off {
             return None;
@@ -77,7 +77,7 @@ impl Finder {
         started.inspect_err(warn).ok()
     }
 
-    /// The next address of another node.
+    /// Polls for the next discovered address.
     pub(super) fn poll(&mut self, context: &mut Context<'_>) -> Poll<String> {
         while let Poll::Ready(change) = self.listening.poll(context) {
             self.announce(&change);
@@ -94,7 +94,7 @@ impl Finder {
                     is_here || self.finding == Finding::Network
                 };
                 let addresses = nodes.into_iter().map(|(_, address)| address);
-                // With too many at once the rest shows itself again.
+                // Nodes beyond the limit will announce themselves again.
                 let addresses = addresses.filter(is_meant).take(LINK_FOUND);
                 self.found.extend(addresses.map(|it| it.to_string()));
             }

@@ -11,16 +11,16 @@ use crate::limits::MAX_LINK_FRAME_BYTES;
 /// Bytes before the body.
 pub(super) const HEAD_BYTES: usize = 9;
 
-/// What a frame carries.
+/// The type of a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// Who is there; the first one of each side.
+    /// The greeting that identifies a node. Each side sends it first.
     Hello,
-    /// Nothing: the connection is alive.
+    /// An empty keep-alive frame.
     Ping,
-    /// Where another node can be reached.
+    /// The address of another node.
     Introduction,
-    /// Something of the link's owner.
+    /// A message from the layer above the link.
     Of(Class),
 }
 
@@ -34,7 +34,7 @@ const KINDS: [(u8, Kind); 6] = [
     (5, Kind::Introduction),
 ];
 
-/// Why bytes are no frame.
+/// Why a frame failed to decode.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum FrameError {
     #[error("frame of {len} bytes exceeds the limit of {MAX_LINK_FRAME_BYTES} bytes")]
@@ -45,24 +45,24 @@ pub(super) enum FrameError {
     Kind { code: u8 },
 }
 
-/// Frames on their way out, one behind the other. Bodies from a size on are written from where they lie.
+/// A queue of encoded outgoing frames. Large bodies are written without being copied.
 #[derive(Debug)]
 pub(super) struct Frames {
     copied_below: usize,
-    /// None of them is empty.
+    /// The chunks to write, in order. No chunk is empty.
     pieces: VecDeque<Bytes>,
     pieces_len: usize,
-    /// What lies behind them.
+    /// The bytes that follow `pieces`.
     end: BytesMut,
 }
 
 impl Frames {
-    /// None yet. Bodies of fewer bytes than `copied_below` are copied.
+    /// Creates an empty queue that copies bodies shorter than `copied_below` bytes.
     pub(super) fn new(copied_below: usize) -> Self {
         Self { copied_below, pieces: VecDeque::new(), pieces_len: 0, end: BytesMut::new() }
     }
 
-    /// Adds one.
+    /// Appends a frame.
     pub(super) fn put(&mut self, kind: Kind, body: Bytes) {
         let code = KINDS.iter().find(|(_, known)| *known == kind).map_or(1, |(code, _)| *code);
         let len = u32::try_from(body.len()).expect("bodies are checked before they are queued");
@@ -156,7 +156,7 @@ mod tests {
             sent.iter().for_each(|(kind, body)| out.put(*kind, body.clone()));
             let (mut arrived, mut found) = (BytesMut::new(), Vec::new());
             while out.has_remaining() {
-                // As a socket takes them: from several slices at once, and not all of the last one.
+                // Imitate a partial vectored write, which ends in the middle of a slice.
                 let mut slices = [IoSlice::new(&[]); 3];
                 let used = out.chunks_vectored(&mut slices);
                 assert_eq!(&*slices[0], out.chunk());

@@ -10,28 +10,28 @@ use super::links::Links;
 /// First bytes of every link.
 const MAGIC: [u8; 4] = *b"SRL1";
 
-/// Version of everything that travels on links.
+/// Version of the protocol between nodes.
 const VERSION: u16 = 4;
 
-/// Bytes that every greeting has. More may follow, which earlier versions neither send nor read.
+/// Minimum length of a greeting. Optional fields may follow, which older versions neither send nor read.
 const LEN: usize = 52;
 
-/// What a caller expects at an address that its settings name, if it does not know which member was there.
+/// The value of `Hello::expects` when the caller dialed a seed and does not know which member should be there.
 pub(super) const ANY_MEMBER: NodeId = NodeId(u32::MAX);
 
-/// What a node says of itself.
+/// The greeting with which a node identifies itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Hello {
-    /// Equal on all nodes of a cluster: made of its name and fixed sizes.
+    /// The cluster id, derived from the cluster's name and fixed sizes.
     pub(super) cluster: u128,
     pub(super) node: NodeId,
-    /// Another number in each life.
+    /// A random id of the process, which changes with each restart.
     pub(super) life: u64,
-    /// Where it listens for other nodes; port 0 if it does not know yet.
+    /// The address on which the sender listens for other nodes; port 0 if it is not known yet.
     pub(super) listen: SocketAddr,
-    /// It waits to become that node, which may be another process still.
+    /// Whether the sender is waiting to take over `node`, which another process may still hold.
     pub(super) is_waiting: bool,
-    /// The member of its own cluster that it expected at the address it called, if it found another cluster there.
+    /// The member that the sender expected at the address it dialed, if it found another cluster there.
     pub(super) expects: Option<NodeId>,
 }
 
@@ -71,7 +71,7 @@ impl Hello {
         out.freeze()
     }
 
-    /// Reads what a peer says.
+    /// Decodes a peer's greeting.
     pub(super) fn decode(mut bytes: &[u8]) -> Result<Self, Refused> {
         if bytes.len() < LEN || !bytes.starts_with(&MAGIC) {
             return Err(Refused::Magic);

@@ -7,7 +7,7 @@ use sierradb_io::NodeId;
 
 use super::address::{host_and_port, multiaddr};
 
-/// Longest address that is passed on: the longest name there is, and what stands around it.
+/// Maximum length of an introduced address: the longest DNS name plus the rest of the multiaddr.
 const MAX_ADDRESS_BYTES: usize = 300;
 
 /// A node, and where it can be reached.
@@ -26,7 +26,7 @@ impl Introduction {
         out.freeze()
     }
 
-    /// Reads what a peer says; `None` if it makes no sense.
+    /// Decodes an introduction. Returns `None` if it is malformed.
     pub(super) fn decode(mut bytes: &[u8]) -> Option<Self> {
         let node = NodeId(bytes.try_get_u32_le().ok()?);
         let address = std::str::from_utf8(bytes).ok().filter(|it| it.len() <= MAX_ADDRESS_BYTES)?;
@@ -35,15 +35,14 @@ impl Introduction {
     }
 }
 
-/// The address of a node that has connected from `ip` and listens at `listen`: the same machine, if that is all of its
-/// addresses. `None` if it does not know yet where.
+/// Returns the multiaddr of a node that connected from `ip` and listens on `listen`. Uses `ip` if `listen` is a
+/// wildcard address. Returns `None` if the address is not known yet.
 pub(super) fn address_of(ip: Option<IpAddr>, listen: SocketAddr) -> Option<String> {
     let ip = if listen.ip().is_unspecified() { ip? } else { listen.ip() };
     (listen.port() != 0).then(|| multiaddr(SocketAddr::new(ip, listen.port())))
 }
 
-/// Whether an address means the same node to a peer, as far as can be told from the peer's own address: those of loopback
-/// are good on one machine alone.
+/// Whether the peer at address `peer` can use `address`. A loopback address is valid only on the same machine.
 pub(super) fn is_good_for(address: &str, peer: &str) -> bool {
     let is_loopback = |address: &str| {
         let host = host_and_port(address).map(|(host, _)| host).unwrap_or_default();

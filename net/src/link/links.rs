@@ -21,14 +21,14 @@ use super::state::{State, Way};
 use super::wires::{LinkPort, Wire, Wires};
 use crate::limits::{LINK_DIAL_TIMEOUT, LINK_RETRY_MAX, LINK_RIVALS, LINK_STRANGERS};
 
-/// What a node needs for its links.
+/// The configuration of a node's links.
 #[derive(Debug, Clone)]
 pub struct LinkOptions {
     /// This node.
     pub node: NodeId,
-    /// Equal on all nodes of the cluster and on no others.
+    /// The cluster id, which is the same on all of its nodes and differs between clusters.
     pub cluster: u128,
-    /// Addresses, as multiaddrs, of nodes that may be any of them, this one included.
+    /// The multiaddrs to dial at startup. They may belong to any nodes, including this one.
     pub seeds: Vec<String>,
 }
 
@@ -37,7 +37,7 @@ pub struct Links {
     pub(super) shared: Arc<Shared>,
 }
 
-/// What the tasks of all links share.
+/// State shared by the tasks of all links.
 pub(super) struct Shared {
     pub(super) io: Io,
     pub(super) wires: Arc<dyn Wires>,
@@ -45,20 +45,21 @@ pub(super) struct Shared {
     is_waiting: AtomicBool,
     state: Mutex<State>,
     pub(super) known: Known,
-    /// Places for connections that wait for another process to give up its number.
+    /// Limits the connections that wait for another process to release their node id.
     pub(super) rivals: Semaphore,
     pub(super) rival_warning: Throttle,
     pub(super) calls: Calls,
     pub(super) call_warning: Throttle,
-    /// Something came, or went.
+    /// Notified when a frame arrives or a link goes up or down.
     came: Notify,
-    /// There is room again, in either direction.
+    /// Notified when a send queue or the receive queue has room again.
     room: Notify,
     stop: Shutdown,
 }
 
 impl Links {
-    /// The number of a process that is no node yet. Its links only [probe](Self::probe) and listen for [calls](Self::call).
+    /// The node id of a process that has not joined a cluster. Its links only [probe](Self::probe) and listen for
+    /// [calls](Self::call).
     pub const UNASSIGNED: NodeId = NodeId(0);
 
     /// Listens for other nodes on plain sockets, and connects to the seeds.
@@ -66,10 +67,10 @@ impl Links {
         Self::start(io, options, Arc::new(port))
     }
 
-    /// The same by libp2p: encrypted, and with nodes that are found by themselves.
+    /// Like `over_tcp`, but uses libp2p for encryption and node discovery.
     ///
     /// # Errors
-    /// Why libp2p does not work here.
+    /// Fails if the node key or the Noise handshake cannot be set up.
     #[cfg(feature = "libp2p")]
     pub fn over_libp2p(
         io: Io,
@@ -86,7 +87,7 @@ impl Links {
         Self::living(io, options, wires, life)
     }
 
-    /// Starts the links of the process that `life` names.
+    /// Starts the links with `life` as the id of this process.
     pub(super) fn living(io: Io, options: LinkOptions, wires: Arc<dyn Wires>, life: u64) -> Self {
         let (cluster, node, listen) = (options.cluster, options.node, wires.listens());
         let own = Hello { cluster, node, life, listen, is_waiting: false, expects: None };
@@ -120,11 +121,11 @@ impl Links {
     }
 }
 
-/// Who made a connection.
+/// The side that opened a connection.
 pub(super) enum Maker<'a> {
-    /// This node, by an address; it notes whom it met.
+    /// This node dialed the address. The last field receives the id of the node that answered.
     Own(&'a str, Patience, &'a mut Option<NodeId>),
-    /// Another one, which takes one of the places for those that have not said who they are.
+    /// The peer dialed. The permit counts the connection against `LINK_STRANGERS` until its greeting arrives.
     Other(Option<IpAddr>, OwnedSemaphorePermit),
 }
 
@@ -210,7 +211,7 @@ impl Shared {
         let stop = self.stop.clone();
         let body = async move {
             tokio::select! {
-                biased; // the end first
+                biased; // shutdown takes priority
                 () = stop.cancelled() => {}
                 () = body => {}
             }
@@ -248,8 +249,8 @@ impl Shared {
         }
     }
 
-    /// Both sides say who they are; returns the other one, and who has connected. Whoever is called speaks first: if the
-    /// caller has a link with that node already, it leaves without a word, and that link is not disturbed.
+    /// Exchanges greetings, and returns the peer's greeting and how it is connected. The accepting side greets first,
+    /// so a dialer that already has a link to that node can disconnect without disturbing that link.
     async fn greet(
         &self,
         Wire { stream, key }: &mut Wire,
@@ -292,7 +293,7 @@ impl Shared {
         }
     }
 
-    /// Uses a connection until it ends; an error if it was never used.
+    /// Runs a connection until it ends. Fails if the greeting fails or the peer is refused.
     pub(super) async fn serve(
         &self,
         mut wire: Wire,
@@ -307,7 +308,7 @@ impl Shared {
         };
         self.came.notify_waiters();
         let ended = tokio::select! {
-            biased; // another one has taken its place
+            biased; // stop at once if this connection was replaced
             () = ticket.end.cancelled() => "replaced by another connection".to_owned(),
             ended = session::run(self, wire.stream, (peer.node, &ticket)) => ended,
         };
@@ -326,7 +327,7 @@ impl Shared {
         next
     }
 
-    /// Takes a frame in, as soon as the owner of the links keeps up.
+    /// Queues a received frame, waiting while the receive queue is full.
     pub(super) async fn receive(
         &self,
         (peer, epoch): (NodeId, LinkEpoch),

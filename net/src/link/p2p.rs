@@ -1,11 +1,12 @@
 //! Connections that authenticate nodes by their keys, using the Noise handshake of libp2p.
 //!
-//! libp2p has threads, timers and randomness of its own, so it stays below everything that can be simulated: this module has
-//! streams of bytes and addresses, and makes no decisions. A pair of nodes has one stream, so a connection is that stream: with
-//! a multiplexer in between, three nodes on one machine appended a tenth less.
+//! libp2p has its own threads, timers and randomness and cannot be simulated, so this module only provides byte streams
+//! and addresses, and makes no decisions. A pair of nodes needs one stream, so there is no multiplexer, which would
+//! cost a tenth of the append throughput (measured with three nodes on one machine).
 //!
-//! The cluster secret is part of the handshake's prologue, and the side that is called must choose one before it knows which
-//! the caller has. While two secrets are accepted it alternates between them, and a caller tries each of its own twice.
+//! The cluster secret is part of the handshake's prologue, so the accepting side must choose a secret before it knows
+//! which one the dialer has. While two secrets are accepted it alternates between them, and a dialer tries each of its
+//! own twice.
 
 use std::future::poll_fn;
 use std::net::{IpAddr, SocketAddr};
@@ -21,10 +22,10 @@ use super::secure::secure;
 use super::wires::{Arriving, LinkPort, NoWire, Wire, Wires};
 use crate::limits::LINK_FOUND;
 
-/// What both sides must mean when they prove who they are.
+/// The protocol name in the handshake's prologue. It must match on both sides.
 const PROTOCOL: &[u8] = b"/sierradb/link/2";
 
-/// What libp2p needs beside the options of all links.
+/// Options for libp2p, in addition to `LinkOptions`.
 #[derive(Clone)]
 pub struct P2pOptions {
     /// Secret of the node's ed25519 key.
@@ -33,16 +34,16 @@ pub struct P2pOptions {
     pub password: Option<String>,
     /// A second cluster secret that is accepted too. `Some(None)` accepts nodes without one.
     pub previous_password: Option<Option<String>>,
-    /// Whom to look for.
+    /// The scope of mDNS discovery.
     pub finding: Finding,
 }
 
-/// Connections by libp2p.
+/// The libp2p transport.
 pub(super) struct P2p {
     io: Io,
     own: PeerId,
     port: LinkPort,
-    /// One for each accepted cluster secret, the current one first.
+    /// One Noise configuration per accepted cluster secret, the current one first.
     handshakes: Vec<noise::Config>,
     /// How many connections were accepted.
     accepted: AtomicUsize,
@@ -56,7 +57,7 @@ impl P2p {
         let key = key.map_err(|error| format!("invalid node key: {error}"))?;
         let own = key.public().to_peer_id();
         let noise = noise::Config::new(&key).map_err(|error| error.to_string())?;
-        // All keys of a connection follow from the prologue as well.
+        // The session keys depend on the prologue, and so on the cluster secret.
         let handshake = |password: Option<String>| {
             noise
                 .clone()

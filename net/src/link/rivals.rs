@@ -16,10 +16,11 @@ use super::state::{Entry, Holder, Ticket, Way};
 use crate::limits::{LINK_PING_INTERVAL, LINK_READ_MIN_BYTES, LINK_SILENCE, LINK_WATCH_INTERVAL};
 
 impl Shared {
-    /// Takes a connection into use as soon as no other process has its number. `None` if it is a duplicate.
+    /// Makes a connection the peer's link once no other process holds its node id. Returns `None` for a duplicate
+    /// connection.
     ///
     /// # Errors
-    /// Another process keeps the number.
+    /// Fails if another process keeps the node id.
     pub(super) async fn admit(
         &self,
         stream: &mut Box<dyn Stream>,
@@ -39,7 +40,7 @@ impl Shared {
             match entry {
                 Some(Entry::Entered(ticket)) => return Ok(Some(ticket)),
                 Some(Entry::Duplicate) => return Ok(None),
-                // What a dead process sent last has been read by now.
+                // If the holder were dead, its last bytes would have been read by now.
                 Some(Entry::Held(holder)) if waited >= LINK_PING_INTERVAL => {
                     let (epoch, reads) = holder.activity;
                     if activity
@@ -79,8 +80,8 @@ impl Shared {
             && !self.lock().was_refused(&other)
     }
 
-    /// Tells a process that its number is taken. The connection stays open for a moment, so that the process can check who
-    /// says so, and does not redial at once.
+    /// Notifies a process that its node id is taken. The connection stays open briefly, so that the process can verify
+    /// the sender and does not redial at once.
     async fn turn_away(
         &self,
         stream: &mut Box<dyn Stream>,
@@ -112,6 +113,6 @@ impl Shared {
             while stream.read(&mut ignored).await? > 0 {}
             std::io::Result::Ok(())
         };
-        self.io.timeout(LINK_SILENCE, linger).await; // if it was not told, it calls again
+        self.io.timeout(LINK_SILENCE, linger).await; // if the refusal is lost, the process redials
     }
 }

@@ -1,10 +1,11 @@
 //! Mutual authentication of two nodes. Later traffic is encrypted, unless both are on the same machine.
 //!
-//! There nobody can listen or meddle who could not as well read their memory, and encryption takes a fifth of what three
-//! nodes need for an append. Both must find that the two ends have one address: something in between may pass bytes on.
+//! An attacker who can read or alter traffic within one machine can also read the nodes' memory, and encryption is a
+//! fifth of the cost of an append on three nodes. Both sides must see the same IP address at both ends, because a proxy
+//! may be relaying the connection.
 //!
-//! Where an encrypted byte is followed by a plain one, its sender first waits for a word of the other side. So nobody
-//! reads a plain one for an encrypted one, however much is read at once.
+//! Each side waits for a byte from the other between its last encrypted byte and its first plain one. So a buffered
+//! read never mistakes plain text for ciphertext.
 
 use std::io;
 use std::net::SocketAddr;
@@ -21,13 +22,13 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::limits::{LINK_READ_BYTES, WIRE_READ_BYTES};
 
-/// What libp2p calls this way of proving; nothing is negotiated.
+/// The libp2p protocol name of Noise. No protocol is negotiated.
 const NAME: &str = "/noise";
 
-/// What a side says if it is on the same machine.
+/// The byte that a side sends if it sees both ends on the same machine.
 const SAME: u8 = 1;
 
-/// Proves who this is, and learns who is on the other side.
+/// Runs the Noise handshake, and returns the peer's identity and the stream to use from then on.
 pub(super) async fn secure(
     noise: noise::Config,
     socket: Box<dyn Stream>,
@@ -74,7 +75,7 @@ async fn say(stream: &mut (impl Write + Unpin), word: [u8; 1]) -> io::Result<()>
     stream.flush().await
 }
 
-/// A socket that can be taken back.
+/// A shared socket, which can be taken back from Noise after the handshake.
 #[derive(Clone)]
 struct Lent(Arc<Mutex<Box<dyn Stream>>>);
 
@@ -119,10 +120,10 @@ impl Write for Lent {
     }
 }
 
-/// An encrypted stream as one of the world's.
+/// Adapts an encrypted stream to our `Stream` trait.
 struct Encrypted<S> {
     stream: S,
-    /// libp2p reads into memory that has been written to. This has, once for all reads.
+    /// A read buffer that is zeroed once, because libp2p reads only into initialized memory.
     read: Box<[u8]>,
     local: SocketAddr,
     remote: SocketAddr,

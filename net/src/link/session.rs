@@ -16,7 +16,7 @@ use crate::limits::{
 /// Why a connection ended.
 pub(super) type Ended = String;
 
-/// Says who is there.
+/// Sends this node's greeting.
 pub(super) async fn greet(stream: &mut Box<dyn Stream>, own: Hello) -> Result<(), Ended> {
     let mut out = Frames::new(usize::MAX);
     out.put(Kind::Hello, own.encode());
@@ -24,11 +24,11 @@ pub(super) async fn greet(stream: &mut Box<dyn Stream>, own: Hello) -> Result<()
     stream.flush().await.map_err(|error| error.to_string())
 }
 
-/// Hears who is on the other side.
+/// Reads the peer's greeting.
 pub(super) async fn meet(stream: &mut Box<dyn Stream>) -> Result<Hello, Ended> {
     let mut bytes = BytesMut::new();
     loop {
-        // No more than the greeting is read here: frames may follow at once.
+        // Read byte by byte, so that frames after the greeting stay in the stream.
         let byte = stream.read_u8().await.map_err(|error| error.to_string())?;
         bytes.extend_from_slice(&[byte]);
         match frame::take(&mut bytes).map_err(|error| error.to_string())? {
@@ -39,7 +39,7 @@ pub(super) async fn meet(stream: &mut Box<dyn Stream>) -> Result<Hello, Ended> {
     }
 }
 
-/// Passes frames on in both directions until the connection ends.
+/// Sends and receives frames until the connection ends.
 pub(super) async fn run(
     shared: &Shared,
     stream: Box<dyn Stream>,
@@ -48,7 +48,7 @@ pub(super) async fn run(
     stream.set_nodelay(true);
     let (incoming, outgoing) = tokio::io::split(stream);
     tokio::select! {
-        biased; // either ends both
+        biased; // when either direction ends, so does the connection
         ended = read(shared, incoming, (peer, ticket)) => ended,
         ended = write(shared, outgoing, (peer, ticket)) => ended,
     }
@@ -66,7 +66,7 @@ async fn read(
             match frame::take(&mut bytes) {
                 Ok(Some((Kind::Of(class), body))) => {
                     usual_len = body.len().max(usual_len - usual_len / 8).min(LINK_READ_MAX_BYTES);
-                    // Whoever keeps a small one for long must not keep all that came with it.
+                    // Copy small frames, so that a long-lived one does not keep the whole read buffer alive.
                     let is_small = body.len() < piece_len / LINK_PIECE_PART;
                     let body = if is_small { Bytes::copy_from_slice(&body) } else { body };
                     shared.receive((peer, ticket.epoch), class, body).await;
@@ -77,10 +77,11 @@ async fn read(
                 Err(error) => return error.to_string(),
             }
         }
-        // New memory, while frames lie in what there was. It begins with a frame if it can: what has come of one is copied.
+        // Earlier frames still refer to the old buffer. Prefer to allocate between frames, since a partial one is
+        // copied.
         let room = bytes.capacity() - bytes.len();
         if room < LINK_READ_MIN_BYTES || (bytes.is_empty() && room < usual_len + HEAD_BYTES) {
-            bytes.reserve(LINK_READ_BYTES.max(usual_len / 4 * 5 + HEAD_BYTES)); // short ones come between
+            bytes.reserve(LINK_READ_BYTES.max(usual_len / 4 * 5 + HEAD_BYTES)); // extra room for short frames
             piece_len = bytes.capacity();
         }
         match shared.io.timeout(LINK_SILENCE, incoming.read_buf(&mut bytes)).await {
@@ -97,7 +98,7 @@ async fn write(
     mut outgoing: WriteHalf<Box<dyn Stream>>,
     (peer, ticket): (NodeId, &Ticket),
 ) -> Ended {
-    // Where each piece were a write of its own, one copy of all is cheaper.
+    // Without vectored writes, copying all bodies is cheaper than one write per chunk.
     let copied_below = if outgoing.is_write_vectored() { LINK_COPY_BYTES } else { usize::MAX };
     let mut out = Frames::new(copied_below);
     loop {
@@ -106,7 +107,7 @@ async fn write(
         {
             out.put(kind, body);
         }
-        // What is queued since the look is not missed: its notice stays until somebody waits.
+        // A frame queued since the check above is not missed, because `Notify` stores a permit.
         let queued = ticket.queued.notified();
         if !out.has_remaining() && shared.io.timeout(LINK_PING_INTERVAL, queued).await.is_none() {
             out.put(Kind::Ping, Bytes::new());

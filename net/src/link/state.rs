@@ -23,7 +23,7 @@ pub(super) struct State {
     epochs: u64,
     /// Where each member was seen last.
     homes: BTreeMap<NodeId, Home>,
-    /// Lives of the processes that were refused last.
+    /// The life ids of the most recently refused processes.
     refused: VecDeque<u64>,
 }
 
@@ -31,55 +31,55 @@ pub(super) struct State {
 #[derive(Debug, Clone, Default)]
 struct Home {
     address: String,
-    /// The life that was trusted last, if any was since this process started.
+    /// The life id of the member's last trusted process, if there was one since this node started.
     life: Option<u64>,
-    /// The life of a process elsewhere for which this address has been checked in vain.
+    /// The life id of a process at another address, for which this address was already probed without an answer.
     checked_for: Option<u64>,
 }
 
-/// What the owner of the links thinks of a peer.
+/// Whether the cluster layer trusts a peer.
 enum Standing {
-    /// The owner has not decided yet.
+    /// The cluster layer has not decided yet.
     Unjudged,
-    /// The peer is trusted. Another process with its number is sent these frames.
+    /// The peer is trusted. These frames are sent to any other process that claims its node id.
     Trusted(Vec<Bytes>),
-    /// The peer is refused, or only waits for its number. Another process may take over.
+    /// The peer was refused, or is still waiting for its node id. Another process may take over the link.
     Replaceable,
 }
 
 /// The outcome for a new connection.
 pub(super) enum Entry {
-    /// It is in use.
+    /// The connection is now the peer's link.
     Entered(Ticket),
-    /// There is a better one with the same process.
+    /// A preferred connection to the same process exists.
     Duplicate,
-    /// Another process has the link under that number.
+    /// Another process holds the link for this node id.
     Held(Holder),
 }
 
-/// The link that keeps another process out.
+/// The existing link that blocks another process with the same node id.
 pub(super) struct Holder {
-    /// Its epoch, and how often it has been read from.
+    /// The link's epoch and read count.
     pub(super) activity: (LinkEpoch, u64),
     pub(super) life: u64,
     pub(super) address: Option<String>,
-    /// What the other process is told; nothing unless the holder is trusted.
+    /// The frames to send to the blocked process. Empty unless the holder is trusted.
     pub(super) for_rivals: Vec<Bytes>,
 }
 
 /// A connection that is in use.
 struct Connection {
-    /// The peer's life, and who connected.
+    /// The random id of the peer's process.
     life: u64,
     way: Way,
     standing: Standing,
-    /// Other nodes that it is still to be told of, with their addresses.
+    /// Nodes that have yet to be introduced to this peer, with their addresses.
     introductions: BTreeMap<NodeId, String>,
     queues: [Queue; 3],
     ticket: Ticket,
 }
 
-/// Frames of one class that wait for a peer.
+/// The send queue for one peer and class.
 #[derive(Default)]
 struct Queue {
     frames: VecDeque<Bytes>,
@@ -103,24 +103,24 @@ impl Queue {
     }
 }
 
-/// How a connection came to be.
+/// How a connection was established.
 #[derive(Debug, Clone)]
 pub(super) struct Way {
-    /// Who connected.
+    /// The node that dialed.
     pub(super) dialer: NodeId,
     /// Where the peer can be reached, as far as is known.
     pub(super) address: Option<String>,
-    /// The key that the peer has proven on it.
+    /// The key with which the peer authenticated.
     pub(super) key: Option<String>,
 }
 
-/// What whoever serves a connection needs to know of it.
+/// A connection task's handle to its entry in `State`.
 #[derive(Clone)]
 pub(super) struct Ticket {
     pub(super) epoch: LinkEpoch,
-    /// Cancelled when another one takes its place.
+    /// Cancelled when another connection replaces this one.
     pub(super) end: Shutdown,
-    /// Frames were queued on this very connection: on a silent one, signs of life are due in time.
+    /// Notified when frames are queued. It is per connection, so that traffic on other links does not delay pings.
     pub(super) queued: Arc<Notify>,
     /// Rises whenever bytes arrive, which shows that the peer is alive.
     reads: Arc<AtomicU64>,
@@ -152,9 +152,9 @@ impl Connection {
 }
 
 impl State {
-    /// Takes a connection into use, unless there is a better one. Of two that one process made at once, that of the lower node
-    /// stays. Another process takes over only from one that is [replaceable](Standing::Replaceable), and only if it neither
-    /// waits nor was refused itself.
+    /// Makes a connection the peer's link, unless a preferred one exists. If both sides dialed at once, the connection
+    /// dialed by the lower node id is kept. Another process can take over only a [replaceable](Standing::Replaceable)
+    /// link, and only if that process is neither waiting nor refused.
     pub(super) fn enter(&mut self, own: NodeId, peer: Hello, way: Way) -> Entry {
         let mut standing = if peer.is_waiting { Standing::Replaceable } else { Standing::Unjudged };
         if let Some(known) = self.connections.get_mut(&peer.node) {
@@ -217,7 +217,7 @@ impl State {
         self.refused.contains(&peer.life)
     }
 
-    /// From now on these are the other members. An empty address leaves the known one.
+    /// Replaces the list of other members. An empty address keeps the known one.
     pub(super) fn set_members(&mut self, members: &[(NodeId, String)]) {
         let mut before = std::mem::take(&mut self.homes);
         for (node, address) in members {
@@ -248,7 +248,7 @@ impl State {
         }
     }
 
-    /// Takes a connection into use; its peer is told of all others, and they of it.
+    /// Stores a new connection, and queues introductions between its peer and all other peers.
     fn introduce(&mut self, peer: NodeId, mut connection: Connection) {
         for (other, known) in &mut self.connections {
             let (Some(address), Some(others)) = (&connection.way.address, &known.way.address)
@@ -266,7 +266,7 @@ impl State {
         self.connections.insert(peer, connection);
     }
 
-    /// A connection has ended, if it was still in use.
+    /// Removes the link with this epoch and reports it as down, unless it was already replaced.
     pub(super) fn leave(&mut self, peer: NodeId, epoch: LinkEpoch) {
         if self.connections.get(&peer).is_some_and(|known| known.ticket.epoch == epoch) {
             self.connections.remove(&peer);
@@ -274,7 +274,7 @@ impl State {
         }
     }
 
-    /// Whether there is a link with this very life of a peer.
+    /// Whether there is a link to the process that sent this greeting.
     pub(super) fn is_linked_with(&self, peer: &Hello) -> bool {
         self.connections.get(&peer.node).is_some_and(|known| known.life == peer.life)
     }
@@ -314,13 +314,13 @@ impl State {
         Ok(())
     }
 
-    /// Whether a frame of `class` would be queued, or never will be.
+    /// Whether the send queue of `class` has room. Also true if the peer is down, since waiting would not help.
     pub(super) fn has_room(&self, peer: NodeId, class: Class) -> bool {
         let queue = self.connections.get(&peer).and_then(|it| it.queues.get(place(class)));
         queue.is_none_or(Queue::has_room)
     }
 
-    /// The next frame for a peer: consensus first, bulk last, except for the few that tell of other nodes.
+    /// Returns the next frame for a peer, by priority: introductions, Raft, RPC, bulk.
     pub(super) fn next_frame(&mut self, peer: NodeId, epoch: LinkEpoch) -> Option<(Kind, Bytes)> {
         let connection = self.connections.get_mut(&peer).filter(|it| it.ticket.epoch == epoch)?;
         if let Some((node, address)) = connection.introductions.pop_first() {
@@ -331,12 +331,12 @@ impl State {
         queues.find_map(|(class, queue)| Some((Kind::Of(class), queue.pop()?)))
     }
 
-    /// Whether another frame may be taken in.
+    /// Whether the receive queue has room.
     pub(super) fn takes_events(&self) -> bool {
         self.events.len() < LINK_EVENTS
     }
 
-    /// A frame came; nothing of a connection that is no longer in use.
+    /// Queues a received frame, unless its connection is no longer in use.
     pub(super) fn receive(&mut self, peer: NodeId, epoch: LinkEpoch, class: Class, body: Bytes) {
         if self.connections.get(&peer).is_some_and(|known| known.ticket.epoch == epoch) {
             self.events.push_back(LinkEvent::Frame { peer, epoch, class, body });

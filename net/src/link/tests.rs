@@ -24,7 +24,7 @@ fn by_tcp(io: Io, listen: SocketAddr, options: LinkOptions) -> Fut<'static, Link
     })
 }
 
-/// Addresses of this machine that were free a moment ago: one per node, and one for the second life of the last.
+/// Returns free local addresses: one per node, and one more for the restart of the last node.
 async fn addresses(io: &Io, last_byte: u8) -> Vec<SocketAddr> {
     let mut held = Vec::new();
     for _ in 0..=NODES {
@@ -33,7 +33,7 @@ async fn addresses(io: &Io, last_byte: u8) -> Vec<SocketAddr> {
     held.iter().map(|listener| listener.local_addr()).collect()
 }
 
-/// Lets nodes talk to each other whose links `begin` makes, at addresses with this last byte.
+/// Runs the link contract on links that `begin` creates at `127.0.0.{last_byte}`.
 fn let_talk(last_byte: u8, begin: Begin) {
     let io = Io::os();
     let results = os::wait(async {
@@ -101,14 +101,14 @@ fn links_over_libp2p_keep_their_contract() {
     let_talk(1, by_libp2p);
 }
 
-/// Whoever connects from 127.0.0.1 to another address sees two of them.
+/// A connection from 127.0.0.1 to 127.0.0.2 has two different IP addresses, so it stays encrypted.
 #[cfg(feature = "libp2p")]
 #[test]
 fn encrypted_links_keep_their_contract() {
     let_talk(2, by_libp2p);
 }
 
-/// Node 1 with its port, and node 2 that has called it.
+/// Links two nodes. Returns node 1, node 2 (the dialer) and the port of node 1.
 async fn linked(io: &Io) -> (Links, Links, u16) {
     let addresses = addresses(io, 1).await;
     let begin = async |node: u32| {
@@ -130,7 +130,7 @@ fn a_call_to_a_node_that_has_a_link_disturbs_nothing() {
     let io = Io::os();
     os::wait(async {
         let (callee, caller, port) = linked(&io).await;
-        // Another name of the same node, which is not known as such.
+        // A second address of node 1, which the dialer believes to belong to node 3.
         caller.set_peers(&[(NodeId(3), format!("/dns4/localhost/tcp/{port}"))]);
         let quiet = Duration::from_millis(700);
         for links in [&callee, &caller] {
@@ -159,7 +159,7 @@ fn a_small_frame_keeps_no_large_one_in_memory() {
     });
 }
 
-/// All nodes know the same seed; one of them moves later.
+/// Checks that nodes with one common seed all connect, also after one of them changes its address.
 fn find_each_other(seed: fn(u16) -> String, begin: Begin) {
     let io = Io::os();
     os::wait(async {
@@ -177,7 +177,7 @@ fn find_each_other(seed: fn(u16) -> String, begin: Begin) {
             meet(&first, [2, 3]).await;
             meet(&second, [1, 3]).await;
             meet(&third, [1, 2]).await;
-            // One of them comes back elsewhere, while the first one is still there to tell of it.
+            // Node 3 restarts at another address, and the seed introduces it again.
             drop(third);
             let third = begin(3, addresses[0]).await;
             meet(&third, [1, 2]).await;
@@ -206,14 +206,14 @@ fn nodes_that_know_one_address_find_each_other() {
     find_each_other(|port| format!("/ip4/127.0.0.1/tcp/{port}"), by_tcp);
 }
 
-/// Where `localhost` has an address of IPv6 as well, nobody listens there.
+/// `localhost` may also resolve to an IPv6 address, on which no node listens.
 #[cfg(feature = "libp2p")]
 #[test]
 fn nodes_that_know_one_name_find_each_other() {
     find_each_other(|port| format!("/dns/localhost/tcp/{port}"), by_libp2p);
 }
 
-/// Sockets that see another node show itself, once.
+/// A transport that reports one discovered address, once.
 struct SeesOnce {
     sockets: LinkPort,
     shown: Mutex<Option<String>>,
@@ -266,7 +266,7 @@ fn options(node: u32) -> LinkOptions {
     LinkOptions { node: NodeId(node), cluster: 7, seeds: Vec::new() }
 }
 
-/// A process of its own that is node 2 at `place`, and calls node 1.
+/// Starts a distinct process that claims to be node 2, listens on `at(place)` and dials node 1.
 async fn process_of_node_2(io: &Io, place: u16) -> Links {
     let port = LinkPort::bind(io.clone(), at(place)).await.unwrap();
     let links = Links::living(io.clone(), options(2), Arc::new(port), place.into());
@@ -309,7 +309,7 @@ fn late_bytes_of_a_dead_process_do_not_make_its_successor_a_copy() {
     run_with(1, SimConfig::default(), |world| async move {
         let io = world.boot();
         let judge = by_tcp(io.clone(), at(1), options(1)).await;
-        // Its connection goes on delivering, but nobody answers at its address.
+        // The dead process's connection still delivers data, but its address no longer answers.
         let port = LinkPort::bind(io.clone(), at(2)).await.unwrap();
         let dead = Links::living(io.clone(), options(2), Arc::new(Deaf(port)), 2);
         dead.set_peers(&[(NodeId(1), super::multiaddr(at(1)))]);
@@ -323,7 +323,7 @@ fn late_bytes_of_a_dead_process_do_not_make_its_successor_a_copy() {
     });
 }
 
-/// Sockets that call, and take no calls.
+/// A transport that dials but never accepts.
 struct Deaf(LinkPort);
 
 impl Wires for Deaf {
@@ -345,7 +345,7 @@ fn a_process_at_the_known_address_goes_before_one_that_calls_first() {
     run_with(1, SimConfig::default(), |world| async move {
         let io = world.boot();
         let judge = by_tcp(io.clone(), at(1), options(1)).await;
-        // The judge knows where node 2 lives, and has not dialled it yet.
+        // Node 1 knows the address of node 2, but has not dialed it yet.
         judge.shared.lock().set_members(&[(NodeId(2), super::multiaddr(at(2)))]);
         let original = by_tcp(io.clone(), at(2), options(2)).await;
         let _copy = process_of_node_2(&io, 3).await;

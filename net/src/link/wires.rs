@@ -7,53 +7,54 @@ use sierradb_io::{Fut, Io, Listener, NetError, Stream};
 
 use super::address::host_and_port;
 
-/// Connections of some kind.
+/// A transport that opens and accepts connections between nodes.
 pub(super) trait Wires: Send + Sync {
-    /// Connects to whoever is at an address.
+    /// Connects to a multiaddr.
     fn connect<'a>(&'a self, address: &'a str) -> Fut<'a, Result<Wire, NoWire>>;
 
-    /// The next connection that another node makes, and where it comes from.
+    /// Accepts the next incoming connection, and returns it with the remote IP address.
     fn accept(&self) -> Fut<'_, Result<(Arriving, Option<IpAddr>), String>>;
 
-    /// Where other nodes connect.
+    /// Returns the listening address.
     fn listens(&self) -> SocketAddr;
 
-    /// Addresses that a name stands for now; `None` if names are connected to as they are, or if it is no name.
+    /// Resolves a DNS multiaddr. Returns `None` for other addresses, or if the transport dials names directly.
     fn look_up<'a>(&'a self, _: &'a str) -> Option<Fut<'a, Result<Vec<String>, String>>> {
         None
     }
 
-    /// The address of a node that showed itself; never ready where nobody looks for them.
+    /// Waits for the address of a discovered node. Never completes on a transport without discovery.
     fn found(&self) -> Fut<'_, String> {
         Box::pin(std::future::pending())
     }
 }
 
-/// A connection.
+/// An established connection to another node.
 pub(super) struct Wire {
     pub(super) stream: Box<dyn Stream>,
-    /// The key that the other side has proven, if any.
+    /// The key with which the peer authenticated, if any.
     pub(super) key: Option<String>,
 }
 
-/// A connection that another node is making.
+/// An incoming connection whose handshake is still in progress.
 pub(super) type Arriving = Fut<'static, Result<Wire, String>>;
 
-/// Why there is no connection.
+/// Why dialing failed.
 pub(super) enum NoWire {
-    /// The address is one of this very node.
+    /// The address belongs to this node.
     #[cfg_attr(not(feature = "libp2p"), expect(dead_code, reason = "sockets find out later"))]
     Own,
     /// A node answered, but the handshake failed, as it does with another cluster secret.
     #[cfg_attr(not(feature = "libp2p"), expect(dead_code, reason = "sockets have no handshake"))]
     Handshake(String),
-    /// It was tried.
+    /// The connection could not be established.
     Failed(String),
 }
 
-/// The port where other nodes connect, and the plain sockets through it. Clones share the port.
+/// The listening port for other nodes, and the plain TCP transport on it. Clones share the port.
 ///
-/// It is bound once and exclusively, before the node takes any lasting step. One [`Links`](super::Links) at a time uses it.
+/// It is bound once and exclusively, before the node makes any durable change. One [`Links`](super::Links) at a time
+/// uses it.
 #[derive(Clone)]
 pub struct LinkPort {
     io: Io,
@@ -64,13 +65,13 @@ impl LinkPort {
     /// Listens on `listen`; port 0 picks a free one.
     ///
     /// # Errors
-    /// The address is in use, or is not one of this machine.
+    /// Fails if the address is in use or does not belong to this machine.
     pub async fn bind(io: Io, listen: SocketAddr) -> Result<Self, NetError> {
         let listener = io.net().bind_one_family(listen).await?.into();
         Ok(Self { io, listener })
     }
 
-    /// Where it listens, with the real port.
+    /// Returns the listening address, with the port that was actually bound.
     pub fn local_addr(&self) -> SocketAddr {
         self.listener.local_addr()
     }

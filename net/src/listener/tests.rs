@@ -1,4 +1,4 @@
-//! Limits and drain, on real sockets.
+//! Tests the client limit and draining on real sockets.
 
 use sierradb_io::os::wait;
 use tokio::io::AsyncReadExt;
@@ -27,7 +27,7 @@ fn a_client_too_many_is_told_and_hung_up_on() {
         let mut told = String::new();
         let (third, ()) = tokio::join!(acceptor.next(), async {
             second.read_to_string(&mut told).await.unwrap();
-            drop(served); // its place goes to the next one
+            drop(served); // frees the slot for the next client
             let third = io.net().connect("127.0.0.1", port).await.unwrap();
             drop(third);
         });

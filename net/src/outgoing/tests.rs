@@ -12,7 +12,7 @@ fn context() -> Context<'static> {
     Context::from_waker(Waker::noop())
 }
 
-/// Writes at most `count` bytes of what waits, as a socket would.
+/// Writes at most `count` bytes of pending output, as a socket would.
 fn write(out: &mut Outgoing, count: usize) -> Vec<u8> {
     out.collect(&context());
     let mut slices = [IoSlice::new(&[]); 8];
@@ -134,7 +134,7 @@ fn one_push_of_any_size_may_wait_alone() {
     assert!(room.as_mut().poll(&mut context()).is_pending());
     assert_eq!(write_all(&mut out).len(), huge.len());
     assert!(room.as_mut().poll(&mut context()).is_ready());
-    // Behind a small one it waits for all of the budget.
+    // Behind a small push, an oversized one waits until the whole budget is free.
     send(&sender, "small");
     let mut second = Box::pin(sender.send(huge, None));
     assert!(second.as_mut().poll(&mut context()).is_pending());
@@ -155,7 +155,7 @@ fn the_end_of_the_connection_reaches_every_sender() {
     assert_eq!(wait(sender.send(Bytes::from_static(b"x"), None)), Err(PushClosed));
 }
 
-/// Adds a reply encoded elsewhere.
+/// Adds an already encoded reply.
 fn reply(out: &mut Outgoing, bytes: &[u8]) {
     out.replies().to(Dialect::Resp2).encoded(BytesMut::from(bytes));
 }

@@ -1,13 +1,13 @@
-//! Decimal digits without a loop.
+//! Formats integers as decimal text without a loop.
 
 /// The longest line: sixteen digits, CR, LF.
 pub(super) const LINE_BYTES: usize = 18;
 
-/// Writes a number and CR, LF to the start of `place`; returns how many bytes these are. What lies behind them there is
-/// of no meaning. `None` if the number has more than sixteen digits.
+/// Writes `value` and CRLF to the start of `place`, and returns the length. The remaining bytes of `place` are
+/// unspecified. Returns `None` if the number has more than sixteen digits.
 ///
-/// Eight digits are made at once, in the bytes of one integer: halves of four digits, then of two, then single ones.
-/// Divisions by a hundred and by ten are multiplications by rounded reciprocals, exact in these ranges.
+/// Eight digits are computed at once in the bytes of a `u64`, by splitting into groups of four digits, then two, then
+/// one. Divisions by 100 and 10 are multiplications by rounded reciprocals, which are exact in these ranges.
 #[inline]
 pub(super) fn write_line(value: u64, place: &mut [u8; LINE_BYTES]) -> Option<usize> {
     let (high, low) = (value / EIGHT_DIGITS, value % EIGHT_DIGITS);
@@ -27,11 +27,11 @@ pub(super) fn write_line(value: u64, place: &mut [u8; LINE_BYTES]) -> Option<usi
     Some(len + 2)
 }
 
-/// The least number of nine digits.
+/// The smallest nine-digit number.
 const EIGHT_DIGITS: u64 = 100_000_000;
 
-/// The digits of a number of at most eight, the first in the lowest byte. Nothing wraps for such a number; where
-/// that cannot be seen, checking it would take longer than the work.
+/// Returns the eight digits of `value`, the most significant in the lowest byte. The arithmetic cannot overflow for
+/// `value < 10^8`; wrapping operations only avoid overflow checks, which would cost more than the conversion.
 #[inline]
 fn eight_digits(value: u64) -> u64 {
     debug_assert!(value < EIGHT_DIGITS, "{value}");
@@ -43,7 +43,7 @@ fn eight_digits(value: u64) -> u64 {
     tens | twos.wrapping_sub(tens.wrapping_mul(10)) << 8
 }
 
-/// The digits as text from the first that is no zero, and how many they are; at least the last.
+/// Returns the digits as ASCII without leading zeros, and their count, which is at least one.
 #[inline]
 fn significant(eight: u64) -> ([u8; 8], usize) {
     let zero_bits = (eight | 1 << 56).trailing_zeros() & 56;
@@ -74,7 +74,7 @@ mod tests {
         for value in (0..200_000).chain(9_990_000..10_010_000).chain(99_990_000..100_010_000) {
             assert_eq!(written(value), Some(value.to_string()));
         }
-        // Each pair of halves: the reciprocals are exact wherever four digits stand.
+        // Try every four-digit group in several positions, to check that the reciprocals are exact.
         for half in 0..10_000 {
             for value in [half * 10_000 + 1, half * 10_000 + half, half * 1_000_010_000 + half] {
                 assert_eq!(written(value), Some(value.to_string()));

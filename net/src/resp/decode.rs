@@ -1,8 +1,8 @@
 //! Decodes the bytes of a connection into requests.
 //!
-//! Arguments are slices of one buffer, which long requests are received in. What a small read brings is copied there
-//! once, and so is the beginning of a request that arrived with the end of another. Only words of inline requests are
-//! built anew.
+//! Arguments are slices of the input buffer. Long requests are read straight into it. The bytes of a small read are
+//! copied into it once, and so is a partial request that arrived behind a complete one. Only the arguments of inline
+//! requests are rebuilt in a separate buffer.
 
 use bytes::{Buf, Bytes, BytesMut};
 use sierradb_protocol::Request;
@@ -14,46 +14,46 @@ use crate::resp::{ProtocolError, inline};
 /// Whether the client may send requests of full size.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Access {
-    /// It has logged in, or no password is set.
+    /// The client has authenticated, or no password is set.
     Granted,
-    /// It must log in first: small requests only.
+    /// The client must authenticate first, and may send only small requests.
     BeforeAuth,
 }
 
-/// Cuts the bytes of one connection into requests.
+/// Splits the bytes of one connection into requests.
 ///
-/// Give it what arrives ([`receive`](Self::receive), [`input`](Self::input)), then call [`next`](Self::next) until it
-/// returns `None`. The result does not depend on how the bytes were split. Memory: what was received, and per argument
-/// about as much again as its position takes.
+/// Feed it input ([`receive`](Self::receive), [`input`](Self::input)), then call [`next`](Self::next) until it returns
+/// `None`. The result does not depend on how the bytes were split. It holds the received bytes plus one span per
+/// argument.
 ///
-/// Requests that arrived together share one frame: a reference to it for each of them would be made and dropped for
-/// nothing. Only what their commands keep counts.
+/// Requests that arrived together borrow one frame, which avoids reference counting per request. Only the arguments
+/// that a command keeps take a reference.
 #[derive(Debug)]
 pub struct Decoder {
-    /// Bytes received behind `frame`.
+    /// Bytes received after `frame`.
     buffer: BytesMut,
-    /// Bytes with a complete request, taken out of the buffer; empty if there is none.
+    /// Bytes split off the buffer that contain at least one complete request, or empty.
     frame: Bytes,
-    /// How many of them are those of earlier requests.
+    /// The number of bytes of `frame` that earlier requests have consumed.
     taken: usize,
-    /// The words of the last inline request.
+    /// The arguments of the last inline request.
     line: Bytes,
     guard: Guard,
     bounds: Bounds,
     failed: Option<ProtocolError>,
 }
 
-/// A request, or none, as the guard sees it.
+/// The result of scanning for the next request.
 enum Cut {
     None,
-    /// An array that begins here in the frame.
+    /// An array request that starts at this offset in `frame`.
     Array(usize),
-    /// The words of the line.
+    /// An inline request, whose arguments are in `line`.
     Inline,
 }
 
 impl Decoder {
-    /// For requests of at most `max_request_bytes`, counted as they are on the wire.
+    /// Creates a decoder for requests of at most `max_request_bytes` on the wire.
     pub fn new(max_request_bytes: usize) -> Self {
         Self {
             buffer: BytesMut::new(),
@@ -66,30 +66,29 @@ impl Decoder {
         }
     }
 
-    /// Changes the bounds for what [`next`](Self::next) has not looked at yet. A request that gave access must be
-    /// carried out before the next one is taken.
+    /// Changes the limits for input that [`next`](Self::next) has not scanned yet. A request that authenticates must be
+    /// executed before the next one is decoded.
     pub fn set_access(&mut self, access: Access) {
         self.bounds.is_before_auth = access == Access::BeforeAuth;
     }
 
-    /// Takes received bytes, behind those already there.
+    /// Appends received bytes to the input.
     pub fn receive(&mut self, bytes: &[u8]) {
         let room = bytes.len().max(limits::READ_CHUNK_MIN_BYTES);
-        // What is left of a buffer whose requests are still in work is filled first.
+        // Use the buffer's spare capacity first, even if requests in flight still refer to it.
         if self.buffer.capacity() - self.buffer.len() < bytes.len() {
             self.make_room(room);
         }
         self.buffer.extend_from_slice(bytes);
     }
 
-    /// Where received bytes go, behind those already there. Only append.
+    /// Returns the input buffer. Callers may only append to it.
     pub fn input(&mut self) -> &mut BytesMut {
         &mut self.buffer
     }
 
-    /// As [`input`](Self::input), with room for `room` more bytes, or between two requests for a quarter of that: what
-    /// is left of a buffer whose requests are still in work is worth filling. An empty buffer that is much larger is
-    /// given back.
+    /// Like [`input`](Self::input), but reserves `room` bytes. Between requests a quarter of that is enough, so that a
+    /// buffer which requests in flight keep alive gets filled. Frees an empty buffer that is much larger than `room`.
     pub fn input_with_room(&mut self, room: usize) -> &mut BytesMut {
         self.give_back_above(room);
         let least = if self.missing() > 0 { room } else { room / 4 };
@@ -99,8 +98,8 @@ impl Decoder {
         &mut self.buffer
     }
 
-    /// Gives back an empty buffer of busier times, if it has much more than `room`. To be called before a wait: nobody
-    /// knows how long that will be.
+    /// Frees the buffer if it is empty and much larger than `room`. Call this before waiting for input, because the
+    /// connection may stay idle for long.
     pub fn give_back_above(&mut self, room: usize) {
         if self.buffer.is_empty() && self.buffer.capacity() / 4 > room {
             self.buffer = BytesMut::new();
@@ -109,14 +108,14 @@ impl Decoder {
 
     fn make_room(&mut self, room: usize) {
         if self.buffer.is_empty() && room <= limits::SMALL_READ_BYTES {
-            // Not `reserve`: it would make as much room as there was for longer requests.
+            // Avoid `reserve`, which would restore the capacity that earlier, longer requests needed.
             self.buffer = BytesMut::with_capacity(room);
         } else {
             self.buffer.reserve(room);
         }
     }
 
-    /// Forgets what was received and not taken.
+    /// Discards all buffered input.
     pub fn clear(&mut self) {
         self.buffer = BytesMut::new();
         self.forget_taken();
@@ -133,10 +132,11 @@ impl Decoder {
         self.guard.missing(self.buffered())
     }
 
-    /// The next request, never empty; `None` if it has not arrived completely.
+    /// Returns the next request, which is never empty, or `None` if it has not arrived completely.
     ///
     /// # Errors
-    /// If the bytes are no request. Nothing behind them can be understood, so every later call returns the same.
+    /// Fails if the input is not a valid request. The decoder cannot resynchronize, so later calls return the same
+    /// error.
     #[expect(clippy::should_implement_trait, reason = "no iterator: more may come after the end")]
     pub fn next(&mut self) -> Result<Option<Request<'_>>, ProtocolError> {
         if let Some(error) = self.failed {
@@ -154,7 +154,7 @@ impl Decoder {
         }
     }
 
-    /// Finds the next request; the guard knows where its words are.
+    /// Finds the next request, and leaves its argument spans in `guard`.
     fn cut(&mut self) -> Result<Cut, ProtocolError> {
         loop {
             let is_framed = self.taken < self.frame.len();
@@ -191,8 +191,8 @@ impl Decoder {
         }
     }
 
-    /// A complete request of `len` bytes with all that was received, unless much lies behind it: the beginning of a
-    /// long request stays where it is.
+    /// Splits off a complete request of `len` bytes, together with the input after it. If that input is long, it stays
+    /// in the buffer, so that the start of a long request is not copied.
     fn take_from_buffer(&mut self, len: usize) -> Bytes {
         let received = self.buffer.len();
         let is_full = self.buffer.capacity() - received < limits::WORTH_FILLING_BYTES;
@@ -201,12 +201,12 @@ impl Decoder {
         } else if is_full && received <= limits::SMALL_READ_BYTES {
             std::mem::take(&mut self.buffer)
         } else {
-            self.buffer.split() // a large buffer is used again, once its requests are carried out
+            self.buffer.split() // a large buffer is reused once its requests have finished
         };
         bytes.freeze()
     }
 
-    /// Moves the beginning of a request back to where its end arrives; true if some of that had arrived.
+    /// Moves a partial request from `frame` back to the front of `buffer`. Returns true if `buffer` held more input.
     fn unframe(&mut self) -> bool {
         let mut beginning = std::mem::take(&mut self.frame);
         beginning.advance(std::mem::take(&mut self.taken));
@@ -220,7 +220,7 @@ impl Decoder {
         has_more
     }
 
-    /// Lets go of requests that were carried out.
+    /// Releases the bytes of consumed requests.
     fn forget_taken(&mut self) {
         self.frame = Bytes::new();
         self.taken = 0;

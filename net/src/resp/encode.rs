@@ -1,7 +1,7 @@
 //! Encodes replies as RESP2 or RESP3.
 //!
-//! The one place where text becomes part of a line: bytes below 0x20 and 0x7F become blanks there, and what is not
-//! UTF-8 becomes U+FFFD, so nobody's data can end a reply and begin another.
+//! All text in simple strings and errors is sanitized here: 0x7F and bytes below 0x20 become spaces, and invalid UTF-8
+//! becomes U+FFFD. So user data cannot end a reply and inject another.
 
 mod event;
 
@@ -26,7 +26,7 @@ pub enum Dialect {
 }
 
 impl Dialect {
-    /// 2 or 3.
+    /// Returns the RESP version, 2 or 3.
     pub const fn version(self) -> u64 {
         match self {
             Self::Resp2Unasked | Self::Resp2 => 2,
@@ -35,16 +35,16 @@ impl Dialect {
     }
 }
 
-/// Appends replies to a buffer; what was written last arrives there when the encoder is dropped.
+/// Appends replies to a buffer. The last bytes are flushed to it when the encoder is dropped.
 ///
-/// A reply is made of many small pieces. They are put together on the stack, since each visit to a buffer that may
-/// have to grow costs more than the piece itself. One encoder is best used for many replies: its stage is cleared
-/// when it is made.
+/// A reply consists of many small pieces. They are collected in a stack buffer, the stage, because appending each one
+/// to a growable buffer costs more than encoding it. Reuse an encoder for many replies, since creating one zeroes the
+/// stage.
 #[derive(Debug)]
 pub struct Encoder<'a> {
     out: &'a mut BytesMut,
     dialect: Dialect,
-    /// Room that `out` gets at first, if it has none.
+    /// The capacity to reserve in `out` if it has none.
     room: usize,
     staged: [u8; STAGE_BYTES],
     staged_len: usize,
@@ -52,26 +52,26 @@ pub struct Encoder<'a> {
     last_key: KeyLine,
 }
 
-/// Some replies to appends, or most of an event without its payload.
+/// Size of the stage: enough for several append replies, or most of an event without its payload.
 const STAGE_BYTES: usize = 1024;
 
-/// What stands around the hex digits of a UUID.
+/// The template for a UUID as a simple string.
 const UUID_LINE: [u8; 39] = *b"+00000000-0000-0000-0000-000000000000\r\n";
 
 impl<'a> Encoder<'a> {
-    /// Writes behind what `out` holds.
+    /// Creates an encoder that appends to `out`.
     #[inline]
     pub fn new(out: &'a mut BytesMut, dialect: Dialect) -> Self {
         Self::with_room(out, dialect, 0)
     }
 
-    /// The same, for who knows how much will be written to a buffer without room.
+    /// Like `new`, but reserves `room` bytes on the first write if `out` has no capacity.
     #[inline]
     pub fn with_room(out: &'a mut BytesMut, dialect: Dialect, room: usize) -> Self {
         Self { out, dialect, room, staged: [0; STAGE_BYTES], staged_len: 0, last_key: KeyLine::NIL }
     }
 
-    /// Adds a value encoded elsewhere, in the same dialect. Where nothing else waits, it is not copied.
+    /// Appends a value that is already encoded in this dialect. If the buffer is empty, the value is not copied.
     pub fn encoded(&mut self, value: BytesMut) {
         if self.total_len() == 0 {
             *self.out = value;
@@ -104,7 +104,7 @@ impl<'a> Encoder<'a> {
         self.out.split_at_mut(head_len).0.copy_from_slice(self.staged.split_at(head_len).0);
     }
 
-    /// How it writes.
+    /// Returns the current dialect.
     pub fn dialect(&self) -> Dialect {
         self.dialect
     }
@@ -114,12 +114,11 @@ impl<'a> Encoder<'a> {
         self.dialect = dialect;
     }
 
-    /// Bytes of the buffer, with those that arrive there in the end.
+    /// Returns the length of the buffer, including staged bytes.
     pub fn total_len(&self) -> usize {
         self.out.len() + self.staged_len
     }
 
-    /// Adds bytes.
     #[inline]
     fn put(&mut self, bytes: &[u8]) {
         let end = self.staged_len + bytes.len();
@@ -153,7 +152,7 @@ impl<'a> Encoder<'a> {
         self.dialect == Dialect::Resp3
     }
 
-    /// `kind`, `text`, CR, LF: in one piece where there is room for it.
+    /// Writes `kind`, `text` and CRLF, in one step if the stage has room.
     #[inline(always)]
     fn line(&mut self, kind: u8, text: &[u8]) {
         let end = self.staged_len + text.len() + 3;
@@ -173,7 +172,8 @@ impl<'a> Encoder<'a> {
         self.line_end();
     }
 
-    /// `kind`, digits, CR, LF. Many numbers have one digit or two, and lengths are often known when this is compiled.
+    /// Writes `kind`, `value` and CRLF. One and two digits have a fast path, because they are common and often
+    /// constant.
     #[inline]
     fn number_line(&mut self, kind: u8, value: u64) {
         match u8::try_from(value) {
@@ -183,8 +183,8 @@ impl<'a> Encoder<'a> {
         }
     }
 
-    /// Nearly all numbers are written into room for the longest, of which the next piece takes what is not needed: that
-    /// takes neither a call nor a loop.
+    /// Formats a number directly on the stage if the longest one would fit, which needs no call or loop. The next write
+    /// overwrites the excess bytes.
     fn long_number_line(&mut self, kind: u8, value: u64) {
         if let Some(rest) = self.staged.get_mut(self.staged_len..)
             && let Some((first, rest)) = rest.split_first_mut()
@@ -203,7 +203,7 @@ impl<'a> Encoder<'a> {
         self.put(b"\r\n");
     }
 
-    /// Text that must stay on its line.
+    /// Writes `text` with control characters replaced by spaces.
     fn cleaned(&mut self, text: &str) {
         if !text.bytes().any(is_control) {
             self.put(text.as_bytes());
@@ -213,7 +213,7 @@ impl<'a> Encoder<'a> {
     }
 }
 
-/// Bytes of UTF-8's longer sequences lie above these, so they are left alone.
+/// Whether `byte` is an ASCII control character. Bytes of multi-byte UTF-8 sequences never are.
 fn is_control(byte: u8) -> bool {
     byte < 0x20 || byte == 0x7F
 }
@@ -222,8 +222,8 @@ fn count(len: usize) -> u64 {
     u64::try_from(len).unwrap_or(u64::MAX)
 }
 
-/// Writes `id` as a simple string, in lower case with hyphens. In its place: to copy what was just written in pieces of
-/// two bytes stalls the processor.
+/// Writes `id` as a simple string, in lower case with hyphens. It writes in place, because copying bytes that were just
+/// stored two at a time stalls the CPU.
 #[inline]
 fn uuid_line(id: Uuid, line: &mut [u8; UUID_LINE.len()]) {
     const PLACES: [usize; 16] = [1, 3, 5, 7, 10, 12, 15, 17, 20, 22, 25, 27, 29, 31, 33, 35];
@@ -235,7 +235,7 @@ fn uuid_line(id: Uuid, line: &mut [u8; UUID_LINE.len()]) {
     }
 }
 
-/// The two digits of each byte.
+/// The two hex digits of each byte value.
 static HEX: [[u8; 2]; 256] = hex();
 
 const fn hex() -> [[u8; 2]; 256] {
@@ -263,7 +263,7 @@ impl Drop for Encoder<'_> {
 impl Sink for Encoder<'_> {
     fn expect(&mut self, bytes: usize) {
         if self.out.is_empty() && self.out.capacity() < bytes {
-            // Growing would copy what the old room holds, which is nothing.
+            // Allocate a new buffer, since growing would needlessly copy the old, empty one.
             *self.out = BytesMut::with_capacity(bytes);
         } else {
             self.out.reserve(bytes);

@@ -4,16 +4,16 @@
 /// connection. `docs/reference/errors.md` lists the texts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ProtocolError {
-    /// An argument of a type that is none.
+    /// An argument has an unsupported type.
     #[error("Protocol error: expected '$', got '{}'", char::from(*.got))]
     ArgumentType {
-        /// The byte in place of the type.
+        /// The type byte that was received.
         got: u8,
     },
-    /// The count of arguments is no number, or too large.
+    /// The argument count is not a number, or is too large.
     #[error("Protocol error: invalid multibulk length")]
     Count,
-    /// The length of an argument is no number, or negative.
+    /// The length of an argument is not a number, or is negative.
     #[error("Protocol error: invalid bulk length")]
     Length,
     /// An argument is longer than a whole request may be.
@@ -21,9 +21,9 @@ pub enum ProtocolError {
         "Protocol error: invalid bulk length: {len} bytes, but the request limit is {limit} (network.max_request_bytes). Store large data elsewhere and put a reference in the event"
     )]
     ArgumentTooLarge {
-        /// Bytes of the argument.
+        /// The length of the argument in bytes.
         len: usize,
-        /// Bytes that a request may have.
+        /// The maximum request size in bytes.
         limit: usize,
     },
     /// All arguments together are too large.
@@ -31,19 +31,19 @@ pub enum ProtocolError {
         "Protocol error: request too large: the limit is {limit} bytes (network.max_request_bytes). Split it into several requests"
     )]
     RequestTooLarge {
-        /// Bytes that a request may have.
+        /// The maximum request size in bytes.
         limit: usize,
     },
-    /// No line end where the argument has to end.
+    /// An argument is not followed by CRLF.
     #[error("Protocol error: invalid bulk terminator")]
     Terminator,
-    /// The line with the count does not end.
+    /// The line with the argument count is too long.
     #[error("Protocol error: too big mbulk count string")]
     CountTooLong,
-    /// The line with a length, or a simple argument, does not end.
+    /// The line with a length or a simple argument is too long.
     #[error("Protocol error: too big bulk count string")]
     LengthTooLong,
-    /// An inline request does not end.
+    /// An inline request is too long.
     #[error("Protocol error: too big inline request")]
     InlineTooLong,
     /// Quotes of an inline request are not closed, or something follows them directly.
@@ -61,7 +61,7 @@ pub enum ProtocolError {
 }
 
 impl ProtocolError {
-    /// The text behind `ERR `; `None` where the connection closes without a reply.
+    /// Returns the message that follows `ERR `, or `None` if the connection closes without a reply.
     pub fn reply(&self) -> Option<String> {
         (*self != Self::Http).then(|| self.to_string())
     }

@@ -1,8 +1,8 @@
-//! Finds where a request ends, and where its arguments lie, before anything is decoded.
+//! Scans for the end of a request and the positions of its arguments, before anything is decoded.
 //!
-//! Works on whatever has arrived and remembers its position, so a request that comes in pieces is walked once in all.
-//! Lengths are believed only after they were compared with the limits, and nothing is reserved for them: memory
-//! follows the bytes received. Requests never nest, so there is no recursion.
+//! The scan is incremental, so a request that arrives in pieces is scanned only once. Declared lengths are checked
+//! against the limits and never used to allocate, so memory use is proportional to the bytes received. Requests never
+//! nest, so there is no recursion.
 //!
 //! Invariants: `at <= next frame's start`; everything before `at` is checked; `spans` lie before `at`, in order.
 
@@ -11,21 +11,21 @@ use sierradb_protocol::Span;
 use crate::limits;
 use crate::resp::ProtocolError;
 
-/// What bounds a request.
+/// The limits that apply to a request.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Bounds {
     pub(super) max_request_bytes: usize,
     pub(super) is_before_auth: bool,
 }
 
-/// What the bytes so far are.
+/// The result of scanning the input so far.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Found {
-    /// The beginning of a request, at best.
+    /// No complete request has arrived.
     Incomplete,
     /// An array of `len` bytes, whose arguments are the guard's spans.
     Array { len: usize },
-    /// A line of `len` bytes, with the text before its end at `..text_end`.
+    /// An inline request of `len` bytes. Its text without the line ending is `..text_end`.
     Inline { len: usize, text_end: usize },
 }
 
@@ -35,23 +35,23 @@ enum Stage {
     Start,
     /// An inline request.
     Inline,
-    /// The rest of the line behind `*`.
+    /// The argument count, after `*`.
     Count,
     /// The type byte of an argument.
     Type,
-    /// The rest of the line behind `+`, `:` or `(`.
+    /// A simple argument, after `+`, `:` or `(`.
     Simple,
-    /// The rest of the line behind `$` or `=`; `skip` bytes of the content are no argument.
+    /// A length, after `$` or `=`. The first `skip` bytes of the content are a format prefix.
     Length { skip: usize },
     /// Content of `len` bytes and its line end.
     Content { len: usize, skip: usize },
 }
 
-/// The walk through one request.
+/// An incremental scanner for one request.
 #[derive(Debug)]
 pub(super) struct Guard {
     stage: Stage,
-    /// Start of what is looked at now: a line, a type, a content.
+    /// The offset of the element being scanned: a line, a type byte or an argument's content.
     at: usize,
     /// Bytes of the line at `at` known to hold no line end.
     searched: usize,
@@ -64,12 +64,12 @@ impl Guard {
         Self { stage: Stage::Start, at: 0, searched: 0, args_left: 0, spans: Vec::new() }
     }
 
-    /// Where the arguments of a complete array lie, until the next look at bytes.
+    /// Returns the argument spans of a complete request. They are valid until the next `advance`.
     pub(super) fn spans(&self) -> &[Span] {
         &self.spans
     }
 
-    /// Keeps the words of a line where those of arrays are.
+    /// Returns the spans for the inline parser to fill.
     pub(super) fn spans_mut(&mut self) -> &mut Vec<Span> {
         &mut self.spans
     }
@@ -82,12 +82,12 @@ impl Guard {
         }
     }
 
-    /// Begins the next request; the spans of this one stay until then.
+    /// Resets the scanner for the next request. The current spans stay valid until the next `advance`.
     pub(super) fn rewind(&mut self) {
         self.begin(Stage::Start, 0);
     }
 
-    /// Goes on with `bytes`, which begin where the request begins and only grow from call to call.
+    /// Continues the scan. `bytes` must start at the beginning of the request, and may only grow between calls.
     pub(super) fn advance(
         &mut self,
         bytes: &[u8],
@@ -124,7 +124,7 @@ impl Guard {
         }
         match bytes {
             [] => return false,
-            // Nearly all requests: few arguments, their number complete. No bound but that before login can object.
+            // Fast path for a one-digit argument count, which needs no limit check after authentication.
             [b'*', count @ b'1'..=b'9', b'\r', b'\n', ..] if !bounds.is_before_auth => {
                 self.args_left = usize::from(count - b'0');
                 self.begin(Stage::Type, 4);
@@ -148,7 +148,7 @@ impl Guard {
             return Ok(false);
         };
         let count = number(bytes, self.at, end).ok_or(ProtocolError::Count)?;
-        // Nothing is asked by *0 and below.
+        // A count of zero or less is an empty request.
         self.args_left = usize::try_from(count).unwrap_or(0);
         if self.args_left > limits::REQUEST_MAX_ARGS {
             return Err(ProtocolError::Count);
@@ -160,12 +160,12 @@ impl Guard {
         Ok(true)
     }
 
-    /// Takes the arguments that nearly all are: short, and complete. Whatever looks different, or would go beyond a
-    /// bound, is left to the careful stages.
+    /// The fast path for short, complete bulk strings. Anything else, or anything beyond a limit, is left to the
+    /// general stages.
     fn short_arguments(&mut self, bytes: &[u8], bounds: &Bounds) {
         let end_of_bounds = bytes.len().min(bounds.max_request_bytes);
         let Some(mut rest) = bytes.get(self.at..end_of_bounds) else { return };
-        // Kept at hand: behind `self` each would be loaded and stored for every argument.
+        // Use locals: fields of `self` would be loaded and stored for every argument.
         let (mut at, mut args_left) = (self.at, self.args_left);
         while args_left > 0
             && let Some((header, len)) = short_length(rest)
@@ -229,7 +229,7 @@ impl Guard {
 
     fn content(&mut self, bytes: &[u8], len: usize, skip: usize) -> Result<bool, ProtocolError> {
         let end = self.at + len;
-        // The terminator is judged byte by byte, so that the verdict does not hang on how the bytes arrive.
+        // Check the terminator byte by byte, so that the result does not depend on how the input is split.
         match (bytes.get(end), bytes.get(end + 1)) {
             (Some(b'\r'), Some(b'\n')) => {}
             (None, _) | (Some(b'\r'), None) => return Ok(false),
@@ -278,8 +278,8 @@ fn check_length(len: usize, bounds: &Bounds) -> Result<(), ProtocolError> {
     Ok(())
 }
 
-/// Bytes of the header, and the length it announces, if that has one to three digits. An argument that is complete has
-/// six bytes at least.
+/// Parses a bulk string header with one to three digits, and returns the lengths of header and content. It needs six
+/// bytes, which every complete argument has.
 #[inline]
 fn short_length(bytes: &[u8]) -> Option<(usize, usize)> {
     let [b'$', first, second, third, fourth, fifth] = *bytes.first_chunk()? else { return None };
@@ -312,7 +312,7 @@ fn number(bytes: &[u8], start: usize, end: usize) -> Option<i64> {
         _ => (false, text),
     };
     if digits.is_empty() || digits.len() > 18 {
-        return None; // beyond any limit, or no number
+        return None; // empty, or larger than any limit
     }
     let mut value = 0;
     for digit in digits {

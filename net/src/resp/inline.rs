@@ -1,25 +1,26 @@
 //! Inline requests: space-separated arguments on one line, with quoting.
 //!
-//! Words are split at white space. `"…"` knows `\n \r \t \b \a \xHH`, and takes any other character behind a
-//! backslash as it is; `'…'` knows `\'`. Quotes may begin inside a word, but must end it.
+//! Arguments are split at white space. Double quotes support the escapes `\n \r \t \b \a \xHH`, and take any other
+//! character after a backslash literally. Single quotes support `\'`. Quotes may begin inside an argument, but must end
+//! it.
 
 use bytes::Bytes;
 use sierradb_protocol::Span;
 
 use crate::resp::ProtocolError;
 
-/// The words of `line`, which comes without its end, without anything in between; none if it is blank. `spans` takes
-/// where they lie.
+/// Splits `line`, which has no line ending, into arguments. Returns them concatenated, and adds their positions to
+/// `spans`. A blank line has none.
 ///
 /// # Errors
-/// [`ProtocolError::Quotes`] if quotes are not closed or do not end their word, [`ProtocolError::Http`] if the line
-/// looks like one of a browser's requests.
+/// Fails with [`ProtocolError::Quotes`] if quotes are not closed or do not end their argument, and with
+/// [`ProtocolError::Http`] if the line looks like part of an HTTP request.
 pub(super) fn split(line: &[u8], spans: &mut Vec<Span>) -> Result<Bytes, ProtocolError> {
     let mut words = Vec::new();
     let mut rest = line;
     loop {
         rest = rest.trim_ascii_start();
-        // `trim_ascii` leaves the vertical tab, which C's isspace takes.
+        // Unlike C's `isspace`, `trim_ascii` does not treat the vertical tab as white space.
         while let Some((0x0B, tail)) = rest.split_first() {
             rest = tail.trim_ascii_start();
         }
@@ -36,7 +37,7 @@ pub(super) fn split(line: &[u8], spans: &mut Vec<Span>) -> Result<Bytes, Protoco
     Ok(words.into())
 }
 
-/// A page in somebody's browser can make it send a form anywhere, so we hang up at the first line of it.
+/// Whether a line is HTTP. A web page can make a browser post a form to this port, so such connections are closed.
 fn is_http(first_word: &[u8]) -> bool {
     first_word.eq_ignore_ascii_case(b"post") || first_word.eq_ignore_ascii_case(b"host:")
 }

@@ -7,53 +7,53 @@ use sierradb_io::Stream;
 use super::files::{Pems, TlsError};
 use super::validity::Validity;
 
-/// The server's side.
+/// A stub for the server side of TLS.
 pub enum TlsAcceptor {}
 
 impl TlsAcceptor {
-    /// Refuses.
+    /// Stands in for the constructor in builds without TLS.
     ///
     /// # Errors
-    /// [`TlsError::NotBuilt`].
+    /// Always fails with [`TlsError::NotBuilt`].
     pub fn new(_: &Pems) -> Result<Self, TlsError> {
         Err(TlsError::NotBuilt)
     }
 
-    /// Cannot be called.
+    /// Unreachable, because this stub cannot be constructed.
     pub fn validity(&self) -> Validity {
         match *self {}
     }
 
-    /// Cannot be called.
+    /// Unreachable, because this stub cannot be constructed.
     pub fn warnings(&self) -> &[String] {
         match *self {}
     }
 
-    /// Cannot be called.
+    /// Unreachable, because this stub cannot be constructed.
     ///
     /// # Errors
-    /// None.
+    /// Never fails.
     pub async fn accept(&self, _: Box<dyn Stream>) -> io::Result<Box<dyn Stream>> {
         match *self {}
     }
 }
 
-/// The caller's side.
+/// A stub for the client side of TLS.
 pub enum TlsConnector {}
 
 impl TlsConnector {
-    /// Refuses.
+    /// Stands in for the constructor in builds without TLS.
     ///
     /// # Errors
-    /// [`TlsError::NotBuilt`].
+    /// Always fails with [`TlsError::NotBuilt`].
     pub fn new(_: &Pems) -> Result<Self, TlsError> {
         Err(TlsError::NotBuilt)
     }
 
-    /// Cannot be called.
+    /// Unreachable, because this stub cannot be constructed.
     ///
     /// # Errors
-    /// None.
+    /// Never fails.
     pub async fn connect(&self, _: &str, _: Box<dyn Stream>) -> io::Result<Box<dyn Stream>> {
         match *self {}
     }

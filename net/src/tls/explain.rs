@@ -27,7 +27,7 @@ pub(super) fn how_to_make(host: &str) -> String {
     )
 }
 
-/// Replaces the message of an error of rustls that has a common cause. The kind of the error stays.
+/// Replaces the message of a common rustls error with an explanation, and keeps the error kind.
 pub(super) fn explained(error: io::Error) -> io::Error {
     match error.get_ref().and_then(|inner| inner.downcast_ref()).and_then(explain) {
         Some(text) => io::Error::new(error.kind(), text),

@@ -5,21 +5,21 @@ use std::path::{Path, PathBuf};
 use bytes::{Bytes, BytesMut};
 use sierradb_io::{DiskError, Io, OpenOptions};
 
-/// Several times the list of all public authorities.
+/// Maximum size of a PEM file: several times the size of a bundle of all public CAs.
 const MAX_FILE_BYTES: usize = 1 << 20;
 
-/// Where the PEM files of one side lie.
+/// The paths of the PEM files for one side of a connection.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TlsFiles {
-    /// Its own certificate, and behind it those of the authorities in between.
+    /// This side's certificate, followed by any intermediate CA certificates.
     pub certificate: Option<PathBuf>,
-    /// The private key of that.
+    /// The certificate's private key.
     pub key: Option<PathBuf>,
-    /// Authorities, one of which must have signed the certificate of the other side.
+    /// The trusted CAs, one of which must have signed the peer's certificate.
     pub authorities: Option<PathBuf>,
 }
 
-/// What these files held at one moment. No `Debug`: there is a key in it.
+/// A snapshot of the PEM files' contents. It does not implement `Debug`, because it holds a private key.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Pems {
     pub(super) certificate: Option<Pem>,
@@ -33,7 +33,7 @@ pub(super) struct Pem {
     pub(super) text: Bytes,
 }
 
-/// Why TLS cannot be spoken with these files.
+/// An error from loading the TLS files.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 #[expect(missing_docs, reason = "each message names its fields")]
@@ -56,10 +56,10 @@ pub enum TlsError {
 }
 
 impl TlsFiles {
-    /// Reads all that are named.
+    /// Reads all configured files.
     ///
     /// # Errors
-    /// [`TlsError::Disk`], [`TlsError::TooLarge`].
+    /// Fails if a file is unreadable ([`TlsError::Disk`]) or too large ([`TlsError::TooLarge`]).
     pub async fn read(&self, io: &Io) -> Result<Pems, TlsError> {
         Ok(Pems {
             certificate: read(io, self.certificate.as_deref()).await?,

@@ -17,10 +17,10 @@ use super::stream::Encrypted;
 use super::trust::{ClientTrust, Trust};
 use super::validity::Validity;
 
-/// Most that a connection keeps encrypted for a client that does not read: one record. No budget counts it.
+/// Maximum ciphertext to buffer for a client that does not read: one TLS record. It is outside the output budget.
 const UNSENT_BYTES: usize = 16 << 10;
 
-/// The server's side.
+/// The server side of the TLS handshake.
 pub struct TlsAcceptor {
     acceptor: tokio_rustls::TlsAcceptor,
     validity: Validity,
@@ -28,10 +28,11 @@ pub struct TlsAcceptor {
 }
 
 impl TlsAcceptor {
-    /// Shows the certificate. With authorities, every client must show one of theirs.
+    /// Creates an acceptor that presents the certificate. If CAs are configured, every client must present a
+    /// certificate signed by one of them.
     ///
     /// # Errors
-    /// [`TlsError`].
+    /// Fails with a [`TlsError`] if a required file is missing or unusable.
     #[expect(clippy::missing_panics_doc, reason = "the provider is fixed")]
     pub fn new(pems: &Pems) -> Result<Self, TlsError> {
         let (provider, mut warnings) = (provider(), Vec::new());
@@ -59,10 +60,10 @@ impl TlsAcceptor {
         &self.warnings
     }
 
-    /// Answers the handshake of a client. It has no deadline of its own.
+    /// Performs the handshake with a client. The caller must apply a timeout.
     ///
     /// # Errors
-    /// The socket's, or what rustls has against the client.
+    /// Fails if the socket fails or rustls rejects the client.
     pub async fn accept(&self, stream: Box<dyn Stream>) -> io::Result<Box<dyn Stream>> {
         let limit = |tls: &mut rustls::ServerConnection| tls.set_buffer_limit(Some(UNSENT_BYTES));
         let stream = self.acceptor.accept_with(stream, limit).await.map_err(explained)?;
@@ -70,7 +71,7 @@ impl TlsAcceptor {
     }
 }
 
-/// The caller's side.
+/// The client side of the TLS handshake.
 pub struct TlsConnector {
     connector: tokio_rustls::TlsConnector,
     /// Messages about parts of the files that cannot be used. They may explain a handshake that fails.
@@ -78,10 +79,11 @@ pub struct TlsConnector {
 }
 
 impl TlsConnector {
-    /// Trusts the authorities, and shows the certificate if there is one and the server asks.
+    /// Creates a connector that trusts the configured CAs. It presents the certificate, if there is one, when the
+    /// server asks.
     ///
     /// # Errors
-    /// [`TlsError`].
+    /// Fails with a [`TlsError`] if a required file is missing or unusable.
     #[expect(clippy::missing_panics_doc, reason = "the provider is fixed")]
     pub fn new(pems: &Pems) -> Result<Self, TlsError> {
         let (provider, mut warnings) = (provider(), Vec::new());
@@ -100,10 +102,10 @@ impl TlsConnector {
         Ok(Self { connector: Arc::new(config).into(), warnings })
     }
 
-    /// Makes the handshake with a server whose certificate must name `host`. It has no deadline of its own.
+    /// Performs the handshake with a server whose certificate must name `host`. The caller must apply a timeout.
     ///
     /// # Errors
-    /// The socket's; of the kind `InvalidData` what rustls has against the server.
+    /// Fails if the socket fails, or with `InvalidData` if rustls rejects the server.
     pub async fn connect(
         &self,
         host: &str,

@@ -2,7 +2,7 @@
 
 use time::OffsetDateTime;
 
-/// The first and the last second of that period, as Unix times.
+/// The first and last second of a certificate's validity period, as Unix times.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Validity {
     /// The certificate is not valid before this second.

@@ -115,7 +115,7 @@ impl<'a> Certificate<'a> {
         self.extension(SUBJECT_ALT_NAME).is_some()
     }
 
-    /// A malformed value allows nothing, here and in the next two methods.
+    /// Returns the `basicConstraints` extension. A malformed value permits nothing, as in `key_usage` and `purposes`.
     pub(super) fn basic_constraints(&self) -> Option<BasicConstraints> {
         let mut value = self.extension(BASIC_CONSTRAINTS)?;
         let mut fields = Reader(value.take_tagged(SEQUENCE).unwrap_or_default());

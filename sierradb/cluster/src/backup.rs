@@ -1,8 +1,8 @@
 //! Serves a backup of the whole cluster through any one node.
 //!
-//! The events of all buckets are counted twice, each time with all that is committed by then. If both counts agree, they are
-//! a moment: an event of the first count was sent before the second began, so whatever was answered before it is in the
-//! second. That holds whoever leads, and whatever clocks say. To make them agree under load, all nodes are asked to
+//! The committed events of all buckets are counted twice. If both counts agree, they are a consistent snapshot: an
+//! event in the first count was sent before the second count began, so everything acknowledged before that event is in
+//! the second. This does not depend on leaders or clocks. To make the counts agree under load, all nodes are asked to
 //! [hold](crate::append::gate) new appends meanwhile.
 
 use std::sync::Arc;
@@ -38,7 +38,7 @@ impl Origin for Node {
     }
 }
 
-/// Appends are held for as long as it lives.
+/// A guard that reopens the append gates of all nodes when dropped.
 struct Hold<'a>(&'a Shared);
 
 impl Drop for Hold<'_> {
@@ -48,7 +48,7 @@ impl Drop for Hold<'_> {
 }
 
 impl Shared {
-    /// Two counts that agree.
+    /// Returns the event counts of all buckets once two consecutive rounds agree, pausing appends if needed.
     async fn still_counts(&self) -> Result<Vec<u64>, BackupError> {
         let first = self.counts().await?;
         if mutant!(self.io, moment_not_confirmed) || first == self.counts().await? {
@@ -68,7 +68,7 @@ impl Shared {
         Err(BackupError::NoMoment)
     }
 
-    /// Each count is higher than the one before, or the last one.
+    /// Counts repeatedly until two consecutive rounds agree. Counts never decrease.
     async fn count_until_still(&self) -> Result<Vec<u64>, ReadError> {
         let mut before = self.counts().await?;
         loop {
@@ -85,7 +85,7 @@ impl Shared {
         let nodes: Vec<NodeId> = self.peers().keys().copied().collect();
         for node in nodes.into_iter().filter(|node| self.knows_backups(*node)) {
             let hold = Envelope { number: 0, content: Content::Hold { is_on } };
-            // Lost, it makes an attempt fail, or a gate open a little later.
+            // A lost message only makes this attempt fail, or a gate open a little later.
             self.link.try_send(node, Class::Rpc, hold.encode()).unwrap_or_default();
         }
     }
@@ -110,7 +110,7 @@ impl Shared {
         let handle = self.replicas.active(bucket_id).ok_or(ReadError::NoLeader { bucket_id })?;
         self.caught_up(PartitionId::new(bucket_id), true).await?;
         let count = self.database.count_events(bucket_id)?;
-        // One that took its place meanwhile began empty.
+        // If the replica was replaced meanwhile, the count may come from its empty successor.
         if handle.retired.is_cancelled() {
             Err(ReadError::NoLeader { bucket_id })
         } else {
@@ -137,7 +137,7 @@ impl Shared {
         }
     }
 
-    /// The first answer of use from the other nodes that hold a bucket.
+    /// Asks the other holders of a bucket in turn, and returns the first reply that `found` accepts.
     async fn ask_holders<T>(
         &self,
         bucket_id: u16,
@@ -157,7 +157,7 @@ impl Shared {
     }
 }
 
-/// Counts the events of a bucket for a node that cannot.
+/// Handles another node's request to count the events of a bucket.
 pub(crate) fn answer_count(shared: &Arc<Shared>, (peer, number): (NodeId, u64), bucket_id: u16) {
     let node = Arc::clone(shared);
     shared.serve("count", peer, async move {
@@ -166,7 +166,7 @@ pub(crate) fn answer_count(shared: &Arc<Shared>, (peer, number): (NodeId, u64), 
     });
 }
 
-/// Reads frames for a node that cannot.
+/// Handles another node's request for log frames to back up.
 pub(crate) fn answer_copy(shared: &Arc<Shared>, (peer, number): (NodeId, u64), place: LogPlace) {
     let node = Arc::clone(shared);
     shared.serve("copy", peer, async move {

@@ -14,24 +14,24 @@ use crate::message::read::Question;
 use crate::message::rpc::{Content, Envelope, Refused};
 use crate::message::transactions;
 
-/// Takes what replicas send each other out of a frame, and returns how many messages there were.
+/// Decodes the Raft messages in a frame, and returns their number.
 ///
 /// # Panics
-/// If one is not the same after another journey.
+/// Panics if a message does not round-trip.
 pub fn decode_replica_messages(frame: &[u8]) -> usize {
     count_messages(Bytes::copy_from_slice(frame))
 }
 
-/// Reads a request of another node, or the answer to one; returns whether it is any.
+/// Decodes a request or reply between nodes, and returns whether it is valid.
 ///
 /// # Panics
-/// If it is not the same after another journey.
+/// Panics if it does not round-trip.
 pub fn decode_request(body: &[u8]) -> bool {
     let Ok(envelope) = Envelope::decode(&Bytes::copy_from_slice(body)) else { return false };
     let twin = Envelope::decode(&envelope.clone().encode());
     assert!(twin.as_ref() == Ok(&envelope), "{envelope:?} came back as {twin:?}");
     match envelope.content {
-        // What a transaction or an error may not hold is found out here, not in the log.
+        // Invalid transactions and errors must be rejected here, before they reach the log.
         Content::Append { transactions, .. } => is_parcel(transactions),
         Content::AppendIf { conditions, transactions, .. } => {
             transactions::take_conditional(transactions, conditions).is_ok()
@@ -52,7 +52,7 @@ fn is_parcel(bytes: Bytes) -> bool {
     true
 }
 
-/// An append of one event as a replica gets it, and as a leader gets it from another node.
+/// Returns an append of one event, encoded as a Raft message and as a forwarded request.
 pub fn sample_messages() -> [Vec<u8>; 2] {
     let event = EventDraft {
         event_id: Uuid::from_u128(2),

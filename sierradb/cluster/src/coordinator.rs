@@ -106,7 +106,7 @@ impl Shared {
         self.coordinator_slot().as_ref()?.upgrade()
     }
 
-    /// Has a leader hand its bucket to the replica `heir`, once the coordinator has saved its state.
+    /// Transfers the leadership of a bucket to the replica `heir`, once the coordinator has saved its state.
     pub(crate) fn transfer_to(&self, bucket_id: u16, heir: u64) {
         let Some(handle) = self.replicas.handle(bucket_id) else { return };
         let transfer = move |handle: &ReplicaHandle| handle.put(|it| it.transfer = Some(heir));

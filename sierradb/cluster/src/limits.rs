@@ -2,110 +2,112 @@
 
 use std::time::Duration;
 
-/// First tick at which a voter may stand for election: votes are refused for ten ticks after a heartbeat.
+/// The shortest election timeout, in ticks. Voters refuse to vote for ten ticks after a heartbeat.
 pub const ELECTION_FIRST_TICK: u64 = 11;
 
-/// Ticks the first stands of all voters are spread over; all lie below twice ten ticks, as raft demands.
+/// The range of ticks over which election timeouts are spread. The `raft` crate requires all of them to be below twice
+/// `ELECTION_TICKS`.
 pub const ELECTION_SPREAD_TICKS: u64 = 9;
 
-/// A node holds at most this many hundredths of its even share of replicas, rounded up.
+/// A node holds at most this percentage of its even share of replicas, rounded up.
 pub const PLACEMENT_LOAD_PERCENT: u64 = 110;
 
 /// Time between two ticks of a replica.
 pub const TICK: Duration = Duration::from_millis(100);
 
-/// Without a heartbeat for so many ticks nobody is taken for a leader any more.
+/// Ticks without a heartbeat after which a follower considers its leader lost.
 pub const ELECTION_TICKS: usize = 10;
 
-/// A leader sends heartbeats every so many ticks.
+/// Ticks between a leader's heartbeats.
 pub const HEARTBEAT_TICKS: usize = 2;
 
-/// Bytes of entries in one message, except for one larger entry.
+/// Maximum size of the entries in one Raft message. A single entry may be larger.
 pub const MAX_MESSAGE_BYTES: u64 = 256 << 10;
 
-/// Messages with entries on their way to a replica.
+/// Maximum number of append messages in flight to one replica.
 pub const MAX_INFLIGHT_MESSAGES: usize = 64;
 
-/// Bytes of entries that are committed at a time.
+/// Maximum size of the committed entries that are applied at a time.
 pub const MAX_COMMITTED_BYTES: u64 = 8 << 20;
 
-/// With more entries on their way, a leader sends the next ones once those are committed.
+/// With more uncommitted entries than this, a leader holds the next replication round until they are committed.
 pub const FEW_ENTRIES: u64 = 8;
 
-/// Behind more than [`FEW_ENTRIES`], the next ones wait for company until they are fewer by no more than this part.
+/// After a round of more than [`FEW_ENTRIES`], the next round waits until it is at most 1/N smaller than that one.
 pub const COMPANY_LESS: usize = 8;
 
-/// But no longer than this. It is the one timer on the way of an append: without it 64 clients that wait for each reply
-/// got a fifth less through, and each of them waited longer. Half of it cost them a tenth, twice as much cost 16 clients
-/// with pipelines a tenth.
+/// Maximum time that a replication round waits for more entries. This is the only timer in the append path. Without it,
+/// 64 clients without pipelining lose a fifth of their throughput and see higher latency. Halving it costs them a
+/// tenth, and doubling it costs 16 pipelining clients a tenth.
 pub const GATHER_TIME: Duration = Duration::from_millis(4);
 
-/// A replica that is spared gets so many rounds in one message.
+/// Maximum number of replication rounds that are merged for the follower whose appends are deferred.
 pub const OWED_ROUNDS: usize = 4;
 
-/// But none of them later than this.
+/// Maximum delay of a deferred append.
 pub const OWED_TIME: Duration = Duration::from_millis(20);
 
-/// A frame with messages is sent once it is so long.
+/// A frame of Raft messages is sent once it reaches this size.
 pub const MAX_FRAME_BYTES: usize = 1 << 20;
 
-/// Longest context of a message.
+/// Maximum length of the `context` field of a Raft message.
 pub const MAX_CONTEXT_BYTES: usize = 32;
 
-/// Messages that wait for a replica; further ones are dropped.
+/// Maximum number of messages in a replica's inbox. Further ones are dropped.
 pub const MAX_INBOX_MESSAGES: usize = 1024;
 
 /// Entries kept in memory for replicas that are a little behind.
 pub const RING_BYTES: u64 = 4 << 20;
 
-/// The same once all replicas have them: their memory is soon used again, and the processor still has it at hand.
+/// Size to which the in-memory entries shrink once all replicas have them. It is small, so that their memory is reused
+/// while it is still in the CPU cache.
 pub const RING_SPARE_BYTES: u64 = 64 << 10;
 
-/// Reads from disk for other replicas that wait; further ones are asked for again.
+/// Maximum number of queued disk reads for lagging replicas. Further ones are dropped, and Raft requests them again.
 pub const MAX_FETCHES: usize = 64;
 
 /// Entries read from disk at a time for a replica that is far behind.
 pub const FETCH_BYTES: u64 = 1 << 20;
 
-/// How often the library may want the same entries before they are read.
+/// Maximum number of Raft requests that can wait for the same disk read.
 pub const FETCH_CONTEXTS: usize = 16;
 
-/// A leader that could not do its work for so many ticks asks another node to lead. A replica is behind
-/// once its disk has finished nothing for as long, though there is work, or a reader has waited so long for an entry.
+/// A leader whose disk has been slow, full or unreadable for this many ticks transfers leadership. A replica counts as
+/// lagging once no pending write has completed for this long, or a reader has waited this long for an entry.
 pub const UNFIT_TICKS: u32 = 10;
 
-/// A replica is reported as stuck once its disk has finished nothing for so many ticks. A compaction takes less time.
+/// A replica is reported as stuck once no write has completed for this many ticks. A compaction takes less time.
 pub const STUCK_TICKS: u32 = 100;
 
 /// How often a replica that is out of space asks for new removal notes.
 pub const PREVIEW_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The most notes that it reads at once.
+/// Maximum number of removal notes that a replica which is out of space reads at once.
 pub const PREVIEW_NOTES: usize = 64;
 
-/// While so many orders are not durable, a replica takes no further entries: they come again. On a disk that works there
-/// are never more than messages on their way.
+/// With this many log writes pending, a replica drops incoming entries, which the leader resends. A healthy disk never
+/// has more pending writes than there are messages in flight.
 pub const MAX_UNSTORED: usize = 2 * MAX_INFLIGHT_MESSAGES;
 
-/// The same for the bytes of their entries, with the last one beyond it.
+/// Like `MAX_UNSTORED`, for the size of the pending entries. The last write may exceed it.
 pub const MAX_UNSTORED_BYTES: u64 = 32 << 20;
 
-/// Messages that wait until orders are durable; further ones are dropped.
+/// Maximum number of message batches that wait for writes to become durable. Further messages are dropped.
 pub const MAX_HELD: usize = 1024;
 
-/// Ticks after which a question for the committed end of a log is asked again.
+/// Ticks after which an unanswered read index request is retried.
 pub const READ_AGAIN_TICKS: u32 = 4;
 
-/// The longest wait for the answer of another node.
+/// Timeout for a request to another node.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Whoever reads for another node answers after this long with what it has.
+/// A read for another node returns a partial result after this long.
 pub const READ_WITHIN: Duration = Duration::from_secs(1);
 
-/// Events that are read for another node at first; more at a time if that is quick.
+/// Initial chunk size, in events, of a read for another node. It doubles after each fast chunk.
 pub const PIECE_EVENTS: usize = 32;
 
-/// A piece that took less time was quick.
+/// A chunk that is read within this time counts as fast.
 pub const PIECE_QUICK: Duration = Duration::from_millis(100);
 
 /// Sequences that are searched for another node after a search of the whole range has taken longer than [`READ_WITHIN`].
@@ -114,46 +116,47 @@ pub const SLOW_SEARCH_EVENTS: u64 = 32;
 /// The most events that are read at a time from a node of an older release, to be filtered on this node.
 pub const UNFILTERED_EVENTS: usize = 1024;
 
-/// The most bytes of those events, except for one larger event.
+/// Maximum size of the events in one unfiltered read from an older release. A single event may be larger.
 pub const UNFILTERED_BYTES: usize = 1 << 20;
 
-/// Appends that travel to their leader together.
+/// Maximum number of appends in one forwarded batch.
 pub const PARCEL_APPENDS: usize = 256;
 
-/// And their size by the rule of the transaction limit; a larger one travels alone.
+/// Maximum size of a forwarded batch, measured as for the transaction limit. A larger transaction is sent alone.
 pub const PARCEL_BYTES: u64 = 1 << 20;
 
-/// Before a batch is tried again, the fate of so many appends behind it is asked for, too.
+/// Before a batch is retried, the leader is also asked whether this many later appends are stored.
 pub const MARKS_BEHIND: usize = 256;
 
-/// How long an append without a leader waits before it looks again, if nothing tells it earlier.
+/// How long an append waits for a leader before it checks again, unless it is woken earlier.
 pub const LEADER_WAIT: Duration = Duration::from_millis(100);
 
-/// Starts of a node that its record names. Whoever heard of none of them cannot tell an older copy from the original.
+/// Number of recent startups that a node's record lists. A peer that has seen none of them cannot distinguish an older
+/// copy of the directory from the original.
 pub const REMEMBERED_LIVES: usize = 100;
 
-/// Until all nodes of a new cluster have met, each greets the others so often.
+/// Interval between greetings while a new cluster waits for all of its nodes.
 pub const GREET_AGAIN: Duration = Duration::from_millis(500);
 
-/// And tells for whom it waits so often.
+/// Interval between log messages that say what a starting node is waiting for.
 pub const WAITING_TOLD: Duration = Duration::from_secs(5);
 
-/// A node that could not note the start of another one tries it again after this long.
+/// Retry delay after the file `cluster` could not be saved.
 pub const NOTE_AGAIN: Duration = Duration::from_secs(1);
 
-/// How long a node waits for news of a bucket that it does not hold; then it asks again.
+/// Timeout of one long poll for the watermarks of a bucket on another node.
 pub const WATCH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A damaged replica that found no leader asks again after this long.
+/// Retry delay when a corrupt replica finds no leader to repair its log from.
 pub const REFILL_AGAIN: Duration = Duration::from_millis(250);
 
-/// Another node is asked again for a damaged entry after this long.
+/// Retry delay for fetching an intact copy of a corrupt entry.
 pub const MEND_AGAIN: Duration = Duration::from_secs(1);
 
-/// So often a disk may fail while one of its damaged segments is mended.
+/// Number of disk errors after which the repair of a corrupt segment gives up.
 pub const MEND_ATTEMPTS: u32 = 10;
 
-/// The most entries whose fingerprints travel in one message; a longer range takes several.
+/// Maximum number of entry fingerprints in one message. A longer range takes several.
 pub const COMPARED_ENTRIES: usize = 4096;
 
 /// How long a replica waits for fingerprints before it asks again, attempt by attempt.
@@ -163,13 +166,14 @@ pub const COMPARE_ANSWER_WAITS: [Duration; 4] =
 /// A replica that cannot compare its log with a new leader's within this time follows that leader unchecked.
 pub const COMPARE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Messages of a new leader that wait for the comparison; further ones are dropped, and sent again.
+/// Maximum number of a new leader's messages that are held during the log comparison. Further ones are dropped and
+/// later resent.
 pub const MAX_UNCHECKED_MESSAGES: usize = 64;
 
 /// After startup, local reads wait at most this long for the first comparison with a leader.
 pub const UNVERIFIED_WAIT: Duration = Duration::from_secs(5);
 
-/// A disputed replica asks this often whether a majority holds the other history.
+/// How often a replica whose log differs from its leader's checks whether a majority has the leader's history.
 pub const DISPUTE_AGAIN: Duration = Duration::from_millis(250);
 
 /// A node without the file `history` looks this often for nodes that it has not asked yet.
@@ -178,68 +182,69 @@ pub const HISTORY_AGAIN: Duration = Duration::from_secs(1);
 /// A leader counts as blocked for this many ticks after it failed to read entries for another replica.
 pub const BLOCKED_TICKS: u32 = 20;
 
-/// The longest wait for another leader that an operator wants.
+/// Timeout for a leadership transfer that an operator has requested.
 pub const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A node asks for a bucket once another one has led two more than it does for so long.
+/// A node requests a leadership once another node has led at least two more buckets than it for this long.
 pub const BALANCE_AFTER: Duration = Duration::from_secs(60);
 
-/// For twice as long each time that did no good, up to this.
+/// Upper limit of the balancing delay, which doubles after each unsuccessful request.
 pub const BALANCE_AFTER_MAX: Duration = Duration::from_secs(3_600);
 
-/// How often it looks, and so the least time between two buckets.
+/// Interval between checks of the leader balance, and so the minimum time between two transfers.
 pub const BALANCE_LOOK: Duration = Duration::from_secs(1);
 
-/// The longest wait, when a node stops, for others to lead what it led.
+/// How long a node that shuts down waits for its leaderships to be transferred.
 pub const HANDOVER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long a transfer of leadership waits for the coordinator to save its state. Then it goes ahead.
 pub(crate) const PREPARE_TRANSFER_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The highest number of a node, from 1.
+/// The highest node id. Ids start at 1.
 pub const MAX_NODE: u32 = 65_535;
 
-/// How often a node looks whether the buckets that it leads are where they should be, and so the least time between two
-/// steps of one.
+/// How often a leader compares its bucket's members with the target placement, and so the minimum time between two
+/// steps of a move.
 pub const RECONCILE_LOOK: Duration = Duration::from_millis(200);
 
-/// A report that is no news is sent again after this long.
+/// An unchanged report is resent after this long.
 pub const REPORT_AGAIN: Duration = Duration::from_secs(1);
 
-/// An older report says nothing.
+/// Reports older than this are ignored.
 pub const REPORT_STALE: Duration = Duration::from_secs(4);
 
-/// A replica that its leader has not heard for so many ticks is not level.
+/// A replica that has sent its leader nothing for this many ticks does not count as caught up.
 pub const SILENT_TICKS: u32 = 10;
 
-/// A learner that has got nothing for so many ticks no longer keeps its node from taking another one.
+/// A learner that has applied nothing for this many ticks no longer keeps its node from copying another bucket.
 pub const FORSAKEN_TICKS: u32 = 50;
 
-/// Messages with entries on their way to a learner.
+/// Maximum number of append messages in flight to a learner.
 pub const LEARNER_INFLIGHT_MESSAGES: usize = 16;
 
-/// What a leader reads for the learners of a bucket, unless it is told otherwise.
+/// Default rate at which a leader reads its log for the learners of a bucket.
 pub const DEFAULT_COPY_BYTES_PER_SECOND: u64 = 64 << 20;
 
-/// A node that is away for so long is replaced where there are more nodes than copies, unless it is told otherwise.
+/// Default downtime after which a node's replicas move elsewhere, if there are more nodes than replicas per bucket.
 pub const DEFAULT_REPLACE_AFTER: Duration = Duration::from_secs(15 * 60);
 
-/// A newcomer that has got a number and is not seen for so long is forgotten.
+/// An admitted node that does not connect within this time is removed from the node table.
 pub const JOIN_PATIENCE: Duration = Duration::from_secs(10 * 60);
 
-/// The longest wait for a change of the table of nodes.
+/// Timeout for a change of the node table.
 pub const AMEND_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How often it is looked meanwhile whether it has come about.
+/// Polling interval while waiting for a change of the node table.
 pub const AMEND_AGAIN: Duration = Duration::from_millis(20);
 
 /// A replica that could not be opened or deleted is tried again after this long.
 pub const HOST_AGAIN: Duration = Duration::from_secs(1);
 
-/// New appends wait for at most so long while a backup looks for its moment.
+/// Maximum time for which new appends are paused while a backup takes its snapshot.
 pub const HOLD_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How often appends are held for one moment, and how long they flow in between; then the backup is told to try again.
+/// How many times a backup may pause appends for one snapshot, and the interval between pauses. After that it fails and
+/// can be retried.
 pub const HOLDS: (u32, Duration) = (3, Duration::from_secs(1));
 
 const _: () = assert!(READ_WITHIN.as_millis() * 2 <= CALL_TIMEOUT.as_millis());

@@ -48,12 +48,12 @@ pub struct Node {
     pub(crate) shared: Arc<Shared>,
 }
 
-/// What the tasks of a node share.
+/// State shared by the tasks of a node.
 pub(crate) struct Shared {
     pub(crate) io: Io,
-    /// This handle can read notes.
+    /// The internal database handle, which can also read notes.
     pub(crate) database: Database,
-    /// The same for callers, who cannot.
+    /// The database handle for callers, which cannot read notes.
     public_database: Database,
     /// The features that all nodes are known to have enabled.
     agreed_features: Mutex<Features>,
@@ -62,43 +62,43 @@ pub(crate) struct Shared {
     pub(crate) replicas: Replicas,
     pub(crate) gossip: Gossip,
     pub(crate) repairs: Repairs,
-    /// Names this start.
+    /// A random id of this startup.
     pub(crate) life: u64,
     /// Where each bucket was when the cluster began.
     first_holders: Holders,
-    /// By the table that was noted last.
+    /// The last saved node table and its placement.
     layout: Mutex<Arc<Layout>>,
-    /// A later table that is still to be noted.
+    /// A newer node table that is waiting to be saved.
     offer: (Mutex<Option<Table>>, Notify),
-    /// This node's greeting, without its logins.
+    /// This node's greeting, without its authentication settings.
     greeting: Mutex<Greeting>,
-    /// Its logins and users, once the server has published them.
+    /// This node's authentication settings and users, once the server has published them.
     access: Mutex<Option<Arc<dyn AccessSource>>>,
     coordinator: Mutex<Option<Weak<dyn Coordinator>>>,
-    /// Whether its server had to compare those with the other nodes at this start.
+    /// Whether the server must compare its authentication settings with its peers' at this startup.
     pub(crate) is_access_unchecked: bool,
-    /// The server has done so.
+    /// Fires once the server has compared its authentication settings.
     pub(crate) access_checked: Shutdown,
     /// The last known cluster address of each other member.
     addresses: Mutex<Vec<(NodeId, String)>>,
     peers: Mutex<BTreeMap<NodeId, NodeView>>,
     /// The last greeting of each trusted peer on its current link.
     greetings: Mutex<BTreeMap<NodeId, Greeting>>,
-    /// Appends on their way, per bucket.
+    /// The queue of unanswered appends for each bucket.
     pub(crate) lines: Vec<Arc<AppendQueue>>,
-    /// What they pass before they set out.
+    /// Pauses new appends while a backup takes its snapshot.
     pub(crate) gate: Gate,
     pub(crate) append_timeout: Duration,
     pub(crate) replace_after: Duration,
     pub(crate) copy_bytes_per_second: u64,
     pub(crate) stop: Shutdown,
-    /// It will stop soon, and asks for no more buckets to lead.
+    /// Fires when shutdown begins. The node then requests no more leaderships.
     pub(crate) closing: Shutdown,
-    /// The replicas take no part any more: the node stops, or others know better what it has promised.
+    /// Stops all replicas, at shutdown or when the cluster refuses this node.
     pub(crate) dismissed: Shutdown,
-    /// The table has no row for this directory any more.
+    /// Fires when the node table no longer lists this directory.
     removed: Shutdown,
-    /// Another process has gone on with a copy of this directory.
+    /// Fires when another process has continued with a copy of this directory.
     pub(crate) outrun: Shutdown,
 }
 
@@ -107,7 +107,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Node {
-    /// Lets the replicas of a directory take part that has its place in a cluster.
+    /// Starts the replicas and background tasks of a cluster member.
     pub(crate) fn run(
         io: Io,
         link: Arc<dyn ClusterLink>,
@@ -176,13 +176,13 @@ impl Node {
         Self { shared }
     }
 
-    /// The database behind it, for what needs no agreement.
+    /// Returns the local database, for operations that need no consensus.
     #[expect(clippy::misnamed_getters, reason = "the other handle can read notes")]
     pub fn database(&self) -> &Database {
         &self.shared.public_database
     }
 
-    /// Names the cluster's database: the same on all nodes, and on none of another cluster.
+    /// Returns the database id, which is the same on all nodes and unique to the cluster.
     pub fn identity(&self) -> Uuid {
         self.shared.layout().table.charter.identity
     }
@@ -192,23 +192,23 @@ impl Node {
         self.shared.replicas.holders(bucket_id)
     }
 
-    /// Who leads a bucket as far as this node knows, and in which term.
+    /// Returns the leader of a bucket and its term, as far as this node knows.
     pub fn leader(&self, bucket_id: u16) -> Option<(NodeId, u64)> {
         self.shared.replicas.leader(bucket_id)
     }
 
-    /// Waits until its directory is no member any more: it was removed, or replaced. It serves nobody then.
+    /// Waits until this node is removed or replaced. It no longer serves requests then.
     pub async fn removed(&self) {
         self.shared.removed.cancelled().await;
     }
 
-    /// Waits until a peer says that another process is this node, with a copy of the same directory. It serves nobody then,
-    /// and its directory never starts again.
+    /// Waits until a peer reports that another process runs as this node, with a copy of its directory. This node then
+    /// no longer serves requests, and its directory can never start again.
     pub async fn outrun(&self) {
         self.shared.outrun.cancelled().await;
     }
 
-    /// Hands over what it leads, takes no further part, finishes what is in work, and releases the directory.
+    /// Transfers leaderships, stops the replicas, finishes in-flight writes and releases the directory lock.
     pub async fn close(&self) {
         self.shared.closing.cancel();
         self.shared.hand_over_all().await;
@@ -276,12 +276,12 @@ impl Shared {
         Arc::clone(&lock(&self.layout))
     }
 
-    /// Tells a peer who this is, and asks the same. If it is not reached, one of the two tries again.
+    /// Sends this node's greeting and asks for one in reply. If it is lost, one of the two nodes retries.
     pub(crate) fn greet(&self, peer: NodeId) {
         self.link.try_send(peer, Class::Rpc, self.own_greeting().encode()).unwrap_or_default();
     }
 
-    /// A table is committed. If it is later than the one here, it is noted soon.
+    /// Queues a committed table, to be saved and adopted if it is newer than the current one.
     pub(crate) fn offer(&self, table: Table) {
         let mut offered = lock(&self.offer.0);
         if offered.as_ref().is_none_or(|offered| table.follows(offered)) {
@@ -290,7 +290,7 @@ impl Shared {
         }
     }
 
-    /// Waits for an offer; for one caller. Cancel-safe.
+    /// Waits for a table from `offer`. Supports one caller. Cancel-safe.
     pub(crate) async fn offered(&self) -> Table {
         loop {
             self.offer.1.notified().await;
@@ -300,7 +300,7 @@ impl Shared {
         }
     }
 
-    /// Goes by the table that `trust` has noted.
+    /// Adopts the table that `trust` has saved.
     pub(crate) fn set_table(&self, trust: &Trust) {
         let (table, before) = (trust.table(), self.layout());
         for old in before.table.rows.iter().filter(|it| !table.knows(it.node(), it.incarnation)) {
@@ -328,7 +328,7 @@ impl Shared {
         }
     }
 
-    /// Lets a replica take part, until it is retired.
+    /// Starts the tasks of a replica, which run until it is retired.
     pub(crate) fn run_replica(self: &Arc<Self>, log: ReplicaLog) {
         let Some(mut start) = log.take_start() else { return };
         if mutant!(self.io, vote_forgotten) {
@@ -351,8 +351,8 @@ impl Shared {
         self.io.spawner().spawn(TaskName { role: "replica", key }, Box::pin(body));
     }
 
-    /// Whether a state can be of this cluster. One that was made for a server that is alone, by a repair say, would elect
-    /// itself beside the bucket's leader.
+    /// Whether a replica's stored state can belong to this cluster. State that was written for a single server, for
+    /// example by a repair, would make the replica elect itself as a second leader.
     fn may_hold(&self, log: &ReplicaLog, id: u64) -> bool {
         let (members, bucket) = (log.members_at_start(), usize::from(log.bucket_id()));
         let voters = members.voters.iter().copied().map(node_of);
@@ -361,22 +361,22 @@ impl Shared {
             && (members.number > 0 || self.first_holders.get(bucket).is_some_and(is_first))
     }
 
-    /// The life of a replica.
+    /// Repairs a replica if necessary, and then runs its driver.
     async fn take_part(self: Arc<Self>, handle: Arc<ReplicaHandle>, start: LogStart) {
         let retired = handle.retired.clone();
         let whole = retired.run_until_cancelled(self.make_whole(&handle, start)).await;
         let Some(start) = whole.flatten() else { return };
         let (io, link) = (self.io.clone(), Arc::clone(&self.link));
         let driver = Driver::new(io, handle, link, &start, self.layout().table.charter.seed());
-        drop(self); // a replica must not keep alive what stops it
+        drop(self); // dropping `Shared` stops the driver, so do not keep it alive
         driver.run(retired).await;
     }
 
-    /// Gets from others what a start found damaged. `None` if the replica can take no part.
+    /// Repairs corruption found at startup from other nodes. Returns `None` if the replica must stay suspended.
     async fn make_whole(&self, handle: &ReplicaHandle, mut start: LogStart) -> Option<LogStart> {
         let bucket = handle.log.bucket_id();
         while start.terms.is_empty() && handle.id != 0 {
-            // A damaged entry hides where a term begins. It is mended like any other.
+            // A corrupt entry hides the start of a term. Wait for the repair task to fix it.
             match handle.log.terms(&start).await {
                 Ok(terms) => start.terms = terms,
                 Err(error) => {
@@ -406,7 +406,7 @@ impl Shared {
         }
     }
 
-    /// Begins to answer a peer; ends once it waits for that no longer.
+    /// Spawns a task that handles a peer's request, and cancels it after `CALL_TIMEOUT`.
     pub(crate) fn serve(
         &self,
         role: &'static str,
@@ -422,7 +422,7 @@ impl Shared {
         self.mind(role, peer.0.into(), body);
     }
 
-    /// Begins something that ends with the node at the latest.
+    /// Spawns a task that is cancelled when the node stops.
     pub(crate) fn mind(
         &self,
         role: &'static str,
@@ -432,7 +432,7 @@ impl Shared {
         let stop = self.stop.clone();
         let body = async move {
             tokio::select! {
-                biased; // the end first
+                biased; // shutdown takes priority
                 () = stop.cancelled() => {}
                 () = task => {}
             }

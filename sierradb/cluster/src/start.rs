@@ -1,7 +1,7 @@
 //! Starts a node: opens the replicas in its data directory, and obtains a node table if it has none.
 //!
-//! Ids of replicas come from the first start of a cluster or from a leader, never from the configuration of a later start: a
-//! bucket whose state is lost is not made anew under the id that it had.
+//! Replica ids come from the cluster's bootstrap or from a leader, never from the configuration of a later startup. So
+//! a replica that has lost its state is never recreated under its old id.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -22,22 +22,23 @@ use crate::membership::trust::Trust;
 use crate::membership::welcome::Welcome;
 use crate::node::Node;
 
-/// What a node is made of.
+/// The configuration of a node.
 #[derive(Debug, Clone)]
 pub struct NodeOptions {
-    /// Its data directory.
+    /// The data directory.
     pub dir: PathBuf,
-    /// Its storage; partitions, buckets and segment size are the same on all nodes.
+    /// The storage options. Partition count, bucket count and segment size must be the same on all nodes.
     pub database: DatabaseOptions,
-    /// How it becomes a member, if it is none yet.
+    /// How the node becomes a cluster member, if it is not one yet.
     pub beginning: Beginning,
-    /// Where clients of this node connect, for operators who ask another one.
+    /// The address on which this node serves clients. Other nodes show it to operators.
     pub client_address: String,
-    /// The name of its cluster, for nodes that join; empty if it has only the default.
+    /// The cluster name, which is passed to joining nodes; empty for the default.
     pub cluster_name: String,
-    /// Nodes that begin together wait at least this long, so that a member of an earlier cluster can tell them of it.
+    /// Minimum wait before founding a cluster, so that a member of an existing cluster has time to connect.
     pub first_start_wait: Duration,
-    /// A node that is away for so long is replaced where there are more nodes than copies; never with zero.
+    /// Downtime after which a node's replicas move elsewhere, if there are more nodes than replicas per bucket. Zero
+    /// disables this.
     pub replace_after: Duration,
     /// How fast a leader reads the log of a bucket for new replicas.
     pub copy_bytes_per_second: u64,
@@ -46,40 +47,41 @@ pub struct NodeOptions {
 /// How a directory becomes a member of a cluster.
 #[derive(Debug, Clone)]
 pub enum Beginning {
-    /// With nodes 1 to `nodes`, all new.
+    /// Found a cluster of nodes 1 to `nodes`, all with new directories.
     Together {
-        /// How many there are.
+        /// The number of founding nodes.
         nodes: u16,
-        /// How many of them hold each bucket; all, if there are fewer.
+        /// The replication factor, capped at `nodes`.
         factor: u16,
-        /// The same on all of them; other clusters have another.
+        /// The cluster id, which must be the same on all founders and unique to the cluster.
         cluster: u128,
     },
-    /// As the first node of a cluster that others will join. It may hold the events of a server that was alone.
+    /// Start as the first node of a cluster that others will join. The directory may hold the events of a single
+    /// server.
     Alone {
-        /// How many nodes hold each bucket, once there are as many.
+        /// The replication factor, which applies once there are enough nodes.
         factor: u16,
     },
-    /// As a node of a cluster has told it.
+    /// Join an existing cluster, using the welcome from one of its members.
     Joining(Box<Welcome>),
 }
 
-/// What a directory knows of its cluster.
+/// The cluster membership that is recorded in a data directory.
 #[derive(Debug, Clone)]
 pub struct Belonging {
-    /// Its number there.
+    /// The node id.
     pub node: NodeId,
-    /// Names the directory.
+    /// The random id of the directory.
     pub incarnation: Uuid,
-    /// Whether it has, or had, its place; else it only began to look for one.
+    /// Whether the directory is or was a member. Otherwise it has only started to join.
     pub is_member: bool,
-    /// Whether it shares its history with other directories.
+    /// Whether the cluster has other members.
     pub has_peers: bool,
-    /// Whether its nodes have ever changed.
+    /// Whether the node table has ever changed.
     pub has_changed: bool,
-    /// Whether a cluster knows its node by another directory.
+    /// Whether an existing cluster lists another directory for this node.
     pub is_stand_in: bool,
-    /// The name that its cluster had when it joined.
+    /// The cluster's name when this node joined.
     pub cluster_name: Option<String>,
     /// The fixed settings of that cluster; `None` before it is a member, or if release 0.4.0 wrote the record.
     pub charter: Option<Charter>,
@@ -88,10 +90,10 @@ pub struct Belonging {
 /// Why a node did not start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// Its data directory was not opened.
+    /// The data directory could not be opened.
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// It has no part in the cluster.
+    /// The node could not join the cluster.
     #[error(transparent)]
     Join(#[from] JoinError),
 }
@@ -107,7 +109,7 @@ pub struct OpenNode {
 }
 
 impl NodeOptions {
-    /// The usual options for a node with this directory.
+    /// Returns the default options for a node with this directory.
     pub fn new(dir: PathBuf, database: DatabaseOptions, beginning: Beginning) -> Self {
         Self {
             dir,
@@ -121,7 +123,7 @@ impl NodeOptions {
         }
     }
 
-    /// What the configuration says of the cluster; nothing of its identity, unless a node has told it.
+    /// Returns the cluster settings from the configuration. The database id is nil unless it comes from a welcome.
     fn charter(&self, io: &Io) -> Charter {
         let (cluster, founders, factor) = match &self.beginning {
             Beginning::Joining(welcome) => return welcome.charter().clone(),
@@ -146,10 +148,11 @@ impl NodeOptions {
 }
 
 impl Node {
-    /// What the directory `dir` knows of a cluster, if anything. Changes nothing.
+    /// Reads the cluster membership recorded in `dir`, if any. Changes nothing.
     ///
     /// # Errors
-    /// [`JoinError`] if that cannot be read, or a recovery has not finished.
+    /// Fails with a [`JoinError`] if the record is unreadable, the directory is a stale copy, or a recovery has not
+    /// finished.
     pub async fn belonging(io: &Io, dir: &Path) -> Result<Option<Belonging>, JoinError> {
         let Some(record) = load(io, dir).await? else { return Ok(None) };
         let node = NodeId(record.node);
@@ -165,21 +168,21 @@ impl Node {
         }))
     }
 
-    /// Makes sure that the directory `dir`, which is of no cluster, could join one. It is opened for that.
+    /// Opens `dir`, which belongs to no cluster, to check that it is empty and so could join one.
     ///
     /// # Errors
-    /// [`JoinError::NotEmpty`] if it holds a database.
+    /// Fails with [`JoinError::NotEmpty`] if it holds log entries.
     pub async fn require_empty(io: &Io, dir: &Path) -> Result<(), StartError> {
         let Some(options) = Database::sizes_of(io, dir).await? else { return Ok(()) };
         open_empty(io, dir, options).await?.close().await;
         Ok(())
     }
 
-    /// Makes the empty directory `dir` ready to join a cluster as `incarnation`. This shows that the directory can be locked
-    /// and written before it gets a number, and lets an interrupted join ask for the same number again.
+    /// Prepares the empty directory `dir` to join a cluster as `incarnation`. This proves that it can be locked and
+    /// written before it gets a node id, and lets an interrupted join ask for the same id again.
     ///
     /// # Errors
-    /// [`StartError`]; the directory is free again.
+    /// Fails with a [`StartError`], after releasing the directory lock.
     pub async fn prepare(
         io: &Io,
         dir: &Path,
@@ -199,7 +202,7 @@ impl Node {
     /// Opens the directory of node `own`.
     ///
     /// # Errors
-    /// [`StartError`]; the directory is free again.
+    /// Fails with a [`StartError`], after releasing the directory lock.
     pub async fn open(io: Io, own: NodeId, options: NodeOptions) -> Result<OpenNode, StartError> {
         let (dir, found) = (&options.dir, load(&io, &options.dir).await?);
         let configured = options.charter(&io);
@@ -224,10 +227,10 @@ impl Node {
         }
     }
 
-    /// Opens the directory of a node and lets its replicas take part.
+    /// Opens the directory of a node, joins the cluster and starts the replicas.
     ///
     /// # Errors
-    /// [`StartError`].
+    /// Fails with a [`StartError`] if opening or joining fails.
     pub async fn start(
         io: Io,
         link: Arc<dyn ClusterLink>,
@@ -238,21 +241,21 @@ impl Node {
 }
 
 impl OpenNode {
-    /// The same on all nodes of its cluster, and on no others.
+    /// Returns the cluster id.
     pub fn cluster(&self) -> u128 {
         self.charter.cluster.as_u128()
     }
 
-    /// The data that its directory holds.
+    /// Returns the local database.
     pub fn database(&self) -> &Database {
         &self.database
     }
 
-    /// Lets its replicas take part. The first start of a cluster waits for all of its nodes, an empty directory in the place
-    /// of another one for an operator.
+    /// Joins the cluster and starts the replicas. A founder waits for all other founders, and an empty replacement
+    /// directory waits for an operator.
     ///
     /// # Errors
-    /// [`StartError`]; the directory is free again.
+    /// Fails with a [`StartError`], after releasing the directory lock.
     pub async fn join(mut self, link: Arc<dyn ClusterLink>) -> Result<Node, StartError> {
         // Release 0.4.0 stores no table. Derive one, but do not save it yet: the settings of this startup may be wrong.
         let is_table_derived = self.record.is_formed() && self.record.table.is_none();
@@ -273,15 +276,15 @@ impl OpenNode {
         Ok(Node::run(io, link, (database, logs), (trust, &options)))
     }
 
-    /// Counts this start in the record, and takes the table if there is one without other nodes. Durable on return.
+    /// Records this startup, and adopts a node table if one is available without contacting peers. Durable on return.
     async fn begin_life(&mut self, found: Option<Record>) -> Result<(), StartError> {
         let (own, dir) = (self.record.node, self.options.dir.clone());
-        // It was read before the directory was locked.
+        // Reload the record, because `found` was read before the directory was locked.
         if load(&self.io, &dir).await? != found {
             return Err(OpenError::Locked { dir }.into());
         }
         self.record = found.unwrap_or_else(|| self.record.clone());
-        self.record.node = own; // one that only began to look for a place may look for another
+        self.record.node = own; // a directory that has not joined yet may change its node id
         self.record.begin_life(&self.io);
         if self.record.table.is_none() && self.charter.identity.is_nil() {
             self.charter.segment_size_bytes = self.database.segment_size_bytes();
@@ -296,7 +299,7 @@ impl OpenNode {
         match self.options.beginning.clone() {
             Beginning::Alone { factor } if let Some(table) = &mut self.record.table => {
                 if (table.version, table.charter.founders) == (0, 1) {
-                    table.charter.factor = factor; // nobody else has heard of it yet
+                    table.charter.factor = factor; // no other node has seen this table yet
                 }
             }
             _ if self.record.is_formed() => {}
@@ -309,7 +312,7 @@ impl OpenNode {
             Beginning::Joining(welcome) => {
                 self.record.incarnation = welcome.incarnation;
                 self.record.cluster_name = welcome.cluster_name().map(str::to_owned);
-                self.record.is_stand_in = true; // until it has its place
+                self.record.is_stand_in = true; // until the table lists this directory
                 if welcome.is_admitted() {
                     self.take_place(welcome.table).await?;
                 }
@@ -376,8 +379,8 @@ impl OpenNode {
         Ok(trusted)
     }
 
-    /// Becomes a member by `table`, once the record is stored. Only a founder keeps the replicas that it has opened: they
-    /// have the ids of the first ones.
+    /// Adopts `table`; the caller must then save the record. Only a founder keeps the replicas that it has opened,
+    /// because they have the initial replica ids.
     async fn take_place(&mut self, table: Table) -> Result<(), OpenError> {
         if !table.row(NodeId(self.record.node)).is_some_and(|row| row.is_founder) {
             let logs = std::mem::take(&mut self.logs).into_iter();
@@ -435,7 +438,7 @@ async fn load(io: &Io, dir: &Path) -> Result<Option<Record>, JoinError> {
     }
 }
 
-/// Whether a directory that has its place is started as what it is.
+/// Checks that a member's directory matches the node id and settings that it is started with.
 fn check_member(
     record: &Record,
     own: NodeId,
@@ -456,8 +459,8 @@ fn check_member(
     fits.then_some(()).ok_or(JoinError::OtherSettings { dir })
 }
 
-/// The replicas that a directory must have under their first ids. With a `table` only those that nobody else has: their state
-/// can be made anew from their log.
+/// Returns the replicas that a directory must have under their initial ids. With a `table`, these are only the
+/// unreplicated buckets, whose state can be rebuilt from their log.
 fn first_replicas(
     own: NodeId,
     table: Option<&Table>,

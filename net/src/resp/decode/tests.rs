@@ -1,4 +1,4 @@
-//! Requests, splits and refusals.
+//! Tests the decoder with valid, split and malformed input.
 
 use proptest::prelude::*;
 
@@ -6,7 +6,7 @@ use super::*;
 
 const LIMIT: usize = 1 << 20;
 
-/// All requests in `bytes`, arriving in pieces of the given sizes (the last one repeats), and how it ends.
+/// Feeds `bytes` in chunks of the given sizes (the last size repeats). Returns the requests and the error, if any.
 fn decode_in(bytes: &[u8], sizes: &[usize]) -> (Vec<Vec<Vec<u8>>>, Option<ProtocolError>) {
     let mut decoder = Decoder::new(LIMIT);
     let mut requests = Vec::new();
@@ -24,7 +24,7 @@ fn decode_in(bytes: &[u8], sizes: &[usize]) -> (Vec<Vec<Vec<u8>>>, Option<Protoc
             return (requests, None);
         }
         let (piece, tail) = rest.split_at(sizes.next().unwrap().clamp(1, rest.len()));
-        // Both ways in are one.
+        // `receive` and `input` must be interchangeable.
         if tail.len() % 2 == 0 {
             decoder.receive(piece);
         } else {
@@ -94,7 +94,7 @@ fn each_refusal_has_its_text() {
     }
 }
 
-/// What a request over the limit of these tests is told.
+/// The error reply to a request larger than `LIMIT`.
 const TOO_LARGE: &str = "-ERR Protocol error: request too large: the limit is 1048576 bytes (network.max_request_bytes). Split it into several requests";
 
 #[test]
@@ -236,7 +236,7 @@ fn large_arguments_are_slices_of_what_was_received() {
     assert_eq!(decoder.next(), Ok(None));
     assert_eq!(decoder.missing(), 2);
     let received = decoder.input().as_ptr_range();
-    decoder.input().reserve(2); // moves the bytes, if it has to, before we look
+    decoder.input().reserve(2); // reallocate, if at all, before the address is taken
     let received = if decoder.input().as_ptr_range().contains(&received.start) {
         received
     } else {
@@ -258,7 +258,7 @@ fn announced_lengths_reserve_nothing() {
     assert_eq!(decoder.guard.spans().len(), 0);
 }
 
-/// Requests as clients send them.
+/// Generates valid requests, as lists of arguments.
 fn arrays() -> impl Strategy<Value = Vec<Vec<Vec<u8>>>> {
     let argument = prop_oneof![
         proptest::collection::vec(any::<u8>(), 0..20),
@@ -281,7 +281,7 @@ fn encode(requests: &[Vec<Vec<u8>>]) -> Vec<u8> {
     bytes
 }
 
-/// Bytes that get far into the parser more often than even ones.
+/// Generates RESP-like bytes, which get deeper into the parser than uniformly random ones.
 fn near_resp() -> impl Strategy<Value = Vec<u8>> {
     let piece = prop_oneof![
         4 => proptest::sample::select(vec![

@@ -16,7 +16,7 @@ use crate::resp::decimal;
 /// The digits of the largest integer, CR and LF.
 const DIGITS_MAX_BYTES: usize = 21;
 
-/// The most bytes of a map before the value of `stream_id`: the fixed text, three UUIDs and four integers.
+/// The maximum length of an event map up to the value of `stream_id`: the fixed text, three UUIDs and four integers.
 const MAP_START_MAX_BYTES: usize = 130 + 3 * UUID_LINE.len() + 4 * DIGITS_MAX_BYTES;
 
 /// A partition key and its encoding.

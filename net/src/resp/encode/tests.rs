@@ -1,4 +1,4 @@
-//! Pinned bytes of every piece, in every dialect.
+//! Tests the exact bytes of every value type in every dialect.
 
 use sierradb_protocol::{EventField, PartitionId, Value};
 
@@ -12,7 +12,7 @@ fn bytes(dialect: Dialect, write: impl Fn(&mut Encoder<'_>)) -> String {
     out.escape_ascii().to_string()
 }
 
-/// What each dialect makes of it.
+/// Returns the output of `write` in each dialect.
 fn each(write: impl Fn(&mut Encoder<'_>)) -> [String; 3] {
     ALL.map(|dialect| bytes(dialect, &write))
 }
@@ -49,7 +49,7 @@ fn numbers_are_exact_at_their_ends() {
 
 #[test]
 fn pieces_of_any_length_keep_their_order() {
-    // Each length of a bulk string meets the end of the stage elsewhere.
+    // Each length makes the output cross the end of the stage at a different point.
     for len in 0..2 * STAGE_BYTES + 10 {
         let payload = vec![b'x'; len];
         let mut out = BytesMut::new();

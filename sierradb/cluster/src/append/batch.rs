@@ -16,22 +16,22 @@ use crate::message::filter::conditions_bytes;
 
 pub(crate) type Answer = Result<AppendResult, AppendError>;
 
-/// What an append is known by where only its fate matters: its partition, and the id of its first event.
+/// Identifies an append when asking whether it is stored: its partition and the id of its first event.
 pub(crate) type Mark = (u16, Uuid);
 
 /// Appends of one bucket, in order.
 pub(crate) struct AppendBatch {
-    /// When the first one came.
+    /// The arrival time of the first append.
     pub(crate) arrival: Arrival,
     pub(crate) transactions: Vec<Transaction>,
-    /// For each of them its partition and the id of its first event.
+    /// The partition and first event id of each transaction.
     pub(crate) marks: Vec<Mark>,
     pub(crate) answers: Answers,
     bytes: u64,
 }
 
 impl AppendBatch {
-    /// One with memory for so many appends; it takes more as well.
+    /// Creates an empty batch with an initial capacity of `usual` appends.
     pub(crate) fn new(arrival: Arrival, usual: usize) -> Self {
         let slots = Slots { slots: Vec::with_capacity(usual), is_closed: false };
         let (transactions, marks) = (Vec::with_capacity(usual), Vec::with_capacity(usual));
@@ -39,13 +39,13 @@ impl AppendBatch {
         Self { arrival, transactions, marks, answers, bytes: 0 }
     }
 
-    /// Whether `transaction` should travel with the others.
+    /// Whether `transaction` fits within the batch's count and size limits.
     pub(crate) fn has_room(&self, transaction: &Transaction) -> bool {
         self.transactions.len() < PARCEL_APPENDS
             && self.bytes.saturating_add(size_bytes(transaction)) <= PARCEL_BYTES
     }
 
-    /// Puts a transaction for `partition` in; the claim gets its answer.
+    /// Adds a transaction for `partition`, and returns a future for its result.
     pub(crate) fn put(&mut self, partition: PartitionId, transaction: Transaction) -> Claim {
         self.bytes = self.bytes.saturating_add(size_bytes(&transaction));
         let number = self.transactions.len();
@@ -62,7 +62,7 @@ fn size_bytes(transaction: &Transaction) -> u64 {
     transaction.size_bytes().saturating_add(conditions_bytes(transaction))
 }
 
-/// Where the answers of one batch lie until they are fetched.
+/// Holds the results of one batch until their claims take them.
 struct AnswerSlots(Mutex<Slots>);
 
 struct Slots {
@@ -83,7 +83,7 @@ impl AnswerSlots {
     }
 }
 
-/// The end that answers. What it leaves open when it is dropped ends with [`AppendError::Closing`].
+/// The sender of a batch's results. When it is dropped, unanswered appends fail with [`AppendError::Closing`].
 pub(crate) struct Answers(Arc<AnswerSlots>);
 
 impl Answers {
@@ -100,7 +100,7 @@ impl Answers {
         }
     }
 
-    /// Whether anybody still waits.
+    /// Whether any claim is still waiting for its result.
     pub(crate) fn are_awaited(&self) -> bool {
         Arc::strong_count(&self.0) > 1
     }
@@ -117,7 +117,7 @@ impl Drop for Answers {
     }
 }
 
-/// The end that waits for one answer.
+/// A future for the result of one append in a batch.
 pub(crate) struct Claim {
     answers: Arc<AnswerSlots>,
     number: usize,
@@ -137,7 +137,7 @@ impl Future for Claim {
             return Poll::Ready(Err(AppendError::Closing));
         }
         match &mut slot.waker {
-            Some(waker) => waker.clone_from(context.waker()), // clones only if it would wake another
+            Some(waker) => waker.clone_from(context.waker()), // clones only if the waker differs
             none => *none = Some(context.waker().clone()),
         }
         Poll::Pending

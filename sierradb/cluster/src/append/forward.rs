@@ -32,54 +32,54 @@ use crate::node::{Node, Shared};
 use crate::replication::handle::ReplicaHandle;
 use crate::rpc::calls::Calls;
 
-/// A batch that is seen through.
+/// A batch that is being forwarded, with its retry state.
 pub(crate) struct ForwardedAppend {
     pub(crate) bucket_id: u16,
     arrival: Arrival,
     deadline: Mono,
     pub(crate) place: Place,
     answers: Answers,
-    /// Those without an answer, in order.
+    /// The unanswered appends, in order.
     left: Vec<Open>,
-    /// Whether an attempt was made: something may be stored.
+    /// Whether an attempt was made, so that some appends may be stored.
     was_sent: bool,
-    /// Who told since the last attempt what is stored.
+    /// The leader and term that have reported, since the last attempt, which appends are stored.
     looked_back: Option<(NodeId, u64)>,
 }
 
 /// An append without an answer.
 struct Open {
-    /// Its number in the batch.
+    /// The append's position in the batch.
     number: usize,
     transaction: Transaction,
-    /// An attempt that may have stored it.
+    /// The error of an earlier attempt that may have stored the append.
     unresolved: Option<AppendError>,
     last_refusal: Option<AppendError>,
 }
 
-/// A way to the last word.
+/// One in-flight attempt to store the unanswered appends.
 struct Attempt {
-    /// With whom, and in which term.
+    /// The leader that the attempt went to, and its term.
     leader: (NodeId, u64),
-    /// One for each append that is left; for none of them if fewer come.
+    /// One outcome per unanswered append. Appends without an outcome stay unanswered.
     outcomes: Fut<'static, Vec<Outcome>>,
 }
 
-/// What an attempt came to for one append.
+/// The outcome of an attempt for one append.
 enum Outcome {
-    /// The last word.
+    /// A definite result.
     Final(Answer),
-    /// Nothing was stored; another attempt may go better.
+    /// The append was not stored, and a retry may succeed.
     NotStored(AppendError),
-    /// Nobody knows.
+    /// The append may or may not be stored.
     Open(AppendError),
 }
 
 impl Node {
-    /// Appends a transaction, whichever node leads its bucket. Durable on a majority of the bucket's replicas on return.
+    /// Appends a transaction through the leader of its bucket. On success it is durable on a majority of the replicas.
     ///
     /// # Errors
-    /// [`AppendError`].
+    /// Fails with an [`AppendError`] if the append is refused or its outcome is unknown.
     pub async fn append_events(
         &self,
         transaction: Transaction,
@@ -89,8 +89,8 @@ impl Node {
         self.begin_append(transaction, arrival).await
     }
 
-    /// The same. Appends begun one after another take effect in that order. None is tried again once nobody waits for any
-    /// of those that travel with it.
+    /// Starts an append without waiting for it. Appends take effect in the order of these calls. Retries stop once no
+    /// caller waits for any append of the same batch.
     pub fn begin_append(&self, transaction: Transaction, arrival: Arrival) -> PendingAppend {
         let shared = &self.shared;
         let bucket_id = shared.bucket_of(&transaction);
@@ -133,21 +133,22 @@ impl ForwardedAppend {
         Self { bucket_id, arrival, deadline, place, answers, left, was_sent, looked_back }
     }
 
-    /// Numbers of the appends without an answer.
+    /// Returns the batch positions of the unanswered appends.
     pub(crate) fn open(&self) -> impl Iterator<Item = usize> {
         self.left.iter().map(|open| open.number)
     }
 
-    /// Ends appends that are not stored, and too late to try again; each is given by its number and partition.
+    /// Fails appends that were not stored and cannot be retried, because a later one was. Each is given by its batch
+    /// position and partition.
     pub(crate) fn end_outrun(&mut self, outrun: &[(usize, u16)]) {
         for (number, partition_id) in outrun.iter().copied() {
             self.left.retain(|open| open.number != number);
-            // Also if it met damage: nobody has waited for the repair, so the client's next try may well succeed.
+            // Even if the append hit corruption: it did not wait for the repair, so the client's retry may succeed.
             self.answers.give(number, Err(AppendError::Outrun { partition_id }));
         }
     }
 
-    /// Gives the answers that are certain. The others are left.
+    /// Answers the appends whose outcome is definite, and keeps the others for a retry.
     fn settle(&mut self, outcomes: Vec<Outcome>, partition_of: impl Fn(&Transaction) -> u16) {
         let mut left = std::mem::take(&mut self.left).into_iter();
         let is_stored = |(outcome, _): &(&Outcome, _)| matches!(outcome, Outcome::Final(Ok(_)));
@@ -156,7 +157,7 @@ impl ForwardedAppend {
         for outcome in outcomes {
             let Some(mut open) = left.next() else { return };
             match outcome {
-                // An earlier attempt may be stored yet: this one alone was not.
+                // This attempt failed, but an earlier one may still be stored.
                 Outcome::Final(Err(error))
                     if open.unresolved.is_some() && !rests_on_log(&error) =>
                 {
@@ -178,7 +179,7 @@ impl ForwardedAppend {
         self.left.iter().any(|open| !open.transaction.conditions().is_empty())
     }
 
-    /// Ends the appends with conditions, because the leader runs an older release.
+    /// Fails the appends with conditions, because the leader runs an older release.
     fn end_conditional(&mut self, now: Mono) {
         let (bucket_id, waited) = (self.bucket_id, now.since(self.arrival.now));
         for open in self.left.extract_if(.., |open| !open.transaction.conditions().is_empty()) {
@@ -188,7 +189,7 @@ impl ForwardedAppend {
         }
     }
 
-    /// Answers what is left: it is too late.
+    /// Fails all unanswered appends, at the deadline or at shutdown.
     fn give_up(&mut self, now: Mono, is_stopped: bool) {
         let waited = now.since(self.arrival.now);
         for open in self.left.drain(..) {
@@ -208,7 +209,7 @@ impl Shared {
         self.partition_of(transaction) % self.database.bucket_count()
     }
 
-    /// Makes attempts until all appends have the last word, or it is too late.
+    /// Retries until every append has a definite result or the deadline passes.
     async fn see_through(self: &Arc<Self>, mut forwarded: ForwardedAppend) {
         let io = &self.io;
         let leader = self.who_plans(forwarded.bucket_id);
@@ -231,7 +232,7 @@ impl Shared {
             if !forwarded.answers.are_awaited() {
                 return;
             }
-            // Whoever leads now may be another one already.
+            // Skip the wait if the leader has already changed.
             if failed.is_none() || failed == self.replicas.leader(forwarded.bucket_id) {
                 self.wait_for_change(&forwarded).await;
             }
@@ -264,14 +265,14 @@ impl Shared {
             }
         };
         tokio::select! {
-            biased; // either way it is looked again
+            biased; // the order does not matter: the caller checks again
             () = changed => {}
             () = forwarded.place.woken() => {}
             () = self.io.clock().sleep_until(until) => {}
         }
     }
 
-    /// Who plans the appends of a bucket as far as is known here, and in which term.
+    /// Returns the leader that accepts appends for a bucket, as far as this node knows, and its term.
     pub(crate) fn who_plans(&self, bucket_id: u16) -> Option<(NodeId, u64)> {
         let planning = self.replicas.handle(bucket_id).and_then(|handle| handle.status().planning);
         match planning {
@@ -280,7 +281,8 @@ impl Shared {
         }
     }
 
-    /// Begins an attempt with `leader`; `None` if others come first, its release is not known yet, or no append is left.
+    /// Starts an attempt with `leader`. Returns `None` if earlier batches must go first, the leader's release is not
+    /// known yet, or no append is left.
     fn attempt(
         self: &Arc<Self>,
         forwarded: &mut ForwardedAppend,
@@ -356,8 +358,8 @@ impl Shared {
         transactions.map(begin).collect()
     }
 
-    /// What becomes of appends that are planned on this node. Refusals that rest on what is stored are told once it is
-    /// certain that this node led in `term` when they were found.
+    /// Awaits the results of appends planned on this node. A refusal that depends on stored events is returned only
+    /// after a quorum has confirmed that this node still leads in `term`.
     async fn answers_here(
         &self,
         handle: &ReplicaHandle,
@@ -384,7 +386,7 @@ impl Shared {
         answers
     }
 
-    /// What becomes of an attempt with another node.
+    /// Awaits the outcomes of an attempt that was sent to another node.
     async fn outcomes_elsewhere(
         self: Arc<Self>,
         (bucket_id, term): (u16, u64),
@@ -396,7 +398,7 @@ impl Shared {
             Outcome::Open(AppendError::OutcomeUnknown { bucket_id, waited, cause })
         };
         let told = tokio::select! {
-            biased; // an answer that is there counts
+            biased; // prefer a reply that has already arrived
             told = self.io.timeout(CALL_TIMEOUT, told) => told,
             () = self.led_anew(bucket_id, term) => None,
         };
@@ -418,7 +420,7 @@ impl Shared {
         (0..count).map(|_| unknown(cause)).collect()
     }
 
-    /// Waits until a bucket has a leader of another term than this.
+    /// Waits until the bucket has a leader in a term other than `term`.
     pub(crate) async fn led_anew(&self, bucket_id: u16, term: u64) {
         let Some(handle) = self.replicas.active(bucket_id) else {
             return std::future::pending().await;
@@ -427,7 +429,7 @@ impl Shared {
     }
 }
 
-/// Whether an append was refused for what is stored.
+/// Whether a refusal depends on the stored events.
 fn rests_on_log(error: &AppendError) -> bool {
     matches!(
         error,
@@ -439,7 +441,7 @@ fn rests_on_log(error: &AppendError) -> bool {
     )
 }
 
-/// What is told of an append once its time is over.
+/// Returns the error for an append that will not be retried again.
 fn too_late(
     bucket_id: u16,
     waited: Duration,
@@ -463,7 +465,7 @@ impl Outcome {
                 error @ (AppendError::NotLeader { .. }
                 | AppendError::FileLimit
                 | AppendError::ReadOnly { .. }
-                | AppendError::Read(_) // it comes back from another node soon
+                | AppendError::Read(_) // the entry will soon be repaired from another node
                 | AppendError::Closing),
             ) => Self::NotStored(error),
             Err(error @ AppendError::OutcomeUnknown { .. }) => Self::Open(error),
@@ -472,7 +474,7 @@ impl Outcome {
     }
 }
 
-/// Appends what another node has sent, and answers once that is committed.
+/// Appends a batch that another node has forwarded, and replies once it is committed.
 pub(crate) fn answer(
     shared: &Arc<Shared>,
     (peer, number): (NodeId, u64),
@@ -495,7 +497,7 @@ pub(crate) fn answer(
     };
     let handle = shared.replicas.handle(bucket_id);
     let Some((leads_in, handle)) = handle.and_then(|it| Some((it.status().planning?, it))) else {
-        // Not noted as the last one: if this node begins to lead before the next one comes, that is refused as well.
+        // The request is not recorded as received, so its successor is refused even if this node leads by then.
         shared.io.mark(site!("append.before_lead"));
         return refuse(Refused::NotLeader { bucket_id });
     };
@@ -506,7 +508,7 @@ pub(crate) fn answer(
     if leads_in != term {
         shared.io.mark(site!("append.of_earlier_term"));
     }
-    // Here, not in the task: what comes first is planned first.
+    // Plan before spawning the task, so that batches are planned in arrival order.
     let pending = shared.begin_here(term, transactions.into_iter(), arrival);
     let in_work = Calls::begin_work(shared, peer, bucket_id);
     let shared = Arc::clone(shared);
@@ -567,7 +569,7 @@ mod tests {
         assert_eq!(plain, Poll::Pending);
     }
 
-    /// The answer to an append whose leader met damage, and that comes to this `end`.
+    /// Returns the result of an append whose leader hit corruption, after `end` has run on its batch.
     fn after_damage(end: impl FnOnce(&mut ForwardedAppend)) -> Poll<Answer> {
         let append = (PartitionId::new(3), transaction());
         let queue = Arc::new(AppendQueue::default());

@@ -1,6 +1,7 @@
 //! Holds new appends briefly, so that a [backup](crate::backup) can take a consistent snapshot of all logs.
 //!
-//! Nothing rests on it but that the backup finds its moment soon. It opens by itself.
+//! Correctness does not depend on the gate; it only helps the backup to get its snapshot sooner. It reopens after a
+//! timeout.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -9,16 +10,16 @@ use tokio::sync::Notify;
 
 use crate::limits::HOLD_TIMEOUT;
 
-/// Open, unless somebody has closed it.
+/// A gate that new appends must pass. It is open by default.
 #[derive(Default)]
 pub(crate) struct Gate {
-    /// When it opens, in ns; 0 once somebody has opened it.
+    /// The monotonic time in ns at which the gate reopens; 0 if it is open.
     until: AtomicU64,
     opened: Notify,
 }
 
 impl Gate {
-    /// Closes or opens it.
+    /// Closes the gate for `HOLD_TIMEOUT`, or opens it.
     pub(crate) fn set(&self, io: &Io, is_closed: bool) {
         let until = if is_closed { (io.clock().now() + HOLD_TIMEOUT).0 } else { 0 };
         self.until.store(until, Ordering::SeqCst);
@@ -27,17 +28,17 @@ impl Gate {
         }
     }
 
-    /// Waits while it is closed, and for one hold at most.
+    /// Waits until the gate opens, for at most `HOLD_TIMEOUT`.
     pub(crate) async fn pass(&self, io: &Io) {
         if self.until.load(Ordering::Relaxed) == 0 {
             return;
         }
-        let opened = self.opened.notified(); // before the look: an opening in between is not missed
+        let opened = self.opened.notified(); // register first, so no wake-up is missed
         let until = Mono(self.until.load(Ordering::SeqCst));
         if io.clock().now() < until {
             io.mark(site!("append.held"));
             tokio::select! {
-                biased; // either way it goes on
+                biased; // the order does not matter: both branches end the wait
                 () = opened => {}
                 () = io.clock().sleep_until(until) => {}
             }

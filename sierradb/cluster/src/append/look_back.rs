@@ -1,14 +1,13 @@
 //! Before a retry, asks the leader which of the appends, and of those queued after them, are already stored.
 //!
-//! Two appends went to a leader, which refused the first for good reasons and stored the second. Then it was deposed, and
-//! its answer was lost. Tried again, the first might be welcome: the second has changed what it is judged by. It would be
-//! stored behind it, as if they had come in the other order. So it is not tried again once any append behind it is stored.
-//! That it was not stored itself is certain: a leader stores what it takes in order, and whatever is in a log, all before
-//! it is there too.
+//! Suppose that a leader rightly refuses append A, stores the later append B, and is deposed before its reply arrives.
+//! A retry of A might now succeed, because B has changed the stream, and the two would be stored in the wrong order. So
+//! an append is not retried once a later one is stored. If it is missing then, it will never be stored: a leader stores
+//! appends in order, and a log has no gaps.
 //!
-//! Whoever leads by now tells what is stored. It holds all that was stored in earlier terms and nothing of them can come
-//! later. What it got itself it answers first. Where that took too long the answer is that nobody knows, and the entry may
-//! be committed yet, if other replicas are slow to store what they get: so it waits for all that it has planned.
+//! The current leader reports what is stored. It has every committed entry of earlier terms, and no others can appear
+//! later. It first finishes the appends that it has received itself. An append that timed out may still commit if
+//! followers are slow, so the leader also waits for all entries that it has planned.
 
 use std::sync::Arc;
 
@@ -22,7 +21,8 @@ use crate::message::rpc::Content;
 use crate::node::Shared;
 
 impl Shared {
-    /// Ends the appends of `forwarded` for which it is too late. `false` if `leader`, a node and its term, cannot tell.
+    /// Fails the appends of `forwarded` that a later append has overtaken. Returns `false` if `leader`, a node and its
+    /// term, cannot report what is stored.
     pub(crate) async fn look_back(
         self: &Arc<Self>,
         forwarded: &mut ForwardedAppend,
@@ -65,7 +65,7 @@ impl Shared {
         } else {
             let told = self.calls.ask(node, Content::Stored { bucket_id, term, marks }).ok()?;
             let told = tokio::select! {
-                biased; // an answer that is there counts
+                biased; // prefer a reply that has already arrived
                 told = self.io.timeout(CALL_TIMEOUT, told) => told,
                 () = self.led_anew(bucket_id, term) => None,
             };
@@ -77,8 +77,8 @@ impl Shared {
         (stored.len() == count).then_some(stored)
     }
 
-    /// Which of `marks`, appends of `node`, are stored; `None` if this node does not lead the bucket in this term, or
-    /// cannot read what would tell.
+    /// Returns which of the appends `marks` from `node` are stored. Returns `None` if this node does not lead the
+    /// bucket in `term`, or cannot read its log.
     async fn find_stored(
         self: &Arc<Self>,
         node: NodeId,
@@ -91,21 +91,22 @@ impl Shared {
             return None;
         }
         self.calls.worked_off(node, bucket_id).await;
-        // What took too long was answered before that was known.
+        // Appends that timed out have been answered, but may still commit.
         if !mutant!(self.io, unsettled_forgotten) {
             self.io.timeout(self.append_timeout, handle.log.settled()).await?;
         }
         if !leads() {
             return None;
         }
-        // Certain only if nobody else leads by now.
+        // The answer is valid only if a quorum confirms that this node still leads.
         if self.io.timeout(self.append_timeout, handle.committed()).await != Some(true) {
             return None;
         }
-        // From the last one on: if one is there, what stands before it has been there already.
+        // Check in reverse: once an append is found, every earlier one that was stored is visible too.
         let mut stored = Vec::with_capacity(marks.len());
         for (partition, event_id) in marks.into_iter().rev() {
-            // No guess is safe: one that is taken for stored is tried again, and one taken for lost lets others pass.
+            // Never guess after a read error: "stored" allows a retry of this append, and "lost" a retry of earlier
+            // ones.
             stored.push(handle.log.holds_event(PartitionId::new(partition), event_id).await.ok()?);
         }
         stored.reverse();

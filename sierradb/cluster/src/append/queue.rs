@@ -1,16 +1,15 @@
 //! The queue of batches for one bucket. It makes appends take effect in the order in which they started on this node,
 //! even if the leader changes.
 //!
-//! All that were sent to one leader in one term are planned there in that order, and if it refuses one because it does
-//! not lead any more, it refuses all behind it. So an append may begin while those before it are on their way to the same
-//! leader; once one of them came back without an answer, those behind it wait until it is on its way again, whoever else
-//! stands between them.
+//! A leader plans the batches that it receives in one term in order, and if it refuses one because it no longer leads,
+//! it refuses all later ones. So a batch may be sent while earlier ones are in flight to the same leader. If an attempt
+//! ends without a result, all later unsent batches wait until that batch is in flight again.
 //!
-//! A link may lose one and deliver the next. Each therefore names the one before it, and a leader that did not get that
-//! one refuses it.
+//! A link may lose one batch and deliver the next. Each batch therefore names its predecessor, and a leader that has
+//! not received the predecessor refuses it.
 //!
-//! One that came back may have been refused for good reasons while one behind it was stored: then it is too late to try it
-//! again ([`look_back`](crate::append::look_back)). So the line knows what its batches hold, and where something was stored.
+//! An append must not be retried once a later one is stored ([`look_back`](crate::append::look_back)). So the queue
+//! tracks the appends in each batch, and the partitions in which appends were stored.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -30,35 +29,35 @@ pub(crate) struct AppendQueue(Mutex<State>);
 struct State {
     next_number: u64,
     places: BTreeMap<u64, Standing>,
-    /// Those that came back and are not on their way again.
+    /// Batches whose attempt ended without a result, and that have not been resent.
     back: BTreeSet<u64>,
-    /// Parcels that have not left yet, with the numbers of their places. The last one takes more.
+    /// Batches that no task has taken yet, with their queue numbers. New appends go into the last one.
     open: VecDeque<(u64, AppendBatch)>,
-    /// How many appends were in the last one that left.
+    /// The size of the last batch that was taken, used as the capacity of the next.
     usual: usize,
-    /// The last place from which an append to a partition was stored while others stood before it.
+    /// For each partition, the last batch that stored an append while earlier batches were still queued.
     stored: BTreeMap<u16, u64>,
 }
 
-/// How a batch stands.
+/// The state of a queued batch.
 struct Standing {
     way: Option<Way>,
-    /// Told when those before it are on their way, or have left.
+    /// Notified when the earlier batches are in flight or finished.
     wake: Arc<Notify>,
-    /// What it holds, answered or not; empty until it was taken.
+    /// All appends of the batch, answered or not. Empty until the batch is taken.
     marks: Vec<Mark>,
 }
 
-/// Where a batch is on its way to.
+/// The destination of a batch in flight.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Way {
-    /// Who leads, and in which term.
+    /// The leader and its term.
     pub(crate) leader: (NodeId, u64),
-    /// Number of the question it was sent with; 0 if it is planned on this node.
+    /// The number of the request that carries the batch; 0 if it is planned on this node.
     pub(crate) call: u64,
 }
 
-/// One batch in the line; leaves it when dropped.
+/// A batch's position in the queue. Dropping it removes the batch.
 pub(crate) struct Place {
     line: Arc<AppendQueue>,
     number: u64,
@@ -70,7 +69,8 @@ impl AppendQueue {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Puts an append into a batch at the end of the line. If that is a new one, somebody has to take it from here.
+    /// Adds an append to the last batch. The returned flag is true if that started a new batch, which the caller must
+    /// then `take`.
     pub(crate) fn put(
         &self,
         (partition, append): (PartitionId, Transaction),
@@ -87,7 +87,7 @@ impl AppendQueue {
         (batch.put(partition, append), is_new)
     }
 
-    /// Takes the first batch that has not left, with its place.
+    /// Takes the oldest open batch, with its queue position.
     pub(crate) fn take(self: &Arc<Self>) -> Option<(Place, AppendBatch)> {
         let (number, batch) = {
             let mut state = self.lock();
@@ -109,7 +109,7 @@ impl AppendQueue {
 }
 
 impl State {
-    /// The end of the line.
+    /// Adds an entry at the end of the queue and returns its number.
     fn join(&mut self) -> u64 {
         let number = self.next_number;
         self.next_number += 1;
@@ -118,11 +118,11 @@ impl State {
         number
     }
 
-    /// A place has set out or left: wakes who waits for that.
+    /// Wakes the next unsent batch after batch `number` was sent or removed.
     fn wake_behind(&mut self, number: u64) {
         let was_back = self.back.remove(&number);
         let mut behind = self.places.range(number + 1..).map(|(_, standing)| standing);
-        // Behind one that had come back there may be some that are on their way yet.
+        // A batch that awaited a retry may be followed by batches that are still in flight.
         let next = if was_back { behind.find(|it| it.way.is_none()) } else { behind.next() };
         if let Some(next) = next.filter(|it| it.way.is_none()) {
             next.wake.notify_one();
@@ -131,8 +131,8 @@ impl State {
 }
 
 impl Place {
-    /// Sets out to `leader` with `begin`, if all before it are on their way there. `begin` is told the question of the one
-    /// before it, 0 for none, and returns its own with whatever else it has; it must not wait.
+    /// Sends the batch by calling `begin`, if all earlier batches are in flight to `leader`. `begin` receives the
+    /// predecessor's request number (0 for none), and returns its own request number and a result. It must not block.
     pub(crate) fn set_out<T>(
         &self,
         leader: (NodeId, u64),
@@ -156,7 +156,7 @@ impl Place {
         Some(begun)
     }
 
-    /// Came back without an answer: those behind it that have not set out must wait.
+    /// Records that an attempt ended without a result. Later unsent batches must wait for the retry.
     pub(crate) fn come_back(&self) {
         let mut state = self.line.lock();
         if let Some(standing) = state.places.get_mut(&self.number) {
@@ -165,7 +165,8 @@ impl Place {
         }
     }
 
-    /// What it holds, and a part of what is behind it: if any of that was stored, the first that was not refused was.
+    /// Returns the marks of this batch and of the next `MARKS_BEHIND` appends. A prefix is enough: if any later append
+    /// was stored, so was the first one that was not refused.
     pub(crate) fn marks(&self) -> Vec<Mark> {
         let state = self.line.lock();
         let mut standing = state.places.range(self.number..).map(|(_, standing)| &standing.marks);
@@ -174,7 +175,7 @@ impl Place {
         marks
     }
 
-    /// Appends of it to `partitions` are stored.
+    /// Records that appends of this batch were stored in `partitions`.
     pub(crate) fn note_stored(&self, partitions: impl Iterator<Item = u16>) {
         let mut state = self.line.lock();
         if state.places.range(..self.number).next().is_some() {
@@ -185,18 +186,18 @@ impl Place {
         }
     }
 
-    /// Whether an append to `partition` was stored that stood behind it.
+    /// Whether a later batch has stored an append in `partition`.
     pub(crate) fn is_outrun(&self, partition: u16) -> bool {
         let state = self.line.lock();
         state.stored.get(&partition).is_some_and(|number| *number > self.number)
     }
 
-    /// Whether nobody is before it.
+    /// Whether this batch is the first in the queue.
     pub(crate) fn is_first(&self) -> bool {
         self.line.lock().places.range(..self.number).next().is_none()
     }
 
-    /// Waits until those before it have set out or left.
+    /// Waits until the earlier batches are in flight or finished.
     pub(crate) async fn woken(&self) {
         self.wake.notified().await;
     }

@@ -14,29 +14,29 @@ use super::trust::Greeting;
 use super::welcome::reachable_client_address;
 use crate::node::{Node, Shared};
 
-/// What a client that does not log in may do on a node. The variants are ordered from open to closed.
+/// The access that a node grants to unauthenticated clients. The variants are ordered from open to closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Anonymous {
-    /// Everything.
+    /// All commands and streams are allowed.
     Unlimited,
-    /// Some commands, or some streams.
+    /// Only some commands or streams are allowed.
     Limited,
-    /// Nothing.
+    /// Clients must authenticate first.
     Refused,
 }
 
-/// A summary of the logins of a node.
+/// A summary of a node's authentication settings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Access {
-    /// What a client may do without a login.
+    /// The access of unauthenticated clients.
     pub anonymous: Anonymous,
     /// Equal on nodes with the same users and permissions.
     pub users_digest: u64,
-    /// Which of the users in the log the node has.
+    /// The node's version of the replicated users.
     pub shared: SharedUsers,
 }
 
-/// Which of the users in the log a node has. A new node must not serve with older ones.
+/// A node's version of the users that are replicated through the log. A new node must not serve with an older version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SharedUsers {
     /// The node does not share users.
@@ -63,17 +63,17 @@ pub trait AccessSource: Send + Sync {
     fn users(&self) -> String;
 }
 
-/// This node's knowledge of the logins of another node.
+/// This node's knowledge of a peer's authentication settings.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PeerAccess {
-    /// It is down, or has not settled them yet.
+    /// The peer is down, or has not published its settings yet.
     Unknown,
-    /// It runs a version that does not tell. Its client port shows whether it needs a login.
+    /// The peer's version does not report its settings. Its client port shows whether it needs a login.
     NotTold {
-        /// Host and port.
+        /// The host and port on which the peer serves clients.
         client_address: String,
     },
-    /// It has told.
+    /// The settings that the peer has reported.
     Told(Access),
 }
 
@@ -88,7 +88,8 @@ impl fmt::Debug for Secret {
 }
 
 impl Node {
-    /// Tells the other nodes of this node's logins, now and in later greetings. The server calls it again after a change.
+    /// Publishes this node's authentication settings to its peers, now and in later greetings. The server calls it
+    /// again after a change.
     pub fn publish_access(&self, source: Arc<dyn AccessSource>) {
         let shared = &self.shared;
         shared.set_access(source);
@@ -153,7 +154,7 @@ impl Shared {
         greeting
     }
 
-    /// The reply to a greeting, which is `trusted` if its sender is.
+    /// Returns the reply to a greeting. `trusted` is that greeting if its sender is trusted.
     pub(crate) fn greeting_back(&self, trusted: Option<&Greeting>) -> Greeting {
         let mut greeting = Greeting { asks_back: false, ..self.own_greeting() };
         if trusted.and_then(|it| it.extras.as_ref()).is_some_and(|extras| extras.wants_users)

@@ -1,12 +1,12 @@
 //! Balances leadership: a node that leads too few buckets requests more.
 //!
-//! Nobody stands for election while somebody leads. So whoever was away would lead nothing from then on, and the others
-//! would do its work. Instead, a node that finds another one leading at least two buckets more for a while asks it for one,
-//! and so on. It asks by itself: only it knows whether its disk works. With each bucket the two come closer, so in the end
-//! nobody asks, also where each node sees some of the buckets only.
+//! Raft holds no election while there is a leader, so a restarted node would otherwise never lead again. A node that
+//! sees another one leading at least two more buckets for a while therefore requests one of them. The receiver takes
+//! the initiative, because only it knows whether its disk works. Each transfer narrows the gap, so the process
+//! converges even if each node sees only some of the buckets.
 //!
-//! Appends wait for a moment whenever the lead changes. So whoever loses what it took, because its disk hangs now and then,
-//! say, or does not get what it asked for, waits twice as long before it asks again.
+//! Every transfer pauses appends briefly. So a node doubles its delay if a request fails, or if it loses a leadership
+//! that it took, for example because its disk stalls now and then.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,15 +18,15 @@ use crate::limits::{BALANCE_AFTER, BALANCE_AFTER_MAX, BALANCE_LOOK, CALL_TIMEOUT
 use crate::node::Shared;
 use crate::replication::handle::ReplicaHandle;
 
-/// When a node may ask.
+/// The backoff between a node's requests for leadership.
 struct Patience {
     usual: Duration,
     now: Duration,
-    /// Since when another one leads more.
+    /// The time since which another node has led at least two more buckets.
     short_since: Option<Mono>,
-    /// How many buckets this one led when it had taken the last one.
+    /// The number of buckets that this node led after its last successful request.
     has_taken: usize,
-    /// How often asking did no good, and when it was found out last.
+    /// The number of requests that failed or whose leadership was lost again.
     setbacks: usize,
     last_setback: Mono,
 }
@@ -37,7 +37,7 @@ impl Patience {
         Self { usual, now: usual, short_since, has_taken: 0, setbacks: 0, last_setback }
     }
 
-    /// This node leads `own` buckets, and another one leads more; whether it may ask by now.
+    /// Whether the delay has passed. Called while this node leads `own` buckets and another node leads too many.
     fn is_over(&mut self, now: Mono, own: usize) -> bool {
         if own < self.has_taken {
             self.set_back(now);
@@ -46,7 +46,7 @@ impl Patience {
     }
 
     fn set_back(&mut self, now: Mono) {
-        // Beside the time that it only waited.
+        // Time spent in the backoff does not count as time without setbacks.
         let did_well = now.since(self.last_setback) > self.now + BALANCE_AFTER_MAX;
         if did_well {
             self.now = self.usual;
@@ -58,7 +58,7 @@ impl Patience {
 }
 
 impl Shared {
-    /// Asks for what this node should lead, until it stops.
+    /// Requests leaderships whenever this node has too few, until shutdown.
     pub(crate) async fn balance(self: Arc<Self>) {
         let usual = u64::try_from(BALANCE_AFTER.as_millis()).unwrap_or(u64::MAX);
         let usual = self.io.knob(site!("balance.after"), usual, 500);
@@ -85,9 +85,10 @@ impl Shared {
         }
     }
 
-    /// Asks `leader` to let this node lead a bucket, and says whether that came about. `None` if it did not ask.
+    /// Asks `leader` to transfer a bucket to this node, and returns whether it did. Returns `None` if no request was
+    /// sent.
     async fn take_over(&self, leader: NodeId, handle: &ReplicaHandle) -> Option<bool> {
-        // While the lead changes hands the bucket takes no appends: it must not begin with entries to catch up on.
+        // The bucket accepts no appends during a transfer, so catch up before requesting it.
         let is_level = self.io.timeout(BALANCE_LOOK, handle.committed()).await == Some(true);
         if !is_level || self.closing.is_cancelled() {
             return None;
@@ -100,12 +101,12 @@ impl Shared {
         Some(self.io.timeout(CALL_TIMEOUT, led).await.is_some())
     }
 
-    /// A bucket that this node, which leads `own`, should lead, and who does. `None` if nobody leads two more, and if this
-    /// one could not do the work.
+    /// Picks a bucket for this node to take over, and returns it with its leader. Returns `None` if no node leads at
+    /// least `own + 2` buckets, or if this node is unfit to lead.
     fn due_lead(&self, own: usize, setbacks: usize) -> Option<(NodeId, Arc<ReplicaHandle>)> {
         let mut led: BTreeMap<NodeId, Vec<Arc<ReplicaHandle>>> = BTreeMap::new();
         for bucket_id in 0..self.database.bucket_count() {
-            // One that takes no part, perhaps never again, does not keep the others from work.
+            // A suspended replica must not block the balancing of other buckets.
             let Some(handle) = self.replicas.active(bucket_id) else { continue };
             let Some((leader, _)) = self.replicas.leader(bucket_id) else { continue };
             if handle.status().is_behind || !handle.log.takes_appends() {
@@ -117,11 +118,11 @@ impl Shared {
         if buckets.len() < own + 2 {
             return None;
         }
-        // Whoever leads should reach all others. Where one of them is down, all stays as it is.
+        // Take over only buckets whose other voters are all reachable from this node.
         buckets.retain(|handle| self.reaches_all(handle.log.bucket_id()));
         let layout = self.layout();
         buckets.retain(|handle| layout.wish(handle.log.bucket_id()).contains(&self.id()));
-        // Two that are short should not ask for the same one, nor one for the same again and again.
+        // Vary the choice by node and by attempt, so that requests do not collide or repeat.
         let turn = usize::try_from(self.id().0).unwrap_or(0) + setbacks;
         buckets.get(turn % buckets.len().max(1)).map(|handle| (leader, Arc::clone(handle)))
     }

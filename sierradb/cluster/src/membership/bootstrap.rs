@@ -1,9 +1,9 @@
 //! How a data directory that belongs to no cluster becomes a member of one.
 //!
-//! Nodes that begin together do so once all have met, each with a new directory, and no member of an earlier cluster has
-//! called for a while. A directory that meets a cluster which has begun without it is a *stand-in*. It waits until an operator
-//! lets it replace the directory that had its number, because an empty directory may as well be a disk that is not mounted.
-//! A stand-in never takes part in a first start, also not after a restart.
+//! The founders create a cluster once all of them have connected, each with a new directory, and no member of an
+//! earlier cluster has dialed them for a while. A directory that meets an existing cluster which does not list it is a
+//! *stand-in*. It waits until an operator lets it replace the directory that had its node id, because an empty
+//! directory may just be an unmounted disk. A stand-in never founds a cluster, even after a restart.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -20,7 +20,7 @@ use crate::limits::{GREET_AGAIN, WAITING_TOLD};
 use crate::message::rpc::{Content, Envelope};
 use crate::start::{Beginning, NodeOptions};
 
-/// Why a directory has no part in the cluster.
+/// Why a data directory cannot join the cluster.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 #[expect(missing_docs, reason = "each message names its fields")]
@@ -65,47 +65,49 @@ impl From<RecordError> for JoinError {
     }
 }
 
-/// A directory that has no place yet.
+/// A data directory that is not a cluster member yet.
 pub(crate) struct Applicant<'a> {
     pub(crate) io: &'a Io,
     pub(crate) link: &'a dyn ClusterLink,
     pub(crate) options: &'a NodeOptions,
     pub(crate) record: &'a mut Record,
-    /// Of the cluster that it is meant for; without identity if that may not have begun.
+    /// The settings of the cluster to join. The identity is nil if that cluster may not exist yet.
     pub(crate) charter: &'a Charter,
-    /// The nodes that it greets.
+    /// The nodes to send greetings to.
     pub(crate) peers: Vec<NodeId>,
     pub(crate) has_entries: bool,
 }
 
-/// Nodes that have greeted, each on its link.
+/// The greeting of each connected node, with the epoch of its link.
 pub(crate) type Met = BTreeMap<NodeId, (LinkEpoch, Greeting)>;
 
-/// What an applicant has heard.
+/// The information that an applicant has gathered from its peers.
 #[derive(Default)]
 struct Heard {
-    /// New directories that may begin the cluster.
+    /// Peers with new directories, which may found the cluster.
     met: Met,
     /// Nodes that are stand-ins.
     stand_ins: BTreeSet<u32>,
-    /// The client address of a member of the cluster that has begun.
+    /// The client address of a member, if the cluster already exists.
     member: Option<String>,
-    /// When a member said last that another process has this number.
+    /// When a member last reported that another process has this node id.
     taken_at: Option<Mono>,
 }
 
 impl Applicant<'_> {
-    /// Waits until there is a table with this directory. Returns it, and whom it has met if it has made the table itself.
+    /// Waits until a node table lists this directory. Returns the table and, if this node founded the cluster, the
+    /// greetings of the other founders.
     ///
     /// # Errors
-    /// [`JoinError::Stranger`], [`JoinError::NoPlace`], or the record cannot be written.
+    /// Fails with [`JoinError::Stranger`] or [`JoinError::NoPlace`] if an existing cluster cannot accept this
+    /// directory.
     pub(crate) async fn find_place(mut self) -> Result<(Table, Met), JoinError> {
         let (own, mut heard) = (self.link.local(), Heard::default());
         let mut next_greeting = self.io.clock().now();
         let (mut next_line, earliest) =
             (next_greeting, next_greeting + self.options.first_start_wait);
         if self.record.is_stand_in {
-            next_line = next_line + WAITING_TOLD; // a member usually greets sooner, and there is more to say then
+            next_line = next_line + WAITING_TOLD; // delay the warning, so that it can name a member
         }
         self.link.set_waiting(self.record.is_stand_in);
         loop {
@@ -162,8 +164,9 @@ impl Applicant<'_> {
         }
     }
 
-    /// A peer's cluster has begun. Its table, if that has this directory: which was stopped before it could write that down,
-    /// or has been waiting. Otherwise this directory is a stand-in from now on.
+    /// Handles the greeting of a member of an existing cluster. Returns its table if that lists this directory, either
+    /// as a founder that stopped before saving the table or as an approved replacement. Otherwise this directory
+    /// becomes a stand-in.
     async fn hear(
         &mut self,
         peer: NodeId,
@@ -232,7 +235,7 @@ impl Applicant<'_> {
         }
     }
 
-    /// Whoever is not reached is told again.
+    /// Sends a greeting. Failures are ignored, because greetings are repeated.
     fn greet(&self, peer: NodeId) {
         let greeting = Greeting::new(self.record, self.options).encode();
         self.link.try_send(peer, Class::Rpc, greeting).unwrap_or_default();
@@ -240,7 +243,7 @@ impl Applicant<'_> {
 }
 
 impl Heard {
-    /// Takes in the greeting of another directory without a cluster.
+    /// Records the greeting of a peer that has no cluster either.
     fn note_newcomer(
         &mut self,
         (peer, epoch): (NodeId, LinkEpoch),
@@ -266,7 +269,7 @@ pub(crate) fn first_table(charter: &Charter, directories: &BTreeMap<u32, Uuid>) 
     Table::first(charter, directories.values().copied())
 }
 
-/// Notes what the nodes that began a cluster together said of themselves, and returns their links.
+/// Records the current startup of each other founder, and returns the links that need no further greeting.
 pub(crate) fn note_met(record: &mut Record, met: Met) -> BTreeMap<NodeId, LinkEpoch> {
     for (node, (_, greeting)) in &met {
         if let Some(member) = record.member(*node) {

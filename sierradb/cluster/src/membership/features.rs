@@ -58,7 +58,7 @@ impl Node {
     /// Makes sure that all nodes have enabled `feature`. After its first success this returns at once.
     ///
     /// # Errors
-    /// [`EnableError`]. If a node was down or too old from the start, nothing has changed.
+    /// Fails with an [`EnableError`]. If a node was down or too old from the start, nothing has changed.
     pub async fn enable(&self, feature: Feature) -> Result<(), EnableError> {
         let shared = &self.shared;
         for _ in 0..ENABLE_ATTEMPTS {
@@ -140,8 +140,8 @@ impl Shared {
         }
     }
 
-    /// Turns salts on once all nodes have said that they know them, and off when one says that it does not. An older leader
-    /// would take the retry of a salted append for a different append.
+    /// Enables salts once all nodes support them, and disables them if one does not. An older leader would mistake the
+    /// retry of a salted append for a different append.
     pub(crate) fn decide_on_salts(&self) {
         let layout = self.layout();
         let others = layout.table.rows.iter().map(Row::node).filter(|node| *node != self.id());

@@ -10,22 +10,22 @@ use super::ids::node_of;
 use crate::limits::REPORT_STALE;
 use crate::message::report::{CopyBytes, Held, Lead, Report};
 
-/// Reports of all nodes, of this one too.
+/// The latest reports of all nodes, including this one.
 #[derive(Default)]
 pub(crate) struct Gossip {
     heard: Mutex<BTreeMap<NodeId, Heard>>,
-    /// One has come; for one who waits.
+    /// Notified when a report arrives. It supports one waiter.
     pub(crate) came: Notify,
 }
 
 struct Heard {
-    /// Its link and its number there.
+    /// The link epoch and sequence number, which order a node's reports.
     place: (LinkEpoch, u64),
     at: Mono,
     report: Arc<Report>,
 }
 
-/// The reports that were fresh at one moment.
+/// A snapshot of the reports that are not stale.
 pub(crate) struct Reports(BTreeMap<NodeId, Arc<Report>>);
 
 impl Gossip {
@@ -33,7 +33,7 @@ impl Gossip {
         self.heard.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes a report, unless a later one has overtaken it.
+    /// Stores a report, unless a newer one has already arrived.
     pub(crate) fn hear(&self, node: NodeId, place: (LinkEpoch, u64), at: Mono, report: Report) {
         let mut heard = self.lock();
         if heard.get(&node).is_none_or(|known| known.place < place) {
@@ -42,7 +42,7 @@ impl Gossip {
         }
     }
 
-    /// A node is down, or another one by now.
+    /// Discards the report of a node that is down or was replaced.
     pub(crate) fn forget(&self, node: NodeId) {
         self.lock().remove(&node);
     }
@@ -92,10 +92,10 @@ impl Reports {
     }
 }
 
-/// What the leader of a bucket has reported.
+/// The report of a bucket's leader.
 pub(crate) struct Leader<'a> {
     pub(crate) held: &'a Held,
     pub(crate) lead: &'a Lead,
-    /// The table that it went by.
+    /// The version of the node table that the leader was using.
     pub(crate) table_version: u64,
 }

@@ -8,7 +8,7 @@ use crate::message::rpc::Content;
 use crate::node::Shared;
 
 impl Shared {
-    /// Who leads a bucket, also if it is held elsewhere.
+    /// Returns the leader of a bucket, asking other nodes if there is no active local replica.
     pub(crate) async fn leader_for_sure(&self, bucket_id: u16) -> Option<NodeId> {
         if self.replicas.active(bucket_id).is_some() {
             return self.replicas.leader(bucket_id).map(|(leader, _)| leader);
@@ -16,7 +16,7 @@ impl Shared {
         self.ask_who_leads(bucket_id).await.map(|(leader, _)| leader)
     }
 
-    /// The same from those who hold it, with the term.
+    /// Asks the other voters of a bucket for its leader, and returns the one with the highest term.
     pub(crate) async fn ask_who_leads(&self, bucket_id: u16) -> Option<(NodeId, u64)> {
         let mut latest: Option<(NodeId, u64)> = None;
         for node in self.replicas.others(bucket_id) {
@@ -45,7 +45,7 @@ impl Shared {
         }
     }
 
-    /// Lets the voter of another node lead, if this one does.
+    /// Transfers the leadership of a bucket to the voter on node `to`, if this node leads it.
     pub(crate) fn hand_over(&self, bucket_id: u16, to: NodeId) {
         if let Some(handle) = self.replicas.handle(bucket_id).filter(|handle| handle.leads()) {
             let heir = handle.members().voters.into_iter().find(|id| node_of(*id) == to);
@@ -53,7 +53,7 @@ impl Shared {
         }
     }
 
-    /// Lets others lead all that is led here, as far as somebody is there; waits for it, but not long.
+    /// Transfers all of this node's leaderships to voters that are up. Waits at most `HANDOVER_TIMEOUT`.
     pub(crate) async fn hand_over_all(&self) {
         let deadline = self.io.clock().now() + HANDOVER_TIMEOUT;
         loop {
@@ -62,7 +62,7 @@ impl Shared {
                 let voters = handle.members().voters;
                 let is_up = |id| self.peers().get(&node_of(id)).is_some_and(|peer| peer.is_up);
                 let others = handle.progress().into_iter().filter(|it| it.id != handle.id);
-                // Whoever has most of the log takes over soonest.
+                // The voter with the longest log can take over soonest.
                 let heirs = others.filter(|it| voters.contains(&it.id) && is_up(it.id));
                 if let Some(heir) = heirs.max_by_key(|it| it.matched) {
                     is_leading = true;

@@ -14,9 +14,9 @@ use crate::node::Shared;
 use crate::replication::handle::ReplicaHandle;
 
 impl Shared {
-    /// Looks whenever a report has come, until the node stops.
+    /// Creates and deletes local replicas whenever a report arrives, until shutdown.
     pub(crate) async fn host(self: Arc<Self>) {
-        // Buckets that are not open, and may have files.
+        // Buckets whose leftover files are still to be deleted.
         let mut litter = BTreeSet::new();
         loop {
             self.gossip.came.notified().await;
@@ -52,8 +52,8 @@ impl Shared {
         self.layout().wish(bucket_id).contains(&self.id())
     }
 
-    /// Whether a replica was removed, and a majority has stored that this is committed. The log of one that is wished here
-    /// stays for its successor.
+    /// Whether a replica can be deleted: it was removed, and a majority has stored that the removal is committed. If
+    /// the placement still includes this node, the log is kept for the next replica.
     fn is_needless(&self, handle: &ReplicaHandle) -> bool {
         let bucket_id = handle.log.bucket_id();
         let members = self.replicas.members(bucket_id);
@@ -66,7 +66,8 @@ impl Shared {
         is_out && !self.is_wished(bucket_id)
     }
 
-    /// The next replica to take: one at a time, since each reads and writes as fast as it may.
+    /// Returns the next replica to create. A node copies one at a time, because each copy runs at the full allowed
+    /// rate.
     fn invitation(&self) -> Option<(u16, u64, Membership)> {
         let state = self.layout().table.row(self.id())?.state;
         let is_copying = self.replicas.all().iter().any(|handle| self.is_copying(handle));
@@ -85,7 +86,7 @@ impl Shared {
         })
     }
 
-    /// Whether a learner here gets entries, and has not reached the change that added it.
+    /// Whether a local learner is receiving entries and has not yet reached the change that added it.
     fn is_copying(&self, handle: &ReplicaHandle) -> bool {
         let (status, members) = (handle.status(), self.replicas.members(handle.log.bucket_id()));
         let is_fed = status.takes_part && !status.is_behind && !handle.is_forsaken();

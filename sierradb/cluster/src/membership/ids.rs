@@ -1,12 +1,12 @@
-//! Ids of replicas: the number of the change that added one, times 2³², plus the number of its node.
+//! Replica ids: the number of the membership change that added the replica, times 2³², plus its node id.
 //!
-//! So none is used twice, without a counter, and nobody needs a list of those that were removed. The first replicas of a
-//! cluster are those of change 0, and have the numbers of their nodes.
+//! Ids are therefore unique without a counter, and no list of removed replicas is needed. A cluster's initial replicas
+//! belong to change 0, so their ids equal their node ids.
 
 use sierradb::replica::Membership;
 use sierradb_io::NodeId;
 
-/// The replica that change `number` puts on a node.
+/// Returns the id of the replica that membership change `number` adds on `node`.
 pub(crate) fn replica_id(number: u32, node: NodeId) -> u64 {
     u64::from(number) << 32 | u64::from(node.0)
 }
@@ -16,7 +16,7 @@ pub(crate) fn node_of(replica: u64) -> NodeId {
     NodeId(u32::try_from(replica & u64::from(u32::MAX)).expect("the upper half is gone"))
 }
 
-/// Whether a replica was removed by `members` or before. One that is newer than they are was not.
+/// Whether a replica has been removed as of `members`. False for a replica that a later change added.
 pub(crate) fn is_removed(replica: u64, members: &Membership) -> bool {
     let is_known = members.index > 0 && replica >> 32 <= u64::from(members.number);
     is_known && members.replicas().all(|id| id != replica)
@@ -27,7 +27,7 @@ pub(crate) fn has_part(node: NodeId, members: &Membership) -> bool {
     members.replicas().chain([members.changed_voter]).any(|id| node_of(id) == node)
 }
 
-/// What operators call a node.
+/// Returns the zero-based node index that operators see.
 pub(crate) fn index_of(node: NodeId) -> u32 {
     node.0.saturating_sub(1)
 }

@@ -57,7 +57,7 @@ impl Node {
                 return;
             }
             if shared.dismissed.is_cancelled() {
-                return; // it cannot store events either
+                return; // a refused node cannot store events either
             }
             if shared.io.clock().now() >= next_warning {
                 next_warning = shared.io.clock().now() + WAITING_TOLD;

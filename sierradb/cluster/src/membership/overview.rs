@@ -16,29 +16,29 @@ use crate::message::report::{CopyBytes, Movement, Stage};
 use crate::message::rpc::Content;
 use crate::node::{Node, Shared};
 
-/// A node as another one sees it.
+/// The status of a cluster member, as seen by the local node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeView {
-    /// Which one.
+    /// The node's id.
     pub node: NodeId,
-    /// Whether it can be reached, and takes part. The node that is asked always is.
+    /// Whether the node is connected and trusted. Always true for the local node.
     pub is_up: bool,
-    /// Where its clients connect, as it says; empty while it has said nothing.
+    /// The client address from the node's greeting; empty until one arrives.
     pub client_address: String,
-    /// Its starts.
+    /// The number of times that the node has started.
     pub boot: u64,
-    /// Why it is refused.
+    /// The reason why the node is refused, if it is.
     pub refused: Option<&'static str>,
-    /// What is to become of it.
+    /// The node's state in the node table.
     pub state: NodeState,
-    /// It runs a version that cannot follow changes of members.
+    /// Whether the node's version is too old to support membership changes.
     pub is_outdated: bool,
-    /// The empty directory that waits to take its place.
+    /// The incarnation of an empty directory that is waiting to replace the node.
     pub waiting: Option<Uuid>,
 }
 
 impl NodeView {
-    /// A node that has said nothing yet.
+    /// Creates the view of a node whose greeting has not arrived yet.
     pub fn unheard(node: NodeId, state: NodeState) -> Self {
         Self {
             node,
@@ -60,28 +60,28 @@ pub struct BucketView {
     pub bucket: u16,
     /// Its leader and the term; `None` if it has none, or if this node cannot reach it.
     pub leader: Option<(NodeId, u64)>,
-    /// The last entry of its log that is visible here; 0 if it is held elsewhere.
+    /// The last locally applied log index; 0 if there is no local replica.
     pub applied: u64,
-    /// The nodes that vote in it, and the last entry that each is known to have; only a leader knows.
+    /// The voters, each with the last log index that it is known to have. Only the leader knows those indexes.
     pub replicas: Vec<(NodeId, Option<u64>)>,
-    /// The same of those that only get its entries.
+    /// The learners, in the same form as `replicas`.
     pub learners: Vec<(NodeId, Option<u64>)>,
-    /// Whether the replica of this node, if it should have one, takes part.
+    /// False if this node is a voter but its replica is not serving.
     pub takes_part: bool,
 }
 
 impl Node {
-    /// This node.
+    /// Returns this node's id.
     pub fn id(&self) -> NodeId {
         self.shared.id()
     }
 
-    /// Names the cluster.
+    /// Returns a 64-bit id of the cluster.
     pub fn cluster_id(&self) -> u64 {
         self.charter().seed()
     }
 
-    /// What is fixed in the cluster.
+    /// Returns the settings that were fixed when the cluster was created.
     pub fn charter(&self) -> Charter {
         self.shared.layout().table.charter.clone()
     }
@@ -101,7 +101,7 @@ impl Node {
         self.shared.layout().table.is_paused
     }
 
-    /// The buckets whose replicas are not as wished, as their leaders have told.
+    /// Returns the buckets whose replicas differ from the target placement, as reported by their leaders.
     pub fn moves(&self) -> Vec<(u16, Movement)> {
         let shared = &self.shared;
         let (reports, version) =
@@ -163,7 +163,7 @@ impl Node {
         join_all(voters.into_iter().map(ask)).await.into_iter().collect()
     }
 
-    /// Lets another node lead a bucket; `true` once it does.
+    /// Transfers the leadership of a bucket to node `to`. Returns `true` once that node leads.
     pub async fn transfer(&self, bucket_id: u16, to: NodeId) -> bool {
         let shared = &self.shared;
         let deadline = shared.io.clock().now() + crate::limits::TRANSFER_TIMEOUT;

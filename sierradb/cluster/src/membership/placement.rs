@@ -1,15 +1,15 @@
 //! The initial placement of buckets: rendezvous hashing, with replicas in different zones and a cap on each node's
 //! load.
 //!
-//! Every node scores every bucket by a hash of its identity and the bucket; the best nodes hold it, in different
-//! zones as long as there are such, and none holds more than 110 % of its even share (rounded up). Scores do not
-//! depend on who else is there, so a node that comes or goes moves little besides its own share.
+//! Each pair of node and bucket gets a hash score. The highest-scoring nodes hold the bucket, in different zones where
+//! possible, and no node holds more than 110 % of its even share (rounded up). Scores do not depend on the other nodes,
+//! so adding or removing a node moves little besides its own share.
 //!
-//! Later placements [follow from the one before](super::rebalance): computed anew, the limit of load would move more
-//! than must move. [`moves`] compares two.
+//! Later placements are [derived from the previous one](super::rebalance), because recomputing under the load limit
+//! would move more replicas than necessary. [`moves`] compares two placements.
 //!
-//! Invariants: each bucket gets `min(factor, nodes)` distinct nodes; no node is above [`Placement::load_limit`].
-//! The limit wins over zones: with one small zone, not every bucket can have a replica there.
+//! Invariants: each bucket gets `min(factor, nodes)` distinct nodes; no node is above [`Placement::load_limit`]. The
+//! limit wins over zones: with one small zone, not every bucket can have a replica there.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,13 +21,13 @@ use crate::limits::PLACEMENT_LOAD_PERCENT;
 /// A node that may hold replicas.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PlacementNode {
-    /// Its identity; never that of another node.
+    /// The node's unique id.
     pub id: Uuid,
-    /// What fails together with it; without one, it fails alone.
+    /// The node's failure domain. A node without one is assumed to fail independently.
     pub zone: Option<String>,
 }
 
-/// Nodes by bucket.
+/// An assignment of buckets to nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Placement {
     /// For each bucket its nodes, the best first.
@@ -43,28 +43,28 @@ pub enum Move {
     Replace {
         /// Number of the bucket.
         bucket: u16,
-        /// The node that gives it up.
+        /// The node that loses its replica.
         from: Uuid,
-        /// The node that takes it.
+        /// The node that gains a replica.
         to: Uuid,
     },
     /// The bucket has too few replicas.
     Add {
         /// Number of the bucket.
         bucket: u16,
-        /// The node that takes one.
+        /// The node that gains a replica.
         to: Uuid,
     },
     /// The bucket has too many replicas.
     Remove {
         /// Number of the bucket.
         bucket: u16,
-        /// The node that gives its up.
+        /// The node that loses its replica.
         from: Uuid,
     },
 }
 
-/// How much a node wants a bucket: xxh3 of the node's 16 bytes and the bucket's two, high byte first.
+/// Returns the rendezvous score: the xxh3 hash of the node id's 16 bytes and the big-endian bucket number.
 pub fn score(node: Uuid, bucket: u16) -> u64 {
     let mut bytes = [0; 18];
     let (id, number) = bytes.split_at_mut(16);
@@ -73,7 +73,7 @@ pub fn score(node: Uuid, bucket: u16) -> u64 {
     xxh3_64(&bytes)
 }
 
-/// Where `bucket_count` buckets should be, `factor` replicas each, or one per node if there are fewer nodes.
+/// Places `bucket_count` buckets with `factor` replicas each, or one per node if there are fewer nodes.
 ///
 /// The order of `nodes` does not matter. Of two nodes with the same id the second is ignored.
 pub fn place(nodes: &[PlacementNode], bucket_count: u16, factor: u16) -> Placement {
@@ -96,8 +96,7 @@ pub fn place(nodes: &[PlacementNode], bucket_count: u16, factor: u16) -> Placeme
     Placement { buckets, load_limit }
 }
 
-/// What has to be changed so that `current` becomes `wish`, in order of buckets. Bucket numbers that only one of the
-/// two has are left alone.
+/// Returns the moves that turn `current` into `wish`, in bucket order. Buckets that only one of them has are ignored.
 pub fn moves(current: &[Vec<Uuid>], wish: &[Vec<Uuid>]) -> Vec<Move> {
     let mut moves = Vec::new();
     for ((is, should), bucket) in current.iter().zip(wish).zip(0..) {
@@ -115,21 +114,21 @@ pub fn moves(current: &[Vec<Uuid>], wish: &[Vec<Uuid>]) -> Vec<Move> {
     moves
 }
 
-/// What is still to be placed, this bucket included.
+/// The replicas that remain to be placed, including those of the current bucket.
 #[derive(Clone, Copy)]
 struct Demand {
-    /// Buckets.
+    /// The number of remaining buckets.
     left: u64,
-    /// Replicas of each.
+    /// Replicas per bucket.
     replicas: u64,
 }
 
-/// Nodes for `bucket`, best first.
+/// Chooses the nodes for `bucket`, best first.
 ///
-/// The buckets left can be placed if and only if `Σ min(room, left) ≥ replicas · left`: a node takes at most one
-/// replica of each. Call the difference slack. Nodes with room for all buckets left lose one place of that sum now,
-/// chosen or not; the others only if chosen. So the sum stays large enough exactly if at most `slack` of the former are
-/// passed over, and that many of them are taken whatever their scores. This matters for the last few buckets alone.
+/// The remaining buckets can be placed if and only if `Σ min(room, left) ≥ replicas · left`, because a node takes at
+/// most one replica of each. Call the difference `slack`. A node with room for all remaining buckets lowers that sum by
+/// one in this step whether it is chosen or not; any other node does so only if chosen. So at most `slack` of the
+/// former may be skipped, and the rest are chosen regardless of score. This matters only for the last few buckets.
 fn choose(
     nodes: &BTreeMap<Uuid, &PlacementNode>,
     room: &BTreeMap<Uuid, u64>,

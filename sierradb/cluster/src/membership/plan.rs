@@ -1,36 +1,37 @@
 //! Chooses the next step that moves the members of a bucket toward its placement. A pure function of the leader's view.
 //!
-//! Nothing is stored of a plan, so there is nothing to resume or to cancel: whoever leads next looks again. Each step changes
-//! one replica, and is taken only if a majority of the voters *after* it is level. The first rule that applies:
+//! No plan is stored, so there is nothing to resume or cancel: a new leader simply evaluates the rules again. Each step
+//! changes one replica, and is taken only if a majority of the voters *after* it is caught up. The first matching rule
+//! applies:
 //!
 //! | | If | Then |
 //! |--:|---|---|
-//! | 1 | a learner is not wished, or its node does not hold it | remove it |
-//! | 2 | there are more voters than wished | remove one that is not, or else a follower; a leader hands over instead |
-//! | 3 | a voter is lost, and a learner is level | remove the voter: who is down leaves before the new one votes |
-//! | 4 | a learner is level | let it vote: who works leaves after that, by rule 2 |
-//! | 5 | a wished node has no replica | add a learner |
-//! | 6 | the voters have just changed | name them once more: then every start knows them, and one that has left may go |
+//! | 1 | a learner is not in the placement, or its node does not hold it | remove it |
+//! | 2 | there are too many voters | remove one outside the placement, or else a follower; a leader hands over instead |
+//! | 3 | a voter is lost, and a learner is caught up | remove the voter; a failed voter leaves before its successor votes |
+//! | 4 | a learner is caught up | promote it; a healthy voter leaves after that, by rule 2 |
+//! | 5 | a node in the placement has no replica | add a learner |
+//! | 6 | the voters have just changed | append them again, so that they are known at startup and a removed one can be deleted |
 //!
-//! While a voter is dead, no live voter leaves and no successor for one votes: the dead one is replaced first.
+//! A dead voter is replaced first. Until then, no live voter is removed and no successor of one is promoted.
 
 use sierradb::replica::{MAX_CHANGED_MEMBERS, Membership};
 use sierradb_io::{MutantFlag, NodeId};
 
 use super::ids::{node_of, replica_id};
 
-/// What the leader of a bucket sees.
+/// A leader's view of its bucket.
 pub(crate) struct Situation<'a> {
     pub(crate) members: &'a Membership,
     /// The leader's replica.
     pub(crate) own: u64,
     /// The nodes that should hold the bucket.
     pub(crate) wish: &'a [NodeId],
-    /// How many of them should vote.
+    /// The target number of voters.
     pub(crate) voter_count: usize,
-    /// Replicas that were heard of lately and lack little.
+    /// Replicas that have responded recently and are caught up.
     pub(crate) level: Vec<u64>,
-    /// Replicas that are silent, and that their nodes do not hold or shall not hold any more.
+    /// Unresponsive replicas whose nodes no longer hold them or are not active.
     pub(crate) lost: Vec<u64>,
     /// Nodes that can be given a replica now.
     pub(crate) reachable: &'a [NodeId],
@@ -40,44 +41,44 @@ pub(crate) struct Situation<'a> {
 /// Deliberate bugs in the rules; none without feature `mutants`.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Bugs {
-    /// A second node votes at once.
+    /// Promotes a single learner at once, which leaves two voters.
     pub(crate) leaves_two_voters: MutantFlag,
-    /// A voter that works leaves before its successor votes.
+    /// Removes a healthy voter before its successor is promoted.
     pub(crate) removes_first: MutantFlag,
-    /// A replica gets the id that the first one of its node had.
+    /// Gives a new replica the id of its node's initial replica.
     pub(crate) reuses_ids: MutantFlag,
 }
 
-/// A change of one replica, or what comes before one.
+/// One step of a move: a membership change, or a leadership transfer that precedes one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Step {
     AddLearner(u64),
     Promote(u64),
     Remove(u64),
-    /// Another voter shall lead, and remove this one.
+    /// Transfer leadership to this voter, which then removes the current leader.
     HandOver(u64),
-    /// The same members once more, behind the change that added or removed this voter.
+    /// Append the same membership again, after the change that added or removed this voter.
     Confirm(u64),
 }
 
-/// What a leader does now.
+/// The leader's next step, or the reason why there is none.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Verdict {
     Take(Step),
-    /// A learner is not level yet.
+    /// A learner has not caught up yet.
     Copying(u64),
-    /// A wished node cannot be reached.
+    /// A required node is unreachable.
     AwaitsNode(NodeId),
-    /// Too few of the voters are level for this step.
+    /// Too few voters are caught up for this step.
     AwaitsMajority(Step),
-    /// A learner is level, and votes once there is another one.
+    /// A learner is caught up, and will be promoted together with a second one.
     Learning(u64),
-    /// All is as wished.
+    /// The members match the target placement.
     Rest,
 }
 
 impl Step {
-    /// The replica that it is about.
+    /// Returns the replica that the step concerns.
     pub(crate) fn replica(self) -> u64 {
         let (Self::AddLearner(id)
         | Self::Promote(id)
@@ -87,7 +88,7 @@ impl Step {
         id
     }
 
-    /// The members after it, without their index.
+    /// Returns the membership after this step. Its log index is not updated.
     pub(crate) fn applied_to(self, members: &Membership) -> Membership {
         let mut next = repeated(members);
         match self {
@@ -110,7 +111,7 @@ impl Step {
     }
 }
 
-/// The same replicas as the next change.
+/// Returns the next membership with the replicas unchanged.
 pub(crate) fn repeated(members: &Membership) -> Membership {
     Membership { number: members.number + 1, changed_voter: 0, ..members.clone() }
 }
@@ -147,7 +148,7 @@ impl Situation<'_> {
         2 * level.count() > members.voters.len()
     }
 
-    /// Whether a replica is where it should be.
+    /// Whether a replica is in the target placement and not lost.
     fn stays(&self, id: u64) -> bool {
         self.wish.contains(&node_of(id)) && !self.lost.contains(&id)
     }
@@ -172,7 +173,7 @@ impl Situation<'_> {
         self.members.voters.iter().copied().find(|id| self.is_dead(*id))
     }
 
-    /// Voters that shall leave, first those that are missed least.
+    /// Returns the best voter to remove: lost, dead and lagging ones first, and the leader last.
     fn outgoing(&self) -> Option<u64> {
         let outgoing = self.members.voters.iter().copied().filter(|id| !self.stays(*id));
         outgoing.min_by_key(|id| {
@@ -180,12 +181,12 @@ impl Situation<'_> {
         })
     }
 
-    /// The next of them, if it may leave now.
+    /// Returns the outgoing voter, unless a dead voter must be replaced first.
     fn next_to_leave(&self) -> Option<u64> {
         self.outgoing().filter(|id| self.is_dead(*id) || self.dead_voter().is_none())
     }
 
-    /// Wished nodes without a replica.
+    /// Returns the nodes of the target placement that have no replica.
     fn missing(&self) -> impl Iterator<Item = NodeId> {
         let learns = |node| self.members.learners.iter().any(|id| node_of(*id) == node);
         self.wish.iter().copied().filter(move |node| !self.has_voter(*node) && !learns(*node))
@@ -211,8 +212,8 @@ impl Situation<'_> {
         heirs.find(|id| self.level.contains(id)).map(Step::HandOver)
     }
 
-    /// A follower, if all voters are wished and caught up. A drain that is cancelled late leaves one too many. Once it is
-    /// removed, its node gets a learner.
+    /// Returns a follower to remove if all voters are in the placement and caught up. A drain that is cancelled late
+    /// leaves one voter too many. Once it is removed, its node gets a learner.
     fn spare_follower(&self) -> Option<u64> {
         let voters = &self.members.voters;
         let is_at_rest = voters.iter().all(|id| self.stays(*id) && self.level.contains(id))
@@ -223,7 +224,7 @@ impl Situation<'_> {
     fn lost_voter(&self) -> Option<u64> {
         self.level_learners().next()?;
         let voters = &self.members.voters;
-        // One at a time: its successor votes before the next one leaves, unless that needs its place.
+        // Replace lost voters one at a time, unless the next one is on the same node as the learner to promote.
         let is_in_the_way = |id: &&u64| {
             voters.len() >= self.voter_count
                 || self.level_learners().all(|learner| node_of(learner) == node_of(**id))
@@ -236,7 +237,7 @@ impl Situation<'_> {
         let is_free = |id: &u64| voters.iter().all(|voter| node_of(*voter) != node_of(*id));
         let ripe: Vec<u64> = self.level_learners().filter(is_free).collect();
         let is_successor = self.next_to_leave().is_some() && voters.len() <= self.voter_count;
-        // An odd number grows by two.
+        // An odd number of voters grows by two at a time.
         let wanted = self.voter_count.saturating_sub(voters.len());
         let needed = if voters.len() % 2 == 1 && self.voter_count % 2 == 1 { 2 } else { 1 };
         let is_growth = wanted > 0 && ripe.len() >= needed;

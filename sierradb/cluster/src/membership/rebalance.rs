@@ -1,8 +1,8 @@
 //! Computes the placement after nodes join or leave, moving as few replicas as possible.
 //!
-//! The replicas of a node that has gone go to those that hold least. A node that holds nothing takes its even share, rounded
-//! down, from those that hold most. Nothing else moves. Scores decide among equals, so that the buckets of one node are
-//! shared with many others.
+//! The replicas of a departed node go to the least loaded nodes. An empty node takes its even share, rounded down, from
+//! the most loaded ones. Nothing else moves. Hash scores break ties, so that each node shares its buckets with many
+//! others.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -15,7 +15,8 @@ use super::placement::score;
 /// The nodes of each bucket, ascending.
 pub type Holders = Vec<Vec<NodeId>>;
 
-/// From `before` to `nodes`, each bucket on `factor` of them or on all. `seed` is the cluster's.
+/// Adapts the placement `before` to `nodes`. Each bucket gets `factor` nodes, or all if there are fewer. `seed` is the
+/// cluster's seed.
 pub fn rebalance(before: &[Vec<NodeId>], nodes: &[NodeId], factor: u16, seed: u64) -> Holders {
     let wants = |node: NodeId, bucket: u16| score(Uuid::from_u64_pair(seed, node.0.into()), bucket);
     let mut loads: BTreeMap<NodeId, usize> = nodes.iter().map(|node| (*node, 0)).collect();

@@ -20,40 +20,41 @@ use crate::node::Shared;
 use crate::replica::{Progress, Proposal};
 use crate::replication::handle::ReplicaHandle;
 
-/// What the task remembers.
+/// The state of the reconciliation task.
 struct Reconciler {
     shared: Arc<Shared>,
-    /// By bucket, while it is led here.
+    /// The state of each bucket that this node leads.
     leads: BTreeMap<u16, Leading>,
-    /// The last report, when it left, and how many have.
+    /// The last report, the time of the last periodic send, and the number of reports sent.
     sent: (Report, Mono, u64),
 }
 
-/// One term in which a bucket is led here.
+/// The state of a bucket that this node leads, for one term.
 #[derive(Default)]
 struct Leading {
     term: u64,
-    /// Learners that were proposed in it and are not taken yet, each with the life of its node that may take it.
+    /// Learners proposed in this term that their nodes have not created yet, each with the life id of the invited
+    /// process.
     invited: BTreeMap<u64, u64>,
-    /// Bytes read for learners up to some moment, and their rate before it.
+    /// The last sample of copy progress: total bytes read for learners, sample time, and bytes per second.
     copied: (u64, Option<Mono>, u64),
-    /// What the log has said last.
+    /// The stage that was logged last.
     told: Option<(Stage, u32)>,
 }
 
-/// What is known at one look.
+/// The inputs of one reconciliation pass.
 struct Look {
     now: Mono,
     layout: Arc<Layout>,
     reports: Reports,
     /// Nodes whose reports are fresh.
     reachable: Vec<NodeId>,
-    /// One that is up, and cannot follow changes.
+    /// A connected node whose version does not support membership changes.
     outdated: Option<NodeId>,
 }
 
 impl Shared {
-    /// Looks a few times in a second, until the node stops.
+    /// Runs a reconciliation pass several times a second, until shutdown.
     pub(crate) async fn reconcile(self: Arc<Self>) {
         let sent = (Report::default(), Mono(0), 0);
         let mut reconciler = Reconciler { shared: Arc::clone(&self), leads: BTreeMap::new(), sent };
@@ -63,7 +64,7 @@ impl Shared {
         }
     }
 
-    /// Takes in what another node reports.
+    /// Handles a report from another node.
     pub(crate) fn hear_report(&self, peer: NodeId, place: (LinkEpoch, u64), report: Report) {
         let mut terms = BTreeMap::new();
         for Held { bucket_id, members, lead, .. } in &report.replicas {
@@ -117,7 +118,7 @@ impl Reconciler {
         }
     }
 
-    /// Sends a report that is news, and any other one from time to time: one may be lost.
+    /// Sends the report if it has changed, and also periodically, because reports can be lost.
     fn send(&mut self, now: Mono, report: Report) {
         let (shared, (last, at, count)) = (&self.shared, &mut self.sent);
         let is_due = now.since(*at) >= REPORT_AGAIN;
@@ -130,7 +131,7 @@ impl Reconciler {
             match peer.is_up {
                 true if peer.is_outdated => {}
                 true => shared.calls.answer(peer.node, *count, Content::Report(report.clone())),
-                // It may have greeted before this node had heard of it.
+                // The peer's greeting may have arrived before this node knew it as a member.
                 false if is_due => shared.greet(peer.node),
                 false => {}
             }
@@ -190,7 +191,7 @@ impl Leading {
         Lead { term: self.term, is_planning, invitations, movement }
     }
 
-    /// Whether a replica's node says that it does not hold it, or is to hold nothing.
+    /// Whether a replica's node reports that it does not hold the replica, or is not active.
     fn is_given_up(&self, look: &Look, bucket_id: u16, id: u64) -> bool {
         let node = node_of(id);
         let is_active = look.layout.table.row(node).is_some_and(|it| it.state == NodeState::Active);
@@ -206,7 +207,8 @@ impl Leading {
         mut step: Step,
     ) {
         match step {
-            // A follower may be elected just before it applies its removal. Simulations get there this way.
+            // A follower may be elected just before it applies its removal. This knob lets the simulator reach that
+            // state.
             Step::HandOver(_) if shared.io.knob(site!("members.hands_over"), 1, 0) == 0 => {
                 step = Step::Remove(handle.id);
             }
@@ -222,7 +224,7 @@ impl Leading {
         handle.put(|inbox| inbox.proposal = Some(Proposal { term: self.term, next, table: None }));
     }
 
-    /// What operators are told, and of which node.
+    /// Returns the stage of the move to show to operators, and the node that it concerns.
     fn stage(&self, look: &Look, members: &Membership, verdict: Verdict) -> Option<(Stage, u32)> {
         let (stage, node) = match verdict {
             Verdict::Rest => return None,
@@ -250,7 +252,7 @@ impl Leading {
         Some((stage, node.0))
     }
 
-    /// One line in the log for each stage.
+    /// Logs the stage of a move when it changes.
     fn tell(&mut self, bucket: u16, stage: Option<(Stage, u32)>) {
         if std::mem::replace(&mut self.told, stage) == stage {
             return;

@@ -22,63 +22,66 @@ const NAME: &str = "cluster";
 /// Longest file that is read.
 const MAX_BYTES: usize = 32 << 20;
 
-/// The record.
+/// The contents of the file `cluster`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Record {
-    /// Format of the file: 2 once its nodes are no longer those of the configuration, which earlier versions must not miss.
+    /// The file format. It becomes 2 once the members differ from the configured ones, so that older versions refuse
+    /// the file.
     format: u32,
-    /// This node.
+    /// This node's id.
     pub(crate) node: u32,
-    /// Names this very directory.
+    /// A random id of this data directory.
     pub(crate) incarnation: Uuid,
-    /// Starts of it.
+    /// The number of startups of this directory.
     pub(crate) boot: u64,
-    /// Names of the last ones, this one at the end.
+    /// Random ids of the most recent startups, the current one last.
     pub(crate) lives: Vec<u64>,
-    /// `sierradb recover` is at work on the directory, which is no member any more.
+    /// Whether `sierradb recover` is in progress. The directory is then no longer a member.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_recovering: bool,
-    /// A cluster knows this node by another directory. Until it replaces that one, this directory begins no cluster.
+    /// Whether an existing cluster lists another directory for this node. This one must then replace it, and cannot
+    /// found a cluster.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_stand_in: bool,
-    /// Another process has gone on with a copy of this directory, so this one is out of date and never starts again.
+    /// Whether another process has continued with a copy of this directory. This one is then stale and can never start
+    /// again.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_outrun: bool,
     /// The directory is new, and its server has not yet compared its logins with those of the other nodes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_access_unchecked: bool,
-    /// The name of the cluster, as told when this node joined. It counts where the settings have none.
+    /// The cluster name received when joining. It is used if the settings have none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) cluster_name: Option<String>,
     /// The order clock of the cluster when this directory founded or joined it. Every startup raises the clock to it: a
     /// single server closes times without ticks, so the log of one bucket does not show them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) first_order_ns: Option<u64>,
-    /// All nodes, by number, once they have found each other; none before.
+    /// All members by node id. Empty until the cluster has formed.
     pub(crate) members: BTreeMap<String, Member>,
     /// The latest table that this node knows. Release 0.4.0 does not write it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) table: Option<Table>,
 }
 
-/// A node as it was known last.
+/// The last known state of a member.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Member {
-    /// Its directory.
+    /// The id of the member's data directory.
     pub(crate) incarnation: Uuid,
-    /// Its latest start that was heard of.
+    /// The member's highest known startup count.
     pub(crate) boot: u64,
-    /// Names that start: whoever does not have it in its past is a copy from before.
+    /// The random id of that startup. A directory whose history lacks it is an older copy.
     pub(crate) life: u64,
-    /// Where it was reached, in a cluster whose nodes have changed.
+    /// The member's last known address. Recorded only once the node table has changed.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(crate) address: String,
-    /// The key that it had when it was first met; empty where links have none.
+    /// The key from the member's first greeting; empty if the transport has no keys.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(crate) key: String,
 }
 
-/// Why there is no record.
+/// An error from reading or writing the record.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RecordError {
     #[error(transparent)]
@@ -88,7 +91,7 @@ pub(crate) enum RecordError {
 }
 
 impl Record {
-    /// A directory that has not met anybody.
+    /// Creates the record of a directory that has not joined a cluster.
     pub(crate) fn fresh(node: NodeId, incarnation: Uuid) -> Self {
         Self {
             format: 1,
@@ -114,7 +117,7 @@ impl Record {
         read.await.unwrap_or_else(|| Err(RecordError::Damaged { cause: "interrupted".into() }))
     }
 
-    /// Counts this start.
+    /// Records a new startup with a random id.
     pub(crate) fn begin_life(&mut self, io: &Io) {
         self.boot += 1;
         self.lives.push(u32::from_le_bytes(chance(io)).into());
@@ -128,7 +131,7 @@ impl Record {
         self.first_order_ns = self.first_order_ns.max(time_ns);
     }
 
-    /// Goes by `table` from now on. What was heard of directories that stay is kept.
+    /// Adopts `table`, and keeps the details of members whose directory is unchanged.
     pub(crate) fn set_table(&mut self, table: Table) {
         let mut before = std::mem::take(&mut self.members);
         for row in &table.rows {
@@ -154,19 +157,19 @@ impl Record {
         peers
     }
 
-    /// The directories of all nodes, by number.
+    /// Returns the incarnation of each member, by node id.
     pub(crate) fn directories(&self) -> BTreeMap<u32, Uuid> {
         let number = |name: &String| name.parse().unwrap_or(0);
         self.members.iter().map(|(name, it)| (number(name), it.incarnation)).collect()
     }
 
-    /// Names the database of its cluster.
+    /// Returns the id of the cluster's database.
     pub(crate) fn identity(&self) -> Uuid {
         let stored = self.table.as_ref().map(|table| table.charter.identity);
         stored.unwrap_or_else(|| identity_of(&self.directories()))
     }
 
-    /// From now on no version starts the directory as a node.
+    /// Marks the directory as being recovered, so that no version starts it as a node.
     pub(crate) fn begin_recovery(&mut self) {
         (self.format, self.is_recovering) = (2, true);
     }
@@ -216,18 +219,18 @@ impl Record {
         Ok(stored.await.ok_or_else(interrupted)??)
     }
 
-    /// Whether all nodes have found each other.
+    /// Whether this directory has founded or joined a cluster.
     pub(crate) fn is_formed(&self) -> bool {
         !self.members.is_empty()
     }
 }
 
-/// A name for a new directory, or a new cluster.
+/// Returns a random id for a new directory or cluster.
 pub fn new_name(io: &Io) -> Uuid {
     uuid::Builder::from_random_bytes(chance(io)).into_uuid()
 }
 
-/// Names the database of a cluster that begins with these directories.
+/// Derives the database id from the incarnations of a cluster's founders.
 pub(crate) fn identity_of(directories: &BTreeMap<u32, Uuid>) -> Uuid {
     Uuid::from_u128(directories.values().fold(0, |all, it| all ^ it.as_u128()))
 }
@@ -238,14 +241,14 @@ fn chance<const LEN: usize>(io: &Io) -> [u8; LEN] {
     bytes
 }
 
-/// Runs `work` where it may wait for the disk; `None` if the node stops meanwhile.
+/// Runs `work` on a dedicated thread that may block on the disk. Returns `None` if the node stops meanwhile.
 async fn on_own_thread<T: Send + 'static>(
     io: &Io,
     work: impl Future<Output = T> + Send + 'static,
 ) -> Option<T> {
     let (tell, told) = oneshot::channel();
     let body: Fut<'static, ()> = Box::pin(async move {
-        drop(tell.send(work.await)); // nobody waits any more: then nobody wants it
+        drop(tell.send(work.await)); // the caller may have given up
     });
     io.spawner().dedicated(TaskName { role: "record", key: 0 }, body);
     told.await.ok()

@@ -24,7 +24,7 @@ use crate::replica::Proposal;
 /// The bucket whose log keeps the table.
 const TABLE_BUCKET: u16 = 0;
 
-/// A table, and where buckets should be by it.
+/// A node table and the target placement that follows from it.
 pub(crate) struct Layout {
     pub(crate) table: Table,
     wish: Vec<Vec<NodeId>>,
@@ -42,10 +42,10 @@ impl Layout {
 }
 
 impl Node {
-    /// Gives a new directory a number. Asked again, it gets the same one.
+    /// Assigns a node id to a new directory. Repeating the call returns the same id.
     ///
     /// # Errors
-    /// [`AmendError`].
+    /// Fails with an [`AmendError`] if the node table cannot be changed.
     pub async fn admit(&self, incarnation: Uuid) -> Result<Welcome, AmendError> {
         let table = self.shared.amend(Amendment::Admit { incarnation }).await?;
         let row = table.rows.iter().find(|row| row.incarnation == incarnation);
@@ -53,20 +53,21 @@ impl Node {
         Ok(self.shared.welcome(node, incarnation, table))
     }
 
-    /// Tells a new directory what it needs to wait for [`replace`](Self::replace). Nothing changes.
+    /// Returns the welcome for a new directory that will wait to [`replace`](Self::replace) `node`. Changes nothing.
     ///
     /// # Errors
-    /// [`AmendError::NoSuchNode`].
+    /// Fails with [`AmendError::NoSuchNode`] if `node` is not a member.
     pub fn admit_as(&self, node: NodeId, incarnation: Uuid) -> Result<Welcome, AmendError> {
         let table = self.shared.layout().table.clone();
         table.row(node).ok_or(AmendError::NoSuchNode { node: index_of(node) })?;
         Ok(self.shared.welcome(node, incarnation, table))
     }
 
-    /// Lets the empty directory that waits under the number of `node` take the place of the one that is lost.
+    /// Replaces the lost directory of `node` with the empty one that is waiting under its id.
     ///
     /// # Errors
-    /// [`AmendError`].
+    /// Fails with an [`AmendError`] if the node is up, no directory is waiting, a bucket has no quorum without it, or
+    /// the node table cannot be changed.
     pub async fn replace(&self, node: NodeId) -> Result<(), AmendError> {
         let (shared, index) = (&self.shared, index_of(node));
         let view = shared.peers().get(&node).cloned();
@@ -86,23 +87,23 @@ impl Node {
     /// Moves all replicas away from a node, whether it is up or not.
     ///
     /// # Errors
-    /// [`AmendError`].
+    /// Fails with an [`AmendError`] if too few nodes would remain or the node table cannot be changed.
     pub async fn drain(&self, node: NodeId) -> Result<(), AmendError> {
         self.set(node, NodeState::Draining).await
     }
 
-    /// The same; then the node is forgotten, and stops.
+    /// Drains a node and then removes it from the cluster, which stops it.
     ///
     /// # Errors
-    /// [`AmendError`].
+    /// Fails with an [`AmendError`] if too few nodes would remain or the node table cannot be changed.
     pub async fn remove(&self, node: NodeId) -> Result<(), AmendError> {
         self.set(node, NodeState::Leaving).await
     }
 
-    /// Takes either back: the node gets its share again.
+    /// Cancels a drain or removal, so that the node gets its share of replicas again.
     ///
     /// # Errors
-    /// [`AmendError`].
+    /// Fails with an [`AmendError`] if the node table cannot be changed.
     pub async fn keep(&self, node: NodeId) -> Result<(), AmendError> {
         if mutant!(self.shared.io, keep_ignored) {
             return Ok(());
@@ -110,18 +111,18 @@ impl Node {
         self.set(node, NodeState::Active).await
     }
 
-    /// Lets all replicas stay where they are, and learners as far as they have come.
+    /// Pauses all replica moves, including copies to learners.
     ///
     /// # Errors
-    /// [`AmendError`].
+    /// Fails with an [`AmendError`] if the node table cannot be changed.
     pub async fn pause_moves(&self) -> Result<(), AmendError> {
         self.shared.amend(Amendment::Pause(true)).await.map(drop)
     }
 
-    /// Lets them move again.
+    /// Resumes replica moves.
     ///
     /// # Errors
-    /// [`AmendError`].
+    /// Fails with an [`AmendError`] if the node table cannot be changed.
     pub async fn resume_moves(&self) -> Result<(), AmendError> {
         self.shared.amend(Amendment::Pause(false)).await.map(drop)
     }
@@ -138,19 +139,20 @@ impl Shared {
             (self.replicas.members(bucket_id).voters, self.gossip.fresh(self.io.clock().now()));
         let is_held = |id: &&u64| {
             let is_up = self.peers().get(&node_of(**id)).is_some_and(|peer| peer.is_up);
-            // A node that lacks one says so.
+            // A node that lacks a replica sends reports, so no report means that it has them all.
             is_up && reports.of(node_of(**id)).is_none_or(|it| it.holds(bucket_id, **id))
         };
         let held = voters.iter().filter(is_held).count();
         voters.iter().any(|id| node_of(*id) == node) && 2 * held <= voters.len()
     }
 
-    /// A node that is up, and would not understand a change.
+    /// Returns a connected node whose version does not support membership changes.
     pub(crate) fn outdated_peer(&self) -> Option<NodeId> {
         self.peers().values().find(|peer| peer.is_up && peer.is_outdated).map(|peer| peer.node)
     }
 
-    /// Has the table amended, and returns a version that is as wished; this node goes by it then, if its disk lets it.
+    /// Has the leader amend the table, and returns the resulting version. Waits briefly until this node has saved and
+    /// adopted it.
     async fn amend(&self, amendment: Amendment) -> Result<Table, AmendError> {
         let asked = async {
             loop {
@@ -186,7 +188,8 @@ impl Shared {
         }
     }
 
-    /// The same on the leader; `None` once this node is not. It may take for ever.
+    /// Amends the table as the leader of bucket 0. Returns `None` once this node does not lead. The caller must apply a
+    /// timeout.
     async fn amend_here(&self, amendment: Amendment) -> Option<Result<Table, AmendError>> {
         let handle = self.replicas.active(TABLE_BUCKET)?;
         loop {
@@ -234,7 +237,8 @@ impl Shared {
         handle.log.fetch(index, index + 1, 1).await.map(adopt).err()
     }
 
-    /// Keeps the table here as late as the log, and decides on nodes while bucket 0 is led here. Never ends.
+    /// Keeps the local table in sync with the log, and makes the automatic state changes while this node leads bucket
+    /// 0. Never returns.
     pub(crate) async fn keep_table(self: Arc<Self>) {
         let (begun, mut seen) = (self.io.clock().now(), BTreeMap::<NodeId, Mono>::new());
         let mut has_warned = false;
@@ -264,7 +268,8 @@ impl Shared {
         }
     }
 
-    /// What a node becomes by now, if anything; `Some(None)` if it is forgotten. `seen` is when each was up last.
+    /// Returns the automatic state change that is due for a node, if any; `Some(None)` removes it. `seen` has the time
+    /// when each node was last up.
     fn next_state(
         &self,
         table: &Table,
@@ -291,7 +296,7 @@ impl Shared {
         }
     }
 
-    /// Whether the leaders of all buckets go by `table`, and have no replica on a node; nor has it files, if it can tell.
+    /// Whether all leaders use `table` and have no replica on `node`, and the node itself reports none.
     fn holds_nothing(&self, node: NodeId, table: &Table, now: Mono) -> bool {
         let reports = self.gossip.fresh(now);
         let leaders = reports.leaders();

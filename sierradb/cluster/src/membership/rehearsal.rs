@@ -9,18 +9,19 @@ use sierradb_io::NodeId;
 use super::ids::node_of;
 use super::plan::{Bugs, Situation, Step, Verdict};
 
-/// What it takes.
+/// The cost of moving from one placement to another.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Rehearsal {
-    /// Logs that are copied.
+    /// The number of logs that are copied.
     pub copies: usize,
     /// Changes of members and of leaders, in all buckets together.
     pub steps: usize,
-    /// Copies that come one after the other, since each node takes one at a time.
+    /// The number of sequential rounds of copying, given that each node receives one log at a time.
     pub rounds: usize,
 }
 
-/// Follows each bucket from the nodes `before` to those `after` until it rests. The first of its nodes leads it.
+/// Simulates moving each bucket from the nodes `before` to the nodes `after`. A bucket's first node starts as its
+/// leader.
 pub fn rehearse(before: &[Vec<NodeId>], after: &[Vec<NodeId>]) -> Rehearsal {
     let first = |nodes: &Vec<NodeId>| {
         let members = Membership::first(nodes.iter().map(|node| node.0.into()).collect());

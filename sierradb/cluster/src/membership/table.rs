@@ -1,8 +1,8 @@
 //! The table of a cluster's nodes, and how operators and the leader of bucket 0 amend it.
 //!
-//! Each version is an entry in the log of bucket 0, whole, so all agree on their order. Nodes keep a copy in their
-//! [record](super::record) and pass it on. It says whose directories are trusted, and where buckets *should* be; where they
-//! are, each bucket's own log says.
+//! Each version is stored in full in one entry of bucket 0, so all nodes agree on their order. Nodes keep a copy in
+//! their [record](super::record) and send it to their peers. The table lists the trusted directories and the *target*
+//! placement. Each bucket's own log defines its actual members.
 
 use serde::{Deserialize, Serialize};
 use sierradb_io::NodeId;
@@ -13,89 +13,89 @@ use super::placement::{PlacementNode, place};
 use super::rebalance::{Holders, rebalance};
 use crate::limits::MAX_NODE;
 
-/// What is fixed when a cluster begins.
+/// The settings that are fixed when a cluster is created.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Charter {
-    /// Nodes of other clusters get no link.
+    /// The cluster id. Nodes with another id get no link.
     pub cluster: Uuid,
-    /// Names the database.
+    /// The database id.
     pub identity: Uuid,
-    /// How many nodes it began with.
+    /// The number of nodes that founded the cluster.
     pub founders: u16,
-    /// Copies of each bucket, once there are as many nodes.
+    /// The replication factor, which applies once there are enough nodes.
     pub factor: u16,
-    /// Partitions of the database.
+    /// The number of partitions.
     pub partition_count: u16,
-    /// Its buckets.
+    /// The number of buckets.
     pub bucket_count: u16,
-    /// Size of their segments.
+    /// The size of a log segment.
     pub segment_size_bytes: u64,
-    /// The limit of transactions that it began with.
+    /// The transaction size limit when the cluster was created.
     pub max_transaction_bytes: u64,
 }
 
 /// One version of the table.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Table {
-    /// Its entry in the log of bucket 0; 0 for the one that the cluster began with.
+    /// The index of the table's entry in the log of bucket 0; 0 for the initial table.
     pub(crate) version: u64,
-    /// No number is given twice.
+    /// The next node id to assign. Ids are never reused.
     next_node: u32,
-    /// Whether replicas stay where they are for now.
+    /// Whether replica moves are paused.
     pub(crate) is_paused: bool,
-    /// Where buckets should be as of the last node that has joined or was forgotten; empty before there was one. A node
-    /// that is away for a while, or is drained and kept, gets back what it had.
+    /// The target placement as of the last join or removal; empty before the first. A node that returns from an outage,
+    /// or whose drain is cancelled, therefore gets its old buckets back.
     holders: Vec<Vec<u32>>,
     pub(crate) charter: Charter,
-    /// By number.
+    /// The nodes, sorted by id.
     pub(crate) rows: Vec<Row>,
 }
 
-/// A node.
+/// A node's entry in the table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Row {
     node: u32,
-    /// Its directory.
+    /// The id of the node's data directory.
     pub(crate) incarnation: Uuid,
     pub(crate) state: NodeState,
     /// Whether the cluster began with that directory.
     pub(crate) is_founder: bool,
 }
 
-/// What is to become of a node.
+/// The lifecycle state of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum NodeState {
-    /// It has a number, and was not seen yet.
+    /// The node has been admitted, but has not connected yet.
     Joining,
-    /// It gets its share of the buckets.
+    /// The node gets its share of the buckets.
     Active,
-    /// It has been away for so long that others get its share, until it is back.
+    /// The node has been down for so long that others take its share until it returns.
     Gone,
-    /// An operator wants it to hold nothing.
+    /// An operator has asked to move all replicas off the node.
     Draining,
-    /// The same, and then it is forgotten.
+    /// The node is being drained, and will then be removed.
     Leaving,
 }
 
-/// A wish for the next version. One that is fulfilled already changes nothing, so each may be repeated.
+/// A requested change of the table. All amendments are idempotent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Amendment {
-    /// A directory gets a number.
+    /// Assigns a node id to a new directory.
     Admit {
         incarnation: Uuid,
     },
-    /// A directory takes the place of the one that a node had.
+    /// Replaces the directory of a node.
     Replace {
         node: u32,
         incarnation: Uuid,
     },
-    /// An operator decides on a node.
+    /// Sets a node's state on an operator's request.
     Set {
         node: u32,
         state: NodeState,
     },
-    /// The leader decides on one that is still as it was seen; without `to` it is forgotten.
+    /// An automatic state change, applied only if the node is still in state `from`. Without `to`, the node is removed.
     Advance {
         node: u32,
         from: NodeState,
@@ -104,7 +104,7 @@ pub(crate) enum Amendment {
     Pause(bool),
 }
 
-/// Why a cluster is not changed as it was told.
+/// Why a change of the node table failed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 #[expect(missing_docs, reason = "each message names its fields")]
@@ -140,7 +140,7 @@ pub enum AmendError {
 }
 
 impl NodeState {
-    /// What operators read.
+    /// Returns the name that is shown to operators.
     pub fn name(self) -> &'static str {
         match self {
             Self::Joining => "joining",
@@ -153,17 +153,17 @@ impl NodeState {
 }
 
 impl Charter {
-    /// Makes the choices of this cluster differ from those of others.
+    /// Returns a seed that makes placement and elections differ between clusters.
     pub(crate) fn seed(&self) -> u64 {
         self.cluster.as_u64_pair().0
     }
 
-    /// The nodes that it began with.
+    /// Returns the ids of the founding nodes.
     pub(crate) fn founders(&self) -> impl Iterator<Item = NodeId> + use<> {
         (1..=u32::from(self.founders)).map(NodeId)
     }
 
-    /// Where each bucket was then. All nodes compute the same.
+    /// Returns the initial placement. All nodes compute the same one.
     pub fn first_holders(&self) -> Holders {
         let id = |node: NodeId| Uuid::from_u64_pair(self.seed(), node.0.into());
         let all: Vec<_> =
@@ -178,8 +178,8 @@ impl Charter {
         placed.buckets.iter().map(sorted).collect()
     }
 
-    /// How many of so many nodes vote in a bucket. Of two voters either loss stops appends, so a second node only learns,
-    /// unless an even number was asked for.
+    /// Returns the number of voters per bucket for this many nodes. With two voters, losing either stops appends, so
+    /// the count is rounded down to an odd number unless the replication factor is even.
     pub(crate) fn voter_count(&self, nodes: usize) -> usize {
         let copies = nodes.min(self.factor.into());
         if self.factor % 2 == 1 && copies.is_multiple_of(2) { copies.max(1) - 1 } else { copies }
@@ -216,7 +216,7 @@ impl Table {
         postcard::to_extend(self, Vec::new()).expect("a table is plain data")
     }
 
-    /// The table that entry `version` carries.
+    /// Decodes the table from the log entry with index `version`.
     pub(crate) fn decode(version: u64, bytes: &[u8]) -> Option<Self> {
         postcard::from_bytes(bytes).ok().map(|table| Self { version, ..table })
     }
@@ -231,17 +231,17 @@ impl Table {
         self.rows.iter().find(|row| row.node == node.0)
     }
 
-    /// Whether a node is this directory.
+    /// Whether the table lists `incarnation` as the directory of `node`.
     pub(crate) fn knows(&self, node: NodeId, incarnation: Uuid) -> bool {
         self.row(node).is_some_and(|row| row.incarnation == incarnation)
     }
 
-    /// The nodes that get a share.
+    /// Returns the nodes in the state `Active`.
     pub(crate) fn active(&self) -> Vec<NodeId> {
         self.rows.iter().filter(|row| row.state == NodeState::Active).map(Row::node).collect()
     }
 
-    /// Where each bucket should be.
+    /// Returns the target placement.
     pub(crate) fn wish(&self) -> Holders {
         let (charter, active) = (&self.charter, self.active());
         let nodes = |it: &Vec<u32>| it.iter().copied().map(NodeId).collect();
@@ -255,10 +255,10 @@ impl Table {
         rebalance(&before, &active, charter.factor, charter.seed())
     }
 
-    /// The next version, without its number; `None` if this one is as wished.
+    /// Returns the amended table, with `version` not yet updated, or `None` if nothing changes.
     ///
     /// # Errors
-    /// [`AmendError`].
+    /// Fails with an [`AmendError`] if the node is unknown, too few nodes would remain, or a limit is exceeded.
     pub(crate) fn amended(&self, amendment: Amendment) -> Result<Option<Self>, AmendError> {
         let mut next = self.clone();
         match amendment {
@@ -313,7 +313,7 @@ impl Table {
         found.ok_or(AmendError::NoSuchNode { node: index_of(NodeId(node)) })
     }
 
-    /// No bucket gets fewer voters for a node that leaves.
+    /// Checks that enough active nodes remain to keep the number of voters.
     fn check_copies(&self, before: &Self, node: u32) -> Result<(), AmendError> {
         let (left, copies) = (self.active().len(), self.charter.voter_count(before.active().len()));
         match left < copies {
@@ -369,7 +369,7 @@ pub(crate) mod tests {
         let gone = Amendment::Advance { node: 1, from: Active, to: Some(Gone) };
         assert_eq!(three.amended(gone), too_few);
         amend(&amend(&three, set(2, Active)), gone);
-        amend(&table(2, 3), set(1, Leaving)); // the second one only learned
+        amend(&table(2, 3), set(1, Leaving)); // two nodes have only one voter
         assert!(table(2, 2).amended(set(1, Leaving)).is_err());
         assert!(table(1, 3).amended(set(1, Leaving)).is_err());
         assert_eq!(three.amended(set(9, Active)), Err(AmendError::NoSuchNode { node: 8 }));

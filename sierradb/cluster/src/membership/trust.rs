@@ -1,8 +1,9 @@
 //! Decides which peers to trust: a peer must have the directory that the [table](super::table) lists, the key that it
 //! first presented, and no sign of a rollback.
 //!
-//! A node whose directory is another, or an older copy of its own, has forgotten what it promised: it is refused by name, and
-//! the others go on without it. Greetings carry the table, so whoever was away learns of newcomers from themselves.
+//! A node with a different directory, or an older copy of its own, has lost votes and acknowledged entries. It is
+//! refused with a specific reason, and the others continue without it. Greetings carry the table, so a node that was
+//! down learns about new members from those members.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -24,33 +25,33 @@ use crate::start::NodeOptions;
 /// Says which messages a node understands. A release that adds a kind of message raises it; earlier releases count as 0.
 const PROTOCOL: u32 = 2;
 
-/// Why a peer has to wait although nothing is wrong with it.
+/// Temporary refusal: this node could not record the peer's greeting yet.
 pub(crate) const NOT_NOTED: &str = "NOT_NOTED";
 
-/// Why an older copy of a directory is refused.
+/// Refusal: the peer's directory is an older copy.
 pub(crate) const BOOT_WENT_BACK: &str = "BOOT_WENT_BACK";
 
-/// Why a process is refused while another one is linked under its number. The incarnation of that one follows.
+/// Refusal: another process is connected with the same node id. Its incarnation follows this prefix.
 pub(crate) const NODE_ID_TAKEN: &str = "NODE_ID_TAKEN ";
 
-/// Why a node is refused whose release lacks a feature that is enabled, or that has one enabled which this release lacks.
+/// Refusal: one of the two nodes has enabled a feature that the other's release lacks.
 pub(super) const FEATURE_UNSUPPORTED: &str = "FEATURE_UNSUPPORTED";
 
-/// Why a node is refused that has not the key of its number.
+/// Refusal: the peer's key differs from the recorded one.
 const KEY_CHANGED: &str = "KEY_CHANGED";
 
-/// What a node says of itself on every new link.
+/// The message with which a node identifies itself on every new link.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Greeting {
     pub(super) incarnation: Uuid,
     pub(super) boot: u64,
-    /// Names of its last starts.
+    /// The random ids of the sender's most recent startups.
     pub(super) lives: Vec<u64>,
-    /// Directories by node, if its cluster has begun.
+    /// The incarnation of each member. Empty if the sender has no cluster yet.
     pub(super) members: BTreeMap<u32, Uuid>,
-    /// Where its clients connect.
+    /// The address on which the sender serves clients.
     pub(crate) client_address: String,
-    /// It has not heard who this is.
+    /// Whether the sender wants a greeting in reply.
     pub(crate) asks_back: bool,
     /// Release 0.4.0 neither sends nor reads this field.
     #[serde(deserialize_with = "if_there")]
@@ -65,28 +66,28 @@ pub(crate) struct Greeting {
 pub(super) struct Extras {
     /// The sender's [`PROTOCOL`].
     protocol: u32,
-    /// A cluster knows the sender by another directory, so no cluster may begin with it.
+    /// Whether an existing cluster lists another directory for the sender, which therefore cannot found a cluster.
     pub(super) is_stand_in: bool,
     pub(super) cluster_name: String,
-    /// `None` until its server has settled who may log in.
+    /// The sender's authentication settings; `None` until its server has published them.
     pub(super) access: Option<Access>,
-    /// It asks for the users of the receiver.
+    /// Whether the sender requests the receiver's users.
     pub(super) wants_users: bool,
     /// The sender's users, for a trusted peer that has asked.
     pub(super) users: Option<Secret>,
     /// The names of the features that the sender's release has.
     pub(super) supported: Vec<String>,
-    /// The names of those that the sender has enabled.
+    /// The names of the features that the sender has enabled.
     pub(super) enabled: Vec<String>,
     /// The sender's order clock. A single server closes times without ticks, so the nodes that join it later cannot learn
     /// those times from the log of one bucket.
     pub(super) order_clock_ns: u64,
 }
 
-/// What a node says beside that, if it can follow changes of members.
+/// The part of a greeting that is sent by versions which support membership changes.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct Sequel {
-    /// If its cluster has begun.
+    /// The sender's node table, if it belongs to a cluster.
     pub(super) table: Option<Table>,
 }
 
@@ -98,7 +99,7 @@ pub(super) fn if_there<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
 }
 
 impl Greeting {
-    /// That of the directory with this record. It asks for the other side's greeting.
+    /// Creates a greeting from this node's record. It asks for a greeting in reply.
     pub(crate) fn new(record: &Record, options: &NodeOptions) -> Self {
         Self {
             incarnation: record.incarnation,
@@ -122,7 +123,7 @@ impl Greeting {
         }
     }
 
-    /// From now on it tells of this table.
+    /// Replaces the node table that the greeting carries.
     pub(crate) fn set_table(&mut self, table: &Table) {
         self.members = table.rows.iter().map(|row| (row.node().0, row.incarnation)).collect();
         self.sequel = Some(Sequel { table: Some(table.clone()) });
@@ -132,7 +133,7 @@ impl Greeting {
         Envelope { number: 0, content: Content::Greeting(self) }.encode()
     }
 
-    /// What a process is told that claims the number of this greeting's sender.
+    /// Returns the refusal for any other process that claims the node id of this greeting's sender.
     pub(crate) fn rejection_of_rivals(&self) -> Bytes {
         let reason = format!("{NODE_ID_TAKEN}{}", self.incarnation);
         Envelope { number: 0, content: Content::Dismissed { reason } }.encode()
@@ -142,22 +143,22 @@ impl Greeting {
         self.extras.as_ref().is_some_and(|extras| extras.is_stand_in)
     }
 
-    /// Whether its node cannot follow changes of members.
+    /// Whether the sender's version is too old to support membership changes.
     pub(crate) fn is_outdated(&self) -> bool {
         self.sequel.is_none()
     }
 
-    /// The [`PROTOCOL`] of its node.
+    /// Returns the sender's [`PROTOCOL`].
     pub(crate) fn protocol(&self) -> u32 {
         self.extras.as_ref().map_or(0, |extras| extras.protocol)
     }
 
-    /// The order clock of its node, or 0.
+    /// Returns the sender's order clock, or 0.
     pub(crate) fn order_clock_ns(&self) -> u64 {
         self.extras.as_ref().map_or(0, |extras| extras.order_clock_ns)
     }
 
-    /// Its directory, if that is of no cluster yet and waits for a place in one.
+    /// Returns the sender's incarnation if it has no cluster yet and is waiting to join one.
     pub(crate) fn newcomer(&self) -> Option<Uuid> {
         (self.members.is_empty() && !self.is_outdated()).then_some(self.incarnation)
     }
@@ -166,7 +167,8 @@ impl Greeting {
         self.sequel.as_ref()?.table.as_ref()
     }
 
-    /// Whether the start that was heard of last is in its past. What lies too far back for either side counts as known.
+    /// Whether the sender's history includes the last startup recorded in `known`. Also true if none is recorded, or if
+    /// it is too old to be listed.
     fn remembers(&self, known: &Member) -> bool {
         let Some(since) = self.boot.checked_sub(known.boot) else { return false };
         let since = usize::try_from(since).unwrap_or(usize::MAX);
@@ -174,26 +176,26 @@ impl Greeting {
     }
 }
 
-/// Whom a node trusts.
+/// Tracks the peers that this node trusts, and owns the cluster record.
 pub(crate) struct Trust {
     io: Io,
     dir: PathBuf,
-    /// Has a table.
+    /// The cluster record. It always contains a table.
     record: Record,
-    /// Whether the table is on the disk. One that follows from the configuration is not, until a peer has the same.
+    /// Whether the table is saved. One derived from the configuration is saved only once a peer has confirmed it.
     pub(crate) is_table_noted: bool,
-    /// Peers that have greeted on their present link, and may take part.
+    /// The trusted peers, each with the link on which it greeted.
     trusted: BTreeMap<NodeId, LinkEpoch>,
-    /// Links on which a refusal was logged: whoever is refused greets again and again.
+    /// Links on which a refusal was logged. This avoids duplicates, because a refused peer keeps greeting.
     told: BTreeMap<NodeId, LinkEpoch>,
-    /// The same for [`Self::refuse`].
+    /// Like `told`, for [`Self::refuse`].
     withdrawn: BTreeMap<NodeId, LinkEpoch>,
-    /// The record could not be written: until then it is not tried again.
+    /// The earliest time to retry after the record could not be written.
     note_again: Mono,
 }
 
 impl Trust {
-    /// For a directory whose `record` has a table, and that has met `trusted`.
+    /// Creates the state with the peers that are already `trusted`. `record` must contain a table.
     pub(crate) fn new(
         io: Io,
         dir: PathBuf,
@@ -216,7 +218,7 @@ impl Trust {
         self.record.table.as_ref().expect("trust begins with a table")
     }
 
-    /// Whether this directory has a row in it.
+    /// Whether the table lists this directory.
     pub(crate) fn is_member(&self) -> bool {
         self.table().knows(NodeId(self.record.node), self.record.incarnation)
             || mutant!(self.io, stranger_trusted)
@@ -226,13 +228,13 @@ impl Trust {
         &self.record
     }
 
-    /// Whether `reason` says that another process runs with a copy of this very directory.
+    /// Whether `reason` says that another process is running with a copy of this directory.
     pub(crate) fn names_own_copy(&self, reason: &str) -> bool {
         let holder = reason.strip_prefix(NODE_ID_TAKEN).and_then(|it| it.parse().ok());
         holder == Some(self.record.incarnation)
     }
 
-    /// Records that this directory is out of date. If that fails, it is told again at its next start.
+    /// Records that this directory is stale. If that fails, peers refuse it again at its next startup.
     pub(crate) async fn note_outrun(&mut self) {
         let mut next = self.record.clone();
         next.is_outrun = true;
@@ -246,10 +248,10 @@ impl Trust {
         self.note(next).await.unwrap_or_default();
     }
 
-    /// Goes by a committed table from now on, if it is a later one. Durable on return.
+    /// Adopts a committed table if it is newer than the current one. Durable on return.
     ///
     /// # Errors
-    /// [`NOT_NOTED`].
+    /// Fails with [`NOT_NOTED`] if the record cannot be saved.
     pub(crate) async fn adopt(
         &mut self,
         table: &Table,
@@ -276,10 +278,10 @@ impl Trust {
         Ok(())
     }
 
-    /// A peer says who it is, and may take part from now on.
+    /// Checks a peer's greeting and trusts the peer on this link. Returns its startup count.
     ///
     /// # Errors
-    /// Why it may not.
+    /// Fails with the reason why the peer is refused.
     pub(crate) async fn hear(
         &mut self,
         (peer, epoch): (NodeId, LinkEpoch),
@@ -312,7 +314,7 @@ impl Trust {
             member.boot = greeting.boot;
             member.life = greeting.lives.last().copied().unwrap_or(0);
         }
-        // The configuration names the first nodes only.
+        // Save the address, because the configuration lists only the founders.
         if let Some(address) = link.address_of(peer).filter(|_| self.table().version > 0) {
             member.address = address;
         }
@@ -338,13 +340,13 @@ impl Trust {
         }
     }
 
-    /// Whether somebody speaks as a directory that is known by another key.
+    /// Whether the peer claims a known directory but has a different key.
     fn is_impostor(&mut self, peer: NodeId, greeting: &Greeting, key: &str) -> bool {
         let known = self.record.member(peer).filter(|it| it.incarnation == greeting.incarnation);
         known.is_some_and(|known| !known.key.is_empty() && known.key != key)
     }
 
-    /// Whether a greeting is of the directory that was known under its number.
+    /// Checks that a greeting comes from the recorded directory of its node, and not from an older copy.
     fn check(&self, known: Option<Member>, greeting: &Greeting) -> Result<Member, &'static str> {
         let known = known.ok_or("NO_MEMBER")?;
         if known.incarnation != greeting.incarnation && !mutant!(self.io, stranger_trusted) {
@@ -371,17 +373,17 @@ impl Trust {
         Ok(())
     }
 
-    /// Starts of this directory.
+    /// Returns the number of startups of this directory.
     pub(crate) fn boot(&self) -> u64 {
         self.record.boot
     }
 
-    /// Peers that may take part.
+    /// Returns the trusted peers.
     pub(crate) fn peers(&self) -> impl Iterator<Item = NodeId> {
         self.trusted.keys().copied()
     }
 
-    /// Whether a peer has greeted on this link and may take part.
+    /// Whether a peer's greeting on this link was accepted.
     pub(crate) fn is_trusted(&self, peer: NodeId, epoch: LinkEpoch) -> bool {
         self.trusted.get(&peer) == Some(&epoch)
     }
@@ -419,7 +421,7 @@ mod tests {
     use crate::membership::table::Amendment;
     use crate::membership::table::tests::table;
 
-    /// Nothing travels.
+    /// A link that never delivers anything.
     struct NoLink;
 
     impl ClusterLink for NoLink {
@@ -456,7 +458,7 @@ mod tests {
         }
     }
 
-    /// That of node 1 of three.
+    /// Returns the `Trust` of node 1 in a three-node cluster.
     fn trust(io: &Io) -> Trust {
         let mut record = Record::fresh(NodeId(1), Uuid::from_u128(1));
         record.set_table(table(3, 3));

@@ -11,13 +11,13 @@ use super::trust::{Greeting, if_there};
 use crate::message::rpc::{Content, Envelope};
 use crate::node::Shared;
 
-/// What a new directory must know to take its place in a cluster.
+/// The information that a new directory needs to join a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Welcome {
     node: u32,
     pub(crate) incarnation: Uuid,
     pub(crate) table: Table,
-    /// The node that has given it.
+    /// The node that sent the welcome.
     pub(crate) from: u32,
     /// That node's cluster address, as a multiaddr. The joining node fills it in.
     pub address: String,
@@ -36,8 +36,8 @@ struct Details {
 }
 
 impl Welcome {
-    /// Waits until a member greets on `link`, which has the number that the member expects at this address. The new directory
-    /// `incarnation` then waits for that number. `None` if the number is no member's.
+    /// Builds a welcome for the directory `incarnation` from the first greeting of a member on `link`. The link must
+    /// use the node id that the member expects at this address. Returns `None` if the table does not list that id.
     pub async fn from_caller(link: &dyn ClusterLink, incarnation: Uuid) -> Option<Self> {
         link.set_waiting(true);
         loop {
@@ -64,7 +64,7 @@ impl Welcome {
         }
     }
 
-    /// The newcomer's number.
+    /// Returns the id of the joining node.
     pub fn node(&self) -> NodeId {
         NodeId(self.node)
     }
@@ -74,7 +74,7 @@ impl Welcome {
         &self.table.charter
     }
 
-    /// The name of its cluster, if the node that gave the welcome was configured with one or was told of it.
+    /// Returns the cluster name, if the sender of the welcome knows one.
     pub fn cluster_name(&self) -> Option<&str> {
         self.details.as_ref().map(|it| it.cluster_name.as_str()).filter(|name| !name.is_empty())
     }
@@ -84,12 +84,12 @@ impl Welcome {
         self.details.as_ref().map_or(0, |details| details.order_clock_ns)
     }
 
-    /// Whether it comes from a released version, which tells neither addresses nor a name.
+    /// Whether the sender runs release 0.5.0, which sends neither addresses nor a cluster name.
     pub fn is_from_released_version(&self) -> bool {
         self.details.is_none()
     }
 
-    /// The number that the directory has already, or else that of the member that was last seen at `address`.
+    /// Returns the node id that the directory already has, or else that of the member last seen at `address`.
     pub fn member_at(&self, address: &str) -> Option<NodeId> {
         let own = self.table.rows.iter().find(|row| row.incarnation == self.incarnation);
         let mut addresses = self.details.iter().flat_map(|details| &details.addresses).rev();
@@ -100,20 +100,20 @@ impl Welcome {
         Some(row.node())
     }
 
-    /// Whether the directory has its place. Otherwise it waits until an operator lets it replace another one.
+    /// Whether the table lists the directory. Otherwise it waits until an operator lets it replace another one.
     pub fn is_admitted(&self) -> bool {
         self.table.knows(self.node(), self.incarnation)
     }
 
-    /// As it travels.
+    /// Encodes the welcome for the wire.
     ///
     /// # Panics
-    /// Never: it is plain data.
+    /// Does not panic in practice, because plain data always serializes.
     pub fn encode(&self) -> Vec<u8> {
         postcard::to_extend(self, Vec::new()).expect("a welcome is plain data")
     }
 
-    /// `None` if these bytes are none.
+    /// Decodes a welcome. Returns `None` if it is invalid.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let welcome: Self = postcard::from_bytes(bytes).ok()?;
         welcome.table.row(welcome.node()).is_some().then_some(welcome)

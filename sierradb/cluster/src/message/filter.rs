@@ -31,7 +31,7 @@ enum WireCondition {
     Absent { selector: WireSelector, from: u64 },
 }
 
-/// A [`Search`].
+/// The wire form of a [`Search`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct WireSearch {
     alternatives: Vec<WireSelector>,

@@ -1,6 +1,6 @@
-//! Messages between replicas of a bucket.
+//! The wire format of Raft messages.
 //!
-//! A frame holds any number of them, for any buckets: group u16, length u32, message. Little endian:
+//! A link frame holds any number of messages, for any buckets, each as group u16, length u32, message. Little endian:
 //!
 //! | Off | Size | Field | | Off | Size | Field |
 //! |--:|--:|---|---|--:|--:|---|
@@ -11,9 +11,9 @@
 //! | 18 | 8 | term | | 66 | 1 | context length, at most 32 |
 //! | 26 | 8 | log term | | 67 | … | context, then entries to the end |
 //!
-//! An entry is its term u64, its length u32, and as many bytes: its frame, as all replicas write it to their logs; none
-//! if it has no effect. Their indexes follow that of the message. Each is checked like one read from disk, so nothing
-//! damaged gets into a log.
+//! An entry is its term u64, its length u32, and the log frame that all replicas write; a no-op has length 0. Entry
+//! indexes count up from the message's index. Each entry is verified like one read from disk, so corrupt data never
+//! reaches a log.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use raft::eraftpb::{Entry, Message, MessageType};
@@ -28,10 +28,10 @@ const FIXED_BYTES: usize = 67;
 /// Bytes of an entry before its frame.
 const ENTRY_BYTES: usize = 12;
 
-/// Memory for so many more entries is taken with the first one, if they have room in the message.
+/// Maximum number of additional entries for which the decoder preallocates after the first one.
 const EXPECTED_ENTRIES: usize = 256;
 
-/// Kinds and their codes; others do not travel.
+/// The message types that are sent between nodes, with their wire codes.
 const KINDS: [(u8, MessageType); 12] = [
     (1, MessageType::MsgAppend),
     (2, MessageType::MsgAppendResponse),
@@ -47,7 +47,7 @@ const KINDS: [(u8, MessageType); 12] = [
     (12, MessageType::MsgReadIndexResp),
 ];
 
-/// Why bytes are no message.
+/// Why a Raft message failed to decode.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum MessageError {
     #[error("message is truncated after {len} bytes")]
@@ -58,7 +58,7 @@ pub(crate) enum MessageError {
     Entry(#[from] EntryError),
 }
 
-/// Adds `message` of `group` to a frame; `false` if it is of a kind that does not travel.
+/// Appends `message` of `group` to a frame. Returns `false` for a local-only message type.
 pub(crate) fn put(group: u16, message: &Message, frame: &mut BytesMut) -> bool {
     let Some((kind, _)) = KINDS.iter().find(|(_, kind)| *kind == message.get_msg_type()) else {
         return false;
@@ -94,7 +94,7 @@ pub(crate) fn put(group: u16, message: &Message, frame: &mut BytesMut) -> bool {
     true
 }
 
-/// Reads carry what they are about in an entry that is none.
+/// Returns the pseudo-entry in which a read index message carries its context.
 fn read_context(message: &Message) -> Option<&Entry> {
     let is_read =
         matches!(message.get_msg_type(), MessageType::MsgReadIndex | MessageType::MsgReadIndexResp);
@@ -178,10 +178,10 @@ fn take_entry(index: u64, bytes: &mut Bytes) -> Result<Entry, MessageError> {
     Ok(into_raft(entry))
 }
 
-/// Takes all messages out of a frame and counts them.
+/// Decodes all messages of a frame and counts them.
 ///
 /// # Panics
-/// If one is not the same after another journey.
+/// Panics if a message does not round-trip.
 pub(crate) fn count_messages(mut frame: Bytes) -> usize {
     let mut count = 0;
     while let Ok(Some((group, message))) = take(&mut frame) {
@@ -194,7 +194,7 @@ pub(crate) fn count_messages(mut frame: Bytes) -> usize {
     count
 }
 
-/// A frame with one message: a leader of the term of `entry` sends it to a follower.
+/// Returns a frame with one `MsgAppend` that carries `entry`.
 pub(crate) fn append_frame(entry: &ReplicaEntry) -> Bytes {
     let message = Message {
         msg_type: MessageType::MsgAppend,

@@ -7,7 +7,7 @@ use uuid::Uuid;
 
 use super::filter::WireSearch;
 
-/// What is to be read.
+/// A read request to another node.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Question {
     Event {
@@ -29,7 +29,7 @@ pub(crate) enum Question {
     Sequence {
         partition: u16,
     },
-    /// As `Event`, of a node that must hold this bucket.
+    /// Like `Event`, but the receiver must hold this bucket.
     EventIn {
         bucket_id: u16,
         event_id: Uuid,
@@ -51,14 +51,14 @@ pub(crate) enum Question {
         stream_id: Option<Bytes>,
         range: Range,
     },
-    /// The places of all events with an id, also of trimmed ones. It exists from protocol 1 on.
+    /// The positions of all events with this id, including trimmed ones. It exists from protocol 1 on.
     Places {
         bucket_id: u16,
         event_id: Uuid,
     },
 }
 
-/// Which events, and how many.
+/// The wire form of a `ReadRange`.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Range {
     start: u64,
@@ -68,7 +68,7 @@ pub(crate) struct Range {
     max_bytes: u64,
 }
 
-/// What was found.
+/// The reply to a forwarded read.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Found {
     Events {
@@ -76,9 +76,9 @@ pub(crate) enum Found {
         has_more: bool,
     },
     Position(Option<u64>),
-    /// It could not be read there either.
+    /// The read failed on the remote node too.
     Failed(String),
-    /// Nobody there knows what is committed: it may be read in a moment.
+    /// The remote node cannot determine the commit index right now. A retry may succeed.
     NotNow,
     /// Events with their append times.
     Timed(Vec<(u64, Event)>),
@@ -91,7 +91,7 @@ pub(crate) enum Found {
     },
 }
 
-/// An event.
+/// The wire form of an `EventRecord`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Event {
     event_id: Uuid,

@@ -7,15 +7,15 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use sierradb::replica::Membership;
 
-/// All that a node holds.
+/// A node's report on its replicas and its disk.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Report {
-    /// Names this start of its process.
+    /// A random id of the sender's process.
     pub(crate) life: u64,
     pub(crate) table_version: u64,
-    /// By bucket.
+    /// The sender's replicas, sorted by bucket.
     pub(crate) replicas: Vec<Held>,
-    /// The size of its log in bytes, by bucket, for replicas that learn or have learners. Release 0.5.0 neither sends
+    /// The log size in bytes, by bucket, for replicas that are learners or have learners. Release 0.5.0 neither sends
     /// nor reads this field.
     #[serde(deserialize_with = "if_there")]
     pub(crate) log_bytes: BTreeMap<u16, u64>,
@@ -35,42 +35,42 @@ pub(crate) struct DiskTrouble {
     pub(crate) stuck: Vec<u16>,
 }
 
-/// A replica.
+/// A replica that the reporting node holds.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Held {
     pub(crate) bucket_id: u16,
     pub(crate) id: u64,
-    /// In force there, and so committed.
+    /// The membership in effect on the replica, which is therefore committed.
     #[serde(serialize_with = "put_members", deserialize_with = "take_members")]
     pub(crate) members: Membership,
-    /// If it leads.
+    /// Set if the replica is the leader.
     pub(crate) lead: Option<Lead>,
 }
 
-/// What only a leader knows.
+/// The part of a report that only a leader sends.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Lead {
     pub(crate) term: u64,
-    /// No change is under way.
+    /// Whether the leader accepts appends, which implies that no membership change is in progress.
     pub(crate) is_planning: bool,
-    /// Learners that their nodes have not taken yet, each with the one life of its node that may. Any other one might have
-    /// held it before, and forgotten what it promised.
+    /// Learners that their nodes have not created yet, each with the life id of the only process that may do so. Any
+    /// other process might have held that replica before and lost its votes.
     pub(crate) invitations: Vec<(u64, u64)>,
     pub(crate) movement: Option<Movement>,
 }
 
-/// How far a bucket is on the way to its placement.
+/// The progress of a bucket's move to its target placement.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Movement {
-    /// What happens now.
+    /// The current stage.
     pub stage: Stage,
-    /// The number of the node that this is about, from 1; 0 if there is none.
+    /// The id of the node that the stage concerns, counted from 1; 0 if there is none.
     pub node: u32,
-    /// Entries of the log.
+    /// The number of entries in the log.
     pub entries: u64,
-    /// Those that its learners lack, all together.
+    /// The number of entries still to copy, summed over all learners.
     pub entries_left: u64,
-    /// What they got lately.
+    /// The recent copy rate.
     pub bytes_per_second: u64,
     /// The progress in bytes; `None` if a node of an earlier version takes part. Each node works it out from the reports.
     #[serde(skip)]
@@ -82,41 +82,41 @@ pub struct Movement {
 pub struct CopyBytes {
     /// The size of the log, once for each learner.
     pub total: u64,
-    /// The part of it that they lack.
+    /// The bytes that remain to be copied.
     pub left: u64,
 }
 
-/// What happens in a bucket whose replicas are not as wished.
+/// The stage of a bucket's move to its target placement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Stage {
-    /// A node gets a learner.
+    /// A learner is being added on a node.
     Adding,
-    /// A learner gets the log.
+    /// A learner is receiving the log.
     Copying,
-    /// It begins to vote.
+    /// A learner is being promoted to voter.
     Promoting,
-    /// The leader shall leave, and lets another node lead.
+    /// The leader is transferring leadership before its own removal.
     HandingOver,
-    /// A replica leaves.
+    /// A replica is being removed.
     Removing,
-    /// A learner is level, and votes once a third node is there.
+    /// A learner is caught up, and will be promoted once a third node joins.
     Learning,
-    /// Its node has not taken it yet.
+    /// The learner's node has not started copying this bucket yet.
     Queued,
     /// A node that is needed is down.
     AwaitsNode,
-    /// Too few voters are level.
+    /// Too few voters are caught up.
     AwaitsMajority,
-    /// A node runs a version that cannot follow.
+    /// A node's version does not support membership changes.
     AwaitsUpgrade,
-    /// Nobody leads the bucket, or has heard of the last change of nodes.
+    /// The bucket has no leader, or its leader has not seen the latest node table.
     AwaitsLeader,
     /// An operator has paused all moves.
     Paused,
 }
 
 impl Report {
-    /// Whether its node holds this replica of a bucket.
+    /// Whether the reporting node holds replica `id` of a bucket.
     pub(crate) fn holds(&self, bucket_id: u16, id: u64) -> bool {
         let at = self.replicas.binary_search_by_key(&bucket_id, |held| held.bucket_id);
         at.ok().and_then(|at| self.replicas.get(at)).is_some_and(|held| held.id == id)

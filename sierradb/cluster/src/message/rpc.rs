@@ -1,7 +1,7 @@
 //! Requests between nodes, and their replies.
 //!
-//! Encoded by a library in a compact form: fields in order, variants by number. New variants come last, and go
-//! only to nodes whose greeting shows that they know them.
+//! They are encoded with `postcard`: fields in order, variants by number. Add new variants at the end, and send them
+//! only to nodes whose greeting shows that they understand them.
 
 use bytes::{Buf, Bytes, BytesMut, TryGetError};
 use serde::de::Error as _;
@@ -23,7 +23,7 @@ use crate::membership::trust::Greeting;
 /// A request, or the answer to one.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Envelope {
-    /// Chosen by who asks; an answer repeats it.
+    /// The request number, which the reply repeats.
     pub(crate) number: u64,
     pub(crate) content: Content,
 }
@@ -31,64 +31,64 @@ pub(crate) struct Envelope {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[expect(clippy::large_enum_variant, reason = "a message is encoded or handled at once")]
 pub(crate) enum Content {
-    /// To be appended in order by the leader of this term, once it got question `after` for the same bucket, 0 for none.
-    /// The transactions are as [`drafts`](super::transactions) makes them.
+    /// Asks the leader of `term` to append transactions in order, provided that it has received request `after` for the
+    /// same bucket (0 for none). The module [`transactions`](super::transactions) defines their encoding.
     Append {
         term: u64,
         after: u64,
-        #[serde(skip)] // they travel in front of all else
+        #[serde(skip)] // encoded separately, at the start of the message
         transactions: Bytes,
     },
-    /// What became of each of them.
+    /// The reply to `Append` or `AppendIf`, with one result per transaction.
     Appended(Vec<Result<Appended, Refused>>),
-    /// Who leads this bucket?
+    /// Asks for the leader of a bucket.
     WhoLeads { bucket_id: u16 },
-    /// The leader's node and its term; 0 for nobody.
+    /// The reply to `WhoLeads`: the leader's node and term, or 0 if none is known.
     Leads { leader: u64, term: u64 },
-    /// Another node shall lead a bucket.
+    /// Asks the leader of a bucket to transfer leadership to node `to`.
     HandOver { bucket_id: u16, to: u64 },
-    /// Who speaks on this link.
+    /// Identifies the sender on this link.
     Greeting(Greeting),
-    /// What the log of a bucket holds from an entry on, for a replica that has lost it.
+    /// Asks for a bucket's log from index `from` on, to repair a replica that has lost it.
     Refill { bucket_id: u16, from: u64 },
-    /// That; none if this node does not lead.
+    /// The reply to `Refill`; `None` if the node is not the leader.
     Refilled(Option<Refill>),
-    /// To be read by a node that has it.
+    /// Forwards a read to a node that holds the bucket.
     Read(Question),
-    /// What was found.
+    /// The reply to `Read`.
     Found(Found),
-    /// Up to where partitions of a bucket go, once one of them is above what is known.
+    /// A long poll for the watermarks of a bucket's partitions, answered once one exceeds `known`.
     Watch { bucket_id: u16, known: Vec<u64> },
-    /// That, or what it is after a while.
+    /// The reply to `Watch`, which is also sent when the poll times out.
     Watermarks(Vec<u64>),
-    /// A committed entry that the asking node cannot read.
+    /// Asks for a committed entry that the sender cannot read.
     Entry { bucket_id: u16, index: u64 },
-    /// That entry; none if it cannot be read here either.
+    /// The reply to `Entry`; `None` if this node cannot read it either.
     EntryIs(Option<EntryParts>),
-    /// The asking node is refused: its data directory is not what others know it by.
+    /// Notifies the receiver that it is refused, because its data directory does not match the sender's records.
     Dismissed { reason: String },
-    /// Which of these appends are stored? For the leader of this term, once all that the asking node sent it for the
-    /// bucket before is answered.
+    /// Asks the leader of `term` which of these appends are stored. It replies after answering the sender's earlier
+    /// appends to the bucket.
     Stored { bucket_id: u16, term: u64, marks: Vec<Mark> },
-    /// Those; none if it does not lead in that term.
+    /// The reply to `Stored`; `None` if the node does not lead in that term.
     StoredAre(Option<Vec<bool>>),
-    /// How the replicas of the sending node stand; its number rises, and nobody answers.
+    /// The state of the sender's replicas. Reports have increasing numbers and get no reply.
     Report(Report),
-    /// For the leader of bucket 0.
+    /// Asks the leader of bucket 0 to change the node table.
     Amend(Amendment),
-    /// A table that is as wished, or why there is none; nothing if this node does not lead.
+    /// The reply to `Amend`: the resulting table or an error; `None` if the node is not the leader.
     Amended(Option<Result<Table, AmendError>>),
-    /// Appends that begin on the receiving node wait, or go on; nobody answers.
+    /// Pauses or resumes new appends on the receiver. There is no reply.
     Hold { is_on: bool },
-    /// How many events has a bucket, with all that is committed by now?
+    /// Asks for a linearizable count of a bucket's events.
     Count { bucket_id: u16 },
-    /// So many; none if this node cannot tell.
+    /// The reply to `Count`; `None` if the node cannot determine it.
     Counted(Option<u64>),
-    /// Committed frames behind a place of a log, for a backup.
+    /// Asks for the committed frames after a log position, for a backup.
     Copy { bucket_id: u16, segment: u64, offset: u64, index: u64 },
-    /// Their segment, and they as they are stored; none if they cannot be read here.
+    /// The reply to `Copy`: the segment number and the raw frames; `None` if they cannot be read.
     Copied(Option<(u64, Bytes)>),
-    /// From protocol 1 on.
+    /// A repair request or reply. It exists from protocol 1 on.
     Repair(RepairCall),
     /// Asks a node that supports this feature to enable it.
     Enable { feature: String },
@@ -114,8 +114,8 @@ pub(crate) enum Content {
 }
 
 impl Content {
-    /// Whether the sender's order clock follows it. These messages pass a cause from one node to another. They must never
-    /// get optional trailing fields, which would take the place of the clock.
+    /// Whether the sender's order clock follows the content. These messages carry causality between nodes. They must
+    /// never get optional trailing fields, which would take the place of the clock.
     fn carries_clock(&self) -> bool {
         matches!(
             self,
@@ -139,16 +139,16 @@ pub(crate) enum RepairCall {
     History,
     /// The reply: the id of the earlier database and the first new sequence of each partition, if there is such a file.
     HistoryIs(Option<(Uuid, Vec<u64>)>),
-    /// Says why the sender cannot copy a bucket that it leads, or that it can again. Nobody replies.
+    /// Reports why the sender cannot copy a bucket that it leads, or `None` once it can again. There is no reply.
     Blocked { bucket_id: u16, reason: Option<String> },
 }
 
-/// What a replica must be for its log to count in a comparison.
+/// The role that a replica must have for its log to count in a comparison.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Authority {
     /// The leader of this term.
     Leader { term: u64 },
-    /// A leader that a majority has confirmed after the question came.
+    /// A leader that a majority has confirmed after the request arrived.
     Majority,
     /// Any replica that knows the one entry in question to be committed.
     Committed,
@@ -165,13 +165,13 @@ pub(crate) struct LogSample {
     pub(crate) entries: Vec<(u64, u64, u32)>,
 }
 
-/// An envelope whose content is short has no more bytes than this.
+/// The maximum encoded size of an envelope with short content.
 pub(super) const ENVELOPE_BYTES: usize = 64;
 
-/// Both lengths at the end of what travels.
+/// The size of a message's trailer, which holds two lengths.
 const END_BYTES: usize = 8;
 
-/// So many has the answer to an append of one event, with its length.
+/// The encoded size of the result of a one-event append, including its length prefix.
 const APPENDED_BYTES: usize = 69;
 
 /// Index, term and frame of a log entry.
@@ -184,7 +184,7 @@ pub(crate) struct Refill {
     /// The last entry that is committed.
     pub(crate) committed: u64,
     pub(crate) entries: Vec<EntryParts>,
-    /// Whether the log ends with them.
+    /// Whether `entries` reach the end of the leader's log.
     pub(crate) is_last: bool,
 }
 
@@ -196,16 +196,16 @@ pub(crate) enum Expected {
     Exact(u64),
 }
 
-/// Where events were appended. By hand, since it is made and read for two of three appends: partition key, partition
-/// u16, first and last sequence, whether it is a duplicate u8, then id, stream version and time of each event. Little
-/// endian, except for ids.
+/// The wire form of an `AppendResult`. It has a custom encoding for speed, since two of three appends are forwarded:
+/// partition key, partition u16, first and last sequence, duplicate flag u8, then the id, stream version and time of
+/// each event. Little endian, except for ids.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Appended {
     partition_key: Uuid,
     partition_id: u16,
     first_partition_sequence: u64,
     last_partition_sequence: u64,
-    /// Id, stream version and time of each.
+    /// The id, stream version and timestamp of each event.
     events: SmallVec<[(Uuid, u64, u64); 1]>,
     duplicate: bool,
 }
@@ -251,7 +251,7 @@ impl Appended {
     }
 }
 
-/// Why nothing was appended, or nobody knows.
+/// The wire form of an `AppendError`: a refusal, or an unknown outcome.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Refused {
     WrongVersion { current: Option<u64>, expected: Expected, partition_key: Uuid, stream_id: Bytes },
@@ -266,7 +266,7 @@ pub(crate) enum Refused {
     // Only a transaction with conditions can get these two, so older releases never receive them.
     ConditionFailed { partition_id: u16, sequence: u64, matched: String, from: u64 },
     BeyondEnd { partition_id: u16, from: u64 },
-    // Nodes know this one from protocol 2 on.
+    // This variant exists from protocol 2 on.
     SlowConditions { partition_id: u16 },
 }
 
@@ -325,8 +325,8 @@ impl From<Appended> for AppendResult {
 }
 
 impl Refused {
-    /// What the receiving node tells of `error`, about `bucket_id`. What it cannot name is an unknown outcome, which is
-    /// always true.
+    /// Converts `error` for the wire. An error without its own variant becomes an unknown outcome, which is always safe
+    /// to report.
     pub(crate) fn new(error: AppendError, bucket_id: u16) -> Self {
         match error {
             AppendError::WrongVersion { current, expected, partition_key, stream_id } => {
@@ -376,7 +376,7 @@ impl Refused {
         }
     }
 
-    /// The same as an error; `None` if it names a stream that cannot be.
+    /// Converts back to an `AppendError`. Returns `None` if a stream id is invalid.
     pub(crate) fn into_error(self) -> Option<AppendError> {
         Some(match self {
             Self::WrongVersion { current, expected, partition_key, stream_id } => {
@@ -419,14 +419,14 @@ impl Refused {
 }
 
 impl Envelope {
-    /// What travels: the transactions of an append, then the rest, then how long that is and how long all is, each u32 little
-    /// endian. So transactions are sent from where they were made, if there is room for [`ENVELOPE_BYTES`] behind them, and
-    /// read where they came.
+    /// Encodes the message: the transactions of an append, the rest of the envelope, and then the length of that rest
+    /// and the total length, each as a little-endian u32. With this layout, transactions are not copied by the
+    /// receiver, nor by the sender if their buffer has [`ENVELOPE_BYTES`] to spare.
     pub(crate) fn encode(self) -> Bytes {
         self.encode_with_clock(0)
     }
 
-    /// The same, with the sender's order clock after the content if it carries one. Older releases ignore these bytes.
+    /// Like `encode`, but adds the sender's order clock if the content carries one. Older releases ignore these bytes.
     pub(crate) fn encode_with_clock(mut self, clock_ns: u64) -> Bytes {
         let transactions = match &mut self.content {
             Content::Append { transactions, .. } | Content::AppendIf { transactions, .. } => {
@@ -457,7 +457,7 @@ impl Envelope {
         Self::decode_with_clock(bytes).map(|(envelope, _)| envelope)
     }
 
-    /// Also returns the sender's order clock, or 0 if there is none.
+    /// Decodes a message, and returns it with the sender's order clock, or 0 if there is none.
     pub(crate) fn decode_with_clock(bytes: &Bytes) -> Result<(Self, u64), postcard::Error> {
         let parts = bytes.split_last_chunk::<END_BYTES>().and_then(|(before, end)| {
             let mut end = end.as_slice();

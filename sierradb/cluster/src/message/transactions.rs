@@ -9,12 +9,12 @@
 //! | Size | Field | | Size | Field |
 //! |--:|---|---|--:|---|
 //! | 16 | id | | 8 | expected version if it is a number |
-//! | 1 | bits: 1 its id may come again, 2 its time is given, 4 it is a note | | 8 | time |
-//! | 1 | expected version: 0 any, 1 exists, 2 empty, 3 a number | | 5 × 4 | lengths of what follows |
+//! | 1 | flags: 1 id may be a duplicate, 2 has a time, 4 is a note | | 8 | time |
+//! | 1 | expected version: 0 any, 1 exists, 2 empty, 3 a number | | 5 × 4 | lengths of the remaining fields |
 //! | … | stream id, name | | … | payload, metadata, extensions |
 //!
-//! By hand, since it is made and read for two of three events: what is read are slices of the frame it came in.
-//! Conditions travel separately, as [`WireConditions`].
+//! The codec is custom for speed, since two of three events are forwarded. Decoded fields are slices of the received
+//! frame. Conditions are sent separately, as [`WireConditions`].
 
 use bytes::{Buf, BufMut, Bytes, BytesMut, TryGetError};
 use sierradb::{
@@ -33,7 +33,7 @@ const MAY_REPEAT: u8 = 1;
 const HAS_TIME: u8 = 2;
 const IS_NOTE: u8 = 4;
 
-/// Why bytes are no transaction.
+/// Why a forwarded transaction failed to decode.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum DraftError {
     #[error("transaction is truncated")]
@@ -68,7 +68,7 @@ pub(crate) fn request<'a>(
     Content::AppendIf { term, after, conditions, transactions: encoded }
 }
 
-/// Transactions one behind the other. With `is_again` their ids may be stored already.
+/// Encodes a sequence of transactions. `is_again` marks a retry, whose event ids may already be stored.
 pub(crate) fn put_all<'a>(
     transactions: impl Iterator<Item = &'a Transaction> + Clone,
     is_again: bool,
@@ -114,10 +114,10 @@ fn put(transaction: &Transaction, is_again: bool, out: &mut BytesMut) {
     }
 }
 
-/// The transactions in `bytes`.
+/// Decodes all transactions in `bytes`.
 ///
 /// # Errors
-/// [`DraftError`] if one of them is none.
+/// Fails with a [`DraftError`] if one of them is invalid.
 pub(crate) fn take_all(mut bytes: Bytes) -> Result<Vec<Transaction>, DraftError> {
     let mut transactions = Vec::new();
     while !bytes.is_empty() {

@@ -15,10 +15,10 @@ use crate::node::{Node, Shared};
 use crate::read::{pieces, search};
 
 impl Node {
-    /// As [`Database::read_event`](sierradb::Database::read_event), of all that is committed.
+    /// A linearizable [`Database::read_event`](sierradb::Database::read_event).
     ///
     /// # Errors
-    /// [`ReadError`].
+    /// Fails with a [`ReadError`] if no replica can serve the read.
     pub async fn read_event(&self, event_id: Uuid) -> Result<Option<EventRecord>, ReadError> {
         let (shared, database) = (&self.shared, &self.shared.database);
         if let Ok(Some(event)) = database.read_event(event_id).await
@@ -46,10 +46,10 @@ impl Node {
         Ok(best)
     }
 
-    /// As [`Database::read_stream`](sierradb::Database::read_stream), of all that is committed.
+    /// A linearizable [`Database::read_stream`](sierradb::Database::read_stream).
     ///
     /// # Errors
-    /// [`ReadError`].
+    /// Fails with a [`ReadError`] if no replica can serve the read.
     pub async fn read_stream(
         &self,
         partition: PartitionId,
@@ -61,10 +61,10 @@ impl Node {
         Ok(EventBatch { events, has_more: visited.has_more })
     }
 
-    /// As [`Database::read_partition`](sierradb::Database::read_partition), of all that is committed.
+    /// A linearizable [`Database::read_partition`](sierradb::Database::read_partition).
     ///
     /// # Errors
-    /// [`ReadError`].
+    /// Fails with a [`ReadError`] if no replica can serve the read.
     pub async fn read_partition(
         &self,
         partition: PartitionId,
@@ -75,10 +75,10 @@ impl Node {
         Ok(EventBatch { events, has_more: visited.has_more })
     }
 
-    /// As [`Database::visit_stream`](sierradb::Database::visit_stream), of all that is committed.
+    /// A linearizable [`Database::visit_stream`](sierradb::Database::visit_stream).
     ///
     /// # Errors
-    /// [`ReadError`].
+    /// Fails with a [`ReadError`] if no replica can serve the read.
     pub async fn visit_stream(
         &self,
         partition: PartitionId,
@@ -100,10 +100,10 @@ impl Node {
         Ok(shared.ask(partition, question, error).await?.show(visitor))
     }
 
-    /// As [`Database::visit_partition`](sierradb::Database::visit_partition), of all that is committed.
+    /// A linearizable [`Database::visit_partition`](sierradb::Database::visit_partition).
     ///
     /// # Errors
-    /// [`ReadError`].
+    /// Fails with a [`ReadError`] if no replica can serve the read.
     pub async fn visit_partition(
         &self,
         partition: PartitionId,
@@ -120,10 +120,10 @@ impl Node {
         Ok(shared.ask(partition, question, error).await?.show(visitor))
     }
 
-    /// As [`Database::stream_version`](sierradb::Database::stream_version), of all that is committed.
+    /// A linearizable [`Database::stream_version`](sierradb::Database::stream_version).
     ///
     /// # Errors
-    /// [`ReadError`].
+    /// Fails with a [`ReadError`] if no replica can serve the read.
     pub async fn stream_version(
         &self,
         partition: PartitionId,
@@ -140,10 +140,10 @@ impl Node {
         shared.ask_position(partition, question, error).await
     }
 
-    /// As [`Database::partition_sequence`](sierradb::Database::partition_sequence), of all that is committed.
+    /// A linearizable [`Database::partition_sequence`](sierradb::Database::partition_sequence).
     ///
     /// # Errors
-    /// [`ReadError`].
+    /// Fails with a [`ReadError`] if no replica can serve the read.
     pub async fn partition_sequence(
         &self,
         partition: PartitionId,
@@ -172,7 +172,7 @@ impl Shared {
         Ok(self.ask(PartitionId::new(bucket_id), question, error).await?.events.into_iter().next())
     }
 
-    /// An event of any bucket here; `None` is certain of this one.
+    /// Looks up an event locally. The result may come from any bucket, but `None` is conclusive only for `bucket_id`.
     async fn event_here(
         &self,
         bucket_id: u16,
@@ -190,7 +190,7 @@ impl Shared {
             self.database.read_event_in(bucket_id, event_id).await?
         };
         match found {
-            // It may be in another bucket than the one that has caught up.
+            // The event may be in a different bucket from the one that has caught up.
             Some(event)
                 if event.partition_id.get() % self.database.bucket_count() != bucket_id
                     && !self.may_serve_locally(event.partition_id).await =>
@@ -202,7 +202,8 @@ impl Shared {
         }
     }
 
-    /// A question in words that `node` knows; `None` if its greeting must arrive first.
+    /// Translates a request into one that the release of `node` understands. Returns `None` if its greeting must arrive
+    /// first.
     fn worded_for(&self, node: NodeId, question: &Question) -> Option<Question> {
         let is_outdated = || self.peers().get(&node).is_some_and(|peer| peer.is_outdated);
         Some(match *question {
@@ -230,12 +231,12 @@ impl Shared {
         })
     }
 
-    /// Waits until all that is committed by now is visible here. Refused while the disk keeps this node behind.
+    /// Waits until the local replica has applied everything that is committed now. Fails if a slow disk makes it lag.
     async fn catch_up(&self, partition: PartitionId) -> Result<(), ReadError> {
         self.caught_up(partition, true).await
     }
 
-    /// The same for a node that cannot read it itself: for it, a slow answer is better than none.
+    /// Like `catch_up`, but waits even if the replica lags: for a forwarded read, a slow answer is better than none.
     async fn catch_up_for_another(&self, partition: PartitionId) -> Result<(), ReadError> {
         self.caught_up(partition, false).await
     }
@@ -259,8 +260,8 @@ impl Shared {
         }
     }
 
-    /// Asks the other nodes that hold a partition, one after another, again while one of them has not said that it
-    /// cannot read it either: after a start, links are not up yet.
+    /// Sends a read to the partition's other voters in turn. Retries until the deadline unless all report a failure,
+    /// because links are not up yet just after startup.
     pub(super) async fn ask_others(
         &self,
         partition: PartitionId,
@@ -271,7 +272,8 @@ impl Shared {
         let deadline = self.io.clock().now() + self.append_timeout;
         let (mut unable, mut failed) = (Vec::new(), None);
         loop {
-            // Anew each time: the bucket may move. First the leader: one whose disk hangs does not lead for long.
+            // Refresh the list, since the bucket may move. Ask the leader first: a node with a stalled disk does not
+            // lead for long.
             let mut open = self.replicas.others(bucket_id);
             let leader = self.replicas.leader(bucket_id).map(|(leader, _)| leader);
             open.retain(|node| !unable.contains(node));
@@ -330,7 +332,7 @@ impl Shared {
         }
     }
 
-    /// Reads for another node, which could not. Nobody else is asked.
+    /// Runs a forwarded read locally. It is never forwarded again.
     async fn find(&self, question: Question) -> Result<Found, ReadError> {
         let with_trimmed =
             matches!(question, Question::WithTrimmed { .. }).then(|| self.database.with_trimmed());
@@ -393,7 +395,7 @@ impl Shared {
     }
 }
 
-/// What is told of something that no node can read; `cause` is that of the last one asked.
+/// Returns the error for a read that failed on all nodes. `cause` comes from the last node that was asked.
 pub(super) fn nowhere(error: ReadError, cause: String) -> ReadError {
     match error {
         ReadError::NoLeader { bucket_id } => {
@@ -403,13 +405,13 @@ pub(super) fn nowhere(error: ReadError, cause: String) -> ReadError {
     }
 }
 
-/// Reads what another node has asked for.
+/// Handles a read that another node has forwarded.
 pub(crate) fn answer(shared: &Arc<Shared>, (peer, number): (NodeId, u64), question: Question) {
     let node = Arc::clone(shared);
     let body = async move {
         let shared = &node;
         let found = match (&question, shared.database.bucket_count()) {
-            // An event may be in any partition: all that are here must be up to date.
+            // The event may be in any partition, so all local replicas must catch up.
             (Question::Event { .. }, count) => {
                 let mut caught_up = Ok(());
                 for bucket_id in (0..count).filter(|id| shared.replicas.handle(*id).is_some()) {
@@ -424,7 +426,7 @@ pub(crate) fn answer(shared: &Arc<Shared>, (peer, number): (NodeId, u64), questi
             _ => shared.find(question).await,
         };
         let found = found.unwrap_or_else(|error| match error {
-            // The second one: its bucket has left this node a moment ago.
+            // `NoSuchPartition` means that the bucket has just moved off this node.
             ReadError::NoLeader { .. } | ReadError::NoSuchPartition { .. } => Found::NotNow,
             other => Found::Failed(other.to_string()),
         });

@@ -6,10 +6,10 @@ use tokio::sync::oneshot;
 
 use crate::limits::READ_AGAIN_TICKS;
 
-/// Somebody who waits to read a bucket.
+/// A read that waits for its replica to catch up.
 pub(crate) struct Reader {
     pub(crate) tell: oneshot::Sender<()>,
-    /// Whether another node can serve it as well.
+    /// Whether the read can fall back to another node.
     pub(crate) may_leave: bool,
 }
 
@@ -20,19 +20,19 @@ struct Answered {
     readers: Vec<Reader>,
 }
 
-/// Whoever waits to read a bucket.
+/// The pending linearizable reads of a bucket.
 #[derive(Default)]
 pub(crate) struct Reads {
-    /// Came after the last question.
+    /// Readers that arrived after the last read index request was sent.
     waiting: Vec<Reader>,
-    /// Whom the last question is for.
+    /// Readers that wait for the request in flight.
     asking: Vec<Reader>,
-    /// Number of the last question, and its age.
+    /// The number of the last request.
     last: u64,
     age_ticks: u32,
-    /// Know which entry they wait for.
+    /// Readers that have their read index and wait for it to be applied.
     answered: Vec<Answered>,
-    /// The last entry that an answer named. Later ones name no earlier one.
+    /// The highest read index received. Later requests never get a lower one.
     committed: u64,
     /// Deliberate bug: readers do not wait for their entry.
     pub(crate) answers_early: MutantFlag,
@@ -43,7 +43,7 @@ impl Reads {
         self.waiting.extend(readers);
     }
 
-    /// The number of the question to ask now, if one is due.
+    /// Starts a read index request if readers are waiting and none is in flight, and returns its number.
     pub(crate) fn next_question(&mut self) -> Option<u64> {
         if !self.asking.is_empty() || self.waiting.is_empty() {
             return None;
@@ -58,8 +58,8 @@ impl Reads {
         self.last
     }
 
-    /// Time went on: a question without an answer is asked again, under another number. Whoever has given up is forgotten,
-    /// also while the disk hangs and no entry becomes visible.
+    /// Advances one tick, and returns a new request number if the request in flight must be retried. Drops cancelled
+    /// readers, so that they do not pile up while the disk stalls.
     pub(crate) fn tick(&mut self) -> Option<u64> {
         self.keep(|reader| !reader.tell.is_closed());
         self.answered.iter_mut().for_each(|it| it.ticks += 1);
@@ -68,7 +68,7 @@ impl Reads {
         is_due.then(|| self.ask())
     }
 
-    /// The answer to question `number`: all that was committed lies at or before entry `index`.
+    /// Records `index` as the read index for request `number`.
     pub(crate) fn answer(&mut self, number: u64, index: u64) {
         self.committed = self.committed.max(index);
         if number == self.last && !self.asking.is_empty() {
@@ -85,7 +85,7 @@ impl Reads {
         self.answered.retain(|it| !it.readers.is_empty());
     }
 
-    /// Whether entries behind `applied` are known to be committed.
+    /// Whether entries after `applied` are known to be committed.
     pub(crate) fn lacks(&self, applied: u64) -> bool {
         self.committed > applied
     }
@@ -95,24 +95,24 @@ impl Reads {
         self.answered.iter().map(|it| it.ticks).max().unwrap_or(0)
     }
 
-    /// Entries behind `applied` will not be visible soon: whoever waits for one and can ask another node learns it. Once
-    /// one is known to be committed, all who come wait for it, and there is nothing to ask.
+    /// Fails the readers that can use another node, if committed entries after `applied` are missing. Called while the
+    /// replica lags. New readers would need those entries too, so they fail without a request.
     pub(crate) fn send_away(&mut self, applied: u64) {
         if self.lacks(applied) {
             self.keep(|reader| !reader.may_leave);
         }
     }
 
-    /// Nobody tells this replica what is committed: all who wait learn it.
+    /// Fails all readers, because this replica cannot learn the commit index.
     pub(crate) fn send_all_away(&mut self) {
         self.keep(|_| false);
     }
 
-    /// Entries up to `index` are visible: tells those who waited for that.
+    /// Wakes the readers whose read index is at most the applied `index`.
     pub(crate) fn applied(&mut self, index: u64) {
         let is_early = self.answers_early.is_on();
         for it in self.answered.extract_if(.., |it| it.index <= index || is_early) {
-            // Nobody listens any more: then nobody misses it.
+            // The reader may have been cancelled.
             it.readers.into_iter().for_each(|reader| reader.tell.send(()).unwrap_or_default());
         }
     }

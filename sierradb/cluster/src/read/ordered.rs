@@ -1,8 +1,8 @@
 //! Closes a time in all buckets for an ordered read, and reads events with their append times.
 //!
-//! Only the leader of a bucket can close a time. The first round closes the newest time that this node knows, and learns
-//! the newest event of each bucket. If one is later, a second round closes that time. The read then includes everything
-//! that was acknowledged before it began.
+//! A time is *closed* in a bucket once no further event can be committed at or before it. Only the leader can close
+//! one. The first round closes the newest time that this node knows, and learns the newest event of each bucket. If one
+//! is later, a second round closes that time. The read then includes everything that was acknowledged before it began.
 
 use std::sync::Arc;
 
@@ -37,17 +37,17 @@ impl Node {
         Ok(Horizon::new(newest_ns, &close_all(newest_ns).await?))
     }
 
-    /// As [`Database::read_timed`](sierradb::Database::read_timed), for a range that begins with a committed event.
+    /// Like [`Database::read_timed`](sierradb::Database::read_timed), for a range that begins with a committed event.
     ///
     /// # Errors
-    /// [`ReadError`].
+    /// Fails with a [`ReadError`] if no replica can serve the read.
     pub async fn read_timed(
         &self,
         partition: PartitionId,
         range: ReadRange,
     ) -> Result<Vec<TimedEvent>, ReadError> {
         let shared = &self.shared;
-        // What is visible is committed, so a local result needs no quorum.
+        // Visible events are committed, so a local result needs no quorum.
         if self.has_known_removals(partition)
             && let Ok(events) = shared.database.read_timed(partition, range).await
             && !events.is_empty()
@@ -81,7 +81,7 @@ impl Shared {
                         self.close_here(bucket_id, time_ns).await
                     }
                     Some((node, term)) => tokio::select! {
-                        biased; // a reply that has arrived counts
+                        biased; // prefer a reply that has already arrived
                         closed = self.close_on(node, bucket_id, time_ns) => closed,
                         () = self.led_anew(bucket_id, term) => None,
                     },
@@ -121,7 +121,7 @@ impl Shared {
     }
 }
 
-/// Closes a time for another node.
+/// Handles another node's `Close` request.
 pub(crate) fn answer(
     shared: &Arc<Shared>,
     (peer, number): (NodeId, u64),

@@ -6,10 +6,11 @@ use sierradb_io::{Io, site};
 
 use crate::limits::{PIECE_EVENTS, PIECE_QUICK, READ_WITHIN};
 
-/// Reads `range` piece by piece with `read`, until it is read or time is up. `place` is where an event stands in it.
+/// Reads `range` in chunks until it is complete or `READ_WITHIN` has passed. `place` returns an event's position in the
+/// range.
 ///
 /// # Errors
-/// [`ReadError`], if not even the first piece could be read.
+/// Fails with a [`ReadError`] only if the first chunk cannot be read.
 pub(crate) async fn read<F: Future<Output = Result<EventBatch, ReadError>>>(
     io: &Io,
     range: ReadRange,
@@ -27,7 +28,7 @@ pub(crate) async fn read<F: Future<Output = Result<EventBatch, ReadError>>>(
             Ok(batch) if batch.events.is_empty() && found.has_more => return Ok(found),
             Ok(batch) => batch,
             Err(error) if found.events.is_empty() => return Err(error),
-            Err(_) => return Ok(found), // there is more: whoever asks for it hears what is wrong
+            Err(_) => return Ok(found), // `has_more` is set, so the next read reports the error
         };
         let (count, bytes) = (batch.events.len(), batch.events.iter().map(EventRecord::data_len));
         rest.max_events = rest.max_events.saturating_sub(count);
@@ -81,7 +82,7 @@ mod tests {
         }
     }
 
-    /// Reads 1,000 events on a disk that needs this long for each; returns how many came, and whether there are more.
+    /// Reads from 1,000 events on a disk that takes `event_time` for each. Returns the sequences and `has_more`.
     fn read_with(event_time: Duration, range: ReadRange) -> (Vec<u64>, bool) {
         run_with(1, SimConfig::default(), |world| async move {
             let io = world.boot();

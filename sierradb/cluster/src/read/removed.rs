@@ -10,10 +10,10 @@ use crate::message::read::Question;
 use crate::node::{Node, Shared};
 
 impl Node {
-    /// Learns how many notes a bucket has committed, if events can be removed at all.
+    /// Fetches the number of notes that a bucket has committed, if erasure or trimming is enabled.
     ///
     /// # Errors
-    /// If no node can tell.
+    /// Fails if no replica can serve the read.
     pub async fn learn_removals(&self, bucket_id: u16) -> Result<(), ReadError> {
         if let Some(hidden) = self.shared.removal_partition(bucket_id)
             && let Some(last) = Box::pin(self.partition_sequence(hidden)).await?

@@ -11,10 +11,10 @@ use crate::message::read::Question;
 use crate::node::{Node, Shared};
 
 impl Node {
-    /// As [`Database::locate_events`](sierradb::Database::locate_events), of all that is committed.
+    /// A linearizable [`Database::locate_events`](sierradb::Database::locate_events).
     ///
     /// # Errors
-    /// [`ReadError`].
+    /// Fails with a [`ReadError`] if a bucket cannot be read on any node.
     pub async fn locate_events(&self, event_id: Uuid) -> Result<Vec<EventPlace>, ReadError> {
         let shared = &self.shared;
         let mut places = Vec::new();
@@ -84,7 +84,7 @@ fn stub(event_id: Uuid, place: EventPlace) -> EventRecord {
 }
 
 fn place_of(event: EventRecord) -> EventPlace {
-    // A copy, so that the place does not keep the whole message in memory.
+    // Copy the stream id, so that the result does not keep the whole message in memory.
     let stream_id = Bytes::copy_from_slice(&event.stream_id);
     EventPlace::new(event.partition_id, event.partition_sequence, stream_id)
 }

@@ -15,11 +15,11 @@ use crate::message::read::{Found, Question, Range};
 use crate::node::{Node, Shared};
 
 impl Node {
-    /// As [`Database::search`](sierradb::Database::search), of all that is committed. The append times are 0 if the events
-    /// come from a node of an older release, which cannot happen once the feature `order` is enabled.
+    /// A linearizable [`Database::search`](sierradb::Database::search). The append times are 0 if the events come from
+    /// a node of an older release, which cannot happen once the feature `order` is enabled.
     ///
     /// # Errors
-    /// [`ReadError`].
+    /// Fails with a [`ReadError`] if no replica can serve the read.
     pub async fn search(
         &self,
         partition: PartitionId,
@@ -87,7 +87,7 @@ impl Shared {
     }
 }
 
-/// The question that replaces a search of `range` for a node of an older release.
+/// Returns the unfiltered read that replaces a search of `range` on a node of an older release.
 pub(super) fn unfiltered(partition: u16, range: Range) -> Question {
     let range = ReadRange {
         direction: Direction::Forward,

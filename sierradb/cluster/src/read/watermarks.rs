@@ -22,7 +22,7 @@ impl Shared {
         self.partitions(bucket_id).map(|partition| feed.watermark(partition)).collect()
     }
 
-    /// Learns of what is appended to a bucket of which no replica takes part here, for as long as it is polled.
+    /// Polls the voters of a bucket for its watermarks until the future is dropped.
     async fn follow(&self, bucket_id: u16) {
         loop {
             if let Some(leader) = self.ask_who_leads(bucket_id).await {
@@ -37,19 +37,20 @@ impl Shared {
                 for (partition, next_sequence) in self.partitions(bucket_id).zip(marks) {
                     self.database.note_watermark(partition, next_sequence);
                 }
-                // A node that has nothing new may be cut off from those that have: the next one is asked.
+                // Ask the next node too, since this one may be partitioned from the leader.
             }
-            // With nobody there it is not asked in circles.
+            // Avoid a busy loop when no node can be asked.
             let is_alone = self.replicas.others(bucket_id).is_empty();
             self.io.sleep(if is_alone { LEADER_WAIT } else { LEADER_WAIT / 10 }).await;
         }
     }
 
-    /// Follows a bucket elsewhere whenever this node has no replica of it that serves and keeps up. Never ends.
+    /// Polls other nodes for a bucket's watermarks whenever the local replica is missing, suspended or lagging. Never
+    /// returns.
     pub(crate) async fn follow_when_needed(self: Arc<Self>, bucket_id: u16) {
         loop {
             let handle = tokio::select! {
-                biased; // nobody is asked for what is here
+                biased; // do not poll other nodes if there is a local replica
                 handle = self.replicas.added(bucket_id) => handle,
                 () = self.follow(bucket_id) => continue,
             };
@@ -69,7 +70,7 @@ impl Shared {
                 self.io.mark(site!("replica.behind"));
             }
             tokio::select! {
-                biased; // the end first
+                biased; // stop polling as soon as the replica has caught up
                 () = handle.until(keeps_up) => {}
                 () = self.follow(handle.log.bucket_id()) => {}
             }
@@ -77,7 +78,7 @@ impl Shared {
     }
 }
 
-/// Answers once a partition is above what the asking node knows, or after a while.
+/// Handles a `Watch` request. Replies once a watermark exceeds `known`, or after `WATCH_TIMEOUT`.
 pub(crate) fn answer(
     shared: &Arc<Shared>,
     (peer, number): (NodeId, u64),

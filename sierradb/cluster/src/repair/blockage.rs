@@ -14,7 +14,7 @@ use crate::message::rpc::{Content, RepairCall};
 use crate::node::{Node, Shared};
 use crate::replication::handle::ReplicaHandle;
 
-/// By bucket, the last reason that a leader has given, and when.
+/// The latest reason why each bucket cannot be copied, with the time when it was reported.
 #[derive(Default)]
 pub(crate) struct Blockages(Mutex<BTreeMap<u16, (Mono, String)>>);
 
@@ -42,7 +42,7 @@ impl Shared {
         };
     }
 
-    /// Announces what a leader cannot read for other replicas, for as long as it is polled.
+    /// Notifies all nodes whenever this leader cannot read entries that another replica needs. Never returns.
     pub(crate) async fn announce_blockages(&self, handle: &ReplicaHandle) {
         let (bucket_id, node) = (handle.log.bucket_id(), index_of(self.id()));
         loop {

@@ -31,7 +31,7 @@ pub(crate) enum Comparison {
     Unknown,
 }
 
-/// Two logs.
+/// Two logs to compare.
 pub(crate) struct Pair<'a, A, B>(pub(crate) &'a A, pub(crate) &'a B);
 
 impl<A: Fingerprints, B: Fingerprints> Pair<'_, A, B> {
@@ -105,7 +105,7 @@ mod tests {
 
     use super::*;
 
-    /// Entries from index 2 on.
+    /// A fake log whose entries start at index 2.
     struct Log(Vec<Fingerprint>);
 
     impl Fingerprints for Log {
@@ -115,7 +115,8 @@ mod tests {
         }
     }
 
-    /// A log up to index 100. The entry at `content` is another one, and the one at `bytes` is only stored differently.
+    /// Returns a log up to index 100. The entry at index `content` has different content, and the one at `bytes` only a
+    /// different encoding.
     fn log(content: u64, bytes: u64) -> Log {
         let print = |index: u64| Fingerprint {
             term: 1,

@@ -39,7 +39,7 @@ const DISPUTED: u8 = 2;
 /// The last [`Verification`] of each bucket, where readers find it without a lock.
 pub(crate) struct Verified {
     buckets: Vec<AtomicU8>,
-    /// Until then, readers wait for replicas that have had no leader yet.
+    /// The deadline until which reads wait for a replica's first comparison with a leader.
     wait_until: Mono,
     /// How many replicas were set aside since startup.
     set_aside: AtomicU64,
@@ -65,7 +65,8 @@ impl Node {
         self.shared.may_serve_locally(partition).await
     }
 
-    /// How many diverged replicas were set aside since startup. A subscription from before may hold positions of theirs.
+    /// Returns how many diverged replicas were set aside since startup. An older subscription may hold positions from
+    /// such a replica.
     pub fn replicas_set_aside(&self) -> u64 {
         self.shared.repairs.verified.set_aside.load(Ordering::Acquire)
     }
@@ -77,9 +78,9 @@ struct Remote<'a> {
     node: NodeId,
     bucket_id: u16,
     authority: Authority,
-    /// Where its log ended at its last reply.
+    /// The last index of the remote log, as of the last reply.
     last_index: AtomicU64,
-    /// It lacks that authority, or its link is down.
+    /// Whether the remote replica lacks the required authority or its link is down.
     is_gone: AtomicBool,
 }
 
@@ -103,7 +104,7 @@ impl<'a> Remote<'a> {
                 None => Some(None),
             };
             match answer {
-                None => {} // the question or the reply may be lost
+                None => {} // retry: the request or the reply may be lost
                 Some(Some(Content::Repair(RepairCall::Sampled(Some(sample))))) => {
                     self.last_index.store(sample.last_index, Ordering::Relaxed);
                     return Some(sample);
@@ -163,13 +164,13 @@ impl Shared {
             let checked = tokio::select! {
                 biased; // a result for a leader that was replaced is of no use
                 () = handle.until(|status| status.unchecked != Some(leader)) => continue,
-                // A disk that hangs here or there must not stop the bucket. The scrub compares again.
+                // A stalled disk on either node must not stop the bucket. The scrub compares again.
                 checked = self.io.timeout(COMPARE_TIMEOUT, compared) => checked,
             };
             let checked = checked.filter(|_| !mutant!(self.io, divergence_ignored));
             let checked = checked.unwrap_or(Checked::Passed);
             self.conclude(handle, leader, checked);
-            // The same leader may be due again at once, so a change of the status cannot be waited for without end.
+            // Use a timeout: the same leader may need another check at once, so the status may never appear to change.
             let taken = handle.until(|status| status.unchecked != Some(leader));
             self.io.timeout(LEADER_WAIT, taken).await;
         }
@@ -203,7 +204,7 @@ impl Shared {
         }
     }
 
-    /// Tells the replica, and the operator, how a comparison ended.
+    /// Passes the result of a comparison to the replica, and logs a divergence.
     fn conclude(&self, handle: &ReplicaHandle, leader: Leadership, checked: Checked) {
         if let Checked::Differs(index) = checked {
             let (bucket, node) = (handle.log.bucket_id(), index_of(node_of(leader.leader)));
@@ -217,8 +218,8 @@ impl Shared {
         handle.put(|inbox| inbox.checked.push((leader, checked)));
     }
 
-    /// Compares a replica with the leader of a term. `status` is of that term or an earlier one, so the leader must hold all
-    /// that is applied in it. Entries in `suspect` are compared first.
+    /// Compares a replica with the leader of a term. `status` is from that term or an earlier one, so the leader must
+    /// hold all entries up to `status.applied`. Entries in `suspect` are compared first.
     async fn compare_with(
         &self,
         handle: &ReplicaHandle,
@@ -266,7 +267,7 @@ impl Shared {
         }
     }
 
-    /// Has a disputed replica set aside once it is certain that the bucket goes on with another history.
+    /// Marks a disputed replica to be set aside once a majority is known to follow another history.
     async fn settle_disputes(&self, handle: &ReplicaHandle) {
         loop {
             handle.until(|status| disputed_range(status).is_some()).await;
@@ -365,13 +366,13 @@ async fn sample_when_durable(
     }
 }
 
-/// The entry that a replica is disputed for.
+/// Returns the entry at which a disputed replica differs from its leader, as a range.
 fn disputed_range(status: &Status) -> Option<RangeInclusive<u64>> {
     let Verification::Disputed { index, .. } = status.verification else { return None };
     Some(index..=index)
 }
 
-/// Answers a replica that compares its log with the one here.
+/// Handles another replica's request for log fingerprints.
 pub(super) fn answer(
     shared: &Arc<Shared>,
     (peer, number): (NodeId, u64),

@@ -13,7 +13,7 @@ use crate::node::Shared;
 use crate::replication::handle::ReplicaHandle;
 
 impl Shared {
-    /// Mends what reads find damaged, for as long as it is polled, if any other node has it.
+    /// Repairs the corrupt entries that reads detect, using copies from other nodes. Runs until the future is dropped.
     pub(crate) async fn mend(self: Arc<Self>, handle: Arc<ReplicaHandle>) {
         loop {
             let mender = handle.log.damaged().await;
@@ -25,7 +25,7 @@ impl Shared {
             }
             let (tell, mut told) = oneshot::channel::<()>();
             let (shared, bucket) = (Arc::clone(&self), handle.log.bucket_id());
-            // It keeps copies of what it replaces, and waits for the disk.
+            // Use a dedicated thread: the repair backs up the bytes that it replaces, and blocks on the disk.
             let name = TaskName { role: "mend", key: bucket.into() };
             let retired = handle.retired.clone();
             let body = async move {
@@ -33,7 +33,7 @@ impl Shared {
                 drop(tell);
             };
             self.io.spawner().dedicated(name, Box::pin(body));
-            (&mut told).await.unwrap_or_default(); // it ends by itself, whatever became of it
+            (&mut told).await.unwrap_or_default(); // the channel closes when the repair ends
         }
     }
 
@@ -66,7 +66,7 @@ impl Shared {
         }
     }
 
-    /// The other nodes that have entries of a bucket, learners too.
+    /// Returns the other nodes with a replica of the bucket, including learners.
     fn keepers(&self, bucket_id: u16) -> Vec<NodeId> {
         let members = self.replicas.members(bucket_id);
         members.replicas().map(node_of).filter(|node| *node != self.id()).collect()
@@ -75,7 +75,7 @@ impl Shared {
     async fn ask_for_entry(&self, bucket_id: u16, index: u64) -> Option<ReplicaEntry> {
         for node in self.keepers(bucket_id) {
             let asked = self.calls.ask(node, Content::Entry { bucket_id, index });
-            let Ok(asked) = asked else { continue }; // down, or far behind
+            let Ok(asked) = asked else { continue }; // the node is down or its queue is full
             let told = self.io.timeout(CALL_TIMEOUT, asked).await;
             if let Some(Ok(Content::EntryIs(Some((index, term, frame))))) = told
                 && let Ok(entry) = ReplicaEntry::from_frame((index, term), frame)
@@ -87,7 +87,7 @@ impl Shared {
     }
 }
 
-/// Gives a committed entry to a node that cannot read its own.
+/// Sends a committed entry to a node whose own copy is corrupt.
 pub(crate) fn answer(
     shared: &Arc<Shared>,
     (peer, number): (NodeId, u64),

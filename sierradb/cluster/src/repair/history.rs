@@ -15,7 +15,7 @@ use crate::limits::{CALL_TIMEOUT, HISTORY_AGAIN, LEADER_WAIT};
 use crate::message::rpc::{Content, RepairCall};
 use crate::node::{Node, Shared};
 
-/// What a node knows of the database that its own was restored or recovered from.
+/// The cached file `history`, which describes the database that this one was restored or recovered from.
 pub(crate) struct History {
     dir: PathBuf,
     fork: Mutex<Option<Fork>>,
@@ -30,7 +30,7 @@ impl History {
         self.fork.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns what is known, or else what the file says.
+    /// Returns the cached history, loading the file if necessary.
     async fn load(&self, io: &Io) -> Option<Fork> {
         if let Some(fork) = self.known().clone() {
             return Some(fork);
@@ -41,8 +41,8 @@ impl History {
 }
 
 impl Node {
-    /// Returns where this database left the one that it was restored or recovered from, or `None` if there is no such
-    /// database. A node that has just joined asks the others.
+    /// Returns the point at which this database forked from the one that it was restored or recovered from, or `None`
+    /// if there is no such database. A node that has just joined asks the others.
     pub async fn fork(&self) -> Option<Fork> {
         let (shared, history) = (&self.shared, &self.shared.repairs.history);
         if history.load(&shared.io).await.is_none() && shared.may_inherit_history() {
@@ -65,7 +65,7 @@ impl Shared {
         table.charter.founders == 1 && !table.row(self.id()).is_some_and(|row| row.is_founder)
     }
 
-    /// The nodes that can be asked now.
+    /// Returns the connected peers that understand a history request.
     fn informants(&self) -> Vec<NodeId> {
         let greetings = self.greetings();
         greetings.iter().filter(|(_, it)| it.protocol() >= 1).map(|(node, _)| *node).collect()
@@ -85,7 +85,7 @@ impl Shared {
         join_all(nodes.into_iter().map(ask)).await.into_iter().flatten().collect()
     }
 
-    /// Asks each start of each other node once, and ends when the file is on this node's disk.
+    /// Fetches and saves the file `history` if it is missing. Each peer is asked once per startup of that peer.
     pub(crate) async fn inherit_history(self: Arc<Self>) {
         let history = &self.repairs.history;
         if !self.may_inherit_history() {
@@ -118,7 +118,7 @@ impl Shared {
     }
 }
 
-/// Tells another node the history that is known here.
+/// Handles another node's request for the file `history`.
 pub(super) fn answer(shared: &Arc<Shared>, (peer, number): (NodeId, u64)) {
     let node = Arc::clone(shared);
     let body = async move {

@@ -19,7 +19,7 @@ pub(super) struct Input {
     pub(super) record: Record,
     pub(super) database: Database,
     pub(super) logs: Vec<(ReplicaLog, LogStart)>,
-    /// For each log that ends in corruption, an entry that it has reached.
+    /// For each log with a corrupt tail, the highest index that it is known to have reached.
     pub(super) reached: BTreeMap<u16, u64>,
     has_key: bool,
 }
@@ -134,7 +134,7 @@ impl Input {
         warnings
     }
 
-    /// Whether `other` has recorded a start of this node that is not in this directory's past.
+    /// Whether `other` has recorded a startup of this node that this directory's history lacks.
     fn is_older_than_known_to(&self, other: &Self) -> bool {
         let Record { node, incarnation, boot, lives, .. } = &self.record;
         let known = match other.record.incarnation == *incarnation {
@@ -161,7 +161,8 @@ impl Input {
             let Some((other_log, other_start)) = other.log(bucket) else { continue };
             let (logs, committed) =
                 (Pair(log, other_log), start.committed.min(other_start.committed));
-            // The last entries may be corrupt in one of them, and any earlier one proves as much of what precedes it.
+            // The last entries may be corrupt in either log, so step back. Any entry's chain checksum covers all
+            // earlier ones.
             let mut compared = Comparison::Unknown;
             let steps_back = (0..u64::BITS).map(|bit| (1 << bit) - 1);
             for index in

@@ -19,7 +19,7 @@ pub struct Integrity {
     pub unrepairable: Vec<Corruption>,
 }
 
-/// A corrupt place in a log.
+/// The location of corruption in a log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Corruption {
     /// The data directory.
@@ -39,7 +39,7 @@ impl std::fmt::Display for Corruption {
     }
 }
 
-/// How far a step of a recovery has come.
+/// The progress of one step of a recovery.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RecoveryProgress {
     /// Bytes that were read so far.
@@ -48,7 +48,7 @@ pub struct RecoveryProgress {
     pub total_bytes: u64,
 }
 
-/// Counts bytes, and tells the caller.
+/// Counts processed bytes and reports them to a callback.
 pub(super) struct Meter<'a> {
     pub(super) progress: RecoveryProgress,
     pub(super) on_progress: &'a mut (dyn FnMut(RecoveryProgress) + Send),
@@ -68,11 +68,12 @@ pub(super) enum Scanned {
     Intact,
     /// All corrupt entries were found elsewhere. The first one is at this offset.
     Repaired(u64),
-    /// The entry at this offset was not.
+    /// No intact copy was found for the entry at this offset.
     Unrepairable(u64),
 }
 
-/// Reads a segment of the log that began as `start`, and gives `mender` an intact copy of each corrupt entry.
+/// Scans a segment and gives `mender` an intact copy of each corrupt entry. `start` is the log's state when it was
+/// opened.
 pub(super) async fn scan_segment(
     (mut mender, start): (Mender, &LogStart),
     bucket: u16,

@@ -1,10 +1,9 @@
 //! Refills a log whose end is corrupt. The replica must neither vote nor acknowledge until it again holds every entry
 //! that it may have acknowledged.
 //!
-//! It asks whoever leads for all entries behind those that it knows to be committed, to the end of the leader's log; its
-//! own ones there may have been replaced meanwhile. The leader first makes sure that it still leads, by a majority that
-//! cannot include the damaged replica. So every entry that this one may have acknowledged, and that can still be
-//! committed, is in that log.
+//! It fetches all of the leader's entries after its own commit index, because its uncommitted entries may have been
+//! replaced meanwhile. The leader first confirms its leadership with a majority, which cannot include the corrupt
+//! replica. So the leader's log has every entry that the replica may have acknowledged and that can still be committed.
 
 use std::sync::Arc;
 
@@ -17,7 +16,7 @@ use crate::message::rpc::{Content, Refill};
 use crate::node::Shared;
 use crate::replication::handle::ReplicaHandle;
 
-/// A leader's log behind what is applied.
+/// The entries of a leader's log that are not applied yet.
 pub(crate) struct OpenEntries {
     pub(crate) term: u64,
     pub(crate) committed: u64,
@@ -25,7 +24,8 @@ pub(crate) struct OpenEntries {
 }
 
 impl Shared {
-    /// Gets what is lost from others; returns what the replica begins with. Never ends while nobody leads.
+    /// Fetches the lost entries from the leader, and returns the state to start the replica with. Waits for as long as
+    /// there is no leader.
     pub(crate) async fn refill(
         &self,
         handle: &ReplicaHandle,
@@ -102,7 +102,7 @@ impl Shared {
     async fn ask_leader(&self, bucket_id: u16, from: u64) -> Option<Refill> {
         for node in self.replicas.others(bucket_id) {
             let Ok(asked) = self.calls.ask(node, Content::Refill { bucket_id, from }) else {
-                continue; // down, or far behind
+                continue; // the node is down or its queue is full
             };
             let told = self.io.timeout(CALL_TIMEOUT, asked).await;
             if let Some(Ok(Content::Refilled(Some(refill)))) = told {
@@ -112,7 +112,7 @@ impl Shared {
         None
     }
 
-    /// Entries from `from` on, if this node leads for certain.
+    /// Returns entries from index `from` on, if a quorum confirms that this node leads.
     async fn entries_from(&self, handle: &ReplicaHandle, from: u64) -> Option<Refill> {
         if !mutant!(self.io, refill_unconfirmed) {
             let confirmed = self.io.timeout(CALL_TIMEOUT, handle.committed()).await;

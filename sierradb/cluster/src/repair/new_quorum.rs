@@ -21,7 +21,7 @@ use super::integrity::{
 };
 use crate::membership::record::{Record, RecordError};
 
-/// Why nothing was recovered, or not all.
+/// Why a recovery failed or did not finish.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 #[expect(missing_docs, reason = "each message names its fields")]
@@ -64,37 +64,39 @@ impl From<RecordError> for RecoveryError {
     }
 }
 
-/// What is left of one bucket.
+/// The recoverable state of one bucket.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Salvage {
-    /// Its number.
+    /// The bucket number.
     pub bucket: u16,
-    /// The directory with its most advanced log; `None` if none has any.
+    /// The directory with the bucket's most advanced log; `None` if no directory has a log for it.
     pub source: Option<PathBuf>,
-    /// The last entry of that log.
+    /// The last index of the source log.
     pub last: u64,
-    /// The last entry that is known to be committed. Nobody can prove those behind it.
+    /// The last index that is known to be committed. Later entries may or may not have been.
     pub committed: u64,
-    /// The last entry that is known to have been committed, if that log ends before it: it was being copied, or is damaged.
+    /// The last index known to have been committed, if the source log ends before it because it was being copied or is
+    /// corrupt.
     pub reached: Option<u64>,
-    /// Whether that log is of a learner, or of a replica that was removed: appends did not wait for it.
+    /// Whether the source log belongs to a learner or a removed replica, which appends did not wait for.
     pub is_bystander: bool,
     /// Whether that log is in the first directory and ends in corruption, which `sierradb repair` must remove afterwards.
     pub ends_in_corruption: bool,
 }
 
-/// Directories of a cluster that has lost its majority, open and not served.
+/// An offline recovery from the surviving directories of a cluster that has lost its majority.
 pub struct Recovery {
     io: Io,
-    /// First the one that is recovered.
+    /// The open directories. The first is the one being recovered.
     remains: Vec<Input>,
 }
 
 impl Recovery {
-    /// Opens `dir`, which may be recovered, and `others`, which are only read. A torn end is cut in each, as by any start.
+    /// Opens `dir`, the directory to recover, and `others`, which are only read. Torn log tails are truncated in all of
+    /// them, as at any startup.
     ///
     /// # Errors
-    /// [`RecoveryError`].
+    /// Fails with a [`RecoveryError`] if a directory cannot be opened or does not match the others.
     pub async fn open(io: &Io, dir: &Path, others: &[PathBuf]) -> Result<Self, RecoveryError> {
         let mut recovery = Self { io: io.clone(), remains: Vec::new() };
         for dir in [dir].into_iter().chain(others.iter().map(PathBuf::as_path)) {
@@ -121,7 +123,7 @@ impl Recovery {
         self.remains.iter().flat_map(|input| input.warnings(&self.remains)).collect()
     }
 
-    /// What each bucket would hold.
+    /// Returns the state that each bucket would be recovered to.
     pub fn salvage(&self) -> Vec<Salvage> {
         let count = self.remains.first().map_or(0, |first| first.database.bucket_count());
         let of = |bucket| {
@@ -159,7 +161,8 @@ impl Recovery {
     /// Reads every entry that would be kept, and changes nothing.
     ///
     /// # Errors
-    /// [`RecoveryError::CorruptSource`] if an entry that the first directory lacks is intact nowhere; or the disk's.
+    /// Fails on a disk error, or with [`RecoveryError::CorruptSource`] if an entry that the first directory lacks is
+    /// intact nowhere.
     pub async fn verify(
         &self,
         on_progress: &mut (dyn FnMut(RecoveryProgress) + Send),
@@ -204,11 +207,11 @@ impl Recovery {
         Ok(integrity)
     }
 
-    /// Makes the first directory that of a single server, and returns the id of its new database. It repairs what
-    /// [`Self::verify`] found repairable, and leaves other corruption in place. A bucket that nobody has begins empty.
+    /// Converts the first directory to a single server, and returns its new database id. Repairs the corruption that
+    /// [`Self::verify`] found repairable, and leaves the rest in place. A bucket that no directory holds starts empty.
     ///
     /// # Errors
-    /// [`RecoveryError`]; it can be repeated, and until then no server starts there.
+    /// Fails with a [`RecoveryError`]. The recovery can be repeated, and until then no server starts in the directory.
     pub async fn carry_out(
         mut self,
         integrity: &Integrity,
@@ -234,8 +237,8 @@ impl Recovery {
         }
     }
 
-    /// Which of them has the most advanced log of a bucket; of equal ones the first. A later term alone does not make one
-    /// so: an earlier entry may have been committed later still.
+    /// Returns the position of the first directory with the most advanced log of a bucket. A higher last term is not
+    /// enough: the log must hold all committed entries, and an entry of an older term may have been committed later.
     fn best(&self, bucket: u16) -> Option<usize> {
         let logs = || {
             self.remains.iter().enumerate().filter_map(|(at, it)| Some((at, &it.log(bucket)?.1)))
@@ -260,8 +263,8 @@ impl Recovery {
         self.source(bucket).map_or(0, |source| source.log_bytes(bucket).saturating_sub(own))
     }
 
-    /// Where the recovered database leaves the old one. Only entries that are known to be committed are common to both: the
-    /// lost nodes may have replaced later ones, and served those.
+    /// Returns the point at which the recovered database forks from the old one. Only entries that are known to be
+    /// committed are common to both: the lost nodes may have replaced later ones, and served those.
     async fn fork(&self, own: &Input) -> Fork {
         let parent = own.record.identity();
         // An interrupted recovery has marked all that it kept as committed.
@@ -295,7 +298,7 @@ impl Recovery {
         let mut meter =
             Meter { progress: RecoveryProgress { done_bytes: 0, total_bytes }, on_progress };
         let Some((own, others)) = self.remains.split_first_mut() else { return Ok(()) };
-        // Entries of the others may be redacted, and the notes that enabled this may be lost with bucket 0.
+        // The other directories may have redacted entries, and the notes that enabled this may be lost with bucket 0.
         for feature in [Feature::Redaction, Feature::Trim] {
             if others.iter().any(|other| other.database.features().contains(feature)) {
                 own.database.require_features(feature.into()).await?;
@@ -307,7 +310,7 @@ impl Recovery {
         fork.store(&self.io, &own.dir).await?;
         own.logs.clear();
         for (best, Salvage { bucket, last, .. }) in plan {
-            // Changes of the old cluster are passed over.
+            // Setting `index` to the last entry makes the replica ignore the old cluster's membership changes.
             let members = Membership { index: last, ..Membership::first(vec![1]) };
             let log = own.database.add_replica(bucket, 1, members).await?;
             let start = log.take_start().ok_or(OpenError::Interrupted)?;
@@ -335,7 +338,7 @@ async fn repair(own: &Input, others: &[Input], integrity: &Integrity) -> Result<
     Ok(())
 }
 
-/// Gives a log all that a more advanced one holds after its own committed entries. Durable on return.
+/// Copies all entries after the commit index of `log` from the more advanced `source`. Durable on return.
 async fn copy(
     (source, others): (&Input, &[Input]),
     (log, start): (&ReplicaLog, &LogStart),

@@ -9,7 +9,8 @@ use crate::node::Shared;
 use crate::replication::handle::ReplicaHandle;
 
 impl Shared {
-    /// Returns once the replica has lacked entries that its leader counted on, and gets entries again.
+    /// Waits until the replica turns out to lack acknowledged entries, then requests leadership transfers until it
+    /// receives entries again.
     pub(super) async fn catch_up_after_rollback(&self, handle: &ReplicaHandle) {
         handle.until(|status| status.lacks_entries_of != 0).await;
         let (leader, last_index) = (handle.status().lacks_entries_of, handle.status().last_index);

@@ -14,7 +14,7 @@ use crate::message::rpc::{Content, RepairCall};
 use crate::node::Shared;
 use crate::replication::handle::ReplicaHandle;
 
-/// What these modules keep for a whole node.
+/// The node-wide state of the repair modules.
 pub(crate) struct Repairs {
     pub(super) verified: Verified,
     pub(super) history: History,
@@ -22,7 +22,7 @@ pub(crate) struct Repairs {
 }
 
 impl Repairs {
-    /// For the node with the data directory `dir`.
+    /// Creates the state for the node with the data directory `dir`.
     pub(crate) fn new(io: &Io, dir: PathBuf, bucket_count: u16) -> Self {
         Self {
             verified: Verified::new(io.clock().now(), bucket_count),
@@ -33,7 +33,7 @@ impl Repairs {
 }
 
 impl Shared {
-    /// Repairs a replica, compares it with its leaders and announces what it cannot read, for as long as it is polled.
+    /// Runs the repair tasks of a replica: entry repair, divergence checks, blockage reports and rollback recovery.
     pub(crate) async fn look_after(self: Arc<Self>, handle: Arc<ReplicaHandle>) {
         join4(
             Arc::clone(&self).mend(Arc::clone(&handle)),
@@ -44,7 +44,7 @@ impl Shared {
         .await;
     }
 
-    /// Sends a question, unless the node is down or runs a release that does not know it.
+    /// Sends a repair request, unless the node is down or its release does not support it.
     pub(super) fn ask_repair(
         &self,
         node: NodeId,
@@ -53,7 +53,7 @@ impl Shared {
         (self.protocol_of(node) >= 1).then(|| self.calls.ask(node, Content::Repair(call)).ok())?
     }
 
-    /// Takes a message from another node.
+    /// Dispatches a repair message from another node.
     pub(crate) fn take_repair_call(
         self: &Arc<Self>,
         (peer, number): (NodeId, u64),

@@ -1,13 +1,14 @@
 //! Membership changes of a replica. They happen one at a time, and each takes effect when it is applied.
 //!
 //! That is safe under three rules:
-//! 1. A leader appends a change only when it has applied its whole log, the first entry of its term included. It plans
-//!    nothing from before that until the change is applied, so every append is committed by the voters before it in the log.
-//! 2. Nobody stands for election with a committed change that it has not applied. The library sees to that, by the types that
-//!    [storage](crate::replication::log_storage) gives its entries.
-//! 3. Who stores a change has durably noted the members before it, as the writer of the log does.
+//! 1. A leader appends a change only when it has applied its whole log, including the first entry of its term. It plans
+//!    no appends from the proposal until the change is applied, so every append is committed by the voters that precede
+//!    it in the log.
+//! 2. No replica campaigns while it has a committed change that it has not applied. The `raft` crate enforces this,
+//!    based on the entry types that [storage](crate::replication::log_storage) assigns.
+//! 3. The log writer makes the previous membership durable before it stores a change.
 //!
-//! The library never sees a change as its own kind when it is proposed: it would want it as protobuf.
+//! Changes are proposed as normal entries, because the `raft` crate would otherwise expect protobuf.
 
 use raft::eraftpb::{ConfChangeSingle, ConfChangeType, ConfChangeV2, Entry};
 use raft::{INVALID_ID, StateRole};
@@ -18,30 +19,31 @@ use super::step::Replica;
 use crate::limits::{LEARNER_INFLIGHT_MESSAGES, MAX_INFLIGHT_MESSAGES, SILENT_TICKS};
 use crate::replication::log_storage::from_raft;
 
-/// A change that the leader of `term` wants.
+/// A membership change proposed by the leader of `term`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Proposal {
     pub(crate) term: u64,
-    /// With the index of the members that they replace.
+    /// The new membership. Its `index` is still that of the membership it replaces.
     pub(crate) next: Membership,
     /// The next table of nodes, if that is what changes.
     pub(crate) table: Option<Vec<u8>>,
 }
 
-/// What a leader knows of a replica.
+/// A leader's view of one replica's progress.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Progress {
     pub(crate) id: u64,
-    /// The last entry that it is known to have.
+    /// The last index that the replica is known to have.
     pub(crate) matched: u64,
-    /// Nothing was heard of it for a second.
+    /// Whether the replica has sent nothing for a second.
     pub(crate) is_silent: bool,
-    /// It is heard of, has the last change, and lacks only entries that the leader has in memory.
+    /// Whether the replica is caught up: it responds, has the last membership change, and lacks only entries that the
+    /// leader has in memory.
     pub(crate) is_level: bool,
 }
 
 impl Replica {
-    /// While it leads: how all replicas stand, by id.
+    /// Returns the progress of all replicas, or nothing if this one is not the leader.
     pub(crate) fn progress(&self) -> Vec<Progress> {
         if self.node.raft.state != StateRole::Leader {
             return Vec::new();
@@ -55,13 +57,13 @@ impl Replica {
         self.members.replicas().map(progress).collect()
     }
 
-    /// Whether entries from `index` on are wanted by learners alone.
+    /// Whether only learners need the entries from `index` on.
     pub(crate) fn is_for_learners(&self, index: u64) -> bool {
         let wants = |id: &u64| self.node.raft.prs().get(*id).is_some_and(|it| it.next_idx == index);
         self.members.learners.iter().any(wants) && !self.members.voters.iter().any(wants)
     }
 
-    /// Whether it leads, and plans nothing only since its members are changing.
+    /// Whether this replica leads, but has paused appends for a membership change.
     pub(crate) fn is_changing(&self) -> bool {
         self.planning.is_none() && self.is_leading()
     }
@@ -70,7 +72,7 @@ impl Replica {
         self.silent_ticks.get(&id).is_some_and(|ticks| *ticks >= SILENT_TICKS)
     }
 
-    /// A tick has passed.
+    /// Advances the silence counter of each follower by one tick.
     pub(super) fn count_silence(&mut self) {
         let raft = &self.node.raft;
         let others = self.members.replicas().filter(|id| *id != raft.id);
@@ -79,8 +81,8 @@ impl Replica {
         self.silent_ticks = others.map(|id| (id, before(id).saturating_add(1))).collect();
     }
 
-    /// Whether a voter would take the lead: appends wait for a second if it does not. It refuses while it has not applied the
-    /// last change.
+    /// Whether a voter would accept a leadership transfer. It refuses until it has applied the last membership change,
+    /// and a failed transfer stalls appends for a second.
     pub(super) fn may_succeed(&self, id: u64) -> bool {
         let told = self.node.raft.prs().get(id).map_or(0, |it| it.committed_index);
         self.members.voters.contains(&id)
@@ -88,14 +90,14 @@ impl Replica {
             && (self.members.number == 0 || told >= self.members.index)
     }
 
-    /// Takes a wish, unless it was made for other members or another term, or one is under way.
+    /// Accepts a proposal, unless it is based on another membership or term, or a change is in progress.
     pub(super) fn want(&mut self, proposal: Proposal) {
         if self.planning == Some(proposal.term) && proposal.next.index == self.members.index {
             self.proposal = Some(proposal);
         }
     }
 
-    /// Appends the change that is wanted, once that is safe; whether it did.
+    /// Appends the proposed change once that is safe. Returns whether it did.
     pub(super) fn append_change(&mut self) -> bool {
         let (term, is_leading) = (self.node.raft.term, self.is_leading());
         self.proposal.take_if(|proposal| proposal.term != term || !is_leading);
@@ -109,14 +111,14 @@ impl Replica {
         true
     }
 
-    /// Puts the members in force that a committed entry names, if it does and they are not known yet.
+    /// Applies a committed entry if it is a membership change newer than the current membership.
     pub(super) fn apply_change(&mut self, entry: &Entry, effects: &mut Vec<Effect>) {
         if entry.index <= self.members.index || !ReplicaEntry::is_change(&entry.data) {
             return;
         }
         let (next, _) = from_raft(entry).members().expect("an entry is checked when it comes");
         let raft = &self.node.raft;
-        // The library panics at the next commit of a leader that is no member.
+        // Step down first: the `raft` crate panics at the next commit of a leader that is not a member.
         if raft.state == StateRole::Leader
             && !next.voters.contains(&raft.id)
             && !self.bugs.leads_removed.is_on()
@@ -136,7 +138,8 @@ impl Replica {
         effects.push(Effect::Members(next));
     }
 
-    /// Heartbeats wait behind the entries on their way to a node, and a learner always has more to get.
+    /// Sets a lower in-flight limit for learners. They always have a backlog, and heartbeats queue behind their
+    /// entries.
     pub(super) fn limit_inflight(&mut self) {
         let (raft, most) = (&mut self.node.raft, MAX_INFLIGHT_MESSAGES);
         for id in self.members.replicas() {
@@ -149,7 +152,7 @@ impl Replica {
     }
 }
 
-/// What the library must do to get from one set of members to the next.
+/// Returns the Raft configuration changes that turn `before` into `next`.
 fn differences(before: &Membership, next: &Membership) -> Vec<ConfChangeSingle> {
     let change = |change_type| {
         move |node_id| ConfChangeSingle { change_type, node_id, ..ConfChangeSingle::default() }

@@ -17,20 +17,21 @@ use sierradb_io::Mono;
 use crate::limits::{MAX_MESSAGE_BYTES, OWED_ROUNDS, OWED_TIME};
 use crate::replica::Message;
 
-/// The replica that is spared, and what it has not been sent yet.
+/// The appends that are deferred for one follower.
 #[derive(Debug, Default)]
 pub(crate) struct DeferredAppends {
     to: Option<u64>,
-    /// Entries one behind the other.
+    /// The merged message with consecutive entries.
     message: Option<Message>,
     bytes: u64,
     rounds: usize,
-    /// When they leave at the latest.
+    /// The deadline for flushing the message.
     due: Option<Mono>,
 }
 
 impl DeferredAppends {
-    /// Spares this replica from now on, or none. Returns what the one before it is owed.
+    /// Defers appends to `replica` from now on. If that is a different follower, returns the message deferred for the
+    /// previous one.
     pub(crate) fn spare(&mut self, replica: Option<u64>) -> Option<Message> {
         if self.to == replica {
             return None;
@@ -39,7 +40,7 @@ impl DeferredAppends {
         self.flush()
     }
 
-    /// What leaves now that `message` is to be sent, in order.
+    /// Takes an outgoing message, which may be deferred, and returns the messages to send now, in order.
     pub(crate) fn pass(&mut self, now: Mono, message: Message) -> impl Iterator<Item = Message> {
         let mut leaving = [None, None];
         if self.to != Some(message.to) || message.get_msg_type() == MessageType::MsgHeartbeat {
@@ -59,13 +60,13 @@ impl DeferredAppends {
         leaving.into_iter().flatten()
     }
 
-    /// All that is owed.
+    /// Takes the deferred message, if there is one.
     pub(crate) fn flush(&mut self) -> Option<Message> {
         (self.bytes, self.rounds, self.due) = (0, 0, None);
         self.message.take()
     }
 
-    /// When it must be paid.
+    /// Returns the deadline for flushing the deferred message.
     pub(crate) fn due(&self) -> Option<Mono> {
         self.due
     }

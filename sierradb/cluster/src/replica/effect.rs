@@ -6,52 +6,52 @@ use sierradb::replica::{Membership, Order, ReplicaEntry};
 use super::change::Proposal;
 use crate::replication::log_storage::Wanted;
 
-/// What happened.
+/// An input to the replica state machine.
 pub(crate) enum Input {
-    /// Time went on by a tick.
+    /// One tick has passed.
     Tick,
     /// A message of another replica.
     Peer(Message),
-    /// No messages reach this replica at the moment.
+    /// The replica with this id is currently unreachable.
     Unreachable(u64),
-    /// Entries planned here while leading.
+    /// New entries that this leader has planned.
     Planned(Vec<ReplicaEntry>),
-    /// Somebody wants to read what is committed by now; told by [`Effect::Readable`], or never.
+    /// A read index request with this number. The answer, if any comes, is an [`Effect::Readable`].
     Read(u64),
-    /// Orders up to this ticket are durable.
+    /// Log writes up to this ticket are durable.
     Stored(u64),
-    /// What was to be read from disk; empty if it could not be.
+    /// The entries read for an `Effect::Fetch`; empty if the read failed.
     Fetched(Wanted, Vec<ReplicaEntry>),
-    /// Another replica is to lead.
+    /// Transfer leadership to the replica with this id.
     Transfer(u64),
-    /// The members are to change.
+    /// Propose a membership change.
     Propose(Proposal),
 }
 
-/// What is to be done, in this order.
+/// An action for the driver. Effects must be carried out in order.
 pub(crate) enum Effect {
-    /// For the log's writer.
+    /// Pass a write to the log's writer.
     Store(Order),
-    /// For another replica, if it can be reached.
+    /// Send a message to another replica, if it is reachable.
     Send(Message),
     /// Entries up to this one are committed.
     Commit(u64),
-    /// This replica leads from now on, in this term: appends are planned here.
+    /// Start planning appends as the leader of this term.
     Lead(u64),
-    /// Others lead, or will soon.
+    /// Stop planning appends, because of a step-down, a leadership transfer or a membership change.
     Follow,
-    /// Whoever asked sees all that was committed when he asked, once entry `index` is applied.
+    /// The result of a read index request: the read is linearizable once entry `index` is applied.
     Readable {
         /// As given in [`Input::Read`].
         request: u64,
-        /// The entry.
+        /// The read index.
         index: u64,
     },
     /// These members are in force from now on.
     Members(Membership),
-    /// To be read from disk.
+    /// Read entries from disk for a lagging replica.
     Fetch(Wanted),
-    /// Another replica counts on entries that this one does not hold. It must have acknowledged them, and lost them.
+    /// The replica with this id expects entries that are missing locally, so they were acknowledged and then lost.
     Lacking(u64),
 }
 
@@ -64,7 +64,7 @@ pub(crate) fn is_heartbeat(message: &Message) -> bool {
     message.get_msg_type() == MessageType::MsgHeartbeat
 }
 
-/// Whether a message gives somebody a vote.
+/// Whether a message grants a vote.
 pub(crate) fn is_vote(message: &Message) -> bool {
     message.get_msg_type() == MessageType::MsgRequestVoteResponse && !message.reject
 }

@@ -1,8 +1,8 @@
 //! Deterministic election timeouts.
 //!
-//! Each term gives the voters distinct slots and turns them by one, so two voters rarely stand at once, and a voter whose
-//! node is slow does not hold the first slot for ever. So does each group: those on the same nodes are led by all of them
-//! in turn when a cluster begins. The slot is a function of what all voters know: a run is repeated by its seed alone.
+//! Each voter has a distinct timeout, its slot, so two voters rarely campaign at once. Slots rotate with each term, so
+//! a slow node does not keep the first one. They also rotate by group, which spreads the leaders of a new cluster over
+//! its nodes. A slot depends only on data that all voters share, so a seed reproduces a run.
 //!
 //! Slot of a voter: `11 + floor(9 · rank / n)` ticks, `rank = (position + term + group + hash(seed)) mod n`.
 
@@ -10,26 +10,26 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::limits::{ELECTION_FIRST_TICK, ELECTION_SPREAD_TICKS};
 
-/// The slots of one group.
+/// The election timeouts of one Raft group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ElectionSlots {
     offset: u64,
 }
 
 impl ElectionSlots {
-    /// Slots of `group` in a cluster of `seed`; equal on all its nodes.
+    /// Creates the slots of `group` from the cluster's `seed`. All nodes get the same result.
     pub fn new(seed: u64, group: u64) -> Self {
         Self { offset: xxh3_64(&seed.to_le_bytes()).wrapping_add(group) }
     }
 
-    /// Ticks without a leader after which `own` stands for election in `term`: 11 to 19.
+    /// Returns the election timeout of replica `own` in `term`: 11 to 19 ticks.
     ///
-    /// `voters` are the ids of all voters, ascending. Who is none of
-    /// them gets the last slot: it never stands, but raft wants a number.
+    /// `voters` are the ids of all voters, ascending. A non-voter gets the last slot: it never campaigns, but the
+    /// `raft` crate needs a value.
     ///
     /// # Panics
     ///
-    /// If `voters` are not strictly ascending: positions would differ between nodes.
+    /// Panics if `voters` are not strictly ascending, because positions would differ between nodes.
     pub fn timeout_ticks(&self, voters: &[u64], own: u64, term: u64) -> u64 {
         assert!(voters.is_sorted_by(|a, b| a < b), "voters {voters:?} are not ascending");
         let last = ELECTION_FIRST_TICK + ELECTION_SPREAD_TICKS - 1;

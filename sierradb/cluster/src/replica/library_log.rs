@@ -3,7 +3,7 @@
 //! Only the text of a line is forwarded. Its key-value pairs can hold whole messages, whose entries contain payloads and
 //! password hashes.
 
-/// A logger for the library, for one group.
+/// Returns the logger that the `raft` crate uses for one group.
 pub(super) fn library_log(group: u64) -> slog::Logger {
     slog::Logger::root(ToTracing { group }, slog::o!())
 }

@@ -33,35 +33,34 @@ use crate::limits::{
 use crate::repair::log_recovery::OpenEntries;
 use crate::replication::log_storage::{LogStorage, from_raft, into_raft, limited};
 
-/// A replica.
+/// The Raft state machine of one replica.
 pub(crate) struct Replica {
     pub(super) node: RawNode<LogStorage>,
     slots: ElectionSlots,
-    /// In force: those of the last change that was applied, or later ones that were told.
+    /// The membership in effect: the last applied change, or a later one that the replica was created with.
     pub(super) members: Membership,
-    /// A change that waits until all before it is applied.
+    /// A membership change that waits until all earlier entries are applied.
     pub(super) proposal: Option<Proposal>,
-    /// While it leads: since when each of the others was not heard.
+    /// On the leader, the ticks since the last message from each other replica.
     pub(super) silent_ticks: BTreeMap<u64, u32>,
-    /// Makes the names of read requests differ between lives.
+    /// Makes the contexts of read index requests unique across restarts.
     nonce: u64,
-    /// Tickets of orders that are not durable yet, with the bytes of their entries.
+    /// The ticket and entry size of each log write that is not durable yet.
     unstored: VecDeque<(u64, u64)>,
-    /// Messages that leave once orders up to a ticket are durable.
+    /// Messages to send once the writes up to their ticket are durable.
     held: VecDeque<(u64, Vec<Message>)>,
-    /// Up to where the library was told that things are durable.
+    /// The last ticket that was reported to the `raft` crate as durable.
     told: u64,
     last_ready: u64,
-    /// Term and vote as ordered last, and those known to be on disk.
+    /// The term and vote last passed to the writer. `stored_vote` has those known to be durable.
     ordered_vote: (u64, u64),
     stored_vote: (u64, u64),
     vote_tickets: VecDeque<(u64, (u64, u64))>,
-    /// The term in which appends are planned here.
+    /// The term in which this replica accepts appends as the leader.
     pub(super) planning: Option<u64>,
-    /// While this replica leads: up to where the others were told that entries are committed. If they forgot it, the next
-    /// heartbeat says it again.
+    /// On the leader, the commit index last sent to each other replica. If it is lost, the next heartbeat repeats it.
     pub(super) told_commits: BTreeMap<u64, u64>,
-    /// The log says once that it lacks what others count on.
+    /// Whether `Effect::Lacking` was emitted, which happens only once.
     is_lacking_told: bool,
     /// Deliberate bugs.
     pub(crate) bugs: Bugs,
@@ -70,30 +69,31 @@ pub(crate) struct Replica {
 /// Deliberate bugs in the rules; none without feature `mutants`.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Bugs {
-    /// Messages leave before what they promise is durable.
+    /// Votes and acknowledgements are sent before they are durable.
     pub(crate) acks_early: MutantFlag,
-    /// A leader counts itself before its own sync.
+    /// A leader counts itself toward the quorum before its own sync.
     pub(crate) counts_early: MutantFlag,
     /// A new leader plans before it has applied its log.
     pub(crate) plans_early: MutantFlag,
-    /// What is durable here counts as committed.
+    /// Locally durable entries count as committed.
     pub(crate) commits_tail: MutantFlag,
-    /// Others are told of commits beyond what they are known to hold.
+    /// Followers are sent a commit index beyond their matched index.
     pub(crate) tells_unmatched: MutantFlag,
-    /// A leader goes on after its own removal.
+    /// A leader keeps leading after its own removal.
     pub(crate) leads_removed: MutantFlag,
 }
 
-/// Who leads, as far as a replica knows.
+/// The current term and leader, as far as a replica knows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Leadership {
     pub(crate) term: u64,
-    /// 0 if nobody is known.
+    /// The leader's replica id; 0 if it is unknown.
     pub(crate) leader: u64,
 }
 
 impl Replica {
-    /// A replica that goes on where its log ends. `seed` is the cluster's, `nonce` differs in every life.
+    /// Creates a replica from the state of its log. `seed` is the cluster's seed, and `nonce` must differ at every
+    /// startup.
     pub(crate) fn new(
         start: &LogStart,
         members: Membership,
@@ -140,7 +140,7 @@ impl Replica {
         replica
     }
 
-    /// Stands for election at once if nobody else votes: there is no need to wait.
+    /// Starts the replica. A sole voter campaigns at once, without waiting for the election timeout.
     pub(crate) fn begin(&mut self, effects: &mut Vec<Effect>) {
         if self.members.voters == [self.node.raft.id] {
             let stood = self.node.campaign();
@@ -149,13 +149,13 @@ impl Replica {
         self.finish(effects);
     }
 
-    /// Who leads.
+    /// Returns the current term and leader.
     pub(crate) fn leadership(&self) -> Leadership {
         Leadership { term: self.node.raft.term, leader: self.node.raft.leader_id }
     }
 
-    /// While it leads: who should do so instead. Of those that were heard of lately, the one with most of the log. The
-    /// voters in `avoided` come last.
+    /// On the leader, returns the best target for a leadership transfer: the recently active voter with the longest
+    /// log. Voters in `avoided` come last.
     pub(crate) fn successor(&self, avoided: &[u64]) -> Option<u64> {
         let raft = &self.node.raft;
         let others = raft.prs().iter().filter(|(id, _)| **id != raft.id && self.may_succeed(**id));
@@ -186,12 +186,12 @@ impl Replica {
         self.members.voters.iter().copied().filter(|voter| *voter != self.node.raft.id).collect()
     }
 
-    /// While it leads: the last entry that another replica is known to have.
+    /// On the leader, returns the last index that `replica` is known to have.
     pub(crate) fn matched(&self, replica: u64) -> u64 {
         self.node.raft.prs().get(replica).map_or(0, |progress| progress.matched)
     }
 
-    /// What lies behind the applied entries of a leader's log.
+    /// Returns the unapplied entries, or `None` if this replica is not the leader.
     pub(crate) fn open_entries(&self) -> Option<OpenEntries> {
         let raft = &self.node.raft;
         if raft.state != StateRole::Leader {
@@ -202,7 +202,7 @@ impl Replica {
         Some(OpenEntries { term, committed, entries })
     }
 
-    /// Takes in what happened.
+    /// Processes one input, and adds the resulting effects to `effects`.
     pub(crate) fn step(&mut self, input: Input, effects: &mut Vec<Effect>) {
         match input {
             Input::Tick => {
@@ -230,7 +230,7 @@ impl Replica {
                 );
                 self.silent_ticks.remove(&message.from);
                 let (is_notice, answers) = (is_notice(&message), self.node.raft.msgs.len());
-                // Late or strange messages change nothing.
+                // Stale or unexpected messages are ignored.
                 if let Err(error) = self.node.step(message) {
                     tracing::debug!(%error, "ignored a Raft message");
                 }
@@ -252,7 +252,7 @@ impl Replica {
                 }
             }
             Input::Transfer(peer) if self.may_succeed(peer) => self.node.transfer_leader(peer),
-            Input::Transfer(_) => {} // whoever wants it asks again
+            Input::Transfer(_) => {} // the requester retries
             Input::Propose(proposal) => self.want(proposal),
         }
         self.finish(effects);
@@ -263,8 +263,8 @@ impl Replica {
         self.node.mut_store().drop_applied();
     }
 
-    /// Tells the others what is committed, if this replica leads and they do not know. New entries say it, too: with some
-    /// about to leave, messages of their own would be in vain.
+    /// On the leader, sends the commit index to followers that do not know it. Appends carry it too, so this is
+    /// unnecessary when new entries are about to be sent.
     pub(crate) fn tell_commit(&mut self, effects: &mut Vec<Effect>) {
         let raft = &self.node.raft;
         if raft.state != StateRole::Leader {
@@ -286,7 +286,7 @@ impl Replica {
     fn propose(&mut self, entries: Vec<ReplicaEntry>) {
         let Some(first) = entries.first() else { return };
         if self.planning != Some(self.node.raft.term) {
-            return; // whoever waits for them was told
+            return; // `Effect::Follow` has already failed these appends
         }
         let next = self.node.raft.raft_log.last_index() + 1;
         assert_eq!(first.index, next, "entries are planned behind the last one");
@@ -317,7 +317,7 @@ impl Replica {
         }
     }
 
-    /// Takes everything out that the library has ready.
+    /// Drains every `Ready` into `effects`.
     fn finish(&mut self, effects: &mut Vec<Effect>) {
         self.keep_slot();
         self.leave(effects);
@@ -330,7 +330,7 @@ impl Replica {
             self.take_ready(effects);
         }
         self.keep_slot();
-        self.leave(effects); // it may have applied its own removal
+        self.leave(effects); // the replica may have applied its own removal
         self.lead(effects);
         effects.extend(self.node.mut_store().take_wanted().into_iter().map(Effect::Fetch));
     }
@@ -367,7 +367,7 @@ impl Replica {
         }
     }
 
-    /// The last entry that all replicas are known to have. Who does not lead keeps entries for nobody.
+    /// Returns the last index that all replicas have. A follower keeps no entries for others, so it returns `u64::MAX`.
     fn held_by_all(&self) -> u64 {
         let raft = &self.node.raft;
         let matched = raft.prs().iter().map(|(_, progress)| progress.matched);
@@ -389,8 +389,8 @@ impl Replica {
         Order { ticket, vote, cut_from, entries: order, ..Order::default() }
     }
 
-    /// Lets go what the disk need not wait for: questions of readers promise nothing, and answers to heartbeats only a vote.
-    /// With too much waiting, the rest is lost, as any message may be.
+    /// Sends the messages that need not wait for the disk: read index requests, and heartbeat replies if the vote is
+    /// durable. If too many messages are held, the rest are dropped, which Raft tolerates.
     fn send_unbound(&mut self, effects: &mut Vec<Effect>) {
         let raft = &mut self.node.raft;
         let is_vote_stored = (raft.term, raft.vote) == self.stored_vote;
@@ -405,7 +405,7 @@ impl Replica {
         }
     }
 
-    /// Messages wait for what they promise.
+    /// Holds messages until the writes up to `ticket` are durable.
     fn hold(&mut self, ticket: u64, held: Vec<Message>, effects: &mut Vec<Effect>) {
         if self.bugs.acks_early.is_on() {
             effects.extend(held.into_iter().map(Effect::Send));
@@ -414,7 +414,7 @@ impl Replica {
         }
     }
 
-    /// Tells the library what is durable, and lets go what waited for that.
+    /// Reports durable writes to the `raft` crate, and sends the messages that waited for them.
     fn tell_durable(&mut self, effects: &mut Vec<Effect>) {
         let durable = match self.unstored.front() {
             Some(_) if self.bugs.counts_early.is_on() => self.last_ready,
@@ -430,7 +430,7 @@ impl Replica {
         }
     }
 
-    /// The request that the library's answer belongs to, if it is one of this life.
+    /// Converts a read index result to an effect, unless the request came from another replica or an earlier startup.
     fn readable(&self, context: &[u8], index: u64) -> Option<Effect> {
         let (parts, _) = context.as_chunks::<8>();
         let [id, nonce, request] = parts else { return None };
@@ -440,7 +440,7 @@ impl Replica {
         is_own.then_some(Effect::Readable { request, index })
     }
 
-    /// The library draws its own times for elections, after nearly every call.
+    /// Restores the deterministic election timeout, which the `raft` crate may randomize in nearly any call.
     fn keep_slot(&mut self) {
         let (id, term) = (self.node.raft.id, self.node.raft.term);
         let ticks = self.slots.timeout_ticks(&self.members.voters, id, term);
@@ -448,14 +448,15 @@ impl Replica {
         self.node.raft.set_randomized_election_timeout(ticks);
     }
 
-    /// Whether a message may come from a node that works as this one does. The library stops the process at others.
+    /// Whether a message is consistent with the protocol and the local log. The `raft` crate panics on others.
     fn is_possible(&self, message: &Message) -> bool {
         match message.get_msg_type() {
             MessageType::MsgHeartbeat => {
                 let is_old = message.term < self.node.raft.term;
                 is_old || message.commit <= self.node.raft.raft_log.last_index()
             }
-            // A follower names its last committed entry. The library would count it as holding entries that do not exist yet.
+            // A follower may report a commit index beyond this log. The `raft` crate would count it as holding entries
+            // that do not exist yet.
             MessageType::MsgAppendResponse if self.node.raft.state == StateRole::Leader => {
                 message.term != self.node.raft.term || message.index <= self.last_index()
             }
@@ -465,7 +466,7 @@ impl Replica {
         }
     }
 
-    /// Entries that a disk which finishes nothing would only pile up.
+    /// Whether to drop an append because too many writes are pending, as they are on a stalled disk.
     fn is_too_much(&self, message: &Message) -> bool {
         let bytes = || self.unstored.iter().map(|(_, bytes)| bytes).sum::<u64>();
         message.get_msg_type() == MessageType::MsgAppend
@@ -485,7 +486,7 @@ impl Replica {
         }
     }
 
-    /// Whether all of its log is applied, and ends in this term.
+    /// Whether the whole log is applied and ends in the current term.
     pub(super) fn is_applied(&self) -> bool {
         let log = &self.node.raft.raft_log;
         log.applied() == log.last_index() && log.last_term() == self.node.raft.term
@@ -500,7 +501,8 @@ impl Replica {
     }
 }
 
-/// A heartbeat that says what is committed, and wants no answer: such a one has `reject` set, which else none has.
+/// Builds a heartbeat that only announces the commit index and needs no reply. It is marked by `reject`, which normal
+/// heartbeats never set.
 fn notice((from, to): (u64, u64), term: u64, commit: u64) -> Message {
     let msg_type = MessageType::MsgHeartbeat;
     Message { msg_type, from, to, term, commit, reject: true, ..Message::default() }

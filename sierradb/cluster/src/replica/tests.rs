@@ -11,7 +11,7 @@ use crate::limits::{
     ELECTION_FIRST_TICK, ELECTION_SPREAD_TICKS, MAX_HELD, MAX_MESSAGE_BYTES, MAX_UNSTORED,
 };
 
-/// What replica 2 says to `message`, if that wants an answer. It agrees to everything.
+/// Returns replica 2's reply to `message`, if it needs one. Replica 2 accepts every vote request and append.
 fn agree(message: &Message) -> Option<Message> {
     let msg_type = match message.get_msg_type() {
         MessageType::MsgRequestPreVote => MessageType::MsgRequestPreVoteResponse,
@@ -24,7 +24,7 @@ fn agree(message: &Message) -> Option<Message> {
     Some(Message { msg_type, from, to, term, index, ..Message::default() })
 }
 
-/// Goes on until there is nothing to do; returns the messages to replica 2, and the term led in.
+/// Steps the replica until it is idle. Returns the messages to replica 2, and the term if the replica began to lead.
 fn settle(replica: &mut Replica, input: Input) -> (Vec<Message>, Option<u64>) {
     let (mut inputs, mut sent, mut led) = (vec![input], Vec::new(), None);
     while let Some(input) = inputs.pop() {
@@ -61,7 +61,7 @@ fn replica() -> Replica {
     Replica::new(&start, Membership::first(start.voters.clone()), 1, (1, 1))
 }
 
-/// An entry from the leader of term 2, or none: then only the place behind which it would stand.
+/// Returns an append from the leader of term 2 that follows index `before`, with one entry or none.
 fn from_leader(before: u64, has_entry: bool) -> Message {
     let log_term = if before == 1 { 1 } else { 2 };
     let entry = |index| Entry { index, term: 2, data: vec![7; 100].into(), ..Entry::default() };
@@ -97,7 +97,7 @@ fn a_disk_that_finishes_nothing_piles_nothing_up() {
     let tickets: Vec<u64> = tickets.collect();
     assert!(tickets.len() <= MAX_UNSTORED, "{} orders", tickets.len());
 
-    // Once they are stored it says so, and asks for what it refused.
+    // Once the writes complete, the replica acknowledges them and requests the entries that it dropped.
     effects.clear();
     let last = tickets.iter().copied().max().unwrap();
     replica.step(Input::Stored(last), &mut effects);
@@ -121,7 +121,7 @@ fn entries_planned_together_leave_in_messages_of_bounded_size() {
     let term = ticks.find_map(|_| settle(&mut replica, Input::Tick).1).expect("it is elected");
     let entry =
         |index, len| ReplicaEntry::from_checked_frame((index, term), Bytes::from(vec![7; len]));
-    // The first one of its term has no effect. One entry alone is longer than a message should be.
+    // Index 2 is the new term's no-op. One of these entries exceeds the message size limit by itself.
     let lens = [100_000, 100_000, 100_000, 400_000, 10];
     let planned = (3..).zip(lens).map(|(index, len)| entry(index, len)).collect();
     let (sent, _) = settle(&mut replica, Input::Planned(planned));
@@ -180,7 +180,7 @@ fn nobody_stands_for_election_before_it_has_applied_a_committed_change() {
     assert!(replica.members.number == 1 && stands(&mut replica));
 }
 
-/// Seed 0x17d of lane 4: an operator who wanted a lost voter to lead kept the bucket from replacing it.
+/// Otherwise, repeated transfers to a lost voter keep the bucket from replacing it (seed 0x17d of lane 4).
 #[test]
 fn appends_do_not_wait_for_a_successor_that_is_silent() {
     let mut replica = replica();
@@ -241,7 +241,7 @@ fn no_log_line_shows_the_content_of_an_entry() {
     });
     let logged = logged.0.lock().unwrap();
     assert!(logged.contains("received a Raft message") && logged.contains("became leader"));
-    // As text, as decimal numbers and as hexadecimal ones.
+    // Look for the secret as text, as decimal bytes and as hex.
     for form in ["password-hash", "112, 97, 115, 115", "70617373"] {
         assert!(!logged.contains(form), "{logged}");
     }

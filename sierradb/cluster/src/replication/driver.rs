@@ -28,10 +28,11 @@ use crate::replication::leader_check::{LeaderCheck, Verification};
 use crate::replication::pace::Pace;
 use crate::rpc::outbox::Outbox;
 
-/// So much of the time before a read for learners counts as the pause behind it.
+/// Up to this much time spent on a read for learners counts toward the throttling pause that follows it.
 const COPY_CREDIT_NS: u64 = 20_000_000;
 
-/// Voters wait behind learners for the disk, so one huge entry must not pause all for long.
+/// Maximum throttling pause. Reads for voters queue behind those for learners, so one huge entry must not delay them
+/// for long.
 const LONGEST_COPY_PAUSE: Duration = Duration::from_secs(1);
 
 /// Drives a replica.
@@ -42,59 +43,59 @@ pub(crate) struct Driver {
     post: Outbox,
     reads: Reads,
     effects: Vec<Effect>,
-    /// Ticket of the last order that is durable.
+    /// The ticket of the last durable write.
     stored: u64,
-    /// Ticket of the last one given.
+    /// The ticket of the last submitted write.
     ordered: u64,
     fitness: Fitness,
-    /// A vote for another is about to be sent.
+    /// Whether a vote for another replica is about to be sent.
     has_voted: bool,
     status: Status,
-    /// What the log has said last of leading here; a change of members only interrupts that.
+    /// The leadership that was logged last, so that resuming after a membership change is not logged again.
     announced: Leadership,
     fetches: Fetches,
-    /// Entries for learners are not read before then.
+    /// The earliest time for the next read for learners.
     next_copy: Mono,
     pace: Pace,
     deferred: DeferredAppends,
     check: LeaderCheck,
     /// Ticks for which the last failed read for another replica still counts, and the entry that it failed at.
     blocked: (u32, u64),
-    /// The rounds of redaction after which the entries in memory were dropped.
+    /// The number of redaction rounds when the in-memory entries were last dropped.
     redaction_rounds: u64,
-    /// Whether one of them has ended since the last read from disk.
+    /// Whether a redaction round has ended since the last read from disk.
     is_fetch_stale: bool,
 }
 
-/// Whether this node can do what a leader must.
+/// Tracks whether the local disk is healthy enough for a leader.
 #[derive(Default)]
 struct Fitness {
-    /// Ticks since it could.
+    /// Ticks for which the leader has been unfit.
     unfit_ticks: u32,
-    /// The last durable order at the last tick.
+    /// The ticket of the last durable write, as of the previous tick.
     stored: u64,
-    /// Ticks since the disk finished an order, while some wait.
+    /// Ticks for which writes have been pending and none has completed.
     stuck_ticks: u32,
     /// Entries that another replica lacks cannot be read here.
     is_unreadable: bool,
 }
 
-/// What wakes a driver.
+/// An event that wakes the driver.
 enum Event {
     Stop,
     Tick,
     Stored(Result<u64, String>),
     Came,
     Planned,
-    /// No more entries came in time.
+    /// The wait for more entries to fill the next round has timed out.
     Alone,
-    /// What a replica is owed must leave.
+    /// The appends deferred for a follower must be flushed.
     Due,
     Fetched(Fetched),
 }
 
 impl Driver {
-    /// For a replica of a cluster with this seed.
+    /// Creates the driver of a replica. `seed` is the cluster's seed.
     pub(crate) fn new(
         io: Io,
         handle: Arc<ReplicaHandle>,
@@ -141,7 +142,7 @@ impl Driver {
         }
     }
 
-    /// Works until `stop`, or until the disk has failed: then others go on without this replica.
+    /// Runs until `stop` fires or the disk fails. After a failure, the bucket continues without this replica.
     pub(crate) async fn run(mut self, stop: Shutdown) {
         self.replica.begin(&mut self.effects);
         self.carry_out();
@@ -153,12 +154,12 @@ impl Driver {
             match self.drop_erased(event) {
                 Event::Stop => break,
                 Event::Tick => {
-                    // Ticks that were missed, while the machine slept, say, are not made up for.
+                    // Skip missed ticks, for example after the machine was suspended.
                     next_tick = (next_tick + TICK).max(io.clock().now());
                     tick = io.clock().sleep_until(next_tick);
                     self.pace.tick();
                     self.spare(None);
-                    // A tick may forget who was heard of.
+                    // Choose before the tick, which may reset the followers' `recent_active` flags.
                     let successor = self.replica.successor(&self.handle.short_voters());
                     self.step(Input::Tick);
                     self.handle.set_progress(self.replica.progress());
@@ -182,7 +183,7 @@ impl Driver {
                     break;
                 }
                 Event::Came => self.take_inbox(),
-                Event::Alone => {} // whatever there is leaves now
+                Event::Alone => {} // the next iteration sends the entries planned so far
                 Event::Due => {
                     self.deferred.flush().iter().for_each(|deferred| self.post.add(deferred))
                 }
@@ -227,7 +228,7 @@ impl Driver {
         self.handle.set_status(Status { applied, is_stuck, ..Status::default() });
     }
 
-    /// Makes sure that no replica gets content from memory that this one has redacted.
+    /// Purges redacted content from cached and fetched entries, so that it is never sent to another replica.
     fn drop_erased(&mut self, event: Event) -> Event {
         let (log, before) = (&self.handle.log, self.redaction_rounds);
         self.redaction_rounds = log.redaction_rounds();
@@ -247,25 +248,25 @@ impl Driver {
         }
     }
 
-    /// Spares this replica from now on. The one before it gets what it is owed.
+    /// Defers appends to `replica` from now on, and flushes those deferred for the previous follower.
     fn spare(&mut self, replica: Option<u64>) {
         if let Some(deferred) = self.deferred.spare(replica) {
             self.post.add(&deferred);
         }
     }
 
-    /// Leaves disk and processor to clients for as long as so many bytes may take.
+    /// Throttles copying: delays the next read for learners by the time that `bytes` take at the configured rate.
     fn pay_for_copy(&mut self, bytes: u64) {
         self.handle.count_copied(bytes);
         let rate = self.handle.copy_bytes_per_second();
         let micros = bytes.saturating_mul(1_000_000).checked_div(rate).unwrap_or(0);
-        // What the read itself took counts, but no time in which nothing was wanted.
+        // The duration of the read counts toward the pause, but idle time does not.
         let begun =
             self.next_copy.max(Mono(self.io.clock().now().0.saturating_sub(COPY_CREDIT_NS)));
         self.next_copy = begun + Duration::from_micros(micros).min(LONGEST_COPY_PAUSE);
     }
 
-    /// Finds out whether what others have will be missing here for a while.
+    /// Updates `is_behind` and `is_stuck` from the disk's progress, and logs a stalled disk.
     fn look_at_disk(&mut self) {
         let is_stuck = self.ordered > self.stored && self.stored == self.fitness.stored;
         self.fitness.stored = self.stored;
@@ -290,7 +291,7 @@ impl Driver {
             || (self.status.is_behind && self.reads.lacks(self.status.applied));
     }
 
-    /// Asks another node to lead if this one cannot write, or cannot tell others what they lack.
+    /// Transfers leadership if this node cannot write, or cannot read entries that followers need.
     fn leave_if_unfit(&mut self, successor: Option<u64>) {
         let is_stuck = self.fitness.stuck_ticks > 0;
         // If all disks are nearly full, retention needs a leader that stays.
@@ -305,10 +306,10 @@ impl Driver {
             return;
         };
         self.fitness.unfit_ticks += 1;
-        // It leads without planning after a transfer that failed, or while its first entry is being stored.
+        // A leader does not plan after a failed transfer, or while its first entry is being stored. Wait longer then.
         let patience = if self.status.planning.is_some() { UNFIT_TICKS } else { 3 * UNFIT_TICKS };
         if self.fitness.unfit_ticks.is_multiple_of(patience) {
-            self.fitness.is_unreadable = false; // it will be told again
+            self.fitness.is_unreadable = false; // set again if the next read fails
             let bucket = self.handle.log.bucket_id();
             self.io.mark(site!("replica.unfit_to_lead"));
             tracing::warn!(
@@ -322,8 +323,8 @@ impl Driver {
 
     async fn next_event(&mut self, stop: &Shutdown, tick: &mut Fut<'_, ()>) -> Event {
         let (log, clock) = (&self.handle.log, self.io.clock());
-        // What is planned while others are on their way goes out together after them: one message and one sync on each node
-        // for all that wait. Few are no reason to wait: then nobody is short of time, and the way may be long.
+        // Entries planned during a round are batched into the next one: one message and one sync per node. With few
+        // entries in flight there is no need to wait, because the load is low and the round trip may be long.
         let is_round_over = self.ordered == self.stored
             && self.pace.is_few(self.replica.open_count())
             && !self.pace.is_awaiting();
@@ -331,7 +332,7 @@ impl Driver {
         let company = if is_planning { self.pace.company(clock.now()) } else { None };
         let (count, until) = company.unzip();
         tokio::select! {
-            biased; // time first: heartbeats must not wait for a flood of anything else
+            biased; // ticks first, so that other work cannot starve heartbeats
             () = stop.cancelled() => Event::Stop,
             () = tick => Event::Tick,
             stored = log.stored(self.stored) => Event::Stored(stored),
@@ -370,7 +371,7 @@ impl Driver {
         self.fitness.is_unreadable |= inbox.is_unreadable;
         for asked in inbox.refills {
             if let Some(open) = self.replica.open_entries() {
-                drop(asked.send(open)); // nobody waits any more: then nobody misses it
+                drop(asked.send(open)); // the requester may have given up
             }
         }
     }
@@ -379,7 +380,7 @@ impl Driver {
         self.replica.step(input, &mut self.effects);
     }
 
-    /// Does all that the replica wants, in order.
+    /// Carries out all pending effects in order, and publishes the status.
     fn carry_out(&mut self) {
         loop {
             for effect in std::mem::take(&mut self.effects) {
@@ -472,7 +473,7 @@ impl Driver {
                 self.handle.set_members(members);
                 self.handle.set_progress(self.replica.progress());
             }
-            // The library asks again.
+            // Copying is paused. Raft requests these entries again.
             Effect::Fetch(wanted)
                 if self.handle.copy_bytes_per_second() == 0
                     && self.replica.is_for_learners(wanted.index) => {}
@@ -490,7 +491,7 @@ impl Driver {
                 wait_until(io.clock(), not_before).await;
                 let (tell, told) = oneshot::channel();
                 let read = async move { drop(tell.send(log.fetch(index, end, FETCH_BYTES).await)) };
-                // A thousand frames are checked and made anew: appends must not wait for that.
+                // Verifying and re-encoding about a thousand frames is slow, and must not delay appends.
                 io.spawner().apart(Box::pin(read)).await;
                 told.await.unwrap_or(Ok(Vec::new())).unwrap_or_else(|error| {
                     if handle.set_unreadable(&error.to_string()) {

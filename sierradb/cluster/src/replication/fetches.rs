@@ -8,27 +8,27 @@ use sierradb_io::Fut;
 use crate::limits::MAX_FETCHES;
 use crate::replication::log_storage::Wanted;
 
-/// What was read, and for whom.
+/// A fetch request and the entries that were read for it.
 pub(crate) type Fetched = (Wanted, Vec<ReplicaEntry>);
 
-/// Reads that are under way or wait.
+/// The queue of disk reads for lagging replicas.
 #[derive(Default)]
 pub(crate) struct Fetches {
-    /// The first of them is being read, if anything is.
+    /// The queued requests. A read in progress belongs to the first one.
     wanted: VecDeque<Wanted>,
     reading: Option<Fut<'static, Vec<ReplicaEntry>>>,
 }
 
 impl Fetches {
-    /// Asks for entries. The library does so with each append until it has them: all that want the same wait for one read,
-    /// or the answers would come long after the questions.
+    /// Queues a read. Raft repeats its request with every append, so requests for the same index share one read.
+    /// Otherwise duplicates would delay all later reads.
     pub(crate) fn ask(&mut self, wanted: Wanted) {
         let has_room = self.wanted.len() < MAX_FETCHES;
         let known = self.wanted.iter_mut().find(|it| it.index == wanted.index);
         match known {
             Some(known) => known.join(wanted),
             None if has_room => self.wanted.push_back(wanted),
-            None => {} // it asks again
+            None => {} // the queue is full; Raft asks again
         }
     }
 
@@ -39,7 +39,7 @@ impl Fetches {
         }
     }
 
-    /// Waits until a read is done; for ever if there is none.
+    /// Waits for the read in progress. Never completes if there is none.
     pub(crate) async fn next(&mut self) -> Fetched {
         let entries = match &mut self.reading {
             Some(reading) => reading.await,
@@ -55,8 +55,8 @@ impl Fetches {
 mod tests {
     use super::*;
 
-    /// Entries of one segment went out every two seconds to a replica that lacked hundreds of segments: each new append had
-    /// asked for them once more, and each question was answered by a read of its own.
+    /// Every append repeats the request. With one read per request, a lagging replica gets only one segment every two
+    /// seconds.
     #[tokio::test]
     async fn questions_for_the_same_entries_share_a_read() {
         let mut fetches = Fetches::default();

@@ -14,51 +14,51 @@ use crate::repair::log_recovery::OpenEntries;
 use crate::replica::{Leadership, Message, Progress, Proposal};
 use crate::replication::leader_check::{Checked, Verification};
 
-/// A bucket that this node holds a replica of.
+/// A handle to a local replica.
 pub(crate) struct ReplicaHandle {
     pub(crate) log: ReplicaLog,
-    /// Id of the replica; 0 if it has forgotten what it promised.
+    /// The replica's id; 0 if it has lost its record of votes.
     pub(crate) id: u64,
-    /// It takes no part any more, and all work on it ends.
+    /// Fires when the replica is stopped, which ends all of its tasks.
     pub(crate) retired: Shutdown,
-    /// A majority holds another history: its files are to be set aside.
+    /// Whether a majority has a different history, so that the replica's files must be set aside.
     pub(crate) is_diverged: AtomicBool,
     /// The place and the cause of the last failed read for another replica.
     unreadable: Mutex<Option<String>>,
-    /// In force here.
+    /// The membership in effect on this replica.
     members: Mutex<Membership>,
-    /// How fast entries are read for learners, and how many bytes have been.
+    /// The rate limit for reading entries for learners.
     copy_bytes_per_second: AtomicU64,
     copied_bytes: AtomicU64,
-    /// Ticks since it applied anything.
+    /// Ticks since the replica last applied an entry.
     idle_ticks: AtomicU32,
     inbox: Mutex<Inbox>,
-    /// Something came.
+    /// Notified when the inbox has new content.
     pub(crate) came: Notify,
     status: Mutex<Status>,
-    /// While it leads.
+    /// The progress of all replicas. Empty unless this one leads.
     progress: Mutex<Vec<Progress>>,
     /// The voters whose disks are nearly full.
     short_voters: Mutex<Vec<u64>>,
-    /// The status changed.
+    /// Notified when the status changes.
     pub(crate) changed: Notify,
 }
 
-/// What waits for the driver.
+/// Messages and requests that wait for the driver.
 #[derive(Default)]
 pub(crate) struct Inbox {
     pub(crate) messages: VecDeque<Message>,
-    /// Told once all that is committed by now is visible here.
+    /// Readers to wake once the current commit index is applied.
     pub(crate) readers: Vec<Reader>,
     /// Replicas whose link is down.
     pub(crate) unreachable: BTreeSet<u64>,
-    /// Who shall lead.
+    /// The target of a requested leadership transfer.
     pub(crate) transfer: Option<u64>,
-    /// Which change of members is wanted.
+    /// A requested membership change.
     pub(crate) proposal: Option<Proposal>,
-    /// Others know that this replica is no member any more.
+    /// Whether another node has reported that this replica was removed.
     pub(crate) is_removed: bool,
-    /// Told what lies behind the applied entries, if this replica leads.
+    /// Requests for the unapplied entries. Only a leader answers them.
     pub(crate) refills: Vec<oneshot::Sender<OpenEntries>>,
     /// Entries that another replica needs could not be read.
     pub(crate) is_unreadable: bool,
@@ -66,19 +66,19 @@ pub(crate) struct Inbox {
     pub(crate) checked: Vec<(Leadership, Checked)>,
 }
 
-/// How the replica stands.
+/// The status that a replica's driver publishes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Status {
     pub(crate) leadership: Leadership,
-    /// The term in which appends are planned here.
+    /// The term in which the replica accepts appends as the leader.
     pub(crate) planning: Option<u64>,
-    /// The last entry that is visible here.
+    /// The last applied log index.
     pub(crate) applied: u64,
-    /// Whether it takes part: its log is whole, and its disk works.
+    /// Whether the replica is running: its log is intact and its disk works.
     pub(crate) takes_part: bool,
-    /// Whether it votes, by all that is known here.
+    /// Whether the replica is a voter, as far as this node knows.
     pub(crate) is_voter: bool,
-    /// Whether others have what will be missing here for a while, for want of room on the disk, say.
+    /// Whether the replica lags and will not catch up soon, for example because its disk is full.
     pub(crate) is_behind: bool,
     /// Whether its disk has failed, or has stored nothing for a long time although entries are waiting.
     pub(crate) is_stuck: bool,
@@ -89,12 +89,12 @@ pub(crate) struct Status {
     pub(crate) verification: Verification,
     /// Whether it leads, and cannot read entries that another replica needs.
     pub(crate) is_blocked: bool,
-    /// The replica that has counted on entries which are missing here; 0 if none has.
+    /// The replica that expected acknowledged entries which are missing locally; 0 if there is none.
     pub(crate) lacks_entries_of: u64,
 }
 
 impl Status {
-    /// Whether its node reads and follows the bucket here.
+    /// Whether the replica can serve local reads and subscriptions.
     pub(crate) fn serves(&self) -> bool {
         let is_disputed = matches!(self.verification, Verification::Disputed { .. });
         self.takes_part && self.is_voter && !is_disputed
@@ -127,13 +127,13 @@ impl ReplicaHandle {
         self.inbox.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Puts something into the inbox.
+    /// Updates the inbox and wakes the driver.
     pub(crate) fn put(&self, put: impl FnOnce(&mut Inbox)) {
         put(&mut self.lock());
         self.came.notify_one();
     }
 
-    /// Queues a message; with too many waiting it is dropped, and repeated by its sender.
+    /// Queues a Raft message. If the inbox is full, it is dropped and the sender retries.
     pub(crate) fn message(&self, message: Message) {
         self.put(|inbox| {
             if inbox.messages.len() < MAX_INBOX_MESSAGES {
@@ -142,7 +142,7 @@ impl ReplicaHandle {
         });
     }
 
-    /// Takes everything out.
+    /// Takes the contents of the inbox.
     pub(crate) fn take(&self) -> Inbox {
         std::mem::take(&mut self.lock())
     }
@@ -167,7 +167,7 @@ impl ReplicaHandle {
         *self.short_voters.lock().unwrap_or_else(PoisonError::into_inner) = voters;
     }
 
-    /// Tells others how the replica stands now.
+    /// Publishes a new status, and wakes waiters if leadership or health has changed.
     pub(crate) fn set_status(&self, status: Status) {
         let before = {
             let mut current = self.status.lock().unwrap_or_else(PoisonError::into_inner);
@@ -189,7 +189,7 @@ impl ReplicaHandle {
         self.unreadable.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Records why a read for another replica failed, and returns whether that is news.
+    /// Records why a read for another replica failed, and returns whether the cause has changed.
     pub(crate) fn set_unreadable(&self, cause: &str) -> bool {
         let mut known = self.unreadable.lock().unwrap_or_else(PoisonError::into_inner);
         known.replace(cause.to_owned()).is_none_or(|before| before != cause)
@@ -206,7 +206,7 @@ impl ReplicaHandle {
         *self.members.lock().unwrap_or_else(PoisonError::into_inner) = members;
     }
 
-    /// Sets how fast entries are read for learners; not at all with 0.
+    /// Sets the rate limit for copying to learners; 0 pauses copying.
     pub(crate) fn pace_learners(&self, bytes_per_second: u64) {
         self.copy_bytes_per_second.store(bytes_per_second, Ordering::Relaxed);
     }
@@ -228,7 +228,7 @@ impl ReplicaHandle {
         self.idle_ticks.store(ticks.saturating_add(1), Ordering::Relaxed);
     }
 
-    /// Whether it has got nothing for some seconds.
+    /// Whether the replica has applied nothing for `FORSAKEN_TICKS`.
     pub(crate) fn is_forsaken(&self) -> bool {
         self.idle_ticks.load(Ordering::Relaxed) >= FORSAKEN_TICKS
     }
@@ -241,7 +241,7 @@ impl ReplicaHandle {
         self.status().takes_part
     }
 
-    /// Waits until its status is as wanted, as far as that is about leaders and service.
+    /// Waits until the status satisfies `is_it`. Only changes of leadership or health wake it, not log progress.
     pub(crate) async fn until(&self, is_it: impl Fn(&Status) -> bool) {
         loop {
             let changed = self.changed.notified();
@@ -252,12 +252,13 @@ impl ReplicaHandle {
         }
     }
 
-    /// Waits until all that is committed by now is visible here; `false` if that will not be known.
+    /// Waits until the current commit index is applied locally. Returns `false` if the replica cannot learn that index.
     pub(crate) async fn committed(&self) -> bool {
         self.visible(false).await
     }
 
-    /// The same; whoever may leave for another node also gets `false` while this one is behind.
+    /// Like `committed`. With `may_leave`, it also returns `false` while the replica lags, so that the caller can try
+    /// another node.
     pub(crate) async fn visible(&self, may_leave: bool) -> bool {
         let (tell, told) = oneshot::channel();
         self.put(|inbox| inbox.readers.push(Reader { tell, may_leave }));

@@ -12,10 +12,10 @@ use crate::replica::{Leadership, Message, is_heartbeat, rests_on_log};
 /// Whether a replica is known to hold the history of its bucket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum Verification {
-    /// It has had no leader since it started.
+    /// The replica has had no leader since startup.
     #[default]
     Pending,
-    /// It leads a majority, or has found no difference from its last leader.
+    /// The replica leads a majority, or has found no difference from its last leader.
     Passed,
     /// Its log differs from that of replica `leader` at entry `index`.
     Disputed { leader: u64, index: u64 },
@@ -89,14 +89,14 @@ impl LeaderCheck {
         Vec::new()
     }
 
-    /// The replica is in `term` now. A leader of an earlier term may lack entries that are committed by now.
+    /// Cancels a pending check of a leader from before `term`, which may lack entries that are now committed.
     pub(crate) fn enter_term(&mut self, term: u64) {
         if self.unchecked.take_if(|unchecked| unchecked.term < term).is_some() {
             self.held.clear();
         }
     }
 
-    /// The link to a replica is down. It may come back with other files.
+    /// Stops ignoring a replica whose link went down, because it may return with different data.
     pub(crate) fn forget(&mut self, replica: u64) {
         self.ignored.remove(&replica);
     }

@@ -1,7 +1,7 @@
 //! The log as the `raft` crate sees it: the newest entries are in memory, and older ones are read from disk on request.
 //!
-//! In memory is all that is not applied, and some more for replicas that are a little behind. What a replica far behind
-//! needs is read by the owner of the log: the library asks, is told to wait, and asks again once it is there.
+//! Memory holds all unapplied entries, plus some applied ones for replicas that lag slightly. For older entries, the
+//! crate gets `LogTemporarilyUnavailable`, and asks again once the driver has read them.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -17,26 +17,26 @@ use crate::limits::{
 /// Index of the first entry of any log.
 const FIRST_INDEX: u64 = 2;
 
-/// What an entry counts for beside its content.
+/// Overhead that is counted for each entry, in addition to its data.
 const ENTRY_OVERHEAD: u64 = 32;
 
 /// Entries to be read from disk.
 #[derive(Debug)]
 pub(crate) struct Wanted {
-    /// The first one.
+    /// The index of the first entry to read.
     pub(crate) index: u64,
-    /// Whom the library wants to send them to.
+    /// The Raft contexts that identify the followers waiting for the entries.
     contexts: Vec<GetEntriesContext>,
 }
 
 impl Wanted {
-    /// For nobody yet.
+    /// Creates a request without waiting followers.
     #[cfg(test)]
     pub(crate) fn new(index: u64) -> Self {
         Self { index, contexts: Vec::new() }
     }
 
-    /// Somebody else wants the same.
+    /// Merges another request for the same entries into this one.
     pub(crate) fn join(&mut self, other: Self) {
         let room = FETCH_CONTEXTS.saturating_sub(self.contexts.len());
         self.contexts.extend(other.contexts.into_iter().take(room));
@@ -46,13 +46,13 @@ impl Wanted {
 /// Entries and terms of one log.
 pub(crate) struct LogStorage {
     state: RaftState,
-    /// Where terms begin: index and term.
+    /// The first index and the number of each term.
     terms: Vec<(u64, u64)>,
     ring: VecDeque<Entry>,
     ring_bytes: u64,
     last_index: u64,
     applied: u64,
-    /// Read from disk, for the one who asked last.
+    /// The entries from the most recent disk read.
     fetched: Vec<Entry>,
     wanted: RefCell<Vec<Wanted>>,
 }
@@ -87,12 +87,12 @@ impl LogStorage {
         self.ring.front().map_or(self.last_index, |first| first.index - 1)
     }
 
-    /// Entries behind `index`, all of which are in memory.
+    /// Returns the entries after `index`, all of which must be in memory.
     pub(crate) fn behind(&self, index: u64) -> impl Iterator<Item = &Entry> {
         self.ring.iter().filter(move |entry| entry.index > index)
     }
 
-    /// Takes entries over; those that are there from the first one's index on are replaced.
+    /// Appends entries, replacing any existing ones from the first new index on.
     pub(crate) fn append(&mut self, entries: Vec<Entry>) {
         let Some(first) = entries.first() else { return };
         assert!(first.index > self.applied, "entry {} is applied", first.index);
@@ -115,7 +115,8 @@ impl LogStorage {
         }
     }
 
-    /// Entries up to `index` are applied, and all replicas have those up to `held`: the oldest may leave memory.
+    /// Marks entries up to `index` as applied, and evicts old ones from memory. `held` is the last index that all
+    /// replicas have.
     pub(crate) fn apply(&mut self, index: u64, held: u64) {
         self.applied = index;
         while self.ring_bytes > RING_SPARE_BYTES
@@ -136,12 +137,12 @@ impl LogStorage {
         self.fetched.clear();
     }
 
-    /// What is to be read from disk since the last call.
+    /// Takes the disk reads that were requested since the last call.
     pub(crate) fn take_wanted(&mut self) -> Vec<Wanted> {
         std::mem::take(self.wanted.get_mut())
     }
 
-    /// What was wanted is there. Whoever the library wanted it for is to be told next.
+    /// Stores the result of a disk read. Returns the contexts that the caller must pass to `on_entries_fetched`.
     pub(crate) fn provide(
         &mut self,
         wanted: Wanted,
@@ -151,7 +152,7 @@ impl LogStorage {
         wanted.contexts
     }
 
-    /// From memory, if the first of them is there.
+    /// Returns entries in `low..high` if the first of them is in memory.
     fn in_memory(
         &self,
         (low, high): (u64, u64),
@@ -173,12 +174,13 @@ impl LogStorage {
     }
 }
 
-/// The library would measure every entry again and again: it is told of no limit, and [`limited`] holds instead.
+/// Returns the size limit for [`limited`]. The `raft` crate is given no limit, because it would measure every entry
+/// repeatedly.
 fn most_bytes(context: &GetEntriesContext) -> u64 {
     if context.can_async() { MAX_MESSAGE_BYTES } else { MAX_COMMITTED_BYTES }
 }
 
-/// The first of `entries` below `high`, at least one, as long as they have no more than `max_bytes`.
+/// Returns the leading entries below index `high` that fit in `max_bytes`, but at least one.
 pub(crate) fn limited<'a>(
     entries: impl Iterator<Item = &'a Entry>,
     high: u64,
@@ -192,7 +194,8 @@ pub(crate) fn limited<'a>(
     })
 }
 
-/// An entry without its content, unless it is a change of members: the library must know those by their type.
+/// Copies an entry without its data. A membership change keeps its data, and gets the type by which the `raft` crate
+/// recognizes it.
 fn place_of(entry: &Entry) -> Entry {
     if ReplicaEntry::is_change(&entry.data) {
         return Entry { entry_type: EntryType::EntryConfChangeV2, ..entry.clone() };
@@ -204,18 +207,18 @@ fn size_of_entry(entry: &Entry) -> u64 {
     u64::try_from(entry.data.len()).unwrap_or(u64::MAX).saturating_add(ENTRY_OVERHEAD)
 }
 
-/// An entry as the library keeps it.
+/// Converts an entry to the `raft` crate's type.
 pub(crate) fn to_raft(entry: &ReplicaEntry) -> Entry {
     into_raft(entry.clone())
 }
 
-/// The same without a copy.
+/// Like `to_raft`, but consumes the entry.
 pub(crate) fn into_raft(entry: ReplicaEntry) -> Entry {
     let (index, term) = (entry.index, entry.term);
     Entry { index, term, data: entry.into_frame(), ..Entry::default() }
 }
 
-/// The same entry again: whatever the library has was checked.
+/// Converts an entry back without verifying it, since all entries are verified before they reach Raft.
 pub(crate) fn from_raft(entry: &Entry) -> ReplicaEntry {
     ReplicaEntry::from_checked_frame((entry.index, entry.term), entry.data.clone())
 }
@@ -232,7 +235,7 @@ impl Storage for LogStorage {
         max_size: impl Into<Option<u64>>,
         context: GetEntriesContext,
     ) -> raft::Result<Vec<Entry>> {
-        // Only what goes to other replicas is read; of all else the library wants to know where it is.
+        // Only entries for other replicas need their data. For all other uses, Raft needs just the index and term.
         let copy = if context.can_async() { Entry::clone } else { place_of };
         let max_bytes = max_size.into().map(|most| most.min(most_bytes(&context)));
         if let Some(found) = self.in_memory((low, high), max_bytes, copy) {
@@ -268,7 +271,7 @@ impl Storage for LogStorage {
     }
 
     fn snapshot(&self, _request_index: u64, _to: u64) -> raft::Result<Snapshot> {
-        // A log never loses its beginning, so every replica can be fed with entries.
+        // The log's prefix is never discarded, so every replica can catch up from entries.
         tracing::error!("internal error: Raft requested a snapshot; please report this bug");
         Err(Error::Store(StorageError::SnapshotTemporarilyUnavailable))
     }

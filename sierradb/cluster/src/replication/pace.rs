@@ -22,29 +22,29 @@ use sierradb_io::Mono;
 
 use crate::limits::{COMPANY_LESS, GATHER_TIME};
 
-/// The last round, and what is known of those before.
+/// A leader's pacing state: its last replication round, and which followers were slow.
 #[derive(Debug)]
 pub(crate) struct Pace {
-    /// With no more entries than this nobody waits.
+    /// Rounds of at most this many entries cause no waiting.
     few: u64,
     begun: Mono,
-    /// Its last entry.
+    /// The last index of the last round.
     last: u64,
-    /// How many entries it carried.
+    /// The number of entries in the last round.
     count: usize,
-    /// Until when the next one waits for company, if it does.
+    /// The deadline until which the next round waits for more entries.
     gathers_until: Option<Mono>,
     committed_in: Option<Duration>,
-    /// Replicas that do not have it yet.
+    /// Replicas that have not stored the last round yet.
     behind: Vec<u64>,
     /// Replicas that were slow.
     slow: BTreeSet<u64>,
-    /// Whether the next round waits for any.
+    /// Whether the next round waits for followers and for more entries.
     waits: bool,
 }
 
 impl Pace {
-    /// Before the first round. [`FEW_ENTRIES`](crate::limits::FEW_ENTRIES) are few, but in simulations.
+    /// Creates the initial state. `few` is [`FEW_ENTRIES`](crate::limits::FEW_ENTRIES), except in simulations.
     pub(crate) fn new(now: Mono, few: u64) -> Self {
         let (behind, slow) = (Vec::new(), BTreeSet::new());
         let (count, gathers_until) = (0, None);
@@ -61,8 +61,8 @@ impl Pace {
         }
     }
 
-    /// A round of `count` entries, the last of which is `last`, goes to `others`. Returns who of them is spared; `turn`
-    /// says whom it meets if all are equal.
+    /// Starts a round of `count` entries, ending at index `last`, to the voters `others`. Returns the follower whose
+    /// appends to defer. `turn` picks it if none is slow.
     pub(crate) fn begin(
         &mut self,
         now: Mono,
@@ -78,7 +78,7 @@ impl Pace {
         spared
     }
 
-    /// One of `others` that nobody needs: without it there is a majority, and all the rest is quick.
+    /// Picks a follower whose appends can be deferred: the rest must be fast and form a majority.
     fn choose_spared(&self, others: &[u64], turn: u16) -> Option<u64> {
         if others.len() < 2 {
             return None;
@@ -91,7 +91,7 @@ impl Pace {
         }
     }
 
-    /// Entries up to `committed` are committed, and each replica has those up to `matched`.
+    /// Updates the progress of the round from the commit index and the matched indexes, and marks slow replicas.
     pub(crate) fn look(&mut self, now: Mono, committed: u64, matched: impl Fn(u64) -> u64) {
         if self.behind.is_empty() {
             return;
@@ -110,12 +110,13 @@ impl Pace {
         }
     }
 
-    /// A tick passed.
+    /// Ends all waits. Called on every tick.
     pub(crate) fn tick(&mut self) {
         self.waits = false;
     }
 
-    /// With the last round over: how many entries the next one waits for, and until when. `None` if one is enough.
+    /// Returns how many entries the next round should wait for, and the deadline, or `None` if one is enough. Call it
+    /// once the last round is over.
     pub(crate) fn company(&mut self, now: Mono) -> Option<(usize, Mono)> {
         if !self.waits {
             return None;
@@ -124,7 +125,7 @@ impl Pace {
         (now < until).then_some((self.count - self.count / COMPANY_LESS, until))
     }
 
-    /// Whether the next round may leave while so many entries are not committed.
+    /// Whether the next round may be sent while `open` entries are uncommitted.
     pub(crate) fn is_few(&self, open: u64) -> bool {
         open <= self.few
     }
@@ -146,12 +147,14 @@ mod tests {
         Mono(millis * 1_000_000)
     }
 
-    /// A round of so many entries begins at `start`, which is also its last entry. Returns who is spared.
+    /// Starts a round of `count` entries, with `start` as both its time and its last index. Returns the deferred
+    /// follower.
     fn begin(pace: &mut Pace, start: u64, count: usize) -> Option<u64> {
         pace.begin(at(start), (start, count), (vec![2, 3, 4], 2))
     }
 
-    /// After so many milliseconds these replicas have the round that began at `start`. Returns whether others are awaited.
+    /// Reports that `replicas` have stored round `start` after `millis` ms. Returns whether the leader still waits for
+    /// others.
     fn have(pace: &mut Pace, (start, millis): (u64, u64), replicas: &[u64]) -> bool {
         let matched = |replica| if replicas.contains(&replica) { start } else { 0 };
         pace.look(at(start + millis), start, matched);

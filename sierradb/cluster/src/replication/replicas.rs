@@ -13,22 +13,22 @@ use crate::replication::handle::ReplicaHandle;
 /// The buckets of a cluster as one of its nodes sees them.
 pub(crate) struct Replicas {
     own: NodeId,
-    /// By number.
+    /// Indexed by bucket id.
     buckets: Vec<Slot>,
-    /// Who led buckets that are held elsewhere, when they were asked last.
+    /// The last known leader and term of buckets without an active local replica.
     hints: Mutex<BTreeMap<u16, (NodeId, u64)>>,
 }
 
-/// One bucket.
+/// This node's state for one bucket.
 struct Slot {
     /// The replica held here.
     handle: Mutex<Option<Arc<ReplicaHandle>>>,
-    /// The latest members that anybody has told of; a guess while their index is 0.
+    /// The newest membership reported by any node. It is only a guess while its index is 0.
     known: Mutex<Membership>,
-    /// The nodes whose last word was that they lead the bucket, each with its term. A hint only says where to try first and
-    /// is never withdrawn. A claim ends when its node says otherwise or does not reply.
+    /// The nodes that currently claim to lead the bucket, each with its term. A claim ends when its node denies it or
+    /// does not reply, whereas a hint only says where to try first and is never withdrawn.
     claims: Mutex<BTreeMap<NodeId, u64>>,
-    /// A replica came.
+    /// Notified when a local replica is added.
     added: Notify,
 }
 
@@ -37,7 +37,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Replicas {
-    /// No replica yet, and what is known of the members of each bucket.
+    /// Creates the state with no local replicas and the `known` membership of each bucket.
     pub(crate) fn new(own: NodeId, known: impl Iterator<Item = Membership>) -> Self {
         let slot = |it| Slot {
             handle: Mutex::default(),
@@ -57,12 +57,12 @@ impl Replicas {
         lock(&self.slot(bucket_id)?.handle).clone()
     }
 
-    /// The same if it takes part, and votes. Else this node reads and follows the bucket elsewhere.
+    /// Returns the local replica if it is a serving voter. Otherwise reads and subscriptions go through other nodes.
     pub(crate) fn active(&self, bucket_id: u16) -> Option<Arc<ReplicaHandle>> {
         self.handle(bucket_id).filter(|handle| handle.status().serves())
     }
 
-    /// All that are held here, by bucket.
+    /// Returns all local replicas, in bucket order.
     pub(crate) fn all(&self) -> Vec<Arc<ReplicaHandle>> {
         self.buckets.iter().filter_map(|slot| lock(&slot.handle).clone()).collect()
     }
@@ -87,7 +87,7 @@ impl Replicas {
         }
     }
 
-    /// Ends the replica of a bucket, if there is one.
+    /// Stops the local replica of a bucket, if there is one.
     pub(crate) fn retire(&self, bucket_id: u16) {
         if let Some(handle) = self.slot(bucket_id).and_then(|slot| lock(&slot.handle).take()) {
             self.learn(bucket_id, &handle.members());
@@ -95,7 +95,8 @@ impl Replicas {
         }
     }
 
-    /// These members are committed. A replica here that is none of them may never hear it from its leader.
+    /// Records a committed membership. Notifies the local replica if it was removed, because its leader may never do
+    /// so.
     pub(crate) fn learn(&self, bucket_id: u16, members: &Membership) {
         let Some(slot) = self.slot(bucket_id) else { return };
         let mut known = lock(&slot.known);
@@ -116,7 +117,7 @@ impl Replicas {
         own.filter(|own| own.index >= known.index).unwrap_or_else(|| known.clone())
     }
 
-    /// Whether no bucket is known to have changed its members, and this node holds all that it began with.
+    /// Whether no membership change is known, and this node still holds all of its initial replicas.
     pub(crate) fn are_as_at_first(&self) -> bool {
         (0..).zip(&self.buckets).all(|(bucket_id, slot)| {
             let is_held = self.handle(bucket_id).is_some_and(|handle| handle.id != 0);
@@ -125,14 +126,14 @@ impl Replicas {
         })
     }
 
-    /// Somebody led a bucket a moment ago, in this term.
+    /// Records a recently seen leader and its term, unless a higher term is known.
     pub(crate) fn hint(&self, bucket_id: u16, leader: (NodeId, u64)) {
         let mut hints = lock(&self.hints);
         let known = hints.entry(bucket_id).or_insert(leader);
         *known = if known.1 <= leader.1 { leader } else { *known };
     }
 
-    /// Who leads a bucket as far as is known here, and in which term.
+    /// Returns the leader of a bucket and its term, as far as this node knows.
     pub(crate) fn leader(&self, bucket_id: u16) -> Option<(NodeId, u64)> {
         let Some(handle) = self.active(bucket_id) else {
             // This node does not lead without an active replica, whatever the others still believe.
@@ -177,7 +178,7 @@ impl Replicas {
         holders
     }
 
-    /// The other nodes that do.
+    /// Returns the voting nodes of a bucket, except this node.
     pub(crate) fn others(&self, bucket_id: u16) -> Vec<NodeId> {
         let mut holders = self.holders(bucket_id);
         holders.retain(|holder| *holder != self.own);

@@ -10,13 +10,13 @@ use tokio::sync::{Notify, oneshot};
 use crate::message::rpc::{Content, Envelope};
 use crate::node::Shared;
 
-/// Calls of one node.
+/// Tracks a node's outgoing requests and the order of incoming ones.
 pub(crate) struct Calls {
     link: Arc<dyn ClusterLink>,
     /// The source of the order clock.
     database: Database,
     state: Mutex<State>,
-    /// An append of another node is answered.
+    /// Notified when an in-flight append batch has been answered.
     worked: Notify,
 }
 
@@ -24,20 +24,20 @@ pub(crate) struct Calls {
 struct State {
     last_number: u64,
     waiting: BTreeMap<u64, (NodeId, oneshot::Sender<Content>)>,
-    /// With so many waiting, those that nobody waits for any more are dropped.
+    /// The size of `waiting` at which abandoned requests are next removed.
     sweep_at: usize,
-    /// The last question of each peer, and the epoch in which it came.
+    /// The link epoch and number of each peer's last request.
     heard: BTreeMap<NodeId, (LinkEpoch, u64)>,
-    /// The last append that was taken from each peer for each bucket.
+    /// The number of the last append request accepted from each peer for each bucket.
     appends: BTreeMap<(NodeId, u16), u64>,
-    /// Appends of other nodes that are in work, numbered as they came: peer, bucket, number.
+    /// The append batches in flight on this leader, as peer, bucket and arrival number.
     in_work: BTreeSet<Work>,
     last_work: u64,
 }
 
 type Work = (NodeId, u16, u64);
 
-/// An append of another node that is in work until this is dropped.
+/// A guard that marks an append batch as in flight until it is dropped.
 pub(crate) struct InWork {
     calls: Arc<Shared>,
     work: Work,
@@ -52,7 +52,7 @@ impl Drop for InWork {
 }
 
 impl Calls {
-    /// The numbers begin anywhere: an answer to the life before this one must not meet a question of this one.
+    /// Starts request numbers at a random value, so that a reply to a request from before a restart matches no new one.
     pub(crate) fn new(io: &Io, link: Arc<dyn ClusterLink>, database: Database) -> Self {
         let last_number = match mutant!(io, call_numbers_reused) {
             true => 0,
@@ -66,10 +66,10 @@ impl Calls {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Asks `peer`. The answer may never come; its channel closes when the link goes down.
+    /// Sends a request to `peer`. The reply may never arrive; the channel closes when the link goes down.
     ///
     /// # Errors
-    /// The question was not sent.
+    /// Fails if the request cannot be queued.
     pub(crate) fn ask(
         &self,
         peer: NodeId,
@@ -78,16 +78,16 @@ impl Calls {
         self.ask_numbered(peer, content).map(|(_, told)| told)
     }
 
-    /// The same, with the number of the question.
+    /// Like `ask`, but also returns the request number.
     ///
     /// # Errors
-    /// The question was not sent.
+    /// Fails if the request cannot be queued.
     pub(crate) fn ask_numbered(
         &self,
         peer: NodeId,
         content: Content,
     ) -> Result<(u64, oneshot::Receiver<Content>), SendError> {
-        // Sent under the lock: numbers rise on every link.
+        // Send under the lock, so that request numbers increase on every link.
         let mut state = self.lock();
         state.last_number += 1;
         let number = state.last_number;
@@ -106,7 +106,7 @@ impl Calls {
         Ok((number, told))
     }
 
-    /// Answers question `number` of `peer`. If that is not possible, it will ask again.
+    /// Replies to request `number` of `peer`. If sending fails, the peer will retry.
     pub(crate) fn answer(&self, peer: NodeId, number: u64, content: Content) {
         let envelope = Envelope { number, content };
         if let Err(error) = self.link.try_send(
@@ -118,16 +118,16 @@ impl Calls {
         }
     }
 
-    /// An answer came.
+    /// Delivers a reply to the caller that is waiting for it.
     pub(crate) fn answered(&self, peer: NodeId, number: u64, content: Content) {
         let mut state = self.lock();
         let is_asked = state.waiting.get(&number).is_some_and(|(asked, _)| *asked == peer);
         if is_asked && let Some((_, tell)) = state.waiting.remove(&number) {
-            tell.send(content).unwrap_or_default(); // nobody waits any more: then nobody misses it
+            tell.send(content).unwrap_or_default(); // the caller may have given up
         }
     }
 
-    /// Whether a question is the next one on its link: one that was overtaken, or comes again, is not answered.
+    /// Whether a request is newer than all earlier ones from `peer`. Reordered and duplicate requests must be ignored.
     pub(crate) fn is_next(&self, peer: NodeId, epoch: LinkEpoch, number: u64) -> bool {
         let mut state = self.lock();
         let last = state.heard.insert(peer, (epoch, number));
@@ -140,7 +140,8 @@ impl Calls {
         }
     }
 
-    /// Whether append `number` of a peer comes right after `after`, the one before it; 0 for none.
+    /// Whether append request `number` directly follows its predecessor `after` (0 for none). If so, records it as the
+    /// latest.
     pub(crate) fn is_in_line(
         &self,
         (peer, number): (NodeId, u64),
@@ -156,7 +157,7 @@ impl Calls {
         is_in_line
     }
 
-    /// An append of a peer is in work now.
+    /// Marks an append batch from `peer` as in flight.
     pub(crate) fn begin_work(shared: &Arc<Shared>, peer: NodeId, bucket_id: u16) -> InWork {
         let mut state = shared.calls.lock();
         state.last_work += 1;
@@ -165,7 +166,7 @@ impl Calls {
         InWork { calls: Arc::clone(shared), work }
     }
 
-    /// Waits until all appends of a peer to a bucket are answered that are in work now.
+    /// Waits until the appends from `peer` to a bucket that are now in flight have been answered.
     pub(crate) async fn worked_off(&self, peer: NodeId, bucket_id: u16) {
         let last = self.lock().last_work;
         loop {
@@ -178,7 +179,7 @@ impl Calls {
         }
     }
 
-    /// The link to `peer` is down.
+    /// Fails all pending requests to `peer`, whose link is down.
     pub(crate) fn lost(&self, peer: NodeId) {
         self.lock().waiting.retain(|_, (asked, _)| *asked != peer);
     }

@@ -19,15 +19,15 @@ use crate::repair::{entry_repair, log_recovery};
 use crate::{backup, coordinator};
 
 impl Shared {
-    /// Takes what comes from other nodes, until the node stops.
+    /// Receives and dispatches link events until the node stops.
     pub(crate) async fn listen(self: Arc<Self>, mut trust: Trust) {
-        // Links that came up while it waited for its place are not told again, and of greetings little was kept.
+        // Greet all members again: the bootstrap consumed their `Up` events, and kept only part of their greetings.
         let nodes = trust.table().rows.iter().map(Row::node);
         nodes.filter(|node| *node != self.id()).for_each(|peer| self.greet(peer));
         let mut is_access_unchecked = self.is_access_unchecked;
         loop {
             let event = tokio::select! {
-                biased; // the end first: nobody will ask again
+                biased; // shutdown takes priority
                 () = self.stop.cancelled() => return,
                 () = self.access_checked.cancelled(), if is_access_unchecked => {
                     is_access_unchecked = false;
@@ -36,7 +36,7 @@ impl Shared {
                 }
                 table = self.offered() => {
                     let before: Vec<NodeId> = trust.peers().collect();
-                    // One that cannot be noted now comes again: from the log, or with a greeting.
+                    // A table that cannot be saved now arrives again, from the log or in a greeting.
                     trust.adopt(&table, self.link.as_ref()).await.unwrap_or_default();
                     self.follow_table(&trust, &before);
                     continue;
@@ -56,7 +56,7 @@ impl Shared {
                     if trust.is_trusted(peer, epoch) {
                         self.pass_on(peer, body);
                     } else {
-                        self.greet(peer); // its greeting was lost, or it has none yet
+                        self.greet(peer); // the peer's greeting was lost or not sent yet
                     }
                 }
                 LinkEvent::Frame { peer, epoch, body, .. } => {
@@ -77,7 +77,7 @@ impl Shared {
                         Ok(envelope) if trust.is_trusted(peer, epoch) => {
                             self.take_call((peer, epoch), envelope);
                         }
-                        Ok(_) => self.greet(peer), // its greeting was lost, or it has none yet
+                        Ok(_) => self.greet(peer), // the peer's greeting was lost or not sent yet
                         Err(error) => {
                             tracing::warn!(node = index_of(peer), %error, "failed to decode a request from another node; ignoring it. Check that the nodes run compatible versions");
                         }
@@ -148,8 +148,8 @@ impl Shared {
         self.decide_on_salts();
     }
 
-    /// Goes by the table that was noted last, if that is news. `peers` were trusted before: they are told, and say again
-    /// who they are.
+    /// Adopts the last saved table if it is new, and then exchanges greetings again with the previously trusted
+    /// `peers`.
     fn follow_table(&self, trust: &Trust, peers: &[NodeId]) {
         let addresses = trust.record().peers();
         if std::mem::replace(&mut *self.addresses(), addresses.clone()) != addresses {
@@ -161,7 +161,7 @@ impl Shared {
         }
     }
 
-    /// Nothing more comes from a peer: its link is down, or another directory has its number.
+    /// Marks a peer as down, because its link has ended or its directory was replaced.
     pub(crate) fn lose(&self, peer: NodeId) {
         self.peers()
             .entry(peer)
@@ -176,22 +176,24 @@ impl Shared {
         }
     }
 
-    /// Sends what wants no answer. If it is lost, one of the two greets again.
+    /// Sends a message that needs no reply. If it is lost, one of the two nodes greets again.
     fn send(&self, peer: NodeId, envelope: Envelope) {
         self.link.try_send(peer, Class::Rpc, envelope.encode()).unwrap_or_default();
     }
 
-    /// Tells a peer that it has forgotten what it promised, so that it does no harm among those who do not know.
+    /// Notifies a peer that it is refused, so that it suspends its replicas and cannot mislead nodes that still trust
+    /// it.
     fn dismiss(&self, peer: NodeId, reason: &str) {
         let content = Content::Dismissed { reason: reason.to_owned() };
         self.send(peer, Envelope { number: 0, content });
     }
 
-    /// A peer that is trusted does not trust this node.
+    /// Handles a refusal of this node by a trusted peer.
     fn dismissed_by(&self, peer: NodeId, reason: &str) {
-        // Once there are tables, they say who is a member: that peer has an older one.
+        // Once the node table has changed, it decides membership, so the refusal only means that the peer's table is
+        // older.
         let is_told_by_table = self.layout().table.version > 0 && reason != BOOT_WENT_BACK;
-        // The number belongs to another directory there, so that peer has an older table too.
+        // The peer has another directory under this node id, which also means that its table is older.
         let is_of_other = reason.starts_with(NODE_ID_TAKEN);
         if !self.dismissed.is_cancelled() && !is_told_by_table && !is_of_other {
             self.io.mark(site!("node.dismissed"));
@@ -203,7 +205,7 @@ impl Shared {
         }
     }
 
-    /// Gives messages to the replicas they are for.
+    /// Routes the Raft messages of a frame to their replicas.
     fn pass_on(&self, peer: NodeId, mut frame: bytes::Bytes) {
         loop {
             let (group, message) = match take_message(&mut frame) {
@@ -215,9 +217,9 @@ impl Shared {
                 }
             };
             let handle = group.checked_sub(1).and_then(|bucket| self.replicas.handle(bucket));
-            // Reads are passed on by whoever leads no more, in the name of who asked.
+            // `from` need not be the peer: a former leader forwards read index requests with their original sender.
             let is_meant = |id: u64| message.to == id && message.from != id;
-            // One that takes no part would keep them for ever.
+            // A suspended replica would never drain its inbox.
             if let Some(handle) = handle.filter(|it| is_meant(it.id) && it.takes_part()) {
                 handle.message(message);
             }
@@ -251,7 +253,7 @@ impl Shared {
                 }
             }
             Content::Stored { bucket_id, term, marks } => {
-                // Counts as the next one: an append that comes after it must not be taken any more.
+                // This advances the request order, so an earlier append that arrives late is ignored.
                 if self.calls.is_next(peer, epoch, number) {
                     look_back::answer(self, (peer, number), (bucket_id, term), marks);
                 }
@@ -274,7 +276,7 @@ impl Shared {
             }
             Content::Report(report) => self.hear_report(peer, (epoch, number), report),
             Content::Amend(amendment) => {
-                // One that was overtaken may undo what an operator has said since.
+                // A reordered amendment could undo a later decision of an operator.
                 if self.calls.is_next(peer, epoch, number) {
                     registry::answer(self, (peer, number), amendment);
                 }
@@ -307,7 +309,7 @@ impl Shared {
                 self.calls.answered(peer, number, content);
             }
             Content::Dismissed { reason } => self.dismissed_by(peer, &reason),
-            Content::Greeting(_) => {} // heard before
+            Content::Greeting(_) => {} // already handled in `listen`
         }
     }
 }

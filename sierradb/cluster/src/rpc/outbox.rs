@@ -11,7 +11,7 @@ use crate::membership::ids::node_of;
 use crate::message::raft::put;
 use crate::replica::Message;
 
-/// The way out for messages between replicas.
+/// Buffers the outgoing Raft messages of one replica.
 pub(crate) struct Outbox {
     link: Arc<dyn ClusterLink>,
     group: u16,
@@ -34,7 +34,7 @@ impl Outbox {
         }
     }
 
-    /// Sends what was added; returns whom it does not reach.
+    /// Sends all buffered messages, and returns the replicas that were unreachable.
     pub(crate) fn send_all(&mut self) -> Vec<u64> {
         for (peer, frame) in std::mem::take(&mut self.frames) {
             if !frame.is_empty() {

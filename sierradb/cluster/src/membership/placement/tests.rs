@@ -4,7 +4,7 @@ use super::*;
 
 fn node(number: u128, zone: Option<u8>) -> PlacementNode {
     let zone = zone.map(|zone| format!("zone-{zone}"));
-    // Ids as they are in life: nothing regular about them.
+    // Scramble the number, so that ids look random like real ones.
     let id = Uuid::from_u128(number.wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c834));
     PlacementNode { id, zone }
 }

@@ -2,12 +2,12 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// A bucket whose learners are level at once.
+/// A model of a bucket whose learners catch up instantly.
 struct Bucket {
     members: Membership,
     leader: u64,
     lost: Vec<u64>,
-    /// Neither level nor given up.
+    /// Replicas that lag but are not lost.
     slow: Vec<u64>,
     /// Nodes that are down.
     down: Vec<u32>,
@@ -38,7 +38,7 @@ impl Bucket {
         situation.verdict()
     }
 
-    /// Takes steps while there are any, and tells them by nodes.
+    /// Applies steps until none is left, and returns them as text with node ids.
     fn settle(&mut self, wish: &[u32], voter_count: usize) -> String {
         let mut told = Vec::new();
         while let Verdict::Take(step) = self.verdict(wish, voter_count) {
