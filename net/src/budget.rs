@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn half_is_for_whoever_comes_and_the_rest_for_who_waits() {
+    fn half_of_the_budget_is_reserved_for_waiting_tasks() {
         let budget = budget(64 << 20);
         let open = budget.try_take(32 << 20).unwrap();
         assert!(budget.try_take(1).is_none() && budget.is_short());
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_waits_longest_comes_first_and_who_gives_up_holds_up_nobody() {
+    fn a_cancelled_waiter_does_not_block_the_queue() {
         let budget = budget(64 * KIB);
         let _open = budget.try_take(32 * KIB).unwrap();
         let held = now(pin!(budget.take(8 * KIB))).unwrap();
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_larger_than_the_budget_comes_through_alone() {
+    fn leases_larger_than_the_budget_are_granted_one_at_a_time() {
         let budget = budget(1 << 20);
         let first = now(pin!(budget.take(16 << 20))).unwrap();
         let mut second = Box::pin(budget.take(16 << 20));
@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn an_allowance_grows_while_there_is_memory_and_gives_it_back() {
+    fn an_allowance_grows_within_the_budget_and_releases_unused_leases() {
         let budget = budget(2 << 20);
         let mut allowance = Allowance::new(budget.clone());
         assert!(allowance.covers(limits::OWN_OUTPUT_BYTES - 1));

@@ -126,7 +126,7 @@ fn next_request(connection: &mut Connection) -> Vec<Bytes> {
 }
 
 #[test]
-fn requests_come_out_as_they_arrive() {
+fn requests_are_decoded_as_they_arrive() {
     let (mut connection, stream) = connection();
     assert_eq!(turn(&mut connection, Reading::On), Poll::Pending);
     receive(&stream, b"*1\r\n$4\r\nPI");
@@ -143,7 +143,7 @@ fn requests_come_out_as_they_arrive() {
 }
 
 #[test]
-fn all_that_is_ready_leaves_in_one_write() {
+fn pending_replies_and_pushes_are_sent_in_one_write() {
     let (mut connection, stream) = connection();
     let sender: PushSender = connection.outgoing().push_sender();
     wait(sender.send(Bytes::from_static(b">push\r\n"), None)).unwrap();
@@ -157,7 +157,7 @@ fn all_that_is_ready_leaves_in_one_write() {
 }
 
 #[test]
-fn a_stream_that_keeps_what_it_took_is_flushed_until_it_has_none() {
+fn a_buffering_stream_is_flushed_until_it_is_empty() {
     let (mut connection, stream) = connection();
     stream.0.lock().unwrap().slow_flushes = 2;
     connection.outgoing().reply(Dialect::Resp3).word("OK");
@@ -181,7 +181,7 @@ fn unsent_replies_stop_the_reading_until_the_client_reads() {
 }
 
 #[test]
-fn with_reading_off_the_last_reply_is_reported() {
+fn with_reading_off_a_turn_returns_drained_after_the_last_reply() {
     let (mut connection, stream) = connection();
     receive(&stream, b"PING\r\n");
     assert_eq!(turn(&mut connection, Reading::Off), Poll::Pending);
@@ -191,7 +191,7 @@ fn with_reading_off_the_last_reply_is_reported() {
 }
 
 #[test]
-fn a_push_wakes_a_connection_at_rest() {
+fn a_push_wakes_an_idle_connection() {
     let (mut connection, stream) = connection();
     let sender = connection.outgoing().push_sender();
     let received = wait(async {
@@ -214,7 +214,7 @@ fn a_push_wakes_a_connection_at_rest() {
 }
 
 #[test]
-fn flushing_waits_for_everything_and_reads_nothing() {
+fn flush_writes_all_output_without_reading() {
     let (mut connection, stream) = connection();
     receive(&stream, b"PING\r\n");
     connection.outgoing().reply(Dialect::Resp2).word("BYE");
@@ -227,7 +227,7 @@ fn flushing_waits_for_everything_and_reads_nothing() {
 }
 
 #[test]
-fn room_for_reading_follows_the_traffic() {
+fn the_read_size_adapts_to_the_traffic() {
     let (mut connection, stream) = connection();
     for _ in 0..10 {
         let len = connection.chunk;
@@ -284,7 +284,7 @@ fn a_pipeline_is_read_at_once_and_a_quiet_connection_holds_no_buffer() {
 }
 
 #[test]
-fn a_connection_gives_back_the_room_of_a_long_request_before_it_waits() {
+fn an_idle_connection_frees_the_buffer_of_a_large_request() {
     let (mut connection, stream) = connection();
     let payload = "x".repeat(300_000);
     let request = format!("*2\r\n$4\r\nECHO\r\n$300000\r\n{payload}\r\n");

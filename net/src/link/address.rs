@@ -34,7 +34,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_addresses_of_tcp_are_understood() {
+    fn only_valid_tcp_multiaddrs_are_parsed() {
         let known = [
             ("/ip4/127.0.0.1/tcp/9191", Some(("127.0.0.1", 9191))),
             ("/dns4/node-1/tcp/9191/p2p/12D3", Some(("node-1", 9191))),

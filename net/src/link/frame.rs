@@ -144,7 +144,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn frames_come_out_as_they_went_in_however_they_are_cut() {
+    fn frames_round_trip_however_the_bytes_are_split() {
         for (copied_below, written) in [(usize::MAX, 1), (300, 7), (1, 100), (0, 1_000)] {
             let mut out = Frames::new(copied_below);
             let sent = [
@@ -174,7 +174,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_flipped_bit_is_noticed_or_waits_for_more(bit in 0usize..(9 + 5) * 8) {
+        fn a_frame_with_a_flipped_bit_never_decodes(bit in 0usize..(9 + 5) * 8) {
             let mut out = Frames::new(usize::MAX);
             out.put(Kind::Ping, Bytes::from_static(b"hello"));
             let mut out = out.end;

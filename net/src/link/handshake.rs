@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_other_nodes_of_the_same_cluster_are_let_in() {
+    fn only_other_nodes_of_the_same_cluster_are_accepted() {
         let listen = SocketAddr::from(([10, 0, 0, 7], 9191));
         let own = Hello {
             cluster: 7,

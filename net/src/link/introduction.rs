@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_introduction_is_read_back_and_nonsense_is_not() {
+    fn introductions_round_trip_and_malformed_ones_are_rejected() {
         let all = |port: u16| SocketAddr::from(([0; 4], port));
         let from = "::ffff:10.0.0.7".parse().ok();
         let address = address_of(from, all(9191)).unwrap();
@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn loopback_is_for_the_same_machine() {
+    fn loopback_addresses_are_shared_only_with_local_peers() {
         let (here, there) = ("/ip4/127.0.0.1/tcp/1", "/ip4/10.0.0.7/tcp/1");
         let good = [(here, here), (there, here), (there, there)];
         assert!(good.iter().all(|(address, peer)| is_good_for(address, peer)));

@@ -372,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn of_two_connections_both_sides_keep_the_same_one() {
+    fn both_sides_keep_the_same_connection_after_dialing_simultaneously() {
         let (mut lower, mut higher) = (State::default(), State::default());
         // Node 1 and node 2 have connected to each other at the same time.
         let (one, two) = (hello(1, 10), hello(2, 20));
@@ -384,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn another_process_takes_over_only_from_one_that_was_refused() {
+    fn a_link_is_taken_over_only_from_a_refused_process() {
         let mut state = State::default();
         let before = state.enter(OWN, hello(2, 20), way(OWN)).ticket().unwrap().epoch;
         assert!(
@@ -411,7 +411,7 @@ mod tests {
     }
 
     #[test]
-    fn who_waits_for_a_number_does_not_disturb_who_has_it() {
+    fn a_process_waiting_for_a_node_id_does_not_displace_its_holder() {
         let mut state = State::default();
         let (member, waiting) = (hello(2, 20), Hello { is_waiting: true, ..hello(2, 21) });
         let first = state.enter(OWN, waiting, way(NodeId(2))).ticket().unwrap();

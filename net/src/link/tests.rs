@@ -126,7 +126,7 @@ async fn linked(io: &Io) -> (Links, Links, u16) {
 }
 
 #[test]
-fn a_call_to_a_node_that_has_a_link_disturbs_nothing() {
+fn dialing_an_already_linked_node_keeps_the_existing_link() {
     let io = Io::os();
     os::wait(async {
         let (callee, caller, port) = linked(&io).await;
@@ -140,7 +140,7 @@ fn a_call_to_a_node_that_has_a_link_disturbs_nothing() {
 }
 
 #[test]
-fn a_small_frame_keeps_no_large_one_in_memory() {
+fn a_small_frame_does_not_keep_a_large_read_buffer_alive() {
     let io = Io::os();
     os::wait(async {
         let (hearer, teller, _) = linked(&io).await;
@@ -202,14 +202,14 @@ async fn meet(links: &Links, peers: [u32; 2]) {
 }
 
 #[test]
-fn nodes_that_know_one_address_find_each_other() {
+fn nodes_find_each_other_through_one_seed_address() {
     find_each_other(|port| format!("/ip4/127.0.0.1/tcp/{port}"), by_tcp);
 }
 
 /// `localhost` may also resolve to an IPv6 address, on which no node listens.
 #[cfg(feature = "libp2p")]
 #[test]
-fn nodes_that_know_one_name_find_each_other() {
+fn nodes_find_each_other_through_one_dns_name() {
     find_each_other(|port| format!("/dns/localhost/tcp/{port}"), by_libp2p);
 }
 
@@ -241,7 +241,7 @@ impl Wires for SeesOnce {
 }
 
 #[test]
-fn a_node_that_was_found_is_looked_after_however_long_it_is_away() {
+fn a_discovered_node_is_redialed_after_a_long_outage() {
     run_with(1, SimConfig::default(), |world| async move {
         let io = world.boot();
         let shown = Mutex::new(Some("/ip4/127.0.0.1/tcp/9191".to_owned()));
@@ -287,7 +287,7 @@ async fn frames_until_down(links: &Links) -> Vec<bytes::Bytes> {
 }
 
 #[test]
-fn a_second_process_with_a_number_is_told_and_gets_the_link_only_once_the_first_is_gone() {
+fn a_duplicate_node_id_is_refused_until_the_first_process_exits() {
     run_with(1, SimConfig::default(), |world| async move {
         let io = world.boot();
         let judge = by_tcp(io.clone(), at(1), options(1)).await;
@@ -305,7 +305,7 @@ fn a_second_process_with_a_number_is_told_and_gets_the_link_only_once_the_first_
 }
 
 #[test]
-fn late_bytes_of_a_dead_process_do_not_make_its_successor_a_copy() {
+fn late_bytes_from_a_dead_process_do_not_mark_its_restart_as_a_duplicate() {
     run_with(1, SimConfig::default(), |world| async move {
         let io = world.boot();
         let judge = by_tcp(io.clone(), at(1), options(1)).await;
@@ -341,7 +341,7 @@ impl Wires for Deaf {
 }
 
 #[test]
-fn a_process_at_the_known_address_goes_before_one_that_calls_first() {
+fn the_process_at_the_known_address_wins_over_a_copy_that_dials_first() {
     run_with(1, SimConfig::default(), |world| async move {
         let io = world.boot();
         let judge = by_tcp(io.clone(), at(1), options(1)).await;
@@ -375,7 +375,7 @@ fn a_silent_old_address_delays_only_the_first_connection_of_a_process() {
 }
 
 #[test]
-fn a_member_says_whom_it_expects_at_the_address_of_another_cluster() {
+fn a_member_that_dials_another_cluster_reports_the_node_it_expected() {
     run_with(1, SimConfig::default(), |world| async move {
         let io = world.boot();
         let unassigned = LinkOptions { node: Links::UNASSIGNED, cluster: 0, seeds: Vec::new() };
@@ -402,7 +402,7 @@ fn a_member_that_only_has_an_address_as_a_seed_expects_any_member_there() {
 
 #[cfg(feature = "libp2p")]
 #[test]
-fn a_node_with_two_secrets_meets_nodes_with_either_whoever_calls() {
+fn a_node_with_two_secrets_accepts_either_in_both_directions() {
     let io = Io::os();
     os::wait(async {
         let any = SocketAddr::from(([127, 0, 0, 1], 0));

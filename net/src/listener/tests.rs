@@ -15,7 +15,7 @@ fn is_pending(future: Pin<&mut impl Future>) -> bool {
 }
 
 #[test]
-fn a_client_too_many_is_told_and_hung_up_on() {
+fn a_client_over_the_limit_gets_an_error_and_is_disconnected() {
     let io = Io::os();
     wait(async {
         let acceptor = acceptor(&io, 1).await;

@@ -55,7 +55,7 @@ fn replies_overtake_pushes_that_have_not_begun() {
 }
 
 #[test]
-fn a_push_wakes_whoever_looked_last() {
+fn a_push_wakes_the_most_recently_registered_waker() {
     struct Rung(AtomicBool);
     impl std::task::Wake for Rung {
         fn wake(self: Arc<Self>) {
@@ -91,7 +91,7 @@ fn many_frames_are_written_in_order_through_few_slices() {
 }
 
 #[test]
-fn a_closed_subscription_leaves_nothing_behind_but_a_begun_frame() {
+fn closing_a_subscription_discards_all_but_a_partly_written_frame() {
     let mut out = Outgoing::new();
     let (gone, stays) = (out.push_sender(), out.push_sender());
     send(&gone, "<gone1>");
@@ -108,7 +108,7 @@ fn a_closed_subscription_leaves_nothing_behind_but_a_begun_frame() {
 }
 
 #[test]
-fn senders_wait_for_the_budget_and_go_on_as_bytes_leave() {
+fn senders_wait_until_written_frames_free_the_budget() {
     let mut out = Outgoing::new();
     let sender = out.push_sender();
     let half = Bytes::from(vec![b'x'; limits::PUSH_BUDGET_BYTES / 2 - limits::PUSH_OVERHEAD_BYTES]);
@@ -125,7 +125,7 @@ fn senders_wait_for_the_budget_and_go_on_as_bytes_leave() {
 }
 
 #[test]
-fn one_push_of_any_size_may_wait_alone() {
+fn an_oversized_push_takes_the_whole_budget() {
     let mut out = Outgoing::new();
     let sender = out.push_sender();
     let huge = Bytes::from(vec![b'x'; limits::PUSH_BUDGET_BYTES * 2]);
@@ -143,7 +143,7 @@ fn one_push_of_any_size_may_wait_alone() {
 }
 
 #[test]
-fn the_end_of_the_connection_reaches_every_sender() {
+fn dropping_the_connection_fails_waiting_and_later_sends() {
     let out = Outgoing::new();
     let sender = out.push_sender();
     let full = Bytes::from(vec![b'x'; limits::PUSH_BUDGET_BYTES]);
@@ -161,7 +161,7 @@ fn reply(out: &mut Outgoing, bytes: &[u8]) {
 }
 
 #[test]
-fn a_long_reply_is_taken_over_or_put_behind_others() {
+fn an_encoded_reply_is_copied_only_if_other_replies_are_pending() {
     let mut out = Outgoing::new();
     let long = BytesMut::from(&[b'x'; 10_000][..]);
     let place = long.as_ptr();
@@ -185,7 +185,7 @@ fn replies_have_their_own_budget() {
 }
 
 #[test]
-fn replies_written_together_are_the_same_and_have_room_at_once() {
+fn batched_replies_encode_correctly_and_preallocate_the_buffer() {
     let mut out = Outgoing::new();
     for _ in 0..2 {
         let mut replies = out.replies();
@@ -203,7 +203,7 @@ fn replies_written_together_are_the_same_and_have_room_at_once() {
 }
 
 #[test]
-fn replies_not_yet_in_the_buffer_count() {
+fn replies_staged_in_the_encoder_count_against_the_budget() {
     let mut out = Outgoing::new();
     reply(&mut out, &vec![b'x'; limits::REPLY_BUDGET_BYTES - 5]);
     let mut replies = out.replies();
@@ -213,7 +213,7 @@ fn replies_not_yet_in_the_buffer_count() {
 }
 
 #[test]
-fn who_waits_for_a_drained_connection_is_told_of_that_and_of_its_end() {
+fn drained_returns_when_pushes_are_written_or_the_connection_closes() {
     let mut out = Outgoing::new();
     let sender = out.push_sender();
     wait(sender.drained()).unwrap();

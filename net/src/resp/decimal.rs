@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn all_numbers_of_few_digits_are_exact() {
+    fn short_numbers_are_formatted_correctly() {
         for value in (0..200_000).chain(9_990_000..10_010_000).chain(99_990_000..100_010_000) {
             assert_eq!(written(value), Some(value.to_string()));
         }
@@ -95,7 +95,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_number_is_its_digits(value in 0..10_u64.pow(16), shift in 0..53_u32) {
+        fn random_numbers_match_to_string(value in 0..10_u64.pow(16), shift in 0..53_u32) {
             let value = value >> shift;
             prop_assert_eq!(written(value), Some(value.to_string()));
         }

@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn quotes_keep_blanks_and_know_their_escapes() {
+    fn quotes_preserve_spaces_and_support_escapes() {
         assert_eq!(words(r#"a "b c" d"#), ["a", "b c", "d"]);
         assert_eq!(words(r#""\n\r\t\b\a\\\"\x41\xzz\q""#), ["\n\r\t\x08\x07\\\"Axzzq"]);
         assert_eq!(words(r#"'it\'s \n "raw"'"#), [r#"it's \n "raw""#]);
@@ -160,14 +160,14 @@ mod tests {
     }
 
     #[test]
-    fn open_quotes_and_glued_words_are_refused() {
+    fn unclosed_quotes_and_text_after_a_closing_quote_are_rejected() {
         for line in [r#""a"#, "'a", r#""a"b"#, "'a'b", r#""a\"#, r#""a\""#, r#"a "b""c""#] {
             assert_eq!(split_apart(line.as_bytes()), Err(ProtocolError::Quotes), "{line}");
         }
     }
 
     #[test]
-    fn browsers_are_hung_up_on() {
+    fn http_request_lines_are_rejected() {
         for line in ["POST / HTTP/1.1", "post", "Host: example.org", "HOST: x"] {
             assert_eq!(split_apart(line.as_bytes()), Err(ProtocolError::Http), "{line}");
         }

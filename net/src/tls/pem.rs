@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn no_certificate_is_skipped_silently() {
+    fn an_unusable_certificate_causes_a_warning_or_an_error() {
         for (odd, cause) in [
             (format!("old: {ONE}"), "line 5 belongs to a certificate"),
             (ONE.replace("-----", "\u{2014}"), "line 5 belongs to a certificate"),

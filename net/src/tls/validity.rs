@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_ends_belong_to_the_period() {
+    fn the_validity_period_includes_both_ends() {
         let validity = Validity { not_before_secs: 86_400, not_after_secs: 1_000_000_000 };
         assert_eq!(validity.fault_at(86_399).unwrap(), "is not valid before 1970-01-02T00:00:00Z");
         assert_eq!(validity.fault_at(86_400), None);

@@ -52,26 +52,26 @@ fn refusal(bytes: &[u8]) -> String {
 }
 
 #[test]
-fn requests_follow_one_another_in_any_mixture() {
+fn array_inline_and_empty_requests_can_be_mixed() {
     let bytes =
         b"*1\r\n$4\r\nPING\r\n\r\n  \r\n*0\r\n*-1\r\nECHO 'a b'\n*2\r\n$4\r\nECHO\r\n$0\r\n\r\n";
     assert_eq!(words(bytes), [vec!["PING"], vec!["ECHO", "a b"], vec!["ECHO", ""]]);
 }
 
 #[test]
-fn every_accepted_type_is_an_argument() {
+fn all_string_and_integer_types_decode_as_arguments() {
     let bytes = b"*6\r\n$1\r\na\r\n+b c\r\n:-42\r\n(123456789012345678901234567890\r\n=7\r\ntxt:d\re\r\n+\r\n";
     let expected = ["a", "b c", "-42", "123456789012345678901234567890", "d\re", ""];
     assert_eq!(words(bytes), [expected]);
 }
 
 #[test]
-fn content_may_hold_anything() {
+fn bulk_strings_may_contain_protocol_bytes() {
     assert_eq!(words(b"*1\r\n$8\r\n\r\n*1\r\n$0\r\n"), [["\r\n*1\r\n$0"]]);
 }
 
 #[test]
-fn each_refusal_has_its_text() {
+fn malformed_requests_get_specific_error_messages() {
     for (bytes, text) in [
         (&b"*1\r\n*1\r\n"[..], "expected '$', got '*'"),
         (b"*1\r\n%", "expected '$', got '%'"),
@@ -98,7 +98,7 @@ fn each_refusal_has_its_text() {
 const TOO_LARGE: &str = "-ERR Protocol error: request too large: the limit is 1048576 bytes (network.max_request_bytes). Split it into several requests";
 
 #[test]
-fn what_is_too_large_is_told_the_limit() {
+fn the_error_for_an_oversized_request_names_the_limit() {
     assert_eq!(refusal(b"*1\r\n$1048576\r\n"), TOO_LARGE);
     assert_eq!(
         refusal(b"*1\r\n$1048577\r\n"),
@@ -107,7 +107,7 @@ fn what_is_too_large_is_told_the_limit() {
 }
 
 #[test]
-fn lines_without_an_end_are_refused_at_their_limit() {
+fn unterminated_lines_are_rejected_at_the_length_limit() {
     for (start, text) in [
         ("*", "too big mbulk count string"),
         ("*1\r\n$", "too big bulk count string"),
@@ -124,7 +124,7 @@ fn lines_without_an_end_are_refused_at_their_limit() {
 }
 
 #[test]
-fn the_sum_of_a_request_is_limited_too() {
+fn the_total_size_of_a_request_is_limited() {
     let half = [b"$524288\r\n".to_vec(), vec![b'x'; 524_288], b"\r\n".to_vec()].concat();
     let bytes = [b"*2\r\n", half.as_slice(), half.as_slice()].concat();
     assert_eq!(refusal(&bytes), TOO_LARGE);
@@ -133,7 +133,7 @@ fn the_sum_of_a_request_is_limited_too() {
 }
 
 #[test]
-fn before_login_requests_are_small() {
+fn stricter_limits_apply_before_authentication() {
     let refused = |bytes: &[u8]| {
         let mut decoder = Decoder::new(LIMIT);
         decoder.set_access(Access::BeforeAuth);
@@ -155,7 +155,7 @@ fn before_login_requests_are_small() {
 }
 
 #[test]
-fn access_given_by_a_request_counts_for_the_next_one() {
+fn granting_access_applies_to_the_next_buffered_request() {
     let mut decoder = Decoder::new(LIMIT);
     decoder.set_access(Access::BeforeAuth);
     decoder.input().extend_from_slice(b"AUTH pw\r\n*11\r\n");
@@ -165,7 +165,7 @@ fn access_given_by_a_request_counts_for_the_next_one() {
 }
 
 #[test]
-fn access_taken_by_a_request_is_missed_by_the_next_one() {
+fn revoking_access_applies_to_the_next_buffered_request() {
     let mut decoder = Decoder::new(LIMIT);
     decoder.receive(b"*1\r\n$5\r\nRESET\r\n*11\r\n");
     assert_eq!(decoder.next().unwrap().unwrap().len(), 1);
@@ -190,7 +190,7 @@ fn requests_that_arrive_together_share_their_memory() {
 }
 
 #[test]
-fn what_arrives_before_all_requests_are_taken_comes_behind_them() {
+fn new_input_is_decoded_after_already_buffered_requests() {
     let mut decoder = Decoder::new(LIMIT);
     decoder.receive(b"PING\r\nPING\r\nEC");
     assert_eq!(decoder.next().unwrap().unwrap().len(), 1);
@@ -204,7 +204,7 @@ fn what_arrives_before_all_requests_are_taken_comes_behind_them() {
 }
 
 #[test]
-fn a_long_beginning_stays_where_it_arrived() {
+fn a_long_partial_request_is_not_copied() {
     let mut decoder = Decoder::new(LIMIT);
     let input = decoder.input_with_room(200_000);
     input.extend_from_slice(b"PING\r\n*2\r\n$4\r\nECHO\r\n$100000\r\n");
@@ -220,14 +220,14 @@ fn a_long_beginning_stays_where_it_arrived() {
 }
 
 #[test]
-fn browsers_get_no_reply() {
+fn http_requests_get_no_reply() {
     let (requests, error) = decode(b"POST / HTTP/1.1\r\n");
     assert_eq!((requests.len(), error.unwrap().reply()), (0, None));
     assert_eq!(words(b"*1\r\n$4\r\nPOST\r\n"), [["POST"]], "as an array it is a command like any");
 }
 
 #[test]
-fn large_arguments_are_slices_of_what_was_received() {
+fn large_arguments_are_slices_of_the_input_buffer() {
     let mut decoder = Decoder::new(LIMIT);
     decoder.input().extend_from_slice(b"*2\r\n$1\r\na\r\n$500000\r\n");
     assert_eq!(decoder.next(), Ok(None));
@@ -250,7 +250,7 @@ fn large_arguments_are_slices_of_what_was_received() {
 }
 
 #[test]
-fn announced_lengths_reserve_nothing() {
+fn declared_lengths_allocate_no_memory() {
     let mut decoder = Decoder::new(64 << 20);
     decoder.input().extend_from_slice(b"*1048576\r\n$60000000\r\n");
     assert_eq!(decoder.next(), Ok(None));
@@ -294,7 +294,7 @@ fn near_resp() -> impl Strategy<Value = Vec<u8>> {
 }
 
 #[test]
-fn what_is_left_of_a_buffer_is_filled_while_its_requests_are_in_work() {
+fn spare_buffer_capacity_is_used_while_requests_are_in_flight() {
     let mut decoder = Decoder::new(LIMIT);
     let mut in_work = Vec::new();
     let mut buffers = std::collections::BTreeSet::new();
@@ -311,7 +311,7 @@ fn what_is_left_of_a_buffer_is_filled_while_its_requests_are_in_work() {
 }
 
 #[test]
-fn a_request_that_is_known_to_be_long_gets_all_the_room_it_needs() {
+fn input_with_room_reserves_all_missing_bytes_of_a_long_request() {
     let mut decoder = Decoder::new(LIMIT);
     decoder.input_with_room(4096).extend_from_slice(b"*2\r\n$4\r\nECHO\r\n$6000\r\n");
     assert_eq!(decoder.next(), Ok(None));
@@ -324,19 +324,19 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(300))]
 
     #[test]
-    fn what_is_encoded_is_decoded(requests in arrays()) {
+    fn encoded_requests_round_trip(requests in arrays()) {
         prop_assert_eq!(decode(&encode(&requests)), (requests, None));
     }
 
     #[test]
-    fn no_split_changes_anything(bytes in near_resp(), sizes in proptest::collection::vec(1..7_usize, 1..6)) {
+    fn the_result_does_not_depend_on_how_input_is_split(bytes in near_resp(), sizes in proptest::collection::vec(1..7_usize, 1..6)) {
         let whole = decode(&bytes);
         prop_assert_eq!(&decode_in(&bytes, &[1]), &whole);
         prop_assert_eq!(&decode_in(&bytes, &sizes), &whole);
     }
 
     #[test]
-    fn a_finished_parser_of_others_agrees(requests in arrays()) {
+    fn the_decoder_agrees_with_the_redis_protocol_crate(requests in arrays()) {
         use redis_protocol::resp2::{decode::decode_bytes, types::{BytesFrame, Resp2Frame}};
         let mut rest = Bytes::from(encode(&requests));
         let (mine, _) = decode(&rest);
@@ -351,7 +351,7 @@ proptest! {
     }
 
     #[test]
-    fn memory_follows_the_bytes_received(bytes in near_resp()) {
+    fn memory_use_is_bounded_by_the_bytes_received(bytes in near_resp()) {
         let mut decoder = Decoder::new(LIMIT);
         decoder.input().extend_from_slice(&bytes);
         while let Ok(Some(_)) = decoder.next() {}

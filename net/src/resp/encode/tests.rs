@@ -35,7 +35,7 @@ fn scalars_have_the_form_of_their_dialect() {
 }
 
 #[test]
-fn numbers_are_exact_at_their_ends() {
+fn integers_encode_correctly_at_their_boundaries() {
     let max = u64::try_from(i64::MAX).unwrap();
     for (value, text) in
         [(0, r":0\r\n"), (9, r":9\r\n"), (10, r":10\r\n"), (max, r":9223372036854775807\r\n")]
@@ -48,7 +48,7 @@ fn numbers_are_exact_at_their_ends() {
 }
 
 #[test]
-fn pieces_of_any_length_keep_their_order() {
+fn values_keep_their_order_across_staging_buffer_flushes() {
     // Each length makes the output cross the end of the stage at a different point.
     for len in 0..2 * STAGE_BYTES + 10 {
         let payload = vec![b'x'; len];
@@ -67,12 +67,12 @@ fn pieces_of_any_length_keep_their_order() {
 
 #[test]
 #[should_panic(expected = "beyond what a reply can carry")]
-fn numbers_beyond_the_protocol_are_a_bug() {
+fn an_integer_above_i64_max_panics() {
     Encoder::new(&mut BytesMut::new(), Dialect::Resp3).integer(1 << 63);
 }
 
 #[test]
-fn lines_cannot_be_broken_out_of() {
+fn control_characters_in_simple_strings_and_errors_are_replaced() {
     let evil = "a\r\n+b\0\t\x7F\x1Bé\u{85}";
     let safe = "a  +b    \u{e9}\u{85}";
     let escaped = safe.as_bytes().escape_ascii().to_string();
@@ -88,7 +88,7 @@ fn lines_cannot_be_broken_out_of() {
 }
 
 #[test]
-fn a_protocol_error_is_the_reply_clients_know() {
+fn a_protocol_error_is_encoded_as_in_redis() {
     let error = crate::ProtocolError::ArgumentType { got: b'*' };
     let text = error.reply().unwrap();
     assert_eq!(
@@ -98,7 +98,7 @@ fn a_protocol_error_is_the_reply_clients_know() {
 }
 
 #[test]
-fn trees_and_streams_give_the_same_bytes() {
+fn a_value_tree_encodes_correctly_in_every_dialect() {
     let tree = Value::Push(vec![
         Value::Simple("message".into()),
         Value::Integer(3),
@@ -117,7 +117,7 @@ fn trees_and_streams_give_the_same_bytes() {
 }
 
 #[test]
-fn an_id_is_written_as_others_write_it() {
+fn uuids_are_formatted_as_by_the_uuid_crate() {
     let shown = |id: Uuid| (bytes(Dialect::Resp3, |e| e.uuid(id)), format!(r"+{id}\r\n"));
     for number in [0, 1, u128::MAX, 0x0123_4567_89ab_cdef_0f1e_2d3c_4b5a_6978] {
         let (ours, theirs) = shown(Uuid::from_u128(number));
@@ -197,7 +197,7 @@ fn events_are_encoded_as_by_the_generic_methods() {
 }
 
 #[test]
-fn an_event_may_begin_anywhere_on_the_stage() {
+fn events_encode_correctly_at_every_staging_buffer_offset() {
     let events = [sample_event(u64::MAX >> 1, b"data")];
     let all = FieldList::of(EventField::ALL.iter().copied());
     for offset in 0..=STAGE_BYTES {
@@ -222,12 +222,12 @@ fn a_row_is_no_longer_than_its_estimate() {
 
 #[test]
 #[should_panic(expected = "beyond what a reply can carry")]
-fn numbers_beyond_the_protocol_are_a_bug_in_events_too() {
+fn an_event_field_above_i64_max_panics() {
     sample_event(1 << 63, b"").write_to(&mut Encoder::new(&mut BytesMut::new(), Dialect::Resp3));
 }
 
 #[test]
-fn a_head_that_is_written_last_stands_before_the_body() {
+fn put_head_places_the_header_before_the_body() {
     for items in [0, 1, 1_000] {
         let written = bytes(Dialect::Resp3, |e| {
             e.reserve_head(16);

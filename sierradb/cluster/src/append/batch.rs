@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn each_claim_gets_its_own_answer_and_the_rest_hear_of_the_end() {
+    fn each_append_gets_its_own_result_or_closing_if_the_batch_is_dropped() {
         let mut batch = batch();
         let [mut first, mut second] = [(); 2].map(|()| batch.put(PARTITION, transaction(10)));
         assert!(poll(&mut second).is_pending());
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn a_parcel_knows_whether_anybody_waits() {
+    fn a_batch_is_awaited_until_its_last_claim_is_dropped() {
         let mut batch = batch();
         let claims = [(); 2].map(|()| batch.put(PARTITION, transaction(10)));
         let [first, second] = claims;
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_large_travels_alone() {
+    fn a_large_transaction_gets_its_own_batch() {
         let mut batch = batch();
         let limit = usize::try_from(PARCEL_BYTES).unwrap();
         assert!(!batch.has_room(&transaction(limit)));

@@ -552,7 +552,7 @@ mod tests {
     }
 
     #[test]
-    fn an_old_leader_ends_only_conditional_appends_and_an_open_one_stays_unknown() {
+    fn a_leader_on_an_old_release_fails_only_conditional_appends() {
         let absent = [Condition::Absent { selector: Selector::new(), from: 0 }];
         let checked = transaction().with_conditions(&absent).unwrap();
         let (queue, arrival) =
@@ -583,7 +583,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_is_told_only_once_the_time_for_its_repair_is_over() {
+    fn corruption_is_reported_only_at_the_append_deadline() {
         assert_eq!(after_damage(|_| {}), Poll::Pending);
         let outrun = after_damage(|it| it.end_outrun(&[(0, 3)]));
         assert_eq!(outrun, Poll::Ready(Err(AppendError::Outrun { partition_id: 3 })));

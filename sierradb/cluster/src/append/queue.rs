@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_overtakes_who_came_back() {
+    fn no_batch_overtakes_one_that_awaits_a_retry() {
         let places = three();
         assert_eq!(goes(&places[0], OLD, 7), Some(0));
         assert_eq!(goes(&places[1], OLD, 8), Some(7));
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_follows_one_that_follows_who_came_back() {
+    fn a_batch_waits_for_an_earlier_retry_even_if_its_predecessor_is_in_flight() {
         let [first, second, third] = three();
         assert_eq!(goes(&first, OLD, 7), Some(0));
         assert_eq!(goes(&second, OLD, 8), Some(7));

@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn only_who_loses_what_it_took_waits_longer() {
+    fn the_delay_doubles_only_after_losing_a_requested_leadership() {
         let mut patience = Patience::new(USUAL);
         assert_eq!(asks(&mut patience, 10, 0), 70);
         patience.has_taken = 1;
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn the_wait_is_an_hour_at_most_and_as_usual_after_a_good_hour() {
+    fn the_delay_is_capped_at_an_hour_and_resets_after_a_stable_hour() {
         let mut patience = Patience::new(USUAL);
         (0..70).for_each(|minute| patience.set_back(at(minute * 60)));
         assert_eq!(patience.now, BALANCE_AFTER_MAX);

@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_id_of_a_cluster_tells_its_key_rule() {
+    fn the_cluster_id_encodes_the_key_rule() {
         let charter = |id| Charter {
             cluster: Uuid::from_u128(id),
             identity: Uuid::nil(),

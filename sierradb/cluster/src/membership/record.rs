@@ -262,7 +262,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_record_is_read_back_and_damage_noticed() {
+    fn a_record_round_trips_and_corruption_is_detected() {
         let mut record = Record::fresh(NodeId(1), Uuid::from_u128(1));
         record.set_table(crate::membership::table::tests::table(3, 3));
         let member = record.member(NodeId(2)).unwrap();
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_that_could_not_be_written_can_be_later() {
+    fn a_failed_record_write_can_be_retried() {
         run(1, |host| async move {
             let (io, dir) = (host.boot(), Path::new("/data"));
             io.disk().create_dir(dir).await.unwrap();

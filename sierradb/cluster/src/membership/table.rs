@@ -349,7 +349,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn no_number_is_given_twice() {
+    fn node_ids_are_never_reused() {
         let admit = |number| Amendment::Admit { incarnation: Uuid::from_u128(number) };
         let table = amend(&table(3, 3), admit(40));
         assert_eq!(table.row(NodeId(4)).map(|row| row.state), Some(Joining));
@@ -376,7 +376,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn what_an_operator_decided_meanwhile_stands() {
+    fn a_stale_automatic_change_does_not_override_an_operator() {
         let kept = table(4, 3);
         assert_eq!(kept.amended(Amendment::Advance { node: 2, from: Leaving, to: None }), Ok(None));
     }
@@ -390,7 +390,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_newcomer_gets_some_of_few_buckets_and_a_node_that_is_kept_gets_back_what_it_had() {
+    fn new_nodes_get_a_share_and_a_cancelled_removal_restores_the_placement() {
         let mut table = table(1, 3);
         for node in 2..=5 {
             table = amend(&table, Amendment::Admit { incarnation: Uuid::from_u128(node.into()) });
@@ -407,7 +407,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_table_fits_into_a_segment() {
+    fn a_table_larger_than_a_quarter_segment_is_refused() {
         let mut table = table(3, 3);
         table.charter.segment_size_bytes = 4 * 200;
         let admit = |table: Table, number| {

@@ -466,7 +466,7 @@ mod tests {
     }
 
     #[test]
-    fn an_older_copy_is_known_by_its_past_however_often_it_starts() {
+    fn an_older_directory_copy_is_detected_even_after_restarts() {
         let known = Member { boot: 7, life: 70, ..Member::default() };
         let original = [(7, vec![60, 70]), (9, vec![70, 80, 90]), (200, vec![1990, 2000])];
         for (boot, lives) in original {
@@ -481,7 +481,7 @@ mod tests {
     }
 
     #[test]
-    fn greetings_of_the_released_version_are_understood_and_it_understands_these() {
+    fn greetings_are_compatible_with_release_0_4() {
         let new =
             Greeting { sequel: Some(Sequel { table: Some(table(3, 3)) }), ..greeting(1, &[9]) };
         let old = (new.incarnation, 1_u64, vec![9_u64], new.members.clone(), String::new(), false);
@@ -495,7 +495,7 @@ mod tests {
     }
 
     #[test]
-    fn release_0_5_reads_a_greeting_with_extras_and_its_own_has_none() {
+    fn greetings_are_compatible_with_release_0_5() {
         let mut record = Record::fresh(NodeId(1), Uuid::from_u128(1));
         record.set_table(table(3, 3));
         let beginning = crate::Beginning::Alone { factor: 3 };
@@ -515,7 +515,7 @@ mod tests {
     }
 
     #[test]
-    fn a_start_that_was_not_noted_is_trusted_once_it_is() {
+    fn a_restarted_peer_is_trusted_only_after_its_startup_is_saved() {
         sierradb_io::sim::run(1, |host| async move {
             let (io, peer) = (host.boot(), NodeId(2));
             host.make_dir("/data");
@@ -534,7 +534,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_that_was_replaced_is_trusted_no_more_and_its_successor_proves_itself() {
+    fn a_replacement_directory_is_trusted_and_the_old_one_is_refused() {
         sierradb_io::sim::run(1, |host| async move {
             let (io, peer, incarnation) = (host.boot(), NodeId(2), Uuid::from_u128(22));
             host.make_dir("/data");

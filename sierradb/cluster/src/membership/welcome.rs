@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_directory_stands_in_for_the_member_at_its_address_unless_that_one_leaves() {
+    fn an_empty_directory_matches_the_member_at_its_address_unless_it_is_leaving() {
         let place = |welcome: &Welcome, at| welcome.member_at(at).map(|node| node.0);
         let new = welcome(table(4, 3), 99);
         assert_eq!(place(&new, "/ip4/10.0.0.3/tcp/1"), Some(3));
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn release_0_5_reads_a_welcome_with_details_and_its_own_has_none() {
+    fn welcomes_are_compatible_with_release_0_5() {
         let new = welcome(table(3, 3), 99);
         let old = (1_u32, new.incarnation, new.table.clone(), 1_u32, String::new());
         let bytes = postcard::to_extend(&old, Vec::new()).unwrap();

@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn a_search_arrives_unchanged() {
+    fn a_search_round_trips() {
         let filter = Filter::from(Selector::new().name("Enrolled").prefix("course-").tag("a"))
             .or(Selector::new().tag("b").tag("c"))
             .since(7)

@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_put_is_taken_out_again() {
+    fn raft_messages_round_trip() {
         let mut append = message(MessageType::MsgAppend);
         let entries = [6, 7].map(|index| to_raft(&ReplicaEntry::no_op(index, 3)));
         append.set_entries(entries.to_vec().into());
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn local_messages_do_not_travel() {
+    fn local_only_messages_are_not_encoded() {
         let mut frame = BytesMut::new();
         for local in [MessageType::MsgHup, MessageType::MsgBeat, MessageType::MsgPropose] {
             assert!(!put(1, &message(local), &mut frame));

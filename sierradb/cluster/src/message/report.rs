@@ -164,7 +164,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reports_of_the_released_version_are_understood_and_it_understands_these() {
+    fn reports_are_compatible_with_older_releases() {
         let members = Membership::first(vec![1, 2, 3]);
         let old = (7_u64, 9_u64, vec![Held { bucket_id: 2, id: 1, members, lead: None }]);
         let log_bytes = BTreeMap::from([(2, 1 << 40)]);

@@ -485,7 +485,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answers_to_appends_come_out_as_they_went_in() {
+    fn append_replies_round_trip() {
         let event = |number: u64| (Uuid::from_u64_pair(7, number), number, u64::MAX - number);
         let appended = |count: u64| Appended {
             partition_key: Uuid::from_u128(1 << 100),
@@ -511,7 +511,7 @@ mod tests {
     }
 
     #[test]
-    fn transactions_are_sent_from_where_they_were_made_and_read_where_they_came() {
+    fn envelopes_encode_and_decode_without_copying_transactions() {
         let made = BytesMut::with_capacity(300 + ENVELOPE_BYTES);
         let mut made = [made, BytesMut::new()];
         made[0].extend_from_slice(&[7; 300]);
@@ -536,7 +536,7 @@ mod tests {
     }
 
     #[test]
-    fn release_0_6_is_told_that_a_partition_with_slow_conditions_is_busy() {
+    fn slow_conditions_is_sent_as_busy_to_release_0_6() {
         let error = AppendError::SlowConditions { partition_id: 7 };
         let told = |protocol| Refused::new(error.clone(), 3).for_protocol(protocol).into_error();
         assert_eq!(told(1), Some(AppendError::Busy { partition_id: 7 }));

@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn transactions_come_out_as_they_went_in() {
+    fn transactions_round_trip() {
         let sent = transactions();
         assert_eq!(take_all(put_all(sent.iter(), false)).unwrap(), sent);
         let again = take_all(put_all(sent.iter(), true)).unwrap();
@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn the_rest_of_a_request_has_room_behind_them() {
+    fn encoded_transactions_leave_spare_capacity_for_the_envelope() {
         let made = put_all(transactions().iter(), false);
         let (place, len) = (made.as_ptr(), made.len());
         let mut made = BytesMut::from(made);
@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn what_ends_too_early_is_refused() {
+    fn truncated_transactions_are_rejected() {
         let whole = put_all(transactions().iter(), false);
         let first = put_all(transactions()[..1].iter(), false).len();
         for len in (1..whole.len()).filter(|len| *len != first) {

@@ -125,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn readers_that_gave_up_are_forgotten_while_no_entry_becomes_visible() {
+    fn cancelled_readers_are_dropped_even_if_nothing_is_applied() {
         let mut reads = Reads::default();
         let (readers, mut waits): (Vec<_>, Vec<_>) = (0..3).map(|_| oneshot::channel()).unzip();
         for (tell, index) in readers.into_iter().zip([7, 8, 9]) {
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn readers_leave_a_stuck_disk_if_they_need_what_it_lacks_and_can() {
+    fn a_lagging_replica_fails_only_reads_that_can_use_another_node() {
         let mut reads = Reads::default();
         let read = |reads: &mut Reads, may_leave| {
             let (tell, told) = oneshot::channel();

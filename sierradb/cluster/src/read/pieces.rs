@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_disk_gives_a_part_in_time_and_a_quick_one_everything() {
+    fn a_slow_disk_yields_a_partial_result_and_a_fast_disk_a_complete_one() {
         let all = ReadRange::from(0, usize::MAX);
         assert_eq!(read_with(Duration::ZERO, all), ((0..1_000).collect(), false));
         let (part, has_more) = read_with(Duration::from_millis(10), all);

@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn the_position_passes_examined_events_but_no_match_that_was_left_out() {
+    fn the_next_position_never_skips_an_unreturned_match() {
         let all = ReadRange::from(10, usize::MAX);
         assert_eq!(found(all, false), (vec![12, 15, 18], 20, false));
         assert_eq!(found(all, true), (vec![12, 15, 18], 20, true));

@@ -142,13 +142,13 @@ mod tests {
     }
 
     #[test]
-    fn equal_entries_that_are_stored_as_different_bytes_are_no_difference_and_hide_none() {
+    fn a_different_encoding_neither_causes_nor_hides_a_difference() {
         assert_eq!(committed(&log(NONE, 10), 2..=100), Comparison::Equal);
         assert_eq!(committed(&log(50, 10), 40..=100), Comparison::Differs(50));
     }
 
     #[test]
-    fn an_entry_that_cannot_be_read_proves_nothing() {
+    fn an_unreadable_entry_makes_the_comparison_unknown() {
         assert_eq!(committed(&Log(Vec::new()), 2..=100), Comparison::Unknown);
     }
 

@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn rounds_of_the_spared_one_leave_together() {
+    fn deferred_rounds_are_merged_into_one_message() {
         let mut deferred = DeferredAppends::default();
         assert_eq!(
             pass(&mut deferred, round(2, (1, 9), 1)),
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn whatever_else_it_hears_comes_behind_what_it_is_owed() {
+    fn messages_other_than_heartbeats_flush_deferred_appends_first() {
         let mut deferred = DeferredAppends::default();
         deferred.spare(Some(2));
         pass(&mut deferred, round(2, (10, 20), 1));
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_follow_or_is_large_leaves_at_once() {
+    fn a_non_consecutive_or_large_append_causes_a_flush() {
         let mut deferred = DeferredAppends::default();
         deferred.spare(Some(2));
         pass(&mut deferred, round(2, (10, 20), 1));

@@ -57,7 +57,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(128))]
         #[test]
-        fn voters_of_a_term_stand_at_distinct_ticks_within_bounds(
+        fn election_timeouts_in_a_term_are_distinct_and_within_bounds(
             voters in any_voters(), seed: u64, group: u64, term: u64,
         ) {
             let slots = ElectionSlots::new(seed, group);
@@ -69,7 +69,7 @@ mod tests {
         }
 
         #[test]
-        fn every_voter_is_first_once_in_as_many_terms_as_there_are_voters(
+        fn the_shortest_timeout_rotates_among_voters_by_term(
             voters in any_voters(), seed: u64, group: u64, term in 0..u64::MAX - 9,
         ) {
             let slots = ElectionSlots::new(seed, group);
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn groups_prefer_voters_in_turn() {
+    fn the_shortest_timeout_rotates_among_voters_by_group() {
         let voters = [1, 2, 3];
         let first = |group| {
             let slots = ElectionSlots::new(7, group);
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn three_voters_are_three_ticks_apart() {
+    fn the_timeouts_of_three_voters_are_three_ticks_apart() {
         let slots = ElectionSlots::new(0, 0);
         let mut ticks = [10, 20, 30].map(|own| slots.timeout_ticks(&[10, 20, 30], own, 5));
         ticks.sort_unstable();
@@ -104,19 +104,19 @@ mod tests {
     }
 
     #[test]
-    fn who_is_no_voter_gets_the_last_slot() {
+    fn a_non_voter_gets_the_longest_timeout() {
         assert_eq!(ElectionSlots::new(0, 0).timeout_ticks(&[1, 2], 3, 9), 19);
         assert_eq!(ElectionSlots::new(0, 0).timeout_ticks(&[], 3, 9), 19);
     }
 
     #[test]
     #[should_panic(expected = "not ascending")]
-    fn voters_out_of_order_are_a_bug() {
+    fn unsorted_voters_cause_a_panic() {
         ElectionSlots::new(0, 0).timeout_ticks(&[2, 1], 1, 1);
     }
 
     #[test]
-    fn the_slots_of_a_seed_never_change() {
+    fn election_timeouts_match_pinned_values() {
         let slots = ElectionSlots::new(1, 2);
         let ticks = [1, 2, 3, 4, 5].map(|own| slots.timeout_ticks(&[1, 2, 3, 4, 5], own, 100));
         assert_eq!(ticks, [11, 12, 14, 16, 18]);

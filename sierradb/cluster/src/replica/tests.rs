@@ -83,7 +83,7 @@ fn heartbeat() -> Message {
 }
 
 #[test]
-fn a_disk_that_finishes_nothing_piles_nothing_up() {
+fn pending_writes_and_replies_stay_bounded_on_a_stalled_disk() {
     let (mut replica, mut effects) = (replica(), Vec::new());
     for before in 1..10_000 {
         replica.step(Input::Peer(from_leader(before, true)), &mut effects);
@@ -115,7 +115,7 @@ fn a_disk_that_finishes_nothing_piles_nothing_up() {
 }
 
 #[test]
-fn entries_planned_together_leave_in_messages_of_bounded_size() {
+fn a_batch_of_entries_is_split_into_messages_of_bounded_size() {
     let mut replica = replica();
     let mut ticks = 0..=ELECTION_FIRST_TICK + ELECTION_SPREAD_TICKS;
     let term = ticks.find_map(|_| settle(&mut replica, Input::Tick).1).expect("it is elected");
@@ -140,7 +140,7 @@ fn with_learner() -> Membership {
 }
 
 #[test]
-fn a_change_is_appended_behind_all_that_was_planned_and_planning_goes_on_behind_it() {
+fn a_membership_change_waits_for_planned_entries_and_then_appends_resume() {
     let mut replica = replica();
     let mut ticks = 0..=ELECTION_FIRST_TICK + ELECTION_SPREAD_TICKS;
     let term = ticks.find_map(|_| settle(&mut replica, Input::Tick).1).expect("it is elected");
@@ -165,7 +165,7 @@ fn a_change_is_appended_behind_all_that_was_planned_and_planning_goes_on_behind_
 }
 
 #[test]
-fn nobody_stands_for_election_before_it_has_applied_a_committed_change() {
+fn a_replica_does_not_campaign_with_an_unapplied_membership_change() {
     let change = ReplicaEntry::change(2, &Membership { index: 2, ..with_learner() }, &[]);
     let entries = vec![crate::replication::log_storage::into_raft(change)].into();
     let message = Message { commit: 2, entries, ..from_leader(1, false) };
@@ -182,7 +182,7 @@ fn nobody_stands_for_election_before_it_has_applied_a_committed_change() {
 
 /// Otherwise, repeated transfers to a lost voter keep the bucket from replacing it (seed 0x17d of lane 4).
 #[test]
-fn appends_do_not_wait_for_a_successor_that_is_silent() {
+fn a_transfer_to_an_unresponsive_voter_does_not_pause_appends() {
     let mut replica = replica();
     let mut ticks = 0..=ELECTION_FIRST_TICK + ELECTION_SPREAD_TICKS;
     let term = ticks.find_map(|_| settle(&mut replica, Input::Tick).1).expect("it is elected");

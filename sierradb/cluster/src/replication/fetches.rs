@@ -58,7 +58,7 @@ mod tests {
     /// Every append repeats the request. With one read per request, a lagging replica gets only one segment every two
     /// seconds.
     #[tokio::test]
-    async fn questions_for_the_same_entries_share_a_read() {
+    async fn requests_for_the_same_entries_share_a_read() {
         let mut fetches = Fetches::default();
         let mut reads = Vec::new();
         for index in [7, 7, 7, 9, 7] {

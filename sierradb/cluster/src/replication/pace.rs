@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn all_but_one_are_waited_for() {
+    fn a_round_waits_for_all_followers_but_one() {
         let mut pace = Pace::new(at(0), FEW_ENTRIES);
         assert_eq!(begin(&mut pace, 100, MANY), Some(4));
         assert!(have(&mut pace, (100, 4), &[2]));
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn one_slow_replica_is_spared_and_of_two_nobody() {
+    fn appends_are_deferred_for_one_slow_follower_but_not_for_two() {
         let mut pace = Pace::new(at(0), FEW_ENTRIES);
         begin(&mut pace, 100, MANY);
         have(&mut pace, (100, 4), &[2]);
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn many_entries_wait_for_nearly_as_many_as_the_last_ones_but_not_for_long() {
+    fn after_a_large_round_the_next_waits_briefly_for_a_similar_size() {
         let mut pace = Pace::new(at(0), FEW_ENTRIES);
         assert_eq!(pace.company(at(1)), None);
         begin(&mut pace, 100, 80);
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_waits_beyond_a_tick_or_after_few_entries() {
+    fn a_tick_or_a_small_round_ends_the_wait_for_followers() {
         let mut pace = Pace::new(at(0), FEW_ENTRIES);
         begin(&mut pace, 100, MANY);
         assert!(have(&mut pace, (100, 4), &[2]));

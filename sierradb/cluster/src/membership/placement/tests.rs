@@ -56,7 +56,7 @@ proptest! {
     }
 
     #[test]
-    fn moves_lead_from_what_is_to_what_should_be(
+    fn applying_the_moves_yields_the_target_placement(
         before in any_nodes(), after in any_nodes(), factors in (0..4_u16, 0..4_u16),
     ) {
         let (is, should) = (place(&before, 16, factors.0), place(&after, 16, factors.1));
@@ -113,6 +113,6 @@ fn a_new_node_takes_little_more_than_its_share() {
 }
 
 #[test]
-fn a_score_never_changes() {
+fn the_placement_score_matches_a_pinned_value() {
     assert_eq!(score(Uuid::from_u128(1), 2), 16_020_098_426_777_796_798);
 }

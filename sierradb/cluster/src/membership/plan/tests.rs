@@ -55,13 +55,13 @@ impl Bucket {
 }
 
 #[test]
-fn a_voter_that_works_leaves_after_its_successor_votes() {
+fn a_healthy_voter_is_removed_after_its_successor_is_promoted() {
     let steps = Bucket::of(&[1, 2, 3], &[]).settle(&[1, 2, 4], 3);
     assert_eq!(steps, "AddLearner 4, Promote 4, Remove 3, Confirm 3");
 }
 
 #[test]
-fn a_lost_voter_leaves_before_its_successor_votes() {
+fn a_lost_voter_is_removed_before_its_successor_is_promoted() {
     let steps = Bucket::of(&[1, 2, 3], &[3]).settle(&[1, 2, 3], 3);
     assert_eq!(steps, "AddLearner 3, Remove 3, Promote 3, Confirm 3");
 }
@@ -73,7 +73,7 @@ fn a_leader_hands_over_and_is_removed_by_the_next_one() {
 }
 
 #[test]
-fn a_second_node_learns_until_there_is_a_third() {
+fn a_second_node_stays_a_learner_until_a_third_joins() {
     let mut bucket = Bucket::of(&[1], &[]);
     assert_eq!(bucket.settle(&[1, 2], 1), "AddLearner 2");
     assert!(matches!(bucket.verdict(&[1, 2], 1), Verdict::Learning(_)));
@@ -90,7 +90,7 @@ fn a_drain_that_is_cancelled_late_leaves_no_second_voter() {
 }
 
 #[test]
-fn no_step_costs_the_majority() {
+fn no_step_is_taken_without_a_caught_up_majority() {
     let mut bucket = Bucket { slow: vec![2], ..Bucket::of(&[1, 2, 3], &[]) };
     assert_eq!(bucket.settle(&[1, 2, 4], 3), "AddLearner 4, Promote 4, Remove 3, Confirm 3");
     let mut bucket = Bucket { slow: vec![2], ..Bucket::of(&[1, 2, 3], &[3]) };
@@ -112,7 +112,7 @@ fn no_live_voter_leaves_while_another_is_dead() {
 }
 
 #[test]
-fn a_learner_that_is_not_level_does_not_vote() {
+fn a_lagging_learner_is_not_promoted() {
     let learner = replica_id(1, NodeId(4));
     let mut bucket = Bucket { slow: vec![learner], ..Bucket::of(&[1, 2, 3], &[]) };
     assert_eq!(bucket.settle(&[1, 2, 4], 3), "AddLearner 4");
@@ -122,7 +122,7 @@ fn a_learner_that_is_not_level_does_not_vote() {
 
 proptest! {
     #[test]
-    fn from_any_majority_the_wish_is_reached(
+    fn any_bucket_with_a_majority_reaches_its_target_placement(
         factor in 1..=5_usize,
         before in Just((1..=8).collect::<Vec<u64>>()).prop_shuffle(),
         after in Just((1..=8).collect::<Vec<u32>>()).prop_shuffle(),
