@@ -69,7 +69,7 @@ impl Purge {
         let purge = async move {
             let purged = state.purge(erased).await;
             if let (Err(error), false) = (&purged, state.is_failing) {
-                tracing::warn!(%error, "failed to delete the request log in debug/ after an erasure, so this node stays pending; check the disk");
+                tracing::warn!(target: "sierradb_server::debug::purge", %error, "failed to delete the request log in debug/ after an erasure, so this node stays pending; check the disk");
             }
             state.is_failing = purged.is_err();
             purged.is_ok()
@@ -114,7 +114,7 @@ impl State {
         self.purged.extend(erased);
         let text = serde_json::json!(self.purged).to_string();
         if let Err(error) = self.io.replace_file(&self.dir, FILE_NAME, text.into()).await {
-            tracing::debug!(%error, "failed to record a purge of the request log; the next startup repeats it");
+            tracing::debug!(target: "sierradb_server::debug::purge", %error, "failed to record a purge of the request log; the next startup repeats it");
         }
         Ok(())
     }

@@ -120,6 +120,7 @@ impl Ring {
         self.lines.is_due.notify_one();
         if io.timeout(DEBUG_CLOSE_TIMEOUT, self.writer.finished()).await.is_none() {
             tracing::warn!(
+                target: "sierradb_server::debug::ring",
                 "timed out writing the files in debug/; debug bundles may lack their last lines, but events are not affected"
             );
         }
@@ -129,7 +130,7 @@ impl Ring {
 /// Writes lines until the ring is closed or the disk fails.
 async fn write(io: Io, lines: Arc<Lines>) {
     if let Err(error) = write_until_closed(&io, &lines).await {
-        tracing::warn!(%error, "failed to write the files in debug/; debug bundles will lack recent activity until the next restart, but events are not affected");
+        tracing::warn!(target: "sierradb_server::debug::ring", %error, "failed to write the files in debug/; debug bundles will lack recent activity until the next restart, but events are not affected");
         lines.pending().is_closed = true;
     }
 }

@@ -118,6 +118,7 @@ impl Known {
             self.remove(&name);
         } else {
             tracing::warn!(
+                target: "sierradb_server::groups::definitions",
                 version = note.stream_version,
                 "the record of a created or deleted consumer group is lost; compare `sierradb group list` with your applications"
             );

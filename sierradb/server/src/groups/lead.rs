@@ -121,6 +121,7 @@ impl Lead {
         let (mut progress, is_lost) = replay.finish();
         if is_lost {
             tracing::warn!(
+                target: "sierradb_server::groups::lead",
                 bucket = self.bucket_id,
                 "the saved progress of consumer groups is lost; all groups get the events of this bucket again from their start"
             );

@@ -52,7 +52,7 @@ pub(crate) fn start(shared: &Arc<Shared>) {
 async fn keep_definitions(shared: &Shared) {
     loop {
         if let Err(error) = shared.groups.definitions.refresh(shared).await {
-            tracing::debug!(%error, "failed to read the definitions of consumer groups; retrying");
+            tracing::debug!(target: "sierradb_server::groups::upkeep", %error, "failed to read the definitions of consumer groups; retrying");
         }
         shared.io.sleep(GROUP_TICK).await;
     }
@@ -72,6 +72,7 @@ async fn keep_bucket(shared: &Shared, bucket_id: u16) {
             }
             if let Err(fault) = kept {
                 tracing::debug!(
+                    target: "sierradb_server::groups::upkeep",
                     bucket = bucket_id,
                     ?fault,
                     "failed to load or save the progress of consumer groups; retrying"
@@ -90,6 +91,7 @@ pub(crate) async fn stop(shared: &Shared) {
     let saved = shared.io.timeout(GROUP_TRANSFER_PAUSE, join_all(saves)).await;
     if saved.is_none_or(|saved| saved.iter().any(Result::is_err)) {
         tracing::warn!(
+            target: "sierradb_server::groups::upkeep",
             "failed to save the progress of consumer groups; the events of the last seconds will be delivered again"
         );
     }

@@ -55,5 +55,5 @@ fn log(caller: &Caller<'_>, command: &AnyCommand) {
     let request: Vec<u8> = bytes.take(AUDIT_REQUEST_MAX_BYTES).copied().collect();
     let request = &*String::from_utf8_lossy(&request);
     let user = caller.state.user.as_ref().map(|it| it.name.as_str());
-    tracing::info!(user, client = %caller.client.addr, request, "received a destructive command");
+    tracing::info!(target: "sierradb_server::handler::audit", user, client = %caller.client.addr, request, "received a destructive command");
 }

@@ -160,6 +160,7 @@ pub(crate) fn config_set(caller: &Caller<'_>, settings: &[(Bytes, Bytes)]) -> Re
         changes.into_iter().for_each(|change| caller.shared.tuning.apply(change));
         if let Some(grace_ms) = grace_ms {
             tracing::warn!(
+                target: "sierradb_server::handler::diagnose",
                 user = user.map(|it| it.name.as_str()),
                 grace_ms,
                 "changed trim.grace_ms on this node until its next restart; trims that are older become final"

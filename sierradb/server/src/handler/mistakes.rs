@@ -41,7 +41,7 @@ pub(super) fn check_group(create: &GroupCreate) {
     let mut values = create.filter.alternatives.iter().flat_map(values_of);
     if let Some((option, value)) = values.find(|(_, value)| prose::has_wildcard(value)) {
         let (group, value) = (create.group.as_str(), Quoted::new(value));
-        tracing::warn!(group, ?value, "{}", prose::no_wildcards(option));
+        tracing::warn!(target: "sierradb_server::handler::mistakes", group, ?value, "{}", prose::no_wildcards(option));
     }
 }
 
@@ -71,6 +71,7 @@ pub(super) fn check_values<'a>(
         && caller.shared.mistakes.wildcard.is_due(caller.now)
     {
         tracing::warn!(
+            target: "sierradb_server::handler::mistakes",
             client = caller.client.id,
             user = user_of(caller),
             "{}",
@@ -85,6 +86,7 @@ pub(super) fn check_emappend(caller: &Caller<'_>, command: &EMAppend) {
         && caller.shared.mistakes.tag_as_stream.is_due(caller.now)
     {
         tracing::warn!(
+            target: "sierradb_server::handler::mistakes",
             client = caller.client.id,
             user = user_of(caller),
             "EMAPPEND has no option TAG, so it takes that word for the id of another stream; to store tags, use EWRITE"
@@ -99,6 +101,7 @@ pub(super) fn check_streams(caller: &Caller<'_>, command: &str, streams: &ESub) 
         && caller.shared.mistakes.filter_as_stream.is_due(caller.now)
     {
         tracing::warn!(
+            target: "sierradb_server::handler::mistakes",
             client = caller.client.id,
             user = user_of(caller),
             "{command} has no option {option}, so it takes that word for the id of another stream; filters need EREAD KEY, EREAD PARTITIONS, EALL or EPSUB"

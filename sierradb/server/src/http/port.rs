@@ -116,7 +116,7 @@ impl Site {
         builder.auto_date_header(false).header_read_timeout(None);
         builder.keep_alive(false).half_close(true).max_buf_size(HEAD_BYTES);
         if let Err(error) = builder.serve_connection(TokioIo::new(stream), service).await {
-            tracing::debug!(%error, "failed to serve an HTTP request");
+            tracing::debug!(target: "sierradb_server::http::port", %error, "failed to serve an HTTP request");
         }
     }
 

@@ -101,6 +101,7 @@ async fn closed_peer(io: &Io, node: &Node, own: Anonymous) -> Option<(NodeId, St
         }
         if waited >= PATIENCE && !std::mem::replace(&mut is_told, true) {
             tracing::warn!(
+                target: "sierradb_server::member::access",
                 "this new node requires no login, so it will not serve clients until another node reports whether the cluster requires one; check that the other nodes are up"
             );
         }
@@ -147,6 +148,7 @@ async fn close(
     };
     stored.map_err(|error| refused(error.to_string()))?;
     tracing::warn!(
+        target: "sierradb_server::member::access",
         "node {peer} refuses or limits clients that have not logged in, so this new node does too. {copied}. If clients log in with auth.password, set that here and restart this node"
     );
     Ok(())
@@ -170,6 +172,7 @@ pub(crate) async fn follow_access(shared: &Shared, node: &Node) {
         let stricter = node.peer_access().into_iter().find(|(_, access)| is_stricter(access));
         if let Some((peer, _)) = stricter.as_ref().filter(|_| !was_exposed) {
             tracing::warn!(
+                target: "sierradb_server::member::access",
                 "this node serves clients without a login, but node {} requires one: anyone who can reach this node can read the cluster's events. Set auth.password here, or create the same users and run ACL SETUSER default off",
                 peer.0 - 1
             );

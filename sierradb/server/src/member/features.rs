@@ -31,6 +31,7 @@ pub(super) async fn enable_first(io: &Io, node: &Node) {
     };
     if io.timeout(FIRST_FEATURES_WAIT, enable_all).await.is_none() {
         tracing::warn!(
+            target: "sierradb_server::member::features",
             "failed to enable the feature flags of this new cluster, so the first group, ordered read, erasure or trim may need all nodes; check that they are up"
         );
     }

@@ -56,6 +56,6 @@ pub(crate) async fn settle(configured: KeyRule, database: &Database) -> Result<(
         return Err(StartError::KeyRuleUnrecorded { cause: error.to_string() });
     }
     // Corruption or a full disk must not keep a server from serving the events that it has.
-    tracing::warn!(%error, "failed to record the key rule in the log, so backups may lack it; repair bucket 0, then restart");
+    tracing::warn!(target: "sierradb_server::member::key_rule", %error, "failed to record the key rule in the log, so backups may lack it; repair bucket 0, then restart");
     Ok(())
 }

@@ -75,6 +75,7 @@ impl<'a> Seeker<'a> {
         let (dir, wait) = (self.config.dir.display(), self.port.call_wait());
         let mut is_expected = self.known.is_some_and(|known| known.is_stand_in);
         tracing::info!(
+            target: "sierradb_server::member::place",
             "data directory {dir} is empty; waiting {} s in case an existing cluster expects a member at this address",
             wait.as_secs()
         );
@@ -95,6 +96,7 @@ impl<'a> Seeker<'a> {
             }
             is_expected = true;
             tracing::warn!(
+                target: "sierradb_server::member::place",
                 "INCARNATION_CHANGED: data directory {dir} is empty, but a node of an existing cluster expects a member at this address; not serving clients. If the disk is not mounted, stop this server and mount it. If the disk is lost and the other nodes run an older version, restart with --node-index 0 and --join <client address of a member>. To create a new cluster instead, stop the old nodes and empty {dir}"
             );
         }
@@ -110,7 +112,7 @@ impl<'a> Seeker<'a> {
         let Some(welcome) = self.io.timeout(self.port.call_wait(), greeted).await.flatten() else {
             return Ok(None);
         };
-        tracing::info!("the node at {from} expects node {} at this address", node.0 - 1);
+        tracing::info!(target: "sierradb_server::member::place", "the node at {from} expects node {} at this address", node.0 - 1);
         Ok(Some(welcome))
     }
 
@@ -137,7 +139,7 @@ impl<'a> Seeker<'a> {
                 return Err(not_admitted(address, cause));
             }
             if may_pass && cause != told {
-                tracing::warn!("failed to join the cluster, retrying: {cause}");
+                tracing::warn!(target: "sierradb_server::member::place", "failed to join the cluster, retrying: {cause}");
                 told.clone_from(&cause);
             }
             let is_wanted = |call: &Call| may_be_called && self.is_for_own_number(call);
@@ -179,12 +181,14 @@ impl<'a> Seeker<'a> {
             Ok(it) if it.is_admitted() => {
                 self.io.mark(site!("node.admitted"));
                 tracing::info!(
+                    target: "sierradb_server::member::place",
                     "joining the cluster of {} as node {}",
                     host.address(),
                     it.node().0 - 1
                 );
             }
             Ok(it) => tracing::info!(
+                target: "sierradb_server::member::place",
                 "waiting to replace node {} in the cluster of {}",
                 it.node().0 - 1,
                 host.address()

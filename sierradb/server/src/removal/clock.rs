@@ -58,6 +58,7 @@ pub(super) fn steady_ns(shared: &Shared) -> u64 {
     let (now_ns, jump) = shared.removals.clock.read(shared);
     if let Some(jump) = jump {
         tracing::warn!(
+            target: "sierradb_server::removal::clock",
             seconds = jump.as_secs(),
             "the clock has jumped forward; if it is wrong, correct it within trim.grace_ms, or retention rules may trim events too early"
         );

@@ -58,7 +58,7 @@ pub(crate) async fn run(
         EraseTarget::Events(ids) => {
             let buckets = find_events(shared, user, ids, command.partition_key).await?;
             Box::pin(shared.database.enable(Feature::Redaction)).await?;
-            tracing::info!(user = user.name, reason, ids = ids.len(), "erasing events by id");
+            tracing::info!(target: "sierradb_server::removal::erase", user = user.name, reason, ids = ids.len(), "erasing events by id");
             let erase = |(bucket_id, events)| erase_events(shared, bucket_id, events, audit);
             let tallies = join_all(buckets.into_iter().map(erase)).await;
             (conclude(shared, tallies.into_iter().collect::<Result<_, _>>()?).await, Vec::new())
@@ -73,6 +73,7 @@ pub(crate) async fn run(
             };
             Box::pin(shared.database.enable(Feature::Redaction)).await?;
             tracing::info!(
+                target: "sierradb_server::removal::erase",
                 user = user.name,
                 reason,
                 events = found.last_version + 1,
@@ -87,7 +88,7 @@ pub(crate) async fn run(
         }
     };
     let Erased { erased, skipped, pending, .. } = reply;
-    tracing::info!(user = user.name, reason, erased, skipped, pending, "erased events");
+    tracing::info!(target: "sierradb_server::removal::erase", user = user.name, reason, erased, skipped, pending, "erased events");
     Ok((reply, other_keys))
 }
 
@@ -198,7 +199,7 @@ async fn erase_stream(
             // A step ends before a corrupt event, so it fails only if that is its first one.
             Err(cause) if cause.code() == ErrorCode::ReadErr && !has_copies(shared, bucket_id) => {
                 if tally.unreadable == 0 {
-                    tracing::warn!(bucket = bucket_id, %cause, "failed to erase corrupt events of a stream; the others are erased. Run `sierradb repair`, and repeat the erasure");
+                    tracing::warn!(target: "sierradb_server::removal::erase", bucket = bucket_id, %cause, "failed to erase corrupt events of a stream; the others are erased. Run `sierradb repair`, and repeat the erasure");
                 }
                 tally.unreadable += 1;
             }

@@ -53,6 +53,7 @@ async fn survey(shared: &Shared) -> Replies {
     for (peer, other) in replies.iter().filter_map(|(peer, it)| Some((*peer, (*it)?))) {
         if other != own && shared.removals.warnings.is_due(shared, Topic::Grace(peer, own, other)) {
             tracing::warn!(
+                target: "sierradb_server::removal::grace",
                 node = peer.0.saturating_sub(1),
                 its_grace_ms = other.as_millis(),
                 own_grace_ms = own.as_millis(),
@@ -92,6 +93,7 @@ pub(super) async fn keep_advancing(shared: &Shared, bucket_id: u16) {
             && let Err(fault) = advance(leader).await
         {
             tracing::debug!(
+                target: "sierradb_server::removal::grace",
                 bucket = bucket_id,
                 ?fault,
                 "failed to advance the grace period of trims; retrying"
@@ -119,7 +121,7 @@ async fn advance(leader: Leader<'_>) -> Result<(), Fault> {
 pub(crate) async fn save_elapsed(shared: &Shared) {
     let try_save = |leader| async move {
         if let Err(fault) = save(leader).await {
-            tracing::debug!(?fault, "failed to save the progress of the grace period of trims");
+            tracing::debug!(target: "sierradb_server::removal::grace", ?fault, "failed to save the progress of the grace period of trims");
         }
     };
     let leaders = (0..shared.database.bucket_count()).filter_map(|it| Leader::of(shared, it));

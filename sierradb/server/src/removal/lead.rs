@@ -134,6 +134,7 @@ impl<'a> Leader<'a> {
     ) {
         if self.shared.removals.warnings.is_due(self.shared, Topic::Unreadable(partition.get())) {
             tracing::warn!(
+                target: "sierradb_server::removal::lead",
                 partition = partition.get(),
                 sequence,
                 %error,
@@ -247,6 +248,7 @@ impl Turn<'_> {
         self.cursors().trimmed(partition, trims);
         if let Some(first) = trims.unreadable.first() {
             tracing::warn!(
+                target: "sierradb_server::removal::lead",
                 partition = partition.get(),
                 sequence = first.sequence,
                 events = trims.unreadable.len(),

@@ -106,6 +106,7 @@ impl Notice<'_> {
         }
         self.stream = format!("{}.{event_id}", self.stream);
         tracing::warn!(
+            target: "sierradb_server::removal::notice",
             stream = self.stream,
             "a client has created the stream for erasure notices with another partition key, so this notice gets a stream of its own; follow erasures with PREFIX sierradb.erased., and let only administrators append to such streams"
         );

@@ -177,6 +177,7 @@ impl<'a> Pass<'a> {
             let topic = Topic::Held { prefix: prefix.clone(), group: group.clone() };
             if shared.removals.warnings.is_due(shared, topic) {
                 tracing::warn!(
+                    target: "sierradb_server::removal::retention",
                     prefix,
                     group,
                     lag_seconds = lag.as_secs(),

@@ -130,7 +130,7 @@ pub(crate) async fn set(shared: &Shared, user: &User, rule: &RetentionRule) -> R
     Box::pin(shared.database.enable(Feature::Trim)).await?;
     let RetentionRule { prefix, age_ms, count, bytes, .. } = rule;
     let existed = change(shared, prefix, |_| Some(rule.into())).await?;
-    tracing::info!(user = user.name, prefix, age_ms, count, bytes, "set a retention rule");
+    tracing::info!(target: "sierradb_server::removal::rules", user = user.name, prefix, age_ms, count, bytes, "set a retention rule");
     if existed { settle(shared).await } else { Ok(()) }
 }
 
@@ -150,12 +150,13 @@ pub(crate) async fn undo(shared: &Shared, user: &User, prefix: &str) -> Result<(
     // Clients of earlier releases accept only the reply `OK`, so the count can only be logged.
     match counts.into_iter().sum::<Option<u64>>() {
         Some(0) => tracing::warn!(
+            target: "sierradb_server::removal::rules",
             user = user.name,
             prefix,
             "the undo of a retention rule has restored no events; if the rule has trimmed any, those trims are final, and only a backup has the events"
         ),
         events => {
-            tracing::info!(user = user.name, prefix, events, "undid the trims of a retention rule")
+            tracing::info!(target: "sierradb_server::removal::rules", user = user.name, prefix, events, "undid the trims of a retention rule")
         }
     }
     change(shared, prefix, |old| old.filter(Rule::has_limit)).await.map(drop)
@@ -170,7 +171,7 @@ async fn stop(
 ) -> Result<(), Refusal> {
     let existed = change(shared, prefix, |old| old.and(rest.clone())).await?;
     if existed {
-        tracing::info!(user = user.name, prefix, undo = rest.is_some(), "deleted a retention rule");
+        tracing::info!(target: "sierradb_server::removal::rules", user = user.name, prefix, undo = rest.is_some(), "deleted a retention rule");
     }
     // An undo need not settle, because each of its steps waits for a turn. Settle even for an unknown rule, because an
     // earlier attempt may have deleted it and then failed here.

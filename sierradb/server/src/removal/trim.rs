@@ -36,10 +36,10 @@ pub(crate) async fn run(shared: &Shared, user: &User, command: &ETrim) -> Result
         (reached.as_ref().ok(), reached.as_ref().err().map(Refusal::to_string));
     match command.action {
         TrimAction::Before(before) => {
-            tracing::info!(user, stream_id, before, first_version, error, "trimmed a stream");
+            tracing::info!(target: "sierradb_server::removal::trim", user, stream_id, before, first_version, error, "trimmed a stream");
         }
         TrimAction::Undo => {
-            tracing::info!(user, stream_id, first_version, error, "undid the trims of a stream");
+            tracing::info!(target: "sierradb_server::removal::trim", user, stream_id, first_version, error, "undid the trims of a stream");
         }
     }
     reached

@@ -116,6 +116,7 @@ impl<'a> Schedule<'a> {
         let was_lost = std::mem::replace(&mut self.is_lost, stored.is_lost);
         if self.is_lost && !was_lost && self.bucket_id == 0 {
             tracing::warn!(
+                target: "sierradb_server::removal::upkeep",
                 "the record of the retention rules is lost, so no rule applies; set them again with ERETAIN SET"
             );
         }
@@ -131,6 +132,7 @@ impl<'a> Schedule<'a> {
         };
         if self.shared.removals.warnings.is_due(self.shared, Topic::Failure(self.bucket_id)) {
             tracing::warn!(
+                target: "sierradb_server::removal::upkeep",
                 bucket = self.bucket_id,
                 error,
                 "failed to apply a retention rule; retrying at each interval"

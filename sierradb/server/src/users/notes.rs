@@ -88,7 +88,7 @@ impl Notes<'_> {
     pub(super) async fn read(self) -> Result<Found, Refusal> {
         match self.try_read().await {
             Err(Refusal::Read { cause }) => {
-                tracing::debug!(cause, "failed to read the shared users");
+                tracing::debug!(target: "sierradb_server::users::notes", cause, "failed to read the shared users");
                 Ok(Found::Damaged)
             }
             found => found,
