@@ -12,12 +12,12 @@ const EXCLUDED: &[&str] = &[
     "sierradb/server/src/cli",
     "sierradb/server/src/main.rs",
     // Only a real process has an environment, a log on stdout and signals.
-    "sierradb/server/src/config/ambient.rs",
-    "sierradb/server/src/logging.rs",
-    "sierradb/server/src/stop.rs",
+    "sierradb/server/src/base/config/ambient.rs",
+    "sierradb/server/src/base/logging.rs",
+    "sierradb/server/src/base/stop.rs",
     // These only run with the TLS library.
-    "sierradb/server/src/config/tls.rs",
-    "sierradb/server/src/conn/tls.rs",
+    "sierradb/server/src/base/config/tls.rs",
+    "sierradb/server/src/serve/conn/tls.rs",
     // Entry points for the fuzzer.
     "sierradb/cluster/src/codecs",
     "sierradb/cluster/src/codecs.rs",
@@ -25,8 +25,8 @@ const EXCLUDED: &[&str] = &[
     "sierradb/core/src/codecs",
     "sierradb/core/src/codecs.rs",
     "sierradb/server/src/codecs.rs",
-    "sierradb/server/src/users/fuzz.rs",
-    "sierradb/server/src/users/sources/fuzz.rs",
+    "sierradb/server/src/services/users/fuzz.rs",
+    "sierradb/server/src/services/users/sources/fuzz.rs",
 ];
 
 /// The numbers of a file's lines that contain code, and whether each was reached.
@@ -87,9 +87,9 @@ mod tests {
     #[test]
     fn an_exclusion_matches_whole_names_only() {
         assert!(!counts(Path::new("sierradb/server/src/cli/tool/ping.rs")));
-        assert!(!counts(Path::new("sierradb/server/src/conn/tls.rs")));
-        assert!(counts(Path::new("sierradb/server/src/clients.rs")));
-        assert!(counts(Path::new("sierradb/server/src/conn/task.rs")));
+        assert!(!counts(Path::new("sierradb/server/src/serve/conn/tls.rs")));
+        assert!(counts(Path::new("sierradb/server/src/base/clients.rs")));
+        assert!(counts(Path::new("sierradb/server/src/serve/conn/task.rs")));
     }
 
     #[test]

@@ -1,3 +1,3 @@
 //! Entry points to the parsers for fuzzers. They are not part of the stable API.
 
-pub use crate::users::{UsersInput, check_rules, check_user_notes, check_users_file};
+pub use crate::services::users::{UsersInput, check_rules, check_user_notes, check_users_file};

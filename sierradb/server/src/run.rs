@@ -12,132 +12,48 @@
 
 use std::fmt::Write;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use serde_json::json;
+use sierradb::Database;
 use sierradb::backup::Fork;
-use sierradb::{Database, OpenError};
 use sierradb_cluster::JoinError;
-use sierradb_io::{Io, Listener, NetError, Shutdown, TaskName, site};
+use sierradb_io::{Io, Listener, Shutdown, TaskName, site};
 use sierradb_net::limits::OWN_OUTPUT_BYTES;
-use sierradb_net::{Acceptor, OutputBudget, TlsError};
+use sierradb_net::{Acceptor, OutputBudget};
 use sierradb_protocol::KeyRule;
 use tokio::sync::oneshot;
 
-use crate::client_port::ClientPort;
-use crate::clients::Clients;
-use crate::config::{Config, split_address};
-use crate::conn::{self, Tls};
-use crate::coordinator;
-use crate::debug::Debug;
-use crate::debug::watch::watch;
-use crate::groups::{self, Groups};
-use crate::host;
-use crate::http::{HttpPort, send_traces};
-use crate::limits::{DRAIN_TIMEOUT, OUTPUT_LEAST_BYTES};
-use crate::member::{self, key_rule};
-use crate::memory::budget::Budget;
-use crate::memory::uploads::Uploads;
-use crate::metrics::Metrics;
-use crate::node_key::{self, IdentityError};
-use crate::ops::slow::Slow;
-use crate::ops::tuning::Tuning;
-use crate::pubsub::Bridge;
-use crate::removal::{self, Removals};
-use crate::shared::{LastScan, Shared};
-use crate::store::Store;
-use crate::subscription::lag::Positions;
-use crate::subscription::turns::Turns;
-use crate::times::Times;
-use crate::users::denials::Denials;
-use crate::users::logins::Logins;
-use crate::users::{self, Users, UsersError};
-
-/// Why a server did not start. The message is the last line of the log.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-#[expect(missing_docs, reason = "each message names its fields")]
-pub enum StartError {
-    #[error("config error: {text}")]
-    Config { text: String },
-    #[error("config error: TLS: {0}")]
-    Tls(#[from] TlsError),
-    #[error("config error: users: {0}")]
-    Users(#[from] UsersError),
-    #[error(transparent)]
-    Open(#[from] OpenError),
-    #[error(transparent)]
-    Join(#[from] JoinError),
-    #[error("failed to load the node key of data directory {dir}: {cause}", dir = dir.display())]
-    Identity { dir: PathBuf, cause: String },
-    #[error("cannot listen on {address}: {kind}", kind = source.kind)]
-    Listen {
-        address: String,
-        #[source]
-        source: NetError,
-    },
-    #[error(
-        "too few open files: the data needs about {needed}, and this process may have {limit}; raise that (ulimit -n)"
-    )]
-    OpenFiles { needed: u64, limit: u64 },
-    #[error("failed to set up links to other nodes: {cause}")]
-    Links { cause: String },
-    #[error("failed to join the cluster through {address}: {cause}")]
-    NotAdmitted { address: String, cause: String },
-    #[error(
-        "data directory {dir} belongs to a cluster as node {node} and cannot run as a single-node server; start it with its cluster settings", dir = dir.display()
-    )]
-    Member { dir: PathBuf, node: u32 },
-    #[error(
-        "data directory {dir} belongs to the first node of its own cluster and cannot join another; remove --join, or use an empty directory", dir = dir.display()
-    )]
-    Founder { dir: PathBuf },
-    #[error(
-        "partition.key_rule is {configured} but the data directory was created with {stored}; it cannot be changed"
-    )]
-    KeyRule { configured: &'static str, stored: &'static str },
-    #[error("failed to record the key rule in the log: {cause}")]
-    KeyRuleUnrecorded { cause: String },
-    #[error("startup was interrupted")]
-    Interrupted,
-}
-
-impl StartError {
-    /// Whether the error can only be fixed by changing the settings. Transient errors, such as a port in use, do not
-    /// count.
-    pub(crate) fn is_of_settings(&self) -> bool {
-        match self {
-            Self::Config { .. }
-            | Self::Member { .. }
-            | Self::Founder { .. }
-            | Self::KeyRule { .. } => true,
-            Self::Join(
-                JoinError::Outrun { .. }
-                | JoinError::NoPlace { .. }
-                | JoinError::OtherKeyRule { .. },
-            ) => true,
-            Self::Open(error) => matches!(
-                error,
-                OpenError::Options { .. }
-                    | OpenError::Fixed { .. }
-                    | OpenError::Clustered { .. }
-                    | OpenError::OtherMembers { .. }
-            ),
-            // Disk errors may be transient: the certificate may not have been provisioned yet.
-            Self::Tls(error) => !matches!(error, TlsError::Disk(_)),
-            Self::Users(error) => !matches!(error, UsersError::Disk(_)),
-            Self::Join(_)
-            | Self::Identity { .. }
-            | Self::Listen { .. }
-            | Self::OpenFiles { .. }
-            | Self::Links { .. }
-            | Self::NotAdmitted { .. }
-            | Self::KeyRuleUnrecorded { .. }
-            | Self::Interrupted => false,
-        }
-    }
-}
+use crate::base::clients::Clients;
+use crate::base::config::Config;
+use crate::base::debug::Debug;
+use crate::base::host;
+use crate::base::limits::{DRAIN_TIMEOUT, OUTPUT_LEAST_BYTES};
+use crate::base::metrics::Metrics;
+use crate::base::slow::Slow;
+use crate::base::start_error::{StartError, resolve};
+use crate::base::tuning::Tuning;
+use crate::data::client_port::ClientPort;
+use crate::data::member::{self, key_rule};
+use crate::data::node_key::{self, IdentityError};
+use crate::data::store::Store;
+use crate::data::{coordinator, marker};
+use crate::observe::http::{HttpPort, send_traces};
+use crate::observe::watch::watch;
+use crate::read::times::Times;
+use crate::serve::conn::{self, Tls};
+use crate::serve::memory::budget::Budget;
+use crate::serve::memory::uploads::Uploads;
+use crate::serve::pubsub::Bridge;
+use crate::serve::shared::{LastScan, Shared};
+use crate::serve::subscription::lag::Positions;
+use crate::serve::subscription::turns::Turns;
+use crate::services::groups::{self, Groups};
+use crate::services::removal::{self, Removals};
+use crate::services::users::denials::Denials;
+use crate::services::users::logins::Logins;
+use crate::services::users::{self, Users};
 
 /// A running server.
 pub struct Server {
@@ -290,7 +206,7 @@ impl Server {
         if let Some(node) = shared.database.node().cloned() {
             let owner = Arc::clone(&shared);
             let body = async move {
-                let follow = member::follow_access(&owner, &node);
+                let follow = users::access::follow_access(&owner, &node);
                 owner.stopping.run_until_cancelled(follow).await.unwrap_or_default();
             };
             shared.io.spawner().spawn(TaskName { role: "access", key: 0 }, Box::pin(body));
@@ -378,16 +294,6 @@ pub(crate) async fn run_and_tell(
     ended.unwrap_or(Ok(()))
 }
 
-/// Resolves `host:port` to the address to listen on.
-pub(crate) async fn resolve(io: &Io, address: &str) -> Result<SocketAddr, StartError> {
-    let invalid = || StartError::Config { text: format!("invalid address: {address}") };
-    let (host, port) = split_address(address).ok_or_else(invalid)?;
-    let found = io.net().resolve(host, port).await;
-    let found =
-        found.map_err(|source| StartError::Listen { address: address.to_owned(), source })?;
-    found.first().copied().ok_or_else(invalid)
-}
-
 /// Starts this server's part of a cluster, or opens the database of a single server.
 async fn open_store(
     io: &Io,
@@ -401,7 +307,7 @@ async fn open_store(
     let settled = async {
         users::follow::settle(users, &store).await?;
         let Some(node) = store.node() else { return Ok(()) };
-        member::check_access(io, config, (node, users)).await
+        users::access::check_access(io, config, (node, users)).await
     };
     if let Err(error) = settled.await {
         store.close().await;
@@ -434,7 +340,7 @@ async fn open_here(
     let database = Database::open_with(io.clone(), dir, options).await?;
     let prepared = async {
         key_rule::settle(rule, &database).await?;
-        users::follow::mark_if_new(&io, dir, &database).await?;
+        marker::mark_if_new(&io, dir, &database).await?;
         node_key::peer_id(&io, dir).await.map_err(|error| no_identity(dir, &error))
     };
     match prepared.await {
@@ -448,15 +354,6 @@ async fn open_here(
 
 fn no_identity(dir: &Path, error: &IdentityError) -> StartError {
     StartError::Identity { dir: dir.to_owned(), cause: error.to_string() }
-}
-
-impl From<sierradb_cluster::StartError> for StartError {
-    fn from(error: sierradb_cluster::StartError) -> Self {
-        match error {
-            sierradb_cluster::StartError::Open(error) => Self::Open(error),
-            sierradb_cluster::StartError::Join(error) => Self::Join(error),
-        }
-    }
 }
 
 /// Logs the startup lines that section 9.3 of `wire.md` promises word for word.

@@ -2,6 +2,7 @@
 
 use clap::{Args, Parser, Subcommand};
 
+use crate::base::config::path;
 use crate::cli::bundle::BundleArgs;
 use crate::cli::tool::{
     BackupArgs, BenchArgs, ClusterArgs, DumpFilter, GroupArgs, ImportArgs, PingArgs, RestoreArgs,
@@ -9,7 +10,6 @@ use crate::cli::tool::{
 };
 #[cfg(feature = "console")]
 use crate::cli::web::{self, ConsoleArgs};
-use crate::config::path;
 
 const EXAMPLES: &str = "\
 Examples:

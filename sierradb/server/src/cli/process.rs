@@ -25,24 +25,19 @@ use sierradb_io::{Io, Shutdown};
 use tokio::runtime::Builder;
 use tokio::sync::Notify;
 
-use crate::cli::bundle;
+use crate::base::config::{self, Config, ConfigError};
+use crate::base::logging;
+use crate::base::stop::{self, Signals};
 use crate::cli::flags::{Command, Flags, ServeFlags};
-use crate::cli::hints;
 use crate::cli::notify::{manager_socket, tell_readiness};
-use crate::cli::offline;
 use crate::cli::output::{FAILED, fail};
-use crate::cli::recover;
-use crate::cli::repair;
-use crate::cli::tool;
-use crate::cli::tool::ServerArgs;
+use crate::cli::tool::{self, ServerArgs};
 #[cfg(feature = "console")]
 use crate::cli::web;
-use crate::config::{self, Config, ConfigError};
-use crate::logging;
-use crate::ops::reload::reload_on_request;
+use crate::cli::{bundle, hints, offline, recover, repair};
+use crate::observe::reload::reload_on_request;
 use crate::run::run_and_tell;
-use crate::shared::Shared;
-use crate::stop::{self, Signals};
+use crate::serve::shared::Shared;
 
 /// How many task polls a worker runs before it checks the global queue, which holds the tasks woken by a finished sync.
 /// A low value lets the next sync start while ready connections are being served, rather than afterwards.
@@ -194,7 +189,7 @@ fn serve(mut config: Config, flags: &ServeFlags) -> Result<(), Failure> {
 
 /// Loads the configuration from all sources and starts logging.
 fn configure(flags: &ServeFlags) -> Result<Config, ConfigError> {
-    let started = config::gather(flags)
+    let started = config::gather(flags.config.as_deref(), flags.settings())
         .and_then(|sources| config::load(&sources))
         .and_then(|loaded| config::check(loaded, &config::machine()))
         .and_then(|mut config| {

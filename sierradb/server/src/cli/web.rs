@@ -25,9 +25,9 @@ use sierradb_net::{TlsAcceptor, TlsConnector, TlsFiles};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::Semaphore;
 
+use crate::base::config::{AllowPlain, Config, split_address};
 use crate::cli::tool::{ServerArgs, parse_time};
-use crate::config::{AllowPlain, Config, split_address};
-use crate::pubsub::json;
+use crate::serve::pubsub::json;
 
 pub(super) const DEFAULT_ADDRESS: &str = "127.0.0.1:9080";
 

@@ -10,7 +10,7 @@ use tar::{EntryType, Header};
 use xxhash_rust::xxh3::Xxh3;
 use zstd::stream::write::Encoder;
 
-use crate::limits::BUNDLE_WRITE_BYTES;
+use crate::base::limits::BUNDLE_WRITE_BYTES;
 
 /// The tar block size. Members start at multiples of it.
 const BLOCK: u64 = 512;

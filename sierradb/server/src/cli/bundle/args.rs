@@ -4,7 +4,7 @@ use std::str::FromStr;
 
 use clap::{Args, ValueEnum};
 
-use crate::config::path;
+use crate::base::config::path;
 
 /// Arguments of `debug-bundle`.
 #[derive(Debug, Clone, Args)]

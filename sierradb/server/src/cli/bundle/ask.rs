@@ -6,8 +6,9 @@ use sierradb_io::Io;
 use sierradb_protocol::command::ConfigQuery;
 use sierradb_protocol::{Command, Value};
 
-use crate::cli::tool::{Peer, PeerError, ServerArgs};
-use crate::limits::{ASK_REPLY_BYTES, ASK_TIMEOUT};
+use crate::base::limits::{ASK_REPLY_BYTES, ASK_TIMEOUT};
+use crate::cli::tool::ServerArgs;
+use crate::data::peer::{Peer, PeerError};
 
 /// The server's replies to `INFO` and `CONFIG GET`.
 pub(super) struct Answers {

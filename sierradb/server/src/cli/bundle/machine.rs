@@ -6,7 +6,7 @@ use bytes::BytesMut;
 use serde_json::{Value as Json, json};
 use sierradb_io::{Io, OpenOptions};
 
-use crate::host::unescape_mount_path;
+use crate::base::host::unescape_mount_path;
 
 /// Buffer size for reading system files such as `/proc/mounts`, which are always smaller.
 const TEXT_BYTES: usize = 64 << 10;

@@ -16,15 +16,15 @@ use super::args::{BundleArgs, BundleData, Redaction, name_of};
 use super::ask::{Answers, ask};
 use super::contents::Contents;
 use super::machine::describe;
+use crate::base::config::{self, Config, Kind, keys};
+use crate::base::debug::op_log::OPS;
+use crate::base::debug::{EVENTS, ring};
+use crate::base::limits::{ASK_TIMEOUT, DEBUG_GATHER_TIME, MAX_HASHED_BYTES};
 use crate::cli::flags::ServeFlags;
 use crate::cli::offline::{Progress, as_json};
 use crate::cli::output::{DONE, fail};
-use crate::cli::tool::{PeerError, ServerArgs};
-use crate::config::{self, Config, Kind, keys};
-use crate::debug::journal::OPS;
-use crate::debug::ring;
-use crate::debug::watch::EVENTS;
-use crate::limits::{ASK_TIMEOUT, DEBUG_GATHER_TIME, MAX_HASHED_BYTES};
+use crate::cli::tool::ServerArgs;
+use crate::data::peer::PeerError;
 
 /// The `users.acl` in the bundle of a directory with shared users. Without that file, a server would refuse to start on the
 /// bundle's data, because it cannot read the users from the redacted notes.
@@ -133,7 +133,7 @@ impl Bundle<'_> {
             config: self.args.config.clone(),
             ..ServeFlags::default()
         };
-        let own = config::gather(&flags)
+        let own = config::gather(flags.config.as_deref(), flags.settings())
             .and_then(|sources| config::load(&sources))
             .and_then(|loaded| config::check(loaded, &config::machine()));
         let answers = match self.ask(own.as_ref().ok()).await {

@@ -10,11 +10,11 @@ use sierradb_io::{Io, Mono};
 use sierradb_protocol::command::{AppendEvent, EAppend};
 use sierradb_protocol::{Command, EventName, StreamId, id};
 
+use crate::base::ids::Ids;
+use crate::base::metrics::CommandStats;
 use crate::cli::output::{DONE, fail, progress_bar};
 use crate::cli::tool::BenchArgs;
-use crate::cli::tool::peer::{Peer, PeerError};
-use crate::ids::Ids;
-use crate::metrics::CommandStats;
+use crate::data::peer::{Peer, PeerError};
 
 /// The maximum width of a histogram bar, in characters.
 const BAR_WIDTH: u64 = 50;

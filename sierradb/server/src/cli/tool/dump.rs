@@ -34,10 +34,10 @@ use sierradb_protocol::{
 use uuid::Uuid;
 
 use crate::cli::output::{DAMAGED, FAILED, fail, print_above, progress_bar};
-use crate::cli::tool::peer::{Peer, PeerError};
 use crate::cli::tool::server_info::ServerInfo;
 use crate::cli::tool::{DumpFilter, ServerArgs};
-use crate::pubsub::json;
+use crate::data::peer::{Peer, PeerError};
+use crate::serve::pubsub::json;
 
 /// The number of events requested per page.
 const PAGE_EVENTS: u64 = 500;

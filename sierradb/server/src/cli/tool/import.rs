@@ -41,10 +41,10 @@ use crate::cli::tool::dump::progress;
 use crate::cli::tool::import::gather::{Rules, gather};
 use crate::cli::tool::import::keys::Keys;
 use crate::cli::tool::import::removal::{RemovalError, Remover, Unerased};
-use crate::cli::tool::peer::{Peer, PeerError};
 use crate::cli::tool::server_info::ServerInfo;
 use crate::cli::tool::settle::{Changes, SettleError, Settler, Stored};
 use crate::cli::tool::verdict::Versions;
+use crate::data::peer::{Peer, PeerError};
 
 pub(super) use gather::{Append, InputError};
 pub(super) use line::{Kind, Line};

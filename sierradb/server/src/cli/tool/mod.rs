@@ -1,9 +1,9 @@
 //! The subcommands that are clients of a running server: `backup`, `dump`, `import`, `bench`, `ping`, `cluster` and `group`.
 //!
-//! `restore` is here because it shares its code with `backup`, and `join` because a new node asks for admission as a client.
+//! `restore` is here because it shares its code with `backup`.
 //!
 //! They use ordinary commands on the client port, so they can run on another machine, and users, permissions and TLS apply
-//! as for any client. [`ServerArgs`] holds the connection flags, and `peer` is the one RESP client that they all use, as
+//! as for any client. [`ServerArgs`] holds the connection flags, and `data::peer` is the one RESP client that they all use, as
 //! does `debug-bundle`.
 //!
 //! Invariants:
@@ -20,15 +20,14 @@ mod console;
 mod dump;
 mod group;
 mod import;
-mod join;
-mod peer;
 mod ping;
 mod server_info;
 mod settle;
 mod time;
 mod verdict;
 
-pub use args::{BenchArgs, DumpFilter, ImportArgs, PingArgs, ServerArgs};
+pub use crate::data::peer::args::ServerArgs;
+pub use args::{BenchArgs, DumpFilter, ImportArgs, PingArgs};
 pub use backup::{BackupArgs, RestoreArgs, run_backup, run_backup_on, run_restore, run_restore_on};
 pub use bench::run_bench;
 pub use cluster::{ClusterAction, ClusterArgs, NodeArgs, run_cluster, run_cluster_on};
@@ -36,7 +35,5 @@ pub use console::Console;
 pub use dump::run_dump_events;
 pub use group::{GroupAction, GroupArgs, run_group};
 pub use import::run_import;
-pub(crate) use join::{Host, NotJoined, Preview, is_open_to_anybody};
-pub(super) use peer::{Peer, PeerError};
 pub use ping::{run_ping, run_ping_on};
 pub use time::parse_time;

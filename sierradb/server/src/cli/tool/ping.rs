@@ -8,10 +8,10 @@ use sierradb_io::Io;
 use sierradb_protocol::{Command, ErrorCode, Value};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
+use crate::base::config::split_address;
 use crate::cli::tool::PingArgs;
 use crate::cli::tool::console::{Console, Stdio, fail};
-use crate::cli::tool::peer::{Peer, PeerError};
-use crate::config::split_address;
+use crate::data::peer::{Peer, PeerError};
 
 /// The maximum number of bytes read from an HTTP response.
 const HTTP_REPLY_BYTES: u64 = 16 << 10;
@@ -104,7 +104,7 @@ fn judge_info(info: &str) -> Health {
                 .to_owned(),
         ),
         (Some(refusing), all) if is_stuck && Some(refusing) != all => {
-            Health::Bad(crate::prose::STUCK_REPLICA.to_owned())
+            Health::Bad(crate::base::prose::STUCK_REPLICA.to_owned())
         }
         (Some(0), _) => Health::Good,
         (Some(refusing), Some(all)) if refusing < all => {

@@ -3,7 +3,7 @@
 use sierradb::Feature;
 use sierradb_protocol::{Command, Value};
 
-use crate::cli::tool::peer::{Peer, PeerError};
+use crate::data::peer::{Peer, PeerError};
 
 /// The text of `INFO`, or the reason why there is none.
 #[derive(Debug)]

@@ -19,14 +19,14 @@ use sierradb_protocol::reply::{StreamInfo, read_first_version, read_position};
 use sierradb_protocol::{Command, PartitionId, StreamId, Value};
 use uuid::Uuid;
 
+use crate::base::limits::{IMPORT_WINDOW, IMPORT_WINDOW_BYTES, IMPORT_WINDOW_EVENTS};
 use crate::cli::tool::ServerArgs;
 use crate::cli::tool::import::{Append, Line, Removals};
-use crate::cli::tool::peer::{Peer, PeerError, REPLY_TIMEOUT};
 use crate::cli::tool::verdict::{
     Extents, Placed, Presence, Stream, Streams, Trouble, Verdict, Versions, explain_misplaced,
     stream_of,
 };
-use crate::limits::{IMPORT_WINDOW, IMPORT_WINDOW_BYTES, IMPORT_WINDOW_EVENTS};
+use crate::data::peer::{Peer, PeerError, REPLY_TIMEOUT};
 
 /// Why a batch was not stored.
 #[derive(Debug, thiserror::Error)]

@@ -9,7 +9,7 @@ use sierradb_protocol::{Command, ErrorCode, ExpectedVersion, Key, PartitionId, S
 use uuid::Uuid;
 
 use crate::cli::tool::import::{Append, Kind, Line};
-use crate::cli::tool::peer::PeerError;
+use crate::data::peer::PeerError;
 
 /// Whether the import keeps the stream versions in the file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -9,7 +9,7 @@ use sierradb_protocol::reply::{Fields, ReplyError};
 use sierradb_protocol::{Command, ErrorCode, Value};
 
 use crate::cli::tool::ServerArgs;
-use crate::cli::tool::peer::{Peer, PeerError, REPLY_TIMEOUT};
+use crate::data::peer::{Peer, PeerError, REPLY_TIMEOUT};
 
 /// The pause before a request is sent again to a server that is down or has no majority.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);

@@ -2,7 +2,7 @@
 
 use super::error::Failure;
 use super::view::{Bucket, View, Voter};
-use crate::prose;
+use crate::base::prose;
 
 /// Checks that `node` can be stopped safely. Call `View::check_voters` first.
 ///

@@ -3,7 +3,7 @@
 use super::error::Failure;
 use super::moves::Move;
 use super::view::{Bucket, Member, View};
-use crate::prose;
+use crate::base::prose;
 
 /// The cluster state that a subcommand waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

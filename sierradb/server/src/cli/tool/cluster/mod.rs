@@ -6,7 +6,6 @@
 mod args;
 mod can_stop;
 mod error;
-mod fields;
 mod goal;
 mod moves;
 mod run;
@@ -17,5 +16,4 @@ mod view;
 mod wait;
 
 pub use args::{ClusterAction, ClusterArgs, NodeArgs};
-pub(super) use fields::{field, text};
 pub use run::{run_cluster, run_cluster_on};

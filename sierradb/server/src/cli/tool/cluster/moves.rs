@@ -5,7 +5,7 @@ use std::fmt;
 use indicatif::{HumanBytes, HumanCount};
 use sierradb_protocol::Value;
 
-use super::fields::{number, text};
+use crate::data::peer::fields::{number, text};
 
 /// A bucket whose replicas are not where they should be, with the fields of `ECLUSTER MOVES`.
 #[derive(Debug, Default)]

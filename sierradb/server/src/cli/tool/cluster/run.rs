@@ -13,7 +13,7 @@ use super::view::View;
 use super::wait::wait;
 use super::{can_stop, status};
 use crate::cli::tool::console::{Console, Stdio, fail};
-use crate::cli::tool::peer::{Peer, PeerError};
+use crate::data::peer::{Peer, PeerError};
 
 /// Runs a `cluster` subcommand. Returns the exit code: 0 if the cluster is in the requested state, otherwise 3.
 ///

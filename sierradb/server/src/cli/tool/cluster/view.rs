@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use sierradb_protocol::command::ECluster;
 use sierradb_protocol::{Command, PartitionId, PartitionSelector, Value};
 
-use super::fields::{boolean, field, items, number, numbers, text};
 use super::moves::Move;
-use crate::cli::tool::peer::{Peer, PeerError};
-use crate::prose;
+use crate::base::prose;
+use crate::data::peer::fields::{boolean, field, items, number, numbers, text};
+use crate::data::peer::{Peer, PeerError};
 
 /// A snapshot of the cluster's state.
 #[derive(Debug, Default)]

@@ -14,7 +14,7 @@ use super::moves::Copying;
 use super::status;
 use super::view::View;
 use crate::cli::tool::Console;
-use crate::cli::tool::peer::Peer;
+use crate::data::peer::Peer;
 
 /// The interval between polls of the cluster's state.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);

@@ -8,9 +8,9 @@ use sierradb_protocol::{Command, Cursor, PartitionId, PartitionSelector, StreamI
 use uuid::Uuid;
 
 use super::{DumpError, Source};
-use crate::cli::tool::peer::Peer;
+use crate::base::debug::line::Line;
 use crate::cli::tool::server_info::ServerInfo;
-use crate::debug::line::Line;
+use crate::data::peer::Peer;
 
 /// The number of streams requested per page.
 const PAGE_STREAMS: u64 = 1_000;

@@ -4,7 +4,7 @@ use std::io::Write;
 
 use sierradb_protocol::reply::{GroupInfo, ParkedStream};
 
-use crate::prose;
+use crate::base::prose;
 
 pub(super) fn list(groups: &[GroupInfo], out: &mut impl Write) -> std::io::Result<()> {
     let row = |it: &GroupInfo| [it.name.clone(), it.lag().to_string(), it.parked().to_string()];

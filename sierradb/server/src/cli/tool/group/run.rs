@@ -9,9 +9,9 @@ use sierradb_protocol::{ErrorCode, GroupName, PartitionId, StreamId, Value};
 
 use super::args::{GroupAction, GroupArgs, RetryArgs};
 use super::print::{self, printable};
+use crate::base::limits::PARKED_LISTED_MAX;
 use crate::cli::output::{DONE, fail};
-use crate::cli::tool::peer::{Peer, PeerError};
-use crate::limits::PARKED_LISTED_MAX;
+use crate::data::peer::{Peer, PeerError};
 
 #[derive(Debug, thiserror::Error)]
 enum Failure {

@@ -4,6 +4,9 @@ use sierradb_protocol::PartitionId;
 use tokio::sync::mpsc::Sender;
 use uuid::Uuid;
 
+use crate::base::limits::{
+    IMPORT_BATCH_APPENDS, IMPORT_BATCH_BYTES, IMPORT_MAX_BYTES, IMPORT_TRANSACTION_EVENTS,
+};
 use crate::cli::tool::import::keys::Keys;
 use crate::cli::tool::import::line::{Kind, Line, Place};
 use crate::cli::tool::import::source::Source;
@@ -11,9 +14,6 @@ use crate::cli::tool::import::unpack::Unpack;
 use crate::cli::tool::import::values::{Fault, Found, Values};
 use crate::cli::tool::import::warnings::Warnings;
 use crate::cli::tool::verdict::Versions;
-use crate::limits::{
-    IMPORT_BATCH_APPENDS, IMPORT_BATCH_BYTES, IMPORT_MAX_BYTES, IMPORT_TRANSACTION_EVENTS,
-};
 
 /// The most placeholders in one transaction.
 const PLACEHOLDERS_PER_APPEND: usize = 1_000;

@@ -291,7 +291,7 @@ mod tests {
     use sierradb_protocol::{KeyRule, PartitionId};
 
     use super::*;
-    use crate::pubsub::json;
+    use crate::serve::pubsub::json;
 
     const PLACE: Place<'_> = Place { source: b"a", line: 1, nth: 0 };
     const KEYS: &Keys = &Keys { rule: Ok(KeyRule::WholeName), converts: false };

@@ -15,12 +15,12 @@ use sierradb_protocol::reply::TaggedEvent;
 use sierradb_protocol::{Command, ErrorCode, StreamId, Value};
 use uuid::Uuid;
 
+use crate::base::limits::IMPORT_WINDOW;
 use crate::cli::tool::ServerArgs;
 use crate::cli::tool::import::{Append, Kind, Line};
-use crate::cli::tool::peer::{Peer, PeerError, REPLY_TIMEOUT};
 use crate::cli::tool::server_info::ServerInfo;
 use crate::cli::tool::verdict::stream_of;
-use crate::limits::IMPORT_WINDOW;
+use crate::data::peer::{Peer, PeerError, REPLY_TIMEOUT};
 
 /// The reason that the server records for these erasures.
 const REASON: &str = "sierradb import";

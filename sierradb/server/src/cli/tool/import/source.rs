@@ -7,8 +7,8 @@ use std::sync::Arc;
 use bytes::BytesMut;
 use sierradb_io::{DiskError, File, Io, OpenOptions};
 
+use crate::base::limits::IMPORT_READ_BYTES;
 use crate::cli::tool::import::InputError;
-use crate::limits::IMPORT_READ_BYTES;
 
 /// `ESPIPE`, the errno of a positioned read from a pipe.
 const ILLEGAL_SEEK: i32 = 29;

@@ -9,7 +9,7 @@ use bytes::BytesMut;
 use flate2::write::MultiGzDecoder;
 use zstd::stream::raw::{Decoder as ZstdDecoder, InBuffer, Operation, OutBuffer};
 
-use crate::limits::{UNPACK_PIECE_BYTES, UNPACKED_PIECE_BYTES};
+use crate::base::limits::{UNPACK_PIECE_BYTES, UNPACKED_PIECE_BYTES};
 
 /// The length of the longest magic number that identifies a file format.
 const MARK_BYTES: usize = 6;

@@ -4,8 +4,8 @@
 use bytes::BytesMut;
 use serde::de::IgnoredAny;
 
+use crate::base::limits::IMPORT_MAX_BYTES;
 use crate::cli::tool::import::foreign;
-use crate::limits::IMPORT_MAX_BYTES;
 
 /// The number of characters of invalid input that an error quotes.
 const QUOTED_CHARACTERS: usize = 40;

@@ -1,0 +1,384 @@
+//! The registry of client connections, for `CLIENT LIST` and `CLIENT KILL`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write;
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use sierradb_io::{Mono, Shutdown};
+use sierradb_net::PushSender;
+
+/// All connections, by id.
+#[derive(Debug, Default)]
+pub(crate) struct Clients {
+    last_id: AtomicU64,
+    by_id: Mutex<BTreeMap<u64, Arc<Client>>>,
+}
+
+/// The shared state of one connection. Its task writes it, and `CLIENT` commands on any connection read it.
+#[derive(Debug)]
+pub(crate) struct Client {
+    /// The connection id, which a process never reuses.
+    pub(crate) id: u64,
+    /// The client's address.
+    pub(crate) addr: SocketAddr,
+    /// The server's address.
+    pub(crate) laddr: SocketAddr,
+    /// When the connection was accepted.
+    pub(crate) since: Mono,
+    /// Cancelled to end the connection.
+    pub(crate) kill: Shutdown,
+    named: Mutex<Named>,
+    gauges: Gauges,
+    /// The connection's push queue, used to report how many bytes its subscriptions have pending.
+    pushes: PushSender,
+}
+
+/// The remote and local addresses of a connection.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Ends {
+    /// The client's address.
+    pub(crate) addr: SocketAddr,
+    /// The server's address.
+    pub(crate) laddr: SocketAddr,
+}
+
+/// The rarely changing attributes of a connection, such as its name and user.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Named {
+    /// Set by `CLIENT SETNAME`.
+    pub(crate) name: String,
+    /// Set by `CLIENT SETINFO`.
+    pub(crate) lib_name: String,
+    /// Set by `CLIENT SETINFO`.
+    pub(crate) lib_ver: String,
+    /// The authenticated user; `default` before a login.
+    pub(crate) user: String,
+    /// The users under which the connection has subscribed, blocked for events or begun a transaction. Cleared once all
+    /// of those operations have ended.
+    pub(crate) lasting: BTreeSet<String>,
+    /// Whether the connection has ever subscribed or blocked for events.
+    pub(crate) has_followed: bool,
+    /// The RESP version in use.
+    pub(crate) resp: u64,
+}
+
+/// The frequently updated statistics of a connection, mostly atomics to avoid locking.
+#[derive(Debug, Default)]
+struct Gauges {
+    last_active_ns: AtomicU64,
+    last_command: Mutex<&'static str>,
+    /// The subscription counts, in this order: `ESUB` and `EPSUB` together, `SUBSCRIBE`, `PSUBSCRIBE`.
+    subscriptions: [AtomicU64; 3],
+    query_bytes: AtomicU64,
+    reply_bytes: AtomicU64,
+    /// The number of commands queued for `EXEC`, plus one; 0 outside `MULTI`.
+    queued: AtomicU64,
+    sent_bytes: AtomicU64,
+    received_bytes: AtomicU64,
+    /// Whether the connection holds an upload slot for a large request that it is receiving.
+    is_uploading: AtomicBool,
+    /// The client has closed its side of the connection.
+    has_closed: AtomicBool,
+}
+
+/// Selects connections for `CLIENT KILL` and `CLIENT LIST`. All given conditions must match.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Filter {
+    pub(crate) ids: Option<Vec<u64>>,
+    pub(crate) addr: Option<String>,
+    pub(crate) laddr: Option<String>,
+    /// Selects the client type `pubsub` (true) or `normal` (false). `None` matches both.
+    pub(crate) is_pubsub: Option<bool>,
+    pub(crate) user: Option<String>,
+    /// Makes the filter match nothing, for client types that SierraDB does not have.
+    pub(crate) nobody: bool,
+    pub(crate) except: Option<u64>,
+}
+
+impl Clients {
+    /// Registers a new connection.
+    pub(crate) fn enter(&self, ends: Ends, pushes: PushSender, now: Mono) -> Arc<Client> {
+        let Ends { addr, laddr } = ends;
+        let id = self.last_id.fetch_add(1, Ordering::Relaxed) + 1;
+        let client = Arc::new(Client {
+            id,
+            addr,
+            laddr,
+            since: now,
+            kill: Shutdown::new(),
+            named: Mutex::default(),
+            gauges: Gauges::default(),
+            pushes,
+        });
+        client.gauges.last_active_ns.store(now.0, Ordering::Relaxed);
+        lock(&self.by_id).insert(id, Arc::clone(&client));
+        client
+    }
+
+    /// Unregisters a connection.
+    pub(crate) fn leave(&self, id: u64) {
+        lock(&self.by_id).remove(&id);
+    }
+
+    /// Closes all connections.
+    pub(crate) fn kill_all(&self) {
+        self.all().iter().for_each(|client| client.kill.cancel());
+    }
+
+    /// Closes the connections that have subscribed or blocked for events, so that their clients reconnect and are
+    /// checked again.
+    pub(crate) fn kill_followers(&self) {
+        let clients = self.matching(&Filter::default()).into_iter();
+        let followers = clients.filter(|client| client.named(|it| it.has_followed));
+        followers.for_each(|client| client.kill.cancel());
+    }
+
+    /// Returns the number of connections with at least one subscription.
+    pub(crate) fn subscribed_count(&self) -> usize {
+        self.all().iter().filter(|client| client.subscriptions() > 0).count()
+    }
+
+    /// Returns the total number of subscriptions across all connections.
+    pub(crate) fn subscriptions(&self) -> u64 {
+        self.all().iter().map(|client| client.subscriptions()).sum()
+    }
+
+    /// Returns the connections that match `filter`, in ascending id order.
+    pub(crate) fn matching(&self, filter: &Filter) -> Vec<Arc<Client>> {
+        self.all().into_iter().filter(|client| filter.fits(client)).collect()
+    }
+
+    fn all(&self) -> Vec<Arc<Client>> {
+        lock(&self.by_id).values().cloned().collect()
+    }
+}
+
+impl Client {
+    /// Runs `with` on the connection's attributes, such as its name and user, under their lock.
+    pub(crate) fn named<T>(&self, with: impl FnOnce(&mut Named) -> T) -> T {
+        with(&mut lock(&self.named))
+    }
+
+    /// Records the time of the connection's latest request.
+    pub(crate) fn active(&self, now: Mono) {
+        self.gauges.last_active_ns.store(now.0, Ordering::Relaxed);
+    }
+
+    /// Records the upper-case name of the latest command.
+    pub(crate) fn runs(&self, command: &'static str) {
+        *lock(&self.gauges.last_command) = command;
+    }
+
+    /// Records the buffered bytes of unprocessed requests and of unsent replies.
+    pub(crate) fn buffered(&self, query_bytes: usize, reply_bytes: usize) {
+        self.gauges.query_bytes.store(to_u64(query_bytes), Ordering::Relaxed);
+        self.gauges.reply_bytes.store(to_u64(reply_bytes), Ordering::Relaxed);
+    }
+
+    /// Records how many commands are queued for `EXEC`; `None` outside `MULTI`.
+    pub(crate) fn set_queued(&self, commands: Option<usize>) {
+        let queued = commands.map_or(0, |commands| to_u64(commands).saturating_add(1));
+        self.gauges.queued.store(queued, Ordering::Relaxed);
+    }
+
+    /// Returns whether the connection is between `MULTI` and `EXEC`.
+    pub(crate) fn is_in_transaction(&self) -> bool {
+        self.gauges.queued.load(Ordering::Relaxed) > 0
+    }
+
+    /// Records that the client has closed its side of the connection.
+    pub(crate) fn set_closed(&self) {
+        self.gauges.has_closed.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether the client has closed its side. It may still read replies.
+    pub(crate) fn has_closed(&self) -> bool {
+        self.gauges.has_closed.load(Ordering::Relaxed)
+    }
+
+    /// Records the total bytes written to the socket.
+    pub(crate) fn sent(&self, bytes: u64) {
+        self.gauges.sent_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    /// Returns the total bytes written to the socket.
+    pub(crate) fn sent_bytes(&self) -> u64 {
+        self.gauges.sent_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Records the total bytes read from the socket, and whether the connection holds an upload slot.
+    pub(crate) fn received(&self, bytes: u64, is_uploading: bool) {
+        self.gauges.received_bytes.store(bytes, Ordering::Relaxed);
+        self.gauges.is_uploading.store(is_uploading, Ordering::Relaxed);
+    }
+
+    /// Returns the total bytes read from the socket, if the connection holds an upload slot.
+    pub(crate) fn uploaded_bytes(&self) -> Option<u64> {
+        let gauges = &self.gauges;
+        let is_uploading = gauges.is_uploading.load(Ordering::Relaxed);
+        is_uploading.then(|| gauges.received_bytes.load(Ordering::Relaxed))
+    }
+
+    /// Returns the bytes of replies and pushes that are waiting to be sent.
+    pub(crate) fn waiting_bytes(&self) -> usize {
+        let replies = self.gauges.reply_bytes.load(Ordering::Relaxed);
+        usize::try_from(replies).unwrap_or(usize::MAX).saturating_add(self.pushes.waiting_bytes())
+    }
+
+    /// Records the connection's subscription counts.
+    pub(crate) fn set_subscriptions(&self, counts: Counts) {
+        let counts = [counts.events, counts.channels, counts.patterns];
+        for (gauge, count) in self.gauges.subscriptions.iter().zip(counts) {
+            gauge.store(to_u64(count), Ordering::Relaxed);
+        }
+    }
+
+    /// Returns the connection's total number of subscriptions.
+    pub(crate) fn subscriptions(&self) -> u64 {
+        self.gauges.subscriptions.iter().map(|gauge| gauge.load(Ordering::Relaxed)).sum()
+    }
+
+    /// Formats the connection's line in `CLIENT LIST`, including the newline.
+    pub(crate) fn line(&self, now: Mono) -> String {
+        let named = lock(&self.named).clone();
+        let gauges = &self.gauges;
+        let get = |gauge: &AtomicU64| gauge.load(Ordering::Relaxed);
+        let idle = now.since(Mono(get(&gauges.last_active_ns))).as_secs();
+        let command = *lock(&gauges.last_command);
+        let [events, channels, patterns] = gauges.subscriptions.each_ref().map(get);
+        let queued = get(&gauges.queued);
+        let flags = match (self.subscriptions() > 0, queued > 0) {
+            (false, false) => "N",
+            (true, false) => "P",
+            (false, true) => "x",
+            (true, true) => "Px",
+        };
+        let multi = queued.checked_sub(1).map_or_else(|| "-1".to_owned(), |it| it.to_string());
+        let mut line = String::with_capacity(256);
+        // Writing into a String cannot fail.
+        let written = writeln!(
+            line,
+            "id={} addr={} laddr={} name={} age={} idle={idle} flags={flags} db=0 sub={} psub={} esub={} \
+             multi={multi} qbuf={} omem={} cmd={} user={} resp={} lib-name={} lib-ver={}",
+            self.id,
+            self.addr,
+            self.laddr,
+            named.name,
+            now.since(self.since).as_secs(),
+            channels,
+            patterns,
+            events,
+            get(&gauges.query_bytes),
+            self.waiting_bytes(),
+            if command.is_empty() { "NULL".to_owned() } else { command.to_ascii_lowercase() },
+            named.user,
+            named.resp,
+            named.lib_name,
+            named.lib_ver,
+        );
+        written.map_or_else(|_| String::new(), |()| line)
+    }
+}
+
+impl Filter {
+    fn fits(&self, client: &Client) -> bool {
+        let same = |wanted: &Option<String>, addr: SocketAddr| {
+            wanted.as_ref().is_none_or(|wanted| *wanted == addr.to_string())
+        };
+        !self.nobody
+            && self.except != Some(client.id)
+            && self.ids.as_ref().is_none_or(|ids| ids.contains(&client.id))
+            && self.user.as_ref().is_none_or(|user| client.named(|named| named.user == *user))
+            && same(&self.addr, client.addr)
+            && same(&self.laddr, client.laddr)
+            && self.is_pubsub.is_none_or(|wanted| wanted == (client.subscriptions() > 0))
+    }
+}
+
+fn to_u64(len: usize) -> u64 {
+    u64::try_from(len).unwrap_or(u64::MAX)
+}
+
+/// Locks `mutex`, ignoring poisoning. That is safe because each change is a single assignment.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The number of subscriptions of each form.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) struct Counts {
+    /// Subscriptions created by `ESUB` and `EPSUB`.
+    pub(crate) events: usize,
+    /// Channels of SUBSCRIBE.
+    pub(crate) channels: usize,
+    /// Globs of PSUBSCRIBE.
+    pub(crate) patterns: usize,
+}
+
+impl Counts {
+    /// Returns the number of channel and pattern subscriptions.
+    pub(crate) fn pub_sub(self) -> usize {
+        self.channels + self.patterns
+    }
+
+    /// Returns the number of subscriptions of all forms.
+    pub(crate) fn total(self) -> usize {
+        self.events + self.pub_sub()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use sierradb_net::Outgoing;
+
+    use super::*;
+
+    fn enter(clients: &Clients, port: u16) -> Arc<Client> {
+        let addr = |port| SocketAddr::from(([127, 0, 0, 1], port));
+        let ends = Ends { addr: addr(port), laddr: addr(9090) };
+        clients.enter(ends, Outgoing::new().push_sender(), Mono(0))
+    }
+
+    #[test]
+    fn a_client_list_line_has_every_field_in_order() {
+        let clients = Clients::default();
+        let client = enter(&clients, 5);
+        client.named(|named| {
+            named.name = "n".into();
+            named.resp = 3;
+            named.user = "default".into();
+        });
+        client.active(Mono(2_000_000_000));
+        client.runs("CLIENT");
+        client.buffered(7, 8);
+        assert_eq!(
+            client.line(Mono(5_000_000_000)),
+            "id=1 addr=127.0.0.1:5 laddr=127.0.0.1:9090 name=n age=5 idle=3 flags=N db=0 sub=0 psub=0 \
+             esub=0 multi=-1 qbuf=7 omem=8 cmd=client user=default resp=3 lib-name= lib-ver=\n"
+        );
+    }
+
+    #[test]
+    fn a_filter_matches_only_if_all_conditions_hold() {
+        let clients = Clients::default();
+        let (one, two) = (enter(&clients, 1), enter(&clients, 2));
+        two.set_subscriptions(Counts { events: 1, ..Counts::default() });
+        let ids = |filter: &Filter| -> Vec<u64> {
+            clients.matching(filter).iter().map(|client| client.id).collect()
+        };
+        assert_eq!(ids(&Filter::default()), [1, 2]);
+        assert_eq!(ids(&Filter { except: Some(one.id), ..Filter::default() }), [2]);
+        assert_eq!(ids(&Filter { is_pubsub: Some(true), ..Filter::default() }), [2]);
+        let mixed = Filter {
+            laddr: Some("127.0.0.1:9090".into()),
+            addr: Some("127.0.0.1:1".into()),
+            ..Filter::default()
+        };
+        assert_eq!(ids(&mixed), [1]);
+        assert!(ids(&Filter { nobody: true, ..Filter::default() }).is_empty());
+        clients.leave(1);
+        assert_eq!((clients.subscriptions(), clients.subscribed_count()), (1, 1));
+    }
+}

@@ -1,0 +1,145 @@
+//! Reads the process environment, the home directory and the configuration file.
+#![expect(
+    clippy::disallowed_methods,
+    clippy::disallowed_types,
+    reason = "everything below gets what is read here passed in"
+)]
+
+use std::convert::Infallible;
+use std::fs::File;
+use std::os::fd::AsFd;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use crate::base::config::{ConfigError, ConfigFile, FileFormat, Machine, Sources, memory};
+use crate::base::logging::Times;
+
+/// Collects the environment, configuration file and flags of this process.
+///
+/// # Errors
+/// Returns [`ConfigError`] if the configuration file cannot be read, or a `SIERRA_` variable is not UTF-8.
+pub fn gather(
+    file: Option<&str>,
+    flags: Vec<(&'static str, &'static str, String)>,
+) -> Result<Sources, ConfigError> {
+    Ok(Sources { file: read_file(file)?, environment: environment()?, flags })
+}
+
+/// Returns the `SIERRA_` variables. A non-UTF-8 value is an error, because ignoring it could drop the password and
+/// leave the server open.
+fn environment() -> Result<Vec<(String, String)>, ConfigError> {
+    let named = std::env::vars_os().filter_map(|(name, value)| {
+        let name = name.into_string().ok().filter(|name| name.starts_with("SIERRA_"))?;
+        Some((name, value))
+    });
+    let texts = named.map(|(name, value)| match value.into_string() {
+        Ok(value) => Ok((name, value)),
+        Err(_) => Err(ConfigError(format!("the value of {name} is not valid UTF-8"))),
+    });
+    texts.collect()
+}
+
+/// Returns whether log lines need timestamps. They do not if stdout is the systemd journal, which adds its own;
+/// `JOURNAL_STREAM` then holds stdout's device and inode.
+pub fn log_times() -> Times {
+    let stream = std::env::var("JOURNAL_STREAM").unwrap_or_default();
+    let stdout = std::io::stdout().as_fd().try_clone_to_owned().map(File::from);
+    match stdout.and_then(|stdout| stdout.metadata()) {
+        Ok(about) if stream == format!("{}:{}", about.dev(), about.ino()) => Times::LeftOut,
+        _ => Times::Written,
+    }
+}
+
+fn read_file(given: Option<&str>) -> Result<Option<ConfigFile>, ConfigError> {
+    let unreadable = |name: &str, error: std::io::Error| {
+        let cause = match error.kind() {
+            std::io::ErrorKind::InvalidData => {
+                "the file is not valid UTF-8; save it as UTF-8".to_owned()
+            }
+            _ => error.to_string(),
+        };
+        ConfigError(format!("failed to read config file {name}: {cause}"))
+    };
+    if let Some(name) = given {
+        FileFormat::of(name)?;
+        let text = std::fs::read_to_string(name).map_err(|error| unreadable(name, error))?;
+        return Ok(Some(ConfigFile { name: name.to_owned(), text }));
+    }
+    let home = base_dir("XDG_CONFIG_HOME", ".config").map(|dir| dir.join("sierradb/sierra.toml"));
+    for path in [Some(PathBuf::from("./sierra.toml")), home].into_iter().flatten() {
+        let name = path.display().to_string();
+        match std::fs::read_to_string(&path) {
+            Ok(text) => return Ok(Some(ConfigFile { name, text })),
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
+            // Skip an inaccessible directory: `HOME` may belong to another user, as under sudo. A file that exists but
+            // is unreadable is an error, because it may hold the password.
+            Err(_) if is_out_of_sight(&path) => {}
+            Err(error) => return Err(unreadable(&name, error)),
+        }
+    }
+    Ok(None)
+}
+
+/// Returns whether a parent directory of `path` denies access.
+fn is_out_of_sight(path: &Path) -> bool {
+    std::fs::metadata(path).is_err_and(|error| error.kind() == std::io::ErrorKind::PermissionDenied)
+}
+
+/// Parses a path argument and expands a leading `~`, which shells leave unexpanded in `--dir=~/data`.
+///
+/// # Errors
+/// Never fails; clap's value parsers must return a `Result`.
+pub(crate) fn path(text: &str) -> Result<String, Infallible> {
+    Ok(below_home(text, home().as_deref()))
+}
+
+/// `text` with the home directory in place of a leading `~`.
+pub(crate) fn below_home(text: &str, home: Option<&Path>) -> String {
+    match (text.strip_prefix('~'), home) {
+        (Some(""), Some(home)) => home.display().to_string(),
+        (Some(rest), Some(home)) if rest.starts_with('/') => format!("{}{rest}", home.display()),
+        _ => text.to_owned(),
+    }
+}
+
+/// Detects the properties of this machine and process that defaults depend on.
+pub fn machine() -> Machine {
+    Machine {
+        home: home(),
+        default_dir: base_dir("XDG_DATA_HOME", ".local/share").map(|dir| dir.join("sierradb/db")),
+        process_id: std::process::id(),
+        cores: std::thread::available_parallelism()
+            .map_or(0, |cores| u64::try_from(cores.get()).unwrap_or(u64::MAX)),
+        memory_bytes: memory::detect(&|path| {
+            std::fs::read(path).ok().map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
+        }),
+    }
+}
+
+fn base_dir(variable: &str, below_home: &str) -> Option<PathBuf> {
+    variable_path(variable).or_else(|| Some(home()?.join(below_home)))
+}
+
+fn home() -> Option<PathBuf> {
+    variable_path("HOME")
+}
+
+fn variable_path(name: &str) -> Option<PathBuf> {
+    std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_leading_tilde_is_the_home_directory() {
+        let home = Some(Path::new("/home/ann"));
+        assert_eq!(below_home("~/data", home), "/home/ann/data");
+        assert_eq!(below_home("~", home), "/home/ann");
+        for other in ["./~/data", "~bob/data", "/srv/~", "data~", ""] {
+            assert_eq!(below_home(other, home), other);
+        }
+        assert_eq!(below_home("~/data", None), "~/data");
+    }
+}

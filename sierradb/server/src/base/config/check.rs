@@ -1,0 +1,708 @@
+//! Validates the settings against each other, and builds the structs that the parts of the server use.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use crate::base::config::keys::{self, Kind, SEGMENT_SIZE_BYTES};
+use crate::base::config::load::{ConfigError, Loaded, how_to_fill};
+use crate::base::config::tls::{AllowPlain, TlsConfig};
+use crate::base::config::value::{Origin, Setting, Value};
+use crate::base::config::{below_home, memory};
+use crate::base::limits::OP_LOG_MIN_BYTES;
+use crate::base::log_filter;
+use crate::base::logging::LogControl;
+use sierradb_net::limits::MAX_LINK_FRAME_BYTES;
+use sierradb_net::{TlsFiles, host_and_port, socket_addr};
+use sierradb_protocol::KeyRule;
+
+/// The minimum length of the cluster secret. Anyone who can reach a node could brute-force a short one offline.
+const CLUSTER_SECRET_MIN_BYTES: usize = 16;
+
+/// The value of `cluster.previous_secret` for a cluster that had no secret.
+const NO_SECRET: &str = "none";
+
+/// The validated configuration of a server.
+#[derive(Debug, Clone)]
+pub struct Config {
+    /// Data directory.
+    pub dir: PathBuf,
+    /// Log filter.
+    pub log: String,
+    /// A handle for changing the log filter at runtime; `None` unless logging has been started.
+    pub log_control: Option<LogControl>,
+    /// The address and limits of the client port.
+    pub network: NetworkConfig,
+    /// The TLS settings of the client port; `None` if TLS is off.
+    pub tls: Option<TlsConfig>,
+    /// The CA certificates to trust for the join request. Without them, the request does not use TLS.
+    pub join_authorities: Option<PathBuf>,
+    /// The `host:port` of the HTTP endpoint for metrics and health checks.
+    pub http_address: Option<String>,
+    /// The `host:port` of the trace collector.
+    pub traces_address: Option<String>,
+    /// The options of the storage engine.
+    pub database: sierradb::DatabaseOptions,
+    /// Memory that this process may use; `None` if unknown. The defaults of the caches follow it.
+    pub memory_limit_bytes: Option<u64>,
+    /// The memory limit for index filters.
+    pub filter_bytes: u64,
+    /// The memory limit for caching the latest version of each stream.
+    pub head_bytes: u64,
+    /// The memory limit of the stream cache.
+    pub stream_bytes: u64,
+    /// The period in which the scrub reads all stored data; zero disables it.
+    pub scrub_interval: Duration,
+    /// The maximum read rate of the scrub.
+    pub scrub_bytes_per_second: u64,
+    /// The time for which a trim can be undone.
+    pub trim_grace: Duration,
+    /// The cluster settings; `None` for a standalone server.
+    pub cluster: Option<ClusterConfig>,
+    /// Threads for reads that miss the page cache.
+    pub read_threads: usize,
+    /// The number of threads that serve connections. If there is only one, it also writes and syncs between requests.
+    pub serve_threads: usize,
+    /// The process's limit on open file descriptors.
+    pub open_files: u64,
+    /// Appends that expect `any` or `exists` are refused.
+    pub strict_versioning: bool,
+    /// Whether an append is refused if its partition key does not follow from the names of its streams.
+    pub strict_keys: bool,
+    /// The rule for default partition keys. Once the store is open, it is the rule of the database.
+    pub key_rule: KeyRule,
+    /// Whether events without an id are refused.
+    pub require_event_id: bool,
+    /// Password of user `default`.
+    pub password: Option<String>,
+    /// The users that `ACL` commands cannot change, one per line.
+    pub users: Option<String>,
+    /// The file of the users managed by `ACL` commands, if it is not in the data directory.
+    pub users_file: Option<PathBuf>,
+    /// The user that this node logs in as to join a cluster.
+    pub join_user: Option<String>,
+    /// The password of `join_user`, if it is not `auth.password`.
+    pub join_password: Option<String>,
+    /// The secret that all nodes of the cluster share.
+    pub cluster_secret: Option<String>,
+    /// A second secret that is accepted while the first is rolled out. `Some(None)` accepts nodes without a secret.
+    pub previous_cluster_secret: Option<Option<String>>,
+    /// The size of the request log for debug bundles; 0 disables it.
+    pub op_log_bytes: u64,
+    /// The name of the configuration file, as shown in replies; empty if there is none.
+    pub config_file: String,
+    /// Whether the configuration file contains only whitespace.
+    pub is_config_file_empty: bool,
+    /// The settings shown by `CONFIG GET`: every key that has a value, except secrets.
+    pub shown: BTreeMap<&'static str, String>,
+    /// The process id shown in replies; 0 if there is no real process.
+    pub process_id: u32,
+    /// Lines to log at level WARN once logging works.
+    pub warnings: Vec<String>,
+}
+
+/// The settings of a server that is, or may become, a cluster node.
+#[derive(Debug, Clone)]
+pub struct ClusterConfig {
+    /// The cluster name. Nodes with a different name are refused.
+    pub name: String,
+    /// Whether the operator has set the name.
+    pub is_name_chosen: bool,
+    /// This node's index, from 0; `None` if it comes from the data directory or is assigned by the cluster.
+    pub index: Option<u16>,
+    /// The number of nodes that found the cluster together.
+    pub count: u16,
+    /// Whether the settings ask for cluster mode. Otherwise it is used only if the data directory already has peers.
+    pub is_wanted: bool,
+    /// Client address of a node whose cluster this one joins, if its directory is new.
+    pub join: Option<String>,
+    /// How long a node may be down before its replicas are rebuilt elsewhere, if there are more nodes than copies. Zero
+    /// means never.
+    pub replace_after: Duration,
+    /// The maximum rate at which a bucket's log is copied to new replicas.
+    pub copy_bytes_per_second: u64,
+    /// The replication factor: the number of copies of each event.
+    pub factor: u16,
+    /// The address to listen on for other nodes; port 0 picks a free port.
+    pub listen: SocketAddr,
+    /// Addresses of other nodes, as multiaddrs.
+    pub seeds: Vec<String>,
+    /// The scope of mDNS discovery of other nodes.
+    pub looks_around: LooksAround,
+    /// The transport between nodes.
+    pub transport: Transport,
+    /// How long a node with an empty data directory waits to hear from an existing cluster before it creates a
+    /// database.
+    pub call_wait: Duration,
+}
+
+/// The scope of mDNS discovery of other nodes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LooksAround {
+    /// Discovery is off.
+    No,
+    /// Discover nodes only on this machine. Used if neither `network.mdns` nor `cluster.name` is set.
+    Here,
+    /// Discover nodes on the whole local network.
+    Everywhere,
+}
+
+/// The transport between nodes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Transport {
+    /// Encrypted libp2p connections, if that Cargo feature is enabled.
+    Libp2p,
+    /// Plain TCP, as used in simulation.
+    Tcp,
+}
+
+/// Limits and address of the client port.
+#[derive(Debug, Clone)]
+pub struct NetworkConfig {
+    /// The configured `host:port`.
+    pub client_address: String,
+    /// The host of `client_address`, without IPv6 brackets.
+    pub client_host: String,
+    /// The port of `client_address`; 0 picks a free port.
+    pub client_port: u16,
+    /// Every connection begins in RESP3 instead of RESP2.
+    pub default_resp3: bool,
+    /// The maximum number of concurrent connections.
+    pub max_clients: usize,
+    /// Largest request in bytes.
+    pub max_request_bytes: usize,
+    /// The maximum bytes of event data in one scan reply.
+    pub reply_max_bytes: usize,
+    /// The memory limit for unsent output, across all clients.
+    pub output_max_bytes: usize,
+}
+
+impl Config {
+    /// The warning for a server that other machines can use without a password. Section 9.3 of `wire.md` promises its text.
+    pub fn openness(password: Option<&str>, address: SocketAddr) -> Option<String> {
+        let is_open = password.is_none() && !address.ip().is_loopback();
+        is_open.then(|| {
+            format!(
+                "no password is set: whoever reaches {address} can read and append. Set SIERRA_AUTH_PASSWORD or \
+                 auth.password, or serve this machine alone with --client-address 127.0.0.1:{}",
+                address.port()
+            )
+        })
+    }
+
+    /// Refuses to serve other machines without a login if the configuration file is empty, because a failed copy or a
+    /// template that rendered nothing may have lost the password. `is_open` says that clients need no login.
+    pub(crate) fn check_empty_file(
+        &self,
+        address: SocketAddr,
+        is_open: bool,
+    ) -> Result<(), ConfigError> {
+        if !self.is_config_file_empty || !is_open || address.ip().to_canonical().is_loopback() {
+            return Ok(());
+        }
+        fail(format!(
+            "config file {} is empty, so anyone who can reach {address} could read and append without a login. Restore the file, \
+             set SIERRA_AUTH_PASSWORD, or pass --client-address 127.0.0.1:{}. If you want an open server, {}",
+            self.config_file,
+            address.port(),
+            how_to_fill(&self.config_file),
+        ))
+    }
+
+    /// Returns whether remote clients must present a certificate.
+    pub(crate) fn wants_certificates(&self) -> bool {
+        let wants =
+            |tls: &TlsConfig| tls.files.authorities.is_some() && tls.plain != AllowPlain::Anybody;
+        self.tls.as_ref().is_some_and(wants)
+    }
+
+    /// Caps `max_clients` to reserve a quarter of the open file limit for data files, so that logs can always open new
+    /// segments.
+    pub fn leave_open_files_to_data(&mut self, limit: u64) {
+        self.open_files = limit;
+        let for_clients = usize::try_from(limit / 4 * 3).unwrap_or(usize::MAX).max(1);
+        let max_clients = self.network.max_clients;
+        if max_clients > for_clients {
+            self.warnings.push(format!(
+                "network.max_clients is lowered from {max_clients} to {for_clients} because the open file limit is {limit}; raise the limit (ulimit -n) to allow more clients"
+            ));
+            self.network.max_clients = for_clients;
+        }
+    }
+
+    /// Caps `max_clients` again once the database is open and `in_use` files are known, reserving more for data growth.
+    /// Returns a warning if the cap was lowered.
+    pub fn leave_open_files_to_data_in_use(&mut self, in_use: u64) -> Option<String> {
+        let buckets = u64::from(self.database.bucket_count);
+        let kept = (self.open_files / 8).max(buckets * 2 + FILES_KEPT);
+        let left = self.open_files.saturating_sub(in_use.saturating_add(kept)).max(1);
+        let (left, max_clients) = (to_usize(left), self.network.max_clients);
+        if max_clients <= left {
+            return None;
+        }
+        self.network.max_clients = left;
+        Some(format!(
+            "network.max_clients is lowered from {max_clients} to {left} because the open file limit is {}, of which {in_use} are in use \
+             and {kept} are reserved for new data files; raise the limit (ulimit -n) to allow more clients",
+            self.open_files
+        ))
+    }
+}
+
+/// The properties of the machine and process that defaults depend on.
+#[derive(Debug, Clone, Default)]
+pub struct Machine {
+    /// Data directory to use when none is configured.
+    pub default_dir: Option<PathBuf>,
+    /// The home directory, which replaces a leading `~` in paths.
+    pub home: Option<PathBuf>,
+    /// The process id.
+    pub process_id: u32,
+    /// Processors that this process may use; 0 if unknown.
+    pub cores: u64,
+    /// Memory that this process may use; `None` if unknown.
+    pub memory_bytes: Option<u64>,
+}
+
+/// With at most this many cores, one thread handles both clients and disk by default, because more threads would only
+/// contend.
+const ONE_THREAD_CORES: u64 = 2;
+
+/// File descriptors reserved in addition to those for new segments, for building indexes and replacing state files.
+const FILES_KEPT: u64 = 16;
+
+/// Largest transaction unless configured, lowered to a quarter of a segment.
+const DEFAULT_MAX_TRANSACTION_BYTES: u64 = 16_777_216;
+
+/// The maximum transaction size in a cluster. It leaves room in a link frame for the enclosing message.
+const MOST_BETWEEN_NODES: u64 = 64 << 20;
+const _: () = assert!(MOST_BETWEEN_NODES + (8 << 20) < MAX_LINK_FRAME_BYTES as u64);
+
+/// Validates the loaded settings against each other, and computes the remaining defaults.
+///
+/// # Errors
+/// Returns [`ConfigError`] if a setting is invalid or conflicts with another.
+pub fn check(mut loaded: Loaded, machine: &Machine) -> Result<Config, ConfigError> {
+    memory::fit_caches(&mut loaded, machine.memory_bytes);
+    if let Some(Setting { value: Value::Text(filter), .. }) = loaded.settings.get_mut("log") {
+        *filter = log_filter::normalize(filter)?;
+    }
+    let mut settings = Settings { map: loaded.settings };
+    let mut warnings = loaded.warnings;
+    let cluster = check_nodes(&mut settings, loaded.node_entries, &mut warnings)?;
+    check_sizes(&mut settings, cluster.as_ref().filter(|it| it.is_wanted))?;
+    let threads = if machine.cores <= ONE_THREAD_CORES { 1 } else { machine.cores };
+    settings.default("threads.serve", Value::Number(threads));
+    let dir = match (settings.text("dir"), &machine.default_dir) {
+        (Some(dir), _) => PathBuf::from(below_home(&dir, machine.home.as_deref())),
+        (None, Some(dir)) => dir.clone(),
+        (None, None) => {
+            return fail("dir is not set and there is no home directory; pass --dir".to_owned());
+        }
+    };
+    settings.default("dir", Value::Text(dir.display().to_string()));
+    let network = check_network(&settings)?;
+    let http_address = settings.text("http.address");
+    if let Some(address) = http_address.as_ref().filter(|it| split_address(it).is_none()) {
+        return fail(format!(
+            "http.address must be host:port, such as 127.0.0.1:9190; found {address}"
+        ));
+    }
+    let traces_address = settings.text("traces.address");
+    if let Some(address) =
+        traces_address.as_ref().filter(|it| it.contains('/') || split_address(it).is_none())
+    {
+        return fail(format!(
+            "traces.address must be host:port, such as 127.0.0.1:4318; found {address}"
+        ));
+    }
+    check_secrets(&settings, &mut warnings)?;
+    let database = database(&settings)?;
+    database.validate().map_err(|err| ConfigError(err.to_string()))?;
+    Ok(Config {
+        dir,
+        log: settings.text("log").unwrap_or_default(),
+        log_control: None,
+        network,
+        tls: check_tls(&settings, machine)?,
+        join_authorities: settings.path("cluster.join_ca_file", machine),
+        http_address,
+        traces_address,
+        database,
+        memory_limit_bytes: Some(settings.number("memory.limit_bytes")).filter(|it| *it > 0),
+        filter_bytes: settings.number("cache.filter_bytes"),
+        head_bytes: settings.number("cache.head_bytes"),
+        stream_bytes: settings.number("cache.stream_bytes"),
+        trim_grace: Duration::from_millis(settings.number("trim.grace_ms")),
+        scrub_interval: Duration::from_secs(settings.number("scrub.interval_hours") * 3_600),
+        scrub_bytes_per_second: settings.number("scrub.bytes_per_second"),
+        cluster,
+        read_threads: to_usize(settings.number("threads.read")),
+        serve_threads: to_usize(settings.number("threads.serve")),
+        open_files: u64::MAX,
+        strict_versioning: settings.switch("append.strict_versioning"),
+        strict_keys: settings.switch("append.strict_keys"),
+        key_rule: check_key_rule(&settings)?,
+        require_event_id: settings.switch("append.require_event_id"),
+        password: settings.text("auth.password"),
+        users: settings.text("auth.users"),
+        users_file: settings.path("auth.users_file", machine),
+        join_user: settings.text("cluster.join_user"),
+        join_password: settings.text("cluster.join_password"),
+        cluster_secret: settings.text("cluster.secret"),
+        previous_cluster_secret: settings
+            .text("cluster.previous_secret")
+            .map(|secret| (secret != NO_SECRET).then_some(secret)),
+        op_log_bytes: settings.number("debug.op_log_bytes"),
+        config_file: loaded.config_file.unwrap_or_default(),
+        is_config_file_empty: loaded.is_config_file_empty,
+        shown: settings.shown(),
+        process_id: machine.process_id,
+        warnings,
+    })
+}
+
+/// Validates the cluster secrets and the join password.
+fn check_secrets(settings: &Settings, warnings: &mut Vec<String>) -> Result<(), ConfigError> {
+    let is_short = |secret: &String| secret.len() < CLUSTER_SECRET_MIN_BYTES;
+    if settings.text("cluster.secret").as_ref().is_some_and(is_short) {
+        return fail(format!(
+            "cluster.secret must be at least {CLUSTER_SECRET_MIN_BYTES} bytes long; generate one with `openssl rand -hex 32`"
+        ));
+    }
+    if let Some(previous) = settings.text("cluster.previous_secret") {
+        if previous != NO_SECRET && is_short(&previous) {
+            return fail(format!(
+                "cluster.previous_secret must be the old cluster.secret ({CLUSTER_SECRET_MIN_BYTES} bytes or more), or `{NO_SECRET}` if the cluster had no secret"
+            ));
+        }
+        warnings.push(
+            "cluster.previous_secret is set, so nodes without the current cluster.secret are still accepted; remove it once every node has the current secret"
+                .to_owned(),
+        );
+    }
+    let is_default = settings.text("cluster.join_user").is_none_or(|user| user == "default");
+    if !is_default
+        && !settings.is_chosen("cluster.join_password")
+        && settings.is_chosen("auth.password")
+    {
+        warnings.push(
+            "cluster.join_user logs in with auth.password, which is also the password of the default user, who has all permissions on this node; set cluster.join_password instead"
+                .to_owned(),
+        );
+    }
+    Ok(())
+}
+
+/// Validates the node, replication and cluster network settings. Returns `None` for a standalone server.
+fn check_nodes(
+    settings: &mut Settings,
+    entries: u64,
+    warnings: &mut Vec<String>,
+) -> Result<Option<ClusterConfig>, ConfigError> {
+    settings.default("node.count", Value::Number(entries.max(1)));
+    let count = settings.number("node.count");
+    let join = settings.text("cluster.join").filter(|join| !join.is_empty());
+    let has_index = settings.text("node.index").is_some();
+    if count > 1 && !has_index && join.is_none() {
+        return fail(
+            "node.index is required when node.count > 1 (use --node-index or set it in the config file)"
+                .to_owned(),
+        );
+    }
+    // A joining node without an index is assigned one. Defaulting to 0 would make it ask to replace the first node.
+    if join.is_none() {
+        settings.default("node.index", Value::Number(0));
+    }
+    let index = settings.number("node.index");
+    if index >= count && join.is_none() {
+        return fail(format!(
+            "node index {index} is out of bounds for count {count} (the first node has index 0)"
+        ));
+    }
+    let seeds = settings.list("cluster.seeds");
+    settings
+        .default("network.mdns", Value::Switch(count > 1 && seeds.is_empty() && join.is_none()));
+    if let Some(seed) = seeds.iter().find(|seed| host_and_port(seed).is_none()) {
+        return fail(format!("invalid seed address: {seed}; expected /ip4/<ip>/tcp/<port>"));
+    }
+    let looks_around = match settings.switch("network.mdns") {
+        false => LooksAround::No,
+        true if settings.is_chosen("network.mdns") || settings.is_chosen("cluster.name") => {
+            LooksAround::Everywhere
+        }
+        true => LooksAround::Here,
+    };
+    let cluster_address = settings.text("network.cluster_address").unwrap_or_default();
+    let listen = socket_addr(&cluster_address)
+        .ok_or_else(|| ConfigError(format!("invalid cluster address: {cluster_address}")))?;
+    let name = settings.text("cluster.name").unwrap_or_default();
+    if name.is_empty() || name.len() > 255 {
+        return fail("cluster.name must be 1 to 255 bytes long".to_owned());
+    }
+    if count > 1 && !settings.switch("network.cluster_enabled") {
+        return fail("network.cluster_enabled = false requires node.count = 1".to_owned());
+    }
+    let may_grow = count == 1 && listen.port() != 0 && settings.switch("network.cluster_enabled");
+    if let Some(join) = join.as_ref().filter(|it| !is_client_address(it)) {
+        return fail(format!(
+            "cluster.join must be the client address of a node, such as 10.0.0.1:9090; found {join}"
+        ));
+    }
+    let is_first = count == 1 && settings.switch("cluster.allow_join");
+    if is_first || join.is_some() {
+        check_reachable(
+            if is_first { "cluster.allow_join" } else { "cluster.join" },
+            listen,
+            settings,
+        )?;
+    }
+    if count == 1 && !may_grow && !seeds.is_empty() {
+        return fail("cluster.seeds requires node.count above 1".to_owned());
+    }
+    // The upper bound for the replication factor.
+    let nodes = if is_first || join.is_some() { u64::from(u16::MAX) } else { count };
+    settings.default("replication.factor", Value::Number(nodes.min(3)));
+    let factor = settings.number("replication.factor");
+    if factor > nodes {
+        warnings.push(format!(
+            "replication.factor {factor} is more than node.count {count}; using {count}"
+        ));
+    }
+    let small = |number: u64| u16::try_from(number).expect("numbers of nodes are below 65536");
+    Ok((count > 1 || may_grow).then(|| ClusterConfig {
+        name,
+        is_name_chosen: settings.is_chosen("cluster.name"),
+        index: has_index.then(|| small(index)),
+        count: small(count),
+        is_wanted: count > 1 || is_first || join.is_some(),
+        join,
+        replace_after: Duration::from_millis(settings.number("cluster.replace_after_ms")),
+        copy_bytes_per_second: settings.number("replication.copy_bytes_per_second"),
+        factor: small(factor.min(nodes)),
+        listen,
+        seeds,
+        looks_around,
+        transport: Transport::Libp2p,
+        call_wait: sierradb_net::limits::LINK_CALL_WAIT,
+    }))
+}
+
+fn is_client_address(address: &str) -> bool {
+    !address.starts_with('/') && split_address(address).is_some_and(|(_, port)| port != 0)
+}
+
+/// Requires cluster networking on a fixed port, because nodes that were not configured together reconnect at the last
+/// known address.
+fn check_reachable(key: &str, listen: SocketAddr, settings: &Settings) -> Result<(), ConfigError> {
+    if !settings.switch("network.cluster_enabled") {
+        return fail(format!("{key} requires network.cluster_enabled = true"));
+    }
+    if listen.port() == 0 {
+        return fail(format!(
+            "{key} requires a fixed cluster port, so that other nodes can reconnect after a restart; add --cluster-address /ip4/0.0.0.0/tcp/9191"
+        ));
+    }
+    Ok(())
+}
+
+fn check_sizes(
+    settings: &mut Settings,
+    cluster: Option<&ClusterConfig>,
+) -> Result<(), ConfigError> {
+    let buckets = settings.number("bucket.count");
+    let partitions = settings.number("partition.count");
+    if partitions < buckets {
+        return fail(format!("too few partitions ({partitions}) for {buckets} buckets"));
+    }
+    if !partitions.is_multiple_of(buckets) {
+        return fail(format!(
+            "partition.count {partitions} is not a multiple of bucket.count {buckets}"
+        ));
+    }
+    let segment = settings.number("segment.size_bytes");
+    let (smallest, largest) = SEGMENT_SIZE_BYTES;
+    if segment < smallest {
+        return fail(format!("segment size {segment} is too small (minimum: {smallest} bytes)"));
+    }
+    if segment > largest {
+        return fail(format!("segment size {segment} is too large (maximum: {largest} bytes)"));
+    }
+    let quarter = segment / 4;
+    let default = DEFAULT_MAX_TRANSACTION_BYTES.min(quarter);
+    settings.default("append.max_transaction_bytes", Value::Number(default));
+    let transaction = settings.number("append.max_transaction_bytes");
+    if transaction > quarter {
+        return fail(format!(
+            "append.max_transaction_bytes {transaction} is more than a quarter of segment.size_bytes {segment}"
+        ));
+    }
+    if cluster.is_some() && transaction > MOST_BETWEEN_NODES {
+        return fail(format!(
+            "append.max_transaction_bytes {transaction} is too large for a cluster (maximum: {MOST_BETWEEN_NODES} bytes)"
+        ));
+    }
+    let request = settings.number("network.max_request_bytes");
+    if request < transaction * 2 {
+        return fail(format!(
+            "network.max_request_bytes {request} is less than twice append.max_transaction_bytes {transaction}"
+        ));
+    }
+    let op_log = settings.number("debug.op_log_bytes");
+    if (1..OP_LOG_MIN_BYTES).contains(&op_log) {
+        return fail(format!(
+            "debug.op_log_bytes must be 0 or at least {OP_LOG_MIN_BYTES}; found {op_log}"
+        ));
+    }
+    settings.default("threads.write", Value::Number(buckets));
+    Ok(())
+}
+
+fn check_key_rule(settings: &Settings) -> Result<KeyRule, ConfigError> {
+    let name = settings.text("partition.key_rule");
+    let rule = name.as_deref().and_then(KeyRule::named).unwrap_or_default();
+    // The rule is stored as a note, and each bucket keeps its notes in one more partition.
+    let count = settings.number("partition.count") + settings.number("bucket.count");
+    if rule == KeyRule::Braces && u16::try_from(count).is_err() {
+        return fail(format!(
+            "partition.key_rule = \"braces\" requires that partition.count and bucket.count add up to at most {}; found {count}",
+            u16::MAX
+        ));
+    }
+    Ok(rule)
+}
+
+fn check_network(settings: &Settings) -> Result<NetworkConfig, ConfigError> {
+    let client_address = settings.text("network.client_address").unwrap_or_default();
+    let invalid = || ConfigError(format!("invalid client address: {client_address}"));
+    let (host, port) = split_address(&client_address).ok_or_else(invalid)?;
+    Ok(NetworkConfig {
+        client_host: host.to_owned(),
+        client_port: port,
+        default_resp3: settings.number("network.default_protocol") == 3,
+        max_clients: to_usize(settings.number("network.max_clients")),
+        max_request_bytes: to_usize(settings.number("network.max_request_bytes")),
+        reply_max_bytes: to_usize(settings.number("network.reply_max_bytes")),
+        output_max_bytes: to_usize(settings.number("network.output_max_bytes")),
+        client_address,
+    })
+}
+
+fn check_tls(settings: &Settings, machine: &Machine) -> Result<Option<TlsConfig>, ConfigError> {
+    let files = TlsFiles {
+        certificate: settings.path("tls.certificate_file", machine),
+        key: settings.path("tls.key_file", machine),
+        authorities: settings.path("tls.client_ca_file", machine),
+    };
+    let plain = match settings.text("tls.allow_plain").as_deref() {
+        Some("nobody") => AllowPlain::Nobody,
+        Some("anybody") => AllowPlain::Anybody,
+        _ => AllowPlain::Local,
+    };
+    if files == TlsFiles::default() && plain != AllowPlain::Nobody {
+        return Ok(None);
+    }
+    if files.certificate.is_none() || files.key.is_none() {
+        return fail("TLS requires both tls.certificate_file and tls.key_file".to_owned());
+    }
+    Ok(Some(TlsConfig { files, plain }))
+}
+
+/// Host and port of `host:port` or `[v6]:port`.
+pub(crate) fn split_address(address: &str) -> Option<(&str, u16)> {
+    let (host, port) = address.rsplit_once(':')?;
+    let port = port.parse().ok()?;
+    let host = match host.strip_prefix('[') {
+        Some(inner) => inner.strip_suffix(']')?,
+        None if host.contains(':') => return None,
+        None => host,
+    };
+    let printable = host.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'/');
+    (!host.is_empty() && printable).then_some((host, port))
+}
+
+fn database(settings: &Settings) -> Result<sierradb::DatabaseOptions, ConfigError> {
+    let small = |key: &str| {
+        let number = settings.number(key);
+        u16::try_from(number).map_err(|_| ConfigError(format!("{key} {number} is too large")))
+    };
+    Ok(sierradb::DatabaseOptions {
+        partition_count: small("partition.count")?,
+        bucket_count: small("bucket.count")?,
+        segment_size_bytes: settings.number("segment.size_bytes"),
+        max_transaction_bytes: Some(settings.number("append.max_transaction_bytes")),
+        append_buffer_count: to_usize(settings.number("replication.buffer_size")),
+        append_timeout: Duration::from_millis(settings.number("replication.buffer_timeout_ms")),
+        write_threads: Some(to_usize(settings.number("threads.write"))),
+        cache_capacity_bytes: settings.number("cache.capacity_bytes"),
+        min_free_bytes: settings.number("storage.min_free_bytes"),
+        preallocate: match settings.text("segment.preallocate").as_deref() {
+            Some("reserve") => sierradb::Preallocate::Reserve,
+            _ => sierradb::Preallocate::Zero,
+        },
+        ..sierradb::DatabaseOptions::default()
+    })
+}
+
+fn fail<T>(text: String) -> Result<T, ConfigError> {
+    Err(ConfigError(text))
+}
+
+fn to_usize(number: u64) -> usize {
+    usize::try_from(number).unwrap_or(usize::MAX)
+}
+
+/// Typed access to the loaded settings. `load` has checked types against [`keys`]; absent values read as zero, false or
+/// empty.
+struct Settings {
+    map: BTreeMap<&'static str, Setting>,
+}
+
+impl Settings {
+    fn default(&mut self, name: &'static str, value: Value) {
+        self.map.entry(name).or_insert(Setting { value, origin: Origin::Default });
+    }
+
+    /// Returns whether the setting was given explicitly.
+    fn is_chosen(&self, name: &str) -> bool {
+        self.map.get(name).is_some_and(|setting| setting.origin != Origin::Default)
+    }
+
+    fn text(&self, name: &str) -> Option<String> {
+        self.map.get(name).map(|setting| setting.value.to_string())
+    }
+
+    fn path(&self, name: &str, machine: &Machine) -> Option<PathBuf> {
+        self.text(name).map(|path| below_home(&path, machine.home.as_deref()).into())
+    }
+
+    fn number(&self, name: &str) -> u64 {
+        match self.map.get(name).map(|setting| &setting.value) {
+            Some(Value::Number(number)) => *number,
+            _ => 0,
+        }
+    }
+
+    fn switch(&self, name: &str) -> bool {
+        matches!(self.map.get(name).map(|setting| &setting.value), Some(Value::Switch(true)))
+    }
+
+    fn list(&self, name: &str) -> Vec<String> {
+        match self.map.get(name).map(|setting| &setting.value) {
+            Some(Value::List(items)) => items.clone(),
+            _ => Vec::new(),
+        }
+    }
+
+    fn shown(&self) -> BTreeMap<&'static str, String> {
+        let open = keys::KEYS.iter().filter(|key| key.kind != Kind::Secret);
+        open.filter_map(|key| Some((key.name, self.text(key.name)?))).collect()
+    }
+}
+
+/// The user for logins without a user name, and for unauthenticated connections if it needs no password.
+pub(crate) const DEFAULT_USER: &str = "default";
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,195 @@
+//! The memory limit of this process, and the share of it that each cache gets by default.
+
+use std::path::Path;
+
+use sierradb::limits::DEFAULT_STREAM_CACHE_BYTES;
+
+use crate::base::config::keys::MEMORY_LIMIT_MIN_BYTES;
+use crate::base::config::load::Loaded;
+use crate::base::config::value::{Origin, Setting, Value};
+use crate::base::host::unescape_mount_path;
+use crate::base::limits::OUTPUT_MIN_BYTES;
+
+const LIMIT: &str = "memory.limit_bytes";
+
+/// With this much memory the caches have their full defaults, which add up to 36 % of it without the stream cache. With less they shrink in
+/// proportion. The rest is for the indexes of unsealed segments, requests in flight and the allocator.
+const FULL_DEFAULTS_BYTES: u64 = 2 << 30;
+
+const STREAMS: &str = "cache.stream_bytes";
+
+/// By default the stream cache gets an eighth of the memory limit, up to this size.
+const STREAMS_MAX_DEFAULT_BYTES: u64 = 4 << 30;
+
+/// The settings whose defaults scale with the memory limit, each with its minimum.
+const CACHES: [(&str, u64); 4] = [
+    ("cache.capacity_bytes", 0),
+    ("cache.filter_bytes", 0),
+    ("cache.head_bytes", 0),
+    ("network.output_max_bytes", OUTPUT_MIN_BYTES),
+];
+
+/// Lowers the defaults of the caches to fit `memory.limit_bytes`, whose own default is `detected`. Values that the
+/// operator has set stay as they are.
+pub(super) fn fit_caches(loaded: &mut Loaded, detected: Option<u64>) {
+    if let Some(bytes) = detected {
+        let value = Value::Number(bytes.max(MEMORY_LIMIT_MIN_BYTES));
+        loaded.settings.entry(LIMIT).or_insert(Setting { value, origin: Origin::Default });
+    }
+    let limit = number(loaded, LIMIT);
+    let default = limit
+        .map_or(DEFAULT_STREAM_CACHE_BYTES, |limit| (limit / 8).min(STREAMS_MAX_DEFAULT_BYTES));
+    let default = Setting { value: Value::Number(default), origin: Origin::Default };
+    loaded.settings.entry(STREAMS).or_insert(default);
+    let Some(limit) = limit else { return };
+    let mut total = number(loaded, STREAMS).unwrap_or(0);
+    for (name, least) in CACHES {
+        if let Some(Setting { value: Value::Number(bytes), origin }) = loaded.settings.get_mut(name)
+        {
+            if *origin == Origin::Default {
+                *bytes = (*bytes * limit.min(FULL_DEFAULTS_BYTES) / FULL_DEFAULTS_BYTES).max(least);
+            }
+            total = total.saturating_add(*bytes);
+        }
+    }
+    if total > limit {
+        loaded.warnings.push(format!(
+            "the cache.* settings and network.output_max_bytes add up to {total} bytes, but this process may use only {limit} \
+             ({LIMIT}); lower them, or remove them so that they follow the limit"
+        ));
+    }
+}
+
+fn number(loaded: &Loaded, name: &str) -> Option<u64> {
+    let Value::Number(number) = loaded.settings.get(name)?.value else { return None };
+    Some(number)
+}
+
+/// The memory that this process may use: the machine's, or the lowest limit of its cgroups if that is less. `read`
+/// returns the text of a file.
+pub(super) fn detect(read: &dyn Fn(&Path) -> Option<String>) -> Option<u64> {
+    let text = |path: &str| read(Path::new(path)).unwrap_or_default();
+    let machine =
+        number_after(&text("/proc/meminfo"), "MemTotal:").map(|kib| kib.saturating_mul(1024));
+    let (groups, mounts) = (text("/proc/self/cgroup"), text("/proc/self/mountinfo"));
+    let limits = mounts.lines().filter_map(|mount| cgroup_limit(mount, &groups, read));
+    limits.chain(machine).min()
+}
+
+/// The lowest limit from this process's cgroup up to the mount point, if `mount` is a line of `mountinfo` for a
+/// hierarchy that can limit memory.
+fn cgroup_limit(mount: &str, groups: &str, read: &dyn Fn(&Path) -> Option<String>) -> Option<u64> {
+    let has_memory = |list: &str| list.split(',').any(|name| name == "memory");
+    let (place, kind) = mount.split_once(" - ")?;
+    let (mut place, mut kind) = (place.split(' ').skip(3), kind.split(' '));
+    let (root, mount_point) =
+        (unescape_mount_path(place.next()?), unescape_mount_path(place.next()?));
+    let mount_point = Path::new(&mount_point);
+    let is_v2 = match (kind.next()?, kind.nth(1)?) {
+        ("cgroup2", _) => true,
+        ("cgroup", options) if has_memory(options) => false,
+        _ => return None,
+    };
+    let group = groups.lines().find_map(|line| {
+        let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
+        (if is_v2 { controllers.is_empty() } else { has_memory(controllers) }).then_some(path)
+    })?;
+    // A container mounts only its own part of the hierarchy, but its cgroup path may be relative to the host's root.
+    let own = mount_point.join(Path::new(group).strip_prefix(root).unwrap_or(Path::new("")));
+    // In version 1, `memory.stat` also has the limits of parents that a container cannot see.
+    let files = match is_v2 {
+        true => [("memory.max", ""), ("memory.high", "")],
+        false => [("memory.limit_in_bytes", ""), ("memory.stat", "hierarchical_memory_limit ")],
+    };
+    let dirs = own.ancestors().take_while(|dir| dir.starts_with(mount_point));
+    let limits =
+        dirs.flat_map(|dir| files.map(|(file, name)| number_after(&read(&dir.join(file))?, name)));
+    limits.flatten().min()
+}
+
+/// Parses the number after `name` at the start of a line. Returns `None` for `max`.
+fn number_after(text: &str, name: &str) -> Option<u64> {
+    text.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace().next()?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::config::{Config, ConfigFile, Machine, Sources, check, load};
+
+    const V2: &str = "30 24 0:26 / /sys/fs/cgroup rw shared:4 - cgroup2 cgroup2 rw,nsdelegate\n";
+
+    fn detected(groups: &str, mounts: &str, files: &[(&str, &str)]) -> Option<u64> {
+        let proc = [
+            ("/proc/meminfo", "MemTotal:    8000 kB\nMemFree: 1 kB\n"),
+            ("/proc/self/cgroup", groups),
+            ("/proc/self/mountinfo", mounts),
+        ];
+        let all = || proc.iter().chain(files);
+        detect(&|path| all().find(|it| Path::new(it.0) == path).map(|it| it.1.to_owned()))
+    }
+
+    #[test]
+    fn the_lowest_limit_of_a_v2_cgroup_and_its_parents_is_used() {
+        let service = "0::/system.slice/db.service\n";
+        let own = ("/sys/fs/cgroup/system.slice/db.service/memory.max", "max\n");
+        assert_eq!(detected(service, V2, &[own]), Some(8_192_000));
+        let parent = ("/sys/fs/cgroup/system.slice/memory.max", "5000\n");
+        assert_eq!(detected(service, V2, &[own, parent]), Some(5_000));
+        let high = ("/sys/fs/cgroup/system.slice/db.service/memory.high", "4000\n");
+        assert_eq!(detected(service, V2, &[own, parent, high]), Some(4_000));
+        assert_eq!(detected("0::/\n", V2, &[("/sys/fs/cgroup/memory.max", "3000\n")]), Some(3_000));
+        assert_eq!(detect(&|_| None), None);
+    }
+
+    #[test]
+    fn a_container_finds_its_limit_in_cgroup_v1() {
+        let groups = "5:cpu,cpuacct:/other\n4:memory:/docker/ab\n0::/\n";
+        let mounts = "40 36 0:36 /docker/ab /sys/fs/cgroup/memory ro - cgroup cgroup rw,memory\n";
+        let file = "/sys/fs/cgroup/memory/memory.limit_in_bytes";
+        assert_eq!(detected(groups, mounts, &[(file, "6000\n")]), Some(6_000));
+        let none = (file, "9223372036854771712\n");
+        assert_eq!(detected(groups, mounts, &[none]), Some(8_192_000));
+        let stat = ("/sys/fs/cgroup/memory/memory.stat", "rss 1\nhierarchical_memory_limit 7000\n");
+        assert_eq!(detected(groups, mounts, &[none, stat]), Some(7_000));
+    }
+
+    #[test]
+    fn escaped_characters_in_mountinfo_are_decoded() {
+        let groups = "0::/machine.slice/db\\x2d1.scope/a b\n";
+        let mounts =
+            r"30 24 0:26 /machine.slice/db\134x2d1.scope /my\040groups rw - cgroup2 none rw";
+        assert_eq!(detected(groups, mounts, &[("/my groups/a b/memory.max", "900\n")]), Some(900));
+        assert_eq!(unescape_mount_path(r"\134040\011\012\9\"), "\\040\t\n\\9\\");
+    }
+
+    fn configured(text: &str, memory_mib: u64) -> Config {
+        let file =
+            Some(ConfigFile { name: "t.toml".to_owned(), text: format!("dir = 'd'\n{text}") });
+        let machine = Machine { memory_bytes: Some(memory_mib << 20), ..Machine::default() };
+        check(load(&Sources { file, ..Sources::default() }).unwrap(), &machine).unwrap()
+    }
+
+    fn caches_mib(config: &Config) -> [u64; 4] {
+        let (blocks, output) =
+            (config.database.cache_capacity_bytes, config.network.output_max_bytes);
+        [blocks, config.filter_bytes, config.head_bytes, output as u64].map(|bytes| bytes >> 20)
+    }
+
+    #[test]
+    fn cache_sizes_scale_with_the_memory_limit_unless_set_explicitly() {
+        assert_eq!(caches_mib(&configured("", 1 << 20)), [256, 256, 96, 128]);
+        assert_eq!(caches_mib(&configured("", 256)), [32, 32, 12, 32]);
+        assert_eq!(
+            caches_mib(&configured("memory.limit_bytes = 1073741824", 256)),
+            [128, 128, 48, 64]
+        );
+        let streams = |text, memory_mib| configured(text, memory_mib).stream_bytes >> 20;
+        assert_eq!([256, 8 << 10, 1 << 20].map(|it| streams("", it)), [32, 1 << 10, 4 << 10]);
+        assert_eq!(streams("cache.stream_bytes = 0", 256), 0);
+        assert_eq!(configured("", 1).warnings, [""; 0]);
+        let chosen = configured("cache.capacity_bytes = 268435456", 256);
+        assert_eq!(caches_mib(&chosen), [256, 32, 12, 32]);
+        assert!(chosen.warnings[0].contains("may use only 268435456"), "{:?}", chosen.warnings);
+    }
+}

@@ -1,0 +1,144 @@
+//! A value with its origin, and the parsing of values by the kind of their key.
+
+use std::fmt;
+
+use crate::base::config::keys::{Key, Kind};
+
+/// A setting's value, validated against its key's type.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Value {
+    /// The value of a `Text`, `Secret` or `Word` key.
+    Text(String),
+    /// A non-negative integer.
+    Number(u64),
+    /// A boolean.
+    Switch(bool),
+    /// A list of strings.
+    List(Vec<String>),
+}
+
+impl fmt::Display for Value {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Text(text) => f.write_str(text),
+            Self::Number(number) => write!(f, "{number}"),
+            Self::Switch(on) => write!(f, "{on}"),
+            Self::List(items) => f.write_str(&items.join(",")),
+        }
+    }
+}
+
+/// Where a value came from.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Origin {
+    /// The built-in default.
+    Default,
+    /// The configuration file of this name.
+    File(String),
+    /// The `[[nodes]]` entry of this number in the configuration file.
+    Node(u64),
+    /// The environment variable of this name.
+    Environment(String),
+    /// The flag of this name.
+    Flag(&'static str),
+}
+
+impl fmt::Display for Origin {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Default => f.write_str("the defaults"),
+            Self::File(name) => f.write_str(name),
+            Self::Node(index) => write!(f, "[[nodes]] entry {index}"),
+            Self::Environment(name) => f.write_str(name),
+            Self::Flag(name) => f.write_str(name),
+        }
+    }
+}
+
+/// A value and its origin.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Setting {
+    /// The effective value.
+    pub value: Value,
+    /// The source of the value.
+    pub origin: Origin,
+}
+
+/// Parses a value from the environment, a flag or a default.
+///
+/// # Errors
+/// Fails if the value is invalid, with a message that says what was expected.
+pub(crate) fn parse_text(key: &Key, text: &str) -> Result<Value, String> {
+    match key.kind {
+        Kind::Text | Kind::Secret => filled(text),
+        Kind::Word(words) => word(words, text),
+        Kind::Number { min, max } => {
+            let number = text.trim().replace('_', "").parse();
+            number.map_err(|_| "expected a number".to_owned()).and_then(|n| within(n, min, max))
+        }
+        Kind::Switch => match text.trim().to_ascii_lowercase().as_str() {
+            "true" | "1" | "yes" | "on" => Ok(Value::Switch(true)),
+            "false" | "0" | "no" | "off" => Ok(Value::Switch(false)),
+            _ => Err("expected true or false".to_owned()),
+        },
+        Kind::List => {
+            let items = text.split(',').map(str::trim).filter(|item| !item.is_empty());
+            Ok(Value::List(items.map(str::to_owned).collect()))
+        }
+    }
+}
+
+/// Parses a value from a configuration file.
+///
+/// # Errors
+/// Fails if the value is invalid, with a message that says what was expected.
+pub(crate) fn parse_json(key: &Key, value: &serde_json::Value) -> Result<Value, String> {
+    use serde_json::Value as Json;
+    match (key.kind, value) {
+        (Kind::Text | Kind::Secret, Json::String(text)) => filled(text),
+        (Kind::Word(words), Json::String(text)) => word(words, text),
+        (Kind::Number { min, max }, Json::Number(number)) => match number.as_u64() {
+            Some(n) => within(n, min, max),
+            None => Err("expected a whole number, 0 or more".to_owned()),
+        },
+        (Kind::Switch, Json::Bool(on)) => Ok(Value::Switch(*on)),
+        (Kind::List, Json::Array(items)) => {
+            let texts = items.iter().map(|item| item.as_str().map(|it| it.trim().to_owned()));
+            let list: Option<Vec<String>> = texts.collect();
+            list.map(Value::List).ok_or_else(|| "expected a list of strings".to_owned())
+        }
+        (Kind::List, Json::String(text)) => parse_text(key, text),
+        (Kind::Text | Kind::Secret | Kind::Word(_), _) => Err("expected a string".to_owned()),
+        (Kind::Number { .. }, _) => Err("expected a number".to_owned()),
+        (Kind::Switch, _) => Err("expected true or false".to_owned()),
+        (Kind::List, _) => Err("expected a list of strings".to_owned()),
+    }
+}
+
+/// Rejects a blank string, which usually comes from an unset variable. Accepting it could override the password in the
+/// file and leave the server open, or silently disable logging.
+fn filled(text: &str) -> Result<Value, String> {
+    if text.trim().is_empty() {
+        Err("the value is empty; give a value or remove the setting".to_owned())
+    } else {
+        Ok(Value::Text(text.to_owned()))
+    }
+}
+
+fn word(words: &[&str], text: &str) -> Result<Value, String> {
+    if let Some(word) = words.iter().find(|word| word.eq_ignore_ascii_case(text.trim())) {
+        Ok(Value::Text((*word).to_owned()))
+    } else {
+        Err(format!("expected {}", words.join(" or ")))
+    }
+}
+
+fn within(number: u64, min: u64, max: u64) -> Result<Value, String> {
+    if (min..=max).contains(&number) {
+        Ok(Value::Number(number))
+    } else if max >= i64::MAX.unsigned_abs() {
+        Err(format!("expected at least {min}"))
+    } else {
+        Err(format!("expected a number between {min} and {max}"))
+    }
+}

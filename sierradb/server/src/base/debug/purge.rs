@@ -1,0 +1,121 @@
+//! Clears the request log after an erasure, because its hashes could confirm a guess of the erased content.
+//!
+//! The file `debug/erased.json` has the number of erased events in each bucket at the last purge. So a node notices erasures
+//! that happened while it was down, and a restart alone keeps the log. A missing or corrupt file only causes another purge.
+//! The files of a request log that was switched off are deleted too.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use sierradb_io::{DiskError, Io};
+use tokio::sync::{Mutex, OwnedMutexGuard};
+
+use super::ring;
+use crate::base::compute::on_own_thread;
+use crate::base::debug::op_log::{OPS, OpLog};
+
+const FILE_NAME: &str = "erased.json";
+
+/// The number of erased events, by bucket.
+type Counts = BTreeMap<u16, u64>;
+
+/// Purges the request log of a server. Disk I/O runs on a dedicated thread, which holds the lock until it finishes,
+/// even if the caller is cancelled.
+pub(crate) struct Purge(Arc<Mutex<State>>);
+
+struct State {
+    io: Io,
+    dir: PathBuf,
+    log: Option<Arc<OpLog>>,
+    is_loaded: bool,
+    has_files: bool,
+    purged: Counts,
+    /// The buckets whose count was seen since the startup. An offline repair may have lowered the others.
+    current: BTreeSet<u16>,
+    is_failing: bool,
+}
+
+impl Purge {
+    /// `dir` is the directory of the rings.
+    pub(super) fn new(io: &Io, dir: PathBuf, log: Option<Arc<OpLog>>) -> Self {
+        let (io, purged) = (io.clone(), Counts::new());
+        let state = State {
+            io,
+            dir,
+            log,
+            is_loaded: false,
+            has_files: true,
+            purged,
+            current: BTreeSet::new(),
+            is_failing: false,
+        };
+        Self(Arc::new(Mutex::new(state)))
+    }
+
+    /// Whether there may be a request log. Once this is false, it stays so until a restart.
+    pub(crate) async fn has_log(&self) -> bool {
+        self.loaded().await.is_none_or(|state| state.has_files)
+    }
+
+    /// Purges the log unless it began after these erasures. Returns false if that fails.
+    pub(crate) async fn after(&self, mut erased: Counts) -> bool {
+        let Some(mut state) = self.loaded().await else { return false };
+        erased.retain(|bucket_id, count| state.is_new(*bucket_id, *count));
+        if !state.has_files || erased.is_empty() {
+            return true;
+        }
+        let io = state.io.clone();
+        let purge = async move {
+            let purged = state.purge(erased).await;
+            if let (Err(error), false) = (&purged, state.is_failing) {
+                tracing::warn!(target: "sierradb_server::debug::purge", %error, "failed to delete the request log in debug/ after an erasure, so this node stays pending; check the disk");
+            }
+            state.is_failing = purged.is_err();
+            purged.is_ok()
+        };
+        on_own_thread(&io, "purge", purge).await == Some(true)
+    }
+
+    async fn loaded(&self) -> Option<OwnedMutexGuard<State>> {
+        let mut state = Arc::clone(&self.0).lock_owned().await;
+        if state.is_loaded {
+            return Some(state);
+        }
+        let io = state.io.clone();
+        let load = async move {
+            let text = ring::read_file(&state.io, &state.dir.join(FILE_NAME)).await;
+            state.purged = serde_json::from_slice(&text.unwrap_or_default()).unwrap_or_default();
+            state.has_files =
+                state.log.is_some() || ring::may_exist(&state.io, &state.dir, OPS).await;
+            state.is_loaded = true;
+            state
+        };
+        on_own_thread(&io, "purge", load).await
+    }
+}
+
+impl State {
+    fn is_new(&mut self, bucket_id: u16, count: u64) -> bool {
+        let purged = self.purged.get(&bucket_id).copied().unwrap_or(0);
+        if count == purged {
+            self.current.insert(bucket_id);
+        }
+        count > purged || !self.current.contains(&bucket_id)
+    }
+
+    async fn purge(&mut self, erased: Counts) -> Result<(), DiskError> {
+        match &self.log {
+            Some(log) => log.clear(&self.io).await?,
+            None => ring::remove(&self.io, &self.dir, OPS).await?,
+        }
+        self.has_files = self.log.is_some();
+        self.current.extend(erased.keys());
+        self.purged.extend(erased);
+        let text = serde_json::json!(self.purged).to_string();
+        if let Err(error) = self.io.replace_file(&self.dir, FILE_NAME, text.into()).await {
+            tracing::debug!(target: "sierradb_server::debug::purge", %error, "failed to record a purge of the request log; the next startup repeats it");
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,67 @@
+//! The debug rings of one server.
+
+use std::sync::Arc;
+
+use serde_json::Value as Json;
+use sierradb_io::Io;
+
+use crate::base::config::Config;
+use crate::base::debug::op_log::{OPS, OpLog};
+use crate::base::debug::purge::Purge;
+use crate::base::debug::ring::{DIR_NAME, Ring};
+
+use crate::base::limits::EVENT_RING_BYTES;
+
+/// The name of the ring of state changes.
+pub(crate) const EVENTS: &str = "events";
+
+/// A server's debug logs: its state changes and, optionally, its requests.
+pub(crate) struct Debug {
+    events: Ring,
+    /// The request log, if it is enabled.
+    pub(crate) ops: Option<Arc<OpLog>>,
+    pub(crate) purge: Purge,
+}
+
+impl Debug {
+    /// Opens or creates the rings in the data directory, which must be locked.
+    pub(crate) fn start(io: &Io, config: &Config) -> Self {
+        let ring = |name, max_bytes| Ring::start(io, &config.dir, name, max_bytes);
+        let ops = (config.op_log_bytes > 0).then(|| {
+            let ring = ring(OPS, config.op_log_bytes);
+            Arc::new(OpLog::new(ring, io.clock().now(), now_us(io)))
+        });
+        let purge = Purge::new(io, config.dir.join(DIR_NAME), ops.clone());
+        Self { events: ring(EVENTS, EVENT_RING_BYTES), ops, purge }
+    }
+
+    /// Waits until the rings have opened their files.
+    pub(crate) async fn opened(&self, io: &Io) {
+        self.events.opened(io).await;
+        if let Some(ops) = &self.ops {
+            ops.ring().opened(io).await;
+        }
+    }
+
+    /// Records `event` with the current time.
+    pub(crate) fn note(&self, io: &Io, event: &str, mut fields: Json) {
+        if let Some(fields) = fields.as_object_mut() {
+            fields.insert("t_us".to_owned(), now_us(io).into());
+            fields.insert("event".to_owned(), event.into());
+        }
+        self.events.push(&fields.to_string());
+    }
+
+    /// Flushes and closes the rings.
+    pub(crate) async fn close(&self, io: &Io) {
+        self.events.close(io).await;
+        if let Some(ops) = &self.ops {
+            ops.ring().close(io).await;
+        }
+    }
+}
+
+/// Microseconds since 1970.
+fn now_us(io: &Io) -> u64 {
+    io.clock().wall_ns() / 1000
+}

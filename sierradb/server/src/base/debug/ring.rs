@@ -1,0 +1,387 @@
+//! A size-bounded log of JSON lines that keeps the newest ones.
+//!
+//! The ring has two *halves*, `<name>.0.jsonl` and `<name>.1.jsonl`. When one is full, the other is truncated and takes
+//! over. Each starts with a header line that holds its generation number. Lines are buffered in memory and written by a
+//! dedicated thread without syncing, so adding one never waits for the disk. Lines that do not fit in the buffer are
+//! dropped and counted. A disk error stops the ring, but does not affect the server.
+//!
+//! The current half is opened at startup, before the server accepts a client. Opening it later, by its path, could
+//! write into other files that have replaced those of the data directory in the meantime.
+
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bytes::{Bytes, BytesMut};
+use serde_json::Value as Json;
+use sierradb_io::{DiskError, DiskErrorKind, File, Io, OpenOptions, Shutdown, Task, TaskName};
+use tokio::sync::Notify;
+
+use crate::base::limits::{
+    DEBUG_CLOSE_TIMEOUT, DEBUG_GATHER_TIME, DEBUG_OPEN_TIMEOUT, DEBUG_PENDING_BYTES,
+};
+
+/// Directory of all rings inside the data directory.
+pub(crate) const DIR_NAME: &str = "debug";
+
+/// The format version, recorded in the header line of each file.
+pub(crate) const FORMAT: u64 = 1;
+
+/// A ring that is being written.
+pub(crate) struct Ring {
+    lines: Arc<Lines>,
+    writer: Task,
+}
+
+struct Lines {
+    /// The ring's files. This lock is taken before `pending`, and held while lines are written.
+    halves: tokio::sync::Mutex<Halves>,
+    pending: Mutex<Pending>,
+    max_pending_bytes: usize,
+    /// Wakes the writer when lines are pending, or the ring is cleared or closed.
+    is_due: Notify,
+    /// Signalled once the file is open, or has failed to open.
+    opened: Shutdown,
+}
+
+#[derive(Default)]
+struct Pending {
+    text: Vec<u8>,
+    dropped: u64,
+    is_closed: bool,
+}
+
+impl Lines {
+    fn pending(&self) -> MutexGuard<'_, Pending> {
+        // Ignore poisoning: at worst a panic left a partial line, which readers skip.
+        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Ring {
+    /// Opens or creates the ring `name` in the data directory `dir`. `max_bytes` limits both files together.
+    pub(crate) fn start(io: &Io, dir: &Path, name: &'static str, max_bytes: u64) -> Self {
+        // Buffer at most a quarter of the ring, so that one write always fits in one file.
+        let max_pending_bytes = usize::try_from(max_bytes / 4).unwrap_or(usize::MAX);
+        let halves = Halves {
+            io: io.clone(),
+            dir: dir.join(DIR_NAME),
+            name,
+            max_bytes: max_bytes / 2,
+            number: 0,
+            offset: 0,
+            is_removed: false,
+        };
+        let lines = Arc::new(Lines {
+            halves: halves.into(),
+            pending: Mutex::default(),
+            max_pending_bytes: max_pending_bytes.min(DEBUG_PENDING_BYTES),
+            is_due: Notify::new(),
+            opened: Shutdown::new(),
+        });
+        let body = write(io.clone(), Arc::clone(&lines));
+        let writer = io.spawner().dedicated(TaskName { role: name, key: 0 }, Box::pin(body));
+        Self { lines, writer }
+    }
+
+    /// Waits, for a limited time, until the file is open or has failed to open.
+    pub(crate) async fn opened(&self, io: &Io) {
+        io.timeout(DEBUG_OPEN_TIMEOUT, self.lines.opened.cancelled()).await.unwrap_or_default();
+    }
+
+    /// Buffers a line of JSON, without waiting for the disk.
+    pub(crate) fn push(&self, line: &str) {
+        let mut pending = self.lines.pending();
+        let len = pending.text.len() + line.len();
+        if pending.is_closed || len >= self.lines.max_pending_bytes {
+            pending.dropped += 1;
+            return;
+        }
+        let was_empty = pending.text.is_empty();
+        pending.text.extend_from_slice(line.as_bytes());
+        pending.text.push(b'\n');
+        drop(pending);
+        if was_empty {
+            self.lines.is_due.notify_one();
+        }
+    }
+
+    /// Removes all lines so far, even if a disk error has ended the ring. That is durable on return.
+    pub(super) async fn clear(&self) -> Result<(), DiskError> {
+        let mut halves = self.lines.halves.lock().await;
+        self.lines.pending().text.clear();
+        halves.is_removed = true;
+        self.lines.is_due.notify_one();
+        remove(&halves.io, &halves.dir, halves.name).await
+    }
+
+    /// Flushes the pending lines and stops accepting new ones.
+    pub(crate) async fn close(&self, io: &Io) {
+        self.lines.pending().is_closed = true;
+        self.lines.is_due.notify_one();
+        if io.timeout(DEBUG_CLOSE_TIMEOUT, self.writer.finished()).await.is_none() {
+            tracing::warn!(
+                target: "sierradb_server::debug::ring",
+                "timed out writing the files in debug/; debug bundles may lack their last lines, but events are not affected"
+            );
+        }
+    }
+}
+
+/// Writes lines until the ring is closed or the disk fails.
+async fn write(io: Io, lines: Arc<Lines>) {
+    if let Err(error) = write_until_closed(&io, &lines).await {
+        tracing::warn!(target: "sierradb_server::debug::ring", %error, "failed to write the files in debug/; debug bundles will lack recent activity until the next restart, but events are not affected");
+        lines.pending().is_closed = true;
+    }
+}
+
+async fn write_until_closed(io: &Io, lines: &Lines) -> Result<(), DiskError> {
+    let file = lines.halves.lock().await.resume().await;
+    lines.opened.cancel();
+    let mut file = file?;
+    let mut is_closed = false;
+    while !is_closed {
+        lines.is_due.notified().await;
+        if !lines.pending().is_closed {
+            io.sleep(DEBUG_GATHER_TIME).await; // one write for many lines
+        }
+        let mut halves = lines.halves.lock().await;
+        if halves.is_removed {
+            file = halves.begin().await?;
+        }
+        let Pending { mut text, dropped, .. } = {
+            let mut pending = lines.pending();
+            is_closed = pending.is_closed;
+            std::mem::replace(&mut *pending, Pending { is_closed, ..Pending::default() })
+        };
+        if dropped > 0 {
+            text.extend_from_slice(format!("{{\"dropped\":{dropped}}}\n").as_bytes());
+        }
+        halves.append(&mut file, text.into()).await?;
+    }
+    Ok(())
+}
+
+/// The ring's two files, and the current write position.
+struct Halves {
+    io: Io,
+    dir: PathBuf,
+    name: &'static str,
+    /// The size limit of each file.
+    max_bytes: u64,
+    /// The generation number for the next half.
+    number: u64,
+    offset: u64,
+    /// Whether the open file was deleted, so that the next half must begin.
+    is_removed: bool,
+}
+
+impl Halves {
+    /// Appends to `file`, which is the current half. If that is full, the next half takes its place.
+    async fn append(&mut self, file: &mut Arc<dyn File>, text: Bytes) -> Result<(), DiskError> {
+        let len = to_u64(text.len());
+        if len == 0 {
+            return Ok(());
+        }
+        if self.offset + len > self.max_bytes {
+            *file = self.begin().await?;
+        }
+        file.write_all_at(vec![text], self.offset).await?;
+        self.offset += len;
+        Ok(())
+    }
+
+    /// Opens the half that was written last.
+    async fn resume(&mut self) -> Result<Arc<dyn File>, DiskError> {
+        match self.io.disk().create_dir(&self.dir).await {
+            Err(error) if error.kind != DiskErrorKind::Exists => return Err(error),
+            Ok(()) | Err(_) => {}
+        }
+        let halves = [0, 1].map(|half| path(&self.dir, self.name, half));
+        let mut newest = None;
+        for half in &halves {
+            let Ok(file) = self.io.disk().open(half, OpenOptions::WRITE).await else { continue };
+            let (head, read) = file.read_at(BytesMut::zeroed(HEAD_BYTES), 0).await;
+            let number = read.ok().and_then(|_| number_of(&head));
+            if let Some(number) =
+                number.filter(|number| Some(*number) > newest.as_ref().map(|(n, _)| *n))
+            {
+                newest = Some((number, file));
+            }
+        }
+        let Some((number, file)) = newest else { return self.begin().await };
+        (self.number, self.offset) = (number + 1, file.len().await?);
+        // A crash may have left half a line.
+        file.write_all_at(vec![Bytes::from_static(b"\n")], self.offset).await?;
+        self.offset += 1;
+        Ok(file)
+    }
+
+    /// Truncates the older file, and starts the next half in it.
+    async fn begin(&mut self) -> Result<Arc<dyn File>, DiskError> {
+        let path = path(&self.dir, self.name, self.number % 2);
+        let file = self.io.disk().open(&path, OpenOptions::OPEN_OR_CREATE).await?;
+        file.set_len(0).await?;
+        let head = format!("{{\"format\":{FORMAT},\"half\":{}}}\n", self.number);
+        self.offset = to_u64(head.len());
+        file.write_all_at(vec![head.into()], 0).await?;
+        self.number += 1;
+        self.is_removed = false;
+        Ok(file)
+    }
+}
+
+/// An upper bound on the length of a file's header line.
+const HEAD_BYTES: usize = 64;
+
+fn path(dir: &Path, name: &str, half: u64) -> PathBuf {
+    dir.join(format!("{name}.{half}.jsonl"))
+}
+
+/// Returns false only if the ring `name` certainly has no file in the debug directory `dir`.
+pub(super) async fn may_exist(io: &Io, dir: &Path, name: &str) -> bool {
+    for half in [0, 1] {
+        let opened = io.disk().open(&path(dir, name, half), OpenOptions::READ).await;
+        if !opened.is_err_and(|error| error.kind == DiskErrorKind::NotFound) {
+            return true;
+        }
+    }
+    false
+}
+
+/// Deletes the files of ring `name` in the directory of rings `dir`. That is durable on return.
+pub(super) async fn remove(io: &Io, dir: &Path, name: &str) -> Result<(), DiskError> {
+    for half in [0, 1] {
+        io.remove_if_present(&path(dir, name, half)).await?;
+    }
+    match io.disk().sync_dir(dir).await {
+        Err(error) if error.kind == DiskErrorKind::NotFound => Ok(()),
+        synced => synced,
+    }
+}
+
+/// Parses the generation number from the header line in `head`.
+fn number_of(head: &[u8]) -> Option<u64> {
+    let line = head.split(|byte| *byte == b'\n').next()?;
+    serde_json::from_slice::<Json>(line).ok()?.get("half")?.as_u64()
+}
+
+/// The contents of a ring, as read from disk.
+pub(crate) struct Recorded {
+    /// The contents of the two files, older first.
+    halves: Vec<Vec<u8>>,
+}
+
+impl Recorded {
+    /// Returns the lines, oldest first. Skips invalid JSON, such as a line torn by a crash.
+    pub(crate) fn lines(&self) -> impl Iterator<Item = Json> {
+        let lines = self.halves.iter().flat_map(|text| text.split(|byte| *byte == b'\n'));
+        let lines = lines.filter_map(|line| serde_json::from_slice::<Json>(line).ok());
+        lines.filter(|line| line.get("half").is_none())
+    }
+}
+
+/// Reads the ring `name` in the data directory `dir`. It may be written concurrently.
+///
+/// # Errors
+/// Fails on a disk error, or with `NotFound` if the ring does not exist.
+pub(crate) async fn read(io: &Io, dir: &Path, name: &str) -> Result<Recorded, DiskError> {
+    let mut halves = Vec::new();
+    let mut missing = None;
+    for half in [0, 1] {
+        match read_file(io, &path(&dir.join(DIR_NAME), name, half)).await {
+            Ok(text) => halves.push(text),
+            Err(error) if error.kind == DiskErrorKind::NotFound => missing = Some(error),
+            Err(error) => return Err(error),
+        }
+    }
+    if let (true, Some(error)) = (halves.is_empty(), missing) {
+        return Err(error);
+    }
+    halves.sort_by_key(|text| number_of(text));
+    Ok(Recorded { halves })
+}
+
+pub(super) async fn read_file(io: &Io, path: &Path) -> Result<Vec<u8>, DiskError> {
+    let file = io.disk().open(path, OpenOptions::READ).await?;
+    let len = usize::try_from(file.len().await?).unwrap_or(usize::MAX);
+    let (mut bytes, read) = file.read_at(BytesMut::zeroed(len), 0).await;
+    bytes.truncate(read?);
+    Ok(bytes.to_vec())
+}
+
+fn to_u64(len: usize) -> u64 {
+    u64::try_from(len).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+    use sierradb_io::sim;
+
+    use super::*;
+
+    const DIR: &str = "/db";
+
+    async fn push_all(io: &Io, numbers: std::ops::Range<u64>) {
+        let ring = Ring::start(io, Path::new(DIR), "test", 4000);
+        for number in numbers {
+            ring.push(&json!({ "number": number }).to_string());
+            if number % 10 == 0 {
+                io.sleep(DEBUG_GATHER_TIME * 2).await;
+            }
+        }
+        ring.close(io).await;
+    }
+
+    #[test]
+    fn the_newest_lines_survive_restarts() {
+        sim::run(1, async |host| {
+            let io = host.boot();
+            io.disk().create_dir(Path::new(DIR)).await.unwrap();
+            assert!(read(&io, Path::new(DIR), "test").await.is_err());
+            for start in 0..5 {
+                push_all(&io, start * 100..start * 100 + 100).await;
+                let recorded = read(&io, Path::new(DIR), "test").await.unwrap();
+                let numbers = recorded.lines().map(|line| line["number"].as_u64().unwrap());
+                let numbers: Vec<u64> = numbers.collect();
+                let count = u64::try_from(numbers.len()).unwrap();
+                assert!(count >= 100, "{count} lines after {start} starts");
+                let end = start * 100 + 100;
+                assert_eq!(numbers, (end - count..end).collect::<Vec<_>>());
+            }
+            let halves = io.disk().list(&Path::new(DIR).join(DIR_NAME)).await.unwrap();
+            assert!(halves.iter().map(|half| half.len).sum::<u64>() <= 4000);
+        });
+    }
+
+    #[test]
+    fn an_opened_ring_does_not_write_into_a_file_that_replaces_its_own() {
+        sim::run(1, async |host| {
+            let (io, half) = (host.boot(), "/db/debug/test.0.jsonl");
+            io.disk().create_dir(Path::new(DIR)).await.unwrap();
+            let ring = Ring::start(&io, Path::new(DIR), "test", 4000);
+            ring.opened(&io).await;
+            io.disk().remove(Path::new(half)).await.expect("the file exists before the first line");
+            host.put_file(half, b"another file");
+            ring.push("1");
+            ring.close(&io).await;
+            assert_eq!(host.current_image(half).unwrap(), b"another file");
+        });
+    }
+
+    #[test]
+    fn lines_that_overflow_the_buffer_are_dropped_and_counted() {
+        sim::run(1, async |host| {
+            let io = host.boot();
+            io.disk().create_dir(Path::new(DIR)).await.unwrap();
+            let ring = Ring::start(&io, Path::new(DIR), "test", 4000);
+            let line = json!("x".repeat(400));
+            (0..5).for_each(|_| ring.push(&line.to_string()));
+            ring.close(&io).await;
+            let recorded = read(&io, Path::new(DIR), "test").await.unwrap();
+            let lines: Vec<Json> = recorded.lines().collect();
+            assert_eq!(lines, [line.clone(), line, json!({ "dropped": 3 })]);
+        });
+    }
+}

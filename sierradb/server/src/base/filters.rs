@@ -1,0 +1,68 @@
+//! Counts the memory of the filters that subscriptions and reads hold. The largest filter takes 5 MB, and one connection
+//! can have a thousand subscriptions or blocked reads.
+
+use std::ops::Deref;
+use std::sync::Arc;
+
+use sierradb::Search;
+use sierradb_protocol::{Filter, Key, Refusal};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use crate::base::limits::{
+    FILTER_VALUE_OVERHEAD_BYTES, LARGE_FILTERS_MAX_BYTES, SMALL_FILTER_MAX_BYTES,
+};
+
+/// The memory that is left for large filters on this node, with one permit for each byte.
+#[derive(Debug)]
+pub(crate) struct Filters(Arc<Semaphore>);
+
+/// A search whose filter is counted until it is dropped.
+#[derive(Debug)]
+pub(crate) struct HeldSearch {
+    search: Search,
+    _memory: Option<OwnedSemaphorePermit>,
+}
+
+impl Default for Filters {
+    fn default() -> Self {
+        Self(Arc::new(Semaphore::new(LARGE_FILTERS_MAX_BYTES)))
+    }
+}
+
+impl Filters {
+    /// Builds the search for the filter of a request.
+    ///
+    /// # Errors
+    /// [`Refusal::FiltersInUse`] if the filter is large and does not fit.
+    pub(crate) fn hold(&self, filter: &Filter) -> Result<HeldSearch, Refusal> {
+        let size_bytes = filter_bytes(filter);
+        let acquire = || {
+            let permits = u32::try_from(size_bytes).unwrap_or(u32::MAX);
+            let memory = Arc::clone(&self.0).try_acquire_many_owned(permits);
+            memory.map_err(|_| Refusal::FiltersInUse { limit_bytes: LARGE_FILTERS_MAX_BYTES })
+        };
+        let memory = (size_bytes > SMALL_FILTER_MAX_BYTES).then(acquire).transpose()?;
+        Ok(HeldSearch { search: Search::new(filter.detached()), _memory: memory })
+    }
+}
+
+impl HeldSearch {
+    /// As [`Search::with_key`].
+    pub(crate) fn with_key(self, key: Key) -> Self {
+        Self { search: self.search.with_key(key), ..self }
+    }
+}
+
+impl Deref for HeldSearch {
+    type Target = Search;
+
+    fn deref(&self) -> &Search {
+        &self.search
+    }
+}
+
+/// Estimates the memory that a search for `filter` takes.
+pub(crate) fn filter_bytes(filter: &Filter) -> usize {
+    let lists = filter.alternatives.iter().flat_map(|it| [&it.names, &it.prefixes, &it.tags]);
+    lists.flatten().map(|value| value.len() + FILTER_VALUE_OVERHEAD_BYTES).sum()
+}

@@ -1,0 +1,449 @@
+//! Counters behind `INFO`: totals, per command, per error code, and latencies.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use sierradb_io::Mono;
+use sierradb_protocol::ErrorCode;
+use sierradb_protocol::command::Spec;
+use sierradb_protocol::command::table::{COMMANDS, position};
+
+use crate::base::limits::LATENCY_BUCKETS;
+
+/// Counters of the whole server.
+#[derive(Debug)]
+pub(crate) struct Metrics {
+    /// When the server started.
+    pub(crate) started: Mono,
+    pub(crate) commands: Counter,
+    pub(crate) input_bytes: Counter,
+    pub(crate) output_bytes: Counter,
+    pub(crate) events_sent: Counter,
+    pub(crate) push_bytes: Counter,
+    /// How often a subscription had to wait for its client.
+    pub(crate) throttled: Counter,
+    /// Connections closed because they did not read while memory was short.
+    pub(crate) closed_slow: Counter,
+    /// Connections closed because they stalled in a long request while others waited for an upload slot.
+    pub(crate) closed_uploads: Counter,
+    /// The number of requests currently blocked waiting for events.
+    blocked: AtomicU64,
+    errors: [Counter; ErrorCode::ALL.len()],
+    /// Per-command statistics, in the order of [`COMMANDS`].
+    per_command: Vec<CommandStats>,
+    rate: Rate,
+}
+
+/// An atomic counter shared between threads.
+#[derive(Debug, Default)]
+pub(crate) struct Counter(AtomicU64);
+
+impl Counter {
+    pub(crate) fn add(&self, n: u64) {
+        self.0.fetch_add(n, Ordering::Relaxed);
+    }
+
+    pub(crate) fn add_len(&self, n: usize) {
+        self.add(u64::try_from(n).unwrap_or(u64::MAX));
+    }
+
+    pub(crate) fn get(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
+    }
+
+    fn reset(&self) {
+        self.0.store(0, Ordering::Relaxed);
+    }
+}
+
+/// A guard that counts a request as blocked until it is dropped.
+#[derive(Debug)]
+pub(crate) struct Blocked<'a>(&'a AtomicU64);
+
+impl Drop for Blocked<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// Counters of one command.
+#[derive(Debug)]
+pub(crate) struct CommandStats {
+    /// The command name in upper case.
+    pub(crate) name: &'static str,
+    pub(crate) calls: Counter,
+    pub(crate) micros: Counter,
+    /// Requests that were refused before they ran.
+    pub(crate) rejected: Counter,
+    /// Requests that ran and returned an error.
+    pub(crate) failed: Counter,
+    latency: [Counter; LATENCY_BUCKETS],
+}
+
+/// How a request ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Ended {
+    /// The request succeeded.
+    Well,
+    /// The request ran and failed with this code.
+    Failed(ErrorCode),
+    /// The request was refused with this code before it ran.
+    Rejected(ErrorCode),
+}
+
+/// The details of a finished request that the metrics record.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Outcome {
+    /// The command, or `None` if the request named no known command.
+    pub(crate) command: Option<&'static Spec>,
+    /// The time at which the request started.
+    pub(crate) started: Mono,
+    pub(crate) ended: Ended,
+}
+
+impl Outcome {
+    /// Whether both outcomes update the same counters. Commands are compared by pointer, because comparing names would
+    /// slow down every request.
+    fn is_like(&self, other: &Self) -> bool {
+        let is_same_command = match (self.command, other.command) {
+            (Some(one), Some(other)) => std::ptr::eq(one, other),
+            (None, None) => true,
+            _ => false,
+        };
+        is_same_command && self.started == other.started && self.ended == other.ended
+    }
+}
+
+/// Batches the outcomes of requests that end at the same time. Pipelined requests mostly have identical outcomes, which
+/// are recorded in one update.
+#[derive(Debug)]
+pub(crate) struct Tally {
+    now: Mono,
+    alike: Option<Outcome>,
+    requests: u64,
+}
+
+impl Tally {
+    /// Creates a tally for requests that end at `now`.
+    pub(crate) fn new(now: Mono) -> Self {
+        Self { now, alike: None, requests: 0 }
+    }
+
+    /// Adds an outcome, first flushing the current batch if the outcome differs from it.
+    pub(crate) fn add(&mut self, metrics: &Metrics, outcome: Outcome) {
+        if self.alike.is_none_or(|alike| !alike.is_like(&outcome)) {
+            self.count(metrics);
+            self.alike = Some(outcome);
+        }
+        self.requests += 1;
+    }
+
+    /// Flushes the current batch to `metrics`.
+    pub(crate) fn count(&mut self, metrics: &Metrics) {
+        if let Some(outcome) = self.alike.take() {
+            metrics.count(outcome, self.now, std::mem::take(&mut self.requests));
+        }
+    }
+}
+
+/// Requests per second over the last full second.
+#[derive(Debug, Default)]
+struct Rate {
+    sampled_ms: AtomicU64,
+    at_start: AtomicU64,
+    last: AtomicU64,
+}
+
+impl Metrics {
+    /// Creates metrics with all counters at zero.
+    pub(crate) fn new(started: Mono) -> Self {
+        Self {
+            started,
+            commands: Counter::default(),
+            input_bytes: Counter::default(),
+            output_bytes: Counter::default(),
+            events_sent: Counter::default(),
+            push_bytes: Counter::default(),
+            throttled: Counter::default(),
+            closed_slow: Counter::default(),
+            closed_uploads: Counter::default(),
+            blocked: AtomicU64::new(0),
+            errors: std::array::from_fn(|_| Counter::default()),
+            per_command: COMMANDS.iter().map(|spec| CommandStats::new(spec.name)).collect(),
+            rate: Rate::default(),
+        }
+    }
+
+    /// Counts a request as blocked until the returned guard is dropped.
+    pub(crate) fn block(&self) -> Blocked<'_> {
+        self.blocked.fetch_add(1, Ordering::Relaxed);
+        Blocked(&self.blocked)
+    }
+
+    /// Returns the number of requests currently blocked waiting for events.
+    pub(crate) fn blocked(&self) -> u64 {
+        self.blocked.load(Ordering::Relaxed)
+    }
+
+    /// Resets all counters to zero.
+    pub(crate) fn reset(&self) {
+        let totals = [
+            &self.commands,
+            &self.input_bytes,
+            &self.output_bytes,
+            &self.events_sent,
+            &self.push_bytes,
+            &self.throttled,
+            &self.closed_slow,
+            &self.closed_uploads,
+        ];
+        let of_commands = self.per_command.iter().flat_map(|stats| {
+            [&stats.calls, &stats.micros, &stats.rejected, &stats.failed]
+                .into_iter()
+                .chain(&stats.latency)
+        });
+        totals.into_iter().chain(&self.errors).chain(of_commands).for_each(Counter::reset);
+        self.rate.at_start.store(0, Ordering::Relaxed);
+    }
+
+    /// Records a number of `requests` that had the same outcome and ended at `now`.
+    fn count(&self, outcome: Outcome, now: Mono, requests: u64) {
+        let Outcome { command, started, ended } = outcome;
+        self.commands.add(requests);
+        if let Ended::Failed(code) | Ended::Rejected(code) = ended {
+            self.count_error(code, requests);
+        }
+        if let Some(stats) = command.and_then(|spec| self.command(spec.name)) {
+            stats.count(now.since(started), ended, requests);
+        }
+    }
+
+    fn command(&self, name: &str) -> Option<&CommandStats> {
+        self.per_command.get(position(name.as_bytes())?)
+    }
+
+    fn count_error(&self, code: ErrorCode, requests: u64) {
+        let numbered = ErrorCode::ALL.iter().zip(&self.errors);
+        numbered
+            .filter(|(known, _)| **known == code)
+            .for_each(|(_, counter)| counter.add(requests));
+    }
+
+    /// Error codes that were sent, and how often.
+    pub(crate) fn errors(&self) -> impl Iterator<Item = (ErrorCode, u64)> + '_ {
+        let numbered = ErrorCode::ALL.into_iter().zip(&self.errors);
+        numbered.map(|(code, counter)| (code, counter.get())).filter(|(_, count)| *count > 0)
+    }
+
+    /// Commands that were called or refused.
+    pub(crate) fn commands(&self) -> impl Iterator<Item = &CommandStats> {
+        self.per_command.iter().filter(|stats| stats.calls.get() + stats.rejected.get() > 0)
+    }
+
+    /// Requests per second between the last two samples.
+    pub(crate) fn per_second(&self) -> u64 {
+        self.rate.last.load(Ordering::Relaxed)
+    }
+
+    /// Takes a sample for [`Self::per_second`]. The server calls it every second, so the rate does not depend on how often
+    /// somebody asks for it.
+    pub(crate) fn sample_rate(&self, now: Mono) {
+        let (millis, total) = (now.0 / 1_000_000, self.commands.get());
+        let elapsed = millis.saturating_sub(self.rate.sampled_ms.swap(millis, Ordering::Relaxed));
+        let since = total.saturating_sub(self.rate.at_start.swap(total, Ordering::Relaxed));
+        self.rate.last.store(since.saturating_mul(1_000) / elapsed.max(1), Ordering::Relaxed);
+    }
+}
+
+impl CommandStats {
+    /// Creates empty statistics for the command `name`.
+    pub(crate) fn new(name: &'static str) -> Self {
+        Self {
+            name,
+            calls: Counter::default(),
+            micros: Counter::default(),
+            rejected: Counter::default(),
+            failed: Counter::default(),
+            latency: std::array::from_fn(|_| Counter::default()),
+        }
+    }
+
+    /// Records one successful request.
+    pub(crate) fn note(&self, took: Duration) {
+        self.count(took, Ended::Well, 1);
+    }
+
+    fn count(&self, took: Duration, ended: Ended, requests: u64) {
+        match ended {
+            Ended::Rejected(_) => return self.rejected.add(requests),
+            Ended::Failed(_) => self.failed.add(requests),
+            Ended::Well => {}
+        }
+        let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
+        self.calls.add(requests);
+        self.micros.add(micros.saturating_mul(requests));
+        if let Some(counter) = self.latency.get(bucket_of(micros)) {
+            counter.add(requests);
+        }
+    }
+
+    /// Returns the cumulative latency histogram as `(upper bound in µs, calls)`. Bounds are powers of two, and steps
+    /// that add no calls are omitted.
+    pub(crate) fn histogram(&self) -> Vec<(u64, u64)> {
+        let mut steps: Vec<(u64, u64)> = Vec::new();
+        let mut sum = 0;
+        for (bucket, count) in self.latency.iter().map(Counter::get).enumerate() {
+            sum += count;
+            if count > 0 {
+                let top = top_of(bucket).max(1).next_power_of_two();
+                match steps.last_mut() {
+                    Some(last) if last.0 == top => last.1 = sum,
+                    _ => steps.push((top, sum)),
+                }
+            }
+        }
+        steps
+    }
+
+    /// Returns a non-cumulative latency histogram with an exclusive upper bound at each power of two from 32 µs to 17
+    /// s, and a final unbounded step. The bounds are fixed, so that histograms of several servers can be summed.
+    #[cfg(feature = "http")]
+    pub(crate) fn fixed_steps(&self) -> Vec<(Option<Duration>, u64)> {
+        let (mut counts, mut taken) = (self.latency.iter().map(Counter::get), 0);
+        let step = |micros: u64| {
+            let buckets = bucket_of(micros) - taken;
+            taken += buckets;
+            (Some(Duration::from_micros(micros)), counts.by_ref().take(buckets).sum())
+        };
+        let mut steps: Vec<_> = (5..=24).map(|exponent| 1 << exponent).map(step).collect();
+        steps.push((None, counts.sum()));
+        steps
+    }
+
+    /// The latency in microseconds that `permille` of 1,000 requests did not exceed; within 13 %.
+    pub(crate) fn percentile(&self, permille: u64) -> u64 {
+        let total: u64 = self.latency.iter().map(Counter::get).sum();
+        let wanted = (total.saturating_mul(permille)).div_ceil(1000).max(1);
+        let mut seen = 0;
+        for (bucket, counter) in self.latency.iter().enumerate() {
+            seen += counter.get();
+            if seen >= wanted {
+                return top_of(bucket);
+            }
+        }
+        0
+    }
+}
+
+/// Returns the histogram bucket for a latency. There are eight buckets per power of two.
+fn bucket_of(micros: u64) -> usize {
+    let number = if micros < 8 {
+        micros
+    } else {
+        let exponent = u64::from(micros.ilog2());
+        (exponent - 2) * 8 + ((micros >> (exponent - 3)) & 7)
+    };
+    usize::try_from(number).unwrap_or(usize::MAX).min(LATENCY_BUCKETS - 1)
+}
+
+/// Largest value of a bucket.
+fn top_of(bucket: usize) -> u64 {
+    let bucket = u64::try_from(bucket).unwrap_or(u64::MAX);
+    if bucket < 8 {
+        return bucket;
+    }
+    let exponent = bucket / 8 - 1;
+    ((8 + bucket % 8 + 1) << exponent) - 1
+}
+
+#[cfg(test)]
+mod tests {
+    use sierradb_protocol::command::table::find;
+
+    use super::*;
+
+    #[test]
+    fn every_latency_is_within_the_bounds_of_its_histogram_bucket() {
+        for micros in (0..5_000).chain([65_535, 65_536, 10_000_000]) {
+            let bucket = bucket_of(micros);
+            assert!(micros <= top_of(bucket), "{micros}");
+            assert!(bucket == 0 || micros > top_of(bucket - 1), "{micros}");
+        }
+        assert_eq!(bucket_of(u64::MAX), LATENCY_BUCKETS - 1);
+    }
+
+    /// Builds the outcome of a command that ends at `END`.
+    fn outcome(name: &str, took: Duration, ended: Ended) -> Outcome {
+        let nanos = u64::try_from(took.as_nanos()).unwrap();
+        Outcome { command: find(name.as_bytes()), started: Mono(END.0 - nanos), ended }
+    }
+
+    const END: Mono = Mono(1_000_000_000);
+
+    #[test]
+    fn percentiles_come_from_the_buckets() {
+        let metrics = Metrics::new(Mono(0));
+        for micros in 1..=100 {
+            metrics.count(outcome("PING", Duration::from_micros(micros), Ended::Well), END, 1);
+        }
+        let rejected = Ended::Rejected(ErrorCode::NoAuth);
+        metrics.count(outcome("PING", Duration::ZERO, rejected), END, 1);
+        let stats = metrics.commands().next().unwrap();
+        assert_eq!((stats.calls.get(), stats.rejected.get(), stats.failed.get()), (100, 1, 0));
+        assert!((50..=56).contains(&stats.percentile(500)), "{}", stats.percentile(500));
+        assert!((99..=111).contains(&stats.percentile(990)));
+        assert_eq!(metrics.errors().collect::<Vec<_>>(), [(ErrorCode::NoAuth, 1)]);
+        assert_eq!(metrics.commands.get(), 101);
+    }
+
+    #[test]
+    #[cfg(feature = "http")]
+    fn fixed_histogram_counts_each_call_under_the_next_higher_bound() {
+        let stats = CommandStats::new("PING");
+        for micros in [0, 31, 32, 63, 64, (1 << 24) - 1, 1 << 24, 1 << 40] {
+            stats.note(Duration::from_micros(micros));
+        }
+        let used = stats.fixed_steps().into_iter().filter(|(_, count)| *count > 0);
+        let used: Vec<_> = used.map(|(top, count)| (top.map(|it| it.as_micros()), count)).collect();
+        assert_eq!(
+            used,
+            [(Some(32), 2), (Some(64), 2), (Some(128), 1), (Some(1 << 24), 1), (None, 2)]
+        );
+    }
+
+    #[test]
+    fn request_rate_covers_only_the_last_sampling_interval() {
+        let metrics = Metrics::new(Mono(0));
+        metrics.commands.add(300);
+        metrics.sample_rate(Mono(1_500_000_000));
+        assert_eq!(metrics.per_second(), 200);
+        metrics.sample_rate(Mono(2_500_000_000));
+        assert_eq!(metrics.per_second(), 0);
+    }
+
+    #[test]
+    fn batched_counting_matches_counting_requests_individually() {
+        let [together, single] = [0; 2].map(|_| Metrics::new(Mono(0)));
+        let (short, long) = (Duration::from_micros(5), Duration::from_micros(500));
+        let (well, failed) = (Ended::Well, Ended::Failed(ErrorCode::WrongVer));
+        let outcomes = [
+            ("PING", short, well),
+            ("PING", short, well),
+            ("PING", long, well),
+            ("ECHO", long, well),
+            ("ECHO", long, failed),
+            ("ECHO", long, failed),
+            ("no command", long, Ended::Rejected(ErrorCode::Err)),
+            ("PING", short, well),
+        ];
+        let mut tally = Tally::new(END);
+        for (name, took, ended) in outcomes {
+            tally.add(&together, outcome(name, took, ended));
+            single.count(outcome(name, took, ended), END, 1);
+        }
+        tally.count(&together);
+        tally.count(&together);
+        assert_eq!(together.commands.get(), 8);
+        assert_eq!(format!("{together:?}"), format!("{single:?}"));
+    }
+}

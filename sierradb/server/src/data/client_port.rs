@@ -1,0 +1,52 @@
+//! The client port during startup.
+//!
+//! The port stays closed while the server recovers or waits, so that clients fail over to another node. But a node that
+//! cannot bind it must not be assigned a node id, so a joining node binds it just before it requests an id.
+
+use std::net::SocketAddr;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use sierradb_io::{Io, Listener};
+
+use crate::base::start_error::StartError;
+
+/// The client port of a server that is starting.
+pub(crate) struct ClientPort {
+    io: Io,
+    address: SocketAddr,
+    /// The address as configured, for error messages.
+    name: String,
+    held: Mutex<Option<Box<dyn Listener>>>,
+}
+
+impl ClientPort {
+    pub(crate) fn new(io: &Io, address: SocketAddr, name: &str) -> Self {
+        Self { io: io.clone(), address, name: name.to_owned(), held: Mutex::new(None) }
+    }
+
+    /// Binds the port and keeps the listener. Connections queue until the server starts accepting them.
+    pub(crate) async fn hold(&self) -> Result<(), StartError> {
+        let listener = self.open().await?;
+        *self.held() = Some(listener);
+        Ok(())
+    }
+
+    /// Closes the port if it is held.
+    pub(crate) fn release(&self) {
+        *self.held() = None;
+    }
+
+    /// Takes the held listener, or binds a new one.
+    pub(crate) async fn open(&self) -> Result<Box<dyn Listener>, StartError> {
+        let held = self.held().take();
+        let failed = |source| StartError::Listen { address: self.name.clone(), source };
+        match held {
+            Some(listener) => Ok(listener),
+            None => self.io.net().bind(self.address).await.map_err(failed),
+        }
+    }
+
+    fn held(&self) -> MutexGuard<'_, Option<Box<dyn Listener>>> {
+        self.held.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

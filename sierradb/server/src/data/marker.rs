@@ -1,0 +1,90 @@
+//! The files in the data directory that record a fact about the users. Only the existence of such a file counts.
+
+use std::path::Path;
+
+use sierradb::{Database, Feature};
+use sierradb_io::{DiskError, DiskErrorKind, Io, OpenOptions};
+use sierradb_protocol::PartitionId;
+
+use super::node_key;
+use crate::base::compute;
+use crate::base::users_error::UsersError;
+
+/// The name and explanatory text of a marker file.
+pub(crate) struct Marker {
+    name: &'static str,
+    text: &'static str,
+}
+
+/// Marks that the server requires a login. Without it, a server that has lost its users would look like an
+/// intentionally open one at startup.
+pub(crate) const REQUIRED: Marker = Marker {
+    name: "users.required",
+    text: "This server requires a login. While this file exists, the server refuses to start if losing its users would give everyone access.\n",
+};
+
+/// Marks a new database that will share its users without `ACL SHARE`, but has not started to yet.
+pub(crate) const NEW: Marker = Marker {
+    name: "users.new",
+    text: "This database will store its users in its log. Delete this file while the server is stopped to prevent that.\n",
+};
+
+impl Marker {
+    pub(crate) async fn exists(&self, io: &Io, dir: &Path) -> Result<bool, DiskError> {
+        match io.disk().open(&dir.join(self.name), OpenOptions::READ).await {
+            Err(error) if error.kind == DiskErrorKind::NotFound => Ok(false),
+            opened => opened.map(|_| true),
+        }
+    }
+
+    /// Creates or removes the marker. Durable on return.
+    pub(crate) async fn set(&self, io: &Io, dir: &Path, is_set: bool) -> Result<(), DiskError> {
+        let (disk, path) = (io.disk(), dir.join(self.name));
+        match (self.exists(io, dir).await?, is_set) {
+            (false, true) => {
+                let file = disk.open(&path, OpenOptions::OPEN_OR_CREATE).await?;
+                file.write_all_at(vec![self.text.into()], 0).await?;
+                file.sync_data().await?;
+            }
+            (true, false) => disk.remove(&path).await?,
+            (true, true) | (false, false) => return Ok(()),
+        }
+        disk.sync_dir(dir).await
+    }
+}
+
+/// Marks the database as new if no server has used its directory yet. Call this before the node key is created.
+///
+/// # Errors
+/// Fails on a disk error.
+pub(crate) async fn mark_if_new(
+    io: &Io,
+    dir: &Path,
+    database: &Database,
+) -> Result<(), UsersError> {
+    if has_events(database) || database.features().contains(Feature::Users) {
+        return Ok(());
+    }
+    let (world, dir) = (io.clone(), dir.to_owned());
+    let mark = async move {
+        match node_key::exists(&world, &dir).await? {
+            true => Ok(()),
+            false => NEW.set(&world, &dir, true).await,
+        }
+    };
+    Ok(compute::on_own_thread(io, "users", mark).await.unwrap_or(Ok(()))?)
+}
+
+/// Whether [`mark_if_new`] has marked the database, and it has not begun to share its users.
+///
+/// # Errors
+/// Fails on a disk error.
+pub(crate) async fn is_new(io: &Io, dir: &Path) -> Result<bool, UsersError> {
+    Ok(NEW.exists(io, dir).await?)
+}
+
+/// Whether a client has appended anything to this node.
+pub(crate) fn has_events(database: &sierradb::Database) -> bool {
+    let feed = database.watch_all();
+    (0..database.partition_count()).any(|it| feed.watermark(PartitionId::new(it)) > 0)
+}

@@ -1,0 +1,226 @@
+//! Starts a server as a cluster node.
+//!
+//! [`start`] compares the settings with the membership that the data directory records, and decides whether the server is
+//! single-node, founds a cluster, joins one or resumes as a member. `place` makes that decision for a directory that is not a
+//! member yet, `links` owns the cluster port, and `join` asks an existing node for admission.
+//! `features` enables the flags of a new cluster.
+//!
+//! Invariants:
+//! - A directory that has peers never starts as a single-node server, because its history would diverge from theirs.
+//! - A joining node adopts the partition count, bucket count, segment size and key rule of its cluster, whatever its own
+//!   settings say.
+//! - A joining node asks for a node index only after it has bound its ports and written to its directory.
+
+mod features;
+pub(crate) mod join;
+pub(crate) mod key_rule;
+mod links;
+mod place;
+
+use std::path::Path;
+use std::sync::Arc;
+
+use sierradb::DatabaseOptions;
+use sierradb_cluster::{
+    Beginning, Belonging, Charter, JoinError, Node, NodeOptions, Welcome, with_brace_keys,
+};
+use sierradb_io::{Io, NodeId, TaskName};
+use sierradb_protocol::KeyRule;
+use tokio::sync::oneshot;
+use xxhash_rust::xxh3::xxh3_128;
+
+use self::links::Port;
+use self::place::Seeker;
+use crate::base::config::{ClusterConfig, Config};
+use crate::base::start_error::StartError;
+use crate::data::client_port::ClientPort;
+use crate::data::marker::{is_new, mark_if_new};
+use crate::data::node_key::{self, IdentityError};
+
+/// Starts the node that the settings or the directory describe, and returns it with its peer id. Returns `None` for a
+/// single-node server.
+///
+/// The first start of a cluster waits for all of its nodes. An empty directory that replaces a member waits for an
+/// operator.
+pub(crate) async fn start(
+    io: &Io,
+    config: &mut Config,
+    client_port: &ClientPort,
+) -> Result<Option<(Node, String)>, StartError> {
+    let known = Node::belonging(io, &config.dir).await?;
+    let has_peers = known.as_ref().is_some_and(|known| known.has_peers);
+    let Some(mut cluster) = config.cluster.take() else {
+        return match known.filter(|_| has_peers) {
+            Some(known) => {
+                Err(StartError::Member { dir: config.dir.clone(), node: known.node.0 - 1 })
+            }
+            None => Ok(None),
+        };
+    };
+    let is_node = cluster.is_wanted || has_peers;
+    if !is_node && !cluster.seeds.is_empty() {
+        return Err(StartError::Config {
+            text: "cluster.seeds requires node.count above 1".to_owned(),
+        });
+    }
+    let port = match Port::bind(io, (config, &cluster)).await {
+        Ok(port) => port,
+        Err(error) if is_node => return Err(error),
+        Err(_) => return Ok(None), // a single server does not need that port
+    };
+    if is_node {
+        client_port.open().await?; // a node that cannot serve should not wait for the others first
+    }
+    let started = loop {
+        match start_on(io, (config, &mut cluster), (&port, client_port)).await {
+            // The member that this directory was to replace has been removed, so retry as a new node.
+            Err(StartError::Join(JoinError::NoPlace { .. }))
+                if cluster.join.is_some() && cluster.index.is_none() =>
+            {
+                io.sleep(place::AGAIN).await;
+            }
+            started => break started?,
+        }
+    };
+    config.cluster = started.is_some().then_some(cluster);
+    Ok(started)
+}
+
+async fn start_on(
+    io: &Io,
+    (config, cluster): (&mut Config, &mut ClusterConfig),
+    (port, client_port): (&Port, &ClientPort),
+) -> Result<Option<(Node, String)>, StartError> {
+    let known = Node::belonging(io, &config.dir).await?;
+    let member = known.as_ref().filter(|known| known.is_member);
+    let welcome = match member {
+        None => {
+            Seeker::new(io, (config, cluster), (port, client_port), known.as_ref())
+                .find_place()
+                .await?
+        }
+        Some(_) => None,
+    };
+    let told = welcome.as_ref().and_then(Welcome::cluster_name);
+    let name = told.or(member.and_then(|member| member.cluster_name.as_deref()));
+    if let Some(name) = name.filter(|_| !cluster.is_name_chosen && cluster.count == 1) {
+        name.clone_into(&mut cluster.name);
+        config.shown.insert("cluster.name", name.to_owned());
+    }
+    let is_named = cluster.is_name_chosen || name.is_some();
+    let index = cluster.index.map(node_of);
+    // A node that has joined keeps its cluster's sizes and key rule, even when all other nodes have left.
+    let had_peers = member.is_some_and(|member| member.has_peers || member.has_changed);
+    let (own, beginning) = match (welcome, &cluster.join, member) {
+        (Some(welcome), ..) => {
+            take_sizes(config, welcome.charter());
+            (welcome.node(), Beginning::Joining(Box::new(welcome)))
+        }
+        _ if !cluster.is_wanted && !member.is_some_and(|member| member.has_peers) => {
+            return Ok(None);
+        }
+        (_, Some(_), Some(member)) if !member.has_peers && !member.has_changed => {
+            return Err(StartError::Founder { dir: config.dir.clone() });
+        }
+        (_, None, _) if cluster.count > 1 => {
+            let (nodes, factor) = (cluster.count, cluster.factor);
+            let cluster = cluster_id(config, cluster);
+            (index.unwrap_or(node_of(0)), Beginning::Together { nodes, factor, cluster })
+        }
+        _ => {
+            if had_peers && let Some(Belonging { charter: Some(charter), .. }) = member {
+                take_sizes(config, charter);
+            }
+            let own = index.or(member.map(|member| member.node)).unwrap_or(node_of(0));
+            (own, Beginning::Alone { factor: cluster.factor })
+        }
+    };
+    let has_own_rule = matches!(beginning, Beginning::Alone { .. }) && !had_peers;
+    if has_own_rule {
+        key_rule::create(io, config).await?;
+    }
+    let options = NodeOptions {
+        client_address: config.network.client_address.clone(),
+        cluster_name: if is_named { cluster.name.clone() } else { String::new() },
+        first_start_wait: port.call_wait(),
+        replace_after: cluster.replace_after,
+        copy_bytes_per_second: cluster.copy_bytes_per_second,
+        ..NodeOptions::new(config.dir.clone(), config.database.clone(), beginning)
+    };
+    let opened = Node::open(io.clone(), own, options).await?;
+    mark_if_new(io, &config.dir, opened.database()).await?;
+    let is_new = is_new(io, &config.dir).await?;
+    let (secret, peer_id) = identity(io, &config.dir).await?;
+    let links = port.links_of_node(cluster, (own, opened.cluster()), secret)?;
+    let node = opened.join(Arc::new(links)).await?;
+    key_rule::settle_node(config, &node, has_own_rule).await?;
+    if is_new && node.is_founder() {
+        Box::pin(features::enable_first(io, &node)).await;
+    }
+    Ok(Some((node, peer_id)))
+}
+
+/// Overrides the local settings with the cluster's fixed sizes.
+fn take_sizes(config: &mut Config, charter: &Charter) {
+    config.database = with_sizes(&config.database, charter);
+    let most = config.database.max_transaction_bytes.unwrap_or(0);
+    let sizes = [
+        ("partition.count", charter.partition_count.into()),
+        ("bucket.count", charter.bucket_count.into()),
+        ("segment.size_bytes", charter.segment_size_bytes),
+        ("append.max_transaction_bytes", most),
+        ("replication.factor", charter.factor.into()),
+    ];
+    config.shown.extend(sizes.map(|(key, value): (_, u64)| (key, value.to_string())));
+}
+
+fn with_sizes(options: &DatabaseOptions, charter: &Charter) -> DatabaseOptions {
+    // This node must be able to store any transaction that the other nodes accept.
+    let most = options.max_transaction_bytes.unwrap_or(0).max(charter.max_transaction_bytes);
+    DatabaseOptions {
+        partition_count: charter.partition_count,
+        bucket_count: charter.bucket_count,
+        segment_size_bytes: charter.segment_size_bytes,
+        max_transaction_bytes: Some(most.min(charter.segment_size_bytes / 4)),
+        ..options.clone()
+    }
+}
+
+/// Returns the secret key of the data directory and the peer id derived from it.
+async fn identity(io: &Io, dir: &Path) -> Result<([u8; 32], String), StartError> {
+    let (sender, receiver) = oneshot::channel();
+    let (world, dir) = (io.clone(), dir.to_owned());
+    let body = async move {
+        let read = async {
+            Ok((node_key::secret(&world, &dir).await?, node_key::peer_id(&world, &dir).await?))
+        };
+        let read: Result<_, IdentityError> = read.await;
+        let failed = |error: IdentityError| StartError::Identity {
+            dir: dir.clone(),
+            cause: error.to_string(),
+        };
+        drop(sender.send(read.map_err(failed))); // fails only if startup was cancelled
+    };
+    io.spawner().dedicated(TaskName { role: "start", key: 0 }, Box::pin(body));
+    receiver.await.unwrap_or(Err(StartError::Interrupted))
+}
+
+/// Converts a zero-based node index to a `NodeId`.
+pub(crate) fn node_of(index: u16) -> NodeId {
+    NodeId(u32::from(index) + 1)
+}
+
+/// Derives the cluster id. Nodes get the same id exactly if they have the same cluster name, fixed sizes and key rule.
+fn cluster_id(config: &Config, cluster: &ClusterConfig) -> u128 {
+    let sizes = &config.database;
+    let numbers = [
+        u64::from(cluster.count),
+        u64::from(cluster.factor),
+        u64::from(sizes.partition_count),
+        u64::from(sizes.bucket_count),
+        sizes.segment_size_bytes,
+    ];
+    let numbers: Vec<u8> = numbers.into_iter().flat_map(u64::to_le_bytes).collect();
+    let id = xxh3_128(&[numbers.as_slice(), cluster.name.as_bytes()].concat());
+    if config.key_rule == KeyRule::Braces { with_brace_keys(id) } else { id }
+}

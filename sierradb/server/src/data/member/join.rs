@@ -1,0 +1,160 @@
+//! Asks an existing node to admit a new node to its cluster. The request goes to the client port, so it may need a login.
+
+use std::net::SocketAddr;
+
+use sierradb_cluster::Welcome;
+use sierradb_io::Io;
+use sierradb_net::{multiaddr, socket_addr};
+use sierradb_protocol::command::{Acl, ECluster};
+use sierradb_protocol::{Command, ErrorCode, Value};
+use uuid::Uuid;
+
+use crate::base::config::{Config, split_address};
+use crate::data::peer::args::ServerArgs;
+use crate::data::peer::fields::{field, text};
+use crate::data::peer::{Peer, PeerError};
+
+/// The highest node id to probe for an existing member, if the user may not run `ECLUSTER STATUS`.
+const GUESSED_NUMBERS: u16 = 1_024;
+
+/// The existing node through which a new node joins.
+pub(crate) struct Host<'a> {
+    io: &'a Io,
+    server: ServerArgs,
+}
+
+/// The description of the cluster that a node gets before it joins.
+pub(crate) struct Preview {
+    /// The `Welcome` message that a replacement for an existing member would get.
+    pub(crate) welcome: Welcome,
+    pub(crate) name: Option<String>,
+    /// False only if all members are known to be up.
+    pub(crate) may_lack_member: bool,
+}
+
+/// Why a node has not joined.
+pub(crate) struct NotJoined {
+    pub(crate) cause: String,
+    /// Whether another attempt may succeed without a change of settings.
+    pub(crate) may_pass: bool,
+}
+
+impl From<PeerError> for NotJoined {
+    fn from(error: PeerError) -> Self {
+        let cause = match &error {
+            PeerError::PasswordMissing { .. } | PeerError::PasswordWrong { .. } => {
+                "the node requires a valid login: set cluster.join_password, and cluster.join_user for a user other than default".to_owned()
+            }
+            PeerError::Unreachable { .. } | PeerError::Broken { .. } | PeerError::Silent { .. } => {
+                format!("{error}; cluster.join must be the client address of a running node")
+            }
+            _ => error.to_string(),
+        };
+        Self { cause, may_pass: error.passes_by_itself() }
+    }
+}
+
+impl<'a> Host<'a> {
+    /// Creates a handle for the node at the client address `address`, with the credentials from `config`.
+    pub(crate) fn new(io: &'a Io, config: &Config, address: &str) -> Self {
+        let (server, user) = (Some(address.to_owned()), config.join_user.clone());
+        let password = config.join_password.clone().or_else(|| config.password.clone());
+        let mut server = ServerArgs { server, user, password, ..ServerArgs::default() };
+        if let Some(authorities) = &config.join_authorities {
+            let own = config.tls.as_ref().map(|tls| tls.files.clone()).unwrap_or_default();
+            (server.cacert, server.cert, server.key) =
+                (Some(authorities.clone()), own.certificate, own.key);
+        }
+        Self { io, server }
+    }
+
+    pub(crate) fn address(&self) -> &str {
+        self.server.address()
+    }
+
+    /// Fetches a description of the host's cluster without changing it.
+    pub(crate) async fn preview(&self, incarnation: Uuid) -> Result<Preview, NotJoined> {
+        let mut peer = Peer::connect(self.io, &self.server).await?;
+        let status = match peer.ask(&Command::ECluster(ECluster::Status)).await {
+            Err(PeerError::Refused { code: ErrorCode::NoPerm, .. }) => None,
+            status => Some(status?),
+        };
+        let number = |name| match field(status.as_ref()?, name) {
+            Some(Value::Integer(number)) => u16::try_from(*number).ok(),
+            _ => None,
+        };
+        let numbers = number("node_id").map_or(0..=GUESSED_NUMBERS, |own| own..=own);
+        let mut asked = Ok(None);
+        for node in numbers {
+            asked = ask(self, &mut peer, ECluster::Join { incarnation, node: Some(node) }).await;
+            if !matches!(asked, Err(PeerError::Refused { code: ErrorCode::InvalidArg, .. })) {
+                break;
+            }
+        }
+        let welcome = asked?.ok_or_else(not_understood)?;
+        let name = welcome.cluster_name().map(str::to_owned);
+        let name = name.or(status.as_ref().map(|status| text(status, "name")));
+        let may_lack_member = status.is_none() || number("nodes_up") < number("nodes_total");
+        Ok(Preview { welcome, name, may_lack_member })
+    }
+
+    /// Asks to join as the pending replacement for `node`, or under a new node id if `node` is `None`.
+    pub(crate) async fn ask(
+        &self,
+        incarnation: Uuid,
+        node: Option<u16>,
+    ) -> Result<Welcome, NotJoined> {
+        let mut peer = Peer::connect(self.io, &self.server).await?;
+        ask(self, &mut peer, ECluster::Join { incarnation, node }).await?.ok_or_else(not_understood)
+    }
+}
+
+/// Whether clients that do not log in may do everything at `address`. `None` if it cannot be reached.
+pub(crate) async fn is_open_to_anybody(io: &Io, address: &str) -> Option<bool> {
+    let server = ServerArgs { server: Some(address.to_owned()), ..ServerArgs::default() };
+    let users = async { Peer::connect(io, &server).await?.ask(&Command::Acl(Acl::List)).await };
+    let is_unlimited = |line: &Value| {
+        let Value::Bulk(line) = line else { return false };
+        let words: Vec<&[u8]> = line.split(|byte| *byte == b' ').collect();
+        matches!(words.as_slice(), [b"user", b"default", .., b"+@all"])
+            && words.contains(&&b"~*"[..])
+    };
+    match users.await {
+        Ok(Value::Array(lines)) => Some(lines.iter().any(is_unlimited)),
+        Err(error) if error.passes_by_itself() => None,
+        // Release 0.4.0 has no users, and does not know the command.
+        Err(PeerError::Refused { code, .. }) => Some(code != ErrorCode::NoPerm),
+        Ok(_) | Err(_) => Some(false),
+    }
+}
+
+fn not_understood() -> NotJoined {
+    NotJoined {
+        cause: "the node sent an unexpected reply; check that it runs a compatible version"
+            .to_owned(),
+        may_pass: false,
+    }
+}
+
+async fn ask(
+    host: &Host<'_>,
+    peer: &mut Peer,
+    join: ECluster,
+) -> Result<Option<Welcome>, PeerError> {
+    let (Host { io, server }, reply) = (host, peer.ask(&Command::ECluster(join)).await?);
+    let Some(Value::Bulk(ticket)) = field(&reply, "ticket") else { return Ok(None) };
+    let (welcome, listens) =
+        (Welcome::decode(ticket), socket_addr(&text(&reply, "cluster_address")));
+    let Some((mut welcome, mut listens)) = welcome.zip(listens) else { return Ok(None) };
+    // The host listens on a wildcard address, so use the IP address at which we reached it.
+    if listens.ip().is_unspecified()
+        && let Some((host, port)) = split_address(server.address())
+        && let Ok(found) = io.net().resolve(host, port).await
+    {
+        let is_alike = |it: &&SocketAddr| it.is_ipv4() == listens.is_ipv4();
+        let asked = found.iter().find(is_alike).or(found.first());
+        listens.set_ip(asked.map_or(listens.ip(), SocketAddr::ip));
+    }
+    welcome.address = multiaddr(listens);
+    Ok(Some(welcome))
+}

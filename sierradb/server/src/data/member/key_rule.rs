@@ -1,0 +1,61 @@
+//! Applies the setting `partition.key_rule` at startup.
+//!
+//! A new directory gets the configured rule. A directory that never had peers must have that rule, and any other has the
+//! rule of its cluster.
+
+use sierradb::Database;
+use sierradb_cluster::Node;
+use sierradb_io::Io;
+use sierradb_protocol::KeyRule;
+
+use crate::base::config::Config;
+use crate::base::start_error::StartError;
+
+/// Gives a new data directory the configured key rule. An existing one keeps its rule.
+pub(crate) async fn create(io: &Io, config: &Config) -> Result<(), StartError> {
+    if config.key_rule == KeyRule::Braces {
+        Database::create_with_brace_keys(io, &config.dir, config.database.clone()).await?;
+    }
+    Ok(())
+}
+
+/// Refuses a database that has another key rule than the `configured` one.
+fn check(configured: KeyRule, database: &Database) -> Result<(), StartError> {
+    let stored = database.key_rule();
+    if configured == stored {
+        return Ok(());
+    }
+    Err(StartError::KeyRule { configured: configured.name(), stored: stored.name() })
+}
+
+/// Checks the key rule of a node that `has_own_rule`, and copies the cluster's rule into `config` otherwise. Then makes
+/// sure that the log records the rule.
+///
+/// # Errors
+/// Closes the node and fails with [`StartError::KeyRule`] if the configured and stored rules differ.
+pub(super) async fn settle_node(
+    config: &mut Config,
+    node: &Node,
+    has_own_rule: bool,
+) -> Result<(), StartError> {
+    if has_own_rule && let Err(error) = check(config.key_rule, node.database()) {
+        node.close().await;
+        return Err(error);
+    }
+    config.key_rule = node.database().key_rule();
+    config.shown.insert("partition.key_rule", config.key_rule.name().to_owned());
+    node.record_key_rule().await;
+    Ok(())
+}
+
+/// Checks the key rule of a single-node database, and makes sure that its log records the rule.
+pub(crate) async fn settle(configured: KeyRule, database: &Database) -> Result<(), StartError> {
+    check(configured, database)?;
+    let Err(error) = database.record_key_rule().await else { return Ok(()) };
+    if database.stats().buckets.iter().all(|bucket| bucket.events == 0) {
+        return Err(StartError::KeyRuleUnrecorded { cause: error.to_string() });
+    }
+    // Corruption or a full disk must not keep a server from serving the events that it has.
+    tracing::warn!(target: "sierradb_server::member::key_rule", %error, "failed to record the key rule in the log, so backups may lack it; repair bucket 0, then restart");
+    Ok(())
+}

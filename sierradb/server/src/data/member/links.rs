@@ -1,0 +1,96 @@
+//! The cluster port, and the links to other nodes.
+
+use std::time::Duration;
+
+use sierradb_io::{Io, NodeId};
+#[cfg(feature = "libp2p")]
+use sierradb_net::{Finding, P2pOptions};
+use sierradb_net::{LinkOptions, LinkPort, Links, multiaddr};
+
+use crate::base::config::{ClusterConfig, Config, LooksAround, Transport};
+use crate::base::start_error::StartError;
+
+/// The cluster port of this server. It is bound before startup makes any persistent change, and stays bound until the
+/// node stops.
+pub(super) struct Port {
+    io: Io,
+    port: LinkPort,
+    #[cfg_attr(not(feature = "libp2p"), expect(dead_code, reason = "there is only TCP"))]
+    transport: Transport,
+    call_wait: Duration,
+    secret: Option<String>,
+    previous_secret: Option<Option<String>>,
+}
+
+impl Port {
+    pub(super) async fn bind(
+        io: &Io,
+        (config, cluster): (&Config, &ClusterConfig),
+    ) -> Result<Self, StartError> {
+        let failed = |source| StartError::Listen { address: multiaddr(cluster.listen), source };
+        Ok(Self {
+            io: io.clone(),
+            port: LinkPort::bind(io.clone(), cluster.listen).await.map_err(failed)?,
+            transport: cluster.transport,
+            call_wait: cluster.call_wait,
+            secret: config.cluster_secret.clone(),
+            previous_secret: config.previous_cluster_secret.clone(),
+        })
+    }
+
+    /// How long an empty directory listens for members of an existing cluster.
+    pub(super) fn call_wait(&self) -> Duration {
+        self.call_wait
+    }
+
+    /// Creates the links of a cluster member, identified by its node id and secret `key`.
+    pub(super) fn links_of_node(
+        &self,
+        settings: &ClusterConfig,
+        (node, cluster): (NodeId, u128),
+        key: [u8; 32],
+    ) -> Result<Links, StartError> {
+        tracing::info!(target: "sierradb_net", "listening for other nodes on {}", multiaddr(self.port.local_addr()));
+        let options = LinkOptions { node, cluster, seeds: settings.seeds.clone() };
+        self.links(options, key, settings.looks_around)
+    }
+
+    /// Creates links with no seeds and a throwaway key, for a server that is not a member yet.
+    pub(super) fn links_of_visitor(
+        &self,
+        node: NodeId,
+        cluster: u128,
+    ) -> Result<Links, StartError> {
+        let mut key = [0; 32];
+        self.io.entropy().fill_secret(&mut key);
+        self.links(LinkOptions { node, cluster, seeds: Vec::new() }, key, LooksAround::No)
+    }
+
+    #[cfg_attr(not(feature = "libp2p"), expect(unused_variables, reason = "sockets prove nothing"))]
+    fn links(
+        &self,
+        options: LinkOptions,
+        key: [u8; 32],
+        looks_around: LooksAround,
+    ) -> Result<Links, StartError> {
+        let (io, port) = (self.io.clone(), self.port.clone());
+        #[cfg(feature = "libp2p")]
+        if self.transport == Transport::Libp2p {
+            let finding = match looks_around {
+                LooksAround::No => Finding::Off,
+                LooksAround::Here => Finding::ThisMachine,
+                LooksAround::Everywhere => Finding::Network,
+            };
+            let (password, previous_password) = (self.secret.clone(), self.previous_secret.clone());
+            let p2p = P2pOptions { secret: key, password, previous_password, finding };
+            return Links::over_libp2p(io, port, options, p2p)
+                .map_err(|cause| StartError::Links { cause });
+        }
+        if self.secret.is_some() || self.previous_secret.is_some() {
+            let text = "cluster.secret requires libp2p links, but this server uses plain TCP links; use a build with the libp2p feature"
+                .to_owned();
+            return Err(StartError::Config { text });
+        }
+        Ok(Links::over_tcp(io, port, options))
+    }
+}

@@ -1,0 +1,254 @@
+//! Decides the role of a directory that is not a member: a new node, a replacement for a member, or the founder of a
+//! cluster.
+//!
+//! An empty directory may be a lost or unmounted disk, which the command line does not reveal. So the cluster decides:
+//! the node that receives the join request knows the addresses of all members, and members keep dialling those
+//! addresses. A new node index is requested last, after every step that can fail.
+
+use std::time::Duration;
+
+use sierradb::Database;
+use sierradb_cluster::{Belonging, Node, Welcome, new_name};
+use sierradb_io::{Io, NodeId, mutant, site};
+use sierradb_net::{Call, Links, ProbeError};
+use uuid::Uuid;
+
+use super::links::Port;
+use super::{node_of, with_sizes};
+use crate::base::config::{ClusterConfig, Config};
+use crate::base::start_error::StartError;
+use crate::data::client_port::ClientPort;
+use crate::data::member::join::{Host, NotJoined, Preview};
+
+/// The pause between attempts to join.
+pub(super) const AGAIN: Duration = Duration::from_secs(1);
+
+/// How often a waiting server logs the reason for its wait.
+const TELL_AGAIN: Duration = Duration::from_secs(30);
+
+/// Finds the cluster role of a data directory that is not a member.
+pub(super) struct Seeker<'a> {
+    io: &'a Io,
+    config: &'a Config,
+    cluster: &'a ClusterConfig,
+    port: &'a Port,
+    client_port: &'a ClientPort,
+    known: Option<&'a Belonging>,
+    incarnation: Uuid,
+}
+
+impl<'a> Seeker<'a> {
+    pub(super) fn new(
+        io: &'a Io,
+        (config, cluster): (&'a Config, &'a ClusterConfig),
+        (port, client_port): (&'a Port, &'a ClientPort),
+        known: Option<&'a Belonging>,
+    ) -> Self {
+        let incarnation = known.map_or_else(|| new_name(io), |known| known.incarnation);
+        Self { io, config, cluster, port, client_port, known, incarnation }
+    }
+
+    /// Returns the `Welcome` from an existing cluster, or `None` if the server should start as configured.
+    pub(super) async fn find_place(&self) -> Result<Option<Welcome>, StartError> {
+        match &self.cluster.join {
+            Some(address) => self.join(address).await.map(Some),
+            // Co-founders identify their cluster from their settings, and contact its members themselves.
+            None if self.cluster.count > 1 || !self.is_empty().await? => Ok(None),
+            None if mutant!(self.io, empty_first_node_serves) => Ok(None),
+            None => self.listen().await,
+        }
+    }
+
+    async fn is_empty(&self) -> Result<bool, StartError> {
+        let (io, dir) = (self.io, &self.config.dir);
+        if Database::sizes_of(io, dir).await?.is_none() {
+            return Ok(true);
+        }
+        // Skip the check for a single-node server, which would otherwise open its database twice at every start.
+        let may_be_expected = self.cluster.is_wanted || self.known.is_some_and(|it| it.is_stand_in);
+        Ok(may_be_expected && Node::require_empty(io, dir).await.is_ok())
+    }
+
+    /// Listens for a member of an existing cluster. Once one has connected, no new database is created in this
+    /// directory.
+    async fn listen(&self) -> Result<Option<Welcome>, StartError> {
+        let (dir, wait) = (self.config.dir.display(), self.port.call_wait());
+        let mut is_expected = self.known.is_some_and(|known| known.is_stand_in);
+        tracing::info!(
+            target: "sierradb_server::member::place",
+            "data directory {dir} is empty; waiting {} s in case an existing cluster expects a member at this address",
+            wait.as_secs()
+        );
+        // A member that knows this address only as a seed names no node. Its call counts as one for node 0 if
+        // clustering is enabled here.
+        let is_wanted = |call: &Call| matches!(call, Call::ForMember { node, .. } if node.is_some() || self.cluster.is_wanted);
+        let mut links = self.port.links_of_visitor(Links::UNASSIGNED, 0)?;
+        loop {
+            let wait = if is_expected { TELL_AGAIN } else { wait };
+            if let Some(call) = self.io.timeout(wait, links.call(is_wanted)).await {
+                drop(links);
+                if let Some(welcome) = self.answer(call).await? {
+                    return Ok(Some(welcome));
+                }
+                links = self.port.links_of_visitor(Links::UNASSIGNED, 0)?;
+            } else if !(is_expected || self.cluster.is_wanted && links.was_called()) {
+                return Ok(None);
+            }
+            is_expected = true;
+            tracing::warn!(
+                target: "sierradb_server::member::place",
+                "INCARNATION_CHANGED: data directory {dir} is empty, but a node of an existing cluster expects a member at this address; not serving clients. If the disk is not mounted, stop this server and mount it. If the disk is lost and the other nodes run an older version, restart with --node-index 0 and --join <client address of a member>. To create a new cluster instead, stop the old nodes and empty {dir}"
+            );
+        }
+    }
+
+    /// Obtains a `Welcome` from the cluster whose member has connected. Returns `None` if no member sends a greeting in
+    /// time, or if the node id belongs to no member.
+    async fn answer(&self, call: Call) -> Result<Option<Welcome>, StartError> {
+        let Call::ForMember { cluster, node, from } = call else { return Ok(None) };
+        let node = node.unwrap_or(node_of(0));
+        let links = self.port.links_of_visitor(node, cluster)?;
+        let greeted = Welcome::from_caller(&links, self.incarnation);
+        let Some(welcome) = self.io.timeout(self.port.call_wait(), greeted).await.flatten() else {
+            return Ok(None);
+        };
+        tracing::info!(target: "sierradb_server::member::place", "the node at {from} expects node {} at this address", node.0 - 1);
+        Ok(Some(welcome))
+    }
+
+    /// Asks the node at `address` for admission until it accepts or refuses permanently. If the request cannot be made,
+    /// a connection from any member is accepted instead, because that node may have left the cluster or changed its
+    /// password.
+    async fn join(&self, address: &str) -> Result<Welcome, StartError> {
+        if self.known.is_none() {
+            Node::require_empty(self.io, &self.config.dir).await?;
+        }
+        let host = Host::new(self.io, self.config, address);
+        let (mut links, mut told) =
+            (self.port.links_of_visitor(Links::UNASSIGNED, 0)?, String::new());
+        loop {
+            let (NotJoined { cause, may_pass }, may_be_called) =
+                match host.preview(self.incarnation).await {
+                    Ok(preview) => match self.ask_for_place(&host, preview, &links).await? {
+                        Ok(welcome) => return Ok(welcome),
+                        Err(refused) => (refused, false),
+                    },
+                    Err(refused) => (refused, true),
+                };
+            if !may_pass && !may_be_called {
+                return Err(not_admitted(address, cause));
+            }
+            if may_pass && cause != told {
+                tracing::warn!(target: "sierradb_server::member::place", "failed to join the cluster, retrying: {cause}");
+                told.clone_from(&cause);
+            }
+            let is_wanted = |call: &Call| may_be_called && self.is_for_own_number(call);
+            let wait = if may_pass { AGAIN } else { self.port.call_wait() };
+            match self.io.timeout(wait, links.call(is_wanted)).await {
+                Some(call) => {
+                    drop(links);
+                    if let Some(welcome) = self.answer(call).await? {
+                        return Ok(welcome);
+                    }
+                    links = self.port.links_of_visitor(Links::UNASSIGNED, 0)?;
+                }
+                None if may_pass => {}
+                None => return Err(not_admitted(address, cause)),
+            }
+        }
+    }
+
+    /// Checks connectivity to the cluster of `preview`, the data directory and the client port. Only then requests
+    /// admission, with a new node index if needed.
+    async fn ask_for_place(
+        &self,
+        host: &Host<'_>,
+        preview: Preview,
+        links: &Links,
+    ) -> Result<Result<Welcome, NotJoined>, StartError> {
+        let number = match self.own_number(&preview, links).await {
+            Ok(number) => number,
+            Err(refused) => return Ok(Err(refused)),
+        };
+        let options = with_sizes(&self.config.database, preview.welcome.charter());
+        Node::prepare(self.io, &self.config.dir, (options, self.incarnation)).await?;
+        self.client_port.hold().await?;
+        let welcome = host.ask(self.incarnation, number).await;
+        if !welcome.as_ref().is_ok_and(Welcome::is_admitted) {
+            self.client_port.release();
+        }
+        match &welcome {
+            Ok(it) if it.is_admitted() => {
+                self.io.mark(site!("node.admitted"));
+                tracing::info!(
+                    target: "sierradb_server::member::place",
+                    "joining the cluster of {} as node {}",
+                    host.address(),
+                    it.node().0 - 1
+                );
+            }
+            Ok(it) => tracing::info!(
+                target: "sierradb_server::member::place",
+                "waiting to replace node {} in the cluster of {}",
+                it.node().0 - 1,
+                host.address()
+            ),
+            Err(_) => {}
+        }
+        Ok(welcome)
+    }
+
+    /// Returns the index of the member that this directory belongs to or replaces, or `None` if it needs a new index.
+    async fn own_number(&self, preview: &Preview, links: &Links) -> Result<Option<u16>, NotJoined> {
+        let Preview { welcome, name, may_lack_member } = preview;
+        let (at, own_cluster) = (&welcome.address, welcome.charter().cluster.as_u128());
+        let own_address =
+            links.probe(at, own_cluster).await.map_err(|error| not_reached(at, &error))?;
+        if mutant!(self.io, empty_disk_joins_anew) {
+            return Ok(None);
+        }
+        let index_of = |node: NodeId| u16::try_from(node.0 - 1).ok();
+        if let Some(node) = welcome.member_at(&own_address) {
+            return Ok(self.cluster.index.or(index_of(node)));
+        }
+        // The contacted node may not know the address of the member that is down, but another node may still dial it.
+        if *may_lack_member && self.cluster.index.is_none() {
+            let is_wanted = |call: &Call| match call {
+                Call::ForMember { cluster, node, .. } => *cluster == own_cluster && node.is_some(),
+                Call::Unidentified => welcome.is_from_released_version(),
+            };
+            match self.io.timeout(self.port.call_wait(), links.call(is_wanted)).await {
+                Some(Call::ForMember { node, .. }) => return Ok(node.and_then(index_of)),
+                Some(Call::Unidentified) => {
+                    let cause = "a node is down and the cluster expects it at this address, so this server may be that node with an empty data directory. The contacted node runs an older version and cannot identify it; pass --node-index with the index of the node that `sierradb cluster status` shows as down";
+                    return Err(NotJoined { cause: cause.to_owned(), may_pass: false });
+                }
+                None => {}
+            }
+        }
+        // A node without a configured `cluster.name` adopts the cluster's name.
+        let own = &self.cluster.name;
+        let is_checked = self.cluster.is_name_chosen && !mutant!(self.io, other_name_joins);
+        if let Some(theirs) = name.as_ref().filter(|it| is_checked && *it != own) {
+            let cause = format!(
+                "WRONG_CLUSTER: its cluster is named {theirs:?}, but cluster.name is {own:?} here. Correct cluster.name or the address"
+            );
+            return Err(NotJoined { cause, may_pass: false });
+        }
+        Ok(self.cluster.index)
+    }
+
+    fn is_for_own_number(&self, call: &Call) -> bool {
+        let Call::ForMember { node: Some(node), .. } = call else { return false };
+        self.cluster.index.is_none_or(|index| node_of(index) == *node)
+    }
+}
+
+fn not_admitted(address: &str, cause: String) -> StartError {
+    StartError::NotAdmitted { address: address.to_owned(), cause }
+}
+
+fn not_reached(address: &str, error: &ProbeError) -> NotJoined {
+    let cause = format!("failed to connect to its cluster address {address}: {error}");
+    NotJoined { cause, may_pass: matches!(error, ProbeError::Unreachable(_)) }
+}

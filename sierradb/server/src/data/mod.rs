@@ -1,0 +1,12 @@
+//! Access to the data, on a single-node server and in a cluster.
+//!
+//! [`store`] forwards appends and reads, and [`coordinator`] runs the requests of services on the leader of a bucket.
+//! [`member`] starts the cluster node, and uses the RESP client in [`peer`] to ask for admission.
+
+pub(crate) mod client_port;
+pub(crate) mod coordinator;
+pub(crate) mod marker;
+pub(crate) mod member;
+pub(crate) mod node_key;
+pub(crate) mod peer;
+pub(crate) mod store;

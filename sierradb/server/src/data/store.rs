@@ -1,0 +1,414 @@
+//! One interface to the data for handlers, whether the server is single-node or a cluster member.
+//!
+//! A [`Store`] wraps the local [`Database`] and, in a cluster, the [`Node`]. Without a node, every call goes to the database.
+//! With one, appends go to the leader of their bucket, and reads go through the node, so they see everything that was
+//! committed when they began. Reads for subscriptions use the local replica if it is caught up and may be served, and
+//! otherwise fall back to the node.
+//!
+//! `Store` dereferences to the local database for sizes and statistics. A method that is reached this way never consults
+//! another node, so it must not be used for a read that has to be linearizable.
+
+use std::ops::Deref;
+
+use sierradb::backup::{BackupError, Frames, LogPlace, Moment, Origin};
+use sierradb::note::NoteStream;
+use sierradb::{
+    AppendError, Arrival, Database, EventBatch, EventPlace, EventRecord, EventVisitor, Feature,
+    Horizon, Matches, PendingAppend, ReadError, ReadRange, Search, Source, Stats, Subject,
+    TimedEvent, Transaction, Visited,
+};
+use sierradb_cluster::{BucketView, EnableError, Node, NodeView};
+use sierradb_io::NodeId;
+use sierradb_protocol::{PartitionId, Refusal, StreamId};
+use uuid::Uuid;
+
+use crate::base::{errors, prose};
+
+/// The local database and, in a cluster, its node. Methods reached through `Deref` use only local state, such as sizes
+/// and statistics.
+#[derive(Clone)]
+pub(crate) struct Store {
+    database: Database,
+    node: Option<Node>,
+}
+
+impl Deref for Store {
+    type Target = Database;
+
+    fn deref(&self) -> &Database {
+        &self.database
+    }
+}
+
+impl From<Database> for Store {
+    fn from(database: Database) -> Self {
+        Self { database, node: None }
+    }
+}
+
+impl From<Node> for Store {
+    fn from(node: Node) -> Self {
+        Self { database: node.database().clone(), node: Some(node) }
+    }
+}
+
+impl Store {
+    /// Returns this node's local database.
+    pub(crate) fn local(&self) -> &Database {
+        &self.database
+    }
+
+    /// Returns the database id, which is the same on all nodes of a cluster.
+    pub(crate) fn identity(&self) -> Uuid {
+        self.node.as_ref().map_or_else(|| self.database.identity(), Node::identity)
+    }
+
+    /// Returns the cluster node, or `None` on a single-node server.
+    pub(crate) fn node(&self) -> Option<&Node> {
+        self.node.as_ref()
+    }
+
+    /// Returns one reason for each bucket that refuses appends through this node. `stats` must come from this store.
+    pub(crate) fn refusing(&self, stats: &Stats) -> Vec<String> {
+        let Some(node) = &self.node else {
+            return stats.buckets.iter().filter_map(|bucket| bucket.refusing.clone()).collect();
+        };
+        let nodes = node.nodes();
+        // A local disk problem matters only for the buckets that this node leads.
+        let causes = node.buckets().into_iter().filter_map(|bucket| match bucket.leader {
+            None => Some(format!(
+                "bucket {} has no leader: {}",
+                bucket.bucket,
+                no_leader(&bucket, &nodes)
+            )),
+            Some((leader, _)) if leader == node.id() => self.database.refusal(bucket.bucket),
+            Some(_) => None,
+        });
+        causes.collect()
+    }
+
+    /// The buckets whose replicas on this node have stopped storing entries.
+    pub(crate) fn stuck_buckets(&self) -> Vec<u16> {
+        self.node.as_ref().map(|node| node.stuck_buckets(node.id())).unwrap_or_default()
+    }
+
+    /// Begins an append.
+    pub(crate) fn begin_append(&self, transaction: Transaction, arrival: Arrival) -> PendingAppend {
+        let Some(node) = &self.node else {
+            return self.database.begin_append_at(transaction, arrival);
+        };
+        let (size_bytes, limit_bytes) =
+            (transaction.size_bytes(), self.database.max_transaction_bytes());
+        if size_bytes > limit_bytes {
+            let refused = Err(AppendError::TooLarge { size_bytes, limit_bytes });
+            return PendingAppend::elsewhere(Box::pin(std::future::ready(refused)));
+        }
+        node.begin_append(transaction, arrival)
+    }
+
+    /// One above the last sequence that is committed in a partition now.
+    pub(crate) async fn next_sequence(&self, partition: PartitionId) -> Result<u64, ReadError> {
+        match &self.node {
+            Some(node) => {
+                let last = node.partition_sequence(partition).await?;
+                Ok(last.map_or(0, |last| last + 1))
+            }
+            None => Ok(self.database.watch_all().watermark(partition)),
+        }
+    }
+
+    pub(crate) async fn read_event(
+        &self,
+        event_id: Uuid,
+    ) -> Result<Option<EventRecord>, ReadError> {
+        match &self.node {
+            Some(node) => node.read_event(event_id).await,
+            None => self.database.read_event(event_id).await,
+        }
+    }
+
+    pub(crate) async fn locate_events(&self, event_id: Uuid) -> Result<Vec<EventPlace>, ReadError> {
+        match &self.node {
+            Some(node) => node.locate_events(event_id).await,
+            None => self.database.locate_events(event_id).await,
+        }
+    }
+
+    /// Reads a stream. The cluster future is boxed so that it does not enlarge the future of every single-node scan.
+    pub(crate) async fn visit_stream(
+        &self,
+        partition: PartitionId,
+        stream_id: &StreamId,
+        range: ReadRange,
+        visitor: &mut dyn EventVisitor,
+    ) -> Result<Visited, ReadError> {
+        match &self.node {
+            Some(node) => Box::pin(node.visit_stream(partition, stream_id, range, visitor)).await,
+            None => self.database.visit_stream(partition, stream_id, range, visitor).await,
+        }
+    }
+
+    pub(crate) async fn visit_partition(
+        &self,
+        partition: PartitionId,
+        range: ReadRange,
+        visitor: &mut dyn EventVisitor,
+    ) -> Result<Visited, ReadError> {
+        match &self.node {
+            Some(node) => Box::pin(node.visit_partition(partition, range, visitor)).await,
+            None => self.database.visit_partition(partition, range, visitor).await,
+        }
+    }
+
+    /// Reads a stream or a partition.
+    pub(crate) async fn visit(
+        &self,
+        partition: PartitionId,
+        subject: &Subject,
+        range: ReadRange,
+        visitor: &mut dyn EventVisitor,
+    ) -> Result<Visited, ReadError> {
+        match subject {
+            Subject::Stream(id) => self.visit_stream(partition, id, range, visitor).await,
+            Subject::Partition => self.visit_partition(partition, range, visitor).await,
+        }
+    }
+
+    /// As [`Self::visit`], with the trimmed events. Their content must not reach a client.
+    pub(crate) async fn visit_with_trimmed(
+        &self,
+        partition: PartitionId,
+        subject: &Subject,
+        range: ReadRange,
+        visitor: &mut dyn EventVisitor,
+    ) -> Result<Visited, ReadError> {
+        match &self.node {
+            Some(node) => {
+                Box::pin(node.visit_with_trimmed(partition, subject, range, visitor)).await
+            }
+            None => {
+                Self::from(self.database.with_trimmed())
+                    .visit(partition, subject, range, visitor)
+                    .await
+            }
+        }
+    }
+
+    /// The version or sequence that the next event of a stream or partition will get.
+    pub(crate) async fn next_position(
+        &self,
+        partition: PartitionId,
+        subject: &Subject,
+    ) -> Result<u64, ReadError> {
+        match subject {
+            Subject::Stream(id) => {
+                Ok(self.stream_version(partition, id).await?.map_or(0, |last| last + 1))
+            }
+            Subject::Partition => self.next_sequence(partition).await,
+        }
+    }
+
+    /// The first version of a stream that is not trimmed. If all events are trimmed, this is the version of the next one.
+    pub(crate) async fn first_version(
+        &self,
+        partition: PartitionId,
+        stream_id: &StreamId,
+    ) -> Result<u64, ReadError> {
+        if !self.may_have_trims() {
+            return Ok(0);
+        }
+        let next = self.stream_version(partition, stream_id).await?.map_or(0, |last| last + 1);
+        let mut first: Vec<EventRecord> = Vec::new();
+        self.visit_stream(partition, stream_id, ReadRange::from(0, 1), &mut first).await?;
+        Ok(first.pop().map_or(next, |event| event.stream_version))
+    }
+
+    pub(crate) async fn stream_version(
+        &self,
+        partition: PartitionId,
+        stream_id: &StreamId,
+    ) -> Result<Option<u64>, ReadError> {
+        match &self.node {
+            Some(node) => node.stream_version(partition, stream_id).await,
+            None => self.database.stream_version(partition, stream_id).await,
+        }
+    }
+
+    /// Establishes the horizon of an ordered read at the time of the newest committed event.
+    pub(crate) async fn horizon(&self) -> Result<Horizon, Refusal> {
+        let Some(node) = &self.node else {
+            return self.database.horizon().await.map_err(errors::of_read);
+        };
+        self.enable(Feature::Order).await?;
+        node.horizon().await.map_err(errors::of_read)
+    }
+
+    /// Enables a feature on all nodes. Its data may be stored when this returns.
+    pub(crate) async fn enable(&self, feature: Feature) -> Result<(), Refusal> {
+        let refusal = |error| errors::of_enable(feature, error);
+        if let Some(node) = &self.node {
+            return node.enable(feature).await.map_err(refusal);
+        }
+        self.hidden_partition(0).ok_or_else(|| refusal(EnableError::TooManyPartitions))?;
+        let required = self.database.require_features(feature.into()).await;
+        required.map_err(|error| Refusal::ManifestUnwritten { cause: error.to_string() })?;
+        self.database.record_feature(feature).await.map_err(errors::of_append)
+    }
+
+    /// Reads committed notes of a bucket.
+    pub(crate) async fn read_notes(
+        &self,
+        (bucket_id, stream): (u16, NoteStream),
+        range: ReadRange,
+    ) -> Result<EventBatch, Refusal> {
+        let hidden = self.hidden_partition(bucket_id);
+        let hidden = hidden.ok_or_else(|| errors::internal("the database cannot have notes"))?;
+        let notes = match &self.node {
+            Some(node) => Box::pin(node.read_stream(hidden, &stream.id(), range)).await,
+            None => self.database.with_notes().read_stream(hidden, &stream.id(), range).await,
+        };
+        notes.map_err(errors::of_read)
+    }
+
+    /// Reads events that lie within a [`Horizon`], with their append times.
+    pub(crate) async fn read_timed(
+        &self,
+        partition: PartitionId,
+        range: ReadRange,
+    ) -> Result<Vec<TimedEvent>, ReadError> {
+        match &self.node {
+            Some(node) => Box::pin(node.read_timed(partition, range)).await,
+            None => self.database.read_timed(partition, range).await,
+        }
+    }
+
+    /// Whether the local replica has all events that a subscriber was woken for. Call this before reading them.
+    fn is_level(&self, partition: PartitionId) -> bool {
+        self.node.as_ref().is_none_or(|node| {
+            self.database.is_level(partition) && node.has_known_removals(partition)
+        })
+    }
+
+    /// Whether events may have been trimmed, which leaves gaps in the positions.
+    pub(crate) fn may_have_trims(&self) -> bool {
+        self.features().contains(Feature::Trim)
+    }
+
+    /// Whether events may have been erased or trimmed.
+    pub(crate) fn may_have_removals(&self) -> bool {
+        self.may_have_trims() || self.features().contains(Feature::Redaction)
+    }
+
+    /// Makes subscription reads reflect all erasures and trims that a bucket has committed so far.
+    pub(crate) async fn learn_removals(&self, bucket_id: u16) -> Result<(), ReadError> {
+        match &self.node {
+            Some(node) => node.learn_removals(bucket_id).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Whether a source may have events, visible or trimmed, at or after its position. This asks no other node.
+    pub(crate) async fn may_go_on(&self, source: &Source) -> bool {
+        let Source { partition, next, .. } = *source;
+        let Subject::Stream(stream_id) = &source.subject else {
+            return self.watch_all().watermark(partition) > next;
+        };
+        if let Some(node) = &self.node
+            && !(node.may_serve_locally(partition).await && self.is_level(partition))
+        {
+            return true;
+        }
+        !self
+            .database
+            .stream_version(partition, stream_id)
+            .await
+            .is_ok_and(|last| last < Some(next))
+    }
+
+    /// Reads a stream for a subscriber, up to the watermark that woke it. Uses the local replica if it has the events.
+    pub(crate) async fn read_stream(
+        &self,
+        partition: PartitionId,
+        stream_id: &StreamId,
+        range: ReadRange,
+    ) -> Result<EventBatch, ReadError> {
+        let is_here = self.is_level(partition);
+        let here = self.database.read_stream(partition, stream_id, range).await;
+        match &self.node {
+            Some(node) if here.is_err() || !is_here || !node.may_serve_locally(partition).await => {
+                node.read_stream(partition, stream_id, range).await
+            }
+            Some(_) | None => here,
+        }
+    }
+
+    /// Reads a partition for a subscriber, like `read_stream`.
+    pub(crate) async fn read_partition(
+        &self,
+        partition: PartitionId,
+        range: ReadRange,
+    ) -> Result<EventBatch, ReadError> {
+        let is_here = self.is_level(partition);
+        let here = self.database.read_partition(partition, range).await;
+        match &self.node {
+            Some(node) if here.is_err() || !is_here || !node.may_serve_locally(partition).await => {
+                node.read_partition(partition, range).await
+            }
+            Some(_) | None => here,
+        }
+    }
+
+    /// Searches a partition, on this node if it has all events that the reader was woken for.
+    pub(crate) async fn search(
+        &self,
+        partition: PartitionId,
+        search: &Search,
+        range: ReadRange,
+    ) -> Result<Matches, ReadError> {
+        let Some(node) = &self.node else {
+            return self.database.search(partition, search, range).await;
+        };
+        if self.is_level(partition)
+            && let Ok(here) = self.database.search(partition, search, range).await
+            && node.may_serve_locally(partition).await
+        {
+            return Ok(here);
+        }
+        Box::pin(node.search(partition, search, range)).await
+    }
+
+    /// Finishes in-flight appends and releases the directory lock.
+    pub(crate) async fn close(&self) {
+        match &self.node {
+            Some(node) => node.close().await,
+            None => self.database.close().await,
+        }
+    }
+}
+
+impl Origin for Store {
+    async fn moment(&mut self) -> Result<Moment, BackupError> {
+        match &mut self.node {
+            Some(node) => node.moment().await,
+            None => self.database.moment().await,
+        }
+    }
+
+    async fn frames(&mut self, place: LogPlace) -> Result<Frames, BackupError> {
+        match &mut self.node {
+            Some(node) => node.frames(place).await,
+            None => self.database.frames(place).await,
+        }
+    }
+}
+
+/// Why a bucket has no leader, as far as this node can know.
+pub(crate) fn no_leader(bucket: &BucketView, nodes: &[NodeView]) -> String {
+    let is_up = |voter: &NodeId| nodes.iter().any(|it| it.node == *voter && it.is_up);
+    let down = bucket.replicas.iter().map(|(voter, _)| *voter).filter(|voter| !is_up(voter));
+    let down: Vec<u64> = down.map(|node| node.0.saturating_sub(1).into()).collect();
+    match 2 * down.len() >= bucket.replicas.len() {
+        true => prose::no_majority(&down),
+        false => prose::NO_ELECTED_LEADER.to_owned(),
+    }
+}

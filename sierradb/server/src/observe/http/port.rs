@@ -1,0 +1,176 @@
+//! Accepts HTTP connections, and serves one request on each.
+
+use std::convert::Infallible;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use http_body_util::Full;
+use hyper::header::{ACCEPT, ALLOW, CONTENT_TYPE, HeaderValue, VARY};
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper::{Method, Response, StatusCode, Uri};
+use hyper_util::rt::TokioIo;
+use sierradb_io::{Io, Listener, Shutdown, Stream, TaskName, mutant};
+use sierradb_net::limits::ACCEPT_PAUSE;
+use tokio::sync::Semaphore;
+
+use super::encode::{Format, encode};
+use super::slots::{Slot, Slots};
+use super::table::Snapshot;
+use crate::base::start_error::{StartError, resolve};
+use crate::serve::shared::Shared;
+
+/// Maximum concurrent connections. A further one evicts the oldest idle connection.
+const CONNECTIONS: usize = 64;
+
+/// Maximum concurrent metrics snapshots, so that scrapes do not slow down clients. Other scrapes wait.
+const SNAPSHOTS: usize = 1;
+
+/// Maximum lifetime of a connection, from accept to the last byte.
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Maximum size of the request headers. Larger ones get status 431.
+const HEAD_BYTES: usize = 16 << 10;
+
+const TEXT: &str = "text/plain; charset=utf-8";
+
+/// A handle to the HTTP listener, which closes when the handle is dropped.
+pub(crate) struct HttpPort(Arc<Site>);
+
+struct Site {
+    io: Io,
+    /// The server to report on. Unset until startup completes.
+    server: Mutex<Weak<Shared>>,
+    snapshots: Semaphore,
+    closed: Shutdown,
+}
+
+impl HttpPort {
+    pub(crate) async fn open(io: &Io, address: &str) -> Result<Self, StartError> {
+        let bound = io.net().bind(resolve(io, address).await?).await;
+        let listener =
+            bound.map_err(|source| StartError::Listen { address: address.to_owned(), source })?;
+        tracing::info!(target: "sierradb", "metrics are at http://{}/metrics", listener.local_addr());
+        let site = Arc::new(Site {
+            io: io.clone(),
+            server: Mutex::default(),
+            snapshots: Semaphore::new(SNAPSHOTS),
+            closed: Shutdown::new(),
+        });
+        site.spawn(0, Arc::clone(&site).accept(listener));
+        Ok(Self(site))
+    }
+
+    /// Attaches the server whose metrics and readiness the port reports.
+    pub(crate) fn show(&self, shared: &Arc<Shared>) {
+        *self.0.server() = Arc::downgrade(shared);
+    }
+}
+
+impl Drop for HttpPort {
+    fn drop(&mut self) {
+        self.0.closed.cancel();
+    }
+}
+
+impl Site {
+    fn server(&self) -> MutexGuard<'_, Weak<Shared>> {
+        self.server.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn spawn(&self, key: u64, task: impl Future<Output = ()> + Send + 'static) {
+        let task = self.closed.clone().run_until_cancelled_owned(task);
+        let body = async move { task.await.unwrap_or_default() };
+        self.io.spawner().spawn(TaskName { role: "http", key }, Box::pin(body));
+    }
+
+    async fn accept(self: Arc<Self>, listener: Box<dyn Listener>) {
+        let slots = Slots::new(CONNECTIONS);
+        for number in 1.. {
+            let Ok((stream, _)) = listener.accept().await else {
+                self.io.sleep(ACCEPT_PAUSE).await;
+                continue;
+            };
+            let (site, slot) = (Arc::clone(&self), slots.take(number).await);
+            self.spawn(number, async move {
+                let served = site.io.timeout(CONNECTION_TIMEOUT, site.serve(stream, &slot));
+                slot.evicted.run_until_cancelled(served).await;
+            });
+            tokio::task::yield_now().await; // let the connection read its request before it can be evicted
+        }
+    }
+
+    async fn serve(&self, stream: Box<dyn Stream>, slot: &Slot) {
+        let service = service_fn(|request: hyper::Request<_>| {
+            slot.record_request();
+            let (method, uri) = (request.method().clone(), request.uri().clone());
+            let accept = request.headers().get_all(ACCEPT).iter();
+            let format = Format::accepted(accept.filter_map(|value| value.to_str().ok()));
+            let format =
+                if mutant!(self.io, accept_ignored) { Format::OpenMetrics } else { format };
+            async move { Ok::<_, Infallible>(self.answer(&method, &uri, format).await) }
+        });
+        let mut builder = http1::Builder::new();
+        // Disable hyper's use of the clock and timers, because time must come from `Io`.
+        builder.auto_date_header(false).header_read_timeout(None);
+        builder.keep_alive(false).half_close(true).max_buf_size(HEAD_BYTES);
+        if let Err(error) = builder.serve_connection(TokioIo::new(stream), service).await {
+            tracing::debug!(target: "sierradb_server::http::port", %error, "failed to serve an HTTP request");
+        }
+    }
+
+    async fn answer(&self, method: &Method, uri: &Uri, format: Format) -> Response<Full<Bytes>> {
+        if method != Method::GET && method != Method::HEAD {
+            let mut response = line(StatusCode::METHOD_NOT_ALLOWED, "use GET or HEAD");
+            response.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
+            return response;
+        }
+        let server = self.server().upgrade();
+        match (uri.path(), server) {
+            ("/livez", _) => line(StatusCode::OK, "alive"),
+            ("/readyz" | "/metrics", None) => line(StatusCode::SERVICE_UNAVAILABLE, "starting"),
+            ("/readyz", Some(shared)) => readiness(&shared),
+            ("/metrics", Some(shared)) => {
+                let _turn = self.snapshots.acquire().await;
+                let text = encode(Snapshot::take(shared).await, format);
+                let mut response = response(StatusCode::OK, format.content_type(), text);
+                response.headers_mut().insert(VARY, HeaderValue::from_static("Accept"));
+                response
+            }
+            _ => line(StatusCode::NOT_FOUND, "not found; try /metrics, /livez or /readyz"),
+        }
+    }
+}
+
+/// Answers `/readyz`. As with `sierradb ping`, a server counts as ready even if only some buckets accept appends.
+fn readiness(shared: &Shared) -> Response<Full<Bytes>> {
+    if shared.stopping.is_cancelled() {
+        return line(StatusCode::SERVICE_UNAVAILABLE, "stopping");
+    }
+    let refusing = shared.database.refusing(&shared.database.stats());
+    let is_serving = refusing.len() < shared.database.bucket_count().into();
+    match refusing.first() {
+        _ if is_serving && !shared.database.stuck_buckets().is_empty() => {
+            line(StatusCode::SERVICE_UNAVAILABLE, crate::base::prose::STUCK_REPLICA)
+        }
+        None => line(StatusCode::OK, "ready"),
+        Some(cause) if is_serving => {
+            line(StatusCode::OK, &format!("some appends are refused: {cause}"))
+        }
+        Some(cause) => {
+            line(StatusCode::SERVICE_UNAVAILABLE, &format!("appends are refused: {cause}"))
+        }
+    }
+}
+
+fn line(status: StatusCode, text: &str) -> Response<Full<Bytes>> {
+    response(status, TEXT, format!("{text}\n"))
+}
+
+fn response(status: StatusCode, kind: &'static str, text: String) -> Response<Full<Bytes>> {
+    let mut response = Response::new(Full::new(text.into()));
+    *response.status_mut() = status;
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
+    response
+}

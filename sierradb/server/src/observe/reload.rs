@@ -1,0 +1,24 @@
+//! Reads the TLS files and the users file again when the operator asks for it, with SIGHUP.
+
+use std::sync::Arc;
+
+use tokio::sync::Notify;
+
+use crate::serve::shared::Shared;
+use crate::services::users::reload_users;
+
+/// Reloads after each request, until the server stops. `requested` remembers a request that arrives during startup or
+/// during a reload, so no change of a file is missed. A file that cannot be used changes nothing.
+pub(crate) async fn reload_on_request(shared: Arc<Shared>, requested: Arc<Notify>) {
+    while shared.stopping.run_until_cancelled(requested.notified()).await.is_some() {
+        if let Some(tls) = &shared.tls {
+            tls.reload_and_report().await;
+        }
+        match reload_users(&shared).await {
+            Ok(()) => tracing::info!(target: "sierradb", "reloaded the users"),
+            Err(error) => {
+                tracing::warn!(target: "sierradb", "failed to reload the users; keeping the previous ones: {error}");
+            }
+        }
+    }
+}

@@ -1,0 +1,218 @@
+//! Samples the server once a second, and records changes in the ring `events`, which is always on.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use serde_json::{Value as Json, json};
+use sierradb::Stats;
+use sierradb_io::{Io, Mono};
+
+use crate::base::limits::{CLOCK_STEP_MIN, OUTAGE_TOLD_AFTER, STALL_MIN, WATCH_INTERVAL};
+use crate::serve::memory::slow_clients::SlowClients;
+use crate::serve::shared::Shared;
+
+/// Records state changes until the server stops.
+pub(crate) async fn watch(shared: Arc<Shared>) {
+    let io = &shared.io;
+    let (mut seen, mut clocks) = (Seen::default(), Clocks::of(io));
+    let (mut slow_clients, mut outage) = (SlowClients::default(), Outage::default());
+    let mut set_aside = 0;
+    let tell = |event: &str, fields| shared.debug.note(io, event, fields);
+    loop {
+        let (stats, all) = (shared.database.stats(), shared.database.bucket_count());
+        // A node may hold only some buckets, so a bucket's index in `stats` is not its id.
+        let held = (0..all).filter(|bucket| shared.database.log_bytes(*bucket).is_some());
+        seen.look(held, &stats, tell);
+        if let Some(node) = shared.database.node() {
+            let count = node.replicas_set_aside();
+            if std::mem::replace(&mut set_aside, count) != count {
+                shared.clients.kill_followers();
+            }
+            let refusing = shared.database.refusing(&stats);
+            match (outage.look(refusing.len()), refusing.first()) {
+                (Some(News::Begun), Some(cause)) => {
+                    let count = refusing.len();
+                    tracing::warn!(target: "sierradb", "{count} of {all} buckets are refusing appends: {cause}; see `sierradb cluster status`");
+                }
+                (Some(News::Over), _) => {
+                    tracing::info!(target: "sierradb", "all buckets accept appends again");
+                }
+                _ => {}
+            }
+        }
+        seen.look_at_clients(shared.counts.rejected(), tell);
+        slow_clients.look(&shared);
+        shared.metrics.sample_rate(io.clock().now());
+        tokio::select! {
+            biased; // check shutdown first; the server records its own stop
+            () = shared.stopping.cancelled() => return,
+            () = io.sleep(WATCH_INTERVAL) => {}
+        }
+        clocks.look(io, tell);
+    }
+}
+
+/// The last recorded state, used to detect changes.
+#[derive(Default)]
+struct Seen {
+    /// The buckets that refuse appends, with the reason for each.
+    refusing: BTreeMap<u16, String>,
+    /// The number of corrupt ranges in each bucket.
+    damaged: BTreeMap<u16, usize>,
+    rejected: u64,
+}
+
+impl Seen {
+    fn look(
+        &mut self,
+        held: impl IntoIterator<Item = u16>,
+        stats: &Stats,
+        tell: impl Fn(&str, Json),
+    ) {
+        for (bucket, stats) in held.into_iter().zip(&stats.buckets) {
+            if self.refusing.get(&bucket) != stats.refusing.as_ref() {
+                let errno = errno_of(stats.refusing.as_ref());
+                tell(
+                    "bucket",
+                    json!({ "bucket": bucket, "refusing": stats.refusing, "errno": errno }),
+                );
+                match &stats.refusing {
+                    Some(cause) => drop(self.refusing.insert(bucket, cause.clone())),
+                    None => drop(self.refusing.remove(&bucket)),
+                }
+            }
+            let told = self.damaged.insert(bucket, stats.damaged.len()).unwrap_or(0);
+            for place in stats.damaged.iter().skip(told) {
+                tell(
+                    "damage",
+                    json!({
+                        "bucket": bucket,
+                        "segment": place.segment,
+                        "offset": place.offset,
+                        "cause": place.cause,
+                    }),
+                );
+            }
+        }
+    }
+
+    fn look_at_clients(&mut self, rejected: u64, tell: impl Fn(&str, Json)) {
+        if rejected > self.rejected {
+            tell("clients_refused", json!({ "count": rejected - self.rejected }));
+            self.rejected = rejected;
+        }
+    }
+}
+
+/// Detects lasting append outages in a cluster. Disk errors are logged elsewhere, but a missing leader is not.
+#[derive(Default)]
+struct Outage {
+    /// The number of consecutive samples in which some bucket refused appends.
+    looks: u32,
+}
+
+/// The start or end of an outage, to be logged.
+#[derive(Debug, PartialEq, Eq)]
+enum News {
+    Begun,
+    Over,
+}
+
+impl Outage {
+    /// Records a sample in which `refusing` buckets refuse appends. Reports the start and end of an outage only if it
+    /// lasts longer than an election.
+    fn look(&mut self, refusing: usize) -> Option<News> {
+        let looks = if refusing == 0 { 0 } else { self.looks.saturating_add(1) };
+        let before = std::mem::replace(&mut self.looks, looks);
+        if looks == OUTAGE_TOLD_AFTER {
+            return Some(News::Begun);
+        }
+        (looks == 0 && before >= OUTAGE_TOLD_AFTER).then_some(News::Over)
+    }
+}
+
+/// Extracts the errno from the message of a disk error.
+fn errno_of(cause: Option<&String>) -> Option<i32> {
+    let (_, behind) = cause?.rsplit_once("(os error ")?;
+    behind.split(')').next()?.parse().ok()
+}
+
+/// A reading of the monotonic clock and the wall clock.
+struct Clocks {
+    now: Mono,
+    wall_ms: u64,
+}
+
+impl Clocks {
+    fn of(io: &Io) -> Self {
+        Self { now: io.clock().now(), wall_ms: io.clock().wall().0 }
+    }
+
+    /// Records a runtime stall if this task woke late, and a clock step if the wall clock jumped.
+    fn look(&mut self, io: &Io, tell: impl Fn(&str, Json)) {
+        let before = std::mem::replace(self, Self::of(io));
+        let passed = self.now.since(before.now);
+        let late = passed.saturating_sub(WATCH_INTERVAL);
+        if late >= STALL_MIN {
+            tell("stall", json!({ "late_ms": millis(late) }));
+        }
+        let expected = before.wall_ms.saturating_add(millis(passed));
+        let step = i128::from(self.wall_ms) - i128::from(expected);
+        if step.unsigned_abs() >= CLOCK_STEP_MIN.as_millis() {
+            tell("clock_step", json!({ "by_ms": i64::try_from(step).unwrap_or(i64::MAX) }));
+        }
+    }
+}
+
+fn millis(time: std::time::Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::RefCell;
+
+    use sierradb::{BucketStats, DamagedPlace};
+
+    use super::*;
+
+    #[test]
+    fn a_lasting_outage_is_reported_once_and_an_election_is_ignored() {
+        let mut outage = Outage::default();
+        let mut news = |refusing, looks| -> Vec<_> {
+            (0..looks).filter_map(|_| outage.look(refusing)).collect()
+        };
+        assert_eq!(news(4, OUTAGE_TOLD_AFTER - 1), []);
+        assert_eq!(news(0, 3), [], "an election");
+        assert_eq!(news(4, 3 * OUTAGE_TOLD_AFTER), [News::Begun]);
+        assert_eq!(news(1, 3), [], "not over yet");
+        assert_eq!(news(0, 3), [News::Over]);
+    }
+
+    #[test]
+    fn each_state_change_is_recorded_once() {
+        let told = RefCell::new(Vec::new());
+        let tell = |event: &str, fields: Json| told.borrow_mut().push(format!("{event} {fields}"));
+        let mut seen = Seen::default();
+        let mut stats = Stats { buckets: vec![BucketStats::default(); 2], ..Stats::default() };
+        seen.look([0, 3], &stats, tell);
+        stats.buckets[1].refusing = Some("sync x: input/output error (os error 5)".to_owned());
+        let place = DamagedPlace { segment: 3, offset: 4096, cause: "rot".to_owned() };
+        stats.buckets[0].damaged.push(place);
+        seen.look([0, 3], &stats, tell);
+        seen.look([0, 3], &stats, tell);
+        stats.buckets[1].refusing = None;
+        seen.look([0, 3], &stats, tell);
+        seen.look_at_clients(2, tell);
+        seen.look_at_clients(2, tell);
+        assert_eq!(
+            told.into_inner(),
+            [
+                r#"damage {"bucket":0,"cause":"rot","offset":4096,"segment":3}"#,
+                r#"bucket {"bucket":3,"errno":5,"refusing":"sync x: input/output error (os error 5)"}"#,
+                r#"bucket {"bucket":3,"errno":null,"refusing":null}"#,
+                r#"clients_refused {"count":2}"#,
+            ]
+        );
+    }
+}

@@ -1,0 +1,72 @@
+//! Detects positions beyond the next event, which come from another database or from a later state of this one. A client
+//! that resumed there would miss events, so the server reports them. Waiting for the very next event is not such a position.
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use sierradb::{ReadError, Source, Subject};
+
+use crate::data::store::Store;
+use crate::read::batch::read_on;
+
+/// A source whose requested position is beyond its end.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Ahead {
+    /// The stream id or the partition number.
+    pub(crate) name: Bytes,
+    /// The version or sequence that the source's next event will get.
+    pub(crate) end: u64,
+    /// The position that the client requested.
+    pub(crate) next: u64,
+}
+
+impl Ahead {
+    /// Returns the `(name, end)` pairs that replies and frames report.
+    pub(crate) fn told(ahead: &[Self]) -> impl ExactSizeIterator<Item = (Bytes, u64)> {
+        ahead.iter().map(|it| (it.name.clone(), it.end))
+    }
+}
+
+/// Returns the name that identifies a source in `FROM MAP`.
+pub(crate) fn name(source: &Source) -> Bytes {
+    match &source.subject {
+        Subject::Stream(stream_id) => stream_id.to_bytes(),
+        Subject::Partition => Bytes::from(source.partition.to_string()),
+    }
+}
+
+/// Returns the sources whose position is beyond their end. Sources whose lookup fails are omitted.
+pub(crate) async fn find<'a>(
+    database: &Store,
+    sources: impl Iterator<Item = &'a Source>,
+) -> Vec<Ahead> {
+    let look = |source| async move { look_at(database, source).await.ok().flatten() };
+    let waiting = sources.filter(|source| source.next > 0 && !source.is_cut());
+    join_all(waiting.map(look)).await.into_iter().flatten().collect()
+}
+
+async fn look_at(database: &Store, source: &Source) -> Result<Option<Ahead>, ReadError> {
+    let (partition, next) = (source.partition, source.next);
+    // This node nearly always knows the preceding event, which avoids asking another node.
+    let here = match &source.subject {
+        Subject::Stream(id) => after(database.local().stream_version(partition, id).await),
+        Subject::Partition => Ok(database.watch_all().watermark(partition)),
+    };
+    let end = match (here, database.node()) {
+        (Ok(end), _) if end >= next => return Ok(None),
+        (end, None) => end?,
+        (_, Some(_)) => match &source.subject {
+            Subject::Stream(id) => after(database.stream_version(partition, id).await)?,
+            Subject::Partition => database.next_sequence(partition).await?,
+        },
+    };
+    if end >= next {
+        return Ok(None);
+    }
+    // The source may end early because of corruption. Then this read fails, as will the client's read at that position.
+    read_on(database, source, 1, 1).await?;
+    Ok(Some(Ahead { name: name(source), end, next }))
+}
+
+fn after(last: Result<Option<u64>, ReadError>) -> Result<u64, ReadError> {
+    last.map(|last| last.map_or(0, |last| last + 1))
+}

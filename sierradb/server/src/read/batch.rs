@@ -1,0 +1,120 @@
+//! Reads the next events of a stream or partition, for subscriptions and EREAD.
+
+use sierradb::{
+    Direction, EventBatch, EventRecord, Matches, ReadError, ReadRange, Search, Source, Sources,
+    Subject, WatchAll,
+};
+use sierradb_io::mutant;
+use sierradb_protocol::PartitionId;
+
+use crate::data::store::Store;
+use crate::serve::shared::Shared;
+
+/// The result of one read of a source, with or without a filter.
+pub(crate) struct Found {
+    pub(crate) events: Vec<EventRecord>,
+    /// The position after the read. With a filter it can be far past the last returned event.
+    pub(crate) next: u64,
+    pub(crate) has_more: bool,
+    /// The trimmed events between the old position and `next`.
+    pub(crate) trimmed: u64,
+}
+
+/// Reads the next events of a source, or its next matches if there is a `search`. Only partitions can be searched.
+pub(crate) async fn find_on(
+    shared: &Shared,
+    source: &Source,
+    search: Option<&Search>,
+    (max_events, max_bytes): (usize, usize),
+) -> Result<Found, ReadError> {
+    let range = ReadRange { max_bytes, ..ReadRange::from(source.next, max_events) };
+    let Some(search) = search else {
+        let batch = read_on(&shared.database, source, max_events, max_bytes).await?;
+        let (batch, next) = if batch.events.is_empty() && shared.database.may_have_trims() {
+            Box::pin(pass_trimmed_end(&shared.database, source, range, batch)).await?
+        } else {
+            let next = source.next_after(&batch);
+            (batch, next)
+        };
+        let trimmed = (next - source.next).saturating_sub(batch.events.len() as u64);
+        let trimmed =
+            if trimmed > 0 && mutant!(shared.io, trimmed_not_reported) { 0 } else { trimmed };
+        return Ok(Found { events: batch.events, next, has_more: batch.has_more, trimmed });
+    };
+
+    let Matches { events, next, has_more, trimmed, .. } =
+        Box::pin(search_partition(shared, source.partition, search, range)).await?;
+    Ok(Found { events, next, has_more, trimmed })
+}
+
+/// Finds the position after an `empty` read, which may have passed trimmed events up to the end of the source.
+///
+/// Only an end that was known before a read may be passed, because an event can be appended in between. So this asks for
+/// the end and then reads again.
+async fn pass_trimmed_end(
+    database: &Store,
+    source: &Source,
+    range: ReadRange,
+    empty: EventBatch,
+) -> Result<(EventBatch, u64), ReadError> {
+    if !database.may_go_on(source).await {
+        return Ok((empty, source.next));
+    }
+    let end = database.next_position(source.partition, &source.subject).await?;
+    if end <= source.next {
+        return Ok((empty, source.next));
+    }
+    let mut events = Vec::new();
+    let visited = database.visit(source.partition, &source.subject, range, &mut events).await?;
+    let batch = EventBatch { events, has_more: visited.has_more };
+    let next = source.next_after(&batch).max(if batch.has_more { 0 } else { end });
+    Ok((batch, next))
+}
+
+/// Runs one bounded step of a search. The returned position is never before the start of `range`.
+pub(crate) async fn search_partition(
+    shared: &Shared,
+    partition: PartitionId,
+    search: &Search,
+    range: ReadRange,
+) -> Result<Matches, ReadError> {
+    let mut matches = shared.database.search(partition, search, range).await?;
+    if matches.has_more && mutant!(shared.io, filter_next_jumps) {
+        matches.next = matches.next.max(shared.database.watch_all().watermark(partition));
+    }
+    matches.next = matches.next.max(range.start);
+    Ok(matches)
+}
+
+/// Reads the next events of a source, up to the watermark that this node knows.
+pub(crate) async fn read_on(
+    database: &Store,
+    source: &Source,
+    max_events: usize,
+    max_bytes: usize,
+) -> Result<EventBatch, ReadError> {
+    let range = ReadRange {
+        start: source.next,
+        end: u64::MAX,
+        direction: Direction::Forward,
+        max_events,
+        max_bytes,
+    };
+    match &source.subject {
+        Subject::Stream(stream) => database.read_stream(source.partition, stream, range).await,
+        Subject::Partition => database.read_partition(source.partition, range).await,
+    }
+}
+
+/// Waits until one of `sources` may have something to read.
+pub(crate) async fn wait_for_events(
+    database: &Store,
+    sources: &Sources,
+    feed: &WatchAll,
+) -> Result<(), ReadError> {
+    match sources.only() {
+        Some((partition, seen)) => drop(database.watch(partition)?.past(seen).await),
+        None => feed.until(|feed| sources.is_behind(|partition| feed.watermark(partition))).await,
+    }
+    Ok(())
+}

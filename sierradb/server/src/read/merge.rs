@@ -1,0 +1,225 @@
+//! Merges the partitions by append time, partition and sequence. It does no I/O: it says which partitions to read next.
+//!
+//! An event is returned only while the next event of every partition is known, so the order does not depend on the size
+//! of reads or pages. With a filter, only matches count as events, and positions advance past the others.
+//! Positions also advance past trimmed events.
+
+use std::cmp::Reverse;
+use std::collections::{BinaryHeap, VecDeque};
+
+use sierradb::{EventRecord, Horizon, ReadRange, TimedEvent};
+use sierradb_protocol::PartitionId;
+
+use crate::base::limits::SUBSCRIPTION_BATCH_EVENTS;
+
+/// The state of one ordered read.
+pub(super) struct Merge {
+    /// Events appended after this time are left for a later read.
+    horizon_ns: u64,
+    partitions: Vec<Partition>,
+    /// The append time of the next event, for each partition in which it is known and within the horizon.
+    heads: BinaryHeap<Reverse<(u64, u16)>>,
+    /// The partitions that must be read before another event can be returned.
+    unread: Vec<u16>,
+    /// The number of event bytes that each partition may buffer.
+    share_bytes: usize,
+}
+
+struct Partition {
+    /// The sequence of the next event to return, or `read_to` if that event is not known yet.
+    next: u64,
+    /// The sequence at which the last read ended.
+    read_to: u64,
+    end: u64,
+    /// The events from `next` on.
+    events: VecDeque<TimedEvent>,
+    /// The number of events that the last read of this partition requested.
+    asked: usize,
+    /// Whether the next event exceeds `share_bytes`. If so, only its time is kept, and the event is read again when it
+    /// is due.
+    is_large: bool,
+}
+
+/// The outcome of one merge step: an event, reads to perform, or the end.
+#[expect(clippy::large_enum_variant, reason = "a box would cost an allocation per event")]
+pub(super) enum Step {
+    Event(EventRecord),
+    /// The caller must perform these reads and pass the results to [`Merge::add`].
+    Read(Vec<(PartitionId, ReadRange)>),
+    End,
+}
+
+impl Merge {
+    /// Creates a merge that starts at the sequences `next` and buffers at most about `max_bytes` of events.
+    pub(super) fn new(
+        horizon: &Horizon,
+        next: impl Iterator<Item = u64>,
+        max_bytes: usize,
+    ) -> Self {
+        let begin = |(next, &end)| Partition {
+            next,
+            read_to: next,
+            end,
+            events: VecDeque::new(),
+            asked: 0,
+            is_large: false,
+        };
+        let partitions: Vec<_> = next.zip(&horizon.ends).map(begin).collect();
+        let unread = (0..=u16::MAX).zip(&partitions).filter(|(_, it)| it.next < it.end);
+        let unread: Vec<u16> = unread.map(|(id, _)| id).collect();
+        let share_bytes = (max_bytes / unread.len().max(1)).max(1);
+        Self {
+            horizon_ns: horizon.time_ns,
+            partitions,
+            heads: BinaryHeap::new(),
+            unread,
+            share_bytes,
+        }
+    }
+
+    /// Takes the next step of a read that wants up to `wanted` more events.
+    pub(super) fn step(&mut self, wanted: usize) -> Step {
+        if !self.unread.is_empty() {
+            // A little more than an even share saves most partitions a second read.
+            let even = wanted / (self.unread.len() + self.heads.len());
+            let first = even.saturating_add(even / 8 + 2);
+            let unread = std::mem::take(&mut self.unread).into_iter();
+            return Step::Read(unread.map(|id| self.plan_read(id, first, wanted)).collect());
+        }
+        let Some(Reverse((_, id))) = self.heads.pop() else { return Step::End };
+        let partition = self.partition(id);
+        let Some((_, event)) = partition.events.pop_front() else {
+            return Step::Read(vec![self.plan_read(id, 1, 1)]);
+        };
+        let head = partition.events.front();
+        partition.next = head.map_or(partition.read_to, |(_, event)| event.partition_sequence);
+        match head {
+            Some(&(time_ns, _)) => self.add_head(id, time_ns),
+            None if partition.next < partition.end => self.unread.push(id),
+            None => {}
+        }
+        Step::Event(event)
+    }
+
+    fn plan_read(&mut self, id: u16, count: usize, wanted: usize) -> (PartitionId, ReadRange) {
+        let max_bytes = self.share_bytes;
+        let partition = self.partition(id);
+        // A partition that needs another read is busier than the others, so its reads double.
+        partition.asked = count.max(2 * partition.asked).min(wanted).min(SUBSCRIPTION_BATCH_EVENTS);
+        let range = ReadRange::from(partition.next, partition.asked);
+        (PartitionId::new(id), ReadRange { end: partition.end - 1, max_bytes, ..range })
+    }
+
+    /// Adds the result of a read that has examined all events before `read_to`.
+    pub(super) fn add(&mut self, partition: PartitionId, events: Vec<TimedEvent>, read_to: u64) {
+        let (id, share_bytes) = (partition.get(), self.share_bytes);
+        let partition = self.partition(id);
+        partition.read_to = read_to;
+        let Some(&(time_ns, ref first)) = events.first() else {
+            partition.next = read_to;
+            if read_to < partition.end {
+                self.unread.push(id);
+            }
+            return;
+        };
+        partition.next = first.partition_sequence;
+        partition.is_large = !partition.is_large && first.data_len() > share_bytes;
+        if !partition.is_large {
+            partition.events = events.into();
+        }
+        self.add_head(id, time_ns);
+    }
+
+    fn add_head(&mut self, id: u16, time_ns: u64) {
+        if time_ns <= self.horizon_ns {
+            self.heads.push(Reverse((time_ns, id)));
+        }
+    }
+
+    fn partition(&mut self, id: u16) -> &mut Partition {
+        self.partitions.get_mut(usize::from(id)).expect("the ids come from this list")
+    }
+
+    /// Takes back the event that was returned last. The merge must not be continued after that.
+    pub(super) fn take_back(&mut self, event: &EventRecord) {
+        self.partition(event.partition_id.get()).next = event.partition_sequence;
+    }
+
+    /// The next sequence of each partition, and whether any has more events.
+    pub(super) fn finish(self) -> (Vec<u64>, bool) {
+        let has_more = self.partitions.iter().any(|it| it.next < it.end);
+        (self.partitions.iter().map(|it| it.next).collect(), has_more)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use proptest::prelude::*;
+    use uuid::Uuid;
+
+    use super::*;
+
+    fn event(partition: PartitionId, sequence: u64, len: usize) -> EventRecord {
+        EventRecord {
+            event_id: Uuid::nil(),
+            partition_key: Uuid::nil(),
+            partition_id: partition,
+            transaction_id: Uuid::nil(),
+            partition_sequence: sequence,
+            stream_version: 0,
+            timestamp_ns: 0,
+            stream_id: Bytes::new(),
+            event_name: Bytes::new(),
+            metadata: Bytes::new(),
+            payload: vec![0; len].into(),
+            extensions: Bytes::new(),
+        }
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(64))]
+
+        #[test]
+        fn pages_of_any_size_give_the_sorted_matches_up_to_the_horizon(
+            mut logs in prop::collection::vec(prop::collection::vec((0..40_u64, 0..900_usize), 0..30), 1..6),
+            (time_ns, page, max_bytes) in (0..45_u64, 1..20_usize, 1..4_000_usize),
+            (min_len, work) in (prop_oneof![Just(0), 0..900_usize], 1..40_usize),
+        ) {
+            logs.iter_mut().for_each(|log| log.sort_unstable());
+            let mut wanted = Vec::new();
+            for (id, log) in (0_u16..).zip(&logs) {
+                wanted.extend((0_u64..).zip(log).filter(|(_, it)| it.1 >= min_len).map(|(sequence, (time, _))| (*time, id, sequence)));
+            }
+            wanted.retain(|(time, ..)| *time <= time_ns);
+            wanted.sort_unstable();
+            let horizon = Horizon { time_ns, ends: logs.iter().map(|it| it.len() as u64).collect() };
+            let (mut next, mut found) = (vec![0; logs.len()], Vec::new());
+            loop {
+                let (mut merge, before) = (Merge::new(&horizon, next.into_iter(), max_bytes), found.len());
+                while found.len() < before + page {
+                    match merge.step(before + page - found.len()) {
+                        Step::Event(event) => found.push((event.partition_id.get(), event.partition_sequence)),
+                        Step::Read(reads) => for (id, range) in reads {
+                            let all = (0_u64..).zip(&logs[usize::from(id.get())]);
+                            let (mut read, mut read_to) = (Vec::new(), range.start);
+                            for (sequence, (time, len)) in all.filter(|it| it.0 >= range.start).take(work) {
+                                if read.len() < range.max_events {
+                                    read.extend((*len >= min_len).then(|| (*time, event(id, sequence, *len))));
+                                    read_to = sequence + 1;
+                                }
+                            }
+                            merge.add(id, read, read_to);
+                        },
+                        Step::End => break,
+                    }
+                }
+                next = merge.finish().0;
+                if found.len() == before {
+                    break;
+                }
+            }
+            prop_assert_eq!(found, wanted.iter().map(|it| (it.1, it.2)).collect::<Vec<_>>());
+        }
+    }
+}

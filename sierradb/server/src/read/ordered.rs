@@ -1,0 +1,275 @@
+//! `EALL … ORDERED`: reads all partitions in the order of their append times.
+//!
+//! The read first establishes a horizon: the time of the newest event, up to which no bucket will append any more. It
+//! then [merges](super::merge) the events up to that time. Unlike a plain `EALL` it cannot skip a partition, so it ends
+//! at the first one that it cannot read. A blocking read that finds nothing waits for new events, and then establishes
+//! a new horizon.
+
+use std::sync::Arc;
+
+use futures_util::future::try_join_all;
+use futures_util::{FutureExt, StreamExt, stream};
+use sierradb::{Horizon, ReadError, ReadRange, Sources, TimedEvent};
+use sierradb_net::Dialect;
+use sierradb_protocol::command::{EAll, EAllFiltered};
+use sierradb_protocol::{Cursor, PartitionId, Refusal};
+
+use super::merge::{Merge, Step};
+use super::meter::{LongRead, Meter, measured};
+use super::page::Page;
+use super::passed::Passed;
+use super::pull::{refuse_ahead, sources_at, time_left, wait_at_most};
+use super::search::{Limits, SearchTime, hold};
+use crate::base::errors;
+use crate::base::filters::HeldSearch;
+use crate::base::limits::{ORDERED_ENCODED_EVENTS, ORDERED_READS_AT_ONCE, ORDERED_RETRY_PAUSE};
+use crate::read::batch::search_partition;
+use crate::serve::handler::Caller;
+use crate::serve::session::{Reply, Work};
+use crate::serve::shared::Shared;
+
+/// Starts a read without a filter.
+pub(crate) fn all(caller: &Caller<'_>, command: EAll) -> Work {
+    let limits = Limits::new(caller, command.count(), None, None);
+    start(caller, command.cursor, None, limits)
+}
+
+/// Starts a read with a filter, BYTES or BLOCK.
+pub(crate) fn filtered(caller: &Caller<'_>, command: EAllFiltered) -> Work {
+    let limits = Limits::new(caller, command.all.count(), command.bytes, command.block_ms);
+    match (!command.filter.is_empty()).then(|| hold(caller, &command.filter)).transpose() {
+        Ok(search) => start(caller, command.all.cursor, search, limits),
+        Err(refusal) => Work::Done(refusal.into()),
+    }
+}
+
+fn start(caller: &Caller<'_>, cursor: Cursor, search: Option<HeldSearch>, limits: Limits) -> Work {
+    let (shared, dialect) = (Arc::clone(caller.shared), caller.state.dialect);
+    let read = Ordered { shared, dialect, cursor, search, limits };
+    Work::Read { future: Box::pin(measured(caller.shared.output.clone(), read)), partition: None }
+}
+
+struct Ordered {
+    shared: Arc<Shared>,
+    dialect: Dialect,
+    cursor: Cursor,
+    search: Option<HeldSearch>,
+    limits: Limits,
+}
+
+/// The result of one read of a partition.
+struct Part {
+    events: Vec<TimedEvent>,
+    /// The sequence at which to continue.
+    read_to: u64,
+    /// The number of trimmed events that a search skipped. Without a filter, they are counted from the gaps in the
+    /// sequences instead.
+    trimmed: u64,
+}
+
+impl LongRead for Ordered {
+    async fn read(&self, meter: &mut Meter) -> Reply {
+        let reply = self.page(meter).await;
+        meter.admit(reply)
+    }
+}
+
+impl Ordered {
+    async fn page(&self, meter: &mut Meter) -> Result<Reply, Refusal> {
+        let shared = &self.shared;
+        let mut sources = sources_at(shared, &self.cursor).await?;
+        let mut horizon = self.horizon().await?;
+        refuse_ahead(shared, &sources).await?;
+        if shared.database.may_have_removals() {
+            let buckets = 0..shared.database.bucket_count();
+            try_join_all(buckets.map(|it| shared.database.learn_removals(it)))
+                .await
+                .map_err(errors::of_read)?;
+        }
+        let _blocked = self.limits.block_ms.map(|_| shared.metrics.block());
+        let mut page = Page::new(self.dialect);
+        let (next, has_more) = loop {
+            let held_bytes = shared.config.network.reply_max_bytes;
+            let mut merge = Merge::new(&horizon, sources.iter().map(|it| it.next), held_bytes);
+            let mut passed = Passed::default();
+            let filled = self.fill((&mut merge, &mut passed), &mut page, meter).await;
+            let (next, has_more) = merge.finish();
+            if meter.is_short() {
+                break (next, has_more);
+            }
+            // If the page has events, return them. The next request will hit the error again.
+            if page.items() == 0 {
+                filled.map_err(errors::of_read)?;
+            }
+            page.trimmed += self
+                .count_trimmed((&sources, &next), page.items(), passed)
+                .await
+                .map_err(errors::of_read)?;
+            if page.items() > 0
+                || !self.wait(&mut sources, &next, has_more).await.map_err(errors::of_read)?
+            {
+                break (next, has_more);
+            }
+            horizon = self.horizon().await?;
+        };
+        let cursor = Cursor::sealed(0, next, shared.database.identity());
+        Ok(page.finish_at(&cursor, has_more))
+    }
+
+    /// Counts the trimmed events of a merge that has moved from `sources` to `next` and returned this many `events`.
+    async fn count_trimmed(
+        &self,
+        (sources, next): (&Sources, &[u64]),
+        events: usize,
+        mut passed: Passed,
+    ) -> Result<u64, ReadError> {
+        let moves = sources.iter().zip(next);
+        let Some(search) = self.search.as_deref() else {
+            let positions: u64 = moves.map(|(source, next)| next.saturating_sub(source.next)).sum();
+            return Ok(positions.saturating_sub(events as u64));
+        };
+        for (source, next) in moves {
+            passed.settle((&self.shared.database, search), source.partition, *next).await?;
+        }
+        Ok(passed.trimmed)
+    }
+
+    async fn horizon(&self) -> Result<Horizon, Refusal> {
+        let store = &self.shared.database;
+        let horizon = store.horizon().await?;
+        for (id, end) in (0..=u16::MAX).zip(&horizon.ends).filter(|(_, end)| **end < u64::MAX) {
+            store.note_watermark(PartitionId::new(id), *end);
+        }
+        Ok(horizon)
+    }
+
+    /// Moves `sources` to `next` after a merge that found nothing, and waits for events from there on. Returns false if
+    /// the request must reply instead.
+    async fn wait(
+        &self,
+        sources: &mut Sources,
+        next: &[u64],
+        has_more: bool,
+    ) -> Result<bool, ReadError> {
+        let (shared, Limits { count, block_ms, received, .. }) = (&*self.shared, self.limits);
+        let Some(left) = time_left(&shared.io, block_ms, received).filter(|_| count > 0) else {
+            return Ok(false);
+        };
+        let has_moved = sources.iter().zip(next).any(|(source, next)| source.next != *next);
+        for (source, next) in sources.iter_mut().zip(next) {
+            source.advance(*next, false, 0);
+        }
+        let feed = shared.database.watch_all();
+        // Events that are visible but beyond the horizon would end the wait at once.
+        if !has_moved && (has_more || sources.is_behind(|partition| feed.watermark(partition))) {
+            shared.io.sleep(ORDERED_RETRY_PAUSE.min(left)).await;
+        }
+        wait_at_most(shared, sources, left).await
+    }
+
+    /// Writes events to `page` until it is full, the merge ends, or the search time is used up.
+    async fn fill(
+        &self,
+        (merge, passed): (&mut Merge, &mut Passed),
+        page: &mut Page,
+        meter: &mut Meter,
+    ) -> Result<(), ReadError> {
+        let (io, max_bytes) = (&self.shared.io, self.limits.max_bytes);
+        let time = self.search.as_ref().map(|_| SearchTime::start(io));
+        let mut wanted = usize::try_from(self.limits.count).unwrap_or(usize::MAX);
+        let (mut bytes, mut events) = (0, Vec::new());
+        loop {
+            let (mut reads, mut is_done, before) = (Vec::new(), false, bytes);
+            while reads.is_empty() && !is_done && events.len() < ORDERED_ENCODED_EVENTS {
+                match if wanted == 0 { Step::End } else { merge.step(wanted) } {
+                    // Only the first event of a reply may exceed the limit.
+                    Step::Event(event) if bytes > 0 && bytes + event.data_len() > max_bytes => {
+                        merge.take_back(&event);
+                        is_done = true;
+                    }
+                    Step::Event(event) => {
+                        (wanted, bytes) = (wanted - 1, bytes + event.data_len());
+                        events.push(event);
+                    }
+                    Step::Read(needed) => reads = needed,
+                    Step::End => is_done = true,
+                }
+            }
+            if !meter.allows(page.len() + bytes - before) {
+                meter.allows(max_bytes); // the read is repeated with this much memory
+                return Ok(());
+            }
+            page.add(&events);
+            events.clear();
+            let is_late = || page.items() > 0 && time.is_some_and(|time| time.is_over(io));
+            if is_done || (!reads.is_empty() && is_late()) {
+                return Ok(());
+            }
+            page.take_turn().await;
+            if !self.read_for((merge, passed), reads, time).await? {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Adds the results of `reads` to `merge`. Returns false if the search time ran out, which ends the merge.
+    async fn read_for(
+        &self,
+        (merge, passed): (&mut Merge, &mut Passed),
+        reads: Vec<(PartitionId, ReadRange)>,
+        time: Option<SearchTime>,
+    ) -> Result<bool, ReadError> {
+        if let Some(search) = self.search.as_deref() {
+            for (partition, range) in &reads {
+                passed.settle((&self.shared.database, search), *partition, range.start).await?;
+            }
+        }
+        // The future of a read is large. Without a box, the stream would copy it several times.
+        let read = |(partition, range)| {
+            Box::pin(self.read_one(partition, range)).map(move |read| (partition, range, read))
+        };
+        let mut results = stream::iter(reads).map(read).buffered(ORDERED_READS_AT_ONCE);
+        while let Some((partition, range, read)) = results.next().await {
+            let Part { events, read_to, trimmed } = read?;
+            // The bucket was replaced or repaired since its end was read.
+            if read_to == range.start {
+                let bucket_id = partition.get() % self.shared.database.bucket_count();
+                return Err(ReadError::NoLeader { bucket_id });
+            }
+            let is_unfinished = events.is_empty() && read_to <= range.end;
+            merge.add(partition, events, read_to);
+            passed.add(partition, range.start..read_to, trimmed);
+            if let Some(time) = time {
+                tokio::task::yield_now().await;
+                // The next request must find the first match of every partition again. So a read that stopped after a
+                // finished search could stop at the same place for ever.
+                if is_unfinished && time.is_over(&self.shared.io) {
+                    return Ok(false);
+                }
+            }
+        }
+        Ok(true)
+    }
+
+    /// Returns the next events or matches of a partition.
+    async fn read_one(&self, partition: PartitionId, range: ReadRange) -> Result<Part, ReadError> {
+        let Some(search) = self.search.as_deref() else {
+            let store = &self.shared.database;
+            let events = store.read_timed(partition, range).await?;
+            let read_to = match events.last() {
+                Some((_, last)) => last.partition_sequence + 1,
+                // The range was committed before the read, so all of it is trimmed unless the log has become shorter.
+                None if store.may_have_trims()
+                    && Box::pin(store.next_sequence(partition)).await? > range.end =>
+                {
+                    range.end + 1
+                }
+                None => range.start,
+            };
+            return Ok(Part { events, read_to, trimmed: 0 });
+        };
+        let found = Box::pin(search_partition(&self.shared, partition, search, range)).await?;
+        let events = found.append_times_ns.into_iter().zip(found.events).collect();
+        Ok(Part { events, read_to: found.next, trimmed: found.trimmed })
+    }
+}

@@ -1,0 +1,280 @@
+//! Encodes the reply to a scan directly from the log, event by event.
+
+use std::ops::Range;
+
+use bytes::BytesMut;
+use sierradb::{
+    Direction, EventRef, EventVisitor, Immediate, ReadError, ReadRange, Subject, Visited,
+};
+use sierradb_io::{MutantFlag, mutant};
+use sierradb_net::{Dialect, Encoder, OutputBudget};
+use sierradb_protocol::reply::{
+    tags_len, write_scan_ahead, write_trimmed, write_trimmed_scan_head,
+};
+use sierradb_protocol::{FieldList, PartitionId, Sink, StreamId};
+
+use crate::base::errors;
+use crate::base::event::fields_in_place;
+use crate::base::limits::SCAN_ROOM_MAX_BYTES;
+use crate::data::store::Store;
+use crate::read::ahead::{self, Ahead};
+use crate::read::meter::{LongRead, Meter, measured, measured_now};
+use crate::read::pull::encoded;
+use crate::serve::session::Reply;
+use crate::serve::shared::Shared;
+
+/// Bytes reserved for the reply header, which is known only after the events are written.
+const HEAD_ROOM: usize = 64;
+
+/// The approximate encoding overhead of one event in a reply.
+const EVENT_WORDS_BYTES: usize = 256;
+
+/// The initial, empty range of seen positions. The first event replaces both bounds.
+const NOTHING_SEEN: Range<u64> = Range { start: u64::MAX, end: 0 };
+
+/// The stream or partition to scan.
+pub(crate) enum Source {
+    Stream(PartitionId, StreamId),
+    Partition(PartitionId),
+}
+
+impl Source {
+    pub(crate) fn partition(&self) -> PartitionId {
+        match self {
+            Self::Stream(partition, _) | Self::Partition(partition) => *partition,
+        }
+    }
+
+    fn subject(&self) -> Subject {
+        match self {
+            Self::Stream(_, id) => Subject::Stream(id.clone()),
+            Self::Partition(_) => Subject::Partition,
+        }
+    }
+
+    /// Returns the end of the source if `start` is beyond its next event.
+    async fn find_ahead(&self, database: &Store, start: u64) -> Option<Ahead> {
+        let source = sierradb::Source::new(self.partition(), self.subject(), start);
+        ahead::find(database, std::iter::once(&source)).await.pop()
+    }
+}
+
+/// A pending `ESCAN` or `EPSCAN` request.
+pub(crate) struct Scan {
+    pub(crate) database: Store,
+    pub(crate) output: OutputBudget,
+    pub(crate) source: Source,
+    pub(crate) range: ReadRange,
+    /// The values of each row, or `None` for event maps.
+    pub(crate) fields: Option<FieldList>,
+    pub(crate) dialect: Dialect,
+    /// Deliberate bug: a truncated reply reports `has_more` as false.
+    pub(crate) ends_early: MutantFlag,
+    /// Deliberate bug: the reply lacks the entry `trimmed`.
+    pub(crate) hides_trimmed: MutantFlag,
+}
+
+impl Scan {
+    /// Runs the scan, encoding the reply as events are read.
+    pub(crate) fn reply(self) -> impl Future<Output = Reply> {
+        measured(self.output.clone(), self)
+    }
+
+    /// Returns the position after the last event of the source, whether or not that event is trimmed.
+    async fn end(&self) -> Result<u64, ReadError> {
+        let (partition, subject) = (self.source.partition(), self.source.subject());
+        match self.database.next_position(partition, &subject).await {
+            // The events before the corruption can still be read.
+            Err(ReadError::Damaged { .. }) if subject == Subject::Partition => {
+                Ok(self.database.watch_all().watermark(partition))
+            }
+            end => end,
+        }
+    }
+}
+
+impl LongRead for Scan {
+    async fn read(&self, meter: &mut Meter) -> Reply {
+        let Self { database, source, range, fields, dialect, ends_early, .. } = self;
+        let (range, dialect) = (*range, *dialect);
+        let mut bytes = BytesMut::new();
+        let is_stream = matches!(source, Source::Stream(..));
+        let mut writer = Writer::new(&mut bytes, (*fields, dialect), is_stream, meter);
+        // Trimmed events after the last visible one are counted up to an end that was known before the read. A stream has
+        // such events only if it has no visible ones, so most scans of streams save that lookup.
+        let (mut needs_end, mut end) = (!is_stream && database.may_have_trims(), 0);
+        let mut visited = loop {
+            if needs_end {
+                match Box::pin(self.end()).await {
+                    Ok(found) if is_stream && found <= range.start => {
+                        break Visited { events: 0, has_more: false };
+                    }
+                    Ok(found) => end = found,
+                    Err(error) => return errors::of_read(error).into(),
+                }
+            }
+            let visited = match source {
+                Source::Stream(partition, stream_id) => {
+                    database.visit_stream(*partition, stream_id, range, &mut writer).await
+                }
+                Source::Partition(partition) => {
+                    database.visit_partition(*partition, range, &mut writer).await
+                }
+            };
+            match visited {
+                Ok(Visited { events: 0, has_more: false })
+                    if !needs_end && database.may_have_trims() =>
+                {
+                    needs_end = true
+                }
+                Ok(visited) => break visited,
+                Err(error) => return errors::of_read(error).into(),
+            }
+        };
+        let trimmed = count_trimmed(range, end, writer.seen.clone(), &visited);
+        visited.has_more &= !ends_early.is_on();
+        writer
+            .finish(&visited, if trimmed > 0 && self.hides_trimmed.is_on() { 0 } else { trimmed });
+        let is_beyond = visited.events == 0 && !visited.has_more && range.start <= range.end;
+        if is_beyond && let Some(ahead) = source.find_ahead(database, range.start).await {
+            return encoded(dialect, |sink| write_scan_ahead(sink, ahead.end));
+        }
+        Reply::Encoded(bytes)
+    }
+}
+
+/// Answers a scan of a stream from the stream cache, if this is a single-node server and the cache has all of its events.
+/// Otherwise returns the number of events to expect.
+pub(crate) fn from_cache(
+    shared: &Shared,
+    (partition, stream_id): (PartitionId, &StreamId),
+    range: ReadRange,
+    (fields, dialect): (Option<FieldList>, Dialect),
+) -> Result<Reply, u64> {
+    let mut most = range.max_events as u64;
+    if shared.database.node().is_some() {
+        // A replica may lag, so this is an estimate. It only decides which thread runs the scan.
+        let len = shared.database.known_stream_len(partition, stream_id);
+        return Err(len.map_or(most, |len| most.min(len.saturating_sub(range.start))));
+    }
+    let reply = measured_now(&shared.output, |meter| {
+        let mut bytes = BytesMut::new();
+        let mut writer = Writer::new(&mut bytes, (fields, dialect), true, meter);
+        match shared.database.try_visit_stream(partition, stream_id, range, &mut writer) {
+            // A start beyond the end of the stream gets a different reply, and so does a range of trimmed events.
+            Immediate::Done(visited)
+                if visited.events == 0 && (range.start > 0 || shared.database.may_have_trims()) =>
+            {
+                most = 0
+            }
+            Immediate::Done(mut visited) => {
+                let trimmed = count_trimmed(range, 0, writer.seen.clone(), &visited);
+                visited.has_more &= !mutant!(shared.io, scan_ends_early);
+                writer.finish(&visited, trimmed);
+                return Some(Reply::Encoded(bytes));
+            }
+            Immediate::Uncached(events) => most = events,
+            Immediate::Unknown => {}
+        }
+        None
+    });
+    reply.ok_or(most)
+}
+
+/// Counts the trimmed events that a scan has passed: up to its last event if more follow, and otherwise in all of `range`.
+///
+/// `seen` spans the positions of its events. All positions before `end` existed when the scan began.
+fn count_trimmed(range: ReadRange, end: u64, seen: Range<u64>, visited: &Visited) -> u64 {
+    let end = end.min(range.end.saturating_add(1)).max(seen.end);
+    let passed = match (visited.has_more, range.direction) {
+        (false, _) => range.start..end,
+        (true, Direction::Forward) => range.start..seen.end,
+        (true, Direction::Backward) => seen.start..end,
+    };
+    passed.end.saturating_sub(passed.start).saturating_sub(visited.events as u64)
+}
+
+/// Writes the events of a reply one after another, and then its head.
+struct Writer<'a> {
+    encoder: Encoder<'a>,
+    /// The values of each row, or `None` for event maps.
+    fields: Option<FieldList>,
+    /// The expected number of events. The first event uses it to size the buffer, and resets it.
+    expected: usize,
+    meter: &'a mut Meter,
+    /// The size of the events that were dropped for lack of output memory.
+    left_out: usize,
+    /// Whether positions are versions instead of sequences.
+    is_stream: bool,
+    /// Spans the positions of the events so far.
+    seen: Range<u64>,
+}
+
+impl<'a> Writer<'a> {
+    /// Starts a reply in `bytes`, which must be empty. The first event allocates the buffer.
+    #[inline]
+    fn new(
+        bytes: &'a mut BytesMut,
+        (fields, dialect): (Option<FieldList>, Dialect),
+        is_stream: bool,
+        meter: &'a mut Meter,
+    ) -> Self {
+        let encoder = Encoder::new(bytes, dialect);
+        let mut writer = Self {
+            encoder,
+            fields,
+            expected: 0,
+            meter,
+            left_out: 0,
+            is_stream,
+            seen: NOTHING_SEEN,
+        };
+        writer.encoder.reserve_head(HEAD_ROOM);
+        writer
+    }
+
+    /// Completes the reply by putting the head directly before the events.
+    #[inline]
+    fn finish(mut self, visited: &Visited, trimmed: u64) {
+        write_trimmed(&mut self.encoder, trimmed);
+        self.encoder.put_head(HEAD_ROOM, |head| {
+            write_trimmed_scan_head(head, visited.has_more, visited.events, trimmed)
+        });
+    }
+}
+
+impl EventVisitor for Writer<'_> {
+    fn expect(&mut self, events: usize) {
+        self.expected = events;
+    }
+
+    fn event(&mut self, stored: &EventRef<'_>) {
+        let event = fields_in_place(stored);
+        let position = if self.is_stream { event.stream_version } else { event.partition_sequence };
+        self.seen = self.seen.start.min(position)..self.seen.end.max(position + 1);
+        let len = match self.fields {
+            Some(fields) => event.row_len(fields, stored.tags()),
+            None => stored.data_len() + EVENT_WORDS_BYTES,
+        };
+        if !self.meter.allows(self.encoder.total_len() + self.left_out + len) {
+            self.left_out += len;
+            return;
+        }
+        if self.expected > 0 {
+            // Events of a stream are often of about the same length.
+            let each = if self.fields.is_some() {
+                len
+            } else {
+                event.encoded_len() + tags_len(stored.tags())
+            };
+            let room = each.saturating_mul(std::mem::take(&mut self.expected));
+            self.encoder.expect(room.saturating_add(HEAD_ROOM).min(SCAN_ROOM_MAX_BYTES));
+        }
+        match self.fields {
+            Some(fields) if stored.is_erased() => event.write_erased_row(fields, &mut self.encoder),
+            None if stored.is_erased() => event.write_erased(&mut self.encoder),
+            Some(fields) => event.write_row(fields, stored.tags(), &mut self.encoder),
+            None => event.write_tagged(stored.tags(), &mut self.encoder),
+        }
+    }
+}

@@ -1,0 +1,119 @@
+//! Caches the timestamp ranges of the streams and partitions that ESEEK and EPSEEK have searched.
+//!
+//! Client-supplied timestamps need not be monotonic, so a search can skip the events before a position only if it knows
+//! their maximum timestamp. The cache keeps that running maximum for every [run](TIME_RUN_EVENTS) of events. A search
+//! then reads one run, plus any events that no search has read before. Timestamps never change, so entries never become
+//! stale. When the cache is full, the least recently used stream or partition is evicted.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use sierradb::Subject;
+use sierradb_io::{Map, map};
+use sierradb_protocol::PartitionId;
+
+use crate::base::limits::{TIME_RUN_EVENTS, TIME_RUNS_KEPT};
+
+/// The subject of a search: a stream by version, or a partition by sequence.
+pub(crate) type Searched = (PartitionId, Subject);
+
+/// The position at which a search starts, and the latest timestamp before it in milliseconds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) struct Start {
+    pub(crate) next: u64,
+    pub(crate) latest_ms: u64,
+}
+
+/// The timestamp cache for all searched streams and partitions.
+#[derive(Debug)]
+pub(crate) struct Times(Mutex<Known>);
+
+#[derive(Debug)]
+struct Known {
+    /// The running maximum timestamp at the end of each run. The most recently used entry is last.
+    latest: Map<Searched, Vec<u64>>,
+    /// The total number of cached runs.
+    runs: usize,
+}
+
+impl Times {
+    pub(crate) fn new() -> Self {
+        Self(Mutex::new(Known { latest: map(0), runs: 0 }))
+    }
+
+    /// Returns where to start a search for `time_ms`. All events before `start.next` are earlier than `time_ms`. If the
+    /// run that begins there is cached, it contains an event that is not.
+    pub(crate) fn start(&self, searched: &Searched, time_ms: u64) -> Start {
+        let mut known = self.lock();
+        let Some(latest) = known.latest.shift_remove(searched) else { return Start::default() };
+        let earlier = latest.partition_point(|latest| *latest < time_ms);
+        let before = earlier.checked_sub(1).and_then(|last| latest.get(last)).copied();
+        known.latest.insert(searched.clone(), latest);
+        let runs = u64::try_from(earlier).unwrap_or(u64::MAX);
+        Start { next: runs.saturating_mul(TIME_RUN_EVENTS), latest_ms: before.unwrap_or(0) }
+    }
+
+    /// Caches the run that ends before `next`. `latest_ms` is the maximum timestamp of all events before `next`.
+    pub(crate) fn learn(&self, searched: &Searched, next: u64, latest_ms: u64) {
+        let mut known = self.lock();
+        let Known { latest, runs } = &mut *known;
+        let kept = latest.entry(searched.clone()).or_default();
+        let is_next = u64::try_from(kept.len()).ok() == (next / TIME_RUN_EVENTS).checked_sub(1);
+        if !next.is_multiple_of(TIME_RUN_EVENTS) || !is_next {
+            return; // another search has already cached this run
+        }
+        kept.push(latest_ms);
+        *runs += 1;
+        while *runs > TIME_RUNS_KEPT
+            && let Some((_, forgotten)) = latest.shift_remove_index(0)
+        {
+            *runs -= forgotten.len();
+        }
+    }
+
+    /// Locks the cache, ignoring poisoning. It changes in a single step, so a panic cannot leave it inconsistent.
+    fn lock(&self) -> MutexGuard<'_, Known> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn partition(id: u16) -> Searched {
+        (PartitionId::new(id), Subject::Partition)
+    }
+
+    #[test]
+    fn a_search_begins_in_the_first_run_that_reaches_the_time() {
+        let (times, it) = (Times::new(), partition(1));
+        assert_eq!(times.start(&it, 5), Start::default());
+        for (run, latest_ms) in (1..).zip([10, 30, 30, 50]) {
+            times.learn(&it, run * TIME_RUN_EVENTS, latest_ms);
+        }
+        times.learn(&it, TIME_RUN_EVENTS, 99);
+        times.learn(&it, 6 * TIME_RUN_EVENTS, 99);
+        for (time, run, latest_ms) in
+            [(0, 0, 0), (10, 0, 0), (11, 1, 10), (30, 1, 10), (31, 3, 30), (51, 4, 50)]
+        {
+            let start = Start { next: run * TIME_RUN_EVENTS, latest_ms };
+            assert_eq!(times.start(&it, time), start, "{time}");
+        }
+        assert_eq!(times.start(&partition(2), 11), Start::default(), "another one");
+    }
+
+    #[test]
+    fn least_recently_used_entry_is_evicted_first() {
+        let times = Times::new();
+        let half = u64::try_from(TIME_RUNS_KEPT / 2).unwrap();
+        for run in 1..=half {
+            times.learn(&partition(1), run * TIME_RUN_EVENTS, 1);
+            times.learn(&partition(2), run * TIME_RUN_EVENTS, 1);
+        }
+        assert_eq!(times.start(&partition(1), 2).next, half * TIME_RUN_EVENTS);
+        times.learn(&partition(3), TIME_RUN_EVENTS, 1);
+        let kept = [1, 2, 3].map(|id| times.start(&partition(id), 2).next / TIME_RUN_EVENTS);
+        assert_eq!(kept, [half, 0, 1]);
+        assert!(times.lock().runs <= TIME_RUNS_KEPT);
+    }
+}

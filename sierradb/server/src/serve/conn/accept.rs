@@ -1,0 +1,63 @@
+//! Accepts connections until the server stops, and spawns a task for each.
+
+use std::sync::Arc;
+
+use sierradb_io::TaskName;
+use sierradb_net::{Acceptor, Client, Connection};
+
+use crate::base::clients::Ends;
+use crate::base::limits::KEEP_ALIVE_SECS;
+use crate::serve::conn::task::serve;
+use crate::serve::shared::Shared;
+
+/// The limit on unsent bytes in a subscriber's socket when lag metrics are enabled, because the lag of a subscription
+/// without `EACK` cannot count them. Bytes in flight are not limited, so distant clients lose no throughput.
+const UNSENT_PUSH_BYTES: u32 = 128 << 10;
+
+/// Accepts connections until the server stops.
+pub(crate) async fn accept(shared: Arc<Shared>, acceptor: Acceptor) {
+    shared.debug.opened(&shared.io).await;
+    loop {
+        let accepted = tokio::select! {
+            biased; // check shutdown first, so that no connection is accepted after it
+            () = shared.stopping.cancelled() => return,
+            accepted = acceptor.next() => accepted,
+        };
+        admit(&shared, accepted);
+    }
+}
+
+fn admit(shared: &Arc<Shared>, accepted: Client) {
+    accepted.stream.set_nodelay(true);
+    accepted.stream.set_keepalive_secs(KEEP_ALIVE_SECS);
+    let Some(tls) = shared.tls.clone() else { return begin(shared, accepted) };
+    let (name, owner) =
+        (TaskName { role: "handshake", key: shared.counts.accepted() }, Arc::clone(shared));
+    let body = async move {
+        let Client { stream, peer, place } = accepted;
+        if let Some(Some(stream)) = owner.stopping.run_until_cancelled(tls.open(stream)).await {
+            begin(&owner, Client { stream, peer, place });
+        }
+    };
+    shared.io.spawner().spawn(name, Box::pin(body));
+}
+
+fn begin(shared: &Arc<Shared>, accepted: Client) {
+    let Client { stream, peer, place } = accepted;
+    let ends = Ends { addr: peer, laddr: stream.local_addr() };
+    let connection = Connection::new(stream, shared.config.network.max_request_bytes);
+    let mut connection = connection.within(shared.output.clone());
+    if shared.config.http_address.is_some() {
+        connection.limit_unsent_pushes(UNSENT_PUSH_BYTES);
+    }
+    let pushes = connection.outgoing().push_sender();
+    let client = shared.clients.enter(ends, pushes, shared.io.clock().now());
+    let name = TaskName { role: "connection", key: client.id };
+    let (id, owner) = (client.id, Arc::clone(shared));
+    let body = async move {
+        serve(Arc::clone(&owner), client, connection).await;
+        owner.clients.leave(id);
+        drop(place);
+    };
+    shared.io.spawner().spawn(name, Box::pin(body));
+}

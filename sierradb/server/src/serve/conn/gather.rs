@@ -1,0 +1,92 @@
+//! Coalesces the replies of a pipeline into one write.
+//!
+//! Pipelined appends go to several buckets, which sync concurrently and finish at slightly different times. One socket
+//! write per bucket would cost more than all other work for these appends. So while the connection has appends in
+//! flight, a small amount of output waits for a few scheduler turns, and is written together with the replies that are
+//! ready by then. There is no timer, so an idle runtime adds almost no delay.
+
+use std::task::Context;
+
+use crate::base::limits::{GATHER_REPLY_BYTES, GATHER_TURNS};
+
+/// Counts the scheduler turns for which a connection's replies have been held back.
+#[derive(Debug, Default)]
+pub(crate) struct Gather {
+    turns: usize,
+}
+
+impl Gather {
+    /// Returns whether to hold back `unsent_bytes` of replies for another turn, with `append_bytes` of appends in
+    /// flight. If so, reschedules the task.
+    pub(crate) fn waits(
+        &mut self,
+        context: &Context<'_>,
+        unsent_bytes: usize,
+        append_bytes: usize,
+    ) -> bool {
+        let is_few = (1..GATHER_REPLY_BYTES).contains(&unsent_bytes);
+        if is_few && append_bytes > 0 && self.turns < GATHER_TURNS {
+            self.turns += 1;
+            context.waker().wake_by_ref();
+            return true;
+        }
+        self.turns = 0;
+        false
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+    use std::task::{Wake, Waker};
+
+    use super::*;
+
+    #[derive(Default)]
+    struct Wakes(AtomicUsize);
+
+    impl Wake for Wakes {
+        fn wake(self: Arc<Self>) {
+            self.0.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    /// Calls `Gather::waits`, and checks that the task is woken exactly when it has to wait.
+    fn waits(gather: &mut Gather, unsent_bytes: usize, append_bytes: usize) -> bool {
+        let wakes = Arc::new(Wakes::default());
+        let waker = Waker::from(Arc::clone(&wakes));
+        let waits = gather.waits(&Context::from_waker(&waker), unsent_bytes, append_bytes);
+        assert_eq!(wakes.0.load(Ordering::Relaxed), usize::from(waits));
+        waits
+    }
+
+    #[test]
+    fn small_replies_wait_a_bounded_number_of_turns_for_appends_in_flight() {
+        let mut gather = Gather::default();
+        for _ in 0..3 {
+            for _ in 0..GATHER_TURNS {
+                assert!(waits(&mut gather, 200, 1));
+            }
+            assert!(!waits(&mut gather, 200, 1), "then they are written");
+        }
+    }
+
+    #[test]
+    fn replies_wait_only_if_they_are_small_and_appends_are_in_flight() {
+        let mut gather = Gather::default();
+        assert!(!waits(&mut gather, 200, 0), "all appends are answered");
+        assert!(!waits(&mut gather, 0, 1), "no reply");
+        assert!(!waits(&mut gather, GATHER_REPLY_BYTES, 1), "enough for a write");
+        assert!(waits(&mut gather, GATHER_REPLY_BYTES - 1, 1));
+    }
+
+    #[test]
+    fn a_write_resets_the_turn_count() {
+        let mut gather = Gather::default();
+        assert!(waits(&mut gather, 200, 1) && !waits(&mut gather, 200, 0));
+        for _ in 0..GATHER_TURNS {
+            assert!(waits(&mut gather, 200, 1));
+        }
+    }
+}

@@ -1,0 +1,339 @@
+//! The task of one connection: moves requests and replies between its socket and its session.
+//!
+//! The task is polled by hand. On each wake-up it handles all finished work and buffered requests before it touches the
+//! socket, and it writes before it reads. So a wake-up costs one write, however many replies are ready. Pipelined
+//! replies are briefly held back to share a write ([`Gather`]). Only read commands use much CPU time: once they have
+//! produced a lot of output, the task writes it and yields.
+//!
+//! The task ends when the client has closed and all requests are answered, when it is killed, when the socket fails,
+//! after a final reply (`QUIT`, a protocol error), or when the server stops.
+
+use std::future::Future;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use sierradb_io::{Fut, mutant, site};
+use sierradb_net::{Access, Connection, Reading, Turn};
+use tokio::sync::futures::OwnedNotified;
+
+use crate::base::clients::Client;
+use crate::base::limits::{
+    DRAIN_TIMEOUT, LINGER_TIMEOUT, READ_AHEAD_BYTES, RECEIVE_TURN_BYTES, ROUNDS_PER_WAKE,
+};
+use crate::serve::conn::gather::Gather;
+use crate::serve::conn::quiet::Quiet;
+use crate::serve::memory::uploads::Upload;
+use crate::serve::session::Session;
+use crate::serve::shared::Shared;
+
+/// Serves one connection until it closes.
+pub(crate) async fn serve(shared: Arc<Shared>, client: Arc<Client>, connection: Connection) {
+    let mut task = ConnectionTask {
+        session: Session::new(Arc::clone(&shared), Arc::clone(&client)),
+        connection,
+        killed: Quiet::new(client.kill.clone().cancelled_owned()),
+        stopping: Some(Quiet::new(shared.stopping.clone().cancelled_owned())),
+        is_at_end: false,
+        deadline: None,
+        received: 0,
+        sent: 0,
+        append_bytes: 0,
+        upload: Upload::default(),
+        gather: Gather::default(),
+        freed: None,
+        was_refused: false,
+        shared,
+        client,
+    };
+    task.set_access();
+    let ended = std::future::poll_fn(|context| task.poll(context)).await;
+    if !mutant!(task.shared.io, subscription_leaked) {
+        task.session.end_subscriptions();
+    }
+    if ended == Ended::AfterAnswer {
+        task.linger().await;
+    }
+    task.count_bytes();
+}
+
+impl Drop for ConnectionTask {
+    fn drop(&mut self) {
+        self.settle(0);
+    }
+}
+
+/// The way in which a connection ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Ended {
+    /// The client is gone, was killed or timed out, so the socket can be dropped at once.
+    Gone,
+    /// The server closes the connection after a final reply. The client may still be sending.
+    AfterAnswer,
+}
+
+struct ConnectionTask {
+    shared: Arc<Shared>,
+    client: Arc<Client>,
+    connection: Connection,
+    session: Session,
+    killed: Quiet,
+    /// The shutdown signal; `None` once it has fired.
+    stopping: Option<Quiet>,
+    /// Whether the client has closed its sending side.
+    is_at_end: bool,
+    /// The deadline for draining replies, set once no more requests are accepted.
+    deadline: Option<Fut<'static, ()>>,
+    /// The bytes received and sent that have already been added to the metrics.
+    received: u64,
+    sent: u64,
+    /// Bytes of appends counted in the node's budget.
+    append_bytes: usize,
+    /// The connection's upload slot, which it needs to receive a large request.
+    upload: Upload,
+    gather: Gather,
+    /// While the node's append budget is exhausted, resolves when some of it is freed.
+    freed: Option<Pin<Box<OwnedNotified>>>,
+    /// Whether buffered requests may have been left unprocessed because the append budget was exhausted.
+    was_refused: bool,
+}
+
+impl ConnectionTask {
+    fn poll(&mut self, context: &mut Context<'_>) -> Poll<Ended> {
+        if self.poll_signals(context).is_ready() {
+            return Poll::Ready(Ended::Gone);
+        }
+        self.session.begin_turn();
+        let received = self.received;
+        for _ in 0..ROUNDS_PER_WAKE {
+            while self.work(context) && !self.session.is_turn_over() {}
+            self.end_subscriptions();
+            self.settle(self.session.append_bytes());
+            let unsent = self.connection.outgoing().unsent_reply_bytes();
+            if self.gather.waits(context, unsent, self.append_bytes) {
+                return Poll::Pending;
+            }
+            let was_held_back = self.connection.outgoing().is_over_budget();
+            let is_stalled = self.poll_budget(context).is_pending();
+            if !is_stalled && std::mem::take(&mut self.was_refused) {
+                continue; // budget was freed, perhaps by this task, so no wake-up will follow
+            }
+            let is_reading = !self.is_at_end
+                && !is_stalled
+                && (self.wants_requests() || self.reads_ahead())
+                && self.may_receive(context);
+            let reading = if is_reading { Reading::On } else { Reading::Off };
+            let turn = pin!(self.connection.turn(reading)).poll(context);
+            self.count_bytes();
+            match turn {
+                Poll::Ready(Ok(Turn::Received | Turn::Drained)) => {}
+                Poll::Ready(Ok(Turn::Ended)) => {
+                    self.is_at_end = true;
+                    self.client.set_closed();
+                }
+                Poll::Ready(Err(_)) => return Poll::Ready(Ended::Gone),
+                // The output is below its limit again, so loop to resume the replies and requests that were held back.
+                Poll::Pending if was_held_back && !self.connection.outgoing().is_over_budget() => {}
+                Poll::Pending if self.session.is_turn_over() => {}
+                Poll::Pending => {
+                    self.note_backlog();
+                    return self.poll_end(context);
+                }
+            }
+            self.end_subscriptions();
+            if let Poll::Ready(ended) = self.poll_end(context) {
+                return Poll::Ready(ended);
+            }
+            if self.session.is_turn_over() || self.received - received >= RECEIVE_TURN_BYTES {
+                break;
+            }
+        }
+        self.note_backlog();
+        context.waker().wake_by_ref();
+        Poll::Pending
+    }
+
+    /// Collects finished work and starts buffered requests, without socket I/O. Returns whether it made progress.
+    fn work(&mut self, context: &mut Context<'_>) -> bool {
+        let moved = self.session.poll(context, self.connection.outgoing());
+        self.take_requests() || moved
+    }
+
+    fn take_requests(&mut self) -> bool {
+        // Check the node's append budget once, not per request: all connections contend on it, and it is updated per
+        // wake-up.
+        if self.shared.budget.is_exhausted() {
+            self.was_refused = true;
+            self.shared.io.mark(site!("appends.exhausted"));
+            return false;
+        }
+        self.set_access(); // a deferred request may have changed the login state
+        let mut now = None;
+        while self.session.takes_requests() && !self.connection.outgoing().is_over_budget() {
+            let next = self.connection.decoder().next();
+            if let Ok(None) = next {
+                break;
+            }
+            let now = *now.get_or_insert_with(|| {
+                // Reset the idle time before the request runs, because the request may be a `CLIENT INFO` that shows
+                // it.
+                let now = self.shared.io.clock().now();
+                self.client.active(now);
+                now
+            });
+            match next {
+                Ok(Some(request)) => self.session.request(&request, now),
+                Ok(None) => break,
+                Err(error) => self.session.protocol_error(error, now),
+            }
+            self.set_access();
+        }
+        now.is_some()
+    }
+
+    fn wants_requests(&self) -> bool {
+        self.session.takes_requests() && !self.shared.budget.is_exhausted()
+    }
+
+    /// Returns whether to keep reading although no request can start now. A request may be queued behind a command that
+    /// blocks forever, and only reading the socket detects a disconnect.
+    fn reads_ahead(&mut self) -> bool {
+        !self.session.is_closing() && self.connection.decoder().buffered() < READ_AHEAD_BYTES
+    }
+
+    /// Returns whether there is memory for the incoming request. If not, `context` is woken once there is.
+    fn may_receive(&mut self, context: &mut Context<'_>) -> bool {
+        let is_due = self.session.takes_requests();
+        let decoder = self.connection.decoder();
+        // Behind a waiting request only a little is read ahead, so the missing bytes do not count yet.
+        let bytes = decoder.buffered() + if is_due { decoder.missing() } else { 0 };
+        let had_place = self.upload.has_place();
+        let place = self.upload.poll((&self.shared.io, &self.shared.uploads), bytes, context);
+        if had_place || self.upload.has_place() {
+            self.client.received(self.received, self.upload.has_place());
+        }
+        place.is_ready()
+    }
+
+    /// Returns `Ready` if the node's append budget has room. Otherwise `context` is woken once it does.
+    fn poll_budget(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        if !self.shared.budget.is_exhausted() {
+            self.freed = None;
+            return Poll::Ready(());
+        }
+        let budget = &self.shared.budget;
+        let freed = self.freed.get_or_insert_with(|| Box::pin(budget.freed()));
+        if freed.as_mut().poll(context).is_ready() || !budget.is_exhausted() {
+            self.freed = None;
+            context.waker().wake_by_ref();
+        }
+        Poll::Pending
+    }
+
+    fn settle(&mut self, append_bytes: usize) {
+        self.shared.budget.settle(self.append_bytes, append_bytes);
+        self.append_bytes = append_bytes;
+    }
+
+    /// Returns `Ready` if the connection was killed or its drain deadline has passed. Starts draining when the server
+    /// stops.
+    fn poll_signals(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        if self.killed.poll(context).is_ready() {
+            return Poll::Ready(());
+        }
+        if let Some(stopping) = &mut self.stopping
+            && stopping.poll(context).is_ready()
+        {
+            self.stopping = None;
+            self.session.stop();
+            self.set_deadline();
+        }
+        match &mut self.deadline {
+            Some(deadline) => deadline.as_mut().poll(context),
+            None => Poll::Pending,
+        }
+    }
+
+    /// Ends all subscriptions, including any that just began, once the client has closed its side, or after `QUIT` or a
+    /// protocol error. During shutdown they are left to send their final message instead.
+    fn end_subscriptions(&mut self) {
+        let is_last_answer = self.session.is_closing() && self.stopping.is_some();
+        if mutant!(self.shared.io, subscription_leaked) {
+            return;
+        }
+        if self.is_at_end || is_last_answer {
+            self.session.end_subscriptions();
+            self.set_deadline();
+        }
+    }
+
+    fn set_deadline(&mut self) {
+        if self.deadline.is_none() {
+            let io = self.shared.io.clone();
+            self.deadline = Some(Box::pin(async move { io.sleep(DRAIN_TIMEOUT).await }));
+        }
+    }
+
+    /// Returns `Ready` once no more requests will come and all replies are sent, or the drain deadline has passed.
+    fn poll_end(&mut self, context: &mut Context<'_>) -> Poll<Ended> {
+        // A deadline set in this very wake-up has not been polled yet.
+        if let Some(deadline) = &mut self.deadline
+            && deadline.as_mut().poll(context).is_ready()
+        {
+            return Poll::Ready(Ended::Gone);
+        }
+        let is_last = self.session.is_closing() || (self.is_at_end && self.wants_requests());
+        if !is_last || !self.session.is_idle() || !self.session.subscriptions_ended(context) {
+            return Poll::Pending;
+        }
+        let is_flushed = self.connection.is_flushed();
+        let outgoing = self.connection.outgoing();
+        if !is_flushed || !outgoing.is_empty() || outgoing.waiting_push_bytes() > 0 {
+            return Poll::Pending;
+        }
+        let ended = if self.session.is_closing() { Ended::AfterAnswer } else { Ended::Gone };
+        Poll::Ready(ended)
+    }
+
+    fn set_access(&mut self) {
+        let access =
+            if self.session.is_authenticated() { Access::Granted } else { Access::BeforeAuth };
+        self.connection.decoder().set_access(access);
+    }
+
+    fn note_backlog(&mut self) {
+        let unsent = self.connection.outgoing().unsent_reply_bytes();
+        self.client.buffered(self.connection.decoder().buffered(), unsent);
+    }
+
+    fn count_bytes(&mut self) {
+        let (received, sent) = (self.connection.received_bytes(), self.connection.sent_bytes());
+        if received > self.received {
+            self.shared.metrics.input_bytes.add(received - self.received);
+        }
+        if sent > self.sent {
+            self.shared.metrics.output_bytes.add(sent - self.sent);
+            self.client.sent(sent);
+        }
+        (self.received, self.sent) = (received, sent);
+    }
+
+    /// Shuts down the write side and briefly discards input. Closing a socket with unread bytes resets the connection,
+    /// and the client could miss the final reply.
+    async fn linger(&mut self) {
+        let io = self.shared.io.clone();
+        let connection = &mut self.connection;
+        let read_on = async {
+            if connection.shutdown().await.is_err() {
+                return;
+            }
+            while let Ok(Turn::Received) = connection.turn(Reading::On).await {
+                connection.decoder().clear();
+            }
+        };
+        if io.timeout(LINGER_TIMEOUT, read_on).await.is_none() {
+            // A client that is still sending gets a reset, which is acceptable.
+            io.mark(site!("server.linger_timed_out"));
+        }
+    }
+}

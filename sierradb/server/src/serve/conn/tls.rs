@@ -1,0 +1,204 @@
+//! TLS on the client port: detects a handshake by the first byte, and reloads certificates at runtime.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use sierradb_io::{Io, Mono, Stream};
+use sierradb_net::{Pems, TlsAcceptor, TlsError, Validity, peek};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+use crate::base::config::TlsConfig;
+use crate::base::limits::{HANDSHAKE_TIMEOUT, LINGER_TIMEOUT, TLS_FILES_INTERVAL};
+use crate::base::metrics::Counter;
+
+/// The first byte of a TLS handshake. No RESP request starts with it.
+const HANDSHAKE_RECORD: u8 = 0x16;
+
+const REFUSAL: &[u8] =
+    b"-ERR this server accepts only TLS; use rediss://, redis-cli --tls, sierradb --cacert or cluster.join_ca_file\r\n";
+
+/// The minimum interval between log messages about refused connections.
+const REFUSALS_TOLD: Duration = Duration::from_secs(60);
+
+/// The TLS state of the client port.
+pub(crate) struct Tls {
+    io: Io,
+    config: TlsConfig,
+    state: Mutex<State>,
+    /// Handshakes that failed, and plain connections that were turned away.
+    pub(crate) refused: Counter,
+}
+
+struct State {
+    /// The PEM data that `acceptor` was built from.
+    pems: Pems,
+    acceptor: Arc<TlsAcceptor>,
+    next_told: Mono,
+    /// The last warning about the files. The periodic check does not repeat it.
+    warned: Option<String>,
+}
+
+/// The reason why changed TLS files could not be loaded.
+#[derive(Debug, thiserror::Error)]
+enum ReloadError {
+    #[error(transparent)]
+    Files(#[from] TlsError),
+    #[error("{0}")]
+    Invalid(String),
+}
+
+impl Tls {
+    pub(crate) async fn load(io: &Io, config: &TlsConfig) -> Result<Self, TlsError> {
+        let pems = config.files.read(io).await?;
+        let acceptor = Arc::new(TlsAcceptor::new(&pems)?);
+        acceptor
+            .warnings()
+            .iter()
+            .for_each(|warning| tracing::warn!(target: "sierradb", "{warning}"));
+        let state = Mutex::new(State { pems, acceptor, next_told: Mono(0), warned: None });
+        let tls =
+            Self { io: io.clone(), config: config.clone(), state, refused: Counter::default() };
+        // An invalid certificate does not stop the startup: local clients work, and a renewal needs no restart.
+        tls.warn_once(tls.invalidity());
+        Ok(tls)
+    }
+
+    /// The period in which the certificate in use is valid.
+    pub(crate) fn validity(&self) -> Validity {
+        self.lock().acceptor.validity()
+    }
+
+    /// Performs the TLS handshake, or passes an allowed plaintext connection through. Returns `None` if the client is
+    /// refused or disconnects.
+    pub(crate) async fn open(&self, stream: Box<dyn Stream>) -> Option<Box<dyn Stream>> {
+        let peer = stream.peer_addr();
+        let may_be_plain = self.config.plain.allows(peer.ip(), stream.local_addr().ip());
+        let deadline = self.io.clock().now() + HANDSHAKE_TIMEOUT;
+        // No timeout if plaintext is allowed, because connection pools connect long before they send anything.
+        let peeked = match may_be_plain {
+            true => peek(stream).await,
+            false => self.io.timeout(HANDSHAKE_TIMEOUT, peek(stream)).await?,
+        };
+        let (first, stream) = peeked.ok()?;
+        if first != HANDSHAKE_RECORD && may_be_plain {
+            return Some(stream);
+        }
+        if first != HANDSHAKE_RECORD {
+            self.count_refusal(peer, "the client did not use TLS (see tls.allow_plain)");
+            self.io.timeout(LINGER_TIMEOUT, turn_away(stream)).await;
+            return None;
+        }
+        let left =
+            if may_be_plain { HANDSHAKE_TIMEOUT } else { deadline.since(self.io.clock().now()) };
+        let acceptor = Arc::clone(&self.lock().acceptor);
+        match self.io.timeout(left, acceptor.accept(stream)).await {
+            Some(Ok(stream)) => return Some(stream),
+            Some(Err(error)) => self.count_refusal(peer, &error.to_string()),
+            None => self.count_refusal(peer, "the TLS handshake timed out"),
+        }
+        None
+    }
+
+    /// Reloads the TLS files periodically, if they have changed and are usable. Never returns.
+    pub(crate) async fn follow_files(&self) {
+        loop {
+            self.io.sleep(TLS_FILES_INTERVAL).await;
+            self.check_files().await;
+        }
+    }
+
+    /// Checks the files now, and logs the outcome even if it is the same as before.
+    pub(crate) async fn reload_and_report(&self) {
+        self.lock().warned = None;
+        if self.check_files().await {
+            let expiry = self.validity().expiry();
+            tracing::info!(target: "sierradb", "reloaded the TLS files; the certificate expires at {expiry}");
+        }
+    }
+
+    /// Returns whether the files are in use and their certificate is valid.
+    async fn check_files(&self) -> bool {
+        let failure = self.reload().await.err();
+        let failure = failure.map(|cause| {
+            format!("failed to reload the TLS files; keeping the previous ones: {cause}")
+        });
+        let warning = [failure, self.invalidity()]
+            .into_iter()
+            .flatten()
+            .reduce(|a, b| format!("{a}. Also, {b}"));
+        let is_well = warning.is_none();
+        self.warn_once(warning);
+        is_well
+    }
+
+    /// A valid certificate is never replaced by an invalid one. One that is not valid yet is used as soon as it is,
+    /// because the files still differ from those in use at the next check.
+    async fn reload(&self) -> Result<(), ReloadError> {
+        let pems = self.config.files.read(&self.io).await?;
+        if pems == self.lock().pems {
+            return Ok(());
+        }
+        let acceptor = Arc::new(TlsAcceptor::new(&pems)?);
+        if let Some(fault) = self.fault_of(acceptor.validity())
+            && self.fault_of(self.validity()).is_none()
+        {
+            return Err(ReloadError::Invalid(fault));
+        }
+        acceptor
+            .warnings()
+            .iter()
+            .for_each(|warning| tracing::warn!(target: "sierradb", "{warning}"));
+        let mut state = self.lock();
+        (state.pems, state.acceptor) = (pems, acceptor);
+        drop(state);
+        tracing::info!(target: "sierradb", "the TLS files have changed; new connections use them");
+        Ok(())
+    }
+
+    /// A warning if the certificate in use is invalid now.
+    fn invalidity(&self) -> Option<String> {
+        let fault = self.fault_of(self.validity())?;
+        Some(format!(
+            "TLS clients will refuse this server, because {fault}; replace the file, or check the clock"
+        ))
+    }
+
+    fn fault_of(&self, validity: Validity) -> Option<String> {
+        let fault = validity.fault_at(self.io.clock().wall_ns() / 1_000_000_000)?;
+        Some(format!(
+            "a certificate in {} {fault}",
+            self.config.files.certificate.as_ref()?.display()
+        ))
+    }
+
+    fn warn_once(&self, warning: Option<String>) {
+        let previous = std::mem::replace(&mut self.lock().warned, warning.clone());
+        if let Some(warning) = warning.filter(|it| Some(it) != previous.as_ref()) {
+            tracing::warn!(target: "sierradb", "{warning}");
+        }
+    }
+
+    fn count_refusal(&self, peer: std::net::SocketAddr, cause: &str) {
+        self.refused.add(1);
+        let (now, mut state) = (self.io.clock().now(), self.lock());
+        if now >= state.next_told {
+            state.next_told = now + REFUSALS_TOLD;
+            drop(state);
+            let count = self.refused.get();
+            tracing::warn!(target: "sierradb", count, "refused a connection from {peer}: {cause}");
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Sends the refusal and discards further input. Closing a socket with unread bytes resets the connection, and the
+/// client could miss the error.
+async fn turn_away(mut stream: Box<dyn Stream>) {
+    if stream.write_all(REFUSAL).await.is_ok() && stream.shutdown().await.is_ok() {
+        let mut ignored = [0; 512];
+        while let Ok(1..) = stream.read(&mut ignored).await {}
+    }
+}

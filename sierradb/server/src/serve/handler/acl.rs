@@ -1,0 +1,160 @@
+//! ACL: shows and changes users.
+
+use bytes::Bytes;
+use sierradb_protocol::command::{
+    ALL_CATEGORIES, Acl, AclDryRun, AclGenPass, AnyCommand, Entry, Spec, table,
+};
+use sierradb_protocol::{ParseError, Quoted, Refusal, Value};
+
+use crate::serve::handler::Caller;
+use crate::serve::session::{Reply, Work};
+use crate::services::users::denials::{Denial, Object};
+use crate::services::users::{
+    Change, Edit, User, apply_change, find_category, rights, share_users,
+};
+
+/// The placeholder that `ACL LOG` shows for a stream that the caller may not read.
+const REDACTED: &str = "(redacted)";
+
+/// Runs an ACL subcommand.
+pub(crate) fn run(caller: &Caller<'_>, command: Acl) -> Work {
+    let shared = caller.shared;
+    Work::Done(match command {
+        Acl::SetUser { name, rules } => {
+            return change(caller, Change::Write(Edit::Set { name, rules: rules.0 }));
+        }
+        Acl::DelUser(names) => return change(caller, Change::Write(Edit::Remove(names))),
+        Acl::Load => return change(caller, Change::Load),
+        Acl::Save => return change(caller, Change::Write(Edit::Save)),
+        Acl::GetUser(name) => {
+            Reply::Tree(shared.users.get(&name).map_or(Value::Null, |it| described(&it)))
+        }
+        Acl::List => Reply::Tree(texts(shared.users.all().values().map(|user| user.line()))),
+        Acl::Users => Reply::Tree(texts(shared.users.all().keys())),
+        Acl::WhoAmI => Reply::bulk(caller.client.named(|named| named.user.clone())),
+        Acl::Cat(None) => Reply::Tree(texts(ALL_CATEGORIES.iter())),
+        Acl::Cat(Some(name)) => category(&name),
+        Acl::Log(count) => {
+            let entries = shared.denials.newest(usize::try_from(count).unwrap_or(usize::MAX));
+            Reply::Tree(Value::Array(entries.iter().map(|it| logged(caller, it)).collect()))
+        }
+        Acl::LogReset => {
+            shared.denials.forget();
+            Reply::OK
+        }
+        Acl::Help => Reply::Help("ACL"),
+    })
+}
+
+/// Applies a change to the users. No other request of this connection runs concurrently.
+fn change(caller: &Caller<'_>, change: Change) -> Work {
+    let counts = matches!(change, Change::Write(Edit::Remove(_)));
+    let changed = apply_change(caller.shared, change, Some(caller.client));
+    let future = async move {
+        match changed.await {
+            Ok(removed) if counts => Reply::integer(u64::try_from(removed).unwrap_or(u64::MAX)),
+            Ok(_) => Reply::OK,
+            Err(error) => Refusal::from(error).into(),
+        }
+    };
+    Work::Alone { future: Box::pin(future) }
+}
+
+/// Runs `ACL SHARE`. No other request of this connection runs concurrently.
+pub(crate) fn share(caller: &Caller<'_>) -> Work {
+    let shared = share_users(caller.shared, caller.client);
+    let future = async { shared.await.map_or_else(|it| Refusal::from(it).into(), |()| Reply::OK) };
+    Work::Alone { future: Box::pin(future) }
+}
+
+/// Runs `ACL GENPASS`, which returns random hexadecimal digits.
+pub(crate) fn generate_password(caller: &Caller<'_>, command: AclGenPass) -> Reply {
+    let mut random = vec![0; usize::from(command.bits.div_ceil(4))];
+    caller.shared.io.entropy().fill_secret(&mut random);
+    let digits = random.iter().filter_map(|byte| char::from_digit(u32::from(byte % 16), 16));
+    Reply::bulk(digits.collect::<String>())
+}
+
+/// Runs `ACL DRYRUN`. As in Redis, a denial is returned as a string, not as an error.
+pub(crate) fn dry_run(caller: &Caller<'_>, command: &AclDryRun) -> Reply {
+    let Some(user) = caller.shared.users.get(&command.user) else {
+        return Refusal::NoSuchUser { user: Quoted::new(&command.user) }.into();
+    };
+    let name = command.request.first().map_or(b"".as_slice(), |name| name);
+    let verdict = match AnyCommand::from_args(&command.request) {
+        Ok(request) => rights::judge(&caller.shared.io, &user, &request),
+        Err(ParseError::UnknownCommand { .. } | ParseError::UnknownSubcommand { .. }) => {
+            return Refusal::NoSuchCommand { command: Quoted::new(name) }.into();
+        }
+        Err(error) => {
+            // Without valid arguments the streams are unknown, so only a denial of the command is certain.
+            let entry = table::find(name).map(|spec| entry_of(spec, command.request.get(1)));
+            let entry = entry.filter(|_| !matches!(error, ParseError::WrongArity { .. }));
+            match entry.map(|entry| rights::judge_name(&user, entry)) {
+                Some(Err(refusal)) => Err(refusal),
+                Some(Ok(())) | None => return Reply::Failed(error.code(), error.to_string()),
+            }
+        }
+    };
+    verdict.map_or_else(|refusal| Reply::bulk(refusal.to_string()), |()| Reply::OK)
+}
+
+/// Returns the command table entry for `spec`, or for its subcommand if the argument `first` names one.
+fn entry_of(spec: &'static Spec, first: Option<&Bytes>) -> Entry {
+    match first.and_then(|word| spec.subcommand(&word.to_ascii_uppercase())) {
+        Some(subcommand) => Entry { parent: Some(spec), spec: subcommand },
+        None => Entry { parent: None, spec },
+    }
+}
+
+fn category(name: &[u8]) -> Reply {
+    let wanted = String::from_utf8_lossy(name.strip_prefix(b"@").unwrap_or(name)).to_lowercase();
+    match find_category(&wanted) {
+        Some(entries) => Reply::Tree(texts(entries.map(Entry::name))),
+        None => Refusal::NoSuchCategory { category: Quoted::new(name) }.into(),
+    }
+}
+
+fn described(user: &User) -> Value {
+    map([
+        ("flags", texts(user.flags())),
+        ("passwords", texts(user.hashes())),
+        ("commands", text(user.command_rules())),
+        ("keys", text(user.stream_rules())),
+        ("channels", text("")),
+        ("selectors", Value::Array(Vec::new())),
+    ])
+}
+
+fn logged(caller: &Caller<'_>, denial: &Denial) -> Value {
+    let number = |number: u64| Value::Integer(i64::try_from(number).unwrap_or(i64::MAX));
+    let age_ms = caller.shared.io.clock().wall().0.saturating_sub(denial.times_ms.1);
+    let object = match &denial.object {
+        Object::Stream(stream_id) if !caller.may_read(stream_id.as_bytes()) => REDACTED,
+        Object::Stream(name) | Object::Command(name) => name,
+    };
+    map([
+        ("count", number(denial.count)),
+        ("reason", text(denial.reason)),
+        ("context", text(denial.context)),
+        ("object", text(object)),
+        ("username", text(&denial.user)),
+        ("age-seconds", text(format!("{}.{:03}", age_ms / 1_000, age_ms % 1_000))),
+        ("client-info", text(&denial.client)),
+        ("entry-id", number(denial.id)),
+        ("timestamp-created", number(denial.times_ms.0)),
+        ("timestamp-last-updated", number(denial.times_ms.1)),
+    ])
+}
+
+fn map<const N: usize>(entries: [(&str, Value); N]) -> Value {
+    Value::Map(entries.into_iter().map(|(key, value)| (text(key), value)).collect())
+}
+
+fn text(text: impl AsRef<str>) -> Value {
+    Value::Bulk(text.as_ref().to_owned().into())
+}
+
+fn texts(all: impl Iterator<Item = impl AsRef<str>>) -> Value {
+    Value::Array(all.map(text).collect())
+}

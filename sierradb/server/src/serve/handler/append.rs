@@ -1,0 +1,258 @@
+//! EAPPEND and EMAPPEND: fills in the defaults of each event, and queues the transaction.
+
+use bytes::Bytes;
+use sierradb::{Arrival, DefaultKey, EventDraft, IdOrigin, InvalidTransaction, Transaction};
+use sierradb_io::{MutantFlag, mutant, mutant_flag};
+use sierradb_protocol::command::{AppendEvent, EAppend, EMAppend};
+use sierradb_protocol::{ExpectedVersion, KeyRule, PartitionId, Quoted, Refusal, StreamId, id};
+use uuid::Uuid;
+
+use crate::base::config::Config;
+use crate::base::errors;
+use crate::base::ids::Ids;
+use crate::serve::handler::explain_duplicate::Given;
+use crate::serve::handler::{Caller, large};
+use crate::serve::session::{Answer, Work};
+use crate::serve::shared::Shared;
+
+const NANOS_PER_MILLI: u64 = 1_000_000;
+
+/// The partition key of an append.
+#[derive(Debug, Clone)]
+pub(crate) enum AppendKey {
+    /// A key that the client supplied, or that the key rule derived from part of the stream id.
+    Chosen(Uuid),
+    /// The default key, derived from the whole stream id.
+    Default(DefaultKey),
+}
+
+impl AppendKey {
+    /// The default key of the stream `name`.
+    pub(crate) fn of_name(rule: KeyRule, name: &StreamId) -> Self {
+        match rule.text(name.as_bytes()) {
+            text if text.len() == name.as_bytes().len() => Self::Default(DefaultKey::of(name)),
+            text => Self::Chosen(id::default_partition_key(text)),
+        }
+    }
+
+    pub(crate) fn partition_key(&self) -> Uuid {
+        match self {
+            Self::Chosen(key) => *key,
+            Self::Default(key) => key.partition_key(),
+        }
+    }
+
+    fn transaction(&self, drafts: Vec<EventDraft>) -> Result<Transaction, InvalidTransaction> {
+        match self {
+            Self::Chosen(key) => Transaction::from_drafts(*key, *key, drafts),
+            Self::Default(key) => Transaction::with_default_key(key, drafts),
+        }
+    }
+}
+
+/// Queues an `EAPPEND` on its partition.
+pub(crate) fn one(
+    caller: &mut Caller<'_>,
+    key: &AppendKey,
+    partition: PartitionId,
+    command: EAppend,
+) -> Work {
+    if large::is_large(std::slice::from_ref(&command.event)) {
+        return large::append(
+            caller,
+            (key.clone(), partition),
+            vec![command.event],
+            Some(Answer::One),
+        );
+    }
+    let given = Given::of(
+        (caller.shared, caller.state.user.as_ref()),
+        key.partition_key(),
+        std::slice::from_ref(&command.event),
+    );
+    match transaction(caller, key, std::iter::once(command.event)) {
+        Ok(transaction) => queue(caller, partition, transaction, (Answer::One, given)),
+        Err(refusal) => Work::Done(refusal.into()),
+    }
+}
+
+/// Queues an EMAPPEND to its partition.
+pub(crate) fn many(caller: &mut Caller<'_>, partition: PartitionId, command: EMAppend) -> Work {
+    let key = AppendKey::Chosen(command.partition_key);
+    if large::is_large(&command.events) {
+        return large::append(caller, (key, partition), command.events, None);
+    }
+    let streams = command.events.iter().map(|event| event.stream_id.detached()).collect();
+    let given = Given::of(
+        (caller.shared, caller.state.user.as_ref()),
+        command.partition_key,
+        &command.events,
+    );
+    match transaction(caller, &key, command.events.into_iter()) {
+        Ok(transaction) => queue(caller, partition, transaction, (Answer::Many(streams), given)),
+        Err(refusal) => Work::Done(refusal.into()),
+    }
+}
+
+/// Queues a transaction to its partition.
+pub(crate) fn queue(
+    caller: &mut Caller<'_>,
+    partition: PartitionId,
+    transaction: Transaction,
+    (answer, given): (Answer, Option<Box<Given>>),
+) -> Work {
+    let size_bytes = usize::try_from(transaction.size_bytes()).unwrap_or(usize::MAX);
+    let arrival = caller.arrival();
+    let pending = caller.shared.database.begin_append(transaction, arrival);
+    Work::Append { pending, partition, size_bytes, answer, given }
+}
+
+/// Builds a transaction from `events`, generating the event ids that the client omitted.
+pub(crate) fn transaction(
+    caller: &mut Caller<'_>,
+    key: &AppendKey,
+    events: impl ExactSizeIterator<Item = AppendEvent>,
+) -> Result<Transaction, Refusal> {
+    let drafting = Drafting::of(caller.shared, caller.arrival(), key);
+    drafting.transaction(key, events, || drafting.event_id(caller.ids))
+}
+
+/// The context for validating a client's events and converting them to `EventDraft`s.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Drafting {
+    arrival: Arrival,
+    /// The hash of the partition key, which is embedded in generated event ids.
+    partition_hash: u16,
+    is_strict: bool,
+    needs_id: bool,
+    /// The rule that keys must follow, if `append.strict_keys` is set.
+    strict_keys: Option<KeyRule>,
+    forgets_ids: MutantFlag,
+}
+
+impl Drafting {
+    pub(crate) fn of(shared: &Shared, arrival: Arrival, key: &AppendKey) -> Self {
+        let Config { strict_versioning: is_strict, require_event_id: needs_id, .. } = shared.config;
+        Self {
+            arrival,
+            partition_hash: id::uuid_to_partition_hash(key.partition_key())
+                ^ u16::from(mutant!(shared.io, generated_id_misplaced)),
+            is_strict,
+            needs_id,
+            strict_keys: shared.config.strict_keys.then(|| shared.database.key_rule()),
+            forgets_ids: mutant_flag!(shared.io, new_event_id),
+        }
+    }
+
+    /// Allows any expected version, for a write that has a condition instead.
+    pub(crate) fn without_strict_versioning(self) -> Self {
+        Self { is_strict: false, ..self }
+    }
+
+    pub(crate) fn arrival(self) -> Arrival {
+        self.arrival
+    }
+
+    /// Whether the server generates the id of `event`.
+    pub(crate) fn assigns_id(self, event: &AppendEvent) -> bool {
+        event.event_id.is_none() || self.forgets_ids.is_on()
+    }
+
+    pub(crate) fn event_id(self, ids: &mut Ids) -> Uuid {
+        ids.event_id(self.arrival.wall_ns / NANOS_PER_MILLI, self.partition_hash)
+    }
+
+    pub(crate) fn transaction(
+        self,
+        key: &AppendKey,
+        events: impl ExactSizeIterator<Item = AppendEvent>,
+        mut next_id: impl FnMut() -> Uuid,
+    ) -> Result<Transaction, Refusal> {
+        // `collect` would allocate room for four events, but there is nearly always only one.
+        let mut drafts = Vec::with_capacity(events.len());
+        for event in events {
+            drafts.push(self.draft(event, &mut next_id)?);
+        }
+        self.finish(key, drafts)
+    }
+
+    /// Checks one event against the settings, and gives it an id if it needs one.
+    #[inline]
+    pub(crate) fn draft(
+        self,
+        event: AppendEvent,
+        next_id: impl FnOnce() -> Uuid,
+    ) -> Result<EventDraft, Refusal> {
+        if self.is_strict {
+            refuse_lenient(event.expected_version)?;
+        }
+        if self.needs_id && event.event_id.is_none() {
+            return Err(Refusal::NoEventId);
+        }
+        let (event_id, id_origin) = match event.event_id {
+            Some(given) if !self.assigns_id(&event) => (given, IdOrigin::Given),
+            _ => (next_id(), IdOrigin::Assigned),
+        };
+        Ok(draft(event, event_id, id_origin))
+    }
+
+    /// Checks the partition key and builds a transaction from `drafts`.
+    #[inline]
+    pub(crate) fn finish(
+        self,
+        key: &AppendKey,
+        drafts: Vec<EventDraft>,
+    ) -> Result<Transaction, Refusal> {
+        self.refuse_foreign_key(key, drafts.iter().map(|draft| &draft.stream_id))?;
+        key.transaction(drafts).map_err(errors::of_transaction)
+    }
+
+    /// With `append.strict_keys`, checks that `key` is the default key of all `streams`.
+    pub(crate) fn refuse_foreign_key<'a>(
+        self,
+        key: &AppendKey,
+        streams: impl Iterator<Item = &'a StreamId>,
+    ) -> Result<(), Refusal> {
+        let Some(rule) = self.strict_keys else { return Ok(()) };
+        let (got, mut checked) = (key.partition_key(), None);
+        for stream_id in streams.map(StreamId::as_bytes) {
+            let text = rule.text(stream_id);
+            if checked.replace(text) == Some(text) {
+                continue;
+            }
+            let expected = id::default_partition_key(text);
+            if expected != got {
+                return Err(Refusal::ForeignKey {
+                    stream_id: Quoted::new(stream_id),
+                    expected,
+                    got,
+                });
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Converts a client's event to the store's `EventDraft`.
+fn draft(event: AppendEvent, event_id: Uuid, id_origin: IdOrigin) -> EventDraft {
+    EventDraft {
+        event_id,
+        id_origin,
+        stream_id: event.stream_id,
+        expected: event.expected_version,
+        event_name: event.event_name,
+        timestamp_ns: event.timestamp_ms.map(|ms| ms.saturating_mul(NANOS_PER_MILLI)),
+        payload: event.payload,
+        metadata: event.metadata,
+        extensions: Bytes::new(),
+    }
+}
+
+fn refuse_lenient(expected: ExpectedVersion) -> Result<(), Refusal> {
+    match expected {
+        ExpectedVersion::Any | ExpectedVersion::Exists => {
+            Err(Refusal::StrictVersioning { expected })
+        }
+        ExpectedVersion::Empty | ExpectedVersion::Exact(_) => Ok(()),
+    }
+}

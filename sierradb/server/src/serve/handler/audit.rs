@@ -1,0 +1,59 @@
+//! Logs the requests that destroy data or records, with their users.
+//!
+//! A request is logged before it runs, because it can take effect although its client gets an error or no reply. `EERASE`
+//! and `ACL SETUSER` are logged by their handlers, which leave out the ids and the passwords.
+
+use bytes::Bytes;
+use sierradb_protocol::command::{
+    Acl, AnyCommand, ClientCommand, Command, ConfigQuery, ECluster, EGroup, ERetain, Latency,
+    SlowLog,
+};
+
+use super::Caller;
+use crate::base::limits::AUDIT_REQUEST_MAX_BYTES;
+
+/// Logs a request if it is destructive.
+#[inline]
+pub(super) fn record(caller: &Caller<'_>, command: &AnyCommand) {
+    if is_destructive(command) {
+        log(caller, command);
+    }
+}
+
+#[inline]
+fn is_destructive(command: &AnyCommand) -> bool {
+    matches!(
+        command,
+        AnyCommand::ETrim(_)
+            | AnyCommand::ERetain(ERetain::Set(_) | ERetain::Delete(_) | ERetain::Undo(_))
+            | AnyCommand::EGroup(EGroup::Delete(_) | EGroup::Retry { .. })
+            | AnyCommand::AclShare(_)
+            | AnyCommand::Base(
+                Command::Acl(Acl::DelUser(_) | Acl::Load | Acl::LogReset)
+                    | Command::Client(ClientCommand::Kill(_) | ClientCommand::KillAddress(_))
+                    | Command::Config(ConfigQuery::Set(_) | ConfigQuery::ResetStat)
+                    | Command::ECluster(
+                        ECluster::Drain(_) | ECluster::Remove(_) | ECluster::Replace(_)
+                    )
+                    | Command::Latency(Latency::Reset(_))
+                    | Command::SlowLog(SlowLog::Reset)
+            )
+    )
+}
+
+#[cold]
+fn log(caller: &Caller<'_>, command: &AnyCommand) {
+    let words = match command {
+        // Log only the names: a value may be a password intended for a Redis setting.
+        AnyCommand::Base(Command::Config(ConfigQuery::Set(settings))) => {
+            let names = settings.iter().map(|(name, _)| name.clone());
+            [Bytes::from_static(b"CONFIG SET")].into_iter().chain(names).collect()
+        }
+        _ => command.to_args(),
+    };
+    let bytes = words.iter().flat_map(|word| b" ".iter().chain(word.iter())).skip(1);
+    let request: Vec<u8> = bytes.take(AUDIT_REQUEST_MAX_BYTES).copied().collect();
+    let request = &*String::from_utf8_lossy(&request);
+    let user = caller.state.user.as_ref().map(|it| it.name.as_str());
+    tracing::info!(target: "sierradb_server::handler::audit", user, client = %caller.client.addr, request, "received a destructive command");
+}

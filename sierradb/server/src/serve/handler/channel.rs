@@ -1,0 +1,167 @@
+//! SUBSCRIBE, PSUBSCRIBE, UNSUBSCRIBE, PUNSUBSCRIBE and PUBSUB.
+
+use bytes::Bytes;
+use sierradb::Sources;
+use sierradb_io::{Io, mutant};
+use sierradb_protocol::command::{
+    Channel, EPSub, ESub, FollowFrom, Pattern, PubSub, PushKind, StreamSource, Topic,
+};
+use sierradb_protocol::{PartitionItem, PartitionSet, Quoted, Refusal, StreamId, Value};
+
+use crate::base::limits::MAX_SUBSCRIPTIONS;
+use crate::data::store::Store;
+use crate::read::{ahead, starts};
+use crate::serve::handler::Caller;
+use crate::serve::pubsub::Form;
+use crate::serve::session::{Prepared, Reply, Work};
+use crate::serve::subscription::window::Window;
+
+/// Runs `SUBSCRIBE`. If any channel is refused, no subscription is created.
+pub(crate) fn subscribe(caller: &mut Caller<'_>, channels: Vec<Channel>) -> Work {
+    let joined = channels.into_iter().map(|channel| {
+        let name = channel.name.clone();
+        (Form::Channel { name, has_window: channel.window.is_some() }, channel)
+    });
+    join(caller, joined.collect())
+}
+
+/// Runs `PSUBSCRIBE`. If any pattern is refused, no subscription is created.
+pub(crate) fn subscribe_patterns(caller: &mut Caller<'_>, globs: Vec<Bytes>) -> Work {
+    let joined = globs.into_iter().map(|name| {
+        let Pattern { name, glob, from_start } = Pattern::from_word(name)?;
+        let from = from_start.then_some(u64::from(mutant!(caller.shared.io, pattern_skips_first)));
+        let all = Channel { name: name.clone(), topic: Topic::All, from, window: None };
+        Ok((Form::Pattern { name, glob }, all))
+    });
+    match joined.collect::<Result<_, Refusal>>() {
+        Ok(joined) => join(caller, joined),
+        Err(refusal) => Work::Done(refusal.into()),
+    }
+}
+
+fn join(caller: &mut Caller<'_>, channels: Vec<(Form, Channel)>) -> Work {
+    let (mut frames, mut wanted) = (Vec::new(), Vec::new());
+    for (form, channel) in channels {
+        let is_new =
+            !caller.subscriptions.has(&form) && !wanted.iter().any(|(_, it, _)| *it == form);
+        let count = caller.subscriptions.counts().pub_sub() + wanted.len() + usize::from(is_new);
+        frames.push(confirm("subscribe", &form, Some(channel.name.clone()), count));
+        if is_new {
+            wanted.push((caller.ids.subscription_id(), form, channel));
+        }
+        if caller.subscriptions.count() + wanted.len() > MAX_SUBSCRIPTIONS {
+            return Work::Done(Refusal::TooManySubscriptions { limit: MAX_SUBSCRIPTIONS }.into());
+        }
+    }
+    let (io, database) = (caller.shared.io.clone(), caller.shared.database.clone());
+    let future = Box::pin(async move {
+        let mut prepared = Vec::with_capacity(wanted.len());
+        for (id, form, channel) in wanted {
+            let window = Window::new(channel.window.map(|limit| u64::from(limit.get())));
+            let sources = match sources(&io, &database, channel).await {
+                Ok(sources) => sources,
+                Err(refusal) => return refusal.into(),
+            };
+            if let Err(refusal) = refuse_ahead(&database, &form, &sources).await {
+                return refusal.into();
+            }
+            prepared.push(Prepared { id, sources, search: None, window, form });
+        }
+        Reply::Joined(frames, prepared)
+    });
+    Work::Alone { future }
+}
+
+/// Resolves a channel through the equivalent `ESUB` or `EPSUB`, so that it has the same guarantees.
+async fn sources(io: &Io, database: &Store, channel: Channel) -> Result<Sources, Refusal> {
+    let (window, push) = (None, PushKind::default());
+    let partitions = match channel.topic {
+        Topic::Stream(stream_id, key) => {
+            let from = channel.from.map_or(FollowFrom::Latest, FollowFrom::At);
+            let partition_key = has_key_option(&channel.name, &stream_id).then_some(key);
+            let sources = vec![StreamSource { stream_id, partition_key }];
+            return starts::streams(io, database, &ESub { sources, from, window, push }).await;
+        }
+        Topic::Partition(partition) => PartitionSet::Some(vec![PartitionItem::One(partition)]),
+        Topic::All => PartitionSet::All,
+    };
+    let from = channel.from.map_or(FollowFrom::Latest, FollowFrom::At);
+    starts::partitions(database, &EPSub { partitions, from, window, push }).await
+}
+
+/// Whether the name of a stream's channel gives a partition key. If not, the parser has filled in one that ignores the key
+/// rule.
+fn has_key_option(name: &[u8], stream_id: &StreamId) -> bool {
+    const OPTION: &[u8] = b"partition_key=";
+    let options = name.get(b"es:stream:".len() + stream_id.as_bytes().len()..).unwrap_or_default();
+    options.windows(OPTION.len()).any(|it| it.eq_ignore_ascii_case(OPTION))
+}
+
+/// Refuses a channel that starts beyond the next event, because a pub/sub message cannot warn that events will be
+/// skipped.
+async fn refuse_ahead(database: &Store, form: &Form, sources: &Sources) -> Result<(), Refusal> {
+    match (ahead::find(database, sources.iter()).await.first(), form.channel()) {
+        (Some(ahead), Some(channel)) => {
+            let channel = Quoted::new(channel);
+            Err(Refusal::ChannelAhead { channel, next: ahead.next, end: ahead.end })
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Unsubscribes from the named channels, or from all channels if `names` is empty.
+pub(crate) fn unsubscribe(caller: &mut Caller<'_>, names: Vec<Bytes>) -> Reply {
+    let form = |name| Form::Channel { name, has_window: false };
+    leave(caller, names, &form)
+}
+
+/// Unsubscribes from the given patterns, or from all patterns if `globs` is empty.
+pub(crate) fn unsubscribe_patterns(caller: &mut Caller<'_>, globs: Vec<Bytes>) -> Reply {
+    leave(caller, globs, &|name| Form::Pattern { glob: name.clone(), name })
+}
+
+fn leave(caller: &mut Caller<'_>, mut names: Vec<Bytes>, form: &dyn Fn(Bytes) -> Form) -> Reply {
+    let any = form(Bytes::new());
+    if names.is_empty() {
+        names = caller.subscriptions.names_like(&any);
+    }
+    let mut frames = Vec::new();
+    for name in names {
+        caller.subscriptions.end_channel(&form(name.clone()));
+        let count = caller.subscriptions.counts().pub_sub();
+        frames.push(confirm("unsubscribe", &any, Some(name), count));
+    }
+    if frames.is_empty() {
+        frames.push(confirm("unsubscribe", &any, None, caller.subscriptions.counts().pub_sub()));
+    }
+    Reply::Joined(frames, Vec::new())
+}
+
+fn confirm(word: &str, form: &Form, name: Option<Bytes>, count: usize) -> Value {
+    let word = match form {
+        Form::Pattern { .. } => format!("p{word}"),
+        Form::Push(_) | Form::Channel { .. } => word.to_owned(),
+    };
+    let count = Value::Integer(i64::try_from(count).unwrap_or(i64::MAX));
+    Value::Push(vec![Value::Bulk(word.into()), name.map_or(Value::Null, Value::Bulk), count])
+}
+
+/// Runs a `PUBSUB` subcommand.
+pub(crate) fn pubsub(caller: &Caller<'_>, query: &PubSub) -> Reply {
+    let bridge = &caller.shared.bridge;
+    let number = |count: usize| Value::Integer(i64::try_from(count).unwrap_or(i64::MAX));
+    match query {
+        PubSub::Channels(glob) => {
+            let names = bridge.channels(glob.as_ref()).into_iter().map(Value::Bulk);
+            Reply::Tree(Value::Array(names.collect()))
+        }
+        PubSub::NumSub(names) => {
+            let counted = names
+                .iter()
+                .flat_map(|name| [Value::Bulk(name.clone()), number(bridge.subscribers(name))]);
+            Reply::Tree(Value::Array(counted.collect()))
+        }
+        PubSub::NumPat => Reply::Tree(number(bridge.patterns())),
+        PubSub::Help => Reply::Help("PUBSUB"),
+    }
+}

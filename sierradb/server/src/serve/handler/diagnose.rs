@@ -1,0 +1,199 @@
+//! SLOWLOG, LATENCY, MEMORY STATS and CONFIG SET.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use sierradb_protocol::command::{Latency, SlowLog, table};
+use sierradb_protocol::{ErrorCode, Refusal, Value};
+
+use crate::base::slow::{SlowRequest, Spike};
+use crate::base::tuning::{Change, Unchangeable};
+use crate::base::{errors, host};
+use crate::serve::handler::{Caller, config_get};
+use crate::serve::session::{Reply, Work};
+use crate::services::users::{User, find_category, rights};
+
+/// The name of the only `LATENCY` event that the server records.
+const COMMAND: &str = "command";
+
+/// Runs a `SLOWLOG` subcommand.
+pub(crate) fn slowlog(caller: &Caller<'_>, query: SlowLog) -> Reply {
+    let slow = &caller.shared.slow;
+    match query {
+        SlowLog::Get(count) => {
+            let count = usize::try_from(count).unwrap_or(usize::MAX); // −1 means all entries
+            let requests = slow.requests(count).into_iter().map(|it| request(caller, it));
+            Reply::Tree(Value::Array(requests.collect()))
+        }
+        SlowLog::Len => Reply::Tree(number(slow.len())),
+        SlowLog::Reset => {
+            slow.forget_requests();
+            Reply::OK
+        }
+        SlowLog::Help => Reply::Help("SLOWLOG"),
+    }
+}
+
+/// Formats a slow log entry as Redis does: id, time, microseconds, arguments, client address and client name. The only
+/// argument kept is the stream id, so that payloads are not disclosed.
+fn request(caller: &Caller<'_>, request: SlowRequest) -> Value {
+    let words = [Some(Value::Bulk(Bytes::from_static(request.command.as_bytes())))];
+    let stream_id = Some(request.stream_id).filter(|id| !id.is_empty() && caller.may_read(id));
+    let stream_id = stream_id.map(|id| Value::Bulk(id.into()));
+    Value::Array(vec![
+        number(request.id),
+        number(request.at_ns / 1_000_000_000),
+        number(request.micros),
+        Value::Array(words.into_iter().chain([stream_id]).flatten().collect()),
+        Value::Bulk(request.addr.to_string().into()),
+        Value::Bulk(request.name.into()),
+    ])
+}
+
+/// Runs a `LATENCY` subcommand.
+pub(crate) fn latency(caller: &Caller<'_>, query: &Latency) -> Reply {
+    let slow = &caller.shared.slow;
+    let is_command = |event: &Bytes| event.eq_ignore_ascii_case(COMMAND.as_bytes());
+    match query {
+        Latency::Latest => {
+            let (spikes, worst) = slow.spikes();
+            let latest = spikes.last().map(|Spike { at_secs, millis }| {
+                let name = Value::Bulk(Bytes::from_static(COMMAND.as_bytes()));
+                Value::Array(vec![name, number(*at_secs), number(*millis), number(worst)])
+            });
+            Reply::Tree(Value::Array(latest.into_iter().collect()))
+        }
+        Latency::History(event) if is_command(event) => {
+            let pair =
+                |spike: Spike| Value::Array(vec![number(spike.at_secs), number(spike.millis)]);
+            Reply::Tree(Value::Array(slow.spikes().0.into_iter().map(pair).collect()))
+        }
+        Latency::History(_) => Reply::Tree(Value::Array(Vec::new())),
+        Latency::Reset(events) => {
+            let is_meant = events.is_empty() || events.iter().any(is_command);
+            Reply::Tree(number(usize::from(is_meant && slow.forget_spikes())))
+        }
+        Latency::Histogram(commands) => histogram(caller, commands),
+        Latency::Help => Reply::Help("LATENCY"),
+    }
+}
+
+fn histogram(caller: &Caller<'_>, commands: &[Bytes]) -> Reply {
+    let is_wanted = |name: &str| {
+        let is_it = |command: &Bytes| command.eq_ignore_ascii_case(name.as_bytes());
+        commands.is_empty() || commands.iter().any(is_it)
+    };
+    let bulk = |text: &str| Value::Bulk(Bytes::copy_from_slice(text.as_bytes()));
+    let called = caller.shared.metrics.commands().filter(|stats| stats.calls.get() > 0);
+    let entries = called.filter(|stats| is_wanted(stats.name)).map(|stats| {
+        let steps = stats.histogram().into_iter().map(|(top, count)| (number(top), number(count)));
+        let about = vec![
+            (bulk("calls"), number(stats.calls.get())),
+            (bulk("histogram_usec"), Value::Map(steps.collect())),
+        ];
+        (bulk(&stats.name.to_ascii_lowercase()), Value::Map(about))
+    });
+    Reply::Tree(Value::Map(entries.collect()))
+}
+
+/// Runs `MEMORY STATS`.
+pub(crate) fn memory_stats(caller: &Caller<'_>) -> Work {
+    let shared = Arc::clone(caller.shared);
+    let future = Box::pin(async move {
+        let streams = match shared.database.stream_count().await {
+            Ok(streams) => streams,
+            Err(error) => return errors::of_read(error).into(),
+        };
+        let usage = host::usage(&shared.io).await;
+        let stats = shared.database.stats();
+        let live: u64 = stats.buckets.iter().map(|bucket| bucket.live_index_bytes).sum();
+        let sealed = shared.database.index_stats();
+        let index = live + sealed.filter_bytes + sealed.head_bytes + sealed.pinned_bytes;
+        let log: u64 = stats.buckets.iter().map(|bucket| bucket.log_bytes).sum();
+        let entry = |name: &'static str, value: u64| {
+            (Value::Bulk(Bytes::from_static(name.as_bytes())), number(value))
+        };
+        Reply::Tree(Value::Map(vec![
+            entry("peak.allocated", usage.peak_bytes),
+            entry("total.allocated", usage.memory_bytes),
+            entry("resident.bytes", usage.resident_bytes),
+            entry("cache.bytes", stats.cache.memory_bytes),
+            entry("cache.max_bytes", stats.cache.max_bytes),
+            entry("index.bytes", index),
+            entry("keys.count", streams),
+            entry("dataset.bytes", log),
+            entry("stream_cache.bytes", shared.database.stream_cache_stats().bytes),
+        ]))
+    });
+    Work::Read { future, partition: None }
+}
+
+/// Runs `CONFIG SET`. If any setting is refused, none is changed.
+pub(crate) fn config_set(caller: &Caller<'_>, settings: &[(Bytes, Bytes)]) -> Reply {
+    let is_fixed = |name: &str| config_get::is_known(caller.shared, name);
+    let text = |word: &Bytes| String::from_utf8_lossy(word).into_owned();
+    let changes: Result<Vec<_>, _> = settings
+        .iter()
+        .map(|(name, value)| Change::of(&text(name), &text(value), is_fixed))
+        .collect();
+    let grace_ms = changes.iter().flatten().rev().find_map(|change| match change {
+        Change::TrimGrace(grace_ms) => Some(*grace_ms),
+        _ => None,
+    });
+    let user = caller.state.user.as_deref();
+    if grace_ms.is_some()
+        && let Err(refusal) = judge_grace(user)
+    {
+        if let Some(spec) = table::find(b"CONFIG") {
+            caller.shared.denials.request(&caller.shared.io, caller.client, spec, &refusal);
+        }
+        return refusal.into();
+    }
+    let changed = changes.and_then(|changes| {
+        // Set the log filter first: it is the only change that can still fail, if logging is disabled.
+        for change in &changes {
+            if let Change::Log(filter) = change {
+                set_log(caller, filter)?;
+            }
+        }
+        changes.into_iter().for_each(|change| caller.shared.tuning.apply(change));
+        if let Some(grace_ms) = grace_ms {
+            tracing::warn!(
+                target: "sierradb_server::handler::diagnose",
+                user = user.map(|it| it.name.as_str()),
+                grace_ms,
+                "changed trim.grace_ms on this node until its next restart; trims that are older become final"
+            );
+        }
+        Ok(())
+    });
+    match changed {
+        Ok(()) => Reply::OK,
+        Err(refused) => Reply::Failed(ErrorCode::Err, refused.to_string()),
+    }
+}
+
+/// Requires the whole `admin` category for changing `trim.grace_ms`. A short grace period makes the trims of all users
+/// final, so the permission for `CONFIG SET` is not enough.
+fn judge_grace(user: Option<&User>) -> Result<(), Refusal> {
+    let user = user.ok_or(Refusal::NotLoggedIn)?;
+    find_category("admin").into_iter().flatten().try_for_each(|it| rights::judge_name(user, it))
+}
+
+fn set_log(caller: &Caller<'_>, filter: &str) -> Result<(), Unchangeable> {
+    let refused = |why: String| Unchangeable::Refused { name: "log".to_owned(), why };
+    match &caller.shared.config.log_control {
+        Some(control) => control.set(filter).map_err(|error| refused(error.to_string())),
+        None => Err(refused("logging is not enabled in this process".to_owned())),
+    }
+}
+
+/// Runs `CONFIG RESETSTAT`.
+pub(crate) fn reset_stats(caller: &Caller<'_>) -> Reply {
+    caller.shared.metrics.reset();
+    Reply::OK
+}
+
+fn number(value: impl TryInto<i64>) -> Value {
+    Value::Integer(value.try_into().unwrap_or(i64::MAX))
+}

@@ -1,0 +1,91 @@
+//! EBACKUP: serves the snapshot and the log frames that `sierradb backup` requests.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use sierradb::backup::{BackupError, Frames, LogPlace, Moment, Origin};
+use sierradb_net::Dialect;
+use sierradb_protocol::command::EBackup;
+use sierradb_protocol::{Refusal, Sink, Value};
+
+use crate::base::compute::beside;
+use crate::base::errors;
+use crate::data::store::Store;
+use crate::read::meter::{LongRead, Meter, measured};
+use crate::read::pull::encoded;
+use crate::serve::handler::Caller;
+use crate::serve::session::{Reply, Work};
+use crate::services::users;
+
+/// Runs an EBACKUP subcommand.
+pub(crate) fn run(caller: &Caller<'_>, command: EBackup) -> Work {
+    let mut store = caller.shared.database.clone();
+    let future: sierradb_io::Fut<'static, Reply> = match command {
+        EBackup::Help => return Work::Done(Reply::Help("EBACKUP")),
+        EBackup::Moment => {
+            let shared = Arc::clone(caller.shared);
+            Box::pin(async move {
+                users::follow::flush(&shared).await;
+                store.moment().await.map_or_else(refused, |it| told(&it))
+            })
+        }
+        EBackup::Read { bucket, .. } if bucket >= store.bucket_count() => {
+            let rule =
+                format!("bucket {bucket} does not exist: bucket.count is {}", store.bucket_count());
+            return Work::Done(Refusal::Invalid { rule }.into());
+        }
+        EBackup::Read { bucket: bucket_id, segment, offset, index } => {
+            let place = LogPlace { bucket_id, segment, offset, index };
+            let read = Copy { store, place, dialect: caller.state.dialect };
+            let (io, reply) =
+                (caller.shared.io.clone(), measured(caller.shared.output.clone(), read));
+            Box::pin(async move { beside(&io, reply).await })
+        }
+    };
+    Work::Read { future, partition: None }
+}
+
+/// An `EBACKUP READ` request, which reads log frames from `place`.
+struct Copy {
+    store: Store,
+    place: LogPlace,
+    dialect: Dialect,
+}
+
+impl LongRead for Copy {
+    async fn read(&self, meter: &mut Meter) -> Reply {
+        match self.store.clone().frames(self.place).await {
+            Ok(Frames { bytes, .. }) if !meter.allows(bytes.len()) => Reply::OK, // placeholder, never sent
+            Ok(Frames { segment, bytes }) => encoded(self.dialect, |sink| {
+                sink.array(2);
+                sink.integer(segment);
+                sink.bulk(&bytes);
+            }),
+            Err(error) => refused(error),
+        }
+    }
+}
+
+fn told(moment: &Moment) -> Reply {
+    let number = |number: u64| Value::Integer(i64::try_from(number).unwrap_or(i64::MAX));
+    let entries = [
+        ("database", Value::Bulk(moment.database.to_string().into())),
+        ("partition_count", number(moment.partition_count.into())),
+        ("segment_size_bytes", number(moment.segment_size_bytes)),
+        ("max_transaction_bytes", number(moment.max_transaction_bytes)),
+        ("time", number(moment.time_ms)),
+        ("events", Value::Array(moment.events.iter().copied().map(number).collect())),
+    ];
+    let entry =
+        |(key, value): (&'static str, _)| (Value::Bulk(Bytes::from_static(key.as_bytes())), value);
+    Reply::Tree(Value::Map(entries.into_iter().map(entry).collect()))
+}
+
+fn refused(error: BackupError) -> Reply {
+    match error {
+        BackupError::Read(error) => errors::of_read(error),
+        BackupError::NoMoment => Refusal::NoMoment,
+        other => Refusal::Read { cause: other.to_string() },
+    }
+    .into()
+}

@@ -1,0 +1,353 @@
+//! ECLUSTER: the cluster as this node sees it. A single-node server appears as a cluster of one.
+
+use std::collections::BTreeMap;
+
+use sierradb::{DamagedPlace, Database};
+use sierradb_cluster::{
+    Access, AmendError, Anonymous, BucketView, Movement, Node, NodeState, NodeView,
+};
+use sierradb_io::NodeId;
+use sierradb_net::multiaddr;
+use sierradb_protocol::command::ECluster;
+use sierradb_protocol::{PartitionId, PartitionSelector, Refusal, Value};
+
+use crate::data::member::node_of;
+use crate::data::store::{Store, no_leader};
+use crate::serve::handler::Caller;
+use crate::serve::session::{Reply, Work};
+use crate::serve::shared::Shared;
+
+/// A snapshot of this node's view of the cluster.
+struct Cluster<'a> {
+    shared: &'a Shared,
+    nodes: Vec<NodeView>,
+    buckets: Vec<BucketView>,
+}
+
+/// Runs an `ECLUSTER` subcommand.
+pub(crate) fn run(caller: &Caller<'_>, query: ECluster) -> Work {
+    let shared = caller.shared;
+    let cluster = Cluster::new(shared);
+    Work::Done(match query {
+        ECluster::Status => Reply::Tree(cluster.status()),
+        ECluster::Nodes => Reply::Tree(cluster.nodes()),
+        ECluster::Leaders => Reply::Tree(cluster.leaders()),
+        ECluster::Partitions(None) => {
+            let buckets =
+                cluster.buckets.iter().map(|it| bucket(&shared.database, it, &BTreeMap::new()));
+            Reply::Tree(Value::Array(buckets.collect()))
+        }
+        ECluster::Partitions(Some(selected)) => match cluster.find(selected) {
+            Ok((_, bucket)) => return checked_bucket(shared.database.clone(), bucket.clone()),
+            Err(refusal) => refusal.into(),
+        },
+        ECluster::Where(selected) => match cluster.find(selected) {
+            Ok((partition, bucket)) => Reply::Tree(cluster.place(partition, bucket)),
+            Err(refusal) => refusal.into(),
+        },
+        ECluster::Transfer { bucket, node } => return transfer(shared, bucket, node),
+        ECluster::Scrub => Reply::Tree(scrub(shared.database.local())),
+        ECluster::ScrubNow => {
+            shared.database.scrub_now();
+            Reply::OK
+        }
+        ECluster::Moves => {
+            let moves = shared.database.node().map(Node::moves).unwrap_or_default();
+            Reply::Tree(Value::Array(moves.into_iter().map(|it| cluster.movement(it)).collect()))
+        }
+        ECluster::Join { .. }
+        | ECluster::Replace(_)
+        | ECluster::Drain(_)
+        | ECluster::Keep(_)
+        | ECluster::Remove(_)
+        | ECluster::MovesPause
+        | ECluster::MovesResume => return change(shared, query),
+        ECluster::Help => Reply::Help("ECLUSTER"),
+    })
+}
+
+fn transfer(shared: &Shared, bucket: u16, node: u16) -> Work {
+    let count = shared.database.bucket_count();
+    let refused = |rule: String| Work::Done(Refusal::Invalid { rule }.into());
+    if bucket >= count {
+        return refused(format!(
+            "bucket {bucket} does not exist: valid buckets are 0 to {}",
+            count - 1
+        ));
+    }
+    let Some(member) = shared.database.node().cloned() else {
+        return match node {
+            0 => Work::Done(Reply::OK),
+            _ => refused(format!("node {node} does not exist: this is a single-node server")),
+        };
+    };
+    if !member.holders(bucket).contains(&node_of(node)) {
+        return refused(format!("node {node} does not hold bucket {bucket}"));
+    }
+    let future = Box::pin(async move {
+        match member.transfer(bucket, node_of(node)).await {
+            true => Reply::OK,
+            false => Refusal::ChangeUnconfirmed.into(),
+        }
+    });
+    Work::Read { future, partition: None }
+}
+
+/// Runs a subcommand that changes the cluster's membership table.
+fn change(shared: &Shared, query: ECluster) -> Work {
+    let Some(member) = shared.database.node().cloned() else {
+        let rule = "this is a single-node server; restart it with --allow-join and --cluster-address to let other nodes join";
+        return Work::Done(Refusal::Invalid { rule: rule.to_owned() }.into());
+    };
+    let future = Box::pin(async move {
+        amend(&member, query).await.unwrap_or_else(|error| match error {
+            AmendError::NoLeader => Refusal::ChangeUnconfirmed.into(),
+            error => Refusal::Invalid { rule: error.to_string() }.into(),
+        })
+    });
+    Work::Read { future, partition: None }
+}
+
+async fn amend(member: &Node, query: ECluster) -> Result<Reply, AmendError> {
+    match query {
+        ECluster::Join { incarnation, node } => {
+            let welcome = match node {
+                Some(node) => member.admit_as(node_of(node), incarnation)?,
+                None => member.admit(incarnation).await?,
+            };
+            return Ok(Reply::Tree(map([
+                ("node_id", index(welcome.node())),
+                ("cluster_address", key(&member.listens().map(multiaddr).unwrap_or_default())),
+                ("ticket", Value::Bulk(welcome.encode().into())),
+            ])));
+        }
+        ECluster::Replace(node) => member.replace(node_of(node)).await?,
+        ECluster::Drain(node) => member.drain(node_of(node)).await?,
+        ECluster::Keep(node) => member.keep(node_of(node)).await?,
+        ECluster::Remove(node) => member.remove(node_of(node)).await?,
+        ECluster::MovesPause => member.pause_moves().await?,
+        ECluster::MovesResume => member.resume_moves().await?,
+        _ => {} // the other subcommands do not change the membership
+    }
+    Ok(Reply::OK)
+}
+
+/// Describes one bucket, after asking its voters whether they are caught up.
+fn checked_bucket(store: Store, view: BucketView) -> Work {
+    let future = Box::pin(async move {
+        let caught_up = match store.node() {
+            Some(node) => node.caught_up_voters(view.bucket).await,
+            None => BTreeMap::from([(node_of(0), true)]),
+        };
+        Reply::Tree(Value::Array(vec![bucket(&store, &view, &caught_up)]))
+    });
+    Work::Read { future, partition: None }
+}
+
+fn bucket(store: &Store, bucket: &BucketView, caught_up: &BTreeMap<NodeId, bool>) -> Value {
+    let (count, step) = (store.partition_count(), store.bucket_count());
+    let partitions = (bucket.bucket..count).step_by(step.into()).map(number).collect();
+    let replica = |(node, matched): &(NodeId, Option<u64>)| {
+        let is_leader = bucket.leader.is_some_and(|(leader, _)| leader == *node);
+        map([
+            ("node_id", index(*node)),
+            ("state", key(if is_leader { "leader" } else { "follower" })),
+            ("match", matched.map_or(Value::Null, number)),
+            ("caught_up", caught_up.get(node).map_or(Value::Null, |it| Value::Boolean(*it))),
+        ])
+    };
+    map([
+        ("bucket", number(bucket.bucket)),
+        ("partitions", Value::Array(partitions)),
+        ("term", bucket.leader.map_or(Value::Null, |(_, term)| number(term))),
+        ("leader", bucket.leader.map_or(Value::Null, |(leader, _)| index(leader))),
+        ("commit", number(bucket.applied)),
+        ("replicas", Value::Array(bucket.replicas.iter().map(replica).collect())),
+        ("learners", Value::Array(bucket.learners.iter().map(replica).collect())),
+    ])
+}
+
+fn scrub(database: &Database) -> Value {
+    let stats = database.scrub_stats();
+    let place = |(bucket, place): (u16, DamagedPlace)| {
+        map([
+            ("bucket", number(bucket)),
+            ("segment", number(place.segment)),
+            ("offset", number(place.offset)),
+            ("cause", Value::Bulk(place.cause.into())),
+        ])
+    };
+    map([
+        ("segments", number(stats.segments)),
+        ("segments_read", number(stats.segments_read)),
+        ("hurried", Value::Boolean(stats.is_hurried)),
+        ("passes", number(stats.passes)),
+        ("read_bytes", number(stats.read_bytes)),
+        ("damaged", Value::Array(database.damaged_places().into_iter().map(place).collect())),
+    ])
+}
+
+fn key(name: &str) -> Value {
+    Value::Simple(name.to_owned())
+}
+
+fn number(value: impl TryInto<i64>) -> Value {
+    Value::Integer(value.try_into().unwrap_or(i64::MAX))
+}
+
+fn map<const N: usize>(entries: [(&str, Value); N]) -> Value {
+    Value::Map(entries.into_iter().map(|(name, value)| (key(name), value)).collect())
+}
+
+/// Converts a node id to the zero-based index that replies and the configuration use.
+fn index(node: NodeId) -> Value {
+    number(node.0.saturating_sub(1))
+}
+
+impl<'a> Cluster<'a> {
+    fn new(shared: &'a Shared) -> Self {
+        let member = shared.database.node();
+        let alone = || NodeView {
+            is_up: true,
+            client_address: shared.config.network.client_address.clone(),
+            boot: 1,
+            ..NodeView::unheard(node_of(0), NodeState::Active)
+        };
+        let own_bucket = |bucket| BucketView {
+            bucket,
+            leader: Some((node_of(0), 1)),
+            applied: 0,
+            replicas: vec![(node_of(0), None)],
+            learners: Vec::new(),
+            takes_part: true,
+        };
+        let count = shared.database.bucket_count();
+        Self {
+            shared,
+            nodes: member.map_or_else(|| vec![alone()], Node::nodes),
+            buckets: member.map_or_else(|| (0..count).map(own_bucket).collect(), Node::buckets),
+        }
+    }
+
+    fn status(&self) -> Value {
+        let count = |is_it: fn(&BucketView) -> bool| {
+            number(self.buckets.iter().filter(|bucket| is_it(bucket)).count())
+        };
+        let up = self.nodes.iter().filter(|node| node.is_up).count();
+        let database = &self.shared.database;
+        let is_ready = database.refusing(&database.stats()).is_empty();
+        let member = database.node();
+        let name = self.shared.config.cluster.as_ref().map_or("sierradb", |it| it.name.as_str());
+        let copies = self.buckets.iter().map(|bucket| bucket.replicas.len()).min().unwrap_or(1);
+        let moves = member.map(Node::moves).unwrap_or_default();
+        map([
+            ("cluster_id", key(&format!("{:016x}", member.map_or(0, Node::cluster_id)))),
+            ("name", key(name)),
+            ("node_id", index(member.map_or(node_of(0), Node::id))),
+            ("nodes_up", number(up)),
+            ("nodes_total", number(self.nodes.len())),
+            ("factor", number(member.map_or(1, |it| it.charter().factor))),
+            ("buckets", number(self.buckets.len())),
+            ("without_leader", count(|bucket| bucket.leader.is_none())),
+            ("quarantined", count(|bucket| !bucket.takes_part)),
+            ("ready", Value::Boolean(is_ready)),
+            ("voters", number(copies)),
+            ("moving", number(moves.len())),
+            ("paused", Value::Boolean(member.is_some_and(Node::is_paused))),
+        ])
+    }
+
+    fn nodes(&self) -> Value {
+        let led_by = |node: NodeId| {
+            let is_led = |it: &&BucketView| it.leader.is_some_and(|(leader, _)| leader == node);
+            self.buckets.iter().filter(is_led).count()
+        };
+        let held_by = |node: NodeId| {
+            let is_held = |it: &&BucketView| it.replicas.iter().any(|(holder, _)| *holder == node);
+            self.buckets.iter().filter(is_held).count()
+        };
+        let member = self.shared.database.node();
+        let one = |node: &NodeView| {
+            let access = member.and_then(|member| member.access_of(node.node));
+            let anonymous = |access: Access| match access.anonymous {
+                Anonymous::Unlimited => key("unlimited"),
+                Anonymous::Limited => key("limited"),
+                Anonymous::Refused => key("refused"),
+            };
+            let stuck = member.map(|it| it.stuck_buckets(node.node)).unwrap_or_default();
+            let status = match (node.refused, node.is_up) {
+                (Some(_), _) => "refused",
+                (None, true) => "up",
+                (None, false) => "down",
+            };
+            map([
+                ("node_id", index(node.node)),
+                ("client_address", key(&node.client_address)),
+                ("status", key(status)),
+                ("reason", key(node.refused.unwrap_or_default())),
+                ("boot", number(node.boot)),
+                ("leaders", number(led_by(node.node))),
+                ("replicas", number(held_by(node.node))),
+                ("state", key(node.state.name())),
+                ("waiting", Value::Boolean(node.waiting.is_some())),
+                ("anonymous", access.map_or(Value::Null, anonymous)),
+                ("users_digest", access.map_or(Value::Null, |it| number(it.users_digest))),
+                ("stuck", Value::Array(stuck.into_iter().map(number).collect())),
+            ])
+        };
+        Value::Array(self.nodes.iter().map(one).collect())
+    }
+
+    fn leaders(&self) -> Value {
+        let one = |bucket: &BucketView| {
+            let leader = bucket.leader.map(|(leader, _)| leader);
+            map([
+                ("bucket", number(bucket.bucket)),
+                ("leader", leader.map_or(Value::Null, index)),
+                ("client_address", key(&self.address_of(leader))),
+            ])
+        };
+        Value::Array(self.buckets.iter().map(one).collect())
+    }
+
+    fn address_of(&self, node: Option<NodeId>) -> String {
+        let found = self.nodes.iter().find(|it| Some(it.node) == node);
+        found.map(|it| it.client_address.clone()).unwrap_or_default()
+    }
+
+    fn movement(&self, (bucket, it): (u16, Movement)) -> Value {
+        let blockage = self.shared.database.node().and_then(|node| node.blockage(bucket, it.stage));
+        let (step, reason) = blockage.as_deref().map_or(it.stage.told(), |it| ("blocked", it));
+        let leaderless = self.buckets.get(usize::from(bucket)).filter(|view| view.leader.is_none());
+        let reason = leaderless.map_or(reason.to_owned(), |view| no_leader(view, &self.nodes));
+        map([
+            ("bucket", number(bucket)),
+            ("step", key(step)),
+            ("node", if it.node == 0 { Value::Null } else { index(NodeId(it.node)) }),
+            ("reason", key(&reason)),
+            ("entries", number(it.entries)),
+            ("entries_left", number(it.entries_left)),
+            ("bytes_per_second", number(it.bytes_per_second)),
+            ("bytes", it.bytes.map_or(Value::Null, |bytes| number(bytes.total))),
+            ("bytes_left", it.bytes.map_or(Value::Null, |bytes| number(bytes.left))),
+        ])
+    }
+
+    fn place(&self, partition: PartitionId, bucket: &BucketView) -> Value {
+        let replicas = bucket.replicas.iter().map(|(node, _)| index(*node)).collect();
+        map([
+            ("partition", number(partition.get())),
+            ("bucket", number(bucket.bucket)),
+            ("leader", bucket.leader.map_or(Value::Null, |(leader, _)| index(leader))),
+            ("replicas", Value::Array(replicas)),
+        ])
+    }
+
+    fn find(&self, selected: PartitionSelector) -> Result<(PartitionId, &BucketView), Refusal> {
+        let database = &self.shared.database;
+        let partition = selected.resolve(database.partition_count())?;
+        let number = partition.get() % database.bucket_count();
+        let found = self.buckets.iter().find(|bucket| bucket.bucket == number);
+        Ok((partition, found.expect("every partition has a bucket")))
+    }
+}

@@ -1,0 +1,89 @@
+//! Explains a duplicate event id: which stored event has it, and which fields differ.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use sierradb::EventRecord;
+use sierradb_io::mutant;
+use sierradb_protocol::command::{AppendEvent, WriteEvent};
+use sierradb_protocol::{FirstEvent, PartitionId, Quoted, Refusal};
+use uuid::Uuid;
+
+use crate::base::limits::EXPLAIN_TIMEOUT;
+use crate::serve::session::Reply;
+use crate::serve::shared::Shared;
+use crate::services::users::{Access, User};
+
+const NANOS_PER_MILLI: u64 = 1_000_000;
+
+/// The events of an append with client-supplied ids, kept until the reply in order to explain a duplicate id.
+pub(crate) struct Given {
+    shared: Arc<Shared>,
+    /// The requesting user. The error omits the details of an event that this user may not read.
+    user: Arc<User>,
+    partition_key: Uuid,
+    events: Vec<WriteEvent>,
+}
+
+impl Given {
+    /// Returns `None` if the client supplied no event id, because then no duplicate is possible.
+    pub(super) fn of(
+        (shared, user): (&Arc<Shared>, Option<&Arc<User>>),
+        partition_key: Uuid,
+        events: &[AppendEvent],
+    ) -> Option<Box<Self>> {
+        let given = || events.iter().filter(|event| event.event_id.is_some());
+        given().next()?;
+        let events = given().map(|event| WriteEvent::new(event.clone(), Vec::new())).collect();
+        Self::of_write((shared, user), partition_key, events)
+    }
+
+    /// As [`Given::of`], for events with tags.
+    pub(super) fn of_write(
+        (shared, user): (&Arc<Shared>, Option<&Arc<User>>),
+        partition_key: Uuid,
+        events: Vec<WriteEvent>,
+    ) -> Option<Box<Self>> {
+        events.iter().find(|it| it.event.event_id.is_some())?;
+        let (shared, user) = (Arc::clone(shared), Arc::clone(user?));
+        Some(Box::new(Self { shared, user, partition_key, events }))
+    }
+
+    /// Builds the duplicate-id error, with details of the stored event if they are available.
+    pub(crate) async fn refuse(self, event_id: Uuid, partition: PartitionId) -> Reply {
+        let read = self.shared.database.read_event(event_id);
+        let stored = self.shared.io.timeout(EXPLAIN_TIMEOUT, read).await;
+        let stored = stored.and_then(|read| read.ok().flatten());
+        let stored = stored.filter(|event| event.partition_id == partition);
+        let stored = stored.filter(|event| self.user.may(Access::Read, &event.stream_id));
+        let sent = self.events.iter().find(|it| it.event.event_id == Some(event_id));
+        let sent = sent.filter(|_| !mutant!(self.shared.io, duplicate_unexplained));
+        let first = stored.zip(sent).map(|(stored, sent)| {
+            Box::new(FirstEvent {
+                differs: differences(&stored, sent, self.partition_key),
+                stream_id: Quoted::new(&stored.stream_id),
+                stream_version: stored.stream_version,
+                partition_sequence: stored.partition_sequence,
+            })
+        });
+        Refusal::DuplicateEvent { event_id, partition, first }.into()
+    }
+}
+
+/// Returns the names of the fields that differ between the sent and the stored event.
+fn differences(stored: &EventRecord, sent: &WriteEvent, partition_key: Uuid) -> Vec<&'static str> {
+    let tags: BTreeSet<&[u8]> = sent.tags.iter().map(|tag| &**tag).collect();
+    let sent = &sent.event;
+    let time = stored.timestamp_ns / NANOS_PER_MILLI;
+    let all = [
+        ("partition key", stored.partition_key == partition_key),
+        ("stream id", stored.stream_id == sent.stream_id.as_bytes()),
+        ("event name", stored.event_name == sent.event_name.as_bytes()),
+        ("timestamp", sent.timestamp_ms.is_none_or(|sent| sent == time)),
+        // Erased content is not compared, so that the reply cannot confirm a guess.
+        ("payload", stored.is_erased() || stored.payload == sent.payload),
+        ("metadata", stored.is_erased() || stored.metadata == sent.metadata),
+        ("tags", stored.is_erased() || stored.tags().eq(tags)),
+    ];
+    all.into_iter().filter(|(_, is_same)| !is_same).map(|(name, _)| name).collect()
+}

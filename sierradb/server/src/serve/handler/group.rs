@@ -1,0 +1,164 @@
+//! `EGROUP`: finds the group, checks the permissions of its filter, and builds the replies.
+
+use std::sync::Arc;
+
+use bytes::BytesMut;
+use sierradb_io::{Mono, mutant};
+use sierradb_net::{Dialect, Encoder};
+use sierradb_protocol::command::{AnyCommand, EGroup};
+use sierradb_protocol::{Refusal, Sink};
+
+use super::{Caller, mistakes};
+use crate::base::clients::Client;
+use crate::base::errors;
+use crate::read::meter::{LongRead, Meter, measured};
+use crate::serve::session::{Reply, Work};
+use crate::serve::shared::Shared;
+use crate::services::groups::Definition;
+use crate::services::groups::route::{Route, announce};
+use crate::services::users::{User, rights};
+
+/// Whether a request may run concurrently with the other reads of its connection, and may be retried if there is no
+/// memory for its reply.
+///
+/// `READ` qualifies because a retry gives the consumer the same batch.
+pub(super) fn only_reads(command: &EGroup) -> bool {
+    matches!(
+        command,
+        EGroup::Help
+            | EGroup::List
+            | EGroup::Info(_)
+            | EGroup::Parked(_)
+            | EGroup::Read(_)
+            | EGroup::Wait { .. }
+    )
+}
+
+pub(super) fn run(caller: &Caller<'_>, command: EGroup) -> Work {
+    let Some(user) = caller.state.user.clone() else {
+        return Work::Done(Refusal::NotLoggedIn.into());
+    };
+    let (shared, client) = (Arc::clone(caller.shared), Arc::clone(caller.client));
+    let (dialect, received) = (caller.state.dialect, caller.now);
+    let request = Request { shared, client, user, dialect, received, command };
+    if only_reads(&request.command) {
+        let future = Box::pin(measured(caller.shared.output.clone(), request));
+        return Work::Read { future, partition: None };
+    }
+    Work::Alone {
+        future: Box::pin(async move { request.reply().await.unwrap_or_else(Reply::from) }),
+    }
+}
+
+struct Request {
+    shared: Arc<Shared>,
+    client: Arc<Client>,
+    user: Arc<User>,
+    dialect: Dialect,
+    received: Mono,
+    command: EGroup,
+}
+
+impl LongRead for Request {
+    async fn read(&self, meter: &mut Meter) -> Reply {
+        let reply = self.reply().await;
+        meter.admit(reply)
+    }
+}
+
+impl Request {
+    async fn reply(&self) -> Result<Reply, Refusal> {
+        let (shared, definitions) = (&*self.shared, &self.shared.groups.definitions);
+        match &self.command {
+            EGroup::Help => Ok(Reply::Help("EGROUP")),
+            EGroup::List => {
+                Box::pin(definitions.refresh(shared)).await?;
+                let mut groups = definitions.all();
+                groups.retain(|group| self.judge(group).is_ok());
+                Ok(self.encoded(|sink| {
+                    sink.array(groups.len());
+                    groups.iter().for_each(|it| sink.bulk(it.create.group.as_str().as_bytes()));
+                }))
+            }
+            EGroup::Create(create) => {
+                Box::pin(definitions.create(shared, create.clone())).await?;
+                mistakes::check_group(create);
+                Ok(Reply::OK)
+            }
+            EGroup::Delete(name) => {
+                let existed =
+                    Box::pin(definitions.delete(shared, name, |it| self.permit(it))).await?;
+                if existed {
+                    Box::pin(announce(shared)).await;
+                }
+                Ok(self.encoded(|sink| sink.integer(existed.into())))
+            }
+            command => {
+                let name = command.group().ok_or_else(unknown)?;
+                let group = Box::pin(definitions.find(shared, name)).await?;
+                self.permit(&group)?;
+                self.routed(Route { shared, group: &group, dialect: self.dialect }).await
+            }
+        }
+    }
+
+    async fn routed(&self, route: Route<'_>) -> Result<Reply, Refusal> {
+        match &self.command {
+            EGroup::Read(read) => Ok(match route.read(read, self.received).await? {
+                Some(batch) => Reply::Encoded(batch.into()),
+                None => self.encoded(|sink| sink.null()),
+            }),
+            EGroup::Ack { delivery, .. }
+            | EGroup::Release { delivery, .. }
+            | EGroup::Park { delivery, .. } => {
+                route.finish(delivery.partition, &self.command).await.map(|()| Reply::OK)
+            }
+            EGroup::Retry { stream, .. } => {
+                let partition = stream.as_ref().map(|it| it.partition);
+                let count = Box::pin(route.retry(partition, &self.command)).await?;
+                Ok(self.encoded(|sink| sink.integer(count)))
+            }
+            EGroup::Wait { partition, sequence, timeout_ms, .. } => {
+                let is_done = Box::pin(route.wait((*partition, *sequence), *timeout_ms)).await?;
+                Ok(self.encoded(|sink| sink.integer(is_done.into())))
+            }
+            EGroup::Info(_) => {
+                let info = Box::pin(route.info()).await?;
+                Ok(self.encoded(|sink| info.write_to(sink)))
+            }
+            EGroup::Parked(_) => {
+                let streams = Box::pin(route.parked()).await?;
+                Ok(self.encoded(|sink| {
+                    sink.array(streams.len());
+                    streams.iter().for_each(|stream| stream.write_to(sink));
+                }))
+            }
+            _ => Err(unknown()),
+        }
+    }
+
+    fn judge(&self, group: &Definition) -> Result<(), Refusal> {
+        if mutant!(self.shared.io, group_filter_unjudged) {
+            return Ok(());
+        }
+        rights::judge_filter(&self.shared.io, &self.user, &group.create.filter)
+    }
+
+    /// Checks the permissions like `judge`, and records a denial in `ACL LOG`.
+    fn permit(&self, group: &Definition) -> Result<(), Refusal> {
+        self.judge(group).inspect_err(|refusal| {
+            let spec = AnyCommand::from(EGroup::Help).spec();
+            self.shared.denials.request(&self.shared.io, &self.client, spec, refusal);
+        })
+    }
+
+    fn encoded(&self, write: impl FnOnce(&mut Encoder<'_>)) -> Reply {
+        let mut bytes = BytesMut::new();
+        write(&mut Encoder::new(&mut bytes, self.dialect));
+        Reply::Encoded(bytes)
+    }
+}
+
+fn unknown() -> Refusal {
+    errors::internal("this subcommand of EGROUP has no handler")
+}

@@ -1,0 +1,103 @@
+//! Builds, validates and encodes large appends on another thread, so that they do not block other connections.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use sierradb::{AppendError, PendingAppend};
+use sierradb_net::Dialect;
+use sierradb_protocol::command::AppendEvent;
+use sierradb_protocol::{PartitionId, Refusal};
+use uuid::Uuid;
+
+use crate::base::compute::apart;
+use crate::base::limits::{LARGE_APPEND_BYTES, LARGE_APPEND_EVENTS};
+use crate::serve::handler::append::{AppendKey, Drafting};
+use crate::serve::handler::{Caller, Given};
+use crate::serve::session::{Answer, Reply, Work, reply_to_append};
+use crate::serve::shared::Shared;
+
+/// Whether `events` exceed the count or the size above which an append is prepared on another thread.
+pub(crate) fn is_large(events: &[AppendEvent]) -> bool {
+    let bytes = |of: &Bytes| of.len();
+    events.len() > LARGE_APPEND_EVENTS
+        || events.iter().map(|it| bytes(&it.payload) + bytes(&it.metadata)).sum::<usize>()
+            > LARGE_APPEND_BYTES
+}
+
+/// Queues a large append on its partition. If `answer` is `None`, the reply has the format of `EMAPPEND`.
+pub(crate) fn append(
+    caller: &mut Caller<'_>,
+    (key, partition): (AppendKey, PartitionId),
+    events: Vec<AppendEvent>,
+    answer: Option<Answer>,
+) -> Work {
+    let drafting = Drafting::of(caller.shared, caller.arrival(), &key);
+    let next_id = draw_ids(caller, drafting, events.iter());
+    let size_bytes = events.iter().map(AppendEvent::size_bytes).sum();
+    let (shared, user) = (Arc::clone(caller.shared), caller.state.user.clone());
+    start(caller, partition, size_bytes, move || {
+        let streams = || events.iter().map(|event| event.stream_id.detached()).collect();
+        let answer = answer.unwrap_or_else(|| Answer::Many(streams()));
+        let given = Given::of((&shared, user.as_ref()), key.partition_key(), &events);
+        let transaction = drafting.transaction(&key, events.into_iter(), next_id)?;
+        let pending = shared.database.begin_append(transaction, drafting.arrival());
+        Ok(Begun { pending, answer, given })
+    })
+}
+
+/// Generates ids for the events that have none, and returns a function that hands them out.
+///
+/// They are drawn in advance, so that the ids of a connection do not depend on the timing of another thread.
+pub(super) fn draw_ids<'a>(
+    caller: &mut Caller<'_>,
+    drafting: Drafting,
+    events: impl Iterator<Item = &'a AppendEvent>,
+) -> Box<dyn FnMut() -> Uuid + Send> {
+    let without_id = events.filter(|event| drafting.assigns_id(event));
+    let ids: Vec<_> = without_id.map(|_| drafting.event_id(caller.ids)).collect();
+    let mut ids = ids.into_iter();
+    Box::new(move || ids.next().expect("as many were drawn as are needed"))
+}
+
+/// Runs `begin` on another thread, and replies when the append has ended.
+pub(super) fn start(
+    caller: &Caller<'_>,
+    partition: PartitionId,
+    size_bytes: usize,
+    begin: impl FnOnce() -> Result<Begun, Refusal> + Send + 'static,
+) -> Work {
+    let (shared, dialect) = (Arc::clone(caller.shared), caller.state.dialect);
+    let future = async move {
+        match apart(&shared.io, begin).await {
+            Ok(begun) => begun.reply(&shared, partition, dialect).await,
+            Err(refusal) => refusal.into(),
+        }
+    };
+    Work::LargeAppend { future: Box::pin(future), partition, size_bytes }
+}
+
+/// An append that is queued on its partition and awaits its result.
+pub(super) struct Begun {
+    pub(super) pending: PendingAppend,
+    pub(super) answer: Answer,
+    pub(super) given: Option<Box<Given>>,
+}
+
+impl Begun {
+    async fn reply(self, shared: &Shared, partition: PartitionId, dialect: Dialect) -> Reply {
+        let Self { pending, answer, given } = self;
+        let result = pending.await;
+        if let (Err(AppendError::Duplicate { event_id, .. }), Some(given)) = (&result, given) {
+            return given.refuse(*event_id, partition).await;
+        }
+        match (result, answer) {
+            (Ok(result), Answer::Many(streams)) => {
+                apart(&shared.io, move || Reply::appended_long(result, &streams, dialect)).await
+            }
+            (Ok(result), Answer::Written(streams)) => {
+                apart(&shared.io, move || Reply::written_long(result, &streams, dialect)).await
+            }
+            (result, answer) => reply_to_append(result, answer),
+        }
+    }
+}

@@ -1,0 +1,199 @@
+//! EGET, ESCAN, EPSCAN, ESVER and EPSEQ.
+
+use std::sync::Arc;
+
+use bytes::BytesMut;
+use sierradb::{Direction, EventRecord, ReadError, ReadRange};
+use sierradb_io::{mutant, mutant_flag};
+use sierradb_net::limits::OWN_OUTPUT_BYTES;
+use sierradb_net::{Dialect, Encoder};
+use sierradb_protocol::command::{EGet, EPScan, ESVer, EScan};
+use sierradb_protocol::{Command, EventField, FieldList, PartitionId, Range, Refusal};
+
+use crate::base::clients::Client;
+use crate::base::compute::beside;
+use crate::base::errors;
+use crate::base::limits::LONG_SCAN_EVENTS;
+use crate::read::meter::{LongRead, Meter, measured};
+use crate::read::scan::{Scan, Source, from_cache};
+use crate::serve::handler::Caller;
+use crate::serve::session::{Reply, Work};
+use crate::serve::shared::Shared;
+use crate::services::users::{Access, User};
+
+/// Starts an `EGET`.
+pub(crate) fn event(caller: &Caller<'_>, command: EGet) -> Work {
+    let read = Find {
+        shared: Arc::clone(caller.shared),
+        client: Arc::clone(caller.client),
+        user: caller.state.user.clone(),
+        command,
+        dialect: caller.state.dialect,
+    };
+    let future = Box::pin(measured(caller.shared.output.clone(), read));
+    Work::Read { future, partition: None }
+}
+
+/// A pending `EGET` request.
+struct Find {
+    shared: Arc<Shared>,
+    client: Arc<Client>,
+    user: Option<Arc<User>>,
+    command: EGet,
+    dialect: Dialect,
+}
+
+impl Find {
+    /// Returns an event that has the requested id and that the user may read. Other events are treated as missing.
+    async fn find(&self) -> Result<Option<EventRecord>, ReadError> {
+        let Shared { io, database, .. } = &*self.shared;
+        match (database.read_event(self.command.event_id).await?, &self.user) {
+            (Some(event), Some(user))
+                if !user.may(Access::Read, &event.stream_id) && !mutant!(io, event_unjudged) =>
+            {
+                Box::pin(self.find_another(user)).await
+            }
+            (found, _) => Ok(found),
+        }
+    }
+
+    /// Searches all events with the requested id for one that `user` may read, in the order of
+    /// [`sierradb::Database::read_event`].
+    async fn find_another(&self, user: &User) -> Result<Option<EventRecord>, ReadError> {
+        let Shared { io, database, denials, .. } = &*self.shared;
+        if mutant!(io, own_event_hidden) {
+            return Ok(None);
+        }
+        let hinted = database.partition_of_key(self.command.event_id);
+        let mut places = database.locate_events(self.command.event_id).await?;
+        places.retain(|place| user.may(Access::Read, &place.stream_id));
+        places.sort_by_key(|it| (it.partition_id != hinted, it.partition_id));
+        if places.is_empty() {
+            let refusal = Refusal::EventDenied { user: user.name.clone() };
+            denials.request(io, &self.client, Command::EGet(self.command).spec(), &refusal);
+        }
+        // Some of the places may hold trimmed events.
+        for place in places {
+            let (sequence, mut events) = (place.partition_sequence, Vec::<EventRecord>::new());
+            let range = ReadRange { end: sequence, ..ReadRange::from(sequence, 1) };
+            database.visit_partition(place.partition_id, range, &mut events).await?;
+            events.retain(|it| {
+                it.event_id == self.command.event_id && it.stream_id == place.stream_id
+            });
+            if let Some(event) = events.pop() {
+                return Ok(Some(event));
+            }
+        }
+        Ok(None)
+    }
+}
+
+impl LongRead for Find {
+    async fn read(&self, meter: &mut Meter) -> Reply {
+        match self.find().await {
+            Ok(Some(event)) if event.data_len() > OWN_OUTPUT_BYTES => {
+                let mut bytes = BytesMut::new();
+                if meter.allows(event.data_len()) {
+                    Reply::Event(Some(Box::new(event)))
+                        .write(&mut Encoder::new(&mut bytes, self.dialect));
+                }
+                Reply::Encoded(bytes)
+            }
+            Ok(event) => Reply::Event(event.map(Box::new)),
+            Err(error) => errors::of_read(error).into(),
+        }
+    }
+}
+
+/// Starts an `ESCAN`. With `fields`, the reply has rows instead of event maps.
+pub(crate) fn stream(
+    caller: &Caller<'_>,
+    partition: PartitionId,
+    command: EScan,
+    mut fields: Option<FieldList>,
+) -> Work {
+    if let Some(list) = fields
+        && mutant!(caller.shared.io, fields_in_stored_order)
+    {
+        fields = FieldList::of(EventField::ALL.iter().copied().filter(|it| list.contains(*it)));
+    }
+    let range = range_of(caller, (command.range, command.is_reversed), command.count());
+    let (stream, form) = ((partition, &command.stream_id), (fields, caller.state.dialect));
+    match from_cache(caller.shared, stream, range, form) {
+        Ok(reply) => Work::Done(reply),
+        Err(most) => {
+            scan(caller, Source::Stream(partition, command.stream_id), range, most, fields)
+        }
+    }
+}
+
+/// Starts an `EPSCAN`.
+pub(crate) fn partition(caller: &Caller<'_>, partition: PartitionId, command: EPScan) -> Work {
+    let range = range_of(caller, (command.range, command.is_reversed), command.count());
+    scan(caller, Source::Partition(partition), range, command.count(), None)
+}
+
+fn range_of(caller: &Caller<'_>, (range, is_reversed): (Range, bool), count: u64) -> ReadRange {
+    ReadRange {
+        start: range.first(),
+        end: if mutant!(caller.shared.io, range_end_ignored) { u64::MAX } else { range.last() },
+        direction: if is_reversed { Direction::Backward } else { Direction::Forward },
+        max_events: usize::try_from(count).unwrap_or(usize::MAX),
+        max_bytes: caller.shared.config.network.reply_max_bytes,
+    }
+}
+
+/// A scan of at most `count` events. It runs on another thread if it is long and several connections scan.
+fn scan(
+    caller: &Caller<'_>,
+    source: Source,
+    range: ReadRange,
+    count: u64,
+    fields: Option<FieldList>,
+) -> Work {
+    let partition = Some(source.partition());
+    let scan = Scan {
+        database: caller.shared.database.clone(),
+        output: caller.shared.output.clone(),
+        source,
+        range,
+        fields,
+        dialect: caller.state.dialect,
+        ends_early: mutant_flag!(caller.shared.io, scan_ends_early),
+        hides_trimmed: mutant_flag!(caller.shared.io, trimmed_not_reported),
+    };
+    let is_shared = caller.shared.last_scan.is_shared_by(caller.client.id);
+    let reply = Box::pin(scan.reply()); // boxed, or every enclosing future would be as large
+    if count < LONG_SCAN_EVENTS || !is_shared {
+        return Work::Read { future: reply, partition };
+    }
+    let io = caller.shared.io.clone();
+    let future = Box::pin(async move { beside(&io, reply).await });
+    Work::Read { future, partition }
+}
+
+/// Runs `ESVER`, which returns the current version of a stream.
+pub(crate) fn version(caller: &Caller<'_>, partition: PartitionId, command: ESVer) -> Work {
+    let database = caller.shared.database.clone();
+    let read = async move {
+        match database.stream_version(partition, &command.stream_id).await {
+            Ok(version) => Reply::Position(version),
+            Err(error) => errors::of_read(error).into(),
+        }
+    };
+    Work::Read { future: Box::pin(read), partition: Some(partition) }
+}
+
+/// Runs `EPSEQ`, which returns the last sequence of a partition.
+pub(crate) fn sequence(caller: &Caller<'_>, partition: PartitionId) -> Work {
+    let store = &caller.shared.database;
+    let reply = |sequence: Result<Option<u64>, ReadError>| match sequence {
+        Ok(sequence) => Reply::Position(sequence),
+        Err(error) => errors::of_read(error).into(),
+    };
+    let Some(node) = store.node().cloned() else {
+        return Work::Done(reply(store.partition_sequence(partition)));
+    };
+    let read = async move { reply(node.partition_sequence(partition).await) };
+    Work::Read { future: Box::pin(read), partition: Some(partition) }
+}

@@ -1,0 +1,142 @@
+//! ESEEK and EPSEEK: find the first event at or after a timestamp.
+//!
+//! Client-supplied timestamps need not be monotonic, so all events before the result must be read once. They are read
+//! on another thread in fixed-size runs, and the latest timestamp up to each run is [cached](crate::read::times). A later
+//! search reads only one run, and the events appended since.
+//!
+//! The cached times include trimmed events, so they stay valid after a trim or its undo. A second pass then continues
+//! from the event that was found to the first visible one that is late enough. That pass also skips the streams that
+//! the user may not read, so the reply never depends on their times.
+
+use std::sync::Arc;
+
+use sierradb::{EventRef, EventVisitor, ReadError, ReadRange, Subject, Visited};
+use sierradb_io::mutant;
+use sierradb_protocol::command::{EPSeek, ESeek};
+use sierradb_protocol::{PartitionId, Refusal, Value};
+
+use crate::base::compute::beside;
+use crate::base::errors;
+use crate::base::limits::{FIRST_TIMES_READ, TIME_RUN_EVENTS};
+use crate::data::store::Store;
+use crate::read::times::{Searched, Start};
+use crate::serve::handler::Caller;
+use crate::serve::session::{Reply, Work};
+use crate::serve::shared::Shared;
+use crate::services::users::{Access, User};
+
+const NANOS_PER_MILLI: u64 = 1_000_000;
+
+/// Starts an `ESEEK`.
+pub(crate) fn version(caller: &Caller<'_>, partition: PartitionId, command: ESeek) -> Work {
+    let searched = (partition, Subject::Stream(command.stream_id.detached()));
+    seek(caller, searched, command.timestamp_ms, None)
+}
+
+/// Starts an `EPSEEK`.
+pub(crate) fn sequence(caller: &Caller<'_>, partition: PartitionId, command: EPSeek) -> Work {
+    let Some(user) = &caller.state.user else { return Work::Done(Refusal::NotLoggedIn.into()) };
+    let reads_all = user.prefixes(Access::Read).any(<[u8]>::is_empty)
+        || mutant!(caller.shared.io, seek_sees_all_streams);
+    let reader = (!reads_all).then(|| Arc::clone(user));
+    seek(caller, (partition, Subject::Partition), command.timestamp_ms, reader)
+}
+
+fn seek(caller: &Caller<'_>, searched: Searched, time_ms: u64, reader: Option<Arc<User>>) -> Work {
+    let (shared, partition) = (Arc::clone(caller.shared), searched.0);
+    let future = Box::pin(async move {
+        match find(&shared, searched, time_ms, reader).await {
+            Ok(Some(place)) => Reply::integer(place),
+            Ok(None) => Reply::Tree(Value::Null),
+            Err(error) => errors::of_read(error).into(),
+        }
+    });
+    Work::Read { future, partition: Some(partition) }
+}
+
+/// Returns the position of the first event at or after `time_ms`, reading one run at a time.
+async fn find(
+    shared: &Shared,
+    searched: Searched,
+    time_ms: u64,
+    reader: Option<Arc<User>>,
+) -> Result<Option<u64>, ReadError> {
+    let Start { next, latest_ms } = shared.times.start(&searched, time_ms);
+    let next = next + u64::from(mutant!(shared.io, seek_passes_one));
+    let by_version = matches!(searched.1, Subject::Stream(_));
+    let is_limited = reader.is_some();
+    let mut look =
+        Look { by_version, reader, time_ms, next, latest_ms, with_trimmed: true, found: None };
+    // Start with a small batch: the result is often near, and each event may cost a disk read.
+    let mut count = FIRST_TIMES_READ;
+    loop {
+        let begin = look.next;
+        let work = look_on(shared.database.clone(), searched.clone(), look, count);
+        count = count.saturating_mul(2);
+        let (visited, seen) = beside(&shared.io, work).await?;
+        look = seen;
+        match look.found {
+            Some(next) if look.with_trimmed && (is_limited || shared.database.may_have_trims()) => {
+                (look, count) = (Look { next, with_trimmed: false, found: None, ..look }, 1);
+                continue;
+            }
+            Some(place) => return Ok(Some(place)),
+            None => {}
+        }
+        if look.with_trimmed && look.next.is_multiple_of(TIME_RUN_EVENTS) && look.next > begin {
+            shared.times.learn(&searched, look.next, look.latest_ms);
+        }
+        if !visited.has_more {
+            return Ok(None);
+        }
+    }
+}
+
+/// Examines up to `count` more events, stopping at the end of the current run.
+async fn look_on(
+    database: Store,
+    (partition, subject): Searched,
+    mut look: Look,
+    count: u64,
+) -> Result<(Visited, Look), ReadError> {
+    let rest = count.min(TIME_RUN_EVENTS - look.next % TIME_RUN_EVENTS);
+    let range = ReadRange::from(look.next, usize::try_from(rest).unwrap_or(usize::MAX));
+    let visited = if look.with_trimmed {
+        database.visit_with_trimmed(partition, &subject, range, &mut look).await
+    } else {
+        database.visit(partition, &subject, range, &mut look).await
+    };
+    visited.map(|visited| (visited, look))
+}
+
+/// A visitor that finds the first event at or after `time_ms`.
+struct Look {
+    by_version: bool,
+    /// The user whose permissions filter the events, or `None` if all searched events are readable.
+    reader: Option<Arc<User>>,
+    /// Whether this is the first pass, which also looks at trimmed events and at those that the user may not read.
+    with_trimmed: bool,
+    time_ms: u64,
+    /// The position after the last examined event.
+    next: u64,
+    /// The latest timestamp of the events before `next`.
+    latest_ms: u64,
+    found: Option<u64>,
+}
+
+impl EventVisitor for Look {
+    fn expect(&mut self, _events: usize) {}
+
+    fn event(&mut self, event: &EventRef<'_>) {
+        if self.found.is_some() {
+            return;
+        }
+        let place = if self.by_version { event.stream_version } else { event.partition_sequence };
+        let time_ms = event.timestamp_ns / NANOS_PER_MILLI;
+        let may_read = |user: &User| self.with_trimmed || user.may(Access::Read, event.stream_id);
+        if time_ms >= self.time_ms && self.reader.as_deref().is_none_or(may_read) {
+            self.found = Some(place);
+        }
+        (self.next, self.latest_ms) = (place + 1, self.latest_ms.max(time_ms));
+    }
+}

@@ -1,0 +1,152 @@
+//! General connection and server commands, such as PING, AUTH, RESET and TIME.
+
+use bytes::Bytes;
+use sierradb_io::mutant;
+use sierradb_net::Dialect;
+use sierradb_protocol::command::{Auth, Hello, RespVersion};
+use sierradb_protocol::reply::HelloReply;
+use sierradb_protocol::{Refusal, Value};
+use uuid::Uuid;
+
+use crate::base::config::DEFAULT_USER;
+use crate::serve::handler::Caller;
+use crate::serve::session::state::State;
+use crate::serve::session::{Reply, Work};
+use crate::services::users::Access;
+
+/// Runs `PING`. In RESP2 subscriber mode the reply is an array like a pub/sub message, as clients expect.
+pub(crate) fn ping(caller: &mut Caller<'_>, message: Option<Bytes>) -> Reply {
+    if caller.state.is_subscriber(caller.subscriptions) {
+        let pong = Value::Bulk(Bytes::from_static(b"pong"));
+        return Reply::Tree(Value::Array(vec![pong, Value::Bulk(message.unwrap_or_default())]));
+    }
+    message.map_or(Reply::Word("PONG"), Reply::bulk)
+}
+
+/// TIME: seconds and microseconds since 1970.
+pub(crate) fn time(caller: &Caller<'_>) -> Reply {
+    let micros = caller.shared.io.clock().wall_ns() / 1_000;
+    let part = |number: u64| Value::Bulk(number.to_string().into());
+    Reply::Tree(Value::Array(vec![part(micros / 1_000_000), part(micros % 1_000_000)]))
+}
+
+/// Runs `AUTH`.
+pub(crate) fn auth(caller: &mut Caller<'_>, auth: &Auth) -> Work {
+    match log_in(caller, "AUTH", auth) {
+        Ok(()) => Work::Done(Reply::OK),
+        Err(refusal) => refuse(caller, refusal),
+    }
+}
+
+/// Replies to a failed login. The reply to a wrong password is delayed, and the connection runs nothing else until
+/// then.
+fn refuse(caller: &Caller<'_>, refusal: Refusal) -> Work {
+    if refusal != Refusal::WrongLogin {
+        return Work::Done(refusal.into());
+    }
+    let delay = caller.shared.logins.refuse(caller.client.addr, caller.now);
+    let io = caller.shared.io.clone();
+    let future = async move {
+        io.sleep(delay).await;
+        refusal.into()
+    };
+    Work::Read { future: Box::pin(future), partition: None }
+}
+
+fn log_in(caller: &mut Caller<'_>, command: &str, auth: &Auth) -> Result<(), Refusal> {
+    let shared = caller.shared;
+    let generation = shared.users.generation();
+    let user = shared.users.log_in(auth).inspect_err(|refusal| {
+        if *refusal == Refusal::WrongLogin {
+            let name = auth.user.as_deref().unwrap_or(DEFAULT_USER.as_bytes());
+            shared.denials.login(&shared.io, caller.client, command, name);
+        }
+    })?;
+    caller.client.named(|named| named.user.clone_from(&user.name));
+    (caller.state.user, caller.state.generation) = (Some(user), generation);
+    Ok(())
+}
+
+/// Runs `HELLO`, applying all of its options or none. A client that expects another database is disconnected, so that
+/// requests pipelined after `HELLO` do not run.
+pub(crate) fn hello(caller: &mut Caller<'_>, hello: &Hello, expected: Option<Uuid>) -> Work {
+    if let Some(auth) = &hello.auth
+        && let Err(refusal) = log_in(caller, "HELLO", auth)
+    {
+        return refuse(caller, refusal);
+    }
+    let Some(user) = &caller.state.user else {
+        return Work::Done(Refusal::HelloNotLoggedIn.into());
+    };
+    let access = match mutant!(caller.shared.io, write_prefixes_listed) {
+        true => Access::Write,
+        false => Access::Read,
+    };
+    let prefixes: Vec<_> = user.prefixes(access).map(Bytes::copy_from_slice).collect();
+    let found = caller.shared.database.identity();
+    if let Some(expected) = expected.filter(|expected| *expected != found) {
+        caller.asks_close = !mutant!(caller.shared.io, wrong_database_served);
+        return Work::Done(Refusal::WrongDatabaseId { expected, found }.into());
+    }
+    if let Some(version) = hello.version {
+        let dialect = match version {
+            RespVersion::V2 => Dialect::Resp2,
+            RespVersion::V3 => Dialect::Resp3,
+        };
+        caller.state.dialect = dialect;
+        caller.subscriptions.lane().set_dialect(dialect);
+    }
+    let proto = match caller.state.dialect {
+        Dialect::Resp2 | Dialect::Resp2Unasked => RespVersion::V2,
+        Dialect::Resp3 => RespVersion::V3,
+    };
+    caller.client.named(|named| {
+        named.resp = u64::from(proto.number());
+        if let Some(name) = &hello.name {
+            named.name = String::from_utf8_lossy(name).into_owned();
+        }
+    });
+    let reply = HelloReply {
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        proto,
+        id: caller.client.id,
+        peer_id: caller.shared.peer_id.clone(),
+        num_partitions: caller.shared.database.partition_count(),
+    };
+    let mut reply = Value::collect(|sink| reply.write_with_database_id(sink, found));
+    if let Value::Map(entries) = &mut reply
+        && !prefixes.iter().any(Bytes::is_empty)
+    {
+        let prefixes = Value::Array(prefixes.into_iter().map(Value::Bulk).collect());
+        entries.push((Value::Bulk("read_prefixes".into()), prefixes));
+    }
+    Work::Done(Reply::Tree(reply))
+}
+
+/// Runs `RESET`, which restores the state of a new connection. Subscriptions end without a notification.
+pub(crate) fn reset(caller: &mut Caller<'_>) -> Reply {
+    if !mutant!(caller.shared.io, reset_keeps_subscriptions) {
+        caller.subscriptions.end_all();
+    }
+    *caller.state = State::new(caller.shared);
+    caller.subscriptions.lane().set_dialect(caller.state.dialect);
+    let resp = caller.state.dialect.version();
+    caller.client.named(|named| {
+        named.resp = resp;
+        named.name.clear();
+        DEFAULT_USER.clone_into(&mut named.user);
+    });
+    Reply::Word("RESET")
+}
+
+/// Runs `QUIT`, which closes the connection after the reply.
+pub(crate) fn quit(caller: &mut Caller<'_>) -> Reply {
+    caller.asks_close = true;
+    Reply::OK
+}
+
+/// Replies to `ROLE` like a Redis server without replicas.
+pub(crate) fn role() -> Reply {
+    let master = Value::Bulk(Bytes::from_static(b"master"));
+    Reply::Tree(Value::Array(vec![master, Value::Integer(0), Value::Array(vec![])]))
+}

@@ -1,0 +1,109 @@
+//! MULTI, EXEC, DISCARD, WATCH and UNWATCH.
+
+use sierradb::PendingAppend;
+use sierradb_io::mutant;
+use sierradb_protocol::command::AppendEvent;
+use sierradb_protocol::{PartitionId, Refusal};
+
+use crate::base::errors::internal;
+use crate::serve::handler::append::{AppendKey, queue, transaction};
+use crate::serve::handler::explain_duplicate::Given;
+use crate::serve::handler::large::{self, is_large};
+use crate::serve::handler::{Caller, Target, run};
+use crate::serve::session::multi::{Multi, What};
+use crate::serve::session::state::State;
+use crate::serve::session::{Answer, Part, Reply, Work};
+
+/// Runs `MULTI`, which starts queuing commands.
+pub(crate) fn begin(caller: &mut Caller<'_>) -> Reply {
+    if caller.state.multi.is_some() {
+        return Refusal::NestedMulti.into();
+    }
+    caller.state.multi = Some(Box::new(Multi::new(caller.shared, caller.client)));
+    Reply::OK
+}
+
+/// Runs `DISCARD`, which drops the queued commands.
+pub(crate) fn discard(caller: &mut Caller<'_>) -> Reply {
+    match caller.state.multi.take() {
+        Some(_) => Reply::OK,
+        None => Refusal::WithoutMulti { command: "DISCARD" }.into(),
+    }
+}
+
+/// Returns the target of an `EXEC`. The transaction is removed from the connection even if it is refused.
+pub(crate) fn taken(state: &mut State) -> Target {
+    let Some(mut multi) = state.multi.take() else {
+        return Target::Refused(Refusal::WithoutMulti { command: "EXEC" });
+    };
+    match multi.fault() {
+        Some(fault) => Target::Refused(fault),
+        None => {
+            let partition = multi.partition();
+            Target::Transaction(multi, partition)
+        }
+    }
+}
+
+/// Runs `EXEC`, which appends all queued events as one transaction.
+pub(crate) fn execute(
+    caller: &mut Caller<'_>,
+    mut multi: Multi,
+    partition: Option<PartitionId>,
+) -> Work {
+    let queued = std::mem::take(&mut multi.queued).into_iter();
+    let parts = queued.map(|queued| {
+        let answer = match queued.what {
+            What::One => Answer::One,
+            What::Many(streams) => Answer::Many(streams),
+            What::Other(command) => {
+                let reply = match run(caller, *command, Target::Nothing) {
+                    Work::Done(reply) => reply,
+                    _ => internal("a queued command did not complete synchronously").into(),
+                };
+                Answer::Ready(Box::new(reply))
+            }
+        };
+        Part { command: queued.command, answer }
+    });
+    let parts = parts.collect();
+    let (Some(key), Some(partition)) = (multi.key, partition) else {
+        return Work::Done(Reply::Executed(None, parts));
+    };
+    let mut events = std::mem::take(&mut multi.events);
+    if is_large(&events) {
+        let place = (AppendKey::Chosen(key), partition);
+        return large::append(caller, place, events, Some(Answer::Parts(parts)));
+    }
+    let rest = mutant!(caller.shared.io, exec_in_halves).then(|| events.split_off(1));
+    let given = Given::of((caller.shared, caller.state.user.as_ref()), key, &events);
+    let key = AppendKey::Chosen(key);
+    let answer = (Answer::Parts(parts), given);
+    let work = match transaction(caller, &key, events.into_iter()) {
+        Ok(transaction) => queue(caller, partition, transaction, answer),
+        Err(refusal) => return Work::Done(refusal.into()),
+    };
+    match rest.filter(|rest| !rest.is_empty()) {
+        Some(rest) => in_halves(caller, &key, work, rest),
+        None => work,
+    }
+}
+
+/// Deliberate bug: appends `rest` as a separate transaction, which can fail independently of `work`.
+fn in_halves(caller: &mut Caller<'_>, key: &AppendKey, work: Work, rest: Vec<AppendEvent>) -> Work {
+    let Work::Append { pending: first, partition, size_bytes, answer, given } = work else {
+        return work;
+    };
+    let arrival = caller.arrival();
+    let second = match transaction(caller, key, rest.into_iter()) {
+        Ok(transaction) => caller.shared.database.begin_append(transaction, arrival),
+        Err(refusal) => return Work::Done(refusal.into()),
+    };
+    let pending = PendingAppend::elsewhere(Box::pin(async move {
+        let (mut first, second) = (first.await?, second.await?);
+        first.last_partition_sequence = second.last_partition_sequence;
+        first.events.extend(second.events);
+        Ok(first)
+    }));
+    Work::Append { pending, partition, size_bytes, answer, given }
+}

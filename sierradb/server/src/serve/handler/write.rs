@@ -1,0 +1,155 @@
+//! EWRITE: finds the key of a write, derives its event ids, and queues it with its tags and conditions.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use sierradb::{Transaction, encode_tags};
+use sierradb_io::mutant;
+use sierradb_protocol::command::{EWrite, WriteEvent};
+use sierradb_protocol::{Condition, Key, KeyRule, PartitionId, Quoted, Refusal, StreamId, id};
+use uuid::Uuid;
+
+use super::append::{AppendKey, Drafting};
+use super::large::{self, Begun};
+use super::{Caller, Given};
+use crate::base::errors;
+use crate::base::limits::{LARGE_APPEND_BYTES, LARGE_APPEND_EVENTS};
+use crate::serve::session::{Answer, Work};
+use crate::serve::shared::Shared;
+use crate::services::users::User;
+
+/// The partition key of a write. If the request gives none, all streams that it names must have the same default key.
+pub(super) fn key_of(rule: KeyRule, command: &EWrite) -> Result<AppendKey, Refusal> {
+    match &command.key {
+        Some(Key::Uuid(key)) => return Ok(AppendKey::Chosen(*key)),
+        Some(Key::Name(name)) => return Ok(AppendKey::of_name(rule, name)),
+        None => {}
+    }
+    let mut streams = written_streams(command).chain(checked_streams(command));
+    let first = streams.next().ok_or_else(|| errors::internal("EWRITE has no event"))?;
+    let text = rule.text(first.as_bytes());
+    match streams.find(|other| rule.text(other.as_bytes()) != text) {
+        Some(second) => Err(Refusal::DifferentKeys {
+            first: Quoted::new(first.as_bytes()),
+            second: Quoted::new(second.as_bytes()),
+        }),
+        None => Ok(AppendKey::of_name(rule, first)),
+    }
+}
+
+/// Queues an `EWRITE` on its partition.
+pub(super) fn run(
+    caller: &mut Caller<'_>,
+    key: AppendKey,
+    partition: PartitionId,
+    command: EWrite,
+) -> Work {
+    let mut drafting = Drafting::of(caller.shared, caller.arrival(), &key);
+    if !command.conditions.is_empty() {
+        drafting = drafting.without_strict_versioning();
+    }
+    let size_bytes = size_bytes(&command);
+    let write = Write { key, drafting, command };
+    if write.command.events.len() > LARGE_APPEND_EVENTS || size_bytes > LARGE_APPEND_BYTES {
+        let events = write.command.events.iter().map(|it| &it.event);
+        let next_id = large::draw_ids(caller, drafting, events);
+        let (shared, user) = (Arc::clone(caller.shared), caller.state.user.clone());
+        let begin = move || write.begin(&shared, user.as_ref(), next_id);
+        return large::start(caller, partition, size_bytes, begin);
+    }
+    match write.begin(caller.shared, caller.state.user.as_ref(), || drafting.event_id(caller.ids)) {
+        Ok(Begun { pending, answer, given }) => {
+            Work::Append { pending, partition, size_bytes, answer, given }
+        }
+        Err(refusal) => Work::Done(refusal.into()),
+    }
+}
+
+/// A write whose key is known.
+struct Write {
+    key: AppendKey,
+    drafting: Drafting,
+    command: EWrite,
+}
+
+impl Write {
+    fn begin(
+        mut self,
+        shared: &Arc<Shared>,
+        user: Option<&Arc<User>>,
+        next_id: impl FnMut() -> Uuid,
+    ) -> Result<Begun, Refusal> {
+        let key = self.key.partition_key();
+        self.derive_ids(if mutant!(shared.io, write_id_ignores_key) { Uuid::nil() } else { key });
+        let transaction = self.transaction(shared.database.key_rule(), next_id)?;
+        let answer =
+            Answer::Written(written_streams(&self.command).map(StreamId::detached).collect());
+        let given = Given::of_write((shared, user), key, self.command.events);
+        let pending = shared.database.begin_append(transaction, self.drafting.arrival());
+        Ok(Begun { pending, answer, given })
+    }
+
+    /// Gives each event the id that follows from the write id. From here on, these count as ids that the client gave.
+    fn derive_ids(&mut self, key: Uuid) {
+        let Some(write_id) = &self.command.write_id else { return };
+        for (position, written) in self.command.events.iter_mut().enumerate() {
+            // A transaction with more events is refused before its ids are compared.
+            let position = u16::try_from(position).unwrap_or(u16::MAX);
+            written.event.event_id = Some(id::event_id_of_write(key, write_id, position));
+        }
+    }
+
+    fn transaction(
+        &self,
+        rule: KeyRule,
+        mut next_id: impl FnMut() -> Uuid,
+    ) -> Result<Transaction, Refusal> {
+        let Self { key, drafting, command } = self;
+        let mut drafts = Vec::with_capacity(command.events.len());
+        for WriteEvent { event, tags, .. } in &command.events {
+            let mut draft = drafting.draft(event.clone(), &mut next_id)?;
+            if !tags.is_empty() {
+                draft.extensions = encode_tags(tags)
+                    .map_err(|error| Refusal::Invalid { rule: error.to_string() })?;
+            }
+            drafts.push(draft);
+        }
+        let transaction = drafting.finish(key, drafts)?;
+        if command.conditions.is_empty() {
+            return Ok(transaction);
+        }
+        drafting.refuse_foreign_key(key, checked_streams(command))?;
+        let transaction =
+            transaction.with_conditions(&command.conditions).map_err(errors::of_transaction)?;
+        let first_stream = || written_streams(command).next().cloned().map(Key::Name);
+        Ok(match command.key.clone().or_else(first_stream).map(|key| rule.resolve(&key)) {
+            Some(Key::Name(name)) => transaction.with_key_name(&name),
+            Some(Key::Uuid(_)) | None => transaction,
+        })
+    }
+}
+
+fn written_streams(command: &EWrite) -> impl Iterator<Item = &StreamId> {
+    command.events.iter().map(|written| &written.event.stream_id)
+}
+
+fn checked_streams(command: &EWrite) -> impl Iterator<Item = &StreamId> {
+    command.conditions.iter().filter_map(|condition| match condition {
+        Condition::Stream { stream_id, .. } => Some(stream_id),
+        Condition::Absent { .. } => None,
+    })
+}
+
+/// Estimates the memory that a write holds until it is answered.
+fn size_bytes(command: &EWrite) -> usize {
+    let values =
+        |list: &[Bytes]| list.iter().map(|it| it.len() + size_of::<Bytes>()).sum::<usize>();
+    let events = command.events.iter().map(|it| it.event.size_bytes() + values(&it.tags));
+    let conditions = command.conditions.iter().map(|condition| match condition {
+        Condition::Stream { stream_id, .. } => stream_id.as_bytes().len(),
+        Condition::Absent { selector, .. } => {
+            values(&selector.names) + values(&selector.prefixes) + values(&selector.tags)
+        }
+    });
+    events.chain(conditions).sum::<usize>() + size_of_val(command.conditions.as_slice())
+}

@@ -1,0 +1,16 @@
+//! Limits on the memory that all connections share, so that clients cannot exhaust the server's memory.
+//!
+//! - [`budget`] counts the bytes of appends that are in flight or queued for `EXEC`.
+//! - `base::filters` counts the bytes of the large filters of subscriptions and reads.
+//! - [`uploads`] hands out slots for large requests that are still being received.
+//! - [`slow_clients`] disconnects clients that hold an upload slot or output memory without making progress. The output budget
+//!   itself is `OutputBudget` in `sierradb_net`.
+//!
+//! A limit normally causes backpressure: the server stops reading from a socket until memory is free. Commands queued for `EXEC`
+//! and large filters are refused instead, because their clients may hold that memory for ever.
+//!
+//! Invariant: a stalled client is disconnected only while the memory that it holds is short.
+
+pub(crate) mod budget;
+pub(crate) mod slow_clients;
+pub(crate) mod uploads;

@@ -1,0 +1,99 @@
+//! Disconnects clients that hold scarce memory without making progress: those that do not read their output, and those that
+//! stall in the middle of a large request.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use sierradb_io::{Mono, site};
+
+use crate::base::clients::{Client, Filter};
+use crate::base::limits::{OUTPUT_PATIENCE, UPLOAD_PATIENCE};
+use crate::serve::shared::Shared;
+
+/// Tracks the progress of each client's output and upload between checks.
+#[derive(Debug, Default)]
+pub(crate) struct SlowClients {
+    outputs: Moved,
+    uploads: Moved,
+}
+
+/// For each connection id, the bytes transferred at the last check and the time when that count last changed.
+#[derive(Debug, Default)]
+struct Moved(BTreeMap<u64, (u64, Mono)>);
+
+impl Moved {
+    /// Returns the clients whose `bytes` count has not changed for `patience`. Clients for which it is `None` are
+    /// exempt.
+    fn still(
+        &mut self,
+        shared: &Shared,
+        patience: Duration,
+        bytes: impl Fn(&Client) -> Option<u64>,
+    ) -> Vec<Arc<Client>> {
+        let now = shared.io.clock().now();
+        let before = std::mem::take(&mut self.0);
+        let is_still = |client: &Arc<Client>| {
+            let Some(bytes) = bytes(client) else { return false };
+            let known = before.get(&client.id).filter(|(known, _)| *known == bytes);
+            let since = known.map_or(now, |(_, since)| *since);
+            self.0.insert(client.id, (bytes, since));
+            now.since(since) >= patience
+        };
+        shared.clients.matching(&Filter::default()).into_iter().filter(is_still).collect()
+    }
+}
+
+impl SlowClients {
+    /// Disconnects stalled clients if output memory or upload slots are scarce.
+    pub(crate) fn look(&mut self, shared: &Shared) {
+        match shared.output.is_short() {
+            true => self.free_output(shared),
+            false => self.outputs = Moved::default(),
+        }
+        match shared.uploads.is_short() {
+            true => self.free_uploads(shared),
+            false => self.uploads = Moved::default(),
+        }
+    }
+
+    /// Disconnects stalled readers, largest backlog first, until enough output memory will be free.
+    fn free_output(&mut self, shared: &Shared) {
+        let sent = |client: &Client| (client.waiting_bytes() > 0).then(|| client.sent_bytes());
+        let slow = self.outputs.still(shared, OUTPUT_PATIENCE, sent).into_iter();
+        let mut slow: Vec<_> = slow.map(|client| (client.waiting_bytes(), client)).collect();
+        slow.sort_by_key(|(waiting, client)| (std::cmp::Reverse(*waiting), client.id));
+        let mut wanted = shared.output.max_bytes() / 4;
+        for (waiting, client) in slow {
+            if wanted == 0 {
+                break;
+            }
+            wanted = wanted.saturating_sub(waiting);
+            self.outputs.0.remove(&client.id);
+            shared.io.mark(site!("output.closed_slow"));
+            shared.metrics.closed_slow.add(1);
+            let secs = OUTPUT_PATIENCE.as_secs();
+            tracing::warn!(
+                target: "sierradb",
+                "disconnected slow client id={} addr={}: it has read nothing for {secs} s with {waiting} bytes pending, and output memory is full (network.output_max_bytes)",
+                client.id, client.addr
+            );
+            client.kill.cancel();
+        }
+    }
+
+    fn free_uploads(&mut self, shared: &Shared) {
+        for client in self.uploads.still(shared, UPLOAD_PATIENCE, Client::uploaded_bytes) {
+            self.uploads.0.remove(&client.id);
+            shared.io.mark(site!("uploads.closed_slow"));
+            shared.metrics.closed_uploads.add(1);
+            let secs = UPLOAD_PATIENCE.as_secs();
+            tracing::warn!(
+                target: "sierradb",
+                "disconnected stalled client id={} addr={}: it has sent nothing for {secs} s in the middle of a large request, and other clients are waiting to send theirs",
+                client.id, client.addr
+            );
+            client.kill.cancel();
+        }
+    }
+}

@@ -1,0 +1,191 @@
+//! Limits the memory of partially received requests across all connections.
+//!
+//! A connection may buffer [`OWN_REQUEST_BYTES`] of an incomplete request. A longer request needs a slot: one of many for
+//! requests up to [`MEDIUM_REQUEST_BYTES`], or one of a few for requests of any length. The connection is not read until it
+//! has one.
+//!
+//! This cannot deadlock. A connection with a medium slot waits only for its client or for a large slot, and one with a large
+//! slot waits only for its client. A client that stalls while others wait [is disconnected](crate::serve::memory::slow_clients).
+
+use std::cmp::Ordering as Order;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::task::{Context, Poll};
+
+use sierradb_io::{Fut, Io, site};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use crate::base::limits::{
+    MAX_UPLOAD_BYTES, MEDIUM_REQUEST_BYTES, MEDIUM_REQUESTS, OWN_REQUEST_BYTES,
+};
+
+/// The upload slots of a node.
+#[derive(Debug)]
+pub(crate) struct Uploads {
+    medium: Arc<Semaphore>,
+    large: Arc<Semaphore>,
+    waiting: Arc<AtomicUsize>,
+}
+
+/// The size class of a request, which determines the slot that it needs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+enum Size {
+    #[default]
+    Small,
+    Medium,
+    Large,
+}
+
+impl Size {
+    fn of(bytes: usize) -> Self {
+        if bytes <= OWN_REQUEST_BYTES {
+            Self::Small
+        } else if bytes <= MEDIUM_REQUEST_BYTES {
+            Self::Medium
+        } else {
+            Self::Large
+        }
+    }
+}
+
+impl Uploads {
+    /// Creates the slots for requests of at most `max_request_bytes`.
+    pub(crate) fn new(io: &Io, max_request_bytes: usize) -> Self {
+        let large = (MAX_UPLOAD_BYTES / max_request_bytes.max(1)).max(2);
+        let places = |count: usize, site| {
+            let count = io.knob(site, u64::try_from(count).unwrap_or(u64::MAX), 1);
+            Arc::new(Semaphore::new(usize::try_from(count).unwrap_or(usize::MAX)))
+        };
+        Self {
+            medium: places(MEDIUM_REQUESTS, site!("uploads.medium")),
+            large: places(large, site!("uploads.large")),
+            waiting: Arc::default(),
+        }
+    }
+
+    /// Whether any connection is waiting for a slot.
+    pub(crate) fn is_short(&self) -> bool {
+        self.waiting.load(Ordering::Relaxed) > 0
+    }
+}
+
+/// The upload slot state of one connection.
+#[derive(Default)]
+pub(crate) struct Upload {
+    size: Size,
+    place: Option<OwnedSemaphorePermit>,
+    /// The pending acquisition of a larger slot.
+    asked: Option<(Size, Fut<'static, OwnedSemaphorePermit>)>,
+}
+
+impl Upload {
+    /// Whether the connection holds a slot.
+    pub(crate) fn has_place(&self) -> bool {
+        self.place.is_some()
+    }
+
+    /// Polls for permission to receive a request that is known to have at least `bytes`. If pending, `context` is woken
+    /// when a slot is free.
+    pub(crate) fn poll(
+        &mut self,
+        (io, uploads): (&Io, &Uploads),
+        bytes: usize,
+        context: &mut Context<'_>,
+    ) -> Poll<()> {
+        let size = Size::of(bytes);
+        match size.cmp(&self.size) {
+            Order::Equal => return Poll::Ready(()),
+            Order::Less if size == Size::Small => {
+                *self = Self::default();
+                return Poll::Ready(());
+            }
+            Order::Less => return Poll::Ready(()),
+            Order::Greater => {}
+        }
+        if self.asked.as_ref().is_none_or(|(asked, _)| *asked < size) {
+            self.asked = Some((size, uploads.take(size)));
+        }
+        let Some((size, place)) = &mut self.asked else { return Poll::Ready(()) };
+        let Poll::Ready(place) = place.as_mut().poll(context) else {
+            io.mark(site!("uploads.waits"));
+            return Poll::Pending;
+        };
+        *self = Self { size: *size, place: Some(place), asked: None };
+        Poll::Ready(())
+    }
+}
+
+impl Uploads {
+    fn take(&self, size: Size) -> Fut<'static, OwnedSemaphorePermit> {
+        let line = Arc::clone(if size == Size::Large { &self.large } else { &self.medium });
+        let waiting = Arc::clone(&self.waiting);
+        Box::pin(async move {
+            if let Ok(place) = Arc::clone(&line).try_acquire_owned() {
+                return place;
+            }
+            let _waiting = Waiting::new(waiting);
+            line.acquire_owned().await.expect("it is never closed")
+        })
+    }
+}
+
+/// A guard that counts a connection as waiting for a slot.
+struct Waiting(Arc<AtomicUsize>);
+
+impl Waiting {
+    fn new(count: Arc<AtomicUsize>) -> Self {
+        count.fetch_add(1, Ordering::Relaxed);
+        Self(count)
+    }
+}
+
+impl Drop for Waiting {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::task::Waker;
+
+    use super::*;
+
+    struct Asking(Uploads, Io);
+
+    impl Asking {
+        fn ready(&self, upload: &mut Upload, bytes: usize) -> bool {
+            let mut context = Context::from_waker(Waker::noop());
+            upload.poll((&self.1, &self.0), bytes, &mut context).is_ready()
+        }
+    }
+
+    #[test]
+    fn large_requests_wait_for_a_slot_without_blocking_smaller_ones() {
+        let io = Io::os();
+        let node = Asking(Uploads::new(&io, MAX_UPLOAD_BYTES / 2), io);
+        let mut uploads: [Upload; 3] = Default::default();
+        let long = MEDIUM_REQUEST_BYTES + 1;
+        assert!(node.ready(&mut uploads[0], long) && node.ready(&mut uploads[1], long));
+        assert!(!node.ready(&mut uploads[2], long) && node.0.is_short());
+        assert!(node.ready(&mut Upload::default(), OWN_REQUEST_BYTES));
+        assert!(node.ready(&mut Upload::default(), MEDIUM_REQUEST_BYTES), "places of their own");
+        assert!(node.ready(&mut uploads[0], 7), "its request is complete");
+        assert!(node.ready(&mut uploads[2], long) && !node.0.is_short());
+        assert_eq!(uploads.map(|it| it.has_place()), [false, true, true]);
+    }
+
+    #[test]
+    fn upload_keeps_its_slot_while_awaiting_a_larger_one_and_frees_it_on_drop() {
+        let io = Io::os();
+        let node = Asking(Uploads::new(&io, MAX_UPLOAD_BYTES), io);
+        let (mut one, mut two, mut three) = Default::default();
+        let long = MEDIUM_REQUEST_BYTES + 1;
+        assert!(node.ready(&mut one, long) && node.ready(&mut two, long));
+        assert!(node.ready(&mut three, MEDIUM_REQUEST_BYTES));
+        assert!(!node.ready(&mut three, long) && three.has_place());
+        drop(three);
+        assert!(!node.0.is_short());
+        assert_eq!(node.0.medium.available_permits(), MEDIUM_REQUESTS);
+    }
+}

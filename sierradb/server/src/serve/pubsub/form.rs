@@ -1,0 +1,179 @@
+//! The output format of a subscription: ESUB and EPSUB frames, or pub/sub messages.
+
+use bytes::Bytes;
+use sierradb_net::Dialect;
+use sierradb_protocol::command::PushKind;
+use sierradb_protocol::reply::{EventFields, write_erased_event_frame, write_tagged_event_frame};
+use sierradb_protocol::{Sink, glob_matches_exactly};
+use uuid::Uuid;
+
+use crate::serve::pubsub::json;
+
+/// The format in which a subscription delivers events.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Form {
+    /// Frames of ESUB and EPSUB.
+    Push(PushKind),
+    /// Messages of this channel. With a window they name the subscription, so that it can be acknowledged.
+    Channel { name: Bytes, has_window: bool },
+    /// Messages of all channels that match a glob, under the name that the client gave it.
+    Pattern { name: Bytes, glob: Bytes },
+}
+
+impl Form {
+    /// Returns the channel name or pattern, or `None` for `ESUB` and `EPSUB`.
+    pub(crate) fn channel(&self) -> Option<&Bytes> {
+        match self {
+            Self::Push(_) => None,
+            Self::Channel { name, .. } | Self::Pattern { name, .. } => Some(name),
+        }
+    }
+
+    /// Returns the dialect of this form's frames on a connection that uses `dialect`. Pub/sub on RESP2 always uses
+    /// plain RESP2.
+    pub(crate) fn dialect(&self, dialect: Dialect) -> Dialect {
+        match self {
+            Self::Channel { .. } | Self::Pattern { .. } => of_channels(dialect),
+            Self::Push(_) => dialect,
+        }
+    }
+
+    /// Whether `event` is delivered. Only patterns filter events.
+    pub(crate) fn shows(&self, event: &EventFields<'_>) -> bool {
+        match self {
+            Self::Push(_) | Self::Channel { .. } => true,
+            Self::Pattern { glob, .. } => {
+                names(event).iter().any(|channel| glob_matches_exactly(glob, channel))
+            }
+        }
+    }
+
+    /// Writes the frames for an event that `shows` has accepted.
+    pub(crate) fn write<'t, S: Sink>(
+        &self,
+        sink: &mut S,
+        id: Uuid,
+        cursor: u64,
+        event: &EventFields<'_>,
+        tags: impl IntoIterator<Item = &'t [u8]>,
+        is_erased: bool,
+    ) {
+        match self {
+            Self::Push(kind) if is_erased => {
+                write_erased_event_frame(sink, *kind, id, cursor, event)
+            }
+            Self::Push(kind) => write_tagged_event_frame(sink, *kind, id, cursor, event, tags),
+            Self::Channel { name, has_window } => {
+                let payload =
+                    json::event(event, tags, is_erased, has_window.then_some((id, cursor)));
+                write_message(sink, name, &payload);
+            }
+            Self::Pattern { name, glob } => {
+                let payload = json::event(event, tags, is_erased, None);
+                for channel in names(event).iter().filter(|it| glob_matches_exactly(glob, it)) {
+                    write_parts(sink, &[b"pmessage", name, channel, payload.as_bytes()]);
+                }
+            }
+        }
+    }
+
+    /// Writes the final message of a failed channel, with the error text `why`.
+    pub(crate) fn write_error<S: Sink>(&self, sink: &mut S, why: &str) {
+        let payload = json::error(why);
+        match self {
+            Self::Push(_) => {}
+            Self::Channel { name, .. } => write_message(sink, name, &payload),
+            Self::Pattern { name, .. } => {
+                write_parts(sink, &[b"pmessage", name, name, payload.as_bytes()]);
+            }
+        }
+    }
+}
+
+/// The dialect of pub/sub for a connection that speaks `dialect`.
+pub(crate) fn of_channels(dialect: Dialect) -> Dialect {
+    match dialect {
+        Dialect::Resp2 | Dialect::Resp2Unasked => Dialect::Resp2,
+        Dialect::Resp3 => Dialect::Resp3,
+    }
+}
+
+fn write_message<S: Sink>(sink: &mut S, name: &[u8], payload: &str) {
+    write_parts(sink, &[b"message", name, payload.as_bytes()]);
+}
+
+fn write_parts<S: Sink>(sink: &mut S, parts: &[&[u8]]) {
+    sink.push(parts.len());
+    parts.iter().for_each(|part| sink.bulk(part));
+}
+
+/// The channels that an event is published to, in order.
+fn names(event: &EventFields<'_>) -> [Vec<u8>; 3] {
+    let partition = format!("es:partition:{}", event.partition_id);
+    [[b"es:stream:", event.stream_id].concat(), partition.into_bytes(), b"es:all".to_vec()]
+}
+
+#[cfg(test)]
+mod tests {
+    use sierradb_protocol::{PartitionId, Value, ValueBuilder};
+
+    use super::*;
+
+    const EVENT: EventFields<'static> = EventFields {
+        event_id: Uuid::nil(),
+        partition_key: Uuid::nil(),
+        partition_id: PartitionId::new(7),
+        transaction_id: Uuid::nil(),
+        partition_sequence: 1,
+        stream_version: 2,
+        timestamp_ms: 3,
+        stream_id: b"user-1",
+        event_name: b"Created",
+        metadata: b"",
+        payload: b"{}",
+    };
+
+    fn frames(form: &Form) -> Vec<Vec<String>> {
+        let mut sink = ValueBuilder::default();
+        form.write(&mut sink, Uuid::nil(), 5, &EVENT, [], false);
+        let text = |value: &Value| value.text().unwrap_or_default().to_owned();
+        sink.finish()
+            .iter()
+            .map(|frame| frame.items().unwrap().iter().map(text).collect())
+            .collect()
+    }
+
+    #[test]
+    fn a_pattern_gets_an_event_once_per_channel_that_matches() {
+        let channels = |glob: &'static str| -> Vec<String> {
+            let form = Form::Pattern { name: glob.into(), glob: glob.into() };
+            assert_eq!(form.shows(&EVENT), !frames(&form).is_empty());
+            frames(&form).into_iter().map(|frame| frame[2].clone()).collect()
+        };
+        assert_eq!(channels("es:*"), ["es:stream:user-1", "es:partition:7", "es:all"]);
+        assert_eq!(channels("es:stream:user-*"), ["es:stream:user-1"]);
+        assert!(channels("news").is_empty());
+    }
+
+    #[test]
+    fn messages_with_a_window_can_be_acknowledged() {
+        let message = |has_window| {
+            let form = Form::Channel { name: "es:all".into(), has_window };
+            let frame = frames(&form).remove(0);
+            assert_eq!(frame[..2], ["message", "es:all"]);
+            serde_json::from_str::<serde_json::Value>(&frame[2]).unwrap()
+        };
+        assert_eq!(message(true)["cursor"], 5);
+        assert_eq!(message(false).as_object().unwrap().len(), 11);
+    }
+
+    #[test]
+    fn channel_error_is_a_single_message_with_the_reason() {
+        let mut sink = ValueBuilder::default();
+        let form = Form::Channel { name: "es:all".into(), has_window: false };
+        form.write_error(&mut sink, "READERR \"x\"");
+        let frames = sink.finish();
+        assert_eq!(frames[0].items().unwrap()[2].text(), Ok(r#"{"error":"READERR \"x\""}"#));
+        assert_eq!(frames.len(), 1);
+    }
+}

@@ -1,0 +1,107 @@
+//! Events as JSON: the payload of pub/sub messages, and the lines of `dump` and `import`.
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use sierradb_protocol::reply::EventFields;
+use uuid::Uuid;
+
+use crate::base::debug::line::Line;
+
+/// Encodes the fields of the event map as JSON. `to_acknowledge` adds the subscription id and cursor that `EACK` needs.
+pub(crate) fn event<'t>(
+    event: &EventFields<'_>,
+    tags: impl IntoIterator<Item = &'t [u8]>,
+    is_erased: bool,
+    to_acknowledge: Option<(Uuid, u64)>,
+) -> String {
+    event_line(event, tags, is_erased, to_acknowledge).finish()
+}
+
+/// Like [`event`], but the caller can add fields.
+pub(crate) fn event_line<'t>(
+    event: &EventFields<'_>,
+    tags: impl IntoIterator<Item = &'t [u8]>,
+    is_erased: bool,
+    to_acknowledge: Option<(Uuid, u64)>,
+) -> Line {
+    let mut line = Line::new();
+    if let Some((id, cursor)) = to_acknowledge {
+        line.id("subscription_id", Some(id));
+        line.number("cursor", cursor);
+    }
+    line.id("event_id", Some(event.event_id));
+    line.id("partition_key", Some(event.partition_key));
+    line.number("partition_id", event.partition_id);
+    line.id("transaction_id", Some(event.transaction_id));
+    line.number("partition_sequence", event.partition_sequence);
+    line.number("stream_version", event.stream_version);
+    line.number("timestamp", event.timestamp_ms);
+    line.text("stream_id", &String::from_utf8_lossy(event.stream_id));
+    line.text("event_name", &String::from_utf8_lossy(event.event_name));
+    put_bytes(&mut line, ["metadata", "metadata_base64"], event.metadata);
+    put_bytes(&mut line, ["payload", "payload_base64"], event.payload);
+    let mut tags = tags.into_iter().peekable();
+    if tags.peek().is_some() {
+        line.texts("tags", tags);
+    }
+    if is_erased {
+        line.switch("erased", true);
+    }
+    line
+}
+
+/// Encodes the error that ends a subscription.
+pub(crate) fn error(why: &str) -> String {
+    let mut line = Line::new();
+    line.text("error", why);
+    line.finish()
+}
+
+/// Writes UTF-8 as text, and other bytes as base64 under a different field name, so that the two cannot be confused.
+fn put_bytes(line: &mut Line, [name, in_base64]: [&str; 2], bytes: &[u8]) {
+    match std::str::from_utf8(bytes) {
+        Ok(text) => line.text(name, text),
+        Err(_) => line.text(in_base64, &STANDARD.encode(bytes)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use sierradb_protocol::PartitionId;
+
+    use super::*;
+
+    #[test]
+    fn non_utf8_bytes_are_encoded_in_a_separate_base64_field() {
+        let fields = EventFields {
+            event_id: Uuid::from_u128(1),
+            partition_key: Uuid::from_u128(2),
+            partition_id: PartitionId::new(3),
+            transaction_id: Uuid::from_u128(4),
+            partition_sequence: 5,
+            stream_version: 6,
+            timestamp_ms: 7,
+            stream_id: "é\"".as_bytes(),
+            event_name: b"E",
+            metadata: b"{\"a\":1}",
+            payload: &[0xFF, 0x00],
+        };
+        let found: serde_json::Value =
+            serde_json::from_str(&event(&fields, [b"a\"".as_slice(), b"b"], false, None)).unwrap();
+        let expected = serde_json::json!({
+            "event_id": "00000000-0000-0000-0000-000000000001",
+            "partition_key": "00000000-0000-0000-0000-000000000002",
+            "partition_id": 3,
+            "transaction_id": "00000000-0000-0000-0000-000000000004",
+            "partition_sequence": 5,
+            "stream_version": 6,
+            "timestamp": 7,
+            "stream_id": "é\"",
+            "event_name": "E",
+            "metadata": "{\"a\":1}",
+            "payload_base64": "/wA=",
+            "tags": ["a\"", "b"],
+        });
+        assert_eq!(found, expected);
+    }
+}

@@ -1,0 +1,185 @@
+//! The commands queued between MULTI and EXEC: the events of one transaction, and the form of each reply.
+//!
+//! Nothing reaches the store before EXEC, so a connection that closes first leaves no trace. Events are copied, because
+//! a request would otherwise pin the whole receive buffer. Three limits apply: the size of a transaction, its number of
+//! events, and the bytes queued on the whole node.
+//!
+//! Invariant: after an error the queue stays empty, and EXEC returns that error.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use sierradb::limits::MAX_EVENTS_PER_TRANSACTION;
+use sierradb_io::mutant;
+use sierradb_protocol::command::{AnyCommand, AppendEvent, Command, Spec};
+use sierradb_protocol::{PartitionId, Refusal, StreamId};
+use uuid::Uuid;
+
+use crate::base::clients::Client;
+use crate::base::limits::QUEUED_COMMAND_BYTES;
+use crate::serve::shared::Shared;
+
+/// The open `MULTI` transaction of one connection.
+pub(crate) struct Multi {
+    /// The partition key of all appends.
+    pub(crate) key: Option<Uuid>,
+    /// The events of all queued appends, in order.
+    pub(crate) events: Vec<AppendEvent>,
+    /// The queued commands, in order.
+    pub(crate) queued: Vec<Queued>,
+    /// The error that `EXEC` will return, if any.
+    fault: Option<Refusal>,
+    place: Place,
+}
+
+/// A command queued for `EXEC`.
+pub(crate) struct Queued {
+    pub(crate) command: &'static Spec,
+    pub(crate) what: What,
+}
+
+/// The data that a queued command keeps besides its events.
+pub(crate) enum What {
+    /// An `EAPPEND`.
+    One,
+    /// An `EMAPPEND`, with its stream ids in request order.
+    Many(Box<[StreamId]>),
+    /// A connection command, which runs at `EXEC`.
+    Other(Box<AnyCommand>),
+}
+
+/// A guard for the queue's share of the append budget and its length in `CLIENT LIST`. Dropping it clears both.
+struct Place {
+    shared: Arc<Shared>,
+    client: Arc<Client>,
+    bytes: usize,
+}
+
+impl Multi {
+    /// Creates an empty transaction.
+    pub(crate) fn new(shared: &Arc<Shared>, client: &Arc<Client>) -> Self {
+        client.set_queued(Some(0));
+        let (shared, client) = (Arc::clone(shared), Arc::clone(client));
+        let place = Place { shared, client, bytes: 0 };
+        Self { key: None, events: Vec::new(), queued: Vec::new(), fault: None, place }
+    }
+
+    /// Queues a command. A command that cannot be queued aborts the transaction.
+    pub(crate) fn queue(&mut self, command: AnyCommand) -> Result<(), Refusal> {
+        if self.fault.is_some() {
+            return Ok(()); // reply QUEUED as Redis does; EXEC reports the error
+        }
+        let added = self.add(command);
+        if let Err(refusal) = &added {
+            self.spoil(Refusal::DiscardedFor { cause: refusal.to_string() });
+        }
+        added
+    }
+
+    /// Aborts the transaction. `EXEC` will return `fault`, unless there was an earlier error.
+    pub(crate) fn spoil(&mut self, fault: Refusal) {
+        self.fault.get_or_insert(fault);
+        self.events = Vec::new();
+        self.queued = Vec::new();
+        self.place.give_back();
+    }
+
+    /// Takes the error that aborted the transaction, if any.
+    pub(crate) fn fault(&mut self) -> Option<Refusal> {
+        self.fault.take()
+    }
+
+    /// Returns the partition that the transaction writes, or `None` if it has no appends.
+    pub(crate) fn partition(&self) -> Option<PartitionId> {
+        self.key.map(|key| self.place.shared.database.partition_of_key(key))
+    }
+
+    /// Whether all queued commands are appends.
+    pub(crate) fn has_appends_only(&self) -> bool {
+        !self.queued.iter().any(|queued| matches!(queued.what, What::Other(_)))
+    }
+
+    fn add(&mut self, command: AnyCommand) -> Result<(), Refusal> {
+        let spec = command.spec();
+        let what = match command {
+            AnyCommand::Base(Command::EAppend(append)) => {
+                let rule = self.place.shared.database.key_rule();
+                let default = || rule.key_of(append.event.stream_id.as_bytes());
+                self.share(append.partition_key.unwrap_or_else(default))?;
+                self.keep(vec![append.event])?;
+                What::One
+            }
+            AnyCommand::Base(Command::EMAppend(append)) => {
+                self.share(append.partition_key)?;
+                let streams = append.events.iter().map(|event| event.stream_id.detached());
+                let streams = streams.collect();
+                self.keep(append.events)?;
+                What::Many(streams)
+            }
+            other if spec.waits_in_transaction() => {
+                let words = other.to_args().iter().map(Bytes::len).sum::<usize>();
+                self.place.take(words + QUEUED_COMMAND_BYTES)?;
+                What::Other(Box::new(other))
+            }
+            _ => return Err(Refusal::NotInTransaction),
+        };
+        self.queued.push(Queued { command: spec, what });
+        self.place.client.set_queued(Some(self.queued.len()));
+        Ok(())
+    }
+
+    /// Records the partition key, and fails if an earlier append used a different one.
+    fn share(&mut self, key: Uuid) -> Result<(), Refusal> {
+        if *self.key.get_or_insert(key) == key { Ok(()) } else { Err(Refusal::NotInTransaction) }
+    }
+
+    fn keep(&mut self, events: Vec<AppendEvent>) -> Result<(), Refusal> {
+        let (count, limit) = (self.events.len() + events.len(), MAX_EVENTS_PER_TRANSACTION);
+        if count > limit {
+            return Err(Refusal::TooManyEvents { count, limit });
+        }
+        self.place.take(events.iter().map(AppendEvent::size_bytes).sum())?;
+        self.events.extend(events.into_iter().map(detached));
+        Ok(())
+    }
+}
+
+impl Place {
+    /// Reserves `bytes` more, within the transaction size limit and the node's budget.
+    fn take(&mut self, bytes: usize) -> Result<(), Refusal> {
+        let limit_bytes = self.shared.database.max_transaction_bytes();
+        let size_bytes = u64::try_from(self.bytes + bytes).unwrap_or(u64::MAX);
+        if size_bytes > limit_bytes {
+            return Err(Refusal::TransactionTooLarge { size_bytes, limit_bytes });
+        }
+        if !self.shared.budget.hold(bytes) {
+            return Err(Refusal::TooManyQueued);
+        }
+        self.bytes += bytes;
+        Ok(())
+    }
+
+    fn give_back(&mut self) {
+        if !mutant!(self.shared.io, queued_never_freed) {
+            self.shared.budget.give_back(std::mem::take(&mut self.bytes));
+        }
+    }
+}
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        self.give_back();
+        self.client.set_queued(None);
+    }
+}
+
+/// Copies an event out of the receive buffer.
+fn detached(event: AppendEvent) -> AppendEvent {
+    AppendEvent {
+        stream_id: event.stream_id.detached(),
+        event_name: event.event_name.detached(),
+        payload: Bytes::copy_from_slice(&event.payload),
+        metadata: Bytes::copy_from_slice(&event.metadata),
+        ..event
+    }
+}

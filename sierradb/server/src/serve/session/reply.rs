@@ -1,0 +1,241 @@
+//! A pending reply, kept as a value and encoded when it is next in order.
+
+use bytes::{Bytes, BytesMut};
+use sierradb::{AppendResult, EventRecord, Sources};
+use sierradb_net::{Dialect, Encoder};
+use sierradb_protocol::command::{CommandQuery, Spec};
+use sierradb_protocol::reply::{
+    Appended, AppendedEvent, MultiAppended, Written, write_command_reply, write_help,
+    write_position,
+};
+use sierradb_protocol::{ErrorCode, Sink, StreamId, Value};
+use uuid::Uuid;
+
+use crate::base::event::{NANOS_PER_MILLI, write_record};
+use crate::base::filters::HeldSearch;
+use crate::base::metrics::Ended;
+use crate::read::meter::{Long, Postponed};
+use crate::serve::pubsub::Form;
+use crate::serve::subscription::window::Window;
+
+/// The reply to a request.
+#[derive(Debug)]
+pub(crate) enum Reply {
+    /// A simple string such as `OK`.
+    Word(&'static str),
+    /// Any small RESP value.
+    Tree(Value),
+    /// A command that ran and failed.
+    Failed(ErrorCode, String),
+    /// A request that was refused before it ran.
+    Rejected(ErrorCode, String),
+    /// The result of a successful `EAPPEND`.
+    Appended(AppendResult),
+    /// The result of a successful `EMAPPEND`, with its stream ids in request order.
+    AppendedMany(AppendResult, Box<[StreamId]>),
+    /// The result of a successful `EWRITE`, with its stream ids in request order.
+    Written(AppendResult, Box<[StreamId]>),
+    /// A long reply to EMAPPEND or EWRITE that is already encoded.
+    AppendedLong(Box<(AppendResult, BytesMut)>),
+    /// The reply to `EXEC`: the append result, if there were events, and the reply format of each queued command.
+    Executed(Option<AppendResult>, Vec<Part>),
+    /// The command was queued for `EXEC`.
+    Queued,
+    /// The event that `EGET` found, if any.
+    Event(Option<Box<EventRecord>>),
+    /// One value that is already encoded in the request's dialect, as for `ESCAN` and `EPSCAN`.
+    Encoded(BytesMut),
+    /// An encoded value that is long enough to hold leases on the output budget.
+    Long(Box<Long>),
+    /// A read that must be retried because there was no memory for its reply. This variant is never written.
+    Postponed(Postponed),
+    /// The version or sequence that `ESVER` or `EPSEQ` returns.
+    Position(Option<u64>),
+    /// The reply to `ESUB` or `EPSUB`. The session writes the id and starts the subscription.
+    Subscribed(Box<Prepared>),
+    /// The reply to `SUBSCRIBE` or `UNSUBSCRIBE`: a confirmation for each channel, and the new subscriptions to start
+    /// afterwards.
+    Joined(Vec<Value>, Vec<Prepared>),
+    /// The reply to `COMMAND`.
+    Commands(CommandQuery),
+    /// The help text of the named command.
+    Help(&'static str),
+}
+
+/// The format of the reply to a successful append.
+#[derive(Debug)]
+pub(crate) enum Answer {
+    /// The reply format of `EAPPEND`.
+    One,
+    /// The reply format of `EMAPPEND`, with its stream ids in request order.
+    Many(Box<[StreamId]>),
+    /// The reply format of `EWRITE`, with its stream ids in request order.
+    Written(Box<[StreamId]>),
+    /// The reply format of `EXEC`, with one part per queued command.
+    Parts(Vec<Part>),
+    /// The finished reply of a queued command that is not an append.
+    Ready(Box<Reply>),
+}
+
+/// One command of a transaction.
+#[derive(Debug)]
+pub(crate) struct Part {
+    pub(crate) command: &'static Spec,
+    pub(crate) answer: Answer,
+}
+
+/// A subscription that is about to begin.
+#[derive(Debug)]
+pub(crate) struct Prepared {
+    pub(crate) id: Uuid,
+    pub(crate) sources: Sources,
+    /// The subscription's filter, if any.
+    pub(crate) search: Option<HeldSearch>,
+    pub(crate) window: Window,
+    pub(crate) form: Form,
+}
+
+impl Reply {
+    /// The reply `+OK`.
+    pub(crate) const OK: Self = Self::Word("OK");
+
+    /// Pre-encodes the reply to a large `EMAPPEND`. `streams` are its stream ids, in order.
+    pub(crate) fn appended_long(result: AppendResult, streams: &[StreamId], to: Dialect) -> Self {
+        let mut bytes = BytesMut::new();
+        many(&result, 0, streams).write_to(&mut Encoder::new(&mut bytes, to));
+        Self::AppendedLong(Box::new((result, bytes)))
+    }
+
+    /// As [`Reply::appended_long`], for EWRITE.
+    pub(crate) fn written_long(result: AppendResult, streams: &[StreamId], to: Dialect) -> Self {
+        let mut bytes = BytesMut::new();
+        written(&result, streams).write_to(&mut Encoder::new(&mut bytes, to));
+        Self::AppendedLong(Box::new((result, bytes)))
+    }
+
+    /// Creates a bulk string reply.
+    pub(crate) fn bulk(bytes: impl Into<Bytes>) -> Self {
+        Self::Tree(Value::Bulk(bytes.into()))
+    }
+
+    /// Creates an integer reply, saturating at `i64::MAX`.
+    pub(crate) fn integer(number: u64) -> Self {
+        Self::Tree(Value::Integer(i64::try_from(number).unwrap_or(i64::MAX)))
+    }
+
+    /// Returns the outcome of the request, for metrics.
+    pub(crate) fn ended(&self) -> Ended {
+        match self {
+            Self::Failed(code, _) => Ended::Failed(*code),
+            Self::Rejected(code, _) => Ended::Rejected(*code),
+            _ => Ended::Well,
+        }
+    }
+
+    /// Returns the bytes of event data that the reply holds in memory.
+    pub(crate) fn held_bytes(&self) -> usize {
+        match self {
+            Self::Event(Some(event)) => event.data_len(),
+            Self::Encoded(bytes) => bytes.len(),
+            Self::Long(long) => long.bytes.len(),
+            Self::AppendedLong(appended) => appended.1.len(),
+            _ => 0,
+        }
+    }
+
+    /// Encodes the reply. Pre-encoded bytes are moved out rather than copied, so call this only once.
+    pub(crate) fn write(&mut self, sink: &mut Encoder<'_>) {
+        match self {
+            Self::Encoded(bytes) => sink.encoded(std::mem::take(bytes)),
+            Self::Long(long) => sink.encoded(std::mem::take(&mut long.bytes)),
+            Self::AppendedLong(appended) => sink.encoded(std::mem::take(&mut appended.1)),
+            Self::Postponed(_) => unreachable!("it is carried out before its turn to be written"),
+            Self::Word(word) => sink.word(word),
+            Self::Tree(value) => value.write_to(sink),
+            Self::Failed(code, text) | Self::Rejected(code, text) => sink.error(*code, text),
+            Self::Appended(result) => write_appended(sink, result, 0),
+            Self::AppendedMany(result, streams) => many(result, 0, streams).write_to(sink),
+            Self::Written(result, streams) => written(result, streams).write_to(sink),
+            Self::Executed(result, parts) => write_parts(sink, result.as_ref(), parts),
+            Self::Queued => sink.word("QUEUED"),
+            Self::Event(Some(event)) => write_record(sink, event, None),
+            Self::Event(None) => sink.null(),
+            Self::Position(position) => write_position(sink, *position),
+            Self::Subscribed(prepared) => sink.uuid(prepared.id),
+            Self::Joined(frames, _) => frames.iter().for_each(|frame| frame.write_to(sink)),
+            Self::Commands(query) => write_command_reply(sink, query),
+            Self::Help(command) => write_help(sink, command),
+        }
+    }
+}
+
+impl From<sierradb_protocol::Refusal> for Reply {
+    fn from(refusal: sierradb_protocol::Refusal) -> Self {
+        Self::Failed(refusal.code(), refusal.to_string())
+    }
+}
+
+/// Writes the reply to `EXEC`, giving each queued append its share of the transaction's events.
+fn write_parts(sink: &mut Encoder<'_>, result: Option<&AppendResult>, parts: &mut [Part]) {
+    sink.array(parts.len());
+    let mut first = 0;
+    for part in parts {
+        match (&mut part.answer, result) {
+            (Answer::One, Some(result)) => {
+                write_appended(sink, result, first);
+                first += 1;
+            }
+            (Answer::Many(streams), Some(result)) => {
+                many(result, first, streams).write_to(sink);
+                first += streams.len();
+            }
+            (Answer::Ready(reply), _) => reply.write(sink),
+            (Answer::One | Answer::Many(_) | Answer::Written(_) | Answer::Parts(_), _) => {
+                unreachable!("appends have a result, and transactions do not nest")
+            }
+        }
+    }
+}
+
+/// Writes the event at index `at` of a transaction as an `EAPPEND` reply.
+fn write_appended<S: Sink>(sink: &mut S, result: &AppendResult, at: usize) {
+    // The event always exists, because empty transactions are never created.
+    let Some(event) = result.events.get(at) else { return sink.null() };
+    let appended = Appended {
+        event_id: event.event_id,
+        partition_key: result.partition_key,
+        partition_id: result.partition_id,
+        partition_sequence: result.first_partition_sequence + to_u64(at),
+        stream_version: event.stream_version,
+        timestamp_ms: event.timestamp_ns / NANOS_PER_MILLI,
+    };
+    appended.write_to(sink);
+}
+
+/// Builds an `EMAPPEND` reply from the events of a transaction, starting at index `at`.
+fn many(result: &AppendResult, at: usize, streams: &[StreamId]) -> MultiAppended {
+    let first_partition_sequence = result.first_partition_sequence + to_u64(at);
+    let events =
+        result.events.iter().skip(at).zip(streams).map(|(event, stream_id)| AppendedEvent {
+            event_id: event.event_id,
+            stream_id: stream_id.clone(),
+            stream_version: event.stream_version,
+            timestamp_ms: event.timestamp_ns / NANOS_PER_MILLI,
+        });
+    MultiAppended {
+        partition_key: result.partition_key,
+        partition_id: result.partition_id,
+        first_partition_sequence,
+        last_partition_sequence: first_partition_sequence + to_u64(streams.len()).saturating_sub(1),
+        events: events.collect(),
+    }
+}
+
+/// The reply to EWRITE.
+fn written(result: &AppendResult, streams: &[StreamId]) -> Written {
+    Written::new(many(result, 0, streams), result.duplicate)
+}
+
+fn to_u64(count: usize) -> u64 {
+    u64::try_from(count).unwrap_or(u64::MAX)
+}

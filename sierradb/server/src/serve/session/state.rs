@@ -1,0 +1,71 @@
+//! The state of a connection: protocol version, user, reply mode and open transaction.
+
+use std::sync::Arc;
+
+use sierradb_net::Dialect;
+
+use crate::serve::session::multi::Multi;
+use crate::serve::shared::Shared;
+use crate::serve::subscription::registry::Subscriptions;
+use crate::services::users::User;
+
+/// Whether replies are sent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ReplyMode {
+    /// All replies are sent.
+    On,
+    /// No replies are sent until `CLIENT REPLY ON`.
+    Off,
+    /// Only the reply to the next request is suppressed.
+    SkipNext,
+}
+
+/// The protocol state of one connection.
+pub(crate) struct State {
+    /// The RESP dialect of replies and push frames.
+    pub(crate) dialect: Dialect,
+    /// The authenticated user, or `None` if a login is still required.
+    pub(crate) user: Option<Arc<User>>,
+    /// The [generation](crate::services::users::Users::generation) of the user table from which `user` was read, or an earlier
+    /// one.
+    pub(crate) generation: u64,
+    /// Whether replies are sent.
+    pub(crate) replies: ReplyMode,
+    /// The open `MULTI` transaction, if any.
+    pub(crate) multi: Option<Box<Multi>>,
+}
+
+impl State {
+    /// Creates the state of a new connection.
+    pub(crate) fn new(shared: &Shared) -> Self {
+        let is_resp3 = shared.config.network.default_resp3;
+        Self {
+            dialect: if is_resp3 { Dialect::Resp3 } else { Dialect::Resp2Unasked },
+            generation: shared.users.generation(),
+            user: shared.users.without_login(),
+            replies: ReplyMode::On,
+            multi: None,
+        }
+    }
+
+    /// Returns whether the next reply is suppressed, and consumes `SkipNext`. Call it once per request.
+    pub(crate) fn next_is_muted(&mut self) -> bool {
+        match self.replies {
+            ReplyMode::On => false,
+            ReplyMode::Off => true,
+            ReplyMode::SkipNext => {
+                self.replies = ReplyMode::On;
+                true
+            }
+        }
+    }
+
+    /// Whether the connection is in RESP2 subscriber mode, which allows only subscription commands.
+    pub(crate) fn is_subscriber(&self, subscriptions: &mut Subscriptions) -> bool {
+        match self.dialect {
+            Dialect::Resp2 => subscriptions.count() > 0,
+            Dialect::Resp2Unasked => subscriptions.counts().pub_sub() > 0,
+            Dialect::Resp3 => false,
+        }
+    }
+}

@@ -1,0 +1,647 @@
+//! Drives the requests of one connection from parsing to their replies.
+//!
+//! A request is parsed, checked against the login and the connection mode, and started as soon as [`Order`] admits it.
+//! While a request waits for admission, no further request is accepted. The connection task polls the session, which
+//! encodes finished replies into the output buffer.
+
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use sierradb::Arrival;
+use sierradb_io::{Fut, Mono, TaskName, mutant, mutant_flag};
+use sierradb_net::{Outgoing, ProtocolError};
+use sierradb_protocol::command::{
+    AnyCommand, Auth, ClientCommand, Command, EErase, EGroup, EraseTarget, Spec, table,
+};
+use sierradb_protocol::{ErrorCode, ParseError, Refusal, Request, StreamId, Word};
+
+use crate::base::clients::Client;
+use crate::base::compute::apart;
+use crate::base::config::DEFAULT_USER;
+use crate::base::debug::line::Line;
+use crate::base::ids::Ids;
+use crate::base::limits::LONG_REQUEST_WORDS;
+use crate::base::metrics::{Ended, Outcome, Tally};
+use crate::serve::handler::{self, Caller, Target};
+use crate::serve::pubsub::form::of_channels;
+use crate::serve::session::journal::{self, Journal};
+use crate::serve::session::order::{Order, Ticket, Touches, Work};
+use crate::serve::session::state::{ReplyMode, State};
+use crate::serve::session::{Answer, Prepared, Reply};
+use crate::serve::shared::Shared;
+use crate::serve::subscription::handle::Subscription;
+use crate::serve::subscription::registry::Subscriptions;
+use crate::serve::subscription::task::follow;
+use crate::services::users::rights;
+
+/// The session of one connection.
+pub(crate) struct Session {
+    shared: Arc<Shared>,
+    client: Arc<Client>,
+    state: State,
+    ids: Ids,
+    /// The cached arrival time of the last append.
+    arrival: Option<Arrival>,
+    order: Order,
+    subscriptions: Subscriptions,
+    /// A request that waits for another thread, which is parsing it or hashing its password.
+    unread: Option<Unread>,
+    /// A parsed request that must wait for earlier requests to finish.
+    waiting: Option<Waiting>,
+    /// Whether exclusive work, such as creating a subscription or changing users, is blocking later requests.
+    is_alone: bool,
+    /// Whether the connection is closing and accepts no further requests.
+    is_closing: bool,
+    /// The slot of the last request that relies on the client's [lasting](crate::base::clients::Named::lasting) users, while
+    /// there are any.
+    last_lasting: Option<u64>,
+    /// The most recently started command.
+    ran: Option<&'static Spec>,
+    /// The request log for debug bundles, if enabled.
+    journal: Option<Journal>,
+}
+
+struct Unread {
+    command: Fut<'static, Result<AnyCommand, ParseError>>,
+    /// The command name.
+    name: Bytes,
+    received: Mono,
+}
+
+struct Waiting {
+    command: AnyCommand,
+    target: Target,
+}
+
+impl Session {
+    /// Creates the session of a new connection.
+    pub(crate) fn new(shared: Arc<Shared>, client: Arc<Client>) -> Self {
+        let state = State::new(&shared);
+        client.named(|named| {
+            (named.resp, named.user) = (state.dialect.version(), DEFAULT_USER.to_owned())
+        });
+        Self {
+            ids: Ids::new(&shared.io, client.id),
+            arrival: None,
+            subscriptions: Subscriptions::new(state.dialect, client.kill.clone()),
+            order: Order::default(),
+            unread: None,
+            waiting: None,
+            is_alone: false,
+            is_closing: false,
+            last_lasting: None,
+            ran: None,
+            journal: shared.debug.ops.clone().map(|log| Journal::new(log, client.id)),
+            shared,
+            client,
+            state,
+        }
+    }
+
+    /// Ends all subscriptions without a final frame, because the client is no longer reading.
+    pub(crate) fn end_subscriptions(&mut self) {
+        self.subscriptions.end_all();
+    }
+
+    /// Whether all subscriptions have sent their last frame; if not, `context` is woken when one has.
+    pub(crate) fn subscriptions_ended(&mut self, context: &Context<'_>) -> bool {
+        self.subscriptions.lane().wake_at_end(context); // register first, to avoid a lost wake-up
+        self.subscriptions.count() == 0
+    }
+
+    /// Whether a further request may be given to [`Session::request`].
+    pub(crate) fn takes_requests(&self) -> bool {
+        let is_open = !self.is_closing && !self.is_alone && self.unread.is_none();
+        is_open && self.waiting.is_none() && self.order.admits(Touches::Nothing)
+    }
+
+    /// Whether the connection is to be closed once everything is answered.
+    pub(crate) fn is_closing(&self) -> bool {
+        self.is_closing
+    }
+
+    /// Whether every accepted request has been answered.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.unread.is_none() && self.waiting.is_none() && self.order.is_empty()
+    }
+
+    /// Resets the read budget at the start of the connection task's turn.
+    pub(crate) fn begin_turn(&mut self) {
+        self.order.begin_turn();
+    }
+
+    /// Whether this turn's read budget is spent. The task must then wake itself and yield.
+    pub(crate) fn is_turn_over(&self) -> bool {
+        self.order.is_turn_over()
+    }
+
+    /// Returns the total size of the in-flight appends.
+    pub(crate) fn append_bytes(&self) -> usize {
+        self.order.append_bytes()
+    }
+
+    /// Whether the client is logged in, which allows full-size requests.
+    pub(crate) fn is_authenticated(&self) -> bool {
+        self.state.user.is_some()
+    }
+
+    /// Begins shutdown: accepts no further requests, drops those that have not started, and ends subscriptions with a
+    /// final frame. In-flight requests are still answered.
+    pub(crate) fn stop(&mut self) {
+        self.is_closing = true;
+        (self.unread, self.waiting) = (None, None);
+        self.subscriptions.announce_end();
+    }
+
+    /// Accepts one request. A long request is parsed on another thread.
+    pub(crate) fn request(&mut self, request: &Request<'_>, now: Mono) {
+        let name = request.words().next().map(Word::as_bytes).unwrap_or_default();
+        if request.len() < LONG_REQUEST_WORDS {
+            return self.understood(AnyCommand::parse(request), name, now);
+        }
+        let (io, name, request) =
+            (self.shared.io.clone(), Bytes::copy_from_slice(name), request.kept());
+        let command =
+            async move { apart(&io, move || AnyCommand::parse(&request.request())).await };
+        self.unread = Some(Unread { command: Box::pin(command), name, received: now });
+    }
+
+    /// Resumes the request in `unread` once the other thread has finished with it. Returns whether it was resumed.
+    fn take_long(&mut self, context: &mut Context<'_>) -> bool {
+        let Some(unread) = &mut self.unread else { return false };
+        let Poll::Ready(command) = unread.command.as_mut().poll(context) else { return false };
+        if let Some(Unread { name, received, .. }) = self.unread.take() {
+            self.understood(command, &name, received);
+        }
+        true
+    }
+
+    /// Rejects, queues or admits a request after parsing. `name` is its first word.
+    fn understood(&mut self, command: Result<AnyCommand, ParseError>, name: &[u8], now: Mono) {
+        match command {
+            Ok(command) => match self.refuse(&command) {
+                Some(refusal) => {
+                    let spec = command.spec();
+                    let error = match spec.name == "EXEC" && self.state.multi.is_some() {
+                        true => exec_aborted(format!("{} {refusal}", refusal.code())),
+                        false => (refusal.code(), refusal.to_string()),
+                    };
+                    self.reject(error, Some(spec), now);
+                }
+                None if self.state.multi.is_some() && waits_for_exec(&command) => {
+                    self.queue(command, now);
+                }
+                None => self.admit(command, now),
+            },
+            Err(error) => {
+                let (code, text) = self.hide(&error, name);
+                let spec = table::find(name);
+                let error = match spec {
+                    Some(spec) if spec.name == "EXEC" => exec_aborted(text),
+                    _ => (code, text),
+                };
+                self.reject(error, spec, now);
+            }
+        }
+    }
+
+    /// Starts a request, or lets it wait for those before it.
+    fn admit(&mut self, command: AnyCommand, now: Mono) {
+        let target = match command {
+            AnyCommand::Base(Command::Exec) => handler::transaction::taken(&mut self.state),
+            _ => handler::target(&self.shared, &command),
+        };
+        if self.order.admits(target.touches()) {
+            self.start(command, target, now);
+        } else {
+            self.waiting = Some(Waiting { command, target });
+        }
+    }
+
+    /// Queues a command for `EXEC`.
+    fn queue(&mut self, command: AnyCommand, now: Mono) {
+        let spec = command.spec();
+        let queued = self.state.multi.as_mut().map_or(Ok(()), |multi| multi.queue(command));
+        match queued {
+            Ok(()) => {
+                let ticket = self.ticket(Some(spec), now);
+                self.note(|| journal::refused(Some(spec)), now);
+                self.order.push(ticket, Work::Done(Reply::Queued));
+            }
+            Err(refusal) => self.reject((refusal.code(), refusal.to_string()), Some(spec), now),
+        }
+    }
+
+    /// Replies to malformed RESP input, and marks the connection as closing.
+    pub(crate) fn protocol_error(&mut self, error: ProtocolError, now: Mono) {
+        self.is_closing = true;
+        if let Some(text) = error.reply() {
+            let ticket = Ticket { is_muted: false, ..self.ticket(None, now) };
+            self.note(|| journal::refused(None), now);
+            self.order.push(ticket, Work::Done(Reply::Rejected(ErrorCode::Err, text)));
+        }
+    }
+
+    /// Returns the reply to a parse error. Before login, most argument errors are replaced by `NOAUTH`.
+    fn hide(&self, error: &ParseError, name: &[u8]) -> (ErrorCode, String) {
+        let is_open =
+            matches!(error, ParseError::UnknownCommand { .. } | ParseError::WrongArity { .. })
+                || table::find(name).is_some_and(|spec| spec.runs_before_login());
+        if self.is_authenticated() || is_open {
+            return (error.code(), error.to_string());
+        }
+        (Refusal::NotLoggedIn.code(), Refusal::NotLoggedIn.to_string())
+    }
+
+    fn refuse(&mut self, command: &AnyCommand) -> Option<Refusal> {
+        let spec = command.spec();
+        // Register before checking permissions, so that either a concurrent change of users sees this connection, or
+        // this request sees the change.
+        if rights::lasts(command) && self.is_authenticated() {
+            self.last_lasting = Some(self.order.next_number());
+            self.client.named(|named| {
+                named.lasting.insert(named.user.clone());
+                named.has_followed |= !matches!(command, AnyCommand::Base(Command::Multi));
+            });
+        } else if self.state.multi.is_some() {
+            // An EXEC may wait behind other requests, and its queued commands are not checked again.
+            self.last_lasting = Some(self.order.next_number());
+        }
+        self.follow_users();
+        let Shared { io, denials, .. } = &*self.shared;
+        match self.state.user.as_ref().map(|user| rights::judge(io, user, command)) {
+            None if !spec.runs_before_login() => return Some(Refusal::NotLoggedIn),
+            Some(Err(refusal)) => {
+                self.ran = Some(spec);
+                self.client.runs(spec.name);
+                denials.request(io, &self.client, spec, &refusal);
+                return Some(refusal);
+            }
+            None | Some(Ok(())) => {}
+        }
+        let is_subscriber = self.state.is_subscriber(&mut self.subscriptions);
+        if is_subscriber && !spec.runs_in_subscriber_mode() {
+            return Some(Refusal::SubscriberMode { command: spec.name });
+        }
+        None
+    }
+
+    /// Lets the connection survive a change of its user again, once nothing runs on permissions that were checked earlier.
+    fn end_lasting(&mut self) {
+        if self.last_lasting.is_some_and(|number| self.order.is_answered(number))
+            && self.state.multi.is_none()
+            && !self.subscriptions.has_open()
+            && !mutant!(self.shared.io, ended_request_lasts)
+        {
+            self.last_lasting = None;
+            self.client.named(|named| named.lasting.clear());
+        }
+    }
+
+    /// Reloads the connection's user if the users have changed. A connection that deleted or restricted its own user is
+    /// closed here, under the same rules by which the change closes other connections.
+    fn follow_users(&mut self) {
+        let users = &self.shared.users;
+        let generation = users.generation();
+        if generation == self.state.generation || mutant!(self.shared.io, rights_of_login_kept) {
+            return;
+        }
+        self.state.generation = generation;
+        let Some(before) = self.state.user.take() else { return };
+        self.state.user = users.get(before.name.as_bytes());
+        let lives_on = self.state.multi.is_some() || self.subscriptions.count() > 0;
+        self.is_closing |=
+            self.state.user.as_ref().is_none_or(|now| lives_on && !now.covers(&before));
+    }
+
+    fn reject(
+        &mut self,
+        (code, text): (ErrorCode, String),
+        command: Option<&'static Spec>,
+        now: Mono,
+    ) {
+        if command.is_some_and(|spec| matches!(spec.name, "EXEC" | "DISCARD"))
+            && !mutant!(self.shared.io, denied_exec_keeps_queue)
+        {
+            // The client considers the transaction ended. If it stayed open, the next append would be queued and never
+            // stored.
+            self.state.multi = None;
+        } else if let Some(multi) = &mut self.state.multi {
+            multi.spoil(Refusal::Discarded);
+        }
+        let ticket = self.ticket(command, now);
+        if !mutant!(self.shared.io, request_log_drops_errors) {
+            self.note(|| journal::refused(command), now);
+        }
+        self.order.push(ticket, Work::Done(Reply::Rejected(code, text)));
+    }
+
+    fn note(&mut self, request: impl FnOnce() -> Line, now: Mono) {
+        if let Some(journal) = &mut self.journal {
+            journal.asked(request(), now);
+        }
+    }
+
+    fn ticket(&mut self, command: Option<&'static Spec>, started: Mono) -> Ticket {
+        let is_muted = self.state.next_is_muted();
+        Ticket {
+            command,
+            started,
+            dialect: self.state.dialect,
+            is_muted,
+            may_block: false,
+            stream_id: None,
+        }
+    }
+
+    /// Starts the waiting request once it is admitted, or rejects it if its user has lost the permission. Returns
+    /// whether either happened.
+    fn start_waiting(&mut self, now: Mono) -> bool {
+        let order = &self.order;
+        let Some(waiting) = self.waiting.take_if(|it| order.admits(it.target.touches())) else {
+            return false;
+        };
+        let is_outdated = self.shared.users.generation() != self.state.generation
+            && !mutant!(self.shared.io, waiting_request_unchecked);
+        match is_outdated.then(|| self.refuse(&waiting.command)).flatten() {
+            Some(refusal) => self.reject(
+                (refusal.code(), refusal.to_string()),
+                Some(waiting.command.spec()),
+                now,
+            ),
+            None => self.start(waiting.command, waiting.target, now),
+        }
+        true
+    }
+
+    /// Starts a request that does not conflict with those in flight.
+    fn start(&mut self, command: AnyCommand, target: Target, now: Mono) {
+        if let Some(auth) = login_of(&command)
+            && let Some(hashed) = self.shared.users.prepare(&self.client, auth)
+        {
+            let command = Box::pin(async move {
+                hashed.await;
+                Ok(command)
+            });
+            self.unread = Some(Unread { command, name: Bytes::new(), received: now });
+            return;
+        }
+        let spec = command.spec();
+        let mut before = self.ticket(Some(spec), now);
+        before.stream_id = stream_of(&command).cloned();
+        before.may_block = may_block(&command);
+        self.note(|| journal::request(&command, &target), now);
+        let sets_replies =
+            matches!(command.as_base(), Some(Command::Client(ClientCommand::Reply(_))));
+        let replies_before = self.state.replies;
+        let mut caller = Caller {
+            shared: &self.shared,
+            client: &self.client,
+            state: &mut self.state,
+            ids: &mut self.ids,
+            subscriptions: &mut self.subscriptions,
+            now,
+            arrival: &mut self.arrival,
+            asks_close: false,
+        };
+        if self.ran.is_none_or(|ran| !std::ptr::eq(ran, spec)) {
+            self.ran = Some(spec);
+            caller.client.runs(spec.name);
+        }
+        let work = handler::run(&mut caller, command, target);
+        self.is_closing |= caller.asks_close;
+        if self.client.subscriptions() > 0 {
+            self.client.set_subscriptions(self.subscriptions.counts());
+        }
+        self.is_alone |= matches!(work, Work::Alone { .. });
+        // The reply to `HELLO` uses the new protocol version, and the reply to `CLIENT REPLY` follows the new reply
+        // mode.
+        let is_muted = if self.state.replies == replies_before && !sets_replies {
+            before.is_muted
+        } else {
+            self.state.replies != ReplyMode::On
+        };
+        let dialect = match spec.group {
+            "pubsub" => of_channels(self.state.dialect),
+            _ => self.state.dialect,
+        };
+        self.order.push(Ticket { dialect, is_muted, ..before }, work);
+    }
+
+    /// Polls the in-flight requests and writes the replies that are ready. Returns whether any progress was made.
+    pub(crate) fn poll(&mut self, context: &mut Context<'_>, out: &mut Outgoing) -> bool {
+        let has_taken = self.take_long(context);
+        self.order.poll_reads(context);
+        let first = self.order.next_due(context);
+        if first.is_none() && self.waiting.is_none() {
+            self.end_lasting(); // a subscription can end without a request
+            return has_taken;
+        }
+        let now = self.shared.io.clock().now();
+        let has_replied = first.is_some();
+        if let Some(first) = first {
+            self.deliver(first, context, out, now);
+            self.end_lasting();
+        }
+        self.start_waiting(now) || has_replied || has_taken
+    }
+
+    /// Writes `first` and the finished replies that follow it, until the output buffer is full.
+    fn deliver(
+        &mut self,
+        first: (Ticket, Reply),
+        context: &mut Context<'_>,
+        out: &mut Outgoing,
+        now: Mono,
+    ) {
+        let mut tally = Tally::new(now);
+        let mut replies = out.replies();
+        let mut due = Some(first);
+        let mut subscribed = Vec::new();
+        while let Some((ticket, mut reply)) = due {
+            let Ticket { command, started, dialect, is_muted, may_block, stream_id } = ticket;
+            self.tally(&mut tally, Outcome { command, started, ended: reply.ended() }, &reply);
+            if let Some(journal) = &mut self.journal {
+                journal.answered(&reply, now);
+            }
+            if self.shared.tuning.is_noted(now.0.saturating_sub(started.0))
+                && let Some(command) = command.filter(|_| !may_block)
+            {
+                self.note_slow(command, stream_id, reply.ended(), (started, now));
+            }
+            let is_lost =
+                mutant!(self.shared.io, refusal_lost) && matches!(reply, Reply::Failed(..));
+            // As in Redis, the confirmations of `SUBSCRIBE` and `UNSUBSCRIBE` count as push frames, so they are never
+            // suppressed.
+            if (!is_muted || matches!(reply, Reply::Joined(..))) && !is_lost {
+                reply.write(replies.to(dialect));
+            }
+            if std::mem::take(&mut self.is_alone) {
+                self.follow_users();
+            }
+            match reply {
+                // Held memory is released by a write, which a muted reply does not cause.
+                Reply::Long(_) if is_muted => {}
+                Reply::Long(long) => long.leases.into_iter().for_each(|it| replies.hold(it)),
+                Reply::Subscribed(prepared) => {
+                    subscribed.push(*prepared);
+                    break;
+                }
+                Reply::Joined(_, mut prepared) => {
+                    subscribed.append(&mut prepared);
+                    break;
+                }
+                _ => {}
+            }
+            if replies.is_over_budget() {
+                break;
+            }
+            due = self.order.next_due(context);
+        }
+        drop(replies);
+        tally.count(&self.shared.metrics);
+        for prepared in subscribed {
+            self.subscribe(prepared, out);
+        }
+    }
+
+    /// Records a request in the metrics. Queued commands are recorded when their `EXEC` finishes.
+    fn tally(&self, tally: &mut Tally, outcome: Outcome, reply: &Reply) {
+        match reply {
+            Reply::Queued => return,
+            Reply::Executed(_, parts) => parts.iter().for_each(|part| {
+                let ended = match &part.answer {
+                    Answer::Ready(reply) => reply.ended(),
+                    _ => Ended::Well,
+                };
+                let command = Some(part.command);
+                tally.add(&self.shared.metrics, Outcome { command, ended, ..outcome });
+            }),
+            _ => {}
+        }
+        tally.add(&self.shared.metrics, outcome);
+    }
+
+    fn note_slow(
+        &self,
+        command: &'static Spec,
+        stream_id: Option<StreamId>,
+        ended: Ended,
+        (started, now): (Mono, Mono),
+    ) {
+        let Shared { tuning, slow, io, .. } = &*self.shared;
+        let took = now.since(started);
+        let took_ns = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
+        if tuning.is_slow(took_ns) {
+            let error = match ended {
+                Ended::Well => None,
+                Ended::Failed(code) | Ended::Rejected(code) => Some(code),
+            };
+            let about = (command.name, stream_id.as_ref(), error);
+            slow.keep(
+                &self.client,
+                about,
+                (io.clock().wall_ns(), took_ns / 1_000),
+                tuning.slowlog_len(),
+            );
+        }
+        if tuning.is_spike(took_ns) {
+            slow.spike(io.clock().wall_ns() / 1_000_000_000, took_ns / 1_000_000);
+        }
+    }
+
+    /// Starts the task of a subscription. Its frames follow the reply that contains its id.
+    fn subscribe(&mut self, prepared: Prepared, out: &Outgoing) {
+        let Prepared { id, sources, search, window, form } = prepared;
+        let lane = Arc::clone(self.subscriptions.lane());
+        let mut sender = out.push_sender();
+        sender.leaves_no_waker = mutant_flag!(self.shared.io, end_wakes_nobody);
+        let subscription = Arc::new(Subscription::new(id, form, window, lane, sender));
+        if self.is_closing {
+            subscription.ends.cancel(); // shutdown began while the subscription was being created
+        }
+        self.subscriptions.enter(Arc::clone(&subscription));
+        if subscription.form.channel().is_some() {
+            self.shared.bridge.enter(Arc::clone(&subscription));
+        }
+        let counts = self.subscriptions.counts();
+        self.client.set_subscriptions(counts);
+        let count = u64::try_from(counts.total()).unwrap_or(u64::MAX);
+        let name = TaskName { role: "subscription", key: self.client.id };
+        let body = follow(
+            Arc::clone(&self.shared),
+            subscription,
+            Arc::clone(&self.client),
+            (sources, search),
+            count,
+        );
+        self.shared.io.spawner().spawn(name, Box::pin(body));
+    }
+}
+
+/// Whether a request between MULTI and EXEC is queued; the others run at once, as with Redis.
+fn waits_for_exec(command: &AnyCommand) -> bool {
+    !matches!(
+        command,
+        AnyCommand::Base(
+            Command::Multi
+                | Command::Exec
+                | Command::Discard
+                | Command::Watch(_)
+                | Command::Quit
+                | Command::Reset
+        )
+    )
+}
+
+/// The reply to an EXEC that is refused.
+fn exec_aborted(cause: String) -> (ErrorCode, String) {
+    let refusal = Refusal::DiscardedFor { cause };
+    (refusal.code(), refusal.to_string())
+}
+
+fn login_of(command: &AnyCommand) -> Option<&Auth> {
+    match command {
+        AnyCommand::Base(Command::Auth(auth)) => Some(auth),
+        AnyCommand::Base(Command::Hello(hello)) => hello.auth.as_ref(),
+        AnyCommand::CheckedHello(checked) => checked.hello.auth.as_ref(),
+        _ => None,
+    }
+}
+
+/// Whether a request may wait for events, which does not make it slow.
+fn may_block(command: &AnyCommand) -> bool {
+    match command {
+        AnyCommand::Base(Command::ERead(_)) | AnyCommand::EReadFiltered(_) => true,
+        AnyCommand::EAllFiltered(all) => all.block_ms.is_some(),
+        AnyCommand::EGroup(EGroup::Read(read)) => read.block_ms.is_some(),
+        AnyCommand::EGroup(EGroup::Wait { .. }) => true,
+        _ => false,
+    }
+}
+
+/// Returns the stream that a command accesses, if any, for the slow log.
+fn stream_of(command: &AnyCommand) -> Option<&StreamId> {
+    if let AnyCommand::EScanFields(it) = command {
+        return Some(&it.scan.stream_id);
+    }
+    if let AnyCommand::ETrim(trim) = command {
+        return Some(&trim.stream_id);
+    }
+    if let AnyCommand::EErase(EErase { target: EraseTarget::Stream(stream_id), .. }) = command {
+        return Some(stream_id);
+    }
+    if let AnyCommand::EWrite(write) = command {
+        return write.events.first().map(|it| &it.event.stream_id);
+    }
+    match command.as_base()? {
+        Command::EAppend(append) => Some(&append.event.stream_id),
+        Command::EMAppend(append) => append.events.first().map(|event| &event.stream_id),
+        Command::EScan(scan) => Some(&scan.stream_id),
+        Command::ESVer(version) => Some(&version.stream_id),
+        Command::ESInfo(info) => Some(&info.stream_id),
+        Command::ESeek(seek) => Some(&seek.stream_id),
+        _ => None,
+    }
+}

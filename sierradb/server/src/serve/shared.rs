@@ -1,0 +1,100 @@
+//! The state that all connections of a server share.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use sierradb::backup::Fork;
+use sierradb_io::{Io, Shutdown};
+use sierradb_net::{ClientCounts, OutputBudget};
+
+use crate::base::clients::Clients;
+use crate::base::config::Config;
+use crate::base::debug::Debug;
+use crate::base::filters::Filters;
+use crate::base::metrics::Metrics;
+use crate::base::slow::Slow;
+use crate::base::tuning::Tuning;
+use crate::data::store::Store;
+use crate::read::times::Times;
+use crate::serve::conn::Tls;
+use crate::serve::handler::Mistakes;
+use crate::serve::memory::budget::Budget;
+use crate::serve::memory::uploads::Uploads;
+use crate::serve::pubsub::Bridge;
+use crate::serve::subscription::lag::Positions;
+use crate::serve::subscription::turns::Turns;
+use crate::services::groups::Groups;
+use crate::services::removal::Removals;
+use crate::services::users::Users;
+use crate::services::users::denials::Denials;
+use crate::services::users::logins::Logins;
+
+/// The server state that all connections and background tasks share.
+pub(crate) struct Shared {
+    pub(crate) io: Io,
+    pub(crate) config: Config,
+    pub(crate) database: Store,
+    /// The fork point, if the database was restored from a backup.
+    pub(crate) fork: Option<Fork>,
+    pub(crate) clients: Clients,
+    /// The counts of open, accepted and rejected connections.
+    pub(crate) counts: Arc<ClientCounts>,
+    pub(crate) metrics: Metrics,
+    /// The slow log and the latency spikes.
+    pub(crate) slow: Slow,
+    /// The users and their permissions.
+    pub(crate) users: Arc<Users>,
+    /// The denied requests that `ACL LOG` shows.
+    pub(crate) denials: Denials,
+    /// The throttle for failed logins.
+    pub(crate) logins: Logins,
+    /// The settings that `CONFIG SET` can change.
+    pub(crate) tuning: Tuning,
+    /// The registry of pub/sub subscriptions.
+    pub(crate) bridge: Bridge,
+    pub(crate) groups: Groups,
+    pub(crate) removals: Removals,
+    /// The connection that ran the most recent scan.
+    pub(crate) last_scan: LastScan,
+    /// The timestamp cache of `ESEEK` and `EPSEEK`.
+    pub(crate) times: Times,
+    /// The memory budget for in-flight appends.
+    pub(crate) budget: Budget,
+    /// The slots for long requests that are being received.
+    pub(crate) uploads: Uploads,
+    /// The memory for the large filters of subscriptions and reads.
+    pub(crate) filters: Filters,
+    /// The probable mistakes in requests that the log has reported.
+    pub(crate) mistakes: Mistakes,
+    /// The memory budget for unsent output.
+    pub(crate) output: OutputBudget,
+    /// The scheduler for subscriptions that have events to read.
+    pub(crate) turns: Turns,
+    /// The positions of subscriptions, for lag metrics.
+    pub(crate) positions: Positions,
+    /// The TLS state, if TLS is enabled for clients.
+    pub(crate) tls: Option<Arc<Tls>>,
+    /// The recorder of requests and events for debug bundles.
+    pub(crate) debug: Debug,
+    /// The peer id that identifies this data directory.
+    pub(crate) peer_id: String,
+    /// A random id of 40 hex digits, generated at each start.
+    pub(crate) run_id: String,
+    /// The address of the client listener, with the port that was actually bound.
+    pub(crate) addr: SocketAddr,
+    /// Cancelled when the server begins to stop.
+    pub(crate) stopping: Shutdown,
+}
+
+/// The id of the connection that ran the most recent scan, used to guess whether several connections are scanning.
+#[derive(Debug, Default)]
+pub(crate) struct LastScan(AtomicU64);
+
+impl LastScan {
+    /// Records a scan by connection `client`, and returns whether the previous scan came from another connection.
+    pub(crate) fn is_shared_by(&self, client: u64) -> bool {
+        // `Relaxed` is enough, because the value is only a hint.
+        self.0.swap(client, Ordering::Relaxed) != client
+    }
+}

@@ -1,0 +1,148 @@
+//! The state of one subscription that its connection and its task share.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::Context;
+
+use futures_util::task::AtomicWaker;
+use sierradb_io::Shutdown;
+use sierradb_net::{Dialect, PushSender};
+use sierradb_protocol::Refusal;
+use tokio::sync::{Notify, Semaphore};
+use uuid::Uuid;
+
+use crate::base::limits::SUBSCRIPTION_READERS;
+use crate::serve::pubsub::Form;
+use crate::serve::subscription::window::Window;
+
+/// The state that all subscriptions of one connection share.
+#[derive(Debug)]
+pub(crate) struct Lane {
+    /// The RESP dialect of push frames.
+    dialect: Mutex<Dialect>,
+    /// Limits how many subscriptions hold a batch of events in memory at once.
+    pub(crate) readers: Semaphore,
+    /// Wakes the connection task while it waits for the subscriptions to end.
+    closing: AtomicWaker,
+    /// Cancelled to end the connection.
+    pub(crate) kill: Shutdown,
+}
+
+/// The state of one subscription, shared by its connection and its task.
+#[derive(Debug)]
+pub(crate) struct Subscription {
+    pub(crate) id: Uuid,
+    /// The format in which events are delivered.
+    pub(crate) form: Form,
+    pub(crate) lane: Arc<Lane>,
+    /// Queues frames on the connection.
+    pub(crate) sender: PushSender,
+    /// Cancelled when the server ends the subscription. An `end` frame follows.
+    pub(crate) ends: Shutdown,
+    window: Mutex<Window>,
+    /// Notified after each acknowledgement.
+    pub(crate) acknowledged: Notify,
+    /// The number of events queued for sending so far. A final frame reports it as the next cursor.
+    queued: AtomicU64,
+    /// Whether the subscription has ended and will queue no more frames.
+    is_over: AtomicBool,
+}
+
+impl Lane {
+    pub(crate) fn new(dialect: Dialect, kill: Shutdown) -> Self {
+        Self {
+            dialect: Mutex::new(dialect),
+            readers: Semaphore::new(SUBSCRIPTION_READERS),
+            closing: AtomicWaker::new(),
+            kill,
+        }
+    }
+
+    /// Returns the RESP dialect of push frames.
+    pub(crate) fn dialect(&self) -> Dialect {
+        *lock(&self.dialect)
+    }
+
+    /// Registers the task of `context` to be woken when a subscription ends.
+    pub(crate) fn wake_at_end(&self, context: &Context<'_>) {
+        self.closing.register(context.waker());
+    }
+
+    /// Frames encoded from now on are written in `dialect`.
+    pub(crate) fn set_dialect(&self, dialect: Dialect) {
+        *lock(&self.dialect) = dialect;
+    }
+}
+
+impl Subscription {
+    pub(crate) fn new(
+        id: Uuid,
+        form: Form,
+        window: Window,
+        lane: Arc<Lane>,
+        sender: PushSender,
+    ) -> Self {
+        Self {
+            id,
+            form,
+            lane,
+            sender,
+            ends: Shutdown::new(),
+            window: Mutex::new(window),
+            acknowledged: Notify::new(),
+            queued: AtomicU64::new(0),
+            is_over: AtomicBool::new(false),
+        }
+    }
+
+    /// Whether the subscription has ended.
+    pub(crate) fn is_over(&self) -> bool {
+        self.is_over.load(Ordering::Acquire)
+    }
+
+    /// Marks the subscription as ended. Its final frame, if it needs one, must already be queued.
+    pub(crate) fn set_over(&self) {
+        self.is_over.store(true, Ordering::Release);
+        self.lane.closing.wake();
+    }
+
+    /// How many events may be sent now.
+    pub(crate) fn room(&self) -> u64 {
+        lock(&self.window).room()
+    }
+
+    /// Allocates the next cursor, which the client may then acknowledge. The window must have room.
+    pub(crate) fn take_cursor(&self) -> u64 {
+        lock(&self.window).send()
+    }
+
+    /// Records that the frame with this cursor is queued.
+    pub(crate) fn queued(&self, cursor: u64) {
+        self.queued.store(cursor + 1, Ordering::Release);
+    }
+
+    /// Returns the cursor of the first event that is not queued yet.
+    pub(crate) fn next_cursor(&self) -> u64 {
+        self.queued.load(Ordering::Acquire)
+    }
+
+    /// The first cursor that the client has not acknowledged. For a client that does not use EACK, the first whose frame
+    /// the socket has not taken.
+    pub(crate) fn confirmed_next(&self) -> u64 {
+        let written = || self.next_cursor().saturating_sub(self.sender.unwritten_frames() as u64);
+        lock(&self.window).acknowledged_next().unwrap_or_else(written)
+    }
+
+    /// Moves the acknowledged cursor.
+    pub(crate) fn acknowledge(&self, cursor: u64) -> Result<(), Refusal> {
+        lock(&self.window).acknowledge(cursor)?;
+        self.acknowledged.notify_one();
+        Ok(())
+    }
+}
+
+/// Locks `mutex`, ignoring poisoning. The guarded values change in a single step, so a panic cannot leave them
+/// inconsistent.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,215 @@
+//! Measures how far subscriptions are behind. A subscription only records its position, and a scrape or INFO does the rest.
+//!
+//! There are two lags. The *unsent* lag counts events that the server has not queued for the client yet. The *consumer*
+//! lag adds those that are queued or sent but not confirmed. An event is confirmed by `EACK` if the subscription has a
+//! window or has ever been acknowledged, and otherwise when the socket takes its frame.
+#![cfg_attr(not(feature = "http"), expect(dead_code, reason = "only metrics show the unsent lag"))]
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use sierradb::{ReadError, Source, Sources, Subject};
+use sierradb_io::mutant;
+use uuid::Uuid;
+
+use crate::base::clients::Client;
+use crate::base::limits::{LAG_SUBSCRIPTIONS, LAG_TIMEOUT};
+use crate::read::batch::{Found, read_on};
+use crate::serve::shared::Shared;
+use crate::serve::subscription::handle::Subscription;
+
+/// Unconfirmed batches whose times a subscription remembers. Beyond that, neighbours are merged, which can only make
+/// the reported age greater.
+const REMEMBERED_BATCHES: usize = 64;
+
+/// The positions of subscriptions: at most [`LAG_SUBSCRIPTIONS`].
+#[derive(Debug, Default)]
+pub(crate) struct Positions(Mutex<BTreeMap<Uuid, Arc<Tracked>>>);
+
+/// Keeps one subscription among the [`Positions`] until it is dropped.
+pub(crate) struct Position<'a> {
+    all: &'a Positions,
+    tracked: Arc<Tracked>,
+}
+
+#[derive(Debug)]
+struct Tracked {
+    subscription: Arc<Subscription>,
+    client: Arc<Client>,
+    progress: Mutex<Progress>,
+}
+
+/// The state of a subscription after its last complete batch.
+#[derive(Debug, Clone)]
+struct Progress {
+    sources: Vec<Source>,
+    next_cursor: u64,
+    batches: SentBatches,
+}
+
+/// Batches that may have unconfirmed events, oldest first.
+#[derive(Debug, Clone, Default)]
+struct SentBatches(Vec<SentBatch>);
+
+#[derive(Debug, Clone, Copy)]
+struct SentBatch {
+    /// One above the cursor of its last event.
+    next_cursor: u64,
+    oldest_timestamp_ns: u64,
+}
+
+/// How far one subscription is behind.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Lag {
+    pub(crate) subscription: Uuid,
+    pub(crate) client_id: u64,
+    pub(crate) client_address: SocketAddr,
+    pub(crate) unsent_events: u64,
+    /// The age of the next event in the stream or partition that is most behind.
+    pub(crate) unsent_age: Duration,
+    pub(crate) unconfirmed_events: u64,
+    /// The age of the oldest batch with an unconfirmed event, or `unsent_age` if that is greater.
+    pub(crate) unconfirmed_age: Duration,
+}
+
+impl<'a> Position<'a> {
+    pub(crate) fn enter(
+        shared: &'a Shared,
+        subscription: &Arc<Subscription>,
+        client: Arc<Client>,
+        sources: &Sources,
+    ) -> Option<Self> {
+        let sources = sources.iter().cloned().collect();
+        let progress =
+            Mutex::new(Progress { sources, next_cursor: 0, batches: SentBatches::default() });
+        let tracked =
+            Arc::new(Tracked { subscription: Arc::clone(subscription), client, progress });
+        let mut all = lock(&shared.positions.0);
+        (all.len() < LAG_SUBSCRIPTIONS).then(|| {
+            all.insert(subscription.id, Arc::clone(&tracked));
+            Self { all: &shared.positions, tracked }
+        })
+    }
+
+    /// Records that the frames of `batch`, which was read from `source`, are queued.
+    pub(crate) fn advance(&self, source: &Source, batch: &Found) {
+        let subscription = &self.tracked.subscription;
+        let (next_cursor, confirmed) = (subscription.next_cursor(), subscription.confirmed_next());
+        let is_it =
+            |it: &&mut Source| it.partition == source.partition && it.subject == source.subject;
+        let mut progress = lock(&self.tracked.progress);
+        if let Some(place) = progress.sources.iter_mut().find(is_it) {
+            place.next = batch.next;
+        }
+        if let Some(first) = batch.events.first().filter(|_| next_cursor > progress.next_cursor) {
+            let sent = SentBatch { next_cursor, oldest_timestamp_ns: first.timestamp_ns };
+            progress.batches.push(sent, confirmed);
+        }
+        progress.next_cursor = next_cursor;
+    }
+}
+
+impl Drop for Position<'_> {
+    fn drop(&mut self) {
+        lock(&self.all.0).remove(&self.tracked.subscription.id);
+    }
+}
+
+impl SentBatches {
+    /// Adds the newest batch. All cursors below `confirmed` are confirmed.
+    fn push(&mut self, batch: SentBatch, confirmed: u64) {
+        self.0.drain(..self.0.partition_point(|it| it.next_cursor <= confirmed));
+        if self.0.len() == REMEMBERED_BATCHES {
+            let merged = self.0.as_chunks().0.iter().map(|[older, newer]| SentBatch {
+                next_cursor: newer.next_cursor,
+                oldest_timestamp_ns: older.oldest_timestamp_ns.min(newer.oldest_timestamp_ns),
+            });
+            self.0 = merged.collect();
+        }
+        self.0.push(batch);
+    }
+
+    fn oldest_timestamp_ns(&self, confirmed: u64) -> Option<u64> {
+        self.0.iter().filter(|it| it.next_cursor > confirmed).map(|it| it.oldest_timestamp_ns).min()
+    }
+}
+
+/// The lags that can be measured within [`LAG_TIMEOUT`].
+pub(crate) async fn measure(shared: &Shared) -> Vec<Lag> {
+    let all = lock(&shared.positions.0).clone();
+    let mut lags = Vec::new();
+    let each = async {
+        for tracked in all.values() {
+            lags.extend(measure_one(shared, tracked).await);
+        }
+    };
+    shared.io.timeout(LAG_TIMEOUT, each).await;
+    lags
+}
+
+async fn measure_one(shared: &Shared, tracked: &Tracked) -> Result<Lag, ReadError> {
+    let Progress { sources, next_cursor, batches } = lock(&tracked.progress).clone();
+    let (store, feed) = (&shared.database, shared.database.watch_all());
+    let (mut unsent_events, mut worst) = (0, (0, None));
+    for source in &sources {
+        tokio::task::consume_budget().await; // cached lookups never yield, which would starve clients
+        let end = match &source.subject {
+            Subject::Partition => feed.watermark(source.partition),
+            Subject::Stream(stream) => {
+                store.stream_version(source.partition, stream).await?.map_or(0, |last| last + 1)
+            }
+        };
+        let behind = end.saturating_sub(source.next);
+        unsent_events += behind;
+        if behind > worst.0 {
+            worst = (behind, Some(source));
+        }
+    }
+    let age = |since_ns| Duration::from_nanos(shared.io.clock().wall_ns().saturating_sub(since_ns));
+    let mut unsent_age = Duration::ZERO;
+    if let Some(source) = worst.1
+        && let Some(next) = read_on(store, source, 1, 1).await?.events.first()
+    {
+        unsent_age = age(next.timestamp_ns);
+    }
+    // This may be above `next_cursor`, if the client has confirmed a part of a batch that is still being queued.
+    let confirmed = tracked.subscription.confirmed_next();
+    let confirmed = if mutant!(shared.io, lag_ignores_consumer) { next_cursor } else { confirmed };
+    Ok(Lag {
+        subscription: tracked.subscription.id,
+        client_id: tracked.client.id,
+        client_address: tracked.client.addr,
+        unsent_events,
+        unsent_age,
+        unconfirmed_events: (unsent_events + next_cursor).saturating_sub(confirmed),
+        unconfirmed_age: batches
+            .oldest_timestamp_ns(confirmed)
+            .map_or(unsent_age, age)
+            .max(unsent_age),
+    })
+}
+
+/// The data under these locks stays usable if a thread panics.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lag_tracking_uses_bounded_memory_and_never_underestimates_age() {
+        let mut batches = SentBatches::default();
+        for cursor in 0..1_000 {
+            batches.push(SentBatch { next_cursor: cursor + 1, oldest_timestamp_ns: cursor }, 10);
+            assert!(batches.0.len() <= REMEMBERED_BATCHES);
+        }
+        assert_eq!(batches.oldest_timestamp_ns(10), Some(10));
+        assert!((10..1_000).all(|at| batches.oldest_timestamp_ns(at).is_some_and(|it| it <= at)));
+        assert_eq!(batches.oldest_timestamp_ns(999), Some(999));
+        assert_eq!(batches.oldest_timestamp_ns(1_000), None);
+    }
+}

@@ -1,0 +1,20 @@
+//! Delivers events to subscribers: `ESUB`, `EPSUB` and the pub/sub channels.
+//!
+//! Each subscription is one [`task`] with a position for each of its streams or partitions (`read::starts`). The task waits until
+//! a partition's watermark passes a position, reads a batch from the store, and queues its frames on the connection. History
+//! and live events take this same path, so there is no handover between them. The [`window`] limits unacknowledged events,
+//! `share` limits memory, and [`turns`] keeps many subscriptions from starving requests.
+//!
+//! Invariants:
+//! - The events of a stream or partition are delivered in order, once each, and only after they are committed.
+//! - A position advances only after the frames of its batch are queued. With a filter it also passes the events that did
+//!   not match. It passes trimmed events too, which a subscriber with `PUSH event` is told.
+//! - A slow subscriber falls behind and later reads from the log. It never delays appends.
+
+pub(crate) mod handle;
+pub(crate) mod lag;
+pub(crate) mod registry;
+mod share;
+pub(crate) mod task;
+pub(crate) mod turns;
+pub(crate) mod window;

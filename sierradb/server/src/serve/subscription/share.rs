@@ -1,0 +1,124 @@
+//! Decides how much memory a subscription may use for its next batch.
+//!
+//! A subscription normally reads a full batch. If output memory is scarce, or its connection already has a large
+//! backlog, the batch is dropped. The subscription then waits until its client has read everything, and continues
+//! within the allowance that every connection has. Only an event larger than that allowance waits for a lease. So
+//! clients that do not read hold little memory, and do not delay those that do.
+
+use std::sync::Arc;
+
+use sierradb::EventRecord;
+use sierradb_io::{mutant, site};
+use sierradb_net::limits::OWN_OUTPUT_BYTES;
+use sierradb_net::{OutputBudget, OutputLease, PushClosed};
+
+use crate::base::limits::{SUBSCRIPTION_BATCH_BYTES, SUBSCRIPTION_BATCH_EVENTS};
+use crate::serve::shared::Shared;
+use crate::serve::subscription::handle::Subscription;
+
+/// The memory that the next batch may use.
+#[derive(Debug)]
+pub(super) enum Share {
+    /// A full batch, as far as free memory allows.
+    Usual,
+    /// Only the per-connection allowance, after the client has read all pending output.
+    Little,
+    /// A single event of this size, which must wait for a lease.
+    Event(usize),
+    /// A single event whose lease has been granted.
+    Leased(Arc<OutputLease>),
+}
+
+/// The approximate overhead of a queued event, in addition to its data.
+const FRAME_BYTES: usize = 512;
+
+/// The number of small events that fit in the per-connection allowance.
+const LITTLE_EVENTS: usize = 4;
+const _: () = assert!(LITTLE_EVENTS * FRAME_BYTES + OWN_OUTPUT_BYTES / 4 <= OWN_OUTPUT_BYTES);
+
+impl Share {
+    /// Waits until the share is available. The caller must not hold resources that other subscriptions need.
+    pub(super) async fn wait(
+        self,
+        shared: &Shared,
+        subscription: &Subscription,
+    ) -> Result<Self, PushClosed> {
+        if let Self::Little | Self::Event(_) = &self {
+            shared.metrics.throttled.add(1);
+            subscription.sender.drained().await?;
+        }
+        match self {
+            Self::Event(bytes) => tokio::select! {
+                biased; // a closed subscription must not wait for a lease
+                () = subscription.sender.closed() => Err(PushClosed),
+                lease = shared.output.take(bytes) => Ok(Self::Leased(Arc::new(lease))),
+            },
+            other => Ok(other),
+        }
+    }
+
+    /// Returns the event and byte limits of the next read. The first event is read regardless of its size.
+    pub(super) fn batch(&self, output: &OutputBudget) -> (usize, usize) {
+        match self {
+            Self::Usual if !output.is_short() => {
+                // Read only as much as fits in free memory. A larger batch would be dropped and reread for every few
+                // events sent.
+                let half = output.open_bytes() / 2;
+                (
+                    (half / FRAME_BYTES).clamp(1, SUBSCRIPTION_BATCH_EVENTS),
+                    half.min(SUBSCRIPTION_BATCH_BYTES),
+                )
+            }
+            Self::Usual | Self::Little => (LITTLE_EVENTS, OWN_OUTPUT_BYTES / 4),
+            Self::Event(_) | Self::Leased(_) => (1, 1),
+        }
+    }
+
+    /// Leases memory for `events` unless they fit in the per-connection allowance. On failure, returns the share to
+    /// wait for.
+    pub(super) fn lease(
+        &self,
+        shared: &Shared,
+        subscription: &Subscription,
+        events: &[EventRecord],
+    ) -> Result<Option<Arc<OutputLease>>, Self> {
+        let bytes = events.iter().map(|event| event.data_len() + FRAME_BYTES).sum();
+        if let Self::Leased(lease) = self
+            && lease.bytes() >= bytes
+        {
+            return Ok(Some(Arc::clone(lease)));
+        }
+        let waiting = subscription.sender.waiting_bytes();
+        // `Little` has waited for the output to drain, so ignore the small amount that other subscriptions have queued
+        // since.
+        let others = if matches!(self, Self::Little) { 0 } else { waiting };
+        if others + bytes <= OWN_OUTPUT_BYTES {
+            return Ok(None);
+        }
+        let lease = shared.output.has_room_behind(waiting).then(|| shared.output.try_take(bytes));
+        if let Some(lease) = lease.flatten() {
+            if mutant!(shared.io, output_never_freed) {
+                Box::leak(Box::new(shared.output.try_take(bytes)));
+            }
+            return Ok(Some(Arc::new(lease)));
+        }
+        shared.io.mark(site!("subscription.no_memory"));
+        let is_large = events.len() == 1 && bytes > OWN_OUTPUT_BYTES;
+        Err(if is_large { Self::Event(bytes) } else { Self::Little })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_batch_fits_into_the_memory_that_is_free() {
+        let output = OutputBudget::new(64 << 10);
+        let (events, bytes) = Share::Usual.batch(&output);
+        assert!(events > LITTLE_EVENTS);
+        assert!(output.try_take(events * FRAME_BYTES + bytes).is_some());
+        let whole = (SUBSCRIPTION_BATCH_EVENTS, SUBSCRIPTION_BATCH_BYTES);
+        assert_eq!(Share::Usual.batch(&OutputBudget::default()), whole);
+    }
+}

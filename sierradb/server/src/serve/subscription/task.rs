@@ -1,0 +1,324 @@
+//! The loop of one subscription: wait for the feed, wait for the client, read a batch, send its frames.
+
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+use futures_util::future::Either;
+use sierradb::{ReadError, Search, Source, Sources};
+use sierradb_cluster::limits::LEADER_WAIT;
+use sierradb_io::{mutant, mutant_flag, site};
+use sierradb_net::{Encoder, PushClosed};
+use sierradb_protocol::command::PushKind;
+use sierradb_protocol::reply::{FrameEnd, TrimmedFrame, write_ahead, write_end, write_subscribed};
+use sierradb_protocol::{Refusal, Sink};
+
+use crate::base::clients::Client;
+use crate::base::errors;
+use crate::base::event::fields;
+use crate::base::filters::HeldSearch;
+use crate::base::limits::{BROKEN_CHANNEL_PAUSE, EXPLAIN_TIMEOUT};
+use crate::read::ahead::{self, Ahead};
+use crate::read::batch::{Found, find_on, read_on, wait_for_events};
+use crate::serve::pubsub::Form;
+use crate::serve::shared::Shared;
+use crate::serve::subscription::handle::Subscription;
+use crate::serve::subscription::lag::Position;
+use crate::serve::subscription::share::Share;
+
+/// Runs a subscription until it ends or fails. `count` is the number of subscriptions on its connection, including this
+/// one.
+pub(crate) async fn follow(
+    shared: Arc<Shared>,
+    subscription: Arc<Subscription>,
+    client: Arc<Client>,
+    (sources, search): (Sources, Option<HeldSearch>),
+    count: u64,
+) {
+    let position = Position::enter(&shared, &subscription, client, &sources);
+    follow_to_the_end(&shared, &subscription, (sources, search.as_deref()), position, count).await;
+    if subscription.form.channel().is_some() {
+        shared.bridge.leave(subscription.id);
+    }
+}
+
+async fn follow_to_the_end(
+    shared: &Shared,
+    subscription: &Subscription,
+    (mut sources, search): (Sources, Option<&Search>),
+    position: Option<Position<'_>>,
+    count: u64,
+) {
+    let ended = tokio::select! {
+        biased; // check for cancellation first, to avoid a useless read
+        () = subscription.ends.cancelled() => Ended::ByServer(Refusal::ShuttingDown),
+        ended = run(shared, subscription, (&mut sources, search), position, count) => ended,
+    };
+    if subscription.form.channel().is_some() {
+        return end_channel(shared, subscription, ended).await;
+    }
+    let next = subscription.next_cursor();
+    let (end, reason) = match ended {
+        Ended::Unread => return subscription.set_over(),
+        Ended::ByServer(reason) => (FrameEnd::End, reason),
+        Ended::Failed(reason) => (FrameEnd::Error, reason),
+    };
+    let text = reason.to_string();
+    let last = encode(subscription, text.len(), |sink| {
+        write_end(sink, end, subscription.id, next, (reason.code(), &text));
+    });
+    if subscription.sender.send(last, None).await.is_err() {
+        shared.io.mark(site!("subscription.last_frame_unread"));
+    }
+    subscription.set_over();
+}
+
+/// Ends a pub/sub subscription, and closes the connection if it failed.
+///
+/// Pub/sub has no frame for the end of a channel. Client libraries treat an unsolicited `unsubscribe` as final, or as
+/// the reply to another request, but all of them handle a closed connection.
+async fn end_channel(shared: &Shared, subscription: &Subscription, ended: Ended) {
+    if let (Ended::ByServer(_), Some(name)) = (&ended, subscription.form.channel())
+        && mutant!(shared.io, unsubscribed_unasked)
+    {
+        let frame = encode(subscription, 0, |sink| {
+            sink.push(3);
+            [b"unsubscribe".as_slice(), name].iter().for_each(|word| sink.bulk(word));
+            sink.integer(0);
+        });
+        subscription.sender.send(frame, None).await.unwrap_or_default();
+    }
+    let Ended::Failed(reason) = ended else { return subscription.set_over() };
+    let why = format!("{} {reason}", reason.code());
+    let last = encode(subscription, why.len(), |sink| subscription.form.write_error(sink, &why));
+    if subscription.sender.send(last, None).await.is_err() {
+        return subscription.set_over();
+    }
+    tokio::select! {
+        biased; // do not disconnect a client that has unsubscribed
+        () = subscription.ends.cancelled() => {}
+        () = shared.io.sleep(BROKEN_CHANNEL_PAUSE) => subscription.lane.kill.cancel(),
+    }
+    subscription.set_over();
+}
+
+/// The reason why a subscription ended.
+enum Ended {
+    /// The connection no longer accepts the subscription's frames.
+    Unread,
+    /// The server ended the subscription for this reason.
+    ByServer(Refusal),
+    /// A read failed with this error.
+    Failed(Refusal),
+}
+
+impl From<PushClosed> for Ended {
+    fn from(_: PushClosed) -> Self {
+        Self::Unread
+    }
+}
+
+impl From<ReadError> for Ended {
+    fn from(error: ReadError) -> Self {
+        Self::Failed(errors::of_read(error))
+    }
+}
+
+async fn run(
+    shared: &Shared,
+    subscription: &Subscription,
+    followed: (&mut Sources, Option<&Search>),
+    position: Option<Position<'_>>,
+    count: u64,
+) -> Ended {
+    match deliver(shared, subscription, followed, position, count).await {
+        Ok(never) => match never {},
+        Err(ended) => ended,
+    }
+}
+
+async fn deliver(
+    shared: &Shared,
+    subscription: &Subscription,
+    (sources, search): (&mut Sources, Option<&Search>),
+    position: Option<Position<'_>>,
+    count: u64,
+) -> Result<std::convert::Infallible, Ended> {
+    if subscription.form == Form::Push(PushKind::Message) {
+        let frame = encode(subscription, 0, |sink| write_subscribed(sink, subscription.id, count));
+        subscription.sender.send(frame, None).await?;
+    }
+    let feed = shared.database.watch_all();
+    sources.skips_overtaken = mutant_flag!(shared.io, handover_gap);
+    let begun: Vec<u64> = sources.iter().map(|source| source.next).collect();
+    let (mut is_caught_up, mut share) = (false, Share::Usual);
+    loop {
+        if !is_caught_up && !sources.is_behind(|partition| feed.watermark(partition)) {
+            is_caught_up = true;
+            look_for_damage(shared, sources, &begun).await?;
+            tell_ahead(shared, subscription, sources).await?;
+        }
+        wait_for_events(&shared.database, sources, &feed).await?;
+        while subscription.room() == 0 {
+            shared.io.mark(site!("subscription.window_full"));
+            subscription.acknowledged.notified().await;
+        }
+        wait_for_room(shared, subscription).await?;
+        share = share.wait(shared, subscription).await?;
+        let _reader = subscription.lane.readers.acquire().await.map_err(|_closed| Ended::Unread)?;
+        let Some(turn) = sources.next_turn(&feed) else {
+            match sources.take_error() {
+                Some(error) => return Err(error.into()),
+                None => continue,
+            }
+        };
+        let batch =
+            match read(shared, subscription, turn.source(), search, share.batch(&shared.output))
+                .await
+            {
+                Ok(batch) => batch,
+                Err(error) => {
+                    turn.failed(error); // deliver the other sources before reporting the error
+                    continue;
+                }
+            };
+        let lease = match share.lease(shared, subscription, &batch.events) {
+            Ok(lease) => lease,
+            Err(later) => {
+                share = later; // drop the batch, and reread it when there is memory
+                continue;
+            }
+        };
+        share = Share::Usual;
+        let first_cursor = subscription.next_cursor();
+        if batch.trimmed > 0 && subscription.form == Form::Push(PushKind::Event) {
+            let frame = TrimmedFrame::new(
+                subscription.id,
+                first_cursor,
+                ahead::name(turn.source()),
+                batch.trimmed,
+            );
+            subscription
+                .sender
+                .send(encode(subscription, 0, |sink| frame.write_to(sink)), None)
+                .await?;
+        }
+        for event in &batch.events {
+            if mutant!(shared.io, drop_on_full_window) && subscription.room() == 1 {
+                continue;
+            }
+            let fields = fields(event);
+            if !subscription.form.shows(&fields) {
+                continue;
+            }
+            let cursor = subscription.take_cursor();
+            let frame = encode(subscription, event.data_len(), |sink| {
+                subscription.form.write(
+                    sink,
+                    subscription.id,
+                    cursor,
+                    &fields,
+                    event.tags(),
+                    event.is_erased(),
+                );
+            });
+            shared.metrics.push_bytes.add_len(frame.len());
+            subscription.sender.send(frame, lease.clone()).await?;
+            subscription.queued(cursor);
+        }
+        // A pattern reads all events, but sends only those that match.
+        shared.metrics.events_sent.add(subscription.next_cursor() - first_cursor);
+        if let Some(position) = &position {
+            position.advance(turn.source(), &batch);
+        }
+        if turn.passed(batch.next, batch.has_more) {
+            shared.io.mark(site!("subscription.overtaken"));
+        }
+    }
+}
+
+/// Probes the end of each caught-up source, and fails if corruption hides later events.
+///
+/// With several sources, those that have not advanced are skipped, so that they cannot fail the others. No new events
+/// are missed, because a corrupt log accepts no appends.
+async fn look_for_damage(
+    shared: &Shared,
+    sources: &Sources,
+    begun: &[u64],
+) -> Result<(), ReadError> {
+    let is_only = begun.len() == 1;
+    for (source, begun) in sources.iter().zip(begun) {
+        if is_only || source.next != *begun {
+            while let Err(error) = read_on(&shared.database, source, 1, 1).await {
+                if !matches!(error, ReadError::NoLeader { .. }) {
+                    return Err(error);
+                }
+                shared.io.sleep(LEADER_WAIT).await;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Notifies the client of sources that start beyond their next event, which deliver nothing until they reach that
+/// position. Pub/sub channels with such a start are refused earlier.
+async fn tell_ahead(
+    shared: &Shared,
+    subscription: &Subscription,
+    sources: &Sources,
+) -> Result<(), PushClosed> {
+    if subscription.form.channel().is_some() {
+        return Ok(());
+    }
+    let found =
+        shared.io.timeout(EXPLAIN_TIMEOUT, ahead::find(&shared.database, sources.iter())).await;
+    let Some(ahead) = found.filter(|ahead| !ahead.is_empty()) else { return Ok(()) };
+    let frame = encode(subscription, 0, |sink| {
+        write_ahead(sink, subscription.id, subscription.next_cursor(), Ahead::told(&ahead));
+    });
+    subscription.sender.send(frame, None).await
+}
+
+/// Waits until the client has read enough of what was sent before.
+async fn wait_for_room(shared: &Shared, subscription: &Subscription) -> Result<(), PushClosed> {
+    let room = std::pin::pin!(subscription.sender.room());
+    match futures_util::future::select(room, std::future::ready(())).await {
+        Either::Left((result, _)) => result,
+        Either::Right(((), room)) => {
+            shared.metrics.throttled.add(1);
+            room.await
+        }
+    }
+}
+
+/// The approximate size of a frame, excluding its event's data.
+const FRAME_OVERHEAD: usize = 512;
+
+fn encode(
+    subscription: &Subscription,
+    data_len: usize,
+    write: impl FnOnce(&mut Encoder<'_>),
+) -> Bytes {
+    let mut frame = BytesMut::with_capacity(data_len + FRAME_OVERHEAD);
+    let dialect = subscription.form.dialect(subscription.lane.dialect());
+    write(&mut Encoder::new(&mut frame, dialect));
+    frame.freeze()
+}
+
+/// Reads the next batch. Retries indefinitely while the bucket has no leader, because subscriptions have no deadline.
+async fn read(
+    shared: &Shared,
+    subscription: &Subscription,
+    source: &Source,
+    search: Option<&Search>,
+    (events, bytes): (usize, usize),
+) -> Result<Found, ReadError> {
+    loop {
+        let room = usize::try_from(subscription.room()).unwrap_or(usize::MAX);
+        let events = room.min(events);
+        shared.turns.next().await;
+        match find_on(shared, source, search, (events, bytes)).await {
+            Err(ReadError::NoLeader { .. }) => shared.io.sleep(LEADER_WAIT).await,
+            other => return other,
+        }
+    }
+}

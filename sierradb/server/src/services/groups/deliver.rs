@@ -1,0 +1,271 @@
+//! Builds the next batch of a bucket, and leases it to a consumer.
+//!
+//! The partition is reserved while its events are read, so no lock is held then. Meanwhile only `RETRY` can change it.
+
+use bytes::{Bytes, BytesMut};
+use sierradb::{EventRecord, EventRef, EventVisitor, ReadError, ReadRange, Search};
+use sierradb_io::{Mono, mutant, site};
+use sierradb_net::{Dialect, Encoder};
+use sierradb_protocol::command::GroupRead;
+use sierradb_protocol::limits::{EVENT_OVERHEAD_BYTES, SCAN_COUNT_DEFAULT};
+use sierradb_protocol::reply::write_group_batch_head;
+use sierradb_protocol::{Delivery, PartitionId, StreamId};
+
+use super::cursor::{Batch, Cursor, Lease, Position};
+use super::definitions::Definition;
+use super::lead::{Lead, cursor_of};
+use super::message::{Fault, Outcome};
+use super::offer::{has_work, is_free};
+use super::progress::GroupState;
+use crate::base::errors;
+use crate::base::event::write_record;
+use crate::base::limits::{GROUP_BATCH_MAX_BYTES, GROUP_SKIPS_UNSAVED, GROUP_TICK, PARKED_MAX};
+use crate::serve::shared::Shared;
+
+/// A partition that is reserved for one read, and the events to look for.
+struct Plan<'a> {
+    shared: &'a Shared,
+    lead: &'a Lead,
+    group: &'a Definition,
+    partition: PartitionId,
+    position: Position,
+    /// For the retry of a parked stream: the stream id, and the version to read from.
+    retry: Option<(String, u64)>,
+    /// The batch ends before this sequence.
+    end: u64,
+    max_events: usize,
+    /// The consumer's previous lease, if its batch is being redelivered.
+    repeats: Option<Lease>,
+}
+
+/// The events that were read for a plan.
+struct Found {
+    events: Vec<EventRecord>,
+    /// The range that the read covered.
+    batch: Batch,
+    /// Whether a retry has no further events before the end of the plan.
+    is_complete: bool,
+}
+
+/// Delivers a batch, or returns [`Outcome::NotYet`], possibly after advancing the position in one partition.
+pub(super) async fn take(
+    shared: &Shared,
+    (lead, group): (&Lead, &Definition),
+    read: &GroupRead,
+    dialect: Dialect,
+) -> Result<Outcome, Fault> {
+    lead.claim(shared, group).await?;
+    let plan =
+        lead.with_group(shared, group, |state, now| plan(shared, (lead, group), read, state, now));
+    let Some(plan) = plan? else { return Ok(Outcome::NotYet) };
+    let mut found = match plan.find().await {
+        Ok(found) => found,
+        Err(error) => {
+            // Back off in this partition, so that the others can still be served.
+            plan.with_cursor(|it| it.not_before = Some(shared.io.clock().now() + GROUP_TICK));
+            return Err(errors::of_read(error).into());
+        }
+    };
+    shared.io.chaos(site!("groups.found")).await;
+    let Some(number) = plan.lease(read.consumer.as_str(), &mut found)? else {
+        return Ok(Outcome::NotYet);
+    };
+    let (delivery, tries) =
+        (Delivery { partition: plan.partition, number }, plan.position.failures.saturating_add(1));
+    drop(plan);
+    Ok(Outcome::Batch(encode(read, dialect, (delivery, tries), &found)))
+}
+
+/// Reserves the partition in which the consumer has a delivery, or else the next one with work.
+fn plan<'a>(
+    shared: &'a Shared,
+    (lead, group): (&'a Lead, &'a Definition),
+    read: &GroupRead,
+    state: &mut GroupState,
+    now: Mono,
+) -> Option<Plan<'a>> {
+    let (feed, count) = (shared.database.watch_all(), state.cursors.len());
+    let all = || lead.partitions(shared).zip(&state.cursors).enumerate();
+    let is_own =
+        |it: &Cursor| it.lease.as_ref().is_some_and(|it| it.consumer == read.consumer.as_str());
+    let mut in_turn = all().skip(state.turn).chain(all().take(state.turn));
+    let (nth, (partition, _)) = all().find(|(_, (_, cursor))| is_own(cursor)).or_else(|| {
+        in_turn
+            .find(|(_, (it, cursor))| is_free(cursor, now) && has_work(cursor, feed.watermark(*it)))
+    })?;
+    drop(in_turn);
+    state.turn = (nth + 1) % count;
+    let cursor = state.cursors.get_mut(nth).filter(|_| !state.is_inherited)?;
+    let repeats = cursor.take_back(now, group.lease());
+    let stream = match &repeats {
+        Some(lease) => lease.batch.stream().map(str::to_owned),
+        None => cursor.retrying().map(|(stream, _)| stream.clone()),
+    };
+    let retry = stream.and_then(|it| cursor.parks.get(&it).map(|park| (it, park.version)));
+    let position = *cursor.track(retry.as_ref().map(|(stream, _)| stream.as_str()));
+    let track_end = if retry.is_some() { cursor.position.next } else { u64::MAX };
+    let asked = usize::try_from(read.count.map_or(SCAN_COUNT_DEFAULT, u64::from)).unwrap_or(1);
+    let (end, max_events) = match &repeats {
+        Some(lease) => (lease.batch.end, lease.batch.events.min(asked)),
+        None => (track_end, if position.failures > 0 { 1 } else { asked }),
+    };
+    cursor.is_busy = true;
+    Some(Plan { shared, lead, group, partition, position, retry, end, max_events, repeats })
+}
+
+impl Plan<'_> {
+    async fn find(&self) -> Result<Found, ReadError> {
+        let (database, search) = (&self.shared.database, &self.group.search);
+        let max_bytes = GROUP_BATCH_MAX_BYTES.min(self.shared.config.network.reply_max_bytes);
+        let range = |start| ReadRange { max_bytes, ..ReadRange::from(start, self.max_events) };
+        let next = self.position.next;
+        let Some((stream, version)) = &self.retry else {
+            let range = ReadRange { end: self.end - 1, ..range(next) };
+            let matches = database.search(self.partition, search, range).await?;
+            let batch = Batch { end: matches.next.min(self.end), events: 0, retry: None };
+            return Ok(Found { events: matches.events, batch, is_complete: false });
+        };
+        let version = version + u64::from(mutant!(self.shared.io, retry_skips_event));
+        let batch = Batch { end: next, events: 0, retry: Some((stream.clone(), version)) };
+        let found = Found { events: Vec::new(), batch, is_complete: false };
+        let mut waiting = Waiting { search, sequences: next..self.end, found };
+        let Ok(stream) = StreamId::new(stream.clone()) else {
+            return Ok(Found { is_complete: true, ..waiting.found });
+        };
+        let visited = database.visit_stream(self.partition, &stream, range(version), &mut waiting);
+        let has_more = visited.await?.has_more;
+        Ok(Found { is_complete: waiting.found.is_complete || !has_more, ..waiting.found })
+    }
+
+    /// Leases the events to a consumer, and returns the delivery number. If there are none, advances the position
+    /// instead.
+    fn lease(&self, consumer: &str, found: &mut Found) -> Result<Option<u64>, Fault> {
+        let Self { shared, lead, group, partition, .. } = *self;
+        let mut state = lead.state();
+        if state.progress.counter == u32::MAX {
+            (state.progress.epoch, state.progress.counter) = (state.progress.epoch + 1, 0);
+        }
+        let (epoch, counter) = (state.progress.epoch, state.progress.counter + 1);
+        let (group_state, now) = lead.group_in(&mut state, shared, group)?;
+        let is_claimed = group_state.claimed == Some(epoch);
+        let cursor = cursor_of(shared, group_state, partition)?;
+        // A handover has withdrawn the claim, or `RETRY … FROM` has moved the track.
+        if !is_claimed || *cursor.track(found.batch.stream()) != self.position {
+            return Ok(None);
+        }
+        if self.retry.is_none()
+            && !cursor.parks.is_empty()
+            && !mutant!(shared.io, parked_stream_delivered)
+        {
+            found.events.retain(|it| !cursor.parks.contains_key(stream_of(it)));
+        }
+        // The event that failed was trimmed, or has lost its tags. The next one must not be parked for those failures.
+        if let Some(first) = found.events.first()
+            && shared.database.may_have_removals()
+            && self.position.has_failed_before(first.partition_sequence)
+        {
+            cursor.track(found.batch.stream()).advance(first.partition_sequence);
+            return Ok(None);
+        }
+        found.batch.events = found.events.len();
+        if found.events.is_empty() || self.gives_up(cursor) {
+            if self.pass(cursor, found) {
+                state.progress.touch(group.id);
+            }
+            return Ok(None);
+        }
+        let number = epoch << 32 | u64::from(counter);
+        cursor.lease =
+            Some(Lease::new((number, consumer), found.batch.clone(), now, self.repeats.as_ref()));
+        state.progress.counter = counter;
+        Ok(Some(number))
+    }
+
+    /// Whether the first event has used up the group's tries, and its stream can be parked.
+    fn gives_up(&self, cursor: &Cursor) -> bool {
+        let Position { failures, has_failed_alone, .. } = self.position;
+        self.group.create.tries.is_some_and(|tries| failures >= tries.get())
+            && has_failed_alone
+            && (self.retry.is_some() || cursor.parks.len() < PARKED_MAX)
+    }
+
+    /// Advances the position without a delivery, or parks the stream of the found event if there is one. Returns
+    /// whether the change should be saved.
+    fn pass(&self, cursor: &mut Cursor, found: &Found) -> bool {
+        let Found { events, batch, is_complete } = found;
+        if let Some(event) = events.first() {
+            let place = (stream_of(event), event.stream_version, event.partition_sequence);
+            cursor.park(batch, place, format!("failed {} tries", self.position.failures));
+            return true;
+        }
+        cursor.advance(batch, batch.end);
+        cursor.skipped += batch.end.saturating_sub(self.position.next);
+        // A redelivered batch may end before the main position, so finishing it must not unpark the stream.
+        if let Some(stream) = batch.stream().filter(|_| *is_complete && self.repeats.is_none()) {
+            cursor.unpark(stream);
+        }
+        batch.retry.is_some() || cursor.skipped >= GROUP_SKIPS_UNSAVED
+    }
+
+    fn with_cursor(&self, change: impl FnOnce(&mut Cursor)) {
+        let mut state = self.lead.state();
+        let group = state.progress.groups.get_mut(&self.group.id);
+        group.and_then(|it| cursor_of(self.shared, it, self.partition).ok()).map(change);
+    }
+}
+
+impl Drop for Plan<'_> {
+    fn drop(&mut self) {
+        self.with_cursor(|cursor| cursor.is_busy = false);
+        // Other readers may now wait for the lease to end, or for the next event of the partition.
+        self.group.changed.notify_waiters();
+    }
+}
+
+/// The stream id of an event, which is always UTF-8.
+pub(super) fn stream_of(event: &EventRecord) -> &str {
+    str::from_utf8(&event.stream_id).unwrap_or_default()
+}
+
+/// Collects the waiting events of a parked stream.
+struct Waiting<'a> {
+    search: &'a Search,
+    sequences: std::ops::Range<u64>,
+    found: Found,
+}
+
+impl EventVisitor for Waiting<'_> {
+    fn expect(&mut self, _events: usize) {}
+
+    fn event(&mut self, event: &EventRef<'_>) {
+        let (sequence, found) = (event.partition_sequence, &mut self.found);
+        if sequence >= self.sequences.end {
+            found.is_complete = true;
+            return;
+        }
+        found.batch.end = found.batch.end.max(sequence + 1);
+        if let Some((_, version)) = &mut found.batch.retry {
+            *version = event.stream_version + 1;
+        }
+        if sequence >= self.sequences.start && self.search.matches(event) {
+            found.events.push(self.search.record(event));
+        }
+    }
+}
+
+fn encode(
+    read: &GroupRead,
+    dialect: Dialect,
+    (delivery, tries): (Delivery, u32),
+    found: &Found,
+) -> Bytes {
+    let size: usize = found.events.iter().map(|it| it.data_len() + EVENT_OVERHEAD_BYTES).sum();
+    let mut bytes = BytesMut::with_capacity(size);
+    let mut sink = Encoder::new(&mut bytes, dialect);
+    write_group_batch_head(&mut sink, delivery, (found.batch.end, tries), found.events.len());
+    for event in &found.events {
+        write_record(&mut sink, event, read.fields);
+    }
+    drop(sink);
+    bytes.freeze()
+}

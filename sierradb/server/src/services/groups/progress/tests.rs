@@ -1,0 +1,89 @@
+use super::*;
+use crate::services::groups::cursor::Batch;
+
+const ID: Uuid = Uuid::from_u128(7);
+
+/// A leader's state and its stream of notes.
+struct Log {
+    progress: Progress,
+    notes: Vec<Vec<u8>>,
+}
+
+impl Log {
+    fn new() -> Self {
+        let mut progress = replay(&[]).0;
+        let group = GroupState { cursors: vec![Cursor::at(0)], ..GroupState::default() };
+        progress.groups.insert(ID, group);
+        Self { progress, notes: Vec::new() }
+    }
+
+    fn change(&mut self, change: impl FnOnce(&mut Cursor)) {
+        change(&mut self.progress.groups.get_mut(&ID).unwrap().cursors[0]);
+        self.progress.touch(ID);
+    }
+
+    fn park(&mut self, sequence: u64) {
+        let batch = Batch { end: sequence + 1, events: 1, retry: None };
+        self.change(|it| it.park(&batch, (&format!("s{sequence}"), 0, sequence), String::new()));
+    }
+
+    /// Writes one item per note.
+    fn save(&mut self) {
+        let save = self.progress.begin_save(0, 4).unwrap();
+        self.notes.extend(save.payloads.clone());
+        self.progress.end_save(&save, self.notes.len() as u64);
+    }
+}
+
+fn replay(notes: &[Vec<u8>]) -> (Progress, bool) {
+    let base = notes.iter().rev().find_map(|it| base_of(it)).unwrap_or(0);
+    let mut replay = Replay::from(base);
+    notes.iter().skip(usize::try_from(base).unwrap()).for_each(|note| replay.apply(note));
+    replay.finish()
+}
+
+#[test]
+fn replaying_any_prefix_keeps_parked_streams_and_reads_few_items() {
+    let mut log = Log::new();
+    for sequence in 0..60 {
+        log.park(sequence);
+        if sequence % 4 != 0 {
+            log.save();
+            log.change(|it| it.unpark(&format!("s{sequence}")));
+        }
+    }
+    log.save();
+    for len in 1..=log.notes.len() {
+        let (progress, _) = replay(&log.notes[..len]);
+        let Some(cursor) = progress.groups.get(&ID).map(|it| &it.cursors[0]) else { continue };
+        let mut waiting = (0..cursor.position.next).step_by(4);
+        assert!(waiting.all(|it| cursor.parks.contains_key(&format!("s{it}"))), "{len} notes");
+        assert!(progress.replay_items < 60, "{}", progress.replay_items);
+    }
+    let (progress, is_lost) = replay(&log.notes);
+    assert_eq!(progress.groups[&ID].cursors[0].parks, log.progress.groups[&ID].cursors[0].parks);
+    assert_eq!((progress.epoch, is_lost), (2, false));
+}
+
+#[test]
+fn a_lost_note_discards_the_positions_once() {
+    let mut log = Log::new();
+    log.park(0);
+    log.save();
+    log.notes[0].clear();
+    let (progress, is_lost) = replay(&log.notes);
+    assert!(is_lost && progress.groups.is_empty());
+    log.progress = progress;
+    log.save();
+    assert!(!replay(&log.notes).1);
+}
+
+#[test]
+fn a_change_during_a_save_stays_unsaved() {
+    let mut log = Log::new();
+    log.park(0);
+    let save = log.progress.begin_save(0, 4).unwrap();
+    log.change(|it| it.position.advance(5));
+    log.progress.end_save(&save, 2);
+    assert!(log.progress.has_unsaved());
+}

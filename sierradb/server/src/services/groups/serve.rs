@@ -1,0 +1,302 @@
+//! Runs the requests of a group on the leader of one bucket.
+
+use std::time::Duration;
+
+use sierradb::{EventRecord, EventRef, EventVisitor, ReadRange, Search, Subject};
+use sierradb_io::mutant;
+use sierradb_net::Dialect;
+use sierradb_protocol::command::{EGroup, RetryStream};
+use sierradb_protocol::{Delivery, PartitionId, Refusal};
+
+use super::cursor::{Batch, Cursor};
+use super::definitions::Definition;
+use super::deliver::{self, stream_of};
+use super::lead::{Lead, cursor_of};
+use super::message::{Fault, Outcome, ParkedRow, PartitionRow};
+use crate::base::errors;
+use crate::base::limits::{GROUP_TICK, PARK_REASON_MAX_BYTES, PARKED_LISTED_MAX, PARKED_MAX};
+use crate::serve::shared::Shared;
+
+/// Runs `command` in one bucket. Its partition must belong to that bucket.
+pub(super) async fn run(
+    shared: &Shared,
+    (group, bucket_id): (&Definition, u16),
+    command: &EGroup,
+    dialect: Dialect,
+) -> Result<Outcome, Fault> {
+    let lead = shared.groups.lead(shared, bucket_id).ok_or(Fault::NotLeader)?;
+    lead.load(shared).await?;
+    let here = Leader { shared, lead: &lead, group };
+    let outcome = match command {
+        EGroup::Read(read) => deliver::take(shared, (&lead, group), read, dialect).await,
+        EGroup::Ack { delivery, next, .. } => here.acknowledge(*delivery, *next, false),
+        EGroup::Release { delivery, next, .. } => here.acknowledge(*delivery, *next, true),
+        EGroup::Park { delivery, sequence, reason, .. } => {
+            Box::pin(here.park(*delivery, *sequence, reason)).await
+        }
+        EGroup::Retry { stream, .. } => Box::pin(here.retry(stream.as_ref())).await,
+        EGroup::Wait { partition, sequence, timeout_ms, .. } => {
+            Box::pin(here.wait(*partition, *sequence, Duration::from_millis(*timeout_ms))).await
+        }
+        EGroup::Info(_) => partition_rows(shared, &lead, group).map(Outcome::Partitions),
+        EGroup::Parked(_) => here.parked(),
+        _ => Err(errors::internal("this request does not run on a leader").into()),
+    };
+    // Confirm leadership for errors too, because a deposed leader's rejection could be based on stale state.
+    if !matches!(outcome, Ok(Outcome::NotYet) | Err(Fault::NotLeader)) {
+        lead.confirm(shared).await?;
+    }
+    outcome
+}
+
+/// The progress of a group in each partition of a bucket.
+pub(super) fn partition_rows(
+    shared: &Shared,
+    lead: &Lead,
+    group: &Definition,
+) -> Result<Vec<PartitionRow>, Fault> {
+    let feed = shared.database.watch_all();
+    let row = |(partition, cursor): (PartitionId, &Cursor)| PartitionRow {
+        partition: partition.get(),
+        next: cursor.position.next,
+        lag: feed.watermark(partition).saturating_sub(cursor.position.next),
+        consumer: cursor.lease.as_ref().map(|it| it.consumer.clone()),
+        tries: cursor.position.failures,
+        parked: cursor.parks.len() as u64,
+    };
+    lead.with_group(shared, group, |it, _| {
+        lead.partitions(shared).zip(&it.cursors).map(row).collect()
+    })
+}
+
+#[derive(Clone, Copy)]
+struct Leader<'a> {
+    shared: &'a Shared,
+    lead: &'a Lead,
+    group: &'a Definition,
+}
+
+impl Leader<'_> {
+    /// The batch of a delivery that has not ended.
+    fn batch_of(self, cursor: &Cursor, delivery: Delivery) -> Result<Batch, Refusal> {
+        let is_it =
+            |number| number == delivery.number || mutant!(self.shared.io, old_delivery_accepted);
+        let lease = cursor.lease.as_ref().filter(|it| is_it(it.number));
+        let Delivery { partition, number } = delivery;
+        lease
+            .map(|it| it.batch.clone())
+            .ok_or(Refusal::DeliveryExpired { partition, delivery: number })
+    }
+
+    fn acknowledge(
+        self,
+        delivery: Delivery,
+        next: u64,
+        is_release: bool,
+    ) -> Result<Outcome, Fault> {
+        self.lead.change_cursor(self.shared, (self.group, delivery.partition), |cursor, now| {
+            if cursor.ended.is_some_and(|(number, done)| number == delivery.number && next <= done)
+            {
+                return Ok(Outcome::Done);
+            }
+            let batch = self.batch_of(cursor, delivery)?;
+            if next > batch.end {
+                return Err(Refusal::BeyondBatch { next, end: batch.end });
+            }
+            cursor.advance(&batch, next);
+            if is_release || next == batch.end {
+                (cursor.lease, cursor.ended) = (None, Some((delivery.number, next)));
+            } else if let Some(lease) = &mut cursor.lease {
+                lease.renew(now);
+            }
+            Ok(Outcome::Done)
+        })
+    }
+
+    /// The event at a sequence, if it exists and passes the group's filter.
+    async fn event_at(
+        self,
+        partition: PartitionId,
+        sequence: u64,
+    ) -> Result<Option<EventRecord>, Fault> {
+        let range = ReadRange { end: sequence, ..ReadRange::from(sequence, 1) };
+        let found = self.shared.database.search(partition, &self.group.search, range).await;
+        Ok(found.map_err(errors::of_read)?.events.pop())
+    }
+
+    /// The event at a sequence, if a worker may have received it before it was trimmed or lost its tags.
+    async fn delivered_at(
+        self,
+        partition: PartitionId,
+        sequence: u64,
+    ) -> Result<Option<EventRecord>, Fault> {
+        let database = &self.shared.database;
+        let event = self.event_at(partition, sequence).await?;
+        if event.is_some() || !database.may_have_removals() {
+            return Ok(event);
+        }
+        let range = ReadRange { end: sequence, ..ReadRange::from(sequence, 1) };
+        let mut found = Removed { search: &self.group.search, event: None };
+        database
+            .visit_with_trimmed(partition, &Subject::Partition, range, &mut found)
+            .await
+            .map_err(errors::of_read)?;
+        Ok(found.event)
+    }
+
+    async fn park(
+        self,
+        delivery: Delivery,
+        sequence: u64,
+        reason: &[u8],
+    ) -> Result<Outcome, Fault> {
+        let Delivery { partition, number } = delivery;
+        let event = self.delivered_at(partition, sequence).await?;
+        let mut reason =
+            String::from_utf8_lossy(reason.get(..PARK_REASON_MAX_BYTES).unwrap_or(reason))
+                .into_owned();
+        reason.truncate(reason.floor_char_boundary(PARK_REASON_MAX_BYTES));
+        self.lead.change_cursor(self.shared, (self.group, partition), |cursor, _| {
+            let park = event.as_ref().and_then(|it| cursor.parks.get(stream_of(it)));
+            let is_parked = park.is_some();
+            if cursor.ended == Some((number, sequence))
+                && park.is_some_and(|it| it.position.next == sequence)
+            {
+                return Ok(()); // the first attempt may not have been saved
+            }
+            let batch = self.batch_of(cursor, delivery)?;
+            let unacknowledged = cursor.track(batch.stream()).next..batch.end;
+            let is_on_track =
+                |it: &&EventRecord| batch.stream().map_or(!is_parked, |own| own == stream_of(it));
+            let event =
+                event.as_ref().filter(is_on_track).filter(|_| unacknowledged.contains(&sequence));
+            let event = event.ok_or(Refusal::NotInBatch { sequence })?;
+            if !is_parked && cursor.parks.len() >= PARKED_MAX {
+                return Err(Refusal::TooManyParked { partition, limit: PARKED_MAX });
+            }
+            cursor.park(&batch, (stream_of(event), event.stream_version, sequence), reason);
+            (cursor.lease, cursor.ended) = (None, Some((number, sequence)));
+            Ok(())
+        })?;
+        self.lead.save(self.shared).await.map(|()| Outcome::Done)
+    }
+
+    async fn retry(self, stream: Option<&RetryStream>) -> Result<Outcome, Fault> {
+        let mut count = 0;
+        match stream {
+            Some(stream) => count += u64::from(self.retry_stream(stream).await?),
+            None => {
+                for partition in self.lead.partitions(self.shared) {
+                    count += self.retry_partition(partition)?;
+                }
+            }
+        }
+        self.lead.save(self.shared).await.map(|()| Outcome::Number(count))
+    }
+
+    fn retry_partition(self, partition: PartitionId) -> Result<u64, Fault> {
+        self.lead.change_cursor(self.shared, (self.group, partition), |cursor, _| {
+            for stream in cursor.parks.keys().cloned().collect::<Vec<_>>() {
+                cursor.park_mut(&stream).into_iter().for_each(|park| park.is_retrying = true);
+            }
+            Ok(cursor.parks.len() as u64)
+        })
+    }
+
+    /// Starts the retry of one stream. Returns false if the stream is not parked.
+    async fn retry_stream(self, stream: &RetryStream) -> Result<bool, Fault> {
+        let RetryStream { partition, stream_id, from_version } = stream;
+        let (database, mut skipped, mut end) = (&self.shared.database, None, u64::MAX);
+        if let Some(last) = from_version.and_then(|it| it.checked_sub(1)) {
+            let version = database.stream_version(*partition, stream_id).await;
+            end = version.map_err(errors::of_read)?.map_or(0, |it| it + 1);
+            let (subject, mut events) =
+                (Subject::Stream(stream_id.clone()), Vec::<EventRecord>::new());
+            database
+                .visit_with_trimmed(*partition, &subject, ReadRange::from(last, 1), &mut events)
+                .await
+                .map_err(errors::of_read)?;
+            skipped = events.pop();
+        }
+        self.lead.change_cursor(self.shared, (self.group, *partition), |cursor, _| {
+            let Some(park) = cursor.park_mut(stream_id.as_str()) else { return Ok(false) };
+            // If the request is repeated, the running retry may already be past its `FROM` version.
+            let first = if park.is_retrying { 0 } else { park.version };
+            if let Some(from) = from_version.filter(|it| !(first..=end).contains(it)) {
+                return Err(Refusal::RetryOutOfRange { from, first: park.version });
+            }
+            if let Some(skipped) = skipped.filter(|it| it.stream_version >= park.version) {
+                park.version = skipped.stream_version + 1;
+                park.position.advance(skipped.partition_sequence + 1);
+            }
+            park.is_retrying = true;
+            Ok(true)
+        })
+    }
+
+    /// Returns 1 if the event is done, and 0 if it waits in a parked stream. It waits for at most one tick.
+    async fn wait(
+        self,
+        partition: PartitionId,
+        sequence: u64,
+        timeout: Duration,
+    ) -> Result<Outcome, Fault> {
+        let Self { shared, lead, group } = self;
+        let (deadline, mut event) = (shared.io.clock().now() + timeout.min(GROUP_TICK), None);
+        loop {
+            let changed = group.changed.notified();
+            let is_stored = sequence < shared.database.watch_all().watermark(partition);
+            if is_stored && event.is_none() {
+                event = Some(self.event_at(partition, sequence).await?);
+            }
+            let verdict = lead.with_group(shared, group, |state, _| {
+                let cursor = cursor_of(shared, state, partition).ok()?;
+                let park = event.as_ref()?.as_ref().and_then(|it| cursor.parks.get(stream_of(it)));
+                match park.filter(|it| it.position.next <= sequence) {
+                    Some(park) => (!park.is_retrying).then_some(0),
+                    None => (sequence < cursor.position.next).then_some(1),
+                }
+            })?;
+            if let Some(verdict) = verdict {
+                return Ok(Outcome::Number(verdict));
+            }
+            tokio::select! {
+                biased; // a busy group must not prolong the wait
+                () = shared.io.clock().sleep_until(deadline) => return Ok(Outcome::NotYet),
+                () = changed => {}
+            }
+        }
+    }
+
+    fn parked(self) -> Result<Outcome, Fault> {
+        self.lead.with_group(self.shared, self.group, |state, _| {
+            let cursors = self.lead.partitions(self.shared).zip(&state.cursors);
+            let rows = cursors.flat_map(|(partition, cursor)| {
+                cursor.parks.iter().map(move |(stream, park)| ParkedRow {
+                    partition: partition.get(),
+                    stream: stream.clone(),
+                    version: park.version,
+                    sequence: park.position.next,
+                    reason: park.reason.clone(),
+                    is_retrying: park.is_retrying,
+                })
+            });
+            Outcome::Parked(rows.take(PARKED_LISTED_MAX).collect())
+        })
+    }
+}
+
+/// Keeps an event that passes a filter, or that may have passed it before it was erased.
+struct Removed<'a> {
+    search: &'a Search,
+    event: Option<EventRecord>,
+}
+
+impl EventVisitor for Removed<'_> {
+    fn expect(&mut self, _events: usize) {}
+
+    fn event(&mut self, event: &EventRef<'_>) {
+        self.event =
+            (event.is_erased() || self.search.matches(event)).then(|| self.search.record(event));
+    }
+}

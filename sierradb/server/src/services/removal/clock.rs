@@ -1,0 +1,104 @@
+//! The time against which retention measures the age of events. One wrong clock must not make them look older.
+
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use sierradb::Arrival;
+use sierradb_io::{Mono, mutant};
+
+use super::lead::Leader;
+use super::message::{Fault, Outcome, Request};
+use super::route::on_node;
+use crate::base::limits::{CLOCK_JUMP_MIN, RETENTION_LOOKUP_TIMEOUT};
+use crate::serve::shared::Shared;
+
+/// The wall clock without its forward jumps of the last grace period. It serves a bucket that has no other voter to ask.
+pub(super) struct SteadyClock(Mutex<Readings>);
+
+struct Readings {
+    last: Arrival,
+    /// The total of the forward jumps that are ignored until the time `until`.
+    jumped_ns: u64,
+    until: Mono,
+}
+
+impl SteadyClock {
+    pub(super) fn new(now: Arrival) -> Self {
+        Self(Mutex::new(Readings { last: now, jumped_ns: 0, until: now.now }))
+    }
+
+    /// Compares the wall clock with the monotonic one. Returns the steady time, and the size of a new jump.
+    pub(super) fn read(&self, shared: &Shared) -> (u64, Option<Duration>) {
+        let mut readings = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        readings.add(Arrival::now(&shared.io), shared.tuning.trim_grace())
+    }
+}
+
+impl Readings {
+    fn add(&mut self, now: Arrival, grace: Duration) -> (u64, Option<Duration>) {
+        let expected_ns =
+            self.last.wall_ns.saturating_add(now.now.0.saturating_sub(self.last.now.0));
+        self.last = now;
+        if now.now >= self.until {
+            self.jumped_ns = 0;
+        }
+        let jump_ns = now.wall_ns.saturating_sub(expected_ns);
+        let jump = Some(Duration::from_nanos(jump_ns)).filter(|it| *it > CLOCK_JUMP_MIN);
+        if jump.is_some() {
+            (self.jumped_ns, self.until) =
+                (self.jumped_ns.saturating_add(jump_ns), now.now + grace);
+        }
+        (now.wall_ns.saturating_sub(self.jumped_ns), jump)
+    }
+}
+
+/// The steady time in nanoseconds. This logs a new jump.
+pub(super) fn steady_ns(shared: &Shared) -> u64 {
+    let (now_ns, jump) = shared.removals.clock.read(shared);
+    if let Some(jump) = jump {
+        tracing::warn!(
+            target: "sierradb_server::removal::clock",
+            seconds = jump.as_secs(),
+            "the clock has jumped forward; if it is wrong, correct it within trim.grace_ms, or retention rules may trim events too early"
+        );
+    }
+    now_ns
+}
+
+/// A time in nanoseconds that the clocks of a majority of the bucket's voters have reached.
+pub(super) async fn now_ns(leader: Leader<'_>) -> Result<u64, Fault> {
+    let shared = leader.shared;
+    if mutant!(shared.io, retention_trusts_own_clock) {
+        return Ok(shared.io.clock().wall_ns());
+    }
+    let voters = shared.database.node().map(|it| it.holders(leader.bucket_id)).unwrap_or_default();
+    let minority = voters.len() / 2;
+    if minority == 0 {
+        return Ok(steady_ns(shared));
+    }
+    let ask =
+        |it| shared.io.timeout(RETENTION_LOOKUP_TIMEOUT, on_node(shared, it, &Request::Clock));
+    let replies = join_all(voters.into_iter().map(ask)).await.into_iter();
+    let time = |reply| if let Some(Ok(Outcome::Number(ns))) = reply { Some(ns) } else { None };
+    let mut times: Vec<u64> = replies.filter_map(time).collect();
+    times.sort_unstable();
+    times.into_iter().nth_back(minority).ok_or(Fault::Retry)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: u64 = 1_000_000_000;
+
+    #[test]
+    fn a_forward_jump_counts_only_after_one_grace_period() {
+        let at =
+            |mono: u64, wall: u64| Arrival { now: Mono(mono * SECOND), wall_ns: wall * SECOND };
+        let mut readings = SteadyClock::new(at(0, 100)).0.into_inner().unwrap();
+        let steady = [(1, 101), (2, 902), (11, 911), (12, 912), (13, 50)]
+            .map(|(mono, wall)| readings.add(at(mono, wall), Duration::from_secs(10)).0 / SECOND);
+        assert_eq!(steady, [101, 102, 111, 912, 50]);
+    }
+}

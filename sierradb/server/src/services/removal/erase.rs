@@ -1,0 +1,310 @@
+//! `EERASE`: finds the events, commits their tombstones, and has them announced.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+
+use bytes::Bytes;
+use futures_util::future::{join, join_all, try_join_all};
+use sierradb::Feature;
+use sierradb::removal::Outline;
+use sierradb_protocol::command::{EErase, EraseTarget};
+use sierradb_protocol::reply::Erased;
+use sierradb_protocol::{ErrorCode, PartitionId, Quoted, Refusal, StreamId};
+use uuid::Uuid;
+
+use super::lead::{Leader, Turn, audit};
+use super::message::{
+    Described, ErasedPage, Fault, Located, Mark, Outcome, Step, Stream, unexpected,
+};
+use super::route::{bucket_of, check_support, find_stream, has_copies, on_leader};
+use super::{namesakes, notice, pending};
+use crate::base::limits::{REMOVAL_STEP_TIME, UNREDACTED_MAX};
+use crate::serve::shared::Shared;
+use crate::services::users::{Access, User};
+
+/// The result of a command in one bucket.
+#[derive(Default)]
+struct Tally {
+    events: u64,
+    skipped: u64,
+    unreadable: u64,
+    mark: Option<Mark>,
+    /// The events whose tombstones this command has committed, until they are announced.
+    new_ids: BTreeSet<Uuid>,
+}
+
+impl Tally {
+    /// Counts the outcome of a step, and returns the ids of its events.
+    fn add(&mut self, outcome: Outcome) -> Result<Vec<Uuid>, Refusal> {
+        let Outcome::Erased(page) = outcome else { return Err(unexpected()) };
+        self.events += page.event_ids.len() as u64;
+        (self.skipped, self.mark) = (self.skipped + page.skipped, Some(page.mark));
+        self.new_ids.extend(page.new_ids);
+        Ok(page.event_ids)
+    }
+}
+
+/// Runs `EERASE` on the node that received it. Also returns the other partition keys under which the stream id exists,
+/// if the user may read the stream.
+pub(crate) async fn run(
+    shared: &Shared,
+    user: &User,
+    command: &EErase,
+) -> Result<(Erased, Vec<Uuid>), Refusal> {
+    check_support(shared, Feature::Redaction)?;
+    let reason = command.reason.as_deref().unwrap_or_default();
+    let audit = &audit(&user.name, reason);
+    let (reply, other_keys) = match &command.target {
+        EraseTarget::Events(ids) => {
+            let buckets = find_events(shared, user, ids, command.partition_key).await?;
+            Box::pin(shared.database.enable(Feature::Redaction)).await?;
+            tracing::info!(target: "sierradb_server::removal::erase", user = user.name, reason, ids = ids.len(), "erasing events by id");
+            let erase = |(bucket_id, events)| erase_events(shared, bucket_id, events, audit);
+            let tallies = join_all(buckets.into_iter().map(erase)).await;
+            (conclude(shared, tallies.into_iter().collect::<Result<_, _>>()?).await, Vec::new())
+        }
+        EraseTarget::Stream(id) => {
+            let may_read = user.may(Access::Read, id.as_bytes());
+            let (stream, found) = match find_stream(shared, id, command.partition_key).await {
+                Err(refusal) if refusal.code() == ErrorCode::NotFound && may_read => {
+                    return Err(name_other_key(shared, id).await.unwrap_or(refusal));
+                }
+                found => found?,
+            };
+            Box::pin(shared.database.enable(Feature::Redaction)).await?;
+            tracing::info!(
+                target: "sierradb_server::removal::erase",
+                user = user.name,
+                reason,
+                events = found.last_version + 1,
+                "erasing a stream"
+            );
+            let tally = erase_stream(shared, &stream, &found, audit).await?;
+            let others = namesakes::find(shared, id, Some(stream.partition));
+            let (mut reply, others) = join(conclude(shared, vec![tally]), others).await;
+            reply.other_streams = others.keys.len() as u64;
+            reply.unchecked_partitions = others.unchecked;
+            (reply, if may_read { others.keys } else { Vec::new() })
+        }
+    };
+    let Erased { erased, skipped, pending, .. } = reply;
+    tracing::info!(target: "sierradb_server::removal::erase", user = user.name, reason, erased, skipped, pending, "erased events");
+    Ok((reply, other_keys))
+}
+
+/// Waits briefly for the redaction, and adds up the results.
+async fn conclude(shared: &Shared, tallies: Vec<Tally>) -> Erased {
+    let mut reply = Erased::default();
+    reply.erased = tallies.iter().map(|it| it.events - it.skipped).sum();
+    reply.skipped = tallies.iter().map(|it| it.skipped).sum();
+    reply.unreadable = tallies.iter().map(|it| it.unreadable).sum();
+    let marks = tallies.iter().filter_map(|it| it.mark).collect();
+    // A corrupt frame can still hold content, and a client that knows only `pending` must not think that it is gone.
+    reply.pending = Box::pin(pending::count(shared, marks)).await.max(reply.unreadable.min(1));
+    reply
+}
+
+/// The error for a stream that exists only under other keys.
+async fn name_other_key(shared: &Shared, id: &StreamId) -> Option<Refusal> {
+    let keys = namesakes::find(shared, id, None).await.keys;
+    let (stream_id, count) = (Quoted::new(id.as_bytes()), keys.len() as u64);
+    Some(Refusal::StreamUnderOtherKey { stream_id, count, key: *keys.first()? })
+}
+
+/// Finds exactly one event for each id, checks the user's permissions, and groups the events by bucket.
+async fn find_events(
+    shared: &Shared,
+    user: &User,
+    ids: &[Uuid],
+    key: Option<Uuid>,
+) -> Result<BTreeMap<u16, Vec<Located>>, Refusal> {
+    let ids = Vec::from_iter(BTreeSet::from_iter(ids.iter().copied()));
+    let buckets: Vec<u16> = match key {
+        Some(key) => vec![bucket_of(shared, shared.database.partition_of_key(key).get())],
+        None => (0..shared.database.bucket_count()).collect(),
+    };
+    let found = try_join_all(buckets.into_iter().map(|it| locate(shared, it, &ids))).await?;
+    let mut by_id = BTreeMap::new();
+    // The reply must not reveal that an id exists in a stream to which the user has no access.
+    let is_meant = |event: &Located| {
+        key.is_none_or(|key| event.key == key)
+            && [Access::Read, Access::Write].into_iter().any(|it| user.may(it, &event.stream.id))
+    };
+    for event in found.into_iter().flatten().filter(is_meant) {
+        if let Some(Located { event_id, .. }) = by_id.insert(event.event_id, event) {
+            return Err(Refusal::AmbiguousEvent { event_id });
+        }
+    }
+    let mut buckets = BTreeMap::<u16, Vec<Located>>::new();
+    for event_id in ids {
+        let event = by_id.remove(&event_id).ok_or(Refusal::NoSuchEvent { event_id })?;
+        if !user.may(Access::Write, &event.stream.id) {
+            return Err(Refusal::EraseDenied { user: user.name.clone(), event_id });
+        }
+        buckets.entry(bucket_of(shared, event.stream.partition)).or_default().push(event);
+    }
+    Ok(buckets)
+}
+
+async fn locate(
+    shared: &Shared,
+    bucket_id: u16,
+    mut left: &[Uuid],
+) -> Result<Vec<Located>, Refusal> {
+    let mut found = Vec::new();
+    while !left.is_empty() {
+        let outcome = on_leader(shared, bucket_id, Step::Locate(left.to_vec())).await?;
+        let Outcome::Located { ids, events } = outcome else { return Err(unexpected()) };
+        left = left.get(ids..).ok_or_else(unexpected)?;
+        found.extend(events);
+    }
+    Ok(found)
+}
+
+async fn erase_events(
+    shared: &Shared,
+    bucket_id: u16,
+    mut events: Vec<Located>,
+    audit: &Bytes,
+) -> Result<Tally, Refusal> {
+    events.sort_by_key(|it| (it.stream.partition, it.sequence));
+    let (mut tally, mut left) = (Tally::default(), events.as_slice());
+    while !left.is_empty() {
+        let step = Step::EraseEvents { events: left.to_vec(), audit: audit.clone() };
+        let done = tally.add(on_leader(shared, bucket_id, step).await?)?;
+        left = left.get(done.len()..).ok_or_else(unexpected)?;
+    }
+    let mut by_key = BTreeMap::<Uuid, Vec<Uuid>>::new();
+    events.iter().for_each(|it| by_key.entry(it.key).or_default().push(it.event_id));
+    let mut notices = Vec::new();
+    for (key, ids) in &by_key {
+        notices.push(notice::send(shared, *key, ids, &tally.new_ids));
+    }
+    try_join_all(notices).await?;
+    Ok(tally)
+}
+
+async fn erase_stream(
+    shared: &Shared,
+    stream: &Stream,
+    found: &Described,
+    audit: &Bytes,
+) -> Result<Tally, Refusal> {
+    let (bucket_id, last) = (bucket_of(shared, stream.partition), found.last_version);
+    let (mut tally, mut ids) = (Tally::default(), Vec::new());
+    while tally.events + tally.unreadable <= last {
+        let from = tally.events + tally.unreadable;
+        let (stream, audit) = (stream.clone(), audit.clone());
+        match on_leader(shared, bucket_id, Step::EraseStream { stream, from, last, audit }).await {
+            // A step ends before a corrupt event, so it fails only if that is its first one.
+            Err(cause) if cause.code() == ErrorCode::ReadErr && !has_copies(shared, bucket_id) => {
+                if tally.unreadable == 0 {
+                    tracing::warn!(target: "sierradb_server::removal::erase", bucket = bucket_id, %cause, "failed to erase corrupt events of a stream; the others are erased. Run `sierradb repair`, and repeat the erasure");
+                }
+                tally.unreadable += 1;
+            }
+            outcome => ids.extend(tally.add(outcome?)?),
+        }
+        // The ids in each notice must not depend on the step size, or a retried command would store different notices.
+        let rest = ids.split_off(ids.len() - ids.len() % notice::capacity(shared));
+        notice::send(shared, found.key, &ids, &tally.new_ids).await?;
+        std::mem::replace(&mut ids, rest).iter().for_each(|it| _ = tally.new_ids.remove(it));
+    }
+    notice::send(shared, found.key, &ids, &tally.new_ids).await?;
+    Ok(tally)
+}
+
+/// Runs [`Step::Locate`].
+pub(super) async fn locate_step(leader: Leader<'_>, all_ids: &[Uuid]) -> Result<Outcome, Fault> {
+    let (database, clock) = (leader.database().with_trimmed(), leader.shared.io.clock());
+    let (deadline, mut ids, mut events) = (clock.now() + REMOVAL_STEP_TIME, 0, Vec::new());
+    for &event_id in all_ids {
+        // Only the second lookup finds all events with the id, but it searches every bucket of the node.
+        let mut places = match database.read_event_in(leader.bucket_id, event_id).await? {
+            Some(_) => database.locate_events(event_id).await?,
+            None => Vec::new(),
+        };
+        places.retain(|it| bucket_of(leader.shared, it.partition_id.get()) == leader.bucket_id);
+        for place in places {
+            let (partition, sequence) = (place.partition_id, place.partition_sequence);
+            let key = outline_event(leader, partition, sequence, event_id).await?.partition_key;
+            let stream = Stream { partition: partition.get(), id: place.stream_id };
+            events.push(Located { event_id, key, stream, sequence });
+        }
+        ids += 1;
+        if clock.now() >= deadline {
+            break;
+        }
+        tokio::task::consume_budget().await;
+    }
+    Ok(Outcome::Located { ids, events })
+}
+
+async fn outline_event(
+    leader: Leader<'_>,
+    partition: PartitionId,
+    sequence: u64,
+    event_id: Uuid,
+) -> Result<Outline, Fault> {
+    let mut found =
+        leader.database().outline_partition(partition, leader.page(sequence, sequence)).await?;
+    found.pop().filter(|it| it.event_id == event_id).ok_or(Fault::Retry)
+}
+
+/// Runs [`Step::EraseEvents`].
+pub(super) async fn events_step(
+    leader: Leader<'_>,
+    events: &[Located],
+    audit: &Bytes,
+) -> Result<Outcome, Fault> {
+    let (turn, clock) = (leader.turn().await?, leader.shared.io.clock());
+    let (deadline, mut found) = (clock.now() + REMOVAL_STEP_TIME, Vec::new());
+    for event in events.iter().take(leader.step_events()) {
+        let partition = PartitionId::new(event.stream.partition);
+        found.push((
+            partition,
+            outline_event(leader, partition, event.sequence, event.event_id).await?,
+        ));
+        if clock.now() >= deadline {
+            break;
+        }
+        tokio::task::consume_budget().await;
+    }
+    commit(turn, found, audit).await
+}
+
+/// Runs [`Step::EraseStream`].
+pub(super) async fn stream_step(
+    leader: Leader<'_>,
+    stream: &Stream,
+    versions: RangeInclusive<u64>,
+    audit: &Bytes,
+) -> Result<Outcome, Fault> {
+    let ((partition, id), turn) = (stream.parts()?, leader.turn().await?);
+    let range = leader.page(*versions.start(), *versions.end());
+    let found = leader.database().outline_stream(partition, &id, range).await?;
+    let found = found.into_iter().map(|it| (partition, it)).collect();
+    commit(turn, found, audit).await
+}
+
+/// Commits the tombstones that `events` do not have yet.
+async fn commit(
+    mut turn: Turn<'_>,
+    mut events: Vec<(PartitionId, Outline)>,
+    audit: &Bytes,
+) -> Result<Outcome, Fault> {
+    if events.is_empty() {
+        return Err(Fault::Retry);
+    }
+    let event_ids = events.iter().map(|(_, it)| it.event_id).collect();
+    let skipped = events.iter().filter(|(_, it)| it.is_too_short).count() as u64;
+    events.retain(|(_, it)| !it.has_tombstone);
+    let new_ids = events.iter().map(|(_, it)| it.event_id).collect();
+    if !events.is_empty() {
+        if turn.status.unredacted >= UNREDACTED_MAX {
+            return Err(Refusal::ErasureBacklog { bucket: turn.mark().bucket_id }.into());
+        }
+        turn.erase(&events, audit).await?;
+    }
+    Ok(Outcome::Erased(ErasedPage { event_ids, skipped, mark: turn.mark(), new_ids }))
+}

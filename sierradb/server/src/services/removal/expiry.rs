@@ -1,0 +1,554 @@
+//! Finds the events that exceed a retention rule, one page at a time.
+//!
+//! A [`Cursor`] has three positions for one rule in one partition. Each passes an event once, so a pass reads only new and
+//! newly expired events, and memory does not depend on the number of streams:
+//!
+//! 1. `counted` follows new events, because only a new event can make a stream exceed `COUNT`.
+//! 2. `measured` follows them too, and adds up their sizes for `BYTES`.
+//! 3. `oldest` trims from the old end until it meets an event within `AGE` and `BYTES`.
+//!
+//! Cursors are not saved. A new leader starts at sequence 0, and the search skips trimmed events without reading them.
+//!
+//! A position steps over an event that cannot be read, and that trims nothing: the event may belong to a stream that must be
+//! kept. It is trimmed only when the versions of a later event show that it has expired. Each pass tries to read it again.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use sierradb::removal::FrameOutline;
+use sierradb::{EventRecord, Matches, ReadError, ReadRange, Search};
+use sierradb_io::mutant;
+use sierradb_protocol::{PartitionId, Selector};
+
+use super::lead::Leader;
+use super::message::{Fault, stream_id};
+use super::rules::Rule;
+use super::unreadable::{StreamReader, Target, Trims, is_unreadable};
+use crate::base::limits::{REMOVAL_STEP_BYTES, REMOVAL_STEP_TIME};
+
+const NANOS_PER_MILLI: u64 = 1_000_000;
+
+/// The progress of one rule in one partition. All fields concern only visible events with the rule's prefix.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Cursor {
+    /// No stream has more than `COUNT` events before this sequence.
+    counted: u64,
+    /// The events from `oldest` to before `measured` have this many `bytes`.
+    measured: u64,
+    bytes: u64,
+    /// There is no event before this sequence, except from `unread` on.
+    oldest: u64,
+    /// The first event that could not be read. Its stream and later ones may have events that the positions have left out.
+    unread: Option<u64>,
+    /// Whether `bytes` may include an event that `oldest` has stepped over.
+    is_sum_stale: bool,
+}
+
+impl Cursor {
+    /// The number of sequences that the positions have passed together.
+    pub(super) fn passed_since(&self, before: &Self) -> u64 {
+        self.counted.saturating_sub(before.counted)
+            + self.measured.saturating_sub(before.measured)
+            + self.oldest.saturating_sub(before.oldest)
+    }
+
+    fn has_measured(&self, sequence: u64) -> bool {
+        (self.oldest..self.measured).contains(&sequence)
+    }
+
+    fn measure_again(&mut self) {
+        (self.measured, self.bytes, self.is_sum_stale) = (0, 0, false);
+    }
+
+    fn leave_out(&mut self, sequence: u64) {
+        self.unread = Some(sequence.min(self.unread.unwrap_or(u64::MAX)));
+    }
+}
+
+/// The cursors of a bucket.
+#[derive(Default)]
+pub(super) struct Cursors(BTreeMap<PartitionId, Vec<(Rule, Cursor)>>);
+
+impl Cursors {
+    pub(super) fn of(&mut self, partition: PartitionId, rule: &Rule) -> &mut Cursor {
+        let cursors = self.0.entry(partition).or_default();
+        if !cursors.iter().any(|(it, _)| it == rule) {
+            cursors.push((rule.clone(), Cursor::default()));
+        }
+        &mut cursors.iter_mut().find(|(it, _)| it == rule).expect("it was just added").1
+    }
+
+    /// Drops the cursors of all other rules.
+    pub(super) fn retain(&mut self, rules: &[Rule]) {
+        self.0.values_mut().for_each(|cursors| cursors.retain(|(it, _)| rules.contains(it)));
+    }
+
+    /// Takes trimmed events out of the sums, also those of other rules and of `ETRIM`.
+    pub(super) fn trimmed(&mut self, partition: PartitionId, trims: &Trims) {
+        for event in &trims.events {
+            let cursors = self.covering(partition, &event.stream_id);
+            for cursor in cursors.filter(|it| it.has_measured(event.partition_sequence)) {
+                cursor.bytes = cursor.bytes.saturating_sub(size_bytes(event));
+            }
+        }
+        for Target { stream_id, sequence } in &trims.unreadable {
+            let cursors = self.covering(partition, stream_id);
+            cursors.filter(|it| it.has_measured(*sequence)).for_each(Cursor::measure_again);
+        }
+    }
+
+    /// Invalidates the byte totals that may include an erased event, so that they are measured again.
+    pub(super) fn erased(&mut self, partition: PartitionId, stream_id: &[u8]) {
+        self.covering(partition, stream_id).for_each(Cursor::measure_again);
+    }
+
+    pub(super) fn restored(&mut self, partition: PartitionId, stream_id: &[u8]) {
+        self.covering(partition, stream_id).for_each(|it| *it = Cursor::default());
+    }
+
+    fn covering(
+        &mut self,
+        partition: PartitionId,
+        stream_id: &[u8],
+    ) -> impl Iterator<Item = &mut Cursor> {
+        let cursors = self.0.get_mut(&partition).into_iter().flatten();
+        cursors.filter(move |(rule, _)| rule.covers(stream_id)).map(|(_, cursor)| cursor)
+    }
+}
+
+/// The size of an event for `BYTES`.
+fn size_bytes(event: &EventRecord) -> u64 {
+    (event.payload.len() + event.metadata.len()) as u64
+}
+
+/// The result of one page.
+#[derive(Default)]
+pub(super) struct Slice {
+    /// The events to trim. They fit into one note.
+    pub(super) expired: Trims,
+    /// The time at which the last expired event exceeded `AGE`, if it has.
+    pub(super) due_ns: Option<u64>,
+    /// The sequence of an expired event that a group needs, and the time since which it has waited.
+    pub(super) held: Option<(u64, u64)>,
+    /// The size of the older events that were fetched through stream reads.
+    older_bytes: usize,
+    /// For each unreadable frame of several streams, by its first sequence, the stream of each event that has expired.
+    shared: BTreeMap<u64, Vec<Bytes>>,
+}
+
+/// The outcome of adding a stream's older expired events to a slice.
+#[derive(PartialEq, Eq)]
+enum Older {
+    /// All older expired events were added.
+    Complete,
+    /// The slice must end, and the next one finds the rest.
+    Partial,
+    /// Like `Partial`, but the next slice must reread the whole page, because other streams are no longer blocked.
+    Unblocked,
+    /// The rest begins in an unreadable frame that the stream shares with others.
+    Blocked,
+    /// A group needs this sequence.
+    Held(u64),
+}
+
+/// The stages of a pass, in order.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    Revisit,
+    Count,
+    /// Reads only the oldest event, because most passes find nothing to trim.
+    Probe,
+    Oldest,
+    Done,
+}
+
+/// One pass of one rule over one partition.
+pub(super) struct Scan<'a> {
+    leader: Leader<'a>,
+    rule: Arc<Rule>,
+    pub(super) partition: PartitionId,
+    now_ns: u64,
+    /// The pass ends before this sequence.
+    end: u64,
+    stage: Stage,
+    /// The most events of a slice.
+    pub(super) capacity: usize,
+    /// The append time of the last event that was read, which indicates the scan's position in the log.
+    pub(super) reached_ns: u64,
+    /// The number of events that were read so far.
+    pub(super) read_events: usize,
+}
+
+/// The result of a read.
+enum Page {
+    Read(Matches),
+    /// The first visible event has this sequence, and cannot be read.
+    Unreadable(u64),
+}
+
+impl<'a> Scan<'a> {
+    pub(super) fn new(
+        leader: Leader<'a>,
+        rule: Arc<Rule>,
+        partition: PartitionId,
+        now_ns: u64,
+    ) -> Self {
+        Self {
+            leader,
+            rule,
+            partition,
+            now_ns,
+            end: leader.database().watch_all().watermark(partition),
+            stage: Stage::Revisit,
+            capacity: leader.step_events(),
+            reached_ns: 0,
+            read_events: 0,
+        }
+    }
+
+    pub(super) fn is_done(&self) -> bool {
+        self.stage == Stage::Done
+    }
+
+    /// Examines one page. The new `cursor` is valid once the events are trimmed. Groups need all events from `floor` on.
+    pub(super) async fn next(&mut self, cursor: &mut Cursor, floor: u64) -> Result<Slice, Fault> {
+        if self.stage == Stage::Revisit {
+            Box::pin(self.revisit(cursor)).await?;
+            self.stage = Stage::Count;
+        }
+        if self.stage == Stage::Count {
+            if self.rule.count.is_some() && cursor.counted < self.end {
+                return Box::pin(self.count(cursor, floor)).await;
+            }
+            self.stage = Stage::Probe;
+        }
+        cursor.measured = cursor.measured.max(cursor.oldest);
+        if self.rule.bytes.is_some() && cursor.measured < self.end {
+            match self.read(cursor.measured, usize::MAX).await? {
+                Page::Read(page) => {
+                    cursor.bytes += page.events.iter().map(size_bytes).sum::<u64>();
+                    cursor.measured = page.next;
+                }
+                Page::Unreadable(sequence) => {
+                    cursor.measured = sequence + 1;
+                    return Ok(self.step_over(cursor, sequence));
+                }
+            }
+        } else if self.rule.age_ms.or(self.rule.bytes).is_some() && cursor.oldest < self.end {
+            return Box::pin(self.oldest(cursor, floor)).await;
+        } else {
+            self.stage = Stage::Done;
+        }
+        Ok(Slice::default())
+    }
+
+    /// Moves the positions back if the event that they have stepped over was trimmed or repaired.
+    async fn revisit(&self, cursor: &mut Cursor) -> Result<(), Fault> {
+        let Some(sequence) = cursor.unread else { return Ok(()) };
+        let range = self.leader.page(sequence, sequence);
+        match self.leader.database().read_partition(self.partition, range).await {
+            Ok(page) if page.events.is_empty() => {
+                (cursor.counted, cursor.unread) = (cursor.counted.min(sequence), None);
+                cursor.oldest = cursor.oldest.min(sequence);
+                cursor.measure_again();
+            }
+            Ok(_) => *cursor = Cursor::default(),
+            Err(error) if is_unreadable(&error) => {
+                self.leader.report_unreadable(self.partition, sequence, &error);
+            }
+            Err(error) => return Err(error.into()),
+        }
+        Ok(())
+    }
+
+    fn step_over(&self, cursor: &mut Cursor, sequence: u64) -> Slice {
+        let mut slice = Slice::default();
+        cursor.leave_out(sequence);
+        if mutant!(self.leader.shared.io, retention_trims_unreadable) {
+            slice.expired.unreadable.push(Target { stream_id: Bytes::new(), sequence });
+        }
+        slice
+    }
+
+    /// Reads a page from `start`, which is before the end.
+    async fn read(&mut self, start: u64, max_events: usize) -> Result<Page, Fault> {
+        let page = match self.search(start, max_events.min(self.capacity)).await {
+            Err(error) if is_unreadable(&error) => {
+                // A search fails only at its first visible event, and a search for zero events stops at that sequence.
+                let sequence = self.search(start, 0).await?.next;
+                self.leader.report_unreadable(self.partition, sequence, &error);
+                return Ok(Page::Unreadable(sequence));
+            }
+            page => page?,
+        };
+        self.reached_ns = page.append_times_ns.last().copied().unwrap_or(self.reached_ns);
+        self.read_events += page.events.len();
+        // A replica that was deposed may know of events that it does not have.
+        if page.next > start { Ok(Page::Read(page)) } else { Err(Fault::Retry) }
+    }
+
+    async fn search(&self, start: u64, max_events: usize) -> Result<Matches, ReadError> {
+        let search = Search::new(Selector::new().prefix(self.rule.prefix.clone()));
+        let range = ReadRange { max_events, ..self.leader.page(start, self.end - 1) };
+        Box::pin(self.leader.database().search(self.partition, &search, range)).await
+    }
+
+    /// The time at which an event exceeded `AGE`, if it has.
+    fn aged_ns(&self, event: &EventRecord, append_time_ns: u64) -> Option<u64> {
+        let uses_timestamp = mutant!(self.leader.shared.io, retention_uses_timestamps);
+        let time_ns = if uses_timestamp { event.timestamp_ns } else { append_time_ns };
+        let age_ms = self.now_ns.saturating_sub(time_ns) / NANOS_PER_MILLI;
+        self.rule.age_ms.filter(|max| age_ms > *max).map(|max| time_ns + max * NANOS_PER_MILLI)
+    }
+
+    /// Whether an event exceeds `AGE` or `BYTES`. It and the later events have `bytes` together.
+    fn is_expired(&self, event: &EventRecord, append_time_ns: u64, bytes: u64) -> bool {
+        self.aged_ns(event, append_time_ns).is_some()
+            || self.rule.bytes.is_some_and(|max| bytes > max)
+    }
+
+    async fn oldest(&mut self, cursor: &mut Cursor, floor: u64) -> Result<Slice, Fault> {
+        let is_probe = self.stage == Stage::Probe;
+        let page = match self.read(cursor.oldest, if is_probe { 1 } else { usize::MAX }).await? {
+            Page::Read(_) if cursor.is_sum_stale => {
+                cursor.measure_again();
+                return Ok(Slice::default());
+            }
+            Page::Read(page) => page,
+            Page::Unreadable(sequence) => {
+                (cursor.oldest, cursor.is_sum_stale) = (sequence + 1, true);
+                return Ok(self.step_over(cursor, sequence));
+            }
+        };
+        let (clock, first) = (self.leader.shared.io.clock(), *cursor);
+        let (deadline, mut slice) = (clock.now() + REMOVAL_STEP_TIME, Slice::default());
+        let (mut streams, mut blocked) = (BTreeSet::new(), BTreeSet::new());
+        for (event, time_ns) in page.events.into_iter().zip(page.append_times_ns) {
+            cursor.oldest = event.partition_sequence;
+            let (is_expired, aged_ns) =
+                (self.is_expired(&event, time_ns, cursor.bytes), self.aged_ns(&event, time_ns));
+            if !is_expired || cursor.oldest >= floor {
+                slice.held = is_expired.then_some((cursor.oldest, aged_ns.unwrap_or(time_ns)));
+                self.stage = Stage::Done;
+                return Ok(slice);
+            }
+            if is_probe {
+                self.stage = Stage::Oldest;
+                return Ok(slice);
+            }
+            if self.is_full(&slice) {
+                return Ok(slice);
+            }
+            // An event that was left out may be an earlier version of this stream, and must be trimmed first.
+            if cursor.unread.is_some_and(|it| it < cursor.oldest)
+                && streams.insert(event.stream_id.clone())
+            {
+                if streams.len() > 1 && clock.now() >= deadline {
+                    return Ok(slice);
+                }
+                match self
+                    .add_older(&mut slice, cursor, (&event, event.stream_version), floor)
+                    .await?
+                {
+                    Older::Complete => {}
+                    Older::Blocked => drop(blocked.insert(event.stream_id.clone())),
+                    Older::Partial | Older::Held(_) => return Ok(slice),
+                    Older::Unblocked => {
+                        *cursor = Cursor { unread: cursor.unread, ..first };
+                        return Ok(slice);
+                    }
+                }
+            }
+            cursor.bytes = cursor.bytes.saturating_sub(size_bytes(&event));
+            if !blocked.contains(&event.stream_id) {
+                slice.due_ns = aged_ns;
+                slice.expired.events.push(event);
+            }
+        }
+        cursor.oldest = page.next;
+        Ok(slice)
+    }
+
+    async fn count(&mut self, cursor: &mut Cursor, floor: u64) -> Result<Slice, Fault> {
+        let page = match self.read(cursor.counted, usize::MAX).await? {
+            Page::Read(page) => page,
+            Page::Unreadable(sequence) => {
+                cursor.counted = sequence + 1;
+                return Ok(self.step_over(cursor, sequence));
+            }
+        };
+        let (clock, first) = (self.leader.shared.io.clock(), cursor.counted);
+        let deadline = clock.now() + REMOVAL_STEP_TIME;
+        let (mut slice, mut streams) = (Slice::default(), BTreeMap::new());
+        for (event, time_ns) in page.events.into_iter().zip(page.append_times_ns) {
+            cursor.counted = event.partition_sequence;
+            if self.is_full(&slice) || (!streams.is_empty() && clock.now() >= deadline) {
+                return Ok(slice);
+            }
+            let is_first = !streams.contains_key(&event.stream_id);
+            let kept_from = self.kept_from(&mut streams, &event).await?;
+            let mut older = Older::Complete;
+            if is_first {
+                let before = kept_from.min(event.stream_version);
+                older = self.add_older(&mut slice, cursor, (&event, before), floor).await?;
+            }
+            let is_expired = older == Older::Complete && event.stream_version < kept_from;
+            if is_expired && event.partition_sequence >= floor {
+                older = Older::Held(event.partition_sequence);
+            }
+            match older {
+                Older::Complete if is_expired => slice.expired.events.push(event),
+                Older::Complete => {}
+                Older::Blocked => drop(streams.insert(event.stream_id, 0)),
+                Older::Partial => return Ok(slice),
+                Older::Unblocked => {
+                    cursor.counted = first;
+                    return Ok(slice);
+                }
+                Older::Held(sequence) => {
+                    (slice.held, self.stage) = (Some((sequence, time_ns)), Stage::Probe);
+                    return Ok(slice);
+                }
+            }
+        }
+        cursor.counted = page.next;
+        Ok(slice)
+    }
+
+    fn is_full(&self, slice: &Slice) -> bool {
+        slice.expired.len() >= self.capacity || slice.older_bytes >= REMOVAL_STEP_BYTES
+    }
+
+    /// Adds the visible events of `event`'s stream with versions below `before` to `slice`, which must not be full.
+    async fn add_older(
+        &self,
+        slice: &mut Slice,
+        cursor: &mut Cursor,
+        (event, before): (&EventRecord, u64),
+        floor: u64,
+    ) -> Result<Older, Fault> {
+        tokio::task::consume_budget().await;
+        let id = stream_id(&event.stream_id)?;
+        let stream = StreamReader { leader: self.leader, partition: self.partition, id: &id };
+        let oldest = stream.oldest(before, self.capacity - slice.expired.len()).await?;
+        let held = oldest.trims.sequences().find(|it| *it >= floor);
+        slice.older_bytes += oldest.trims.events.iter().map(EventRecord::data_len).sum::<usize>();
+        slice.expired.extend_before(oldest.trims, floor);
+        if let Some(sequence) = held {
+            return Ok(Older::Held(sequence));
+        }
+        if oldest.has_more || slice.expired.len() >= self.capacity {
+            return Ok(Older::Partial);
+        }
+        let Some((frame, error)) = oldest.obstacle else { return Ok(Older::Complete) };
+        if let Some(sequence) = frame.visible.first() {
+            self.leader.report_unreadable(self.partition, *sequence, &error);
+            cursor.leave_out(*sequence);
+        }
+        let expired = oldest.next_version..before.min(frame.versions.end);
+        let streams = slice.shared.entry(frame.sequences.start).or_default();
+        streams.extend(expired.map(|_| event.stream_id.clone()));
+        let is_added = frame.sequences.end <= floor && self.add_shared(slice, &frame);
+        Ok(if is_added { Older::Unblocked } else { Older::Blocked })
+    }
+
+    /// Adds an unreadable frame of several streams if they have as many expired versions in it as it has events.
+    fn add_shared(&self, slice: &mut Slice, frame: &FrameOutline) -> bool {
+        let streams = slice.shared.get(&frame.sequences.start).map_or(&[][..], Vec::as_slice);
+        let is_proven = streams.len() as u64 == frame.sequences.end - frame.sequences.start;
+        let is_added = is_proven && slice.expired.len() + streams.len() <= self.capacity;
+        if is_added {
+            // It does not matter which stream has which sequence, because all of them are trimmed.
+            let target = |(id, sequence): (&Bytes, u64)| Target { stream_id: id.clone(), sequence };
+            slice
+                .expired
+                .unreadable
+                .extend(streams.iter().zip(frame.sequences.clone()).map(target));
+        }
+        is_added
+    }
+
+    /// The first version of the event's stream that is within `COUNT`. `known` has the results for one page.
+    async fn kept_from(
+        &self,
+        known: &mut BTreeMap<Bytes, u64>,
+        event: &EventRecord,
+    ) -> Result<u64, Fault> {
+        let Some(count) = self.rule.count else { return Ok(0) };
+        if let Some(version) = known.get(&event.stream_id) {
+            return Ok(*version);
+        }
+        tokio::task::consume_budget().await;
+        let id = stream_id(&event.stream_id)?;
+        let last = self.leader.database().stream_version(self.partition, &id).await?;
+        let version = last.map_or(0, |last| (last + 1).saturating_sub(count));
+        known.insert(event.stream_id.clone(), version);
+        Ok(version)
+    }
+
+    /// The state before the first page of a dry run.
+    pub(super) fn begin_dry_run(&self) -> DryRun {
+        let is_measuring = self.rule.bytes.is_some();
+        DryRun { now_ns: self.now_ns, end: self.end, is_measuring, ..DryRun::default() }
+    }
+
+    /// Examines one page of a dry run.
+    pub(super) async fn dry_run(&mut self, mut run: DryRun) -> Result<DryRun, Fault> {
+        if run.is_done() {
+            return Ok(run);
+        }
+        self.end = run.end;
+        let page = match self.read(run.next, usize::MAX).await? {
+            Page::Read(page) => page,
+            Page::Unreadable(sequence) => return Ok(run.continue_at(sequence + 1)),
+        };
+        let clock = self.leader.shared.io.clock();
+        let (deadline, mut streams) = (clock.now() + REMOVAL_STEP_TIME, BTreeMap::new());
+        for (event, time_ns) in page.events.iter().zip(page.append_times_ns) {
+            if !streams.is_empty() && clock.now() >= deadline {
+                return Ok(DryRun { next: event.partition_sequence, ..run });
+            }
+            let size = size_bytes(event);
+            let is_over_count = event.stream_version < self.kept_from(&mut streams, event).await?;
+            let size_within_count = if is_over_count { 0 } else { size };
+            if run.is_measuring {
+                run.kept_bytes += size_within_count;
+            } else if is_over_count || self.is_expired(event, time_ns, run.kept_bytes) {
+                (run.events, run.bytes) = (run.events + 1, run.bytes + size);
+                run.kept_bytes = run.kept_bytes.saturating_sub(size_within_count);
+            } else if self.rule.count.is_none() {
+                return Ok(DryRun { next: run.end, ..run });
+            }
+        }
+        Ok(run.continue_at(page.next))
+    }
+}
+
+/// The state of a dry run in one partition. It travels with the requests, so the leader keeps nothing.
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+pub(super) struct DryRun {
+    pub(super) now_ns: u64,
+    next: u64,
+    end: u64,
+    /// With `BYTES`, a first sweep adds up `kept_bytes`.
+    is_measuring: bool,
+    kept_bytes: u64,
+    /// The expired events before `next`, and their size.
+    pub(super) events: u64,
+    pub(super) bytes: u64,
+}
+
+impl DryRun {
+    pub(super) fn is_done(&self) -> bool {
+        self.next >= self.end
+    }
+
+    fn continue_at(self, next: u64) -> Self {
+        match next >= self.end && self.is_measuring {
+            true => Self { next: 0, is_measuring: false, ..self },
+            false => Self { next, ..self },
+        }
+    }
+}

@@ -1,0 +1,164 @@
+//! `EERASURE FIND`: lists the events that have a tag, trimmed or not.
+//!
+//! The buckets are searched one after the other, each by its leader. Compaction drops the tags of finally trimmed events,
+//! and each replica compacts by itself. So if a bucket has such events, all of its replicas are searched too.
+
+use std::collections::BTreeSet;
+
+use futures_util::future::join_all;
+use sierradb::{ReadError, ReadRange, Search};
+use sierradb_io::{NodeId, mutant};
+use sierradb_protocol::command::ErasureCursor;
+use sierradb_protocol::limits::ERASE_IDS_MAX;
+use sierradb_protocol::reply::TagPage;
+use sierradb_protocol::{Filter, PartitionId, Refusal, Selector};
+
+use super::history::check_cursor;
+use super::message::{Fault, Hit, Hits, Label, Outcome, Request, Step, TagQuery, unexpected};
+use super::route::{bucket_of, has_copies, on_leader, on_node};
+use crate::base::limits::{
+    ERASURE_LOOKUP_TIME, ERASURE_WAIT, REMOVAL_RETRY_PAUSE, REMOVAL_STEP_BYTES, REMOVAL_STEP_TIME,
+};
+use crate::serve::shared::Shared;
+
+/// The first version of the protocol between nodes that has the requests of this command.
+const SINCE_PROTOCOL: u32 = 2;
+
+/// Runs `EERASURE FIND` on the node that received it.
+pub(crate) async fn run(
+    shared: &Shared,
+    tag: &str,
+    cursor: ErasureCursor,
+) -> Result<TagPage, Refusal> {
+    if let Some(node) = shared.database.node().and_then(|it| it.find_peer_before(SINCE_PROTOCOL)) {
+        return Err(Refusal::CommandUnsupported { command: "EERASURE FIND", node });
+    }
+    check_cursor(cursor, shared.database.partition_count())?;
+    let (mut page, mut silent) = (TagPage::default(), BTreeSet::new());
+    let deadline = shared.io.clock().now() + ERASURE_LOOKUP_TIME;
+    let mut next = Some((cursor.source, cursor.position));
+    'page: while let Some(from) = next {
+        let query = TagQuery { tag: tag.to_owned(), from };
+        let found = search_bucket(shared, query, &mut silent).await?;
+        // The first partition of a bucket has the bucket's number.
+        let later = bucket_of(shared, from.0) + 1;
+        next = found.next.or((later < shared.database.bucket_count()).then_some((later, 0)));
+        for Hit { place, event } in found.hits {
+            if page.events.len() == ERASE_IDS_MAX {
+                next = Some(place);
+                break 'page;
+            }
+            page.unreadable += u64::from(event.is_none());
+            page.events.extend(event.map(Into::into));
+        }
+        if shared.io.clock().now() >= deadline {
+            break;
+        }
+    }
+    page.next = next.map(|(source, position)| ErasureCursor { source, position });
+    page.unsearched = silent.len() as u64;
+    Ok(page)
+}
+
+/// Runs one step on the leader, and on the replicas if they may differ. Those that do not reply are added to `silent`.
+async fn search_bucket(
+    shared: &Shared,
+    query: TagQuery,
+    silent: &mut BTreeSet<NodeId>,
+) -> Result<Hits, Refusal> {
+    let bucket_id = bucket_of(shared, query.from.0);
+    let outcome = on_leader(shared, bucket_id, Step::FindTag(query.clone())).await?;
+    let Outcome::Hits(mut all) = outcome else { return Err(unexpected()) };
+    let node = shared.database.node().filter(|_| has_copies(shared, bucket_id));
+    let Some((node, noted)) = node.zip(all.noted) else { return Ok(all) };
+    let mut peers = node.holders(bucket_id);
+    peers.retain(|it| !silent.contains(it));
+    let request = &Request::FindTag { query, noted };
+    let ask = |peer: NodeId| shared.io.timeout(ERASURE_WAIT, ask_replica(shared, peer, request));
+    let replies = join_all(peers.iter().copied().map(ask)).await;
+    for (peer, reply) in peers.into_iter().zip(replies) {
+        match reply {
+            Some(found) => all.merge(found),
+            None => _ = silent.insert(peer),
+        }
+    }
+    Ok(all)
+}
+
+/// Asks until the replica has caught up and replies. The caller limits the time.
+async fn ask_replica(shared: &Shared, peer: NodeId, request: &Request) -> Hits {
+    loop {
+        if let Ok(Outcome::Hits(found)) = on_node(shared, peer, request).await {
+            return found;
+        }
+        shared.io.sleep(REMOVAL_RETRY_PAUSE).await;
+    }
+}
+
+impl Hits {
+    /// Adds the result of another replica. Only the part that both have searched remains.
+    fn merge(&mut self, other: Self) {
+        let next = self.next.into_iter().chain(other.next).min();
+        self.next = next;
+        self.hits.extend(other.hits);
+        self.hits.retain(|hit| next.is_none_or(|next| hit.place < next));
+        self.hits.sort_by_key(|hit| hit.place);
+        self.hits.dedup_by_key(|hit| hit.place);
+    }
+}
+
+/// Searches the local replica for a short time. Its hidden partition must have at least `noted` notes.
+pub(super) async fn search_here(
+    shared: &Shared,
+    query: &TagQuery,
+    noted: u64,
+) -> Result<Outcome, Fault> {
+    let (local, bucket_id) = (shared.database.local(), bucket_of(shared, query.from.0));
+    let last_note = match local.hidden_partition(bucket_id) {
+        Some(hidden) => local.with_notes().partition_sequence(hidden)?,
+        None => None,
+    };
+    let own_noted = last_note.map_or(0, |it| it + 1);
+    if own_noted < noted {
+        return Err(Fault::Retry);
+    }
+    let status = local.removal_status(bucket_id).await?;
+    let database =
+        if mutant!(shared.io, find_skips_trimmed) { local.clone() } else { local.with_trimmed() };
+    let mut filter = Filter::from(Selector::new().tag(query.tag.clone()));
+    filter.omits_payload = true;
+    let (search, deadline) = (Search::new(filter), shared.io.clock().now() + REMOVAL_STEP_TIME);
+    let (mut hits, mut next) = (Vec::new(), Some(query.from));
+    while let Some((number, start)) = next {
+        let partition = PartitionId::new(number);
+        let range =
+            ReadRange { max_bytes: REMOVAL_STEP_BYTES, ..ReadRange::from(start, ERASE_IDS_MAX) };
+        let rest = match database.search(partition, &search, range).await {
+            Ok(found) => {
+                hits.extend(found.events.iter().map(|it| Hit {
+                    place: (number, it.partition_sequence),
+                    event: Some(Label::of(it)),
+                }));
+                found.has_more.then_some(found.next)
+            }
+            // If there are copies, the failed read has started a repair, and the step is repeated.
+            Err(ReadError::Damaged { .. } | ReadError::Disk { .. })
+                if !has_copies(shared, bucket_id)
+                    && database.partition_sequence(partition)? >= Some(start) =>
+            {
+                hits.push(Hit { place: (number, start), event: None });
+                Some(start + 1)
+            }
+            Err(error) => return Err(error.into()),
+        };
+        let later = number.checked_add(local.bucket_count());
+        let later = later.filter(|it| *it < local.partition_count()).map(|it| (it, 0));
+        next = rest.map(|sequence| (number, sequence)).or(later);
+        if hits.len() >= ERASE_IDS_MAX || shared.io.clock().now() >= deadline {
+            break;
+        }
+        tokio::task::consume_budget().await;
+    }
+    let noted = (status.trimmed > status.undoable).then_some(own_noted);
+    Ok(Outcome::Hits(Hits { hits, next, noted }))
+}

@@ -1,0 +1,113 @@
+//! `EERASURE LIST`: reads the tombstones of all buckets, and the events that they list.
+
+use futures_util::future::try_join_all;
+use sierradb::note::NoteStream;
+use sierradb::removal::{Removal, Targets};
+use sierradb::{EventRecord, Feature, ReadError, ReadRange, Subject};
+use sierradb_protocol::command::ErasureCursor;
+use sierradb_protocol::limits::ERASE_IDS_MAX;
+use sierradb_protocol::reply::{Erasure, ErasurePage};
+use sierradb_protocol::{ParseError, PartitionId, Quoted, Refusal};
+
+use super::message::Label;
+use crate::base::errors;
+use crate::base::limits::{ERASURE_LOOKUP_TIME, ERASURE_LOOKUPS, REMOVAL_STEP_BYTES};
+use crate::serve::shared::Shared;
+
+const NANOS_PER_MILLI: u64 = 1_000_000;
+
+/// Runs `EERASURE LIST` on the node that received it.
+pub(crate) async fn run(shared: &Shared, cursor: ErasureCursor) -> Result<ErasurePage, Refusal> {
+    let (store, clock) = (&shared.database, shared.io.clock());
+    check_cursor(cursor, store.bucket_count())?;
+    let (mut page, deadline) = (ErasurePage::default(), clock.now() + ERASURE_LOOKUP_TIME);
+    // All nodes have enabled the feature before the first erasure.
+    page.next = store.features().contains(Feature::Redaction).then_some(cursor);
+    'page: while let Some(ErasureCursor { source, position }) = page.next {
+        let range =
+            ReadRange { max_bytes: REMOVAL_STEP_BYTES, ..ReadRange::from(position, ERASE_IDS_MAX) };
+        let notes = match store.read_notes((source, NoteStream::Removals), range).await {
+            // A cluster repairs the note from another replica instead.
+            Err(Refusal::Read { .. })
+                if store.node().is_none()
+                    && position
+                        < store.removal_status(source).await.map_err(errors::of_read)?.notes =>
+            {
+                page.unreadable += 1;
+                page.next = Some(ErasureCursor { source, position: position + 1 });
+                if clock.now() >= deadline {
+                    break;
+                }
+                tokio::task::yield_now().await;
+                continue;
+            }
+            notes => notes?,
+        };
+        for note in &notes.events {
+            if page.erasures.len() >= ERASE_IDS_MAX {
+                break 'page;
+            }
+            if let Some(Removal::Erase(targets)) = Removal::decode(&note.event_name, &note.payload)
+            {
+                page.erasures.extend(records_of(shared, note, &targets).await?);
+            }
+            page.next = Some(ErasureCursor { source, position: note.stream_version + 1 });
+            if clock.now() >= deadline {
+                break 'page;
+            }
+        }
+        if !notes.has_more {
+            let later = ErasureCursor { source: source + 1, position: 0 };
+            page.next = (later.source < store.bucket_count()).then_some(later);
+        }
+        tokio::task::yield_now().await;
+    }
+    page.erasures.sort_by_key(|it| it.erased_at_ms);
+    Ok(page)
+}
+
+/// Refuses a cursor whose partition or bucket does not exist.
+pub(super) fn check_cursor(cursor: ErasureCursor, source_count: u16) -> Result<(), Refusal> {
+    if cursor.source < source_count {
+        return Ok(());
+    }
+    let word = Quoted::new(cursor.to_string().as_bytes());
+    Err(Refusal::Invalid { rule: ParseError::InvalidCursor { word }.to_string() })
+}
+
+async fn records_of(
+    shared: &Shared,
+    note: &EventRecord,
+    targets: &Targets,
+) -> Result<Vec<Erasure>, Refusal> {
+    let audit = String::from_utf8_lossy(&note.metadata);
+    let (user, reason) = audit.rsplit_once('\n').unwrap_or((&*audit, ""));
+    let mut records = Vec::with_capacity(targets.sequences.len());
+    for sequences in targets.sequences.chunks(ERASURE_LOOKUPS) {
+        let read = |sequence: u64| Box::pin(record_of(shared, targets.partition, sequence));
+        records.extend(try_join_all(sequences.iter().copied().map(read)).await?);
+        tokio::task::consume_budget().await;
+    }
+    for record in &mut records {
+        record.erased_at_ms = note.timestamp_ns / NANOS_PER_MILLI;
+        (record.user, record.reason) = (user.to_owned(), reason.to_owned());
+    }
+    Ok(records)
+}
+
+async fn record_of(
+    shared: &Shared,
+    partition: PartitionId,
+    sequence: u64,
+) -> Result<Erasure, Refusal> {
+    let range = ReadRange { end: sequence, ..ReadRange::from(sequence, 1) };
+    let mut events: Vec<EventRecord> = Vec::new();
+    let store = &shared.database;
+    match store.visit_with_trimmed(partition, &Subject::Partition, range, &mut events).await {
+        Ok(_) | Err(ReadError::Damaged { .. }) => {}
+        Err(error) => return Err(errors::of_read(error)),
+    }
+    let mut record = Erasure::new(partition, sequence);
+    record.event = events.first().map(|it| Label::of(it).into());
+    Ok(record)
+}

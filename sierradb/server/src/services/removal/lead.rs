@@ -1,0 +1,303 @@
+//! The leader's removal state for each bucket, and the lock (`Turn`) under which it commits removal notes.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use sierradb::note::{self, NoteStream};
+use sierradb::removal::{Outline, Removal, RemovalStatus, Targets};
+use sierradb::{
+    AppendError, Arrival, Database, ExpectedVersion, ReadError, ReadRange, Transaction,
+};
+use sierradb_io::{Io, site};
+use sierradb_protocol::{PartitionId, StreamId};
+
+use super::clock::SteadyClock;
+use super::expiry::Cursors;
+use super::grace::Survey;
+use super::message::{Fault, Mark};
+use super::report::{Progress, Topic, Warnings};
+use super::rules::Rule;
+use super::unreadable::{Target, Trims};
+use crate::base::errors;
+use crate::base::limits::{AUDIT_USER_MAX_BYTES, REMOVAL_STEP_BYTES, REMOVAL_STEP_EVENTS};
+use crate::serve::shared::Shared;
+
+/// The state of a server for erasure, trims and retention.
+pub(crate) struct Removals {
+    buckets: Vec<BucketState>,
+    pub(super) clock: SteadyClock,
+    /// Serialises the retention pauses of all buckets, so that retention's share of the time does not grow with the
+    /// bucket count.
+    pub(super) pause: tokio::sync::Mutex<()>,
+    pub(super) survey: Survey,
+    pub(super) warnings: Warnings,
+}
+
+#[derive(Default)]
+struct BucketState {
+    turn: tokio::sync::Mutex<TurnState>,
+    progress: Mutex<BTreeMap<Rule, Progress>>,
+}
+
+impl BucketState {
+    fn progress(&self) -> MutexGuard<'_, BTreeMap<Rule, Progress>> {
+        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[derive(Default)]
+struct TurnState {
+    /// The term to which the other fields belong.
+    term: Option<u64>,
+    /// Whether a note may still be committed although its turn has ended.
+    is_in_doubt: bool,
+    cursors: Cursors,
+}
+
+impl Removals {
+    pub(crate) fn new(io: &Io, bucket_count: u16) -> Self {
+        Self {
+            buckets: (0..bucket_count).map(|_| BucketState::default()).collect(),
+            clock: SteadyClock::new(Arrival::now(io)),
+            pause: tokio::sync::Mutex::default(),
+            survey: Survey::default(),
+            warnings: Warnings::default(),
+        }
+    }
+
+    /// Drops the state of the rules in a bucket that another node leads.
+    pub(super) fn forget_progress(&self, bucket_id: u16) {
+        if let Some(state) = self.buckets.get(usize::from(bucket_id)) {
+            state.progress().clear();
+        }
+    }
+}
+
+/// The metadata of a removal note: the user, a line break and the reason.
+pub(super) fn audit(user: &str, reason: &str) -> Bytes {
+    let (user, _) = user.split_at(user.floor_char_boundary(AUDIT_USER_MAX_BYTES));
+    format!("{user}\n{reason}").into()
+}
+
+/// This node as the leader of a bucket in one term. It may have been deposed without knowing, but then its notes fail.
+#[derive(Clone, Copy)]
+pub(super) struct Leader<'a> {
+    pub(super) shared: &'a Shared,
+    pub(super) bucket_id: u16,
+    /// `None` on a single server.
+    term: Option<u64>,
+    state: &'a BucketState,
+}
+
+impl<'a> Leader<'a> {
+    pub(super) fn of(shared: &'a Shared, bucket_id: u16) -> Option<Self> {
+        let state = shared.removals.buckets.get(usize::from(bucket_id))?;
+        let term = match shared.database.node() {
+            Some(node) => Some(node.leading_term(bucket_id)?),
+            None => None,
+        };
+        Some(Self { shared, bucket_id, term, state })
+    }
+
+    pub(super) fn is_current(self) -> bool {
+        self.shared.database.node().and_then(|node| node.leading_term(self.bucket_id)) == self.term
+    }
+
+    /// Returns once a majority has confirmed the term, and local reads see everything that was committed before.
+    pub(super) async fn confirm(self) -> Result<(), Fault> {
+        let Some((node, term)) = self.shared.database.node().zip(self.term) else { return Ok(()) };
+        node.confirm_leading(self.bucket_id, term).await.then_some(()).ok_or(Fault::Retry)
+    }
+
+    /// The local replica.
+    pub(super) fn database(self) -> &'a Database {
+        self.shared.database.local()
+    }
+
+    pub(super) fn progress(self) -> MutexGuard<'a, BTreeMap<Rule, Progress>> {
+        self.state.progress()
+    }
+
+    /// The groups that held each rule back when it was last applied.
+    pub(super) fn held(self) -> Vec<(Rule, Vec<String>)> {
+        self.progress().iter().map(|(rule, it)| (rule.clone(), it.held_by.clone())).collect()
+    }
+
+    /// Logs that a rule has left out an event that it cannot read.
+    pub(super) fn report_unreadable(
+        self,
+        partition: PartitionId,
+        sequence: u64,
+        error: &ReadError,
+    ) {
+        if self.shared.removals.warnings.is_due(self.shared, Topic::Unreadable(partition.get())) {
+            tracing::warn!(
+                target: "sierradb_server::removal::lead",
+                partition = partition.get(),
+                sequence,
+                %error,
+                "retention cannot read an event and continues after it; if its transaction has several streams, their later events may stay until the segment is repaired"
+            );
+        }
+    }
+
+    /// The most events of one step. They fit into one note.
+    pub(super) fn step_events(self) -> usize {
+        let events = self.shared.io.knob(site!("removal.step_events"), REMOVAL_STEP_EVENTS, 8);
+        self.database().note_capacity().min(usize::try_from(events).unwrap_or(usize::MAX))
+    }
+
+    /// The range for one step from `start` to `last`, inclusive.
+    pub(super) fn page(self, start: u64, last: u64) -> ReadRange {
+        let range = ReadRange::from(start, self.step_events());
+        ReadRange { end: last, max_bytes: REMOVAL_STEP_BYTES, ..range }
+    }
+
+    /// One event of a stream, even if it is trimmed.
+    pub(super) async fn outline_version(
+        self,
+        partition: PartitionId,
+        stream_id: &StreamId,
+        version: u64,
+    ) -> Result<Option<Outline>, Fault> {
+        let range = self.page(version, version);
+        Ok(self.database().outline_stream(partition, stream_id, range).await?.pop())
+    }
+
+    /// Acquires the bucket's `Turn`, waiting until the notes of all earlier turns have committed or failed.
+    pub(super) async fn turn(self) -> Result<Turn<'a>, Fault> {
+        let mut state = self.state.turn.lock().await;
+        if state.term != self.term {
+            self.confirm().await?;
+            *state = TurnState { term: self.term, ..TurnState::default() };
+        }
+        if state.is_in_doubt {
+            // Appends commit in order, so the outcome of the earlier note is known after this one.
+            let (stream, content) =
+                ((self.bucket_id, NoteStream::Ticks), (note::BARRIER_NAME, Bytes::new()));
+            let barrier = note::new(&self.shared.io, stream, content, ExpectedVersion::Any);
+            self.append(barrier).await.map_err(errors::of_append)?;
+            *state = TurnState { term: self.term, ..TurnState::default() };
+        }
+        let status = self.database().removal_status(self.bucket_id).await?;
+        Ok(Turn { leader: self, state, status })
+    }
+
+    async fn append(self, note: Transaction) -> Result<(), AppendError> {
+        let (database, arrival) = (self.database(), Arrival::now(&self.shared.io));
+        let pending = match self.term {
+            Some(term) => database.begin_append_in(term, note, arrival),
+            None => database.begin_append_at(note, arrival),
+        };
+        pending.await.map(drop)
+    }
+}
+
+/// The exclusive right to commit removal notes to a bucket. Its methods keep the cursors of retention up to date.
+pub(super) struct Turn<'a> {
+    leader: Leader<'a>,
+    state: tokio::sync::MutexGuard<'a, TurnState>,
+    pub(super) status: RemovalStatus,
+}
+
+impl Turn<'_> {
+    pub(super) fn cursors(&mut self) -> &mut Cursors {
+        &mut self.state.cursors
+    }
+
+    pub(super) fn mark(&self) -> Mark {
+        Mark {
+            bucket_id: self.leader.bucket_id,
+            notes: self.status.notes,
+            erased: self.status.erased,
+        }
+    }
+
+    /// Commits the tombstones for events that are sorted by partition.
+    pub(super) async fn erase(
+        &mut self,
+        events: &[(PartitionId, Outline)],
+        audit: &Bytes,
+    ) -> Result<(), Fault> {
+        for (partition, event) in events {
+            self.cursors().erased(*partition, &event.stream_id);
+        }
+        let notes = events.chunk_by(|a, b| a.0 == b.0).filter_map(|events| {
+            let targets = targets(events.first()?.0, events.iter().map(|it| it.1.sequence));
+            Some(self.note(&Removal::Erase(targets), audit, ExpectedVersion::Any))
+        });
+        let notes = notes.collect();
+        self.commit(notes).await
+    }
+
+    /// Trims visible events that were read in this turn, if there are any.
+    pub(super) async fn trim(
+        &mut self,
+        partition: PartitionId,
+        trims: &Trims,
+        audit: &Bytes,
+    ) -> Result<(), Fault> {
+        if trims.is_empty() {
+            return Ok(());
+        }
+        let targets = targets(partition, trims.sequences());
+        let note = self.note(&Removal::Trim(targets), audit, self.status.expected());
+        self.commit(vec![note]).await?;
+        self.cursors().trimmed(partition, trims);
+        if let Some(first) = trims.unreadable.first() {
+            tracing::warn!(
+                target: "sierradb_server::removal::lead",
+                partition = partition.get(),
+                sequence = first.sequence,
+                events = trims.unreadable.len(),
+                "trimmed events that cannot be read, because their versions are among those to trim; their segment still needs a repair, and INFO segments lists it"
+            );
+        }
+        Ok(())
+    }
+
+    /// Restores events that were read in this turn, if there are any.
+    pub(super) async fn restore(
+        &mut self,
+        partition: PartitionId,
+        events: &[Target],
+        audit: &Bytes,
+    ) -> Result<(), Fault> {
+        if events.is_empty() {
+            return Ok(());
+        }
+        events.iter().for_each(|event| self.cursors().restored(partition, &event.stream_id));
+        let targets = targets(partition, events.iter().map(|it| it.sequence));
+        let note = self.note(&Removal::Restore(targets), audit, self.status.expected());
+        self.commit(vec![note]).await
+    }
+
+    fn note(&self, removal: &Removal, audit: &Bytes, expected: ExpectedVersion) -> Transaction {
+        self.leader.database().removal_note(self.leader.bucket_id, removal, audit.clone(), expected)
+    }
+
+    /// Commits notes. If the future is dropped, the next turn waits for their outcome.
+    pub(super) async fn commit(&mut self, notes: Vec<Transaction>) -> Result<(), Fault> {
+        let leader = self.leader;
+        self.state.is_in_doubt = true;
+        let outcomes = join_all(notes.into_iter().map(|note| leader.append(note))).await;
+        // A barrier after each attempt would use up the last space of a full disk.
+        if outcomes.iter().all(|it| matches!(it, Err(AppendError::DiskFull { .. }))) {
+            (self.state.is_in_doubt, self.state.cursors) = (false, Cursors::default());
+        }
+        for appended in outcomes {
+            appended.map_err(errors::of_append)?;
+        }
+        self.status = leader.database().removal_status(leader.bucket_id).await?;
+        self.state.is_in_doubt = false;
+        Ok(())
+    }
+}
+
+fn targets(partition: PartitionId, sequences: impl Iterator<Item = u64>) -> Targets {
+    let mut sequences: Vec<u64> = sequences.collect();
+    sequences.sort_unstable();
+    Targets { partition, sequences }
+}

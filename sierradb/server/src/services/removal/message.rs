@@ -1,0 +1,230 @@
+//! The requests that a node sends to leaders and to other nodes, and their results. They travel as postcard, so new variants
+//! go at the end.
+
+use bytes::Bytes;
+use serde::{Deserialize, Deserializer, Serialize};
+use sierradb::{EventRecord, ReadError};
+use sierradb_protocol::reply::ListedEvent;
+use sierradb_protocol::{PartitionId, Refusal, StreamId};
+use uuid::Uuid;
+
+use super::expiry::DryRun;
+use super::rules::Rule;
+use super::trim::Restored;
+use crate::base::errors;
+use crate::data::coordinator::Added;
+
+#[derive(Serialize, Deserialize)]
+pub(super) enum Request {
+    /// Runs a step on the leader of a bucket.
+    Step(u16, Step),
+    /// Waits briefly until no file of the node holds the content that these notes erase. The result is `Done` or `Pending`.
+    AwaitErasure(Vec<Mark>),
+    /// Returns the node's wall clock in nanoseconds.
+    Clock,
+    /// Runs [`Step::FindTag`] on any replica that has at least `noted` notes.
+    FindTag { query: TagQuery, noted: u64 },
+}
+
+/// A bounded piece of work in one bucket. `audit` is the metadata of its notes.
+#[derive(Serialize, Deserialize)]
+pub(super) enum Step {
+    /// Finds the events for as many of the leading ids as fit in one step.
+    Locate(Vec<Uuid>),
+    /// Returns the key and the length of a stream.
+    Describe(Stream),
+    /// Erases as many of the leading events as fit in one step.
+    EraseEvents { events: Vec<Located>, audit: Bytes },
+    /// Erases as many versions from `from` to `last` as fit in one step.
+    EraseStream { stream: Stream, from: u64, last: u64, audit: Bytes },
+    /// Trims the oldest of the versions before `before`.
+    Trim { stream: Stream, before: u64, audit: Bytes },
+    /// Restores the newest trimmed events of a stream.
+    RestoreStream { stream: Stream, audit: Bytes },
+    /// Restores the newest trimmed events with a prefix before the sequence `before`.
+    RestorePrefix { partition: u16, prefix: String, before: u64, audit: Bytes },
+    /// Waits until all earlier steps have an outcome, and returns the bucket's `Mark`.
+    Settle,
+    /// Continues a dry run in one partition, or begins it.
+    DryRun { partition: u16, rule: Rule, run: Option<DryRun> },
+    /// Returns the groups that hold rules back.
+    Held,
+    /// Searches for a tag for a short time.
+    FindTag(TagQuery),
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) enum Outcome {
+    Done,
+    Pending,
+    Number(u64),
+    /// The events that have one of the first `ids` ids.
+    Located {
+        ids: usize,
+        events: Vec<Located>,
+    },
+    Described(Described),
+    Erased(ErasedPage),
+    /// The version or sequence that a trim or a restore has reached.
+    Reached {
+        position: u64,
+        is_done: bool,
+        restored: Added<Restored>,
+    },
+    Mark(Mark),
+    DryRun(DryRun),
+    Held(Vec<(Rule, Vec<String>)>),
+    Hits(Hits),
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct Stream {
+    pub(super) partition: u16,
+    pub(super) id: Bytes,
+}
+
+impl Stream {
+    pub(super) fn parts(&self) -> Result<(PartitionId, StreamId), Refusal> {
+        Ok((PartitionId::new(self.partition), stream_id(&self.id)?))
+    }
+}
+
+/// A stream id that came from the store or from another node.
+pub(super) fn stream_id(bytes: &Bytes) -> Result<StreamId, Refusal> {
+    StreamId::from_bytes(bytes.clone()).map_err(|error| errors::internal(&error.to_string()))
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct Described {
+    pub(super) key: Uuid,
+    pub(super) last_version: u64,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct Located {
+    pub(super) event_id: Uuid,
+    pub(super) key: Uuid,
+    pub(super) stream: Stream,
+    pub(super) sequence: u64,
+}
+
+/// The events that one step has erased or has found erased, at least one.
+#[derive(Serialize, Deserialize)]
+pub(super) struct ErasedPage {
+    pub(super) event_ids: Vec<Uuid>,
+    /// The number of these events whose content is too short to be overwritten.
+    pub(super) skipped: u64,
+    pub(super) mark: Mark,
+    /// The ids whose tombstones this step has committed. Release 0.6.0 neither sends nor reads this field.
+    #[serde(deserialize_with = "if_there")]
+    pub(super) new_ids: Vec<Uuid>,
+}
+
+/// Reads a field at the end of a message, which earlier releases do not send.
+fn if_there<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Uuid>, D::Error> {
+    Ok(Vec::deserialize(deserializer).unwrap_or_default())
+}
+
+/// A partition and a sequence. The search of a bucket goes through them in ascending order.
+pub(super) type Place = (u16, u64);
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct TagQuery {
+    pub(super) tag: String,
+    pub(super) from: Place,
+}
+
+/// The result of a [`TagQuery`].
+#[derive(Serialize, Deserialize)]
+pub(super) struct Hits {
+    pub(super) hits: Vec<Hit>,
+    /// The first place that was not searched, or `None` at the end of the bucket.
+    pub(super) next: Option<Place>,
+    /// The bucket's total number of notes, or `None` if none of its trims is final.
+    pub(super) noted: Option<u64>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct Hit {
+    pub(super) place: Place,
+    /// `None` if the event is corrupt.
+    pub(super) event: Option<Label>,
+}
+
+/// A [`ListedEvent`] as it travels between nodes.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Label {
+    event_id: Uuid,
+    key: Uuid,
+    stream_id: Bytes,
+    version: u64,
+    name: Bytes,
+}
+
+impl Label {
+    /// Copies the fields, so that the label does not keep the event's frame in memory.
+    pub(super) fn of(event: &EventRecord) -> Self {
+        Self {
+            event_id: event.event_id,
+            key: event.partition_key,
+            stream_id: Bytes::copy_from_slice(&event.stream_id),
+            version: event.stream_version,
+            name: Bytes::copy_from_slice(&event.event_name),
+        }
+    }
+}
+
+impl From<Label> for ListedEvent {
+    fn from(label: Label) -> Self {
+        let mut event = Self::default();
+        (event.event_id, event.partition_key) = (label.event_id, label.key);
+        (event.stream_id, event.stream_version) = (label.stream_id, label.version);
+        event.event_name = label.name;
+        event
+    }
+}
+
+/// A point in the removal notes of a bucket.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(super) struct Mark {
+    pub(super) bucket_id: u16,
+    pub(super) notes: u64,
+    /// The number of events that these notes erase.
+    pub(super) erased: u64,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Fault {
+    /// The node does not lead, has not replied, or has lost a race with another note. The step may have had its effect.
+    Retry,
+    /// The code and the text of an error reply.
+    Refused(String, String),
+}
+
+impl From<Refusal> for Fault {
+    fn from(refusal: Refusal) -> Self {
+        match refusal {
+            Refusal::PartitionUnavailable
+            | Refusal::ShuttingDown
+            | Refusal::OutcomeUnknown
+            | Refusal::Outrun { .. }
+            | Refusal::TooManyAppends { .. }
+            | Refusal::WrongVersion { .. } => Self::Retry,
+            refusal => Self::Refused(refusal.code().as_str().to_owned(), refusal.to_string()),
+        }
+    }
+}
+
+impl From<ReadError> for Fault {
+    fn from(error: ReadError) -> Self {
+        match error {
+            ReadError::Closed | ReadError::NoSuchPartition { .. } => Self::Retry,
+            error => errors::of_read(error).into(),
+        }
+    }
+}
+
+/// The error for an outcome that does not fit its request.
+pub(super) fn unexpected() -> Refusal {
+    errors::internal("a leader has answered another step of a removal")
+}

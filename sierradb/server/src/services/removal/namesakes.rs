@@ -1,0 +1,67 @@
+//! Finds the streams that have the same id as an erased stream, but other partition keys.
+//!
+//! A partition has at most one stream with a given id, so this takes one lookup in each partition.
+
+use futures_util::future::join_all;
+use sierradb_protocol::{PartitionId, Refusal, StreamId};
+use uuid::Uuid;
+
+use super::message::{Outcome, Step, Stream, unexpected};
+use super::route::{bucket_of, on_leader, partitions_of};
+use crate::base::errors;
+use crate::base::limits::{ERASURE_LOOKUP_TIME, ERASURE_LOOKUPS};
+use crate::serve::shared::Shared;
+
+#[derive(Default)]
+pub(super) struct Namesakes {
+    /// The keys of the streams, sorted.
+    pub(super) keys: Vec<Uuid>,
+    /// The number of partitions whose lookup has failed.
+    pub(super) unchecked: u64,
+}
+
+/// Looks in all partitions except `own`. An unavailable bucket must not fail an erasure in another one.
+pub(super) async fn find(shared: &Shared, id: &StreamId, own: Option<u16>) -> Namesakes {
+    let buckets = (0..shared.database.bucket_count()).map(|it| in_bucket(shared, it, id, own));
+    let mut all = Namesakes::default();
+    for found in join_all(buckets).await {
+        all.keys.extend(found.keys);
+        all.unchecked += found.unchecked;
+    }
+    all.keys.sort_unstable();
+    all
+}
+
+async fn in_bucket(shared: &Shared, bucket_id: u16, id: &StreamId, own: Option<u16>) -> Namesakes {
+    let mut partitions = partitions_of(shared, bucket_id);
+    partitions.retain(|it| Some(it.get()) != own);
+    let mut found = Namesakes { keys: Vec::new(), unchecked: partitions.len() as u64 };
+    for partitions in partitions.chunks(ERASURE_LOOKUPS) {
+        let look = |it| shared.io.timeout(ERASURE_LOOKUP_TIME, Box::pin(key_in(shared, it, id)));
+        let outcomes = join_all(partitions.iter().copied().map(look)).await;
+        if outcomes.iter().all(Option::is_none) {
+            break;
+        }
+        for key in outcomes.into_iter().flatten().flatten() {
+            found.keys.extend(key);
+            found.unchecked -= 1;
+        }
+        tokio::task::consume_budget().await;
+    }
+    found
+}
+
+async fn key_in(
+    shared: &Shared,
+    partition: PartitionId,
+    id: &StreamId,
+) -> Result<Option<Uuid>, Refusal> {
+    if shared.database.stream_version(partition, id).await.map_err(errors::of_read)?.is_none() {
+        return Ok(None);
+    }
+    let step = Step::Describe(Stream { partition: partition.get(), id: id.to_bytes() });
+    match on_leader(shared, bucket_of(shared, partition.get()), step).await? {
+        Outcome::Described(found) => Ok(Some(found.key)),
+        _ => Err(unexpected()),
+    }
+}

@@ -1,0 +1,155 @@
+//! Appends the events `sierradb.erased`, which tell projections about an erasure.
+//!
+//! The id of a notice follows from its payload, so a repeated command stores nothing. But a client can compute that id, and
+//! can use it or the notice's stream first. The notice then gets a random id, and if necessary a stream with a random suffix.
+//!
+//! # Invariants
+//! - A command that commits a tombstone appends a notice after it, whatever clients have stored.
+//! - Any other command appends a notice only if readers cannot see one with the same payload.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use sierradb::id::uuid_v7_with_partition_hash_in;
+use sierradb::removal::NOTICE_NAME;
+use sierradb::{
+    AppendError, Arrival, EventDraft, ExpectedVersion, IdOrigin, ReadRange, Search, Transaction,
+};
+use sierradb_io::mutant;
+use sierradb_protocol::{EventName, Key, PartitionId, Refusal, Selector, id};
+use uuid::Uuid;
+
+use super::message::stream_id;
+use super::route::{bucket_of, retry};
+use crate::base::errors;
+use crate::base::limits::ERASURE_NOTICE_IDS;
+use crate::serve::shared::Shared;
+
+/// The size of an id in the payload, with its quotes and a comma.
+const ID_BYTES: u64 = 39;
+
+/// The most ids in one notice.
+pub(super) fn capacity(shared: &Shared) -> usize {
+    let fitting = shared.database.max_transaction_bytes() / 2 / ID_BYTES;
+    usize::try_from(fitting).unwrap_or(usize::MAX).clamp(1, ERASURE_NOTICE_IDS)
+}
+
+/// Announces the erased `ids` of a key. `new` has the ids whose tombstones this command has committed.
+pub(super) async fn send(
+    shared: &Shared,
+    key: Uuid,
+    ids: &[Uuid],
+    new: &BTreeSet<Uuid>,
+) -> Result<(), Refusal> {
+    for ids in ids.chunks(capacity(shared)) {
+        let payload = Bytes::from(serde_json::json!({ "event_ids": ids }).to_string());
+        let notice = Notice { shared, key, stream: format!("{NOTICE_NAME}.{key}"), payload };
+        let from = match notice.append(id::event_id_of_write(key, &notice.payload, 0)).await? {
+            Attempt::Stored => continue,
+            Attempt::Taken if mutant!(shared.io, notice_suppressed) => continue,
+            Attempt::Repeated { sequence } => sequence,
+            Attempt::Taken => 0,
+        };
+        if ids.iter().any(|it| new.contains(it)) || !notice.is_visible_from(from).await? {
+            notice.append_with_random_id().await?;
+        }
+    }
+    Ok(())
+}
+
+struct Notice<'a> {
+    shared: &'a Shared,
+    key: Uuid,
+    stream: String,
+    payload: Bytes,
+}
+
+#[derive(PartialEq, Eq)]
+enum Attempt {
+    Stored,
+    /// An equal event has the id, but it may be erased or trimmed, or a client may have stored it in advance.
+    Repeated {
+        sequence: u64,
+    },
+    /// Another event has the id, or the stream has another key.
+    Taken,
+}
+
+impl Notice<'_> {
+    fn partition(&self) -> PartitionId {
+        self.shared.database.partition_of_key(self.key)
+    }
+
+    async fn append(&self, event_id: Uuid) -> Result<Attempt, Refusal> {
+        let shared = self.shared;
+        let attempt = |_| async move {
+            let transaction = self.transaction(event_id)?;
+            match shared.database.begin_append(transaction, Arrival::now(&shared.io)).await {
+                Ok(stored) if stored.duplicate => {
+                    Ok(Attempt::Repeated { sequence: stored.first_partition_sequence })
+                }
+                Ok(_) => Ok(Attempt::Stored),
+                Err(AppendError::KeyMismatch { .. } | AppendError::Duplicate { .. }) => {
+                    Ok(Attempt::Taken)
+                }
+                Err(error) => Err(errors::of_append(error).into()),
+            }
+        };
+        retry(shared, bucket_of(shared, self.partition().get()), attempt).await
+    }
+
+    async fn append_with_random_id(mut self) -> Result<(), Refusal> {
+        let hash = id::uuid_to_partition_hash(self.key);
+        let event_id = uuid_v7_with_partition_hash_in(&self.shared.io, hash);
+        if self.append(event_id).await? != Attempt::Taken {
+            return Ok(());
+        }
+        self.stream = format!("{}.{event_id}", self.stream);
+        tracing::warn!(
+            target: "sierradb_server::removal::notice",
+            stream = self.stream,
+            "a client has created the stream for erasure notices with another partition key, so this notice gets a stream of its own; follow erasures with PREFIX sierradb.erased., and let only administrators append to such streams"
+        );
+        match self.append(event_id).await? {
+            Attempt::Stored | Attempt::Repeated { .. } => Ok(()),
+            Attempt::Taken => Err(errors::internal("the random id of a notice is in use")),
+        }
+    }
+
+    /// Whether readers can see an equal notice at the sequence `from` or later.
+    async fn is_visible_from(&self, mut from: u64) -> Result<bool, Refusal> {
+        let (store, partition) = (&self.shared.database, self.partition());
+        let search = Search::new(Selector::new().name(NOTICE_NAME).prefix(self.stream.clone()))
+            .with_key(Key::Uuid(self.key));
+        loop {
+            let range = ReadRange::from(from, 1);
+            // `Store::search` may use a replica that lacks the notice of the previous command.
+            let found = match store.node() {
+                Some(node) => Box::pin(node.search(partition, &search, range)).await,
+                None => Box::pin(store.local().search(partition, &search, range)).await,
+            };
+            let found = found.map_err(errors::of_read)?;
+            let is_equal = found.events.iter().any(|it| it.payload == self.payload);
+            if is_equal || !found.has_more {
+                return Ok(is_equal);
+            }
+            from = found.next;
+            tokio::task::consume_budget().await;
+        }
+    }
+
+    fn transaction(&self, event_id: Uuid) -> Result<Transaction, Refusal> {
+        let event = EventDraft {
+            event_id,
+            id_origin: IdOrigin::Given,
+            stream_id: stream_id(&self.stream.clone().into())?,
+            expected: ExpectedVersion::Any,
+            event_name: EventName::new(NOTICE_NAME).expect("the name is short and not empty"),
+            timestamp_ns: None,
+            payload: self.payload.clone(),
+            metadata: Bytes::new(),
+            extensions: Bytes::new(),
+        };
+        Transaction::from_drafts(self.key, self.key, vec![event]).map_err(errors::of_transaction)
+    }
+}

@@ -1,0 +1,78 @@
+//! Decides how long retention pauses. It leaves most of the time to clients, unless that would let the disk fill up.
+
+use std::time::Duration;
+
+use crate::base::limits::{
+    REMOVAL_INTERVAL_MIN, REMOVAL_TICK, RETENTION_HEADROOM, RETENTION_INTERVAL,
+    RETENTION_PAUSE_FACTOR,
+};
+use crate::serve::shared::Shared;
+
+/// The ratio of pause time to work time for one rule in one bucket.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Pace(u32);
+
+impl Default for Pace {
+    fn default() -> Self {
+        Self(RETENTION_PAUSE_FACTOR)
+    }
+}
+
+impl Pace {
+    pub(super) const FULL_SPEED: Self = Self(0);
+
+    /// The pause that is due after `work`.
+    pub(super) fn pause(self, work: Duration) -> Duration {
+        work * self.0
+    }
+
+    /// The pace after a turn in which the rule has `passed` some sequences, while others were `appended`.
+    pub(super) fn after(self, passed: u64, appended: u64) -> Self {
+        if passed < appended.saturating_mul(RETENTION_HEADROOM) {
+            Self(self.0 / 2)
+        } else {
+            self.relaxed()
+        }
+    }
+
+    pub(super) fn relaxed(self) -> Self {
+        Self((self.0 + 1).min(RETENTION_PAUSE_FACTOR))
+    }
+}
+
+/// Whether disk space is so low that this node refuses appends, or soon will.
+pub(super) fn is_disk_low(shared: &Shared) -> bool {
+    shared.database.local().is_near_reserve()
+}
+
+/// The time between two passes of a rule.
+pub(super) fn interval(shared: &Shared) -> Duration {
+    let longest = if is_disk_low(shared) { REMOVAL_TICK } else { RETENTION_INTERVAL };
+    shared.tuning.trim_grace().clamp(REMOVAL_INTERVAL_MIN, longest)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The backlog and the pace after a minute, if an event takes 5 µs.
+    fn run(mut backlog: u64, appends_per_second: u64) -> (u64, Pace) {
+        let mut pace = Pace::default();
+        for _ in 0..240 {
+            let (passed, appended) = (50_000 / u64::from(pace.0 + 1), appends_per_second / 4);
+            backlog = (backlog + appended).saturating_sub(passed);
+            pace = pace.after(passed, appended);
+        }
+        (backlog, pace)
+    }
+
+    #[test]
+    fn retention_clears_the_backlog_of_one_interval_within_the_next() {
+        assert_eq!(run(60 * 50_000, 50_000).0, 0);
+    }
+
+    #[test]
+    fn pauses_stay_long_while_the_backlog_shrinks() {
+        assert_eq!(run(10_000_000, 1_000).1, Pace::default());
+    }
+}

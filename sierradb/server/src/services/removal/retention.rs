@@ -1,0 +1,290 @@
+//! Applies the retention rules on the leader of a bucket, and runs dry runs.
+//!
+//! A *pass* applies one rule to all partitions of the bucket. The passes take turns of limited length, so a rule with a
+//! long history does not delay the others.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+use sierradb::Feature;
+use sierradb_protocol::command::RetentionRule;
+use sierradb_protocol::reply::RetentionEstimate;
+use sierradb_protocol::{PartitionId, Refusal};
+
+use super::clock;
+use super::expiry::{DryRun, Scan};
+use super::lead::{Leader, audit};
+use super::message::{Fault, Outcome, Step, unexpected};
+use super::pace::{Pace, is_disk_low};
+use super::report::Topic;
+use super::route::{check_support, on_leader, partitions_of};
+use super::rules::{self, Rule};
+use crate::base::limits::{
+    RETENTION_HELD_LAG, RETENTION_HOLDERS_MAX, RETENTION_LOOKUP_TIMEOUT, RETENTION_PAUSE_MAX,
+    RETENTION_PAUSE_MAX_PER_EVENT, RETENTION_PAUSE_MIN, RETENTION_STEP_GROWTH, RETENTION_TURN,
+};
+use crate::serve::shared::Shared;
+use crate::services::groups::Holds;
+
+/// The unfinished passes of a bucket, in the order of their next turns.
+pub(super) struct Passes<'a> {
+    leader: Leader<'a>,
+    waiting: VecDeque<Pass<'a>>,
+}
+
+/// The state of a pass after a turn.
+pub(super) enum Ending {
+    Finished,
+    Unfinished,
+}
+
+impl<'a> Passes<'a> {
+    pub(super) fn new(leader: Leader<'a>) -> Self {
+        Self { leader, waiting: VecDeque::new() }
+    }
+
+    /// Begins a pass for each of `rules` that has none, and drops the state of all other rules.
+    pub(super) async fn begin(&mut self, mut rules: Vec<Rule>) -> Result<(), Fault> {
+        let leader = self.leader;
+        rules.retain(Rule::has_limit);
+        self.waiting.retain(|pass| rules.contains(&pass.rule));
+        let began_ns = leader.shared.io.clock().wall_ns();
+        leader.progress().retain(|rule, _| rules.contains(rule));
+        for rule in &rules {
+            leader.progress().entry(rule.clone()).or_default().due_ns.get_or_insert(began_ns);
+        }
+        leader.turn().await?.cursors().retain(&rules);
+        rules.retain(|rule| self.waiting.iter().all(|pass| *pass.rule != *rule));
+        let has_age = rules.iter().any(|it| it.age_ms.is_some());
+        let now_ns = if has_age { clock::now_ns(leader).await? } else { 0 };
+        self.waiting.extend(rules.into_iter().map(|it| Pass::new(leader, it, now_ns, began_ns)));
+        Ok(())
+    }
+
+    /// Gives the next pass its turn, if there is one. A pass that fails ends, and does not stop the others.
+    pub(super) async fn next_turn(&mut self) -> Option<Result<Ending, Fault>> {
+        let mut pass = self.waiting.pop_front()?;
+        // The pauses of one rule also delay the others, so the most urgent rule sets the pace.
+        let pace = self.waiting.iter().map(|it| it.pace).fold(pass.pace, Pace::min);
+        let ending = pass.take_turn(pace).await;
+        if matches!(ending, Ok(Ending::Unfinished)) {
+            self.waiting.push_back(pass);
+        }
+        Some(ending)
+    }
+}
+
+/// One pass of one rule over a bucket.
+struct Pass<'a> {
+    leader: Leader<'a>,
+    rule: Arc<Rule>,
+    /// The partitions share the blocks of one log. The one that is furthest behind goes next, so each block is read once.
+    scans: VecDeque<Scan<'a>>,
+    /// The error of a partition that has failed. The others go on.
+    failure: Option<Fault>,
+    /// The wall-clock time at which the pass began.
+    began_ns: u64,
+    /// The time at which the events of the last trim were due.
+    reached_ns: u64,
+    /// The time at which the oldest event that a group needs was due.
+    held_ns: Option<u64>,
+    held_by: BTreeSet<String>,
+    pace: Pace,
+    /// The pause owed for the work done since the last pause.
+    pause: Duration,
+    /// The number of events in the bucket after the last turn.
+    appended: u64,
+    /// The number of sequences that the rule's positions have advanced since the last turn.
+    passed: u64,
+}
+
+/// The number of events that were ever appended to a bucket.
+fn appended(leader: Leader<'_>) -> u64 {
+    let watch = leader.database().watch_all();
+    partitions_of(leader.shared, leader.bucket_id).into_iter().map(|it| watch.watermark(it)).sum()
+}
+
+impl<'a> Pass<'a> {
+    fn new(leader: Leader<'a>, rule: Rule, now_ns: u64, began_ns: u64) -> Self {
+        let pace = leader.progress().get(&rule).map(|it| it.pace).unwrap_or_default();
+        let (rule, partitions) = (Arc::new(rule), partitions_of(leader.shared, leader.bucket_id));
+        let scan = |it| Scan::new(leader, Arc::clone(&rule), it, now_ns);
+        Self {
+            leader,
+            scans: partitions.into_iter().map(scan).collect(),
+            rule,
+            failure: None,
+            began_ns,
+            reached_ns: began_ns,
+            held_ns: None,
+            held_by: BTreeSet::new(),
+            pace,
+            pause: Duration::ZERO,
+            appended: appended(leader),
+            passed: 0,
+        }
+    }
+
+    async fn take_turn(&mut self, pace: Pace) -> Result<Ending, Fault> {
+        let (leader, clock) = (self.leader, self.leader.shared.io.clock());
+        // The holds can be large, so only the pass that has its turn keeps them.
+        let holds =
+            Box::pin(Holds::load(leader.shared, leader.bucket_id, &self.rule.prefix)).await?;
+        let pace = if is_disk_low(leader.shared) { Pace::FULL_SPEED } else { pace };
+        let deadline = clock.now() + RETENTION_TURN;
+        while let Some(mut scan) = self.scans.pop_front() {
+            let before = scan.read_events;
+            let sliced = Box::pin(self.slice(&mut scan, &holds, pace)).await;
+            let events = u32::try_from(scan.read_events - before).unwrap_or(u32::MAX);
+            match sliced {
+                Ok(()) if scan.is_done() => {}
+                Ok(()) => {
+                    let place = self.scans.partition_point(|it| it.reached_ns <= scan.reached_ns);
+                    self.scans.insert(place, scan);
+                }
+                Err(Fault::Retry) => return Err(Fault::Retry),
+                Err(fault) => self.failure = Some(fault),
+            }
+            self.rest(RETENTION_PAUSE_MAX.max(RETENTION_PAUSE_MAX_PER_EVENT * events)).await;
+            if clock.now() >= deadline && !self.scans.is_empty() {
+                self.suspend();
+                return Ok(Ending::Unfinished);
+            }
+        }
+        self.finish()
+    }
+
+    /// Adjusts the pace, and publishes the lag.
+    fn suspend(&mut self) {
+        let before = std::mem::replace(&mut self.appended, appended(self.leader));
+        let passed = std::mem::take(&mut self.passed) / self.rule.positions();
+        self.pace = self.pace.after(passed, self.appended.saturating_sub(before));
+        if let Some(progress) = self.leader.progress().get_mut(&*self.rule) {
+            let due_ns = self.began_ns.min(self.reached_ns).min(self.held_ns.unwrap_or(u64::MAX));
+            (progress.due_ns, progress.pace) = (Some(due_ns), self.pace);
+        }
+    }
+
+    /// Publishes the result, and warns of the groups that hold the rule back.
+    fn finish(&mut self) -> Result<Ending, Fault> {
+        let (shared, prefix) = (self.leader.shared, &self.rule.prefix);
+        let held_by: Vec<_> = self.held_by.iter().take(RETENTION_HOLDERS_MAX).cloned().collect();
+        let lag_ns = self.held_ns.map_or(0, |it| shared.io.clock().wall_ns().saturating_sub(it));
+        let lag = Duration::from_nanos(lag_ns);
+        for group in held_by.iter().filter(|_| lag >= RETENTION_HELD_LAG) {
+            let topic = Topic::Held { prefix: prefix.clone(), group: group.clone() };
+            if shared.removals.warnings.is_due(shared, topic) {
+                tracing::warn!(
+                    target: "sierradb_server::removal::retention",
+                    prefix,
+                    group,
+                    lag_seconds = lag.as_secs(),
+                    "a consumer group holds a retention rule back, so expired events stay on disk; start its workers, retry its parked streams, or delete it"
+                );
+            }
+        }
+        if let Some(progress) = self.leader.progress().get_mut(&*self.rule) {
+            let failed_ns = progress.due_ns.filter(|_| self.failure.is_some());
+            progress.due_ns = failed_ns.into_iter().chain(self.held_ns).min();
+            (progress.held_by, progress.pace) = (held_by, self.pace.relaxed());
+        }
+        self.failure.take().map_or(Ok(Ending::Finished), Err)
+    }
+
+    async fn slice(&mut self, scan: &mut Scan<'_>, holds: &Holds, pace: Pace) -> Result<(), Fault> {
+        let (leader, shared, partition) = (self.leader, self.leader.shared, scan.partition);
+        if !leader.is_current() {
+            return Err(Fault::Retry);
+        }
+        let growth = if pace == Pace::FULL_SPEED { RETENTION_STEP_GROWTH } else { 1 };
+        scan.capacity = leader.database().note_capacity().min(leader.step_events() * growth);
+        let mut turn = leader.turn().await?;
+        let (began, before) = (shared.io.clock().now(), *turn.cursors().of(partition, &self.rule));
+        let mut cursor = before;
+        let slice = scan.next(&mut cursor, holds.floor(partition)).await?;
+        self.pause += pace.pause(shared.io.clock().now().since(began));
+        self.passed += cursor.passed_since(&before);
+        if let Some((sequence, due_ns)) = slice.held {
+            self.held_by.extend(holds.groups_needing(partition, sequence));
+            self.held_ns = Some(due_ns.min(self.held_ns.unwrap_or(u64::MAX)));
+        }
+        if !slice.expired.is_empty() {
+            let is_valid = Box::pin(self.is_valid(holds));
+            let is_valid = shared.io.timeout(RETENTION_LOOKUP_TIMEOUT, is_valid).await;
+            is_valid.transpose()?.filter(|it| *it).ok_or(Fault::Retry)?;
+            self.reached_ns = slice.due_ns.unwrap_or(self.began_ns);
+        }
+        // If the trim fails, the next turn discards all cursors.
+        *turn.cursors().of(partition, &self.rule) = cursor;
+        turn.trim(partition, &slice.expired, &audit("", &self.rule.prefix)).await
+    }
+
+    /// Whether the rule is unchanged, and no new group can need its events.
+    async fn is_valid(&self, holds: &Holds) -> Result<bool, Refusal> {
+        let shared = self.leader.shared;
+        Ok(rules::read(shared).await?.rules.contains(&self.rule)
+            && holds.is_complete(shared, &self.rule.prefix).await?)
+    }
+
+    async fn rest(&mut self, longest: Duration) {
+        if self.pause < RETENTION_PAUSE_MIN {
+            return tokio::task::yield_now().await;
+        }
+        let shared = self.leader.shared;
+        let _turn = shared.removals.pause.lock().await;
+        shared.io.sleep(std::mem::take(&mut self.pause).min(longest)).await;
+    }
+}
+
+/// Runs `ERETAIN SET … DRYRUN`.
+pub(crate) async fn dry_run(
+    shared: &Shared,
+    rule: &RetentionRule,
+) -> Result<RetentionEstimate, Refusal> {
+    check_support(shared, Feature::Trim)?;
+    let buckets = (0..shared.database.bucket_count()).map(|it| dry_run_bucket(shared, it, rule));
+    let mut sum = RetentionEstimate::default();
+    for run in try_join_all(buckets).await?.into_iter().flatten() {
+        (sum.events, sum.bytes) = (sum.events + run.events, sum.bytes + run.bytes);
+    }
+    Ok(sum)
+}
+
+async fn dry_run_bucket(
+    shared: &Shared,
+    bucket_id: u16,
+    rule: &RetentionRule,
+) -> Result<Vec<DryRun>, Refusal> {
+    let mut open: VecDeque<_> =
+        partitions_of(shared, bucket_id).into_iter().map(|it| (it.get(), None)).collect();
+    let mut done = Vec::new();
+    while let Some((partition, run)) = open.pop_front() {
+        match on_leader(shared, bucket_id, Step::DryRun { partition, rule: rule.into(), run })
+            .await?
+        {
+            Outcome::DryRun(run) if run.is_done() => done.push(run),
+            Outcome::DryRun(run) => open.push_back((partition, Some(run))),
+            _ => return Err(unexpected()),
+        }
+    }
+    Ok(done)
+}
+
+/// Runs [`Step::DryRun`].
+pub(super) async fn dry_run_step(
+    leader: Leader<'_>,
+    partition: PartitionId,
+    rule: &Rule,
+    run: Option<DryRun>,
+) -> Result<Outcome, Fault> {
+    let now_ns = match (run, rule.age_ms) {
+        (Some(run), _) => run.now_ns,
+        (None, Some(_)) => clock::now_ns(leader).await?,
+        (None, None) => 0,
+    };
+    let mut scan = Scan::new(leader, Arc::new(rule.clone()), partition, now_ns);
+    let run = run.unwrap_or_else(|| scan.begin_dry_run());
+    scan.dry_run(run).await.map(Outcome::DryRun)
+}

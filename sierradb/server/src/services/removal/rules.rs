@@ -1,0 +1,232 @@
+//! The retention rules, and the commands that change and list them.
+//!
+//! Each note of the stream `retention` in bucket 0 has all rules as JSON, so only the newest one counts. If it is lost, there
+//! are no rules. A list of changes would be less safe, because a lost deletion would bring its rule back.
+//!
+//! A leader reads the rules again in the turn in which it trims, and a change waits for a turn on every leader before it
+//! replies. So an old rule trims nothing after that reply.
+
+use std::collections::BTreeSet;
+
+use futures_util::future::{join_all, try_join_all};
+use serde::{Deserialize, Serialize};
+use sierradb::note::{self, NoteStream};
+use sierradb::{AppendError, Arrival, Direction, ExpectedVersion, Feature, ReadRange};
+use sierradb_protocol::command::RetentionRule;
+use sierradb_protocol::reply::ListedRule;
+use sierradb_protocol::{PartitionId, Quoted, Refusal};
+
+use super::lead::audit;
+use super::message::{Outcome, Step};
+use super::route::on_leader;
+use super::trim::restore_prefix;
+use crate::base::errors;
+use crate::base::limits::{
+    RETENTION_CURSORS_MAX, RETENTION_LOOKUP_TIMEOUT, RETENTION_RULES_MAX, RULE_CHANGE_ATTEMPTS,
+};
+use crate::serve::shared::Shared;
+use crate::services::users::User;
+
+const STREAM: (u16, NoteStream) = (0, NoteStream::Retention);
+const NOTE_NAME: &str = "rules";
+
+/// A [`RetentionRule`] as it is stored. A rule without a limit is deleted, but its `UNDO` has not finished.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) struct Rule {
+    pub(super) prefix: String,
+    pub(super) age_ms: Option<u64>,
+    pub(super) count: Option<u64>,
+    pub(super) bytes: Option<u64>,
+}
+
+impl From<&RetentionRule> for Rule {
+    fn from(rule: &RetentionRule) -> Self {
+        Self {
+            prefix: rule.prefix.clone(),
+            age_ms: rule.age_ms,
+            count: rule.count,
+            bytes: rule.bytes,
+        }
+    }
+}
+
+impl Rule {
+    pub(super) fn has_limit(&self) -> bool {
+        self.age_ms.or(self.count).or(self.bytes).is_some()
+    }
+
+    /// The number of positions in a [cursor](super::expiry::Cursor) that must pass each event, at least 1.
+    pub(super) fn positions(&self) -> u64 {
+        let limits = [self.count, self.bytes, self.age_ms.or(self.bytes)];
+        (limits.iter().flatten().count() as u64).max(1)
+    }
+
+    pub(super) fn covers(&self, stream_id: &[u8]) -> bool {
+        stream_id.starts_with(self.prefix.as_bytes())
+    }
+}
+
+/// The rules as stored in the newest note.
+#[derive(Default)]
+pub(super) struct Stored {
+    version: Option<u64>,
+    /// Sorted by prefix.
+    pub(super) rules: Vec<Rule>,
+    /// Whether a repair has replaced the note.
+    pub(super) is_lost: bool,
+}
+
+/// Reads the rules that are committed now.
+pub(super) async fn read(shared: &Shared) -> Result<Stored, Refusal> {
+    let is_enabled = || shared.database.features().contains(Feature::Trim);
+    if !is_enabled() {
+        // A node that has just joined learns the flags when it first reaches a member, as this read does.
+        Box::pin(shared.database.next_sequence(PartitionId::new(0)))
+            .await
+            .map_err(errors::of_read)?;
+    }
+    if !is_enabled() {
+        return Ok(Stored::default());
+    }
+    let newest = ReadRange { direction: Direction::Backward, ..ReadRange::from(0, 1) };
+    let Some(note) = Box::pin(shared.database.read_notes(STREAM, newest)).await?.events.pop()
+    else {
+        return Ok(Stored::default());
+    };
+    let rules = serde_json::from_slice(&note.payload).ok().filter(|_| note.event_name == NOTE_NAME);
+    Ok(Stored {
+        version: Some(note.stream_version),
+        is_lost: rules.is_none(),
+        rules: rules.unwrap_or_default(),
+    })
+}
+
+/// Runs `ERETAIN LIST`. A bucket without a leader adds no groups.
+pub(crate) async fn list(shared: &Shared) -> Result<Vec<ListedRule>, Refusal> {
+    let mut rules = read(shared).await?.rules;
+    rules.retain(Rule::has_limit);
+    if rules.is_empty() {
+        return Ok(Vec::new());
+    }
+    let ask = |it| shared.io.timeout(RETENTION_LOOKUP_TIMEOUT, on_leader(shared, it, Step::Held));
+    let mut held = Vec::new();
+    for outcome in join_all((0..shared.database.bucket_count()).map(ask)).await {
+        if let Some(Ok(Outcome::Held(more))) = outcome {
+            held.extend(more);
+        }
+    }
+    let listed = |stored: Rule| {
+        let groups = held.iter().filter(|(it, _)| *it == stored).flat_map(|(_, groups)| groups);
+        let groups: BTreeSet<String> = groups.cloned().collect();
+        let mut rule = RetentionRule::new(stored.prefix);
+        (rule.age_ms, rule.count, rule.bytes) = (stored.age_ms, stored.count, stored.bytes);
+        ListedRule::new(rule, groups.into_iter().collect())
+    };
+    Ok(rules.into_iter().map(listed).collect())
+}
+
+/// Runs `ERETAIN SET`.
+pub(crate) async fn set(shared: &Shared, user: &User, rule: &RetentionRule) -> Result<(), Refusal> {
+    Box::pin(shared.database.enable(Feature::Trim)).await?;
+    let RetentionRule { prefix, age_ms, count, bytes, .. } = rule;
+    let existed = change(shared, prefix, |_| Some(rule.into())).await?;
+    tracing::info!(target: "sierradb_server::removal::rules", user = user.name, prefix, age_ms, count, bytes, "set a retention rule");
+    if existed { settle(shared).await } else { Ok(()) }
+}
+
+/// Runs `ERETAIN DELETE`.
+pub(crate) async fn delete(shared: &Shared, user: &User, prefix: &str) -> Result<(), Refusal> {
+    stop(shared, user, prefix, None).await
+}
+
+/// Runs `ERETAIN DELETE … UNDO`. The prefix stays in the list until the end, so that the command can be repeated.
+pub(crate) async fn undo(shared: &Shared, user: &User, prefix: &str) -> Result<(), Refusal> {
+    stop(shared, user, prefix, Some(Rule { prefix: prefix.to_owned(), ..Rule::default() })).await?;
+    let audit = &audit(&user.name, prefix);
+    let buckets =
+        (0..shared.database.bucket_count()).map(|it| restore_prefix(shared, it, prefix, audit));
+    // The grace period is running, so one bucket that fails must not stop the others.
+    let counts = join_all(buckets).await.into_iter().collect::<Result<Vec<_>, _>>()?;
+    // Clients of earlier releases accept only the reply `OK`, so the count can only be logged.
+    match counts.into_iter().sum::<Option<u64>>() {
+        Some(0) => tracing::warn!(
+            target: "sierradb_server::removal::rules",
+            user = user.name,
+            prefix,
+            "the undo of a retention rule has restored no events; if the rule has trimmed any, those trims are final, and only a backup has the events"
+        ),
+        events => {
+            tracing::info!(target: "sierradb_server::removal::rules", user = user.name, prefix, events, "undid the trims of a retention rule")
+        }
+    }
+    change(shared, prefix, |old| old.filter(Rule::has_limit)).await.map(drop)
+}
+
+/// Replaces an existing rule with `rest`, and waits until no leader applies it.
+async fn stop(
+    shared: &Shared,
+    user: &User,
+    prefix: &str,
+    rest: Option<Rule>,
+) -> Result<(), Refusal> {
+    let existed = change(shared, prefix, |old| old.and(rest.clone())).await?;
+    if existed {
+        tracing::info!(target: "sierradb_server::removal::rules", user = user.name, prefix, undo = rest.is_some(), "deleted a retention rule");
+    }
+    // An undo need not settle, because each of its steps waits for a turn. Settle even for an unknown rule, because an
+    // earlier attempt may have deleted it and then failed here.
+    if rest.is_none() && shared.database.features().contains(Feature::Trim) {
+        settle(shared).await?;
+    }
+    existed
+        .then_some(())
+        .ok_or_else(|| Refusal::NoSuchRule { prefix: Quoted::new(prefix.as_bytes()) })
+}
+
+/// Waits until the trims that leaders have begun have an outcome.
+async fn settle(shared: &Shared) -> Result<(), Refusal> {
+    let buckets = 0..shared.database.bucket_count();
+    try_join_all(buckets.map(|it| on_leader(shared, it, Step::Settle))).await.map(drop)
+}
+
+/// Replaces the rule for a prefix with the result of `decide`, and returns whether there was one.
+async fn change(
+    shared: &Shared,
+    prefix: &str,
+    decide: impl Fn(Option<Rule>) -> Option<Rule>,
+) -> Result<bool, Refusal> {
+    let limit = RETENTION_RULES_MAX
+        .min(RETENTION_CURSORS_MAX / usize::from(shared.database.partition_count()));
+    // The usual texts for these errors speak of event ids, or say that nothing was written.
+    let reword = |refusal| match refusal {
+        Refusal::OutcomeUnknown | Refusal::PartitionUnavailable => {
+            Refusal::NoGroupLeader { bucket: 0 }
+        }
+        refusal => refusal,
+    };
+    for _ in 0..RULE_CHANGE_ATTEMPTS {
+        let Stored { version, mut rules, .. } = read(shared).await.map_err(reword)?;
+        let old = rules.extract_if(.., |it| it.prefix == prefix).next();
+        let new = decide(old.clone());
+        if new == old {
+            return Ok(old.is_some());
+        }
+        if old.is_none() && rules.len() >= limit {
+            return Err(Refusal::TooManyRules { limit });
+        }
+        rules.extend(new);
+        rules.sort_by(|a, b| a.prefix.cmp(&b.prefix));
+        let payload = serde_json::to_vec(&rules).map_err(|it| errors::internal(&it.to_string()))?;
+        let expected = version.map_or(ExpectedVersion::Empty, ExpectedVersion::Exact);
+        let note = note::new(&shared.io, STREAM, (NOTE_NAME, payload.into()), expected);
+        match shared.database.begin_append(note, Arrival::now(&shared.io)).await {
+            Ok(_) => return Ok(old.is_some()),
+            Err(AppendError::WrongVersion { .. }) => {}
+            Err(AppendError::TooLarge { .. }) if old.is_none() => {
+                return Err(Refusal::TooManyRules { limit: rules.len() - 1 });
+            }
+            Err(error) => return Err(reword(errors::of_append(error))),
+        }
+    }
+    Err(Refusal::RemovalContended)
+}

@@ -1,0 +1,265 @@
+//! `ETRIM`, and the restoring of trimmed events by stream or by prefix.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use sierradb::removal::Outline;
+use sierradb::{Direction, Feature, ReadError, ReadRange};
+use sierradb_protocol::command::{ETrim, TrimAction};
+use sierradb_protocol::{ErrorCode, PartitionId, Refusal};
+
+use super::lead::{Leader, Turn, audit};
+use super::message::{Fault, Outcome, Step, Stream, stream_id, unexpected};
+use super::route::{bucket_of, check_support, find_stream, has_copies, on_leader, partitions_of};
+use super::unreadable::{StreamReader, Target, is_unreadable};
+use crate::base::errors;
+use crate::base::limits::REMOVAL_STEP_TIME;
+use crate::data::coordinator::Added;
+use crate::serve::shared::Shared;
+use crate::services::users::User;
+
+/// Runs `ETRIM` on the node that received it, and returns the first visible version of the stream.
+pub(crate) async fn run(shared: &Shared, user: &User, command: &ETrim) -> Result<u64, Refusal> {
+    check_support(shared, Feature::Trim)?;
+    let (stream, found) = find_stream(shared, &command.stream_id, command.partition_key).await?;
+    if let TrimAction::Before(before @ 1..) = command.action {
+        if before > found.last_version + 1 {
+            return Err(Refusal::TrimBeyondEnd { before, last: found.last_version });
+        }
+        Box::pin(shared.database.enable(Feature::Trim)).await?;
+    }
+    let reached = run_steps(shared, user, stream, command).await;
+    let (user, stream_id) = (&user.name, command.stream_id.as_str());
+    // A command that fails may have had a part of its effect, so it is logged too.
+    let (first_version, error) =
+        (reached.as_ref().ok(), reached.as_ref().err().map(Refusal::to_string));
+    match command.action {
+        TrimAction::Before(before) => {
+            tracing::info!(target: "sierradb_server::removal::trim", user, stream_id, before, first_version, error, "trimmed a stream");
+        }
+        TrimAction::Undo => {
+            tracing::info!(target: "sierradb_server::removal::trim", user, stream_id, first_version, error, "undid the trims of a stream");
+        }
+    }
+    reached
+}
+
+async fn run_steps(
+    shared: &Shared,
+    user: &User,
+    stream: Stream,
+    command: &ETrim,
+) -> Result<u64, Refusal> {
+    let (bucket_id, mut least_left) = (bucket_of(shared, stream.partition), u64::MAX);
+    loop {
+        let (stream, audit) = (stream.clone(), audit(&user.name, ""));
+        let (step, goal) = match command.action {
+            TrimAction::Before(before) => (Step::Trim { stream, before, audit }, before),
+            TrimAction::Undo => (Step::RestoreStream { stream, audit }, 0),
+        };
+        let Outcome::Reached { position, is_done, .. } = on_leader(shared, bucket_id, step).await?
+        else {
+            return Err(unexpected());
+        };
+        if is_done {
+            return Ok(position);
+        }
+        // A long trim and a long undo of one stream could otherwise take back each other's steps for ever.
+        if position.abs_diff(goal) >= least_left {
+            return Err(Refusal::RemovalContended);
+        }
+        least_left = position.abs_diff(goal);
+    }
+}
+
+/// The effect of an undo by prefix, or of a part of it.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct Restored {
+    events: u64,
+    /// The error of a trimmed event that could not be read, and was left out.
+    skipped: Option<String>,
+}
+
+/// Restores the events of all streams with a prefix in one bucket, unless their trims are final. Returns their number,
+/// unless a leader runs a release that does not report it. An unreadable event is reported after all others are restored.
+pub(super) async fn restore_prefix(
+    shared: &Shared,
+    bucket_id: u16,
+    prefix: &str,
+    audit: &Bytes,
+) -> Result<Option<u64>, Refusal> {
+    let (mut events, mut failure) = (Some(0), None);
+    for partition in partitions_of(shared, bucket_id) {
+        let mut skipped =
+            restore_partition(shared, partition, (prefix, audit), &mut events).await?;
+        // An unreadable event is restored together with its predecessor, so only a second round shows whether it remains.
+        if skipped.is_some() {
+            skipped = restore_partition(shared, partition, (prefix, audit), &mut events).await?;
+        }
+        failure = failure.or(skipped);
+    }
+    failure.map_or(Ok(events), |text| Err(Refusal::Relayed { code: ErrorCode::ReadErr, text }))
+}
+
+/// Restores one partition and adds the count to `events`. Returns the error of a skipped unreadable event, if any.
+async fn restore_partition(
+    shared: &Shared,
+    partition: PartitionId,
+    (prefix, audit): (&str, &Bytes),
+    events: &mut Option<u64>,
+) -> Result<Option<String>, Refusal> {
+    let (bucket_id, mut end, mut skipped) =
+        (bucket_of(shared, partition.get()), Some(u64::MAX), None);
+    while let Some(before) = end {
+        let (prefix, audit) = (prefix.to_owned(), audit.clone());
+        let step = Step::RestorePrefix { partition: partition.get(), prefix, before, audit };
+        let Outcome::Reached { position, is_done, restored: Added(restored) } =
+            on_leader(shared, bucket_id, step).await?
+        else {
+            return Err(unexpected());
+        };
+        *events = events.zip(restored.as_ref()).map(|(sum, it)| sum + it.events);
+        skipped = skipped.or(restored.and_then(|it| it.skipped));
+        end = (!is_done).then_some(position);
+    }
+    Ok(skipped)
+}
+
+fn reached(position: u64, is_done: bool) -> Outcome {
+    Outcome::Reached { position, is_done, restored: Added(None) }
+}
+
+/// Runs [`Step::Trim`].
+pub(super) async fn trim_step(
+    leader: Leader<'_>,
+    stream: &Stream,
+    before: u64,
+    audit: &Bytes,
+) -> Result<Outcome, Fault> {
+    let ((partition, id), mut turn) = (stream.parts()?, leader.turn().await?);
+    let stream = StreamReader { leader, partition, id: &id };
+    let first = stream.first_version().await?;
+    if first >= before {
+        return Ok(reached(first, true));
+    }
+    let oldest = Box::pin(stream.oldest(before, leader.step_events())).await?;
+    if oldest.trims.is_empty() {
+        return Err(oldest.obstacle.map_or(Fault::Retry, |(_, error)| error.into()));
+    }
+    turn.trim(partition, &oldest.trims, audit).await?;
+    Ok(reached(oldest.next_version, oldest.next_version >= before))
+}
+
+/// Runs [`Step::RestoreStream`].
+pub(super) async fn restore_step(
+    leader: Leader<'_>,
+    stream: &Stream,
+    audit: &Bytes,
+) -> Result<Outcome, Fault> {
+    let ((partition, id), mut turn) = (stream.parts()?, leader.turn().await?);
+    let newest = Box::pin(StreamReader { leader, partition, id: &id }.newest()).await?;
+    if let Some(error) = newest.obstacle {
+        return Err(error.into());
+    }
+    turn.restore(partition, &newest.targets, audit).await?;
+    Ok(reached(newest.first_version, !newest.has_more))
+}
+
+/// Runs [`Step::RestorePrefix`].
+pub(super) async fn restore_prefix_step(
+    leader: Leader<'_>,
+    prefix: &str,
+    (partition, before): (PartitionId, u64),
+    audit: &Bytes,
+) -> Result<Outcome, Fault> {
+    let (mut turn, clock) = (leader.turn().await?, leader.shared.io.clock());
+    let deadline = clock.now() + REMOVAL_STEP_TIME;
+    let sequences = leader.database().undoable(partition, before, leader.step_events()).await?;
+    let (mut left, mut position) = (sequences.as_slice(), before);
+    let (mut events, mut streams, mut restored) =
+        (Vec::new(), BTreeMap::new(), Restored::default());
+    'step: while let Some(next) = left.first() {
+        let page = match outline_run(leader, partition, left).await {
+            // End the step, because the unreadable event may belong to one of `streams`. That is resolved when its
+            // predecessor is examined.
+            Err(error) if is_unreadable(&error) && !has_copies(leader.shared, leader.bucket_id) => {
+                (position, restored.skipped) = (*next, Some(errors::of_read(error).to_string()));
+                break;
+            }
+            page => page?,
+        };
+        left = left.get(page.len()..).filter(|_| !page.is_empty()).ok_or(Fault::Retry)?;
+        for event in page {
+            position = event.sequence;
+            if event.stream_id.starts_with(prefix.as_bytes()) {
+                if !streams.contains_key(&event.stream_id) {
+                    let Some(is_newest) = is_newest_trimmed(leader, partition, &event).await?
+                    else {
+                        let more =
+                            restore_unreadable(leader, &mut turn, (partition, &event), audit);
+                        restored.events = Box::pin(more).await?;
+                        // The event may still be trimmed, so the next step looks at it again.
+                        position += u64::from(restored.events > 0);
+                        break 'step;
+                    };
+                    streams.insert(event.stream_id.clone(), is_newest);
+                }
+                if streams.get(&event.stream_id) == Some(&true) {
+                    events.push(Target { stream_id: event.stream_id, sequence: event.sequence });
+                }
+            }
+            if clock.now() >= deadline {
+                break 'step;
+            }
+            tokio::task::consume_budget().await;
+        }
+    }
+    turn.restore(partition, &events, audit).await?;
+    restored.events += events.len() as u64;
+    Ok(Outcome::Reached {
+        position,
+        is_done: sequences.is_empty(),
+        restored: Added(Some(restored)),
+    })
+}
+
+/// Restores the newest trimmed events in the stream of an event whose successor cannot be read. Returns their number.
+async fn restore_unreadable(
+    leader: Leader<'_>,
+    turn: &mut Turn<'_>,
+    (partition, event): (PartitionId, &Outline),
+    audit: &Bytes,
+) -> Result<u64, Fault> {
+    let id = stream_id(&event.stream_id)?;
+    let newest = StreamReader { leader, partition, id: &id }.newest().await?;
+    turn.restore(partition, &newest.targets, audit).await?;
+    Ok(newest.targets.len() as u64)
+}
+
+/// Reads the leading run of consecutive values in the descending `sequences`.
+async fn outline_run(
+    leader: Leader<'_>,
+    partition: PartitionId,
+    sequences: &[u64],
+) -> Result<Vec<Outline>, ReadError> {
+    let run = sequences.chunk_by(|newer, older| *newer == older + 1).next().unwrap_or_default();
+    let Some((oldest, newest)) = run.last().zip(run.first()) else { return Ok(Vec::new()) };
+    let range = ReadRange { direction: Direction::Backward, ..leader.page(*oldest, *newest) };
+    leader.database().outline_partition(partition, range).await
+}
+
+/// Whether `event` is the newest trimmed event of its stream. If the stream was trimmed again after an earlier step, it
+/// is not, and restoring it would leave a gap. Returns `None` if the next event of the stream cannot be read.
+async fn is_newest_trimmed(
+    leader: Leader<'_>,
+    partition: PartitionId,
+    event: &Outline,
+) -> Result<Option<bool>, Fault> {
+    let (id, next) = (stream_id(&event.stream_id)?, event.version + 1);
+    match leader.database().outline_stream(partition, &id, leader.page(next, next)).await {
+        Ok(next) => Ok(Some(next.last().is_none_or(|it| !it.is_trimmed))),
+        Err(error) if is_unreadable(&error) => Ok(None),
+        Err(error) => Err(error.into()),
+    }
+}

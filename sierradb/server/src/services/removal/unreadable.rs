@@ -1,0 +1,227 @@
+//! Finds the events at the trimmed end of a stream, also if some of them cannot be read.
+//!
+//! A trim lists sequences, and the sequence of an event is in its frame. For a frame that cannot be read, the indexes still
+//! tell which versions of a stream and which sequences it holds. If their numbers are equal, they are the same events.
+//! Otherwise the frame is *shared* with other streams, and a trim of this stream alone would have to guess.
+
+use bytes::Bytes;
+use sierradb::removal::FrameOutline;
+use sierradb::{Direction, EventRecord, ReadError, ReadRange};
+use sierradb_protocol::{PartitionId, StreamId};
+
+use super::lead::Leader;
+use super::message::Fault;
+use crate::base::limits::REMOVAL_STEP_TIME;
+
+/// Whether a read has failed because of the stored data.
+pub(super) fn is_unreadable(error: &ReadError) -> bool {
+    matches!(error, ReadError::Damaged { .. } | ReadError::Disk { .. })
+}
+
+/// An event identified only by its stream and sequence.
+pub(super) struct Target {
+    pub(super) stream_id: Bytes,
+    pub(super) sequence: u64,
+}
+
+/// The events for one trim.
+#[derive(Default)]
+pub(super) struct Trims {
+    pub(super) events: Vec<EventRecord>,
+    pub(super) unreadable: Vec<Target>,
+}
+
+impl Trims {
+    pub(super) fn len(&self) -> usize {
+        self.events.len() + self.unreadable.len()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    pub(super) fn sequences(&self) -> impl Iterator<Item = u64> {
+        let events = self.events.iter().map(|it| it.partition_sequence);
+        events.chain(self.unreadable.iter().map(|it| it.sequence))
+    }
+
+    /// Adds the events of `more` that are before the sequence `end`.
+    pub(super) fn extend_before(&mut self, more: Self, end: u64) {
+        self.events.extend(more.events.into_iter().filter(|it| it.partition_sequence < end));
+        self.unreadable.extend(more.unreadable.into_iter().filter(|it| it.sequence < end));
+    }
+}
+
+/// The oldest visible events of a stream.
+#[derive(Default)]
+pub(super) struct Oldest {
+    pub(super) trims: Trims,
+    /// The version after the last event in `trims`.
+    pub(super) next_version: u64,
+    /// Whether another step can find more.
+    pub(super) has_more: bool,
+    /// The unreadable shared frame that follows `trims`, and its read error.
+    pub(super) obstacle: Option<(FrameOutline, ReadError)>,
+}
+
+/// The newest trimmed events of a stream that can be restored.
+#[derive(Default)]
+pub(super) struct Newest {
+    pub(super) targets: Vec<Target>,
+    /// The first visible version of the stream once `targets` are restored.
+    pub(super) first_version: u64,
+    pub(super) has_more: bool,
+    /// The read error of a shared frame that blocks further restores.
+    pub(super) obstacle: Option<ReadError>,
+}
+
+/// One stream in the replica of a leader.
+#[derive(Clone, Copy)]
+pub(super) struct StreamReader<'a> {
+    pub(super) leader: Leader<'a>,
+    pub(super) partition: PartitionId,
+    pub(super) id: &'a StreamId,
+}
+
+impl StreamReader<'_> {
+    /// The version of the first visible event, or the next version if there is none.
+    pub(super) async fn first_version(self) -> Result<u64, Fault> {
+        let Self { leader, partition, id } = self;
+        let end = leader.database().stream_version(partition, id).await?.ok_or(Fault::Retry)? + 1;
+        match leader.database().read_stream(partition, id, ReadRange::from(0, 1)).await {
+            Ok(page) => return Ok(page.events.first().map_or(end, |it| it.stream_version)),
+            Err(error) if is_unreadable(&error) => {}
+            Err(error) => return Err(error.into()),
+        }
+        let (mut low, mut high) = (0, end);
+        while low < high {
+            let middle = low.midpoint(high);
+            let is_trimmed = Box::pin(self.is_trimmed(middle, end)).await?;
+            (low, high) = if is_trimmed { (middle + 1, high) } else { (low, middle) };
+        }
+        Ok(low)
+    }
+
+    /// Whether a version is certainly trimmed. The stream ends before `end`.
+    async fn is_trimmed(self, mut version: u64, end: u64) -> Result<bool, Fault> {
+        while version < end {
+            let frame = match self.frame_if_unreadable(version).await? {
+                Some((frame, _)) => frame,
+                None => {
+                    let event = self.leader.outline_version(self.partition, self.id, version);
+                    return Ok(event.await?.ok_or(Fault::Retry)?.is_trimmed);
+                }
+            };
+            match frame.sequence_of(version) {
+                Some(sequence) => return Ok(!frame.visible.contains(&sequence)),
+                None if frame.visible.is_empty() => return Ok(true),
+                // Trims remove the oldest events first, so if a later version is trimmed, this one is too.
+                None => version = frame.versions.end,
+            }
+        }
+        Ok(false)
+    }
+
+    /// Describes the frame of a version if it cannot be read.
+    async fn frame_if_unreadable(
+        self,
+        version: u64,
+    ) -> Result<Option<(FrameOutline, ReadError)>, ReadError> {
+        let Self { leader, partition, id } = self;
+        match leader.database().outline_stream(partition, id, leader.page(version, version)).await {
+            Ok(_) => Ok(None),
+            Err(error) if is_unreadable(&error) => {
+                match Box::pin(leader.database().outline_frame(partition, id, version)).await? {
+                    Some(frame) => Ok(Some((frame, error))),
+                    None => Err(error),
+                }
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Up to `max_events` of the oldest visible events before the version `before`.
+    pub(super) async fn oldest(self, before: u64, max_events: usize) -> Result<Oldest, Fault> {
+        let Some(last) = before.checked_sub(1) else { return Ok(Oldest::default()) };
+        // If the last one is trimmed, so are all, and one lookup shows that.
+        if self.read(last, before, 1).await.is_ok_and(|it| it.trims.is_empty()) {
+            return Ok(Oldest::default());
+        }
+        match self.read(0, before, max_events).await {
+            Err(error) if is_unreadable(&error) => {
+                Box::pin(self.oldest_unreadable(before, max_events)).await
+            }
+            read => Ok(read?),
+        }
+    }
+
+    async fn read(self, start: u64, before: u64, max_events: usize) -> Result<Oldest, ReadError> {
+        let range = ReadRange { max_events, ..self.leader.page(start, before - 1) };
+        let page = self.leader.database().read_stream(self.partition, self.id, range).await?;
+        let next_version = page.events.last().map_or(before, |it| it.stream_version + 1);
+        let mut oldest = Oldest { next_version, has_more: page.has_more, ..Oldest::default() };
+        // Copy the events, so that they do not pin cache blocks in memory.
+        page.show(&mut oldest.trims.events);
+        Ok(oldest)
+    }
+
+    async fn oldest_unreadable(self, before: u64, max_events: usize) -> Result<Oldest, Fault> {
+        let clock = self.leader.shared.io.clock();
+        let mut oldest = Oldest { next_version: self.first_version().await?, ..Oldest::default() };
+        let deadline = clock.now() + REMOVAL_STEP_TIME;
+        while oldest.next_version < before && !oldest.has_more {
+            let Some((frame, error)) = self.frame_if_unreadable(oldest.next_version).await? else {
+                if oldest.trims.is_empty() {
+                    return Ok(self.read(oldest.next_version, before, max_events).await?);
+                }
+                return Ok(Oldest { has_more: true, ..oldest });
+            };
+            let room = max_events - oldest.trims.len();
+            for version in (oldest.next_version..before.min(frame.versions.end)).take(room) {
+                let Some(sequence) = frame.sequence_of(version) else {
+                    return Ok(Oldest { obstacle: Some((frame, error)), ..oldest });
+                };
+                oldest.trims.unreadable.push(self.target(sequence));
+                oldest.next_version = version + 1;
+            }
+            let is_full = oldest.trims.len() == max_events || clock.now() >= deadline;
+            oldest.has_more = is_full && oldest.next_version < before;
+        }
+        Ok(oldest)
+    }
+
+    /// The events that one step of an undo restores.
+    pub(super) async fn newest(self) -> Result<Newest, Fault> {
+        let first_version = self.first_version().await?;
+        let mut newest = Newest { first_version, ..Newest::default() };
+        let Some(last) = first_version.checked_sub(1) else { return Ok(newest) };
+        let range = ReadRange { direction: Direction::Backward, ..self.leader.page(0, last) };
+        let read = self.leader.database().outline_stream(self.partition, self.id, range).await;
+        let events: Vec<(u64, bool)> = match read {
+            Ok(events) => events.iter().map(|it| (it.sequence, it.is_undoable)).collect(),
+            Err(error) if is_unreadable(&error) => {
+                let (frame, _) = self.frame_if_unreadable(last).await?.ok_or(Fault::Retry)?;
+                if frame.undoable.is_empty() {
+                    return Ok(newest);
+                }
+                let versions = (frame.versions.start..first_version).rev().take(range.max_events);
+                let sequences: Option<Vec<u64>> =
+                    versions.map(|it| frame.sequence_of(it)).collect();
+                let Some(sequences) = sequences else {
+                    return Ok(Newest { obstacle: Some(error), ..newest });
+                };
+                sequences.into_iter().map(|it| (it, frame.undoable.contains(&it))).collect()
+            }
+            Err(error) => return Err(error.into()),
+        };
+        let undoable = events.iter().take_while(|(_, is_undoable)| *is_undoable);
+        newest.targets = undoable.map(|(sequence, _)| self.target(*sequence)).collect();
+        newest.first_version -= newest.targets.len() as u64;
+        newest.has_more = newest.first_version > 0 && newest.targets.len() == events.len();
+        Ok(newest)
+    }
+
+    fn target(self, sequence: u64) -> Target {
+        Target { stream_id: self.id.to_bytes(), sequence }
+    }
+}

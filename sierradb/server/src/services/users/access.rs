@@ -1,0 +1,256 @@
+//! Keeps a node from allowing more anonymous access than the rest of its cluster.
+//!
+//! Users defined in the settings are never shared, and an upgraded cluster shares no users. So a new node asks its
+//! peers before it serves. If they require a login and this node would not, it copies the users of one peer and
+//! requires a login too. A node that has served before is left unchanged, and logs a warning.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use sierradb_cluster::{Access, AccessSource, Anonymous, Node, PeerAccess};
+use sierradb_io::{Io, NodeId, mutant};
+
+use crate::base::config::Config;
+use crate::base::start_error::StartError;
+use crate::data::member::join::is_open_to_anybody;
+use crate::serve::shared::Shared;
+use crate::services::users::Users;
+
+/// The polling interval while a new node waits for its peers.
+const LOOK: Duration = Duration::from_millis(50);
+
+/// Once one peer is known to allow anonymous access, the others have this long to report that they do not.
+const PATIENCE: Duration = Duration::from_secs(2);
+
+/// A peer of an older release is assumed to require a login if its client port is unreachable for this long.
+const PROBE_PATIENCE: Duration = Duration::from_secs(10);
+
+/// How often a running server checks its users for changes.
+const FOLLOW: Duration = Duration::from_secs(1);
+
+/// The login policy that this server publishes to other nodes.
+struct Logins {
+    users: Arc<Users>,
+    wants_certificates: bool,
+    /// The cached digest of the users, as `(generation, digest)`.
+    digest: Mutex<Option<(u64, u64)>>,
+}
+
+/// A new node's next action: wait for its peers, serve clients, or first copy a stricter peer's login policy.
+#[derive(Debug, PartialEq, Eq)]
+enum Decision {
+    Wait,
+    Serve,
+    CloseLike(NodeId),
+}
+
+/// Waits until this node may serve clients, and publishes its login policy to the other nodes.
+///
+/// # Errors
+/// Fails if settings that the server cannot change would leave it more permissive than its peers, or if its users
+/// cannot be saved.
+pub(crate) async fn check_access(
+    io: &Io,
+    config: &Config,
+    (node, users): (&Node, &Arc<Users>),
+) -> Result<(), StartError> {
+    let logins = Logins::of(config, users);
+    // Founders wait for each other, so they must publish before they wait.
+    if node.is_founder() {
+        node.publish_access(logins.clone());
+    }
+    if node.is_access_unchecked() && !mutant!(io, new_node_open) {
+        if let Some((peer, lines)) = closed_peer(io, node, logins.access().anonymous).await {
+            let is_limited =
+                node.access_of(peer).is_some_and(|it| it.anonymous == Anonymous::Limited);
+            let wanted = if is_limited { Anonymous::Limited } else { Anonymous::Refused };
+            close(config, users, (peer.0 - 1, wanted, lines)).await?;
+        }
+        node.access_checked();
+    }
+    node.publish_access(logins);
+    Ok(())
+}
+
+/// Waits for the other nodes. Returns one that is stricter than `own`, with its users if it can send them.
+async fn closed_peer(io: &Io, node: &Node, own: Anonymous) -> Option<(NodeId, String)> {
+    let (began, mut is_told) = (io.clock().now(), false);
+    loop {
+        let (waited, known) = (io.clock().now().since(began), node.peer_access());
+        let mut peers = Vec::new();
+        for (peer, access) in &known {
+            let anonymous = match access {
+                PeerAccess::NotTold { client_address } if own != Anonymous::Refused => {
+                    match is_open_to_anybody(io, client_address).await {
+                        Some(true) => Some(Anonymous::Unlimited),
+                        None if waited < PROBE_PATIENCE => None,
+                        Some(false) | None => return Some((*peer, String::new())),
+                    }
+                }
+                PeerAccess::Told(access) => Some(access.anonymous),
+                PeerAccess::NotTold { .. } | PeerAccess::Unknown => None,
+            };
+            peers.push((*peer, anonymous));
+        }
+        match decide(own, &peers, waited) {
+            Decision::Serve => return None,
+            Decision::CloseLike(peer) if let Some(lines) = node.users_of(peer) => {
+                return Some((peer, lines));
+            }
+            Decision::CloseLike(_) | Decision::Wait => {}
+        }
+        if waited >= PATIENCE && !std::mem::replace(&mut is_told, true) {
+            tracing::warn!(
+                target: "sierradb_server::member::access",
+                "this new node requires no login, so it will not serve clients until another node reports whether the cluster requires one; check that the other nodes are up"
+            );
+        }
+        io.sleep(LOOK).await;
+    }
+}
+
+fn decide(own: Anonymous, peers: &[(NodeId, Option<Anonymous>)], waited: Duration) -> Decision {
+    let told = || peers.iter().filter_map(|(peer, anonymous)| Some(((*anonymous)?, *peer)));
+    match told().min_by_key(|(anonymous, peer)| (std::cmp::Reverse(*anonymous), *peer)) {
+        Some((anonymous, peer)) if anonymous > own => Decision::CloseLike(peer),
+        _ if own == Anonymous::Refused || told().count() == peers.len() => Decision::Serve,
+        Some(_) if waited >= PATIENCE => Decision::Serve,
+        _ => Decision::Wait,
+    }
+}
+
+async fn close(
+    config: &Config,
+    users: &Arc<Users>,
+    (peer, wanted, lines): (u32, Anonymous, String),
+) -> Result<(), StartError> {
+    let refused = |cause: String| StartError::Config {
+        text: format!(
+            "node {peer} refuses or limits clients that have not logged in, but this new node would not: {cause}"
+        ),
+    };
+    // Do not modify a configured users file, because other nodes may share it.
+    if let Some(path) = &config.users_file {
+        return Err(refused(format!(
+            "set auth.password, or add the line `user default off` to {}",
+            path.display()
+        )));
+    }
+    let copied = match lines.is_empty() {
+        true => {
+            "That node runs an older version and cannot send its users; copy its users.acl into this data directory and restart this node"
+        }
+        false => "The users were copied from that node",
+    };
+    let stored = match wanted {
+        Anonymous::Limited => Arc::clone(users).limit_like(lines).await,
+        Anonymous::Unlimited | Anonymous::Refused => Arc::clone(users).close_like(lines).await,
+    };
+    stored.map_err(|error| refused(error.to_string()))?;
+    tracing::warn!(
+        target: "sierradb_server::member::access",
+        "node {peer} refuses or limits clients that have not logged in, so this new node does too. {copied}. If clients log in with auth.password, set that here and restart this node"
+    );
+    Ok(())
+}
+
+/// Publishes changes of the users to the other nodes, and warns if this node is more permissive than they are. Never
+/// returns.
+pub(crate) async fn follow_access(shared: &Shared, node: &Node) {
+    let logins = Logins::of(&shared.config, &shared.users);
+    // The users may have changed since startup published them.
+    let (mut published, mut was_exposed) = (None, false);
+    loop {
+        shared.io.sleep(FOLLOW).await;
+        let access = logins.access();
+        if published.replace(access) != Some(access) {
+            node.publish_access(logins.clone());
+        }
+        let own = access.anonymous;
+        let is_stricter =
+            |access: &PeerAccess| matches!(access, PeerAccess::Told(it) if it.anonymous > own);
+        let stricter = node.peer_access().into_iter().find(|(_, access)| is_stricter(access));
+        if let Some((peer, _)) = stricter.as_ref().filter(|_| !was_exposed) {
+            tracing::warn!(
+                target: "sierradb_server::member::access",
+                "this node serves clients without a login, but node {} requires one: anyone who can reach this node can read the cluster's events. Set auth.password here, or create the same users and run ACL SETUSER default off",
+                peer.0 - 1
+            );
+        }
+        was_exposed = stricter.is_some();
+    }
+}
+
+impl Logins {
+    fn of(config: &Config, users: &Arc<Users>) -> Arc<Self> {
+        let (users, wants_certificates) = (Arc::clone(users), config.wants_certificates());
+        Arc::new(Self { users, wants_certificates, digest: Mutex::new(None) })
+    }
+}
+
+impl AccessSource for Logins {
+    fn access(&self) -> Access {
+        let generation = self.users.generation();
+        let anonymous = match self.users.without_login().filter(|_| !self.wants_certificates) {
+            Some(user) if user.is_unlimited() => Anonymous::Unlimited,
+            Some(_) => Anonymous::Limited,
+            None => Anonymous::Refused,
+        };
+        let mut known = self.digest.lock().unwrap_or_else(PoisonError::into_inner);
+        known.take_if(|(of, _)| *of != generation);
+        let (_, users_digest) = *known.get_or_insert_with(|| (generation, self.users.digest()));
+        Access { anonymous, users_digest, shared: self.users.shared() }
+    }
+
+    fn users(&self) -> String {
+        self.users.export()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Anonymous::{Limited, Refused, Unlimited};
+    use super::*;
+    use crate::base::config::{self, ConfigFile, Machine};
+
+    #[test]
+    fn new_node_allows_anonymous_clients_only_if_its_peers_do() {
+        let (now, late) = (Duration::ZERO, PATIENCE);
+        let cases = [
+            (Unlimited, [None, None], late, Decision::Wait),
+            (Unlimited, [Some(Unlimited), None], now, Decision::Wait),
+            (Unlimited, [Some(Unlimited), None], late, Decision::Serve),
+            (Unlimited, [Some(Unlimited), Some(Unlimited)], now, Decision::Serve),
+            (Unlimited, [Some(Unlimited), Some(Refused)], now, Decision::CloseLike(NodeId(2))),
+            (Unlimited, [Some(Limited), None], now, Decision::CloseLike(NodeId(1))),
+            (Limited, [Some(Limited), Some(Limited)], now, Decision::Serve),
+            (Limited, [Some(Refused), Some(Refused)], now, Decision::CloseLike(NodeId(1))),
+            (Refused, [None, None], now, Decision::Serve),
+        ];
+        for (own, [first, second], waited, expected) in cases {
+            let peers = [(NodeId(1), first), (NodeId(2), second)];
+            assert_eq!(decide(own, &peers, waited), expected, "{own:?} {peers:?}");
+        }
+    }
+
+    #[test]
+    fn new_node_fails_to_start_rather_than_edit_a_permissive_shared_users_file() {
+        const USERS: &[u8] = b"user default on nopass ~* +@all\n";
+        sierradb_io::sim::run(0, |host| async move {
+            let io = host.boot();
+            host.make_dir("/shared");
+            host.put_file("/shared/users.acl", USERS);
+            let text = "dir = '/data'\nauth.users_file = '/shared/users.acl'".to_owned();
+            let file = Some(ConfigFile { name: "test.toml".to_owned(), text });
+            let sources = config::Sources { file, ..config::Sources::default() };
+            let machine = Machine { cores: 2, process_id: 1, ..Machine::default() };
+            let settings = config::check(config::load(&sources).unwrap(), &machine).unwrap();
+            let users = Arc::new(Users::load(&io, &settings).await.unwrap());
+
+            let peer = (1, Refused, "user default off\n".to_owned());
+            let error = close(&settings, &users, peer).await.unwrap_err().to_string();
+            assert!(error.ends_with("`user default off` to /shared/users.acl"), "{error}");
+            assert_eq!(host.current_image("/shared/users.acl").unwrap(), USERS);
+        });
+    }
+}

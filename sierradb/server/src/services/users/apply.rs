@@ -1,0 +1,109 @@
+//! Applies a change of users to a running server: logs it, and closes the connections that it takes permissions from.
+
+use std::sync::Arc;
+
+use sierradb_io::mutant;
+
+use super::document::Table;
+use super::sharing::Sharing;
+use super::sources::Change;
+use crate::base::clients::{Client, Filter};
+use crate::base::config::DEFAULT_USER;
+use crate::base::users_error::ChangeError;
+use crate::serve::shared::Shared;
+use crate::services::groups::route::announce_users;
+
+/// Reads the users file again, as `ACL LOAD` does. A server that never had one stays as it is.
+///
+/// # Errors
+/// If the file cannot be read or parsed, or has lost the line that makes `default` need a login. The users then stay as they are.
+pub(crate) async fn reload_users(shared: &Arc<Shared>) -> Result<(), ChangeError> {
+    apply_change(shared, Change::Reload, None).await.map(drop)
+}
+
+/// Carries out `change` for the connection `by`, and returns how many users it removed.
+pub(crate) fn apply_change(
+    shared: &Arc<Shared>,
+    change: Change,
+    by: Option<&Client>,
+) -> impl Future<Output = Result<usize, ChangeError>> + Send + use<> {
+    let (shared, effects) = (Arc::clone(shared), Effects::of(shared, by));
+    async move {
+        let sharing = Sharing { users: &shared.users, store: &shared.database, effects: &effects };
+        let removed = sharing.change(change).await?;
+        if sharing.is_enabled() {
+            announce_users(&shared).await;
+        }
+        Ok(removed)
+    }
+}
+
+/// Carries out `ACL SHARE` for the connection `by`.
+pub(crate) fn share_users(
+    shared: &Arc<Shared>,
+    by: &Client,
+) -> impl Future<Output = Result<(), ChangeError>> + Send + use<> {
+    let (shared, effects) = (Arc::clone(shared), Effects::of(shared, Some(by)));
+    async move {
+        Sharing { users: &shared.users, store: &shared.database, effects: &effects }
+            .share()
+            .await?;
+        tracing::info!(target: "sierradb", by = effects.by, "the stored users of this node are now the shared users");
+        announce_users(&shared).await;
+        Ok(())
+    }
+}
+
+/// The context for logging a change of users and closing the affected connections. Empty during startup.
+#[derive(Clone, Default)]
+pub(super) struct Effects {
+    shared: Option<Arc<Shared>>,
+    /// The connection that asked for the change. It is not closed here, because it must get its reply first.
+    own: Option<u64>,
+    /// The name of the user who requested the change.
+    by: Option<String>,
+}
+
+impl Effects {
+    pub(super) fn of(shared: &Arc<Shared>, by: Option<&Client>) -> Self {
+        Self {
+            shared: Some(Arc::clone(shared)),
+            own: by.map(|client| client.id),
+            by: by.map(|client| client.named(|named| named.user.clone())),
+        }
+    }
+
+    pub(super) fn follow(self, before: &Table, after: &Table) {
+        let Self { shared: Some(shared), own, by } = self else { return };
+        let names = changed_names(before, after);
+        if !names.is_empty() {
+            tracing::info!(target: "sierradb", by, ?names, "users were changed");
+        }
+        let is_open = |users: &Table| users.get(DEFAULT_USER).is_some_and(|user| user.is_open());
+        if is_open(after) && !is_open(before) {
+            tracing::warn!(target: "sierradb", by, "the default user no longer needs a password, so clients can connect without a login; if that is not intended, set one with ACL SETUSER default resetpass >PASSWORD");
+        }
+        let is_gone = |name: &String| before.contains_key(name) && !after.contains_key(name);
+        let has_lost = |name: &&String| {
+            before.get(*name).is_some_and(|was| after.get(*name).is_none_or(|now| !now.covers(was)))
+        };
+        let losers: Vec<_> = names.into_iter().filter(has_lost).collect();
+        for client in shared.clients.matching(&Filter { except: own, ..Filter::default() }) {
+            let is_over = client.named(|it| {
+                is_gone(&it.user) || losers.iter().any(|name| it.lasting.contains(*name))
+            });
+            if is_over && !mutant!(shared.io, subscription_outlives_right) {
+                client.kill.cancel();
+            }
+        }
+    }
+}
+
+/// The users that were added, changed or removed.
+fn changed_names<'a>(before: &'a Table, after: &'a Table) -> Vec<&'a String> {
+    let changed = after
+        .iter()
+        .filter(|(name, user)| before.get(*name).is_none_or(|it| it.line() != user.line()));
+    let removed = before.keys().filter(|name| !after.contains_key(*name));
+    changed.map(|(name, _)| name).chain(removed).collect()
+}

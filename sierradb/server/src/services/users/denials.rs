@@ -1,0 +1,121 @@
+//! The entries of `ACL LOG`: denied logins and requests, with similar ones grouped.
+
+use std::collections::VecDeque;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use sierradb_io::Io;
+use sierradb_protocol::command::Spec;
+use sierradb_protocol::{Quoted, Refusal};
+
+use crate::base::clients::Client;
+use crate::base::limits::{DENIALS_GROUPED_MS, DENIALS_KEPT};
+use crate::base::metrics::Counter;
+
+/// The most recent denials, and counters of all denials.
+#[derive(Debug, Default)]
+pub(crate) struct Denials {
+    /// Requests denied for a missing command permission since startup.
+    pub(crate) commands: Counter,
+    /// Requests denied for a missing stream permission since startup.
+    pub(crate) streams: Counter,
+    /// The number of the next entry, and the entries, newest first.
+    log: Mutex<(u64, VecDeque<Denial>)>,
+}
+
+/// An `ACL LOG` entry, which groups similar denials.
+#[derive(Debug, Clone)]
+pub(crate) struct Denial {
+    pub(crate) id: u64,
+    pub(crate) count: u64,
+    /// `auth`, `command` or `key`.
+    pub(crate) reason: &'static str,
+    /// `multi` between MULTI and EXEC, else `toplevel`.
+    pub(crate) context: &'static str,
+    pub(crate) object: Object,
+    pub(crate) user: String,
+    /// The connection of the latest denial, as `CLIENT LIST` shows it.
+    pub(crate) client: String,
+    /// The times of the first and the latest denial, in milliseconds since the Unix epoch.
+    pub(crate) times_ms: (u64, u64),
+}
+
+/// The command or stream to which access was denied.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Object {
+    Command(String),
+    Stream(String),
+}
+
+impl Denials {
+    /// Records a wrong login as `user`, by the command `AUTH` or `HELLO`.
+    pub(crate) fn login(&self, io: &Io, client: &Client, command: &str, user: &[u8]) {
+        let what = ("auth", Object::Command(command.to_owned()));
+        self.note(io, client, what, Quoted::new(user).as_str());
+    }
+
+    /// Records the refusal of `command` if it is due to a missing permission.
+    pub(crate) fn request(&self, io: &Io, client: &Client, command: &Spec, refusal: &Refusal) {
+        let (counter, what, user) = match refusal {
+            Refusal::CommandDenied { user, command } => {
+                (&self.commands, ("command", Object::Command(command.clone())), user)
+            }
+            Refusal::StreamDenied { user, stream_id, .. } => {
+                (&self.streams, ("key", Object::Stream(stream_id.as_str().to_owned())), user)
+            }
+            Refusal::StreamsDenied { user }
+            | Refusal::EventDenied { user }
+            | Refusal::EraseDenied { user, .. }
+            | Refusal::PrefixDenied { user, .. } => {
+                (&self.streams, ("key", Object::Command(command.name.to_owned())), user)
+            }
+            _ => return,
+        };
+        counter.add(1);
+        self.note(io, client, what, user);
+    }
+
+    /// Returns up to `count` entries, newest first.
+    pub(crate) fn newest(&self, count: usize) -> Vec<Denial> {
+        self.lock().1.iter().take(count).cloned().collect()
+    }
+
+    pub(crate) fn forget(&self) {
+        self.lock().1.clear();
+    }
+
+    fn note(&self, io: &Io, client: &Client, (reason, object): (&'static str, Object), user: &str) {
+        let context = if client.is_in_transaction() { "multi" } else { "toplevel" };
+        let (now_ms, client) =
+            (io.clock().wall().0, client.line(io.clock().now()).trim_end().to_owned());
+        let (next_id, entries) = &mut *self.lock();
+        let is_alike = |it: &Denial| {
+            (it.reason, it.context, &it.object, it.user.as_str())
+                == (reason, context, &object, user)
+                && now_ms.saturating_sub(it.times_ms.1) < DENIALS_GROUPED_MS
+        };
+        let denial = match entries.iter().position(is_alike).and_then(|at| entries.remove(at)) {
+            Some(it) => {
+                Denial { count: it.count + 1, client, times_ms: (it.times_ms.0, now_ms), ..it }
+            }
+            None => {
+                let (id, user) = (std::mem::replace(next_id, *next_id + 1), user.to_owned());
+                Denial {
+                    id,
+                    count: 1,
+                    reason,
+                    context,
+                    object,
+                    user,
+                    client,
+                    times_ms: (now_ms, now_ms),
+                }
+            }
+        };
+        entries.truncate(DENIALS_KEPT - 1);
+        entries.push_front(denial);
+    }
+
+    fn lock(&self) -> MutexGuard<'_, (u64, VecDeque<Denial>)> {
+        self.log.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

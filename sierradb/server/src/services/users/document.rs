@@ -1,0 +1,237 @@
+//! Users as text, in a file or in the settings: a line `user <name> <rule> …` for each, as in Redis' ACL files.
+//!
+//! People edit the file too. So a document keeps its comments and the order of its lines, and a change rewrites only the
+//! line of the user that it changes. A line with a clear-text password is always rewritten with the hash.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use sha2::{Digest as _, Sha256};
+use sierradb_io::Io;
+
+use super::notes::Lines;
+use super::stamp::{Position, Stamp};
+use super::user::User;
+use crate::base::limits::{MAX_USERS, MAX_USERS_FILE_BYTES};
+use crate::base::users_error::UsersError;
+
+const HEAD: &str = "# The users of SierraDB. After you have edited this file, send ACL LOAD.";
+
+/// The comment that marks the user after it as a copy.
+const COPIED: &str = "# The next user was copied from another node. A user with the same name in auth.users replaces it.";
+
+/// Bytes of the file size limit that are reserved for the `Stamp` line.
+const STAMP_BYTES: usize = 256;
+
+/// Users by name.
+pub(super) type Table = BTreeMap<String, Arc<User>>;
+
+/// The lines of a users file.
+#[derive(Clone, Default)]
+pub(super) struct Document {
+    lines: Vec<Line>,
+    /// Present if the file is a copy of the shared users.
+    pub(super) stamp: Option<Stamp>,
+}
+
+#[derive(Clone)]
+struct Line {
+    text: String,
+    /// `None` for a comment or an empty line.
+    user: Option<Arc<User>>,
+    is_copied: bool,
+}
+
+impl Document {
+    /// The content of a new file.
+    pub(super) fn new() -> Self {
+        Self { lines: vec![Line::comment(HEAD)], stamp: None }
+    }
+
+    /// Parses `text`; errors call it `origin`. Each clear-text password takes long to hash.
+    ///
+    /// Lines that `earlier` has too keep their users, so that passwords which were verified need no new hash.
+    pub(super) fn parse(
+        io: &Io,
+        origin: &str,
+        text: &str,
+        earlier: &Self,
+    ) -> Result<Self, UsersError> {
+        let known: BTreeMap<_, _> = earlier.lines.iter().map(|it| (it.text.as_str(), it)).collect();
+        let (mut lines, mut table, mut is_copied) = (Vec::new(), Table::new(), false);
+        let mut stamp = None;
+        let text = text.strip_prefix('\u{feff}').unwrap_or(text);
+        for (text, number) in text.lines().flat_map(|line| line.split('\r')).zip(1..) {
+            let wrong = |cause| UsersError::Line { origin: origin.to_owned(), line: number, cause };
+            if text == COPIED {
+                is_copied = true;
+                continue;
+            }
+            if let Some(found) = Stamp::parse(text) {
+                stamp = Some(found);
+                continue;
+            }
+            let line = match known.get(text) {
+                Some(line) => Line::clone(line),
+                None => Line::parse(io, text).map_err(wrong)?,
+            };
+            if let Some(user) = &line.user
+                && table.insert(user.name.clone(), Arc::clone(user)).is_some()
+            {
+                return Err(wrong(format!("user {} is defined more than once", user.name)));
+            }
+            if table.len() > MAX_USERS {
+                return Err(UsersError::TooMany);
+            }
+            let is_copied = std::mem::take(&mut is_copied) && line.user.is_some();
+            lines.push(Line { is_copied, ..line });
+        }
+        Ok(Self { lines, stamp })
+    }
+
+    /// The text of the file, which is never empty.
+    pub(super) fn text(&self) -> Result<String, UsersError> {
+        let mut text = String::new();
+        for line in &self.lines {
+            if line.is_copied {
+                text.extend([COPIED, "\n"]);
+            }
+            text.extend([&line.text, "\n"]);
+        }
+        if self.users().count() > MAX_USERS || text.len() > MAX_USERS_FILE_BYTES - STAMP_BYTES {
+            return Err(UsersError::TooMany);
+        }
+        text.extend(self.stamp.map(|stamp| format!("{stamp}\n")));
+        Ok(if text.trim().is_empty() { format!("{HEAD}\n") } else { text })
+    }
+
+    pub(super) fn users(&self) -> impl Iterator<Item = &Arc<User>> {
+        self.lines.iter().filter_map(|line| line.user.as_ref())
+    }
+
+    /// The users that were copied from the settings of another node, and are not shared.
+    pub(super) fn copies(&self) -> impl Iterator<Item = &Arc<User>> {
+        self.lines.iter().filter(|line| line.is_copied).filter_map(|line| line.user.as_ref())
+    }
+
+    /// Returns the lines of all users except those that `copies` returns.
+    pub(super) fn own_lines(&self) -> Lines {
+        let own =
+            self.lines.iter().filter(|line| !line.is_copied).filter_map(|it| it.user.as_ref());
+        own.map(|user| (user.name.clone(), user.line())).collect()
+    }
+
+    /// Records that the users are a copy of the shared ones at `position`.
+    pub(super) fn set_position(&mut self, position: Position) {
+        self.stamp = Some(Stamp { position, digest: self.digest() });
+    }
+
+    pub(super) fn position(&self) -> Option<Position> {
+        self.stamp.map(|stamp| stamp.position)
+    }
+
+    /// Whether the document is an unedited copy of the shared users.
+    pub(super) fn is_exact_copy(&self) -> bool {
+        self.stamp.is_some_and(|stamp| stamp.digest == self.digest())
+    }
+
+    fn digest(&self) -> u64 {
+        digest_of(self.own_lines().into_values())
+    }
+
+    /// Makes the change that has turned `before` into `after`, and leaves all other lines as they are.
+    pub(super) fn repeat_change(&mut self, before: &Self, after: &Self) {
+        let (old, new) = (before.user_lines(), after.user_lines());
+        for name in old.keys().filter(|name| !new.contains_key(*name)) {
+            self.remove(name);
+        }
+        for (name, line) in new {
+            if old
+                .get(name)
+                .is_none_or(|it| (&it.text, it.is_copied) != (&line.text, line.is_copied))
+            {
+                self.put_line(line.clone());
+            }
+        }
+        self.stamp = after.stamp;
+    }
+
+    fn user_lines(&self) -> BTreeMap<&str, &Line> {
+        self.lines.iter().filter_map(|line| Some((line.name()?, line))).collect()
+    }
+
+    pub(super) fn table(&self) -> Table {
+        self.users().map(|user| (user.name.clone(), Arc::clone(user))).collect()
+    }
+
+    pub(super) fn get(&self, name: &str) -> Option<&Arc<User>> {
+        self.users().find(|user| user.name == name)
+    }
+
+    /// Adds `user`, or replaces the line of the user with its name.
+    pub(super) fn put(&mut self, user: User) {
+        self.put_line(Line::of(user));
+    }
+
+    /// Like `put`, but marks the user as copied from another node.
+    pub(super) fn put_copy(&mut self, user: User) {
+        self.put_line(Line { is_copied: true, ..Line::of(user) });
+    }
+
+    /// Removes a user; `false` if there is none with this name.
+    pub(super) fn remove(&mut self, name: &str) -> bool {
+        let count = self.lines.len();
+        self.lines.retain(|line| line.name() != Some(name));
+        self.lines.len() < count
+    }
+
+    /// Removes the copied users that `defined` has too.
+    pub(super) fn remove_copies_of(&mut self, defined: &Table) {
+        self.lines
+            .retain(|it| !(it.is_copied && it.name().is_some_and(|it| defined.contains_key(it))));
+    }
+
+    fn put_line(&mut self, line: Line) {
+        match self.lines.iter_mut().find(|old| old.name() == line.name()) {
+            Some(old) => *old = line,
+            None => self.lines.push(line),
+        }
+    }
+}
+
+/// A hash of `lines` that is below 2^53.
+pub(super) fn digest_of(lines: impl Iterator<Item = String>) -> u64 {
+    let hash = Sha256::digest(lines.map(|line| line + "\n").collect::<String>());
+    hash.iter().take(8).fold(0, |number, byte| number << 8 | u64::from(*byte)) >> 11
+}
+
+impl Line {
+    fn comment(text: &str) -> Self {
+        Self { text: text.to_owned(), user: None, is_copied: false }
+    }
+
+    fn of(user: User) -> Self {
+        Self { text: user.line(), user: Some(Arc::new(user)), is_copied: false }
+    }
+
+    fn parse(io: &Io, text: &str) -> Result<Self, String> {
+        let mut words = text.split_whitespace();
+        let Some(first) = words.next().filter(|word| !word.starts_with('#')) else {
+            return Ok(Self::comment(text));
+        };
+        let Some(name) = words.next().filter(|_| first.eq_ignore_ascii_case("user")) else {
+            return Err("expected `user <name> <rule> …` or a # comment".to_owned());
+        };
+        let has_clear_text = words.clone().any(|rule| rule.starts_with(['>', '<']));
+        let mut user = User::new(name.as_bytes()).map_err(|error| error.to_string())?;
+        for (rule, number) in words.zip(1..) {
+            user.apply(io, rule.as_bytes()).map_err(|error| format!("rule {number}: {error}"))?;
+        }
+        let line = Self::of(user);
+        Ok(if has_clear_text { line } else { Self { text: text.to_owned(), ..line } })
+    }
+
+    fn name(&self) -> Option<&str> {
+        self.user.as_ref().map(|user| user.name.as_str())
+    }
+}

@@ -1,0 +1,168 @@
+//! Decides when a node compares its users with the shared ones: at startup, every second, and before a backup or a shutdown.
+
+use std::sync::Arc;
+
+use sierradb::Feature;
+use sierradb_cluster::{JoinError, Node, PeerAccess, SharedUsers};
+use sierradb_io::{Io, TaskName, mutant};
+
+use super::apply::Effects;
+use super::registry::Users;
+use super::sharing::Sharing;
+use crate::base::limits::{
+    USERS_CHANGE_TIMEOUT, USERS_STARTUP_PAUSE, USERS_STARTUP_WAIT, USERS_TICK,
+};
+use crate::base::start_error::StartError;
+use crate::base::users_error::UsersError;
+use crate::data::marker;
+use crate::data::store::Store;
+use crate::serve::shared::Shared;
+
+/// Waits until this node has the users that it needs to serve clients. A node without a local copy waits for the log.
+///
+/// # Errors
+/// Fails if a server without peers has no users file and cannot read its users from the log, or if the node is excluded
+/// from its cluster while it waits.
+pub(crate) async fn settle(users: &Arc<Users>, store: &Store) -> Result<(), StartError> {
+    let (io, dir) = (&users.sources.io, &users.sources.dir);
+    let sharing = Sharing { users, store, effects: &Effects::default() };
+    sharing.set_new(marker::NEW.exists(io, dir).await.map_err(UsersError::from)?).await;
+    let has_joined = store.node().is_some_and(|node| !node.is_founder());
+    if has_joined || users.sharing.is_external {
+        sharing.set_new(false).await;
+    }
+    if users.sharing.is_external {
+        if store.features().contains(Feature::Users) {
+            tracing::warn!(target: "sierradb", "this node ignores the shared users, and backups lack its changes of users, because auth.users_file is set or users.acl is a symbolic link");
+        }
+        return Ok(());
+    }
+    let Some(node) = store.node() else { return wait_for_users(sharing, false).await };
+    let is_newcomer = has_joined && node.is_access_unchecked();
+    if is_newcomer || users.sharing.is_new() {
+        sharing.forget_stamp().await;
+    }
+    let wait = async {
+        if is_newcomer {
+            wait_for_peers(io, node).await;
+        }
+        wait_for_users(sharing, is_newcomer).await
+    };
+    tokio::select! {
+        biased; // errors take priority
+        () = node.outrun() => Err(JoinError::Outrun { dir: dir.clone(), node: node.id().0 - 1 }.into()),
+        () = node.removed() => Err(JoinError::Removed { dir: dir.clone(), node: node.id().0 - 1 }.into()),
+        settled = wait => settled,
+    }
+}
+
+/// Waits for the greeting of a node that serves clients, which names the flags of the cluster. In a new cluster, it also waits
+/// until the first nodes have put their users into the log.
+async fn wait_for_peers(io: &Io, node: &Node) {
+    let (began, mut logged) = (io.clock().now(), "");
+    let is_pending = |peer: &PeerAccess| matches!(peer, PeerAccess::Told(it) if it.shared == SharedUsers::Pending);
+    loop {
+        let peers = node.peer_access();
+        let awaited = if peers.iter().any(|(_, it)| is_pending(it)) {
+            "the first nodes of the cluster have shared their users"
+        } else if !peers.is_empty() && peers.iter().all(|(_, it)| *it == PeerAccess::Unknown) {
+            "another node reports whether the cluster shares its users"
+        } else {
+            return;
+        };
+        if io.clock().now().since(began) >= USERS_STARTUP_WAIT && logged != awaited {
+            tracing::warn!(target: "sierradb", "this new node will not serve clients until {awaited}; check that the other nodes are up");
+            logged = awaited;
+        }
+        io.sleep(USERS_STARTUP_PAUSE).await;
+    }
+}
+
+async fn wait_for_users(sharing: Sharing<'_>, is_newcomer: bool) -> Result<(), StartError> {
+    let (io, state) = (&sharing.users.sources.io, &sharing.users.sharing);
+    let has_copy = !is_newcomer && (state.has_file() || state.is_new());
+    if !has_copy && mutant!(io, serves_before_users) {
+        return Ok(());
+    }
+    if has_copy || !sharing.is_enabled() {
+        // Logins never depend on bucket 0, but a short wait keeps a deleted user from being admitted after a restart.
+        let caught_up = async {
+            while sharing.catch_up().await.is_err() && sharing.store.node().is_some() {
+                io.sleep(USERS_STARTUP_PAUSE).await;
+            }
+        };
+        io.timeout(USERS_STARTUP_WAIT, caught_up).await;
+        return Ok(());
+    }
+    let (began, mut logged) = (io.clock().now(), String::new());
+    loop {
+        let caught_up = sharing.take_first_copy().await;
+        let is_late = io.clock().now().since(began) >= USERS_STARTUP_WAIT;
+        let cause = match &caught_up {
+            Ok(true) => return Ok(()),
+            Ok(false) if sharing.is_alone() => {
+                return Err(
+                    UsersError::Unreadable { path: sharing.users.sources.path.clone() }.into()
+                );
+            }
+            Err(error) if sharing.store.node().is_none() => {
+                return Err(UsersError::refused(format!(
+                    "failed to take the users from the log: {error}"
+                ))
+                .into());
+            }
+            Ok(false) => UsersError::Stranded.to_string(),
+            Err(error) => error.to_string(),
+        };
+        if is_late && cause != logged {
+            tracing::warn!(target: "sierradb", "this node will not serve clients until it has read the shared users: {cause}");
+            logged = cause;
+        }
+        io.sleep(if is_late { USERS_TICK } else { USERS_STARTUP_PAUSE }).await;
+    }
+}
+
+/// Starts the background work, which ends when the server begins to stop.
+pub(crate) fn start(shared: &Arc<Shared>) {
+    let owner = Arc::clone(shared);
+    let body = async move {
+        owner.stopping.run_until_cancelled(follow(&owner)).await;
+    };
+    shared.io.spawner().spawn(TaskName { role: "shared-users", key: 0 }, Box::pin(body));
+}
+
+async fn follow(shared: &Arc<Shared>) {
+    let (users, store, effects) = (&shared.users, &shared.database, &Effects::of(shared, None));
+    let sharing = Sharing { users, store, effects };
+    let (mut logged, mut mirrored) = (None, None);
+    loop {
+        // The log of a single-node server changes only when its users do.
+        let generation = Some(users.generation());
+        if store.node().is_some() || users.sharing.is_new() || mirrored != generation {
+            let problem = match sharing.catch_up().await {
+                Ok(true) => None,
+                Ok(false) => Some(UsersError::Stranded.to_string()),
+                Err(error) => Some(error.to_string()),
+            };
+            mirrored = generation.filter(|_| problem.is_none());
+            if let Some(problem) = problem.as_ref().filter(|_| problem != logged) {
+                tracing::warn!(target: "sierradb", "failed to synchronise the users with the log; this node keeps its current users: {problem}");
+            }
+            logged = problem;
+        }
+        shared.io.sleep(USERS_TICK).await;
+    }
+}
+
+/// Applies the changes that another node has announced. A failure is retried and logged in the background.
+pub(crate) async fn refresh(shared: &Arc<Shared>) {
+    let (users, store, effects) = (&shared.users, &shared.database, &Effects::of(shared, None));
+    shared.io.timeout(USERS_CHANGE_TIMEOUT, Sharing { users, store, effects }.catch_up()).await;
+}
+
+/// Makes sure, if the disk allows it, that the log of a single-node server has its users. A backup then has them too.
+pub(crate) async fn flush(shared: &Arc<Shared>) {
+    if shared.database.node().is_none() {
+        refresh(shared).await;
+    }
+}

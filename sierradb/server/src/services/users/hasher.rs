@@ -1,0 +1,254 @@
+//! The queue of logins whose passwords must be hashed.
+//!
+//! After startup, a stored password is known only by its Argon2id hash until somebody logs in with it. Each check takes
+//! tens of milliseconds and much memory, so one thread does them all. It picks the next login so that wrong passwords do
+//! not hold up a right one:
+//!
+//! - A login whose result has become known leaves the queue without a hash, and so does one whose connection is gone.
+//! - Logins that have caused fewer failures go first. Among equals the newest and the oldest take turns, so a login
+//!   passes a burst of earlier ones, and none waits for ever.
+//! - A client that has closed its side may still read the reply, but most are gone. Such logins go last, and not within
+//!   [`CLOSED_LOGIN_PAUSE`] of a failure. The end of their connections removes most of them before that.
+//!
+//! The queue holds at most one login for each connection.
+
+use std::collections::VecDeque;
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use sierradb_io::{Io, Mono, TaskName, mutant};
+use tokio::sync::oneshot;
+
+use super::password::Guess;
+use super::user::User;
+use crate::base::clients::Client;
+use crate::base::limits::{CLOSED_LOGIN_PAUSE, FAILED_HASHES_KEPT, LOGIN_GRACE};
+
+/// A login that needs a hash.
+pub(super) struct Login {
+    pub(super) client: Arc<Client>,
+    pub(super) user: Arc<User>,
+    pub(super) password: Bytes,
+    pub(super) guess: Guess,
+}
+
+/// Hashes the passwords of logins, one at a time.
+#[derive(Default)]
+pub(super) struct Hasher {
+    queue: Mutex<Queue>,
+}
+
+#[derive(Default)]
+struct Queue {
+    /// Oldest first. Dropping the sender lets the login go on.
+    waiting: Vec<(Login, oneshot::Sender<()>)>,
+    /// The latest hashes that matched no password, newest last.
+    failures: VecDeque<Failure>,
+    has_thread: bool,
+    takes_oldest: bool,
+}
+
+struct Failure {
+    at: Mono,
+    address: IpAddr,
+    user: String,
+    client: u64,
+}
+
+enum Next {
+    Hash(Login, oneshot::Sender<()>),
+    /// Only logins of closed connections are left, and they have to wait.
+    Wait,
+    /// The queue is empty, and the thread ends.
+    End,
+}
+
+impl Hasher {
+    /// Queues a login, and waits until its password has been verified. The result is cached in the `User`.
+    pub(super) async fn check(self: Arc<Self>, io: Io, login: Login) {
+        let (done, wait) = oneshot::channel();
+        let had_thread = {
+            let mut queue = self.lock();
+            queue.waiting.push((login, done));
+            std::mem::replace(&mut queue.has_thread, true)
+        };
+        if !had_thread {
+            let name = TaskName { role: "password", key: 0 };
+            io.spawner().dedicated(name, Box::pin(self.work(io.clone())));
+        }
+        wait.await.unwrap_or_default();
+    }
+
+    async fn work(self: Arc<Self>, io: Io) {
+        loop {
+            if self.lock().has_just_failed(io.clock().now()) {
+                // Pause, so that a client that disconnects right after sending its login is detected as closed.
+                let is_held = mutant!(io, right_login_waits);
+                io.sleep(if is_held { CLOSED_LOGIN_PAUSE } else { LOGIN_GRACE }).await;
+            }
+            let next = self.lock().next(io.clock().now());
+            match next {
+                Next::Hash(login, _done) => {
+                    login.user.learn(&login.password);
+                    if !login.user.admits(&login.guess) {
+                        self.lock().record_failure(&login, io.clock().now());
+                    }
+                }
+                Next::Wait => {}
+                Next::End => return,
+            }
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Queue> {
+        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Queue {
+    fn next(&mut self, now: Mono) -> Next {
+        self.waiting
+            .retain(|(login, done)| !done.is_closed() && login.user.needs_hash(&login.guess));
+        self.takes_oldest = !self.takes_oldest;
+        let ranked = self.waiting.iter().map(|(login, _)| self.rank(login)).enumerate();
+        let best = match self.takes_oldest {
+            true => ranked.min_by_key(|(_, rank)| *rank),
+            false => ranked.rev().min_by_key(|(_, rank)| *rank),
+        };
+        match best {
+            Some((_, rank)) if rank.is_closed && self.has_just_failed(now) => Next::Wait,
+            Some((at, _)) => {
+                let (login, done) = self.waiting.remove(at);
+                Next::Hash(login, done)
+            }
+            None => {
+                self.has_thread = false;
+                Next::End
+            }
+        }
+    }
+
+    fn rank(&self, login: &Login) -> Rank {
+        let mut rank = Rank { is_closed: login.client.has_closed(), ..Rank::default() };
+        if rank.is_closed {
+            return rank; // skip the counting, because closed logins are re-ranked often
+        }
+        for failure in &self.failures {
+            rank.address_failures += usize::from(failure.address == login.client.addr.ip());
+            rank.user_failures += usize::from(failure.user == login.user.name);
+            rank.own_failures += usize::from(failure.client == login.client.id);
+        }
+        rank
+    }
+
+    fn record_failure(&mut self, login: &Login, at: Mono) {
+        if self.failures.len() == FAILED_HASHES_KEPT {
+            self.failures.pop_front();
+        }
+        let Login { client, user, .. } = login;
+        let (address, user) = (client.addr.ip(), user.name.clone());
+        self.failures.push_back(Failure { at, address, user, client: client.id });
+    }
+
+    fn has_just_failed(&self, now: Mono) -> bool {
+        self.failures.back().is_some_and(|failure| now.since(failure.at) < CLOSED_LOGIN_PAUSE)
+    }
+}
+
+/// The priority of a waiting login. The lowest goes first, and fields are compared in declaration order.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    is_closed: bool,
+    address_failures: usize,
+    user_failures: usize,
+    own_failures: usize,
+}
+
+#[cfg(test)]
+#[cfg(feature = "argon2")]
+mod tests {
+    use std::net::SocketAddr;
+
+    use sierradb_io::sim::run;
+    use sierradb_net::Outgoing;
+
+    use super::*;
+    use crate::base::clients::{Clients, Ends};
+
+    const HASH: &str = "#$argon2id$v=19$m=8,t=1,p=1$c2FsdHNhbHQ$aGFzaGhhc2hoYXNoaGFzaA";
+
+    /// A queue, and the connections that wait in it.
+    #[derive(Default)]
+    struct Scene {
+        queue: Queue,
+        clients: Clients,
+        waits: Vec<oneshot::Receiver<()>>,
+    }
+
+    impl Scene {
+        fn push(&mut self, user: &Arc<User>, host: u8, password: &str) -> Arc<Client> {
+            let addr = SocketAddr::from(([127, 0, 0, host], 1));
+            let ends = Ends { addr, laddr: addr };
+            let client = self.clients.enter(ends, Outgoing::new().push_sender(), Mono(0));
+            let (password, guess) = (password.to_owned().into(), Guess::of(password.as_bytes()));
+            let login =
+                Login { client: Arc::clone(&client), user: Arc::clone(user), password, guess };
+            let (done, wait) = oneshot::channel();
+            self.queue.waiting.push((login, done));
+            self.waits.push(wait);
+            client
+        }
+
+        /// The passwords that are hashed at the time `now`, in order. All of them are wrong.
+        fn hashed(&mut self, now: Mono) -> Vec<Bytes> {
+            let mut hashed = Vec::new();
+            while let Next::Hash(login, _) = self.queue.next(now) {
+                login.user.learn(&login.password);
+                self.queue.record_failure(&login, now);
+                hashed.push(login.password);
+            }
+            hashed
+        }
+    }
+
+    fn user(name: &'static str) -> Arc<User> {
+        run(0, |host| async move {
+            let mut user = User::new(name.as_bytes()).unwrap();
+            user.apply_request(&host.boot(), &["on".into(), HASH.into()]).unwrap();
+            Arc::new(user)
+        })
+    }
+
+    #[test]
+    fn a_wrong_password_is_hashed_once() {
+        let (mut scene, ann) = (Scene::default(), user("ann"));
+        (0..60).for_each(|_| drop(scene.push(&ann, 1, "old")));
+        assert_eq!(scene.hashed(Mono(0)), ["old"]);
+    }
+
+    #[test]
+    fn login_overtakes_a_burst_of_wrong_passwords() {
+        let (mut scene, ann, bob) = (Scene::default(), user("ann"), user("bob"));
+        (0..30).for_each(|nth| drop(scene.push(&ann, 1, &format!("before {nth}"))));
+        scene.push(&bob, 1, "other user");
+        scene.push(&ann, 2, "other address");
+        (0..30).for_each(|nth| drop(scene.push(&ann, 1, &format!("after {nth}"))));
+        scene.push(&ann, 1, "newest");
+        assert_eq!(
+            scene.hashed(Mono(0))[..4],
+            ["before 0", "other address", "other user", "newest"]
+        );
+    }
+
+    #[test]
+    fn half_closed_logins_wait_after_a_failure_and_dropped_ones_are_not_hashed() {
+        let (mut scene, ann) = (Scene::default(), user("ann"));
+        (0..60).for_each(|nth| scene.push(&ann, 1, &format!("closed {nth}")).set_closed());
+        scene.push(&ann, 1, "open");
+        assert_eq!(scene.hashed(Mono(0)), ["open"]);
+        assert_eq!(scene.hashed(Mono(0) + CLOSED_LOGIN_PAUSE).len(), 1);
+        scene.waits.clear();
+        assert!(matches!(scene.queue.next(Mono(u64::MAX)), Next::End));
+    }
+}

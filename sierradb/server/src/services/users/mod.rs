@@ -1,0 +1,38 @@
+//! Redis-style ACL users: logins, and the commands and streams that each user may use.
+//!
+//! Users come from the settings (`auth.users`, `auth.password`) and from the users file; `sources` merges them. [`Users`] holds
+//! the current table and a generation number, by which sessions notice a change. [`rights`] checks a request against a
+//! [`User`]. Argon2id hashes are verified on a separate thread (`hasher`), and [`logins`] delays the replies to wrong
+//! passwords. The users of the file are shared through the log (`sharing`, `notes`), and those of the settings stay local.
+//!
+//! Invariants:
+//! - A change re-reads the file, rewrites it atomically and is durable before it is acknowledged.
+//! - A request is checked against the users as they are when it starts.
+//! - A connection with a subscription, a blocking read or a transaction is closed when its user loses a permission.
+//! - A server that has restricted the user `default` does not start open because its users were lost (`marker`).
+
+pub(crate) mod access;
+mod apply;
+pub(crate) mod denials;
+mod document;
+mod file;
+pub(crate) mod follow;
+mod fuzz;
+mod hasher;
+pub(crate) mod logins;
+mod notes;
+mod password;
+mod registry;
+pub(crate) mod rights;
+mod sharing;
+mod sources;
+mod stamp;
+mod user;
+
+pub(crate) use apply::{apply_change, reload_users, share_users};
+pub use fuzz::check_rules;
+pub use notes::fuzz::check_user_notes;
+pub(crate) use registry::Users;
+pub use sources::fuzz::{UsersInput, check_users_file};
+pub(crate) use sources::{Change, Edit};
+pub(crate) use user::{Access, User, find_category};

@@ -1,0 +1,255 @@
+//! Reads and writes the shared users in the note stream `users` of bucket 0.
+//!
+//! A *replacement* is any number of notes `part` and then one note `replaced`, which together hold all users. Each later note
+//! `changed` holds the users that one change has set or removed. Every note but a part says where the newest replacement
+//! begins, so a reader needs nothing before it. `docs/internals/users.md` describes the payloads.
+//!
+//! Invariants:
+//! - Parts have no effect until their `replaced` is committed.
+//! - A reader reports [`Found::Damaged`] rather than skip a note, because a skipped note may have revoked access.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use sierradb::note::{self, NoteStream};
+use sierradb::{AppendError, Arrival, Direction, EventRecord, ExpectedVersion, ReadRange};
+use sierradb_io::{Io, mutant};
+use sierradb_protocol::Refusal;
+
+use super::stamp::Position;
+use crate::base::limits::{USERS_CHANGES_PER_REPLACEMENT, USERS_NOTE_MAX_BYTES};
+use crate::data::store::Store;
+
+pub(super) mod fuzz;
+
+const STREAM: (u16, NoteStream) = (0, NoteStream::Users);
+const PART: &str = "part";
+const REPLACED: &str = "replaced";
+const CHANGED: &str = "changed";
+
+/// The line of each user, by name.
+pub(super) type Lines = BTreeMap<String, String>;
+
+/// The new line of each changed user; `None` if it was removed.
+pub(super) type Difference = BTreeMap<String, Option<String>>;
+
+/// The shared users at one position.
+#[derive(Clone)]
+pub(super) struct Snapshot {
+    pub(super) position: Position,
+    pub(super) lines: Lines,
+    /// The version of the first note of the newest replacement.
+    start: u64,
+}
+
+/// The result of reading the `users` note stream.
+pub(super) enum Found {
+    /// No replacement was completed. The stream has this many notes.
+    Nothing(u64),
+    Users(Snapshot),
+    /// A note since the newest replacement is lost or corrupt.
+    Damaged,
+}
+
+/// A handle for reading and writing the `users` note stream through this node.
+#[derive(Clone, Copy)]
+pub(super) struct Notes<'a> {
+    pub(super) io: &'a Io,
+    pub(super) store: &'a Store,
+}
+
+impl Notes<'_> {
+    /// The newest note that is committed now.
+    pub(super) async fn newest(self) -> Result<Option<EventRecord>, Refusal> {
+        self.newest_until(u64::MAX).await
+    }
+
+    async fn newest_until(self, end: u64) -> Result<Option<EventRecord>, Refusal> {
+        let range = ReadRange { end, direction: Direction::Backward, ..ReadRange::from(0, 1) };
+        Ok(self.store.read_notes(STREAM, range).await?.events.pop())
+    }
+
+    /// Whether `shared` may replace a copy at `position`: it has a later epoch, or the stream still has the copy's note.
+    pub(super) async fn covers(
+        self,
+        shared: &Snapshot,
+        position: Position,
+    ) -> Result<bool, Refusal> {
+        if shared.position == position || shared.position.epoch > position.epoch {
+            return Ok(true);
+        }
+        match self.newest_until(position.version.saturating_sub(1)).await {
+            Err(Refusal::Read { .. }) => Ok(false),
+            note => Ok(note?.is_some_and(|note| note.event_id == position.id)),
+        }
+    }
+
+    /// Reads the users that are committed now.
+    pub(super) async fn read(self) -> Result<Found, Refusal> {
+        match self.try_read().await {
+            Err(Refusal::Read { cause }) => {
+                tracing::debug!(target: "sierradb_server::users::notes", cause, "failed to read the shared users");
+                Ok(Found::Damaged)
+            }
+            found => found,
+        }
+    }
+
+    async fn try_read(self) -> Result<Found, Refusal> {
+        let Some(newest) = self.newest().await? else { return Ok(Found::Nothing(0)) };
+        let (version, id) = (newest.stream_version + 1, newest.event_id);
+        let mut last = newest;
+        while last.event_name == PART {
+            let Some(before) = last.stream_version.checked_sub(1) else {
+                return Ok(Found::Nothing(version));
+            };
+            let Some(note) = self.newest_until(before).await? else { return Ok(Found::Damaged) };
+            last = note;
+        }
+        let Some((epoch, start, _)) = split(&last) else { return Ok(Found::Damaged) };
+        let (mut reader, mut next) = (Reader::default(), start);
+        while next <= last.stream_version {
+            let range = ReadRange { end: last.stream_version, ..ReadRange::from(next, usize::MAX) };
+            let notes = self.store.read_notes(STREAM, range).await?.events;
+            if notes.is_empty() || !notes.iter().all(|note| reader.add(note, start).is_some()) {
+                return Ok(Found::Damaged);
+            }
+            next += notes.len() as u64;
+        }
+        let position = Position { version, id, epoch };
+        Ok(reader
+            .lines
+            .map_or(Found::Damaged, |lines| Found::Users(Snapshot { position, lines, start })))
+    }
+
+    /// Replaces the users. Durable on return.
+    pub(super) async fn replace(
+        self,
+        (lines, epoch): (Lines, u64),
+        mut expected: ExpectedVersion,
+    ) -> Result<Snapshot, AppendError> {
+        let mut text = Bytes::from(lines.values().flat_map(|it| [it, "\n"]).collect::<String>());
+        let mut parts = 0;
+        while text.len() > self.note_bytes() {
+            let part = text.split_to(self.note_bytes());
+            expected = after(self.append((PART, part), expected, epoch).await?.version);
+            parts += 1;
+        }
+        let payload = join((epoch, parts), &text);
+        let position = self.append((REPLACED, payload), expected, epoch).await?;
+        Ok(Snapshot { position, lines, start: position.version - 1 - parts })
+    }
+
+    /// Changes the users, unless `base` is outdated. Durable on return.
+    pub(super) async fn change(
+        self,
+        base: Snapshot,
+        difference: &Difference,
+    ) -> Result<Snapshot, AppendError> {
+        let Snapshot { position: Position { version, epoch, .. }, mut lines, start } = base;
+        if difference.is_empty() {
+            return Ok(Snapshot { lines, ..base });
+        }
+        let mut text = String::new();
+        for (name, line) in difference {
+            match line {
+                Some(line) => text.extend([line, "\n"]),
+                None => text.extend(["remove ", name, "\n"]),
+            }
+        }
+        apply(&mut lines, text.as_bytes()).expect("these lines name users");
+        let expected = match mutant!(self.io, users_overwritten) {
+            true => ExpectedVersion::Any,
+            false => after(version),
+        };
+        // A replacement now and then keeps the cost of a read in proportion to the number of users.
+        let is_due = version - start > USERS_CHANGES_PER_REPLACEMENT.max(lines.len() as u64);
+        if is_due || text.len() > self.note_bytes() {
+            return self.replace((lines, epoch), expected).await;
+        }
+        let payload = join((epoch, start), text.as_bytes());
+        Ok(Snapshot {
+            position: self.append((CHANGED, payload), expected, epoch).await?,
+            lines,
+            start,
+        })
+    }
+
+    async fn append(
+        self,
+        content: (&str, Bytes),
+        expected: ExpectedVersion,
+        epoch: u64,
+    ) -> Result<Position, AppendError> {
+        let note = note::new(self.io, STREAM, content, expected);
+        let appended = self.store.begin_append(note, Arrival::now(self.io)).await?;
+        let event = appended.events.first().expect("a transaction has an event");
+        Ok(Position { version: event.stream_version + 1, id: event.event_id, epoch })
+    }
+
+    /// The most text that one note gets. The rest of a transaction is much smaller than this.
+    fn note_bytes(self) -> usize {
+        let half = usize::try_from(self.store.max_transaction_bytes() / 2);
+        half.map_or(USERS_NOTE_MAX_BYTES, |half| half.min(USERS_NOTE_MAX_BYTES))
+    }
+}
+
+/// Expects a stream of `count` notes.
+pub(super) fn after(count: u64) -> ExpectedVersion {
+    count.checked_sub(1).map_or(ExpectedVersion::Empty, ExpectedVersion::Exact)
+}
+
+/// Collects the users from the first note of a replacement onwards.
+#[derive(Default)]
+struct Reader {
+    parts: Vec<u8>,
+    lines: Option<Lines>,
+}
+
+impl Reader {
+    /// Returns `None` if the note does not belong here.
+    fn add(&mut self, note: &EventRecord, start: u64) -> Option<()> {
+        if note.event_name == PART {
+            // Later parts belong to a replacement that was interrupted.
+            self.parts.extend(note.payload.iter().filter(|_| self.lines.is_none()));
+            return Some(());
+        }
+        let (_, _, text) = split(note).filter(|(_, first, _)| *first == start)?;
+        match (&mut self.lines, note.event_name == REPLACED) {
+            (Some(lines), false) => apply(lines, text),
+            (None, true) => apply(self.lines.insert(Lines::new()), &[&self.parts, text].concat()),
+            (Some(_), true) | (None, false) => None,
+        }
+    }
+}
+
+fn join((epoch, number): (u64, u64), text: &[u8]) -> Bytes {
+    [format!("{epoch} {number}\n").as_bytes(), text].concat().into()
+}
+
+/// The epoch of a note `replaced` or `changed`, the version at which its replacement begins, and its text.
+fn split(note: &EventRecord) -> Option<(u64, u64, &[u8])> {
+    let mut pieces = note.payload.splitn(2, |byte| *byte == b'\n');
+    let (epoch, number) = str::from_utf8(pieces.next()?).ok()?.split_once(' ')?;
+    let start = match str::from_utf8(&note.event_name).ok()? {
+        REPLACED => note.stream_version.checked_sub(number.parse().ok()?)?,
+        CHANGED => number.parse().ok()?,
+        _ => return None,
+    };
+    Some((epoch.parse().ok()?, start, pieces.next()?))
+}
+
+fn apply(lines: &mut Lines, text: &[u8]) -> Option<()> {
+    for line in str::from_utf8(text).ok()?.lines() {
+        let mut words = line.split(' ');
+        match (words.next()?, words.next()?) {
+            ("user", name) => lines.insert(name.to_owned(), line.to_owned()),
+            ("remove", name) => lines.remove(name),
+            _ => return None,
+        };
+    }
+    Some(())
+}
+
+#[cfg(test)]
+mod tests;

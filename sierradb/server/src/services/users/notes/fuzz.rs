@@ -1,0 +1,56 @@
+//! The entry point through which a fuzzer checks how the shared users are read from their notes.
+
+use std::path::Path;
+
+use bytes::Bytes;
+use sierradb::{Database, DatabaseOptions, ExpectedVersion, Feature};
+use sierradb_io::Io;
+
+use super::{CHANGED, Found, Lines, Notes, PART, REPLACED, Snapshot};
+use crate::data::store::Store;
+
+/// Stores notes with these event names and payloads in a new database in `dir`, and reads the users.
+///
+/// # Panics
+/// If the disk fails, or the reader invents a user, skips an unknown note, or does not find a later change or replacement.
+pub async fn check_user_notes(io: &Io, dir: &Path, input: &[(&str, &[u8])]) {
+    let store = open(io, dir).await;
+    let (notes, mut names) = (Notes { io, store: &store }, Vec::new());
+    for (name, payload) in input {
+        let content = (*name, Bytes::copy_from_slice(payload));
+        names.extend(notes.append(content, ExpectedVersion::Any, 0).await.ok().map(|_| *name));
+    }
+    if let Some(found) = users(notes).await {
+        let newest = names.iter().rfind(|name| ![PART, CHANGED].contains(name));
+        assert_eq!(newest, Some(&REPLACED), "a note was skipped");
+        assert!(found.lines.iter().all(|(name, line)| line.starts_with(&format!("user {name}"))));
+        let difference = [("new".to_owned(), Some("user new on".to_owned()))].into();
+        let changed = notes.change(found, &difference).await.expect("nothing else appends");
+        assert_eq!(users(notes).await.map(|it| it.lines), Some(changed.lines));
+    }
+    notes.replace((Lines::new(), 1), ExpectedVersion::Any).await.expect("the disk works");
+    assert_eq!(users(notes).await.map(|it| it.lines), Some(Lines::new()));
+    store.close().await;
+}
+
+/// Creates a small database that can hold shared users.
+pub(super) async fn open(io: &Io, dir: &Path) -> Store {
+    let options = DatabaseOptions {
+        partition_count: 1,
+        bucket_count: 1,
+        segment_size_bytes: 128 << 10,
+        min_free_bytes: 0,
+        ..DatabaseOptions::default()
+    };
+    let store =
+        Store::from(Database::open_with(io.clone(), dir, options).await.expect("the disk works"));
+    store.enable(Feature::Users).await.expect("the disk works");
+    store
+}
+
+pub(super) async fn users(notes: Notes<'_>) -> Option<Snapshot> {
+    match notes.read().await.expect("the disk works") {
+        Found::Users(snapshot) => Some(snapshot),
+        Found::Nothing(_) | Found::Damaged => None,
+    }
+}

@@ -1,0 +1,183 @@
+//! Passwords, stored as Argon2id hashes, or as SHA-256 hashes if they were imported from Redis.
+//!
+//! Argon2id is deliberately slow. So once a password has been verified, its SHA-256 is cached in memory, which makes
+//! later logins cheap whether they succeed or fail. Until then the latest wrong guesses are cached too, because clients
+//! keep retrying an old password.
+
+use std::collections::VecDeque;
+use std::fmt::Write;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use sha2::{Digest as _, Sha256};
+use sierradb_io::Io;
+
+use crate::base::limits::WRONG_GUESSES_KEPT;
+
+type Digest = [u8; 32];
+
+/// One password of a user.
+#[derive(Clone)]
+pub(super) struct Password {
+    /// The stored hash, or `None` for `auth.password`, which is never stored.
+    hash: Option<String>,
+    known: Arc<Mutex<Known>>,
+}
+
+/// Cached results that allow checking a password without a slow hash.
+enum Known {
+    Is(Digest),
+    /// The latest wrong guesses, newest last.
+    IsNot(VecDeque<Digest>),
+}
+
+/// The SHA-256 of a password that a client has supplied.
+pub(super) struct Guess(Digest);
+
+impl Guess {
+    pub(super) fn of(text: &[u8]) -> Self {
+        Self(Sha256::digest(text).into())
+    }
+}
+
+impl Password {
+    /// Creates the password for the setting `auth.password`.
+    pub(super) fn of_settings(text: &str) -> Self {
+        Self { hash: None, known: Arc::new(Mutex::new(Known::Is(Guess::of(text.as_bytes()).0))) }
+    }
+
+    /// Hashes a clear-text password. This is slow.
+    pub(super) fn new(io: &Io, text: &[u8]) -> Self {
+        let Guess(digest) = Guess::of(text);
+        let hash = slow::hash(io, text).unwrap_or_else(|| hex(&digest));
+        Self { hash: Some(hash), known: Arc::new(Mutex::new(Known::Is(digest))) }
+    }
+
+    /// Creates a password from a stored hash. Returns `None` if the hash is invalid or unsupported.
+    pub(super) fn of_hash(hash: &str) -> Option<Self> {
+        let (hash, known) = match unhex(hash) {
+            Some(digest) => (hex(&digest), Known::Is(digest)),
+            None => {
+                (slow::is_usable(hash).then(|| hash.to_owned())?, Known::IsNot(VecDeque::new()))
+            }
+        };
+        Some(Self { hash: Some(hash), known: Arc::new(Mutex::new(known)) })
+    }
+
+    pub(super) fn hash(&self) -> Option<&str> {
+        self.hash.as_deref()
+    }
+
+    /// Whether both are the same password. Returns `None` if only the password itself could tell, because one of them
+    /// is an Argon2id hash whose password this process has not hashed.
+    pub(super) fn is_same_as(&self, other: &Self) -> Option<bool> {
+        if self.hash == other.hash {
+            return Some(true);
+        }
+        let (guess, checked) =
+            self.guess().map(|it| (it, other)).or_else(|| Some((other.guess()?, self)))?;
+        (!checked.needs_hash(&guess)).then(|| checked.is(&guess))
+    }
+
+    /// Whether the password is stored as SHA-256, which can be compared without a slow hash.
+    pub(super) fn is_sha256(&self) -> bool {
+        self.hash().and_then(unhex).is_some()
+    }
+
+    fn guess(&self) -> Option<Guess> {
+        match &*self.known() {
+            Known::Is(digest) => Some(Guess(*digest)),
+            Known::IsNot(_) => None,
+        }
+    }
+
+    /// Whether [`Self::learn`] must run before [`Self::is`] can check this guess.
+    pub(super) fn needs_hash(&self, Guess(given): &Guess) -> bool {
+        matches!(&*self.known(), Known::IsNot(wrong) if !wrong.contains(given))
+    }
+
+    /// Verifies `text` against the stored hash, and caches the result. This is slow.
+    pub(super) fn learn(&self, text: &[u8]) {
+        let guess = Guess::of(text);
+        if !self.needs_hash(&guess) {
+            return;
+        }
+        let is_right = self.hash().is_some_and(|hash| slow::verifies(hash, text));
+        match &mut *self.known() {
+            known if is_right => *known = Known::Is(guess.0),
+            Known::IsNot(wrong) => {
+                if wrong.len() == WRONG_GUESSES_KEPT {
+                    wrong.pop_front();
+                }
+                wrong.push_back(guess.0);
+            }
+            Known::Is(_) => {}
+        }
+    }
+
+    /// Compares a guess with the cached digest in constant time.
+    pub(super) fn is(&self, Guess(given): &Guess) -> bool {
+        let differs = |own: &Digest| own.iter().zip(given).fold(0, |sum, (a, b)| sum | (a ^ b));
+        matches!(&*self.known(), Known::Is(own) if differs(own) == 0)
+    }
+
+    fn known(&self) -> MutexGuard<'_, Known> {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn hex(digest: &Digest) -> String {
+    digest.iter().fold(String::new(), |mut text, byte| {
+        // Writing into a String cannot fail.
+        write!(text, "{byte:02x}").map_or_else(|_| String::new(), |()| text)
+    })
+}
+
+fn unhex(text: &str) -> Option<Digest> {
+    let digits: Vec<u32> = text.chars().map(|it| it.to_digit(16)).collect::<Option<_>>()?;
+    let (pairs, []) = digits.as_chunks() else { return None };
+    let bytes = pairs.iter().map(|[high, low]| u8::try_from(high << 4 | low).ok());
+    bytes.collect::<Option<Vec<u8>>>()?.try_into().ok()
+}
+
+#[cfg(feature = "argon2")]
+mod slow {
+    use argon2::{Argon2, Params, PasswordHash, PasswordHasher, PasswordVerifier};
+    use sierradb_io::Io;
+
+    use crate::base::limits::{HASH_MAX_KIB, HASH_MAX_PASSES};
+
+    /// Hashes `text` with the default parameters of the `argon2` crate: 19 MiB and two passes.
+    pub(super) fn hash(io: &Io, text: &[u8]) -> Option<String> {
+        let mut salt = [0; 16];
+        io.entropy().fill_secret(&mut salt);
+        let hash: PasswordHash = Argon2::default().hash_password_with_salt(text, &salt).ok()?;
+        Some(hash.to_string())
+    }
+
+    pub(super) fn is_usable(hash: &str) -> bool {
+        let is_whole =
+            |it: &PasswordHash| it.algorithm == argon2::ARGON2ID_IDENT && it.hash.is_some();
+        let params = PasswordHash::new(hash).ok().filter(is_whole).map(|it| Params::try_from(&it));
+        matches!(params, Some(Ok(it)) if it.m_cost() <= HASH_MAX_KIB && it.t_cost() <= HASH_MAX_PASSES)
+    }
+
+    pub(super) fn verifies(hash: &str, text: &[u8]) -> bool {
+        Argon2::default().verify_password(text, hash).is_ok()
+    }
+}
+
+/// Stubs for builds without Argon2id, such as the simulator, which store SHA-256 hashes as Redis does.
+#[cfg(not(feature = "argon2"))]
+mod slow {
+    pub(super) fn hash(_: &sierradb_io::Io, _: &[u8]) -> Option<String> {
+        None
+    }
+
+    pub(super) fn is_usable(_: &str) -> bool {
+        false
+    }
+
+    pub(super) fn verifies(_: &str, _: &[u8]) -> bool {
+        false
+    }
+}

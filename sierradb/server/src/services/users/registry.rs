@@ -1,0 +1,213 @@
+//! The user table of a server. It authenticates logins and serialises changes.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use sierradb_cluster::SharedUsers;
+use sierradb_io::Io;
+use sierradb_protocol::Refusal;
+use sierradb_protocol::command::Auth;
+use tokio::sync::OwnedMutexGuard;
+
+use super::document::{Document, Table, digest_of};
+use super::hasher::{Hasher, Login};
+use super::password::Guess;
+use super::sharing::State;
+use super::sources::{Change, Changed, Edit, Sources, Update};
+use super::user::User;
+use crate::base::clients::Client;
+use crate::base::compute::on_own_thread;
+use crate::base::config::{Config, DEFAULT_USER};
+use crate::base::limits::MAX_LOGIN_BYTES;
+use crate::base::users_error::UsersError;
+
+/// The users of a server, from both the settings and the users file.
+pub(crate) struct Users {
+    pub(super) sources: Arc<Sources>,
+    pub(super) sharing: State,
+    /// The file as it was last read or written. Held while it is changed.
+    pub(super) stored: Arc<tokio::sync::Mutex<Document>>,
+    /// The merged table of all users in effect.
+    current: Mutex<Arc<Table>>,
+    /// Incremented after each change of `current`.
+    generation: AtomicU64,
+    hasher: Arc<Hasher>,
+}
+
+impl Users {
+    /// Loads the users from the settings and the users file. This writes nothing.
+    pub(crate) async fn load(io: &Io, config: &Config) -> Result<Self, UsersError> {
+        let sources = Sources::new(io, config)?;
+        let (stored, has_file) = sources.read_first().await?;
+        Ok(Self {
+            sharing: State::new(&sources, &stored, has_file).await,
+            current: Mutex::new(sources.with(&stored)),
+            stored: Arc::new(stored.into()),
+            sources: Arc::new(sources),
+            generation: AtomicU64::new(0),
+            hasher: Arc::default(),
+        })
+    }
+
+    /// Records in the data directory whether the users require a login, so that the next startup notices if they are
+    /// lost. To be called once the directory is open; every later change does it too. Also lets the servers of other Unix
+    /// users take the lock of a shared users file.
+    pub(crate) async fn mark_directory(&self) {
+        let stored = Arc::clone(&self.stored).lock_owned().await;
+        let sources = Arc::clone(&self.sources);
+        on_own_thread(&self.sources.io, "users", async move {
+            sources.mark(&stored).await;
+            sources.share_lock().await;
+        })
+        .await;
+    }
+
+    /// Returns a counter that increases with each change. Read it before reading the users, so that no change is
+    /// missed.
+    pub(crate) fn generation(&self) -> u64 {
+        self.generation.load(Ordering::SeqCst)
+    }
+
+    /// Returns all users, keyed by name.
+    pub(crate) fn all(&self) -> Arc<Table> {
+        Arc::clone(&self.current.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    pub(crate) fn get(&self, name: &[u8]) -> Option<Arc<User>> {
+        self.all().get(std::str::from_utf8(name).ok()?).cloned()
+    }
+
+    /// A number below 2^53 that is equal on nodes whose users have the same names, flags, key patterns, permissions and
+    /// number of passwords. Nothing in it derives from a password.
+    pub(crate) fn digest(&self) -> u64 {
+        digest_of(self.all().values().map(|user| user.summary()))
+    }
+
+    /// The version of the shared users that this node has, or 0 if it does not share them.
+    pub(crate) fn version(&self) -> u64 {
+        self.sharing.version()
+    }
+
+    /// Returns the state of the shared users that this node publishes to its peers.
+    pub(crate) fn shared(&self) -> SharedUsers {
+        self.sharing.summary()
+    }
+
+    /// The users that a new node may copy, as ACL lines with hashed passwords. `auth.password` is left out. So are shared
+    /// users other than `default`, because their copies would outlive them.
+    pub(crate) fn export(&self) -> String {
+        let is_local = |user: &&Arc<User>| {
+            self.shared() == SharedUsers::None
+                || user.name == DEFAULT_USER
+                || self.sources.is_fixed(&user.name)
+        };
+        self.all().values().filter(is_local).map(|user| user.line() + "\n").collect()
+    }
+
+    /// Makes a new cluster node require a login. The data directory must exist.
+    ///
+    /// This durably stores the users of another node's [`Self::export`] that this node does not define itself. If
+    /// `default` would still be open, it loses `nopass`: nobody can log in as `default` until `auth.password` is set. A
+    /// user with the same name in `auth.users` later replaces such a copy.
+    ///
+    /// # Errors
+    /// Fails if `auth.users` makes `default` open, if `lines` cannot be parsed, or if the file cannot be written.
+    pub(crate) async fn close_like(self: Arc<Self>, lines: String) -> Result<(), UsersError> {
+        self.change(Change::Write(Edit::Adopt(lines)), |_, _| ()).await.map(drop)
+    }
+
+    /// As [`Self::close_like`], for a cluster in which clients without a login have some permissions: they get the same here.
+    pub(crate) async fn limit_like(self: Arc<Self>, lines: String) -> Result<(), UsersError> {
+        self.change(Change::Write(Edit::AdoptLimited(lines)), |_, _| ()).await.map(drop)
+    }
+
+    /// Returns the user of a new connection, or `None` if a login is required.
+    pub(crate) fn without_login(&self) -> Option<Arc<User>> {
+        self.get(DEFAULT_USER.as_bytes()).filter(|user| user.is_open())
+    }
+
+    /// Returns a future that hashes the password, if that must happen before [`Self::log_in`] can check `auth`. Usually
+    /// returns `None`.
+    pub(crate) fn prepare(
+        &self,
+        client: &Arc<Client>,
+        auth: &Auth,
+    ) -> Option<impl Future<Output = ()> + Send + use<>> {
+        let (user, guess) = (self.asked(auth)?, Guess::of(&auth.password));
+        if !user.needs_hash(&guess) {
+            return None;
+        }
+        let login =
+            Login { client: Arc::clone(client), user, password: auth.password.clone(), guess };
+        Some(Arc::clone(&self.hasher).check(self.sources.io.clone(), login))
+    }
+
+    /// Checks the credentials, and returns the authenticated user.
+    pub(crate) fn log_in(&self, auth: &Auth) -> Result<Arc<User>, Refusal> {
+        if auth.user.is_none() && self.without_login().is_some() {
+            return Err(Refusal::NoPasswordConfigured);
+        }
+        let user = self.asked(auth).filter(|user| user.admits(&Guess::of(&auth.password)));
+        user.ok_or(Refusal::WrongLogin)
+    }
+
+    fn asked(&self, auth: &Auth) -> Option<Arc<User>> {
+        let user = self.get(auth.user.as_deref().unwrap_or(DEFAULT_USER.as_bytes()));
+        user.filter(|_| auth.password.len() <= MAX_LOGIN_BYTES)
+    }
+
+    /// Applies a change to the local file only, through [`Self::update`]. Returns the number of users that it deleted
+    /// on request.
+    pub(super) async fn change(
+        self: Arc<Self>,
+        change: Change,
+        follow: impl FnOnce(&Table, &Table) + Send + 'static,
+    ) -> Result<usize, UsersError> {
+        Ok(self.update(Update::Local(change), follow).await?.removed)
+    }
+
+    /// Applies an update atomically. Durable on return. `follow` receives the users before and after the update, even
+    /// if the caller has stopped waiting.
+    pub(super) async fn update(
+        self: Arc<Self>,
+        update: Update,
+        follow: impl FnOnce(&Table, &Table) + Send + 'static,
+    ) -> Result<Changed, UsersError> {
+        self.with_file(move |users, mut known| async move {
+            let is_copy = matches!(update, Update::Copy(..));
+            let changed = users.sources.update(&known, update).await?;
+            let (before, after) = (users.all(), users.sources.with(&changed.stored));
+            known.clone_from(&changed.stored);
+            *users.current.lock().unwrap_or_else(PoisonError::into_inner) = Arc::clone(&after);
+            users.generation.fetch_add(1, Ordering::SeqCst);
+            if is_copy {
+                users.sharing.copied(&changed);
+            }
+            follow(&before, &after);
+            if changed.unsaved.is_none() {
+                users.sources.mark(&known).await;
+            }
+            Ok(changed)
+        })
+        .await
+    }
+
+    /// The result that a change would have. This writes nothing.
+    pub(super) async fn plan(self: Arc<Self>, change: Change) -> Result<Changed, UsersError> {
+        self.with_file(|users, known| async move { users.sources.plan(&known, change).await }).await
+    }
+
+    /// Runs `work` on a thread that may wait for the disk, while nothing else uses the file.
+    async fn with_file<F: Future<Output = Result<Changed, UsersError>> + Send + 'static>(
+        self: Arc<Self>,
+        work: impl FnOnce(Arc<Self>, OwnedMutexGuard<Document>) -> F,
+    ) -> Result<Changed, UsersError> {
+        let known = Arc::clone(&self.stored).lock_owned().await;
+        let io = self.sources.io.clone();
+        let stopped = || Err(UsersError::refused("the server is shutting down"));
+        on_own_thread(&io, "users", work(self, known)).await.unwrap_or_else(stopped)
+    }
+}
+
+#[cfg(test)]
+mod tests;

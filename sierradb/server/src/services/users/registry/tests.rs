@@ -1,0 +1,104 @@
+use std::path::Path;
+
+use sierradb_io::sim::run;
+
+use super::*;
+use crate::base::config::{self, ConfigFile, Machine};
+
+/// The SHA-256 of `foobar`, and another hash.
+const FOOBAR: &str = "#c3ab8ff13720e8ad9047dd39466b3c8974e592c2fa383d4a3960714caef0c4f2";
+const OTHER: &str = "#03ab8ff13720e8ad9047dd39466b3c8974e592c2fa383d4a3960714caef0c4f2";
+
+/// The users of a server that starts in `dir` with these settings.
+async fn start(io: &Io, dir: &str, settings: &str) -> Result<Arc<Users>, UsersError> {
+    let text = format!("dir = '{dir}'\n{settings}");
+    let file = Some(ConfigFile { name: "test.toml".to_owned(), text });
+    let loaded = config::load(&config::Sources { file, ..config::Sources::default() }).unwrap();
+    let machine = Machine { cores: 2, process_id: 1, ..Machine::default() };
+    let users = Users::load(io, &config::check(loaded, &machine).unwrap()).await?;
+    io.disk().create_dir(Path::new(dir)).await.unwrap_or_default();
+    users.mark_directory().await;
+    Ok(Arc::new(users))
+}
+
+fn admits(users: &Users, name: &'static str, password: &'static str) -> bool {
+    users.log_in(&Auth { user: Some(name.into()), password: password.into() }).is_ok()
+}
+
+#[test]
+fn the_digest_covers_permissions_and_ignores_passwords_and_the_order_of_rules() {
+    run(0, |host| async move {
+        let io = host.boot();
+        let digest = async |rules: String| {
+            start(&io, "/a", &format!("auth.users = 'user ann {rules}'")).await.unwrap().digest()
+        };
+        let first = digest(format!("on {FOOBAR} ~a ~b +escan +eget")).await;
+        assert_eq!(first, digest(format!("+eget ~b ~a {OTHER} +escan on")).await);
+        for more in ["off", OTHER, "%R~c", "-eget"] {
+            assert_ne!(first, digest(format!("on {FOOBAR} ~a ~b +escan +eget {more}")).await);
+        }
+    });
+}
+
+#[test]
+fn a_new_node_adopts_users_until_its_own_settings_define_them() {
+    run(0, |host| async move {
+        let io = host.boot();
+        let settings = format!("auth.users = \"user default off\\nuser ann on {FOOBAR} +@all\"");
+        let old = start(&io, "/a", &settings).await.unwrap();
+        start(&io, "/b", "").await.unwrap().close_like(old.export()).await.unwrap();
+        let new = start(&io, "/b", "").await.unwrap();
+        assert!(new.without_login().is_none() && admits(&new, "ann", "foobar"));
+        assert_eq!(new.digest(), old.digest());
+        let new = start(&io, "/b", "auth.users = 'user ann off'").await.unwrap();
+        assert!(new.without_login().is_none() && !admits(&new, "ann", "foobar"));
+    });
+}
+
+#[test]
+fn node_that_adopted_a_login_requirement_later_accepts_auth_password() {
+    run(0, |host| async move {
+        let io = host.boot();
+        let exported = start(&io, "/a", "auth.password = 'hush'").await.unwrap().export();
+        assert_eq!(exported, "user default on ~* +@all\n");
+        for (dir, lines) in [("/b", exported), ("/c", String::new())] {
+            let new = start(&io, dir, "").await.unwrap();
+            Arc::clone(&new).close_like(lines).await.unwrap();
+            assert!(new.without_login().is_none() && !admits(&new, "default", "hush"));
+            let new = start(&io, dir, "auth.password = 'hush'").await.unwrap();
+            assert!(admits(&new, "default", "hush"));
+        }
+        let open = start(&io, "/d", "auth.users = 'user default on nopass'").await.unwrap();
+        let error = open.close_like(String::new()).await.unwrap_err();
+        assert!(error.to_string().starts_with("auth.users lets"), "{error}");
+    });
+}
+
+#[test]
+fn users_that_vanish_from_the_settings_do_not_open_the_server() {
+    run(0, |host| async move {
+        let io = host.boot();
+        let users = start(&io, "/a", "auth.users = 'user default off'").await.unwrap();
+        assert_eq!(users.change(Change::Reload, |_, _| ()).await.unwrap(), 0, "it needs no file");
+        assert!(matches!(start(&io, "/a", "").await, Err(UsersError::Vanished { .. })));
+        assert!(start(&io, "/a", "auth.password = 'hush'").await.is_ok());
+    });
+}
+
+#[test]
+fn reset_is_refused_if_default_would_stay_enabled_with_auth_password() {
+    run(0, |host| async move {
+        let io = host.boot();
+        let users = start(&io, "/a", "auth.password = 'hush'").await.unwrap();
+        let set = |rules: Vec<&'static str>| {
+            let rules = rules.into_iter().map(bytes::Bytes::from).collect();
+            let edit = Edit::Set { name: "default".into(), rules };
+            Arc::clone(&users).change(Change::Write(edit), |_, _| ())
+        };
+        let error = set(vec!["reset", "on"]).await.unwrap_err();
+        assert!(error.to_string().starts_with("reset cannot remove the password"), "{error}");
+        assert!(admits(&users, "default", "hush"));
+        set(vec!["reset"]).await.unwrap();
+        assert!(users.without_login().is_none() && !admits(&users, "default", "hush"));
+    });
+}

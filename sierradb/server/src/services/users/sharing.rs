@@ -1,0 +1,418 @@
+//! Keeps a node's users and the shared users in the log equal.
+//!
+//! In a cluster the log decides: a change is appended first, and each node's file is a copy. On a single-node server the file
+//! decides, and the log follows it for the sake of backups and of nodes that are added later.
+//!
+//! Invariants:
+//! - A change is derived from the newest shared users, and is appended only if they are still the newest.
+//! - A copy never goes back: after a loss of notes, a node keeps its copy until `ACL SHARE` begins a later epoch.
+//! - An upgraded database shares nothing before `ACL SHARE`.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, PoisonError};
+use std::time::Duration;
+
+use sierradb::{AppendError, ExpectedVersion, Feature};
+use sierradb_cluster::{PeerAccess, SharedUsers};
+use sierradb_protocol::Refusal;
+use tokio::sync::{Mutex, MutexGuard};
+
+use super::apply::Effects;
+use super::document::Document;
+use super::notes::{Found, Lines, Notes, Snapshot, after};
+use super::registry::Users;
+use super::sources::{Change, Changed, Edit, Sources, Update};
+use super::stamp::Position;
+use crate::base::compute::on_own_thread;
+use crate::base::errors;
+use crate::base::limits::{USERS_CHANGE_TIMEOUT, USERS_RETRY_PAUSE_MS};
+use crate::base::users_error::{ChangeError, UsersError};
+use crate::data::marker::{self, has_events};
+use crate::data::store::Store;
+
+/// A node's state for synchronising its users with the log.
+pub(super) struct State {
+    /// Held while the log is compared with the file, or either is changed.
+    turn: Mutex<()>,
+    /// The operator keeps the users file elsewhere, so the node does not share users.
+    pub(super) is_external: bool,
+    /// Whether the users file existed at startup, or was written since.
+    has_file: AtomicBool,
+    /// Whether the directory has the marker [`marker::NEW`].
+    is_new: AtomicBool,
+    /// Whether the file lacks changes that are in effect.
+    is_unsaved: AtomicBool,
+    /// The newest note whose users are in effect.
+    position: std::sync::Mutex<Option<Position>>,
+}
+
+impl State {
+    pub(super) async fn new(sources: &Sources, stored: &Document, has_file: bool) -> Self {
+        let is_external = sources.is_external().await;
+        Self {
+            turn: Mutex::new(()),
+            is_external,
+            has_file: has_file.into(),
+            is_new: false.into(),
+            is_unsaved: false.into(),
+            position: stored.position().filter(|_| !is_external).into(),
+        }
+    }
+
+    fn position(&self) -> std::sync::MutexGuard<'_, Option<Position>> {
+        self.position.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn version(&self) -> u64 {
+        self.position().map_or(0, |it| it.version)
+    }
+
+    pub(super) fn has_file(&self) -> bool {
+        self.has_file.load(Ordering::SeqCst)
+    }
+
+    pub(super) fn is_new(&self) -> bool {
+        self.is_new.load(Ordering::SeqCst)
+    }
+
+    pub(super) fn summary(&self) -> SharedUsers {
+        // The position is set before `is_new` is cleared, so they are read in the opposite order.
+        if self.is_new() {
+            return SharedUsers::Pending;
+        }
+        let copy = |Position { version, id, epoch }| SharedUsers::Copy { version, id, epoch };
+        self.position().map_or(SharedUsers::None, copy)
+    }
+
+    /// Records that a copy of the shared users is in effect.
+    pub(super) fn copied(&self, changed: &Changed) {
+        *self.position() = changed.stored.position();
+        self.has_file.store(true, Ordering::SeqCst);
+        let was_unsaved = self.is_unsaved.swap(changed.unsaved.is_some(), Ordering::SeqCst);
+        if let Some(error) = changed.unsaved.as_ref().filter(|_| !was_unsaved) {
+            tracing::warn!(target: "sierradb", "failed to save the shared users in the users file; they are in effect, and the server will retry: {error}");
+        }
+    }
+}
+
+/// How a node's users compare with the log.
+pub(super) enum Status {
+    /// The node has users of its own.
+    Local,
+    /// The node has the newest shared users.
+    Current(Snapshot),
+    /// Notes were lost, so the node keeps the users that it has.
+    Stranded,
+}
+
+/// Why an attempt has not finished.
+enum Stop {
+    /// Another node has changed the users meanwhile.
+    Outdated,
+    Failed(ChangeError),
+}
+
+impl<T: Into<ChangeError>> From<T> for Stop {
+    fn from(error: T) -> Self {
+        Self::Failed(error.into())
+    }
+}
+
+fn stop_of(error: AppendError) -> Stop {
+    match error {
+        AppendError::WrongVersion { .. } => Stop::Outdated,
+        error => errors::of_append(error).into(),
+    }
+}
+
+/// The users and the store of one node.
+#[derive(Clone, Copy)]
+pub(super) struct Sharing<'a> {
+    pub(super) users: &'a Arc<Users>,
+    pub(super) store: &'a Store,
+    pub(super) effects: &'a Effects,
+}
+
+impl<'a> Sharing<'a> {
+    fn state(self) -> &'a State {
+        &self.users.sharing
+    }
+
+    fn notes(self) -> Notes<'a> {
+        Notes { io: &self.users.sources.io, store: self.store }
+    }
+
+    /// Whether the log may have users for this node.
+    pub(super) fn is_enabled(self) -> bool {
+        !self.state().is_external && self.store.features().contains(Feature::Users)
+    }
+
+    /// Whether this node must compare its users with the log.
+    pub(super) fn is_active(self) -> bool {
+        self.is_enabled() || self.state().is_new()
+    }
+
+    /// Carries out a change, and returns how many users it has removed. Durable on return.
+    pub(super) async fn change(self, change: Change) -> Result<usize, ChangeError> {
+        if self.store.node().is_some() {
+            let _turn = self.turn().await?;
+            return self.retry(|| self.try_change(change.clone())).await;
+        }
+        // Access must be revocable while the log accepts no appends.
+        let removed = self.update(Update::Local(change)).await?.removed;
+        self.state().has_file.store(true, Ordering::SeqCst);
+        let io = self.notes().io;
+        // The background task retries, and logs a failure.
+        io.timeout(USERS_CHANGE_TIMEOUT, self.catch_up()).await;
+        Ok(removed)
+    }
+
+    async fn try_change(self, change: Change) -> Result<usize, Stop> {
+        let base = match self.compare().await? {
+            Status::Local => return Ok(self.update(Update::Local(change)).await?.removed),
+            Status::Stranded => return Err(UsersError::Stranded.into()),
+            Status::Current(base) => base,
+        };
+        let is_save = matches!(change, Change::Write(Edit::Save));
+        let Changed { stored, removed, .. } = Arc::clone(self.users).plan(change).await?;
+        stored.text()?;
+        // An outdated file would undo the changes since then.
+        if stored.position().is_some_and(|it| it != base.position) && !self.is_unsaved() {
+            let path = self.users.sources.path.clone();
+            if !is_save {
+                return Err(UsersError::Outdated { path }.into());
+            }
+            return saved(self.update(Update::Copy(base, None)).await?).map(|()| 0);
+        }
+        if self.is_unsaved() {
+            // The file is behind, and a change must not be derived from it.
+            return saved(self.update(Update::Copy(base, None)).await?).and(Err(Stop::Outdated));
+        }
+        let difference = self.users.sources.difference(&base.lines, &stored);
+        let shared = self.notes().change(base, &difference).await.map_err(stop_of)?;
+        let changed = self.update(Update::Copy(shared, Some(stored))).await?;
+        if is_save && difference.is_empty() {
+            saved(changed)?;
+        }
+        Ok(removed)
+    }
+
+    /// Replaces the shared users with the stored users of this node. Durable on return.
+    pub(super) async fn share(self) -> Result<(), ChangeError> {
+        if self.state().is_external {
+            return Err(UsersError::External.into());
+        }
+        let _turn = self.turn().await?;
+        self.store.enable(Feature::Users).await?;
+        self.retry(|| async move {
+            let replaced = match self.notes().read().await? {
+                Found::Users(shared) => {
+                    // A node that merely lags must not undo the changes that it has missed.
+                    if self.known().await.stamp.is_some() {
+                        self.compare().await?;
+                    }
+                    self.replace(shared.position.epoch, after(shared.position.version)).await
+                }
+                Found::Nothing(count) => self.replace(0, after(count)).await,
+                Found::Damaged => self.replace(0, ExpectedVersion::Any).await,
+            };
+            replaced.map(drop)
+        })
+        .await
+    }
+
+    /// Brings the file and the log into agreement, and returns whether that is possible.
+    pub(super) async fn catch_up(self) -> Result<bool, ChangeError> {
+        if !self.is_active() {
+            return Ok(true);
+        }
+        let _turn = self.turn().await?;
+        if self.store.node().is_some() && self.is_enabled() && !self.state().is_new() {
+            let newest = self.notes().newest().await.map(|note| note.map(|it| it.event_id));
+            let known = self.users.stored.lock().await;
+            let is_same = match newest {
+                Err(Refusal::Read { .. }) => false,
+                newest => newest? == known.position().map(|it| it.id),
+            };
+            if is_same && !self.is_unsaved() && (known.stamp.is_none() || known.is_exact_copy()) {
+                return Ok(true);
+            }
+        }
+        Ok(!matches!(self.retry(|| self.compare()).await?, Status::Stranded))
+    }
+
+    /// As [`Self::catch_up`], for a node without a copy. Only the copies of its peers can reveal that notes were lost.
+    pub(super) async fn take_first_copy(self) -> Result<bool, ChangeError> {
+        let peers = self.store.node().map(|node| node.peer_access()).unwrap_or_default();
+        let found = self.notes().read().await?;
+        for (_, peer) in peers {
+            let PeerAccess::Told(access) = peer else { continue };
+            let SharedUsers::Copy { version, id, epoch } = access.shared else { continue };
+            let Found::Users(shared) = &found else { return Ok(false) };
+            if !self.notes().covers(shared, Position { version, id, epoch }).await? {
+                return Ok(false);
+            }
+        }
+        self.catch_up().await
+    }
+
+    async fn compare(self) -> Result<Status, Stop> {
+        let found = match self.is_enabled() {
+            true => self.notes().read().await?,
+            false => Found::Nothing(0),
+        };
+        let known = self.known().await;
+        let is_single = self.store.node().is_none();
+        let file_decides =
+            self.state().has_file() && (is_single || (self.is_alone() && known.stamp.is_none()));
+        let shared = match found {
+            Found::Users(shared) => shared,
+            Found::Nothing(count) if self.state().is_new() => {
+                return self.begin(&known, count).await;
+            }
+            Found::Nothing(_) if is_single || known.stamp.is_none() => return Ok(Status::Local),
+            Found::Damaged if file_decides => {
+                return self.replace(0, ExpectedVersion::Any).await.map(Status::Current);
+            }
+            Found::Nothing(_) | Found::Damaged => return Ok(Status::Stranded),
+        };
+        let position = known.position();
+        // The first node of a new cluster that has users provides them.
+        let is_first = self.state().is_new()
+            && shared.position.version == 1
+            && shared.lines.is_empty()
+            && !known.own_lines().is_empty();
+        let is_current = position == Some(shared.position);
+        if file_decides || is_first || (is_current && !known.is_exact_copy()) {
+            let difference = self.users.sources.difference(&shared.lines, &known);
+            let shared = self.notes().change(shared, &difference).await.map_err(stop_of)?;
+            return Ok(Status::Current(self.published(shared, known).await?));
+        }
+        if let Some(own) = position
+            && !self.notes().covers(&shared, own).await?
+        {
+            return Ok(Status::Stranded);
+        }
+        if !is_current || self.is_unsaved() {
+            let changed = self.update(Update::Copy(shared.clone(), None)).await?;
+            if is_single {
+                saved(changed)?;
+            }
+        }
+        self.set_new(false).await;
+        Ok(Status::Current(shared))
+    }
+
+    /// Shares the users of a new database, whose stream has `count` notes.
+    async fn begin(self, known: &Document, count: u64) -> Result<Status, Stop> {
+        // With notes, an otherwise empty directory could no longer join a cluster.
+        let is_unused = || known.own_lines().is_empty() || !has_events(self.store);
+        if self.store.node().is_none() && is_unused() {
+            return Ok(Status::Local);
+        }
+        match self.store.enable(Feature::Users).await {
+            Err(Refusal::FeatureUnsupported { .. } | Refusal::FeatureNeedsPartitions { .. }) => {
+                self.set_new(false).await;
+                return Ok(Status::Local);
+            }
+            enabled => enabled?,
+        }
+        self.replace(0, after(count)).await.map(Status::Current)
+    }
+
+    /// Writes the stored users as a replacement, in an epoch after `epoch`.
+    async fn replace(self, epoch: u64, expected: ExpectedVersion) -> Result<Snapshot, Stop> {
+        let mut known = self.known().await;
+        if known.stamp.is_none() && !self.state().is_new() {
+            // Before sharing starts, users copied from other nodes count as ordinary stored users, so share them too.
+            let copies: Vec<_> = known.copies().map(|user| user.as_ref().clone()).collect();
+            copies.into_iter().for_each(|user| known.put(user));
+        }
+        let lines: Lines = known.own_lines();
+        // The clock orders this epoch after those whose notes were lost.
+        let last = epoch.max(known.position().map_or(0, |it| it.epoch));
+        let epoch = last.saturating_add(1).max(self.notes().io.clock().wall().0);
+        let shared = self.notes().replace((lines, epoch), expected).await.map_err(stop_of)?;
+        Ok(self.published(shared, known).await?)
+    }
+
+    /// Records that the log has the users of `known`.
+    async fn published(self, shared: Snapshot, known: Document) -> Result<Snapshot, UsersError> {
+        if self.store.node().is_some() {
+            self.update(Update::Copy(shared.clone(), Some(known))).await?;
+        } else {
+            *self.state().position() = Some(shared.position);
+        }
+        self.set_new(false).await;
+        Ok(shared)
+    }
+
+    /// Retries `attempt` while it conflicts with changes by other nodes, up to a time limit.
+    async fn retry<T, F: Future<Output = Result<T, Stop>>>(
+        self,
+        attempt: impl Fn() -> F,
+    ) -> Result<T, ChangeError> {
+        let io = self.notes().io;
+        let deadline = io.clock().now() + USERS_CHANGE_TIMEOUT;
+        loop {
+            match attempt().await {
+                Ok(done) => return Ok(done),
+                Err(Stop::Failed(error)) => return Err(error),
+                Err(Stop::Outdated) if io.clock().now() >= deadline => {
+                    return Err(UsersError::Contended.into());
+                }
+                Err(Stop::Outdated) => {
+                    let mut random = io.entropy().stream("users", io.clock().now().0);
+                    io.sleep(Duration::from_millis(random.below(USERS_RETRY_PAUSE_MS))).await;
+                }
+            }
+        }
+    }
+
+    /// Waits for earlier changes. They take long only while bucket 0 has no leader.
+    async fn turn(self) -> Result<MutexGuard<'a, ()>, Refusal> {
+        let turn = self.notes().io.timeout(USERS_CHANGE_TIMEOUT, self.state().turn.lock());
+        turn.await.ok_or(Refusal::PartitionUnavailable)
+    }
+
+    async fn update(self, update: Update) -> Result<Changed, UsersError> {
+        let effects = self.effects.clone();
+        Arc::clone(self.users)
+            .update(update, move |before, after| effects.follow(before, after))
+            .await
+    }
+
+    async fn known(self) -> Document {
+        self.users.stored.lock().await.clone()
+    }
+
+    fn is_unsaved(self) -> bool {
+        self.state().is_unsaved.load(Ordering::SeqCst)
+    }
+
+    /// Whether no other node can have the users.
+    pub(super) fn is_alone(self) -> bool {
+        self.store.node().is_none_or(|node| node.is_founder() && node.peer_access().is_empty())
+    }
+
+    /// Ignores the stamp of a file that was put into a new directory. It may come from another database.
+    pub(super) async fn forget_stamp(self) {
+        self.users.stored.lock().await.stamp = None;
+        *self.state().position() = None;
+    }
+
+    /// Sets whether the database is new. The marker is only ever removed here; it is harmless if that fails.
+    pub(super) async fn set_new(self, is_new: bool) {
+        if self.state().is_new.swap(is_new, Ordering::SeqCst) && !is_new {
+            let sources = Arc::clone(&self.users.sources);
+            let remove = async move { marker::NEW.set(&sources.io, &sources.dir, false).await };
+            if let Some(Err(error)) = on_own_thread(self.notes().io, "users", remove).await {
+                tracing::warn!(target: "sierradb", "failed to remove the file users.new: {error}");
+            }
+        }
+    }
+}
+
+fn saved(changed: Changed) -> Result<(), Stop> {
+    changed.unsaved.map_or(Ok(()), |error| Err(error.into()))
+}

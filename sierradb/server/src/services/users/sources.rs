@@ -1,0 +1,374 @@
+//! Combines the users of the settings with those of the file, and carries out changes of the file.
+//!
+//! Every change starts from what the file holds at that moment, so it never undoes an edit or a change by another node.
+//!
+//! If no line defines `default`, that user is open. A server that has restricted that user therefore refuses a file that has
+//! lost this line, unless `auth.password` is set. Only `ACL LOAD` accepts such a file, if it has other users.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use sierradb_io::{Io, mutant};
+
+use super::document::{Document, Table};
+use super::file;
+use super::notes::Snapshot;
+use super::user::User;
+use crate::base::config::{Config, DEFAULT_USER};
+use crate::base::limits::MAX_RULES;
+use crate::base::users_error::UsersError;
+use crate::data::marker;
+
+mod copy;
+pub(super) mod fuzz;
+
+/// Name of the file inside the data directory, unless the settings name another.
+const FILE_NAME: &str = "users.acl";
+
+/// The settings that determine where users come from. They are fixed while the server runs.
+pub(super) struct Sources {
+    pub(super) io: Io,
+    pub(super) dir: PathBuf,
+    pub(super) path: PathBuf,
+    /// Whether `auth.users_file` names the path. Then the file must exist.
+    is_named: bool,
+    /// The users of `auth.users`.
+    fixed: Table,
+    /// The value of `auth.password`.
+    password: Option<String>,
+}
+
+/// An operation on the users file.
+#[derive(Clone)]
+pub(crate) enum Change {
+    /// Reads the file again, for `ACL LOAD`.
+    Load,
+    /// Reads the file again, for SIGHUP. The file may be missing if the server has no stored users.
+    Reload,
+    Write(Edit),
+}
+
+/// A change that writes the file.
+#[derive(Clone)]
+pub(crate) enum Edit {
+    Set {
+        name: Bytes,
+        rules: Vec<Bytes>,
+    },
+    Remove(Vec<Bytes>),
+    /// Changes no user, and creates the file if it is missing.
+    Save,
+    /// Adds the users of these lines that are not defined here, and makes `default` need a login.
+    Adopt(String),
+    /// Like `Adopt`, but `default` may stay open if its permissions are limited.
+    AdoptLimited(String),
+}
+
+/// The result of a change.
+pub(super) struct Changed {
+    pub(super) stored: Document,
+    /// How many users [`Edit::Remove`] has removed.
+    pub(super) removed: usize,
+    /// Why the file was not updated, although the users are in effect.
+    pub(super) unsaved: Option<UsersError>,
+}
+
+/// A change of this node's users.
+pub(super) enum Update {
+    /// A change that concerns only the file.
+    Local(Change),
+    /// Makes the file a copy of the shared users. A change through this node also supplies the content that it has planned.
+    Copy(Snapshot, Option<Document>),
+}
+
+impl Changed {
+    fn to(stored: Document, removed: usize) -> Self {
+        Self { stored, removed, unsaved: None }
+    }
+}
+
+impl Sources {
+    pub(super) fn new(io: &Io, config: &Config) -> Result<Self, UsersError> {
+        let fixed = config.users.as_deref().unwrap_or_default();
+        Ok(Self {
+            io: io.clone(),
+            dir: config.dir.clone(),
+            path: config.users_file.clone().unwrap_or_else(|| config.dir.join(FILE_NAME)),
+            is_named: config.users_file.is_some(),
+            fixed: Document::parse(io, "auth.users", fixed, &Document::default())?.table(),
+            password: config.password.clone(),
+        })
+    }
+
+    /// Reads the file at startup. Also returns whether it exists.
+    pub(super) async fn read_first(&self) -> Result<(Document, bool), UsersError> {
+        let text = match self.is_named {
+            true => Some(file::read(&self.io, &self.path).await?),
+            false => file::read_if_present(&self.io, &self.path).await?,
+        };
+        let stored = text.as_ref().map(|text| self.parse(text, &Document::default()));
+        let stored = stored.transpose()?.unwrap_or_else(Document::new);
+        // If the directory cannot be read, opening the database fails next and reports that better.
+        if self.defined_default(&stored).is_none()
+            && marker::REQUIRED.exists(&self.io, &self.dir).await.unwrap_or(false)
+        {
+            if self.password.is_none() && !mutant!(self.io, lost_users_start_open) {
+                return Err(UsersError::Vanished { path: self.path.clone() });
+            }
+            let path = self.path.display();
+            tracing::warn!(target: "sierradb", "neither {path} nor auth.users defines the default user any more: it logs in with auth.password and has all permissions");
+        }
+        Ok((stored, text.is_some()))
+    }
+
+    /// Whether the operator keeps the file elsewhere. The server then never replaces it with the shared users.
+    pub(super) async fn is_external(&self) -> bool {
+        self.is_named || self.io.disk().read_link(&self.path).await.is_ok_and(|it| it.is_some())
+    }
+
+    /// Merges the users of `stored` with those of the settings.
+    pub(super) fn with(&self, stored: &Document) -> Arc<Table> {
+        let mut all = stored.table();
+        all.extend(self.fixed.clone());
+        let default =
+            all.entry(DEFAULT_USER.to_owned()).or_insert_with(|| Arc::new(self.first_default()));
+        if let Some(password) = &self.password {
+            *default = Arc::new(default.with_password(password));
+        }
+        Arc::new(all)
+    }
+
+    /// Records in the data directory whether the users require a login. A failure is logged: they are in force anyway.
+    pub(super) async fn mark(&self, stored: &Document) {
+        if let Err(error) =
+            marker::REQUIRED.set(&self.io, &self.dir, self.is_restricted(stored)).await
+        {
+            tracing::warn!(target: "sierradb", "failed to update the file users.required: {error}. The current users are in effect, but if the users file is lost, the server may start without requiring a login. Check the disk, then restart");
+        }
+    }
+
+    /// Updates the permissions of the lock file, which may be older than those of the users file.
+    pub(super) async fn share_lock(&self) {
+        if let Ok(path) = file::follow_links(&self.io, &self.path).await {
+            file::share_lock(&self.io, &path).await;
+        }
+    }
+
+    /// Carries out an update. `known` is what the file held when it was last read or written. Durable on return.
+    pub(super) async fn update(
+        &self,
+        known: &Document,
+        update: Update,
+    ) -> Result<Changed, UsersError> {
+        match update {
+            Update::Local(change) => self.change(known, change).await,
+            Update::Copy(shared, planned) => self.copy(known, &shared, planned).await,
+        }
+    }
+
+    async fn change(&self, known: &Document, change: Change) -> Result<Changed, UsersError> {
+        let Change::Write(edit) = change else { return self.plan(known, change).await };
+        let path = file::follow_links(&self.io, &self.path).await?;
+        let may_be_shared = self.is_named || path != self.path;
+        let _lock = if may_be_shared { Some(file::lock(&self.io, &path).await?) } else { None };
+        let old = file::read_if_present(&self.io, &path).await?;
+        let is_skipped = matches!(edit, Edit::Save) && mutant!(self.io, users_not_saved);
+        let changed = self.edit(known, (&path, old.as_deref()), edit)?;
+        if !is_skipped {
+            file::replace(&self.io, &path, old.as_deref(), changed.stored.text()?).await?;
+        }
+        Ok(changed)
+    }
+
+    /// The result that a change would have. This writes nothing.
+    pub(super) async fn plan(
+        &self,
+        known: &Document,
+        change: Change,
+    ) -> Result<Changed, UsersError> {
+        let is_asked_for = matches!(change, Change::Load);
+        let text = match change {
+            Change::Write(edit) => {
+                let old = file::read_if_present(&self.io, &self.path).await?;
+                return self.edit(known, (&self.path, old.as_deref()), edit);
+            }
+            Change::Reload if !self.is_named && known.users().next().is_none() => {
+                file::read_if_present(&self.io, &self.path).await?
+            }
+            Change::Load | Change::Reload => Some(file::read(&self.io, &self.path).await?),
+        };
+        let stored = text.map_or_else(|| Ok(known.clone()), |text| self.parse(&text, known))?;
+        if !is_asked_for || stored.users().next().is_none() {
+            self.refuse_to_open(known, &stored)?;
+        }
+        Ok(Changed::to(stored, 0))
+    }
+
+    /// Applies `edit` to the file at `path`, which holds `old`.
+    fn edit(
+        &self,
+        known: &Document,
+        (path, old): (&Path, Option<&str>),
+        edit: Edit,
+    ) -> Result<Changed, UsersError> {
+        let is_save = matches!(edit, Edit::Save);
+        let mut stored = match old {
+            Some(text) if is_save && is_blank(text) => known.clone(),
+            Some(_) if mutant!(self.io, users_edit_lost) => known.clone(),
+            Some(text) => self.parse(text, known)?,
+            // Recreating a shared file from memory could undo changes that another node has made.
+            None if self.is_named && !is_save => {
+                return Err(UsersError::Missing { path: path.to_owned() });
+            }
+            None => known.clone(),
+        };
+        self.refuse_to_open(known, &stored)?;
+        let mut removed = 0;
+        match edit {
+            Edit::Set { name, rules } => stored.put(self.set(&stored, &name, &rules)?),
+            Edit::Remove(names) => removed = self.remove(&mut stored, &names)?,
+            Edit::Adopt(lines) => self.adopt(&mut stored, &lines, |_| false)?,
+            Edit::AdoptLimited(lines) => {
+                self.adopt(&mut stored, &lines, |user| !user.is_unlimited())?
+            }
+            Edit::Save => {}
+        }
+        Ok(Changed::to(stored, removed))
+    }
+
+    fn parse(&self, text: &str, known: &Document) -> Result<Document, UsersError> {
+        if is_blank(text) {
+            return Err(UsersError::Empty { path: self.path.clone() });
+        }
+        let path = self.path.display().to_string();
+        let mut stored = Document::parse(&self.io, &path, text, known)?;
+        stored.remove_copies_of(&self.fixed);
+        // The shared users may have any name. The settings take precedence over them.
+        let is_doubled = |user: &&Arc<User>| self.fixed.contains_key(&user.name);
+        if let Some(user) = stored.users().find(is_doubled).filter(|_| stored.stamp.is_none()) {
+            let name = &user.name;
+            let cause = format!("user {name} is defined in both auth.users and {path}; remove one");
+            return Err(UsersError::refused(cause));
+        }
+        Ok(stored)
+    }
+
+    fn defined_default<'a>(&'a self, stored: &'a Document) -> Option<&'a Arc<User>> {
+        self.fixed.get(DEFAULT_USER).or_else(|| stored.get(DEFAULT_USER))
+    }
+
+    fn requires_login(&self, stored: &Document) -> bool {
+        self.defined_default(stored).is_some_and(|user| !user.is_open())
+    }
+
+    /// Whether clients without a login may do less than they could if the line of `default` were lost.
+    fn is_restricted(&self, stored: &Document) -> bool {
+        self.defined_default(stored).is_some_and(|user| !(user.is_open() && user.is_unlimited()))
+    }
+
+    /// Refuses a file that would open the server only because it has lost the line of `default`.
+    fn refuse_to_open(&self, before: &Document, after: &Document) -> Result<(), UsersError> {
+        let is_open = self.defined_default(after).is_none() && self.password.is_none();
+        match is_open && self.is_restricted(before) {
+            true => Err(UsersError::Vanished { path: self.path.clone() }),
+            false => Ok(()),
+        }
+    }
+
+    /// The user `default` before anybody has changed it. If it has a password, it is never stored as open.
+    fn first_default(&self) -> User {
+        let open = if self.password.is_some() { "resetpass" } else { "nopass" };
+        let mut user = User::new(DEFAULT_USER.as_bytes()).expect("it is a name");
+        for rule in ["on", open, "~*", "+@all"] {
+            user.apply(&self.io, rule.as_bytes()).expect("these are rules");
+        }
+        user
+    }
+
+    fn set(&self, stored: &Document, name: &[u8], rules: &[Bytes]) -> Result<User, UsersError> {
+        let new = User::new(name).map_err(|error| UsersError::refused(error.to_string()))?;
+        self.require_stored(&new.name)?;
+        if rules.len() > MAX_RULES {
+            return Err(UsersError::refused(format!("too many rules: the limit is {MAX_RULES}")));
+        }
+        let is_default = new.name == DEFAULT_USER;
+        let has_fixed_password = is_default && self.password.is_some();
+        let has = |word: &[u8]| rules.iter().any(|rule| rule.eq_ignore_ascii_case(word));
+        let names_password = |rule: &Bytes| rule.first().is_some_and(|it| b"><#!".contains(it));
+        if has_fixed_password
+            && (rules.iter().any(names_password) || has(b"nopass") || has(b"resetpass"))
+        {
+            let cause = "the password of the default user is set by auth.password; change it there";
+            return Err(UsersError::refused(cause));
+        }
+        let mut user = match stored.get(&new.name) {
+            Some(user) => User::clone(user),
+            None if is_default => self.first_default(),
+            None => new,
+        };
+        user.apply_request(&self.io, rules).map_err(UsersError::refused)?;
+        if has_fixed_password && has(b"reset") && user.is_enabled() {
+            return Err(UsersError::refused(
+                "reset cannot remove the password of the default user, which is auth.password: use resetkeys and nocommands instead",
+            ));
+        }
+        Ok(user)
+    }
+
+    fn remove(&self, stored: &mut Document, names: &[Bytes]) -> Result<usize, UsersError> {
+        let mut removed = 0;
+        for name in names.iter().filter_map(|name| std::str::from_utf8(name).ok()) {
+            self.require_stored(name)?;
+            if name == DEFAULT_USER {
+                let cause =
+                    "the default user cannot be removed; disable it with ACL SETUSER default off";
+                return Err(UsersError::refused(cause));
+            }
+            removed += usize::from(stored.remove(name));
+        }
+        Ok(removed)
+    }
+
+    fn adopt(
+        &self,
+        stored: &mut Document,
+        lines: &str,
+        may_stay_open: fn(&User) -> bool,
+    ) -> Result<(), UsersError> {
+        let origin = "the users of the other node";
+        for user in Document::parse(&self.io, origin, lines, &Document::default())?.users() {
+            let is_defined = self.fixed.contains_key(&user.name)
+                || stored.get(&user.name).is_some()
+                || (user.name == DEFAULT_USER && self.password.is_some());
+            if !is_defined {
+                stored.put_copy(User::clone(user));
+            }
+        }
+        let may_stay = self.with(stored).get(DEFAULT_USER).is_some_and(|user| may_stay_open(user));
+        if self.password.is_some() || self.requires_login(stored) || may_stay {
+            return Ok(());
+        }
+        if self.fixed.contains_key(DEFAULT_USER) {
+            return Err(UsersError::refused(
+                "auth.users lets the default user log in without a password; give it a password there, or set it to off",
+            ));
+        }
+        let rules = [Bytes::from_static(b"resetpass")];
+        stored.put_copy(self.set(stored, DEFAULT_USER.as_bytes(), &rules)?);
+        Ok(())
+    }
+
+    fn require_stored(&self, name: &str) -> Result<(), UsersError> {
+        if !self.fixed.contains_key(name) {
+            return Ok(());
+        }
+        let cause = format!("user {name} is defined in auth.users; change it in the settings");
+        Err(UsersError::refused(cause))
+    }
+}
+
+/// Whether a file holds nothing but whitespace, after the byte order mark that some editors write.
+fn is_blank(text: &str) -> bool {
+    text.strip_prefix('\u{feff}').unwrap_or(text).trim().is_empty()
+}

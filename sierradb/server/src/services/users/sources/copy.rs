@@ -1,0 +1,144 @@
+//! Keeps the users file as a copy of the shared users, and finds the differences that an edit of it makes.
+//!
+//! Invariants:
+//! - Users that exist only in the file are never dropped without a backup in `users.acl.local`.
+//! - A node that restricts `default` keeps its own line for it if the shared users have none.
+
+use std::sync::Arc;
+
+use super::{Changed, Sources, is_blank};
+use crate::base::config::DEFAULT_USER;
+use crate::base::users_error::UsersError;
+use crate::data::marker;
+use crate::services::users::document::{Document, Table};
+use crate::services::users::file;
+use crate::services::users::notes::{Difference, Lines, Snapshot};
+use crate::services::users::user::User;
+
+impl Sources {
+    /// The changes that turn the `shared` users into those of `stored`.
+    pub(in crate::services::users) fn difference(
+        &self,
+        shared: &Lines,
+        stored: &Document,
+    ) -> Difference {
+        let (mut wanted, all) = (stored.own_lines(), stored.table());
+        // A node ignores the absence of `default`, so its removal is written as the user that takes its place.
+        if shared.contains_key(DEFAULT_USER) && !all.contains_key(DEFAULT_USER) {
+            wanted.insert(DEFAULT_USER.to_owned(), self.first_default().line());
+        }
+        let is_kept = |name: &String| {
+            wanted.contains_key(name) || all.contains_key(name) || self.fixed.contains_key(name)
+        };
+        let removed = shared.keys().filter(|name| !is_kept(name)).map(|name| (name.clone(), None));
+        let set = wanted.iter().filter(|(name, line)| shared.get(*name) != Some(*line));
+        let set = set.map(|(name, line)| (name.clone(), Some(line.clone())));
+        removed.chain(set).collect()
+    }
+
+    /// Whether a user is defined in `auth.users`, and so is local to this node.
+    pub(in crate::services::users) fn is_fixed(&self, name: &str) -> bool {
+        self.fixed.contains_key(name)
+    }
+
+    /// Puts the shared users into effect, even if the file cannot be written.
+    pub(super) async fn copy(
+        &self,
+        known: &Document,
+        shared: &Snapshot,
+        planned: Option<Document>,
+    ) -> Result<Changed, UsersError> {
+        let is_planned = planned.is_some();
+        let base = planned.unwrap_or_else(|| known.clone());
+        // Before the users were shared, a new node copied the stored users of its peer too.
+        let keeps_copies =
+            known.stamp.is_some() || marker::NEW.exists(&self.io, &self.dir).await.unwrap_or(false);
+        let stored = self.with_shared(base, shared, keeps_copies)?;
+        let unsaved = self.save_copy(known, &stored, is_planned).await.err();
+        Ok(Changed { stored, removed: 0, unsaved })
+    }
+
+    fn with_shared(
+        &self,
+        mut stored: Document,
+        shared: &Snapshot,
+        keeps_copies: bool,
+    ) -> Result<Document, UsersError> {
+        let (own, before) = (stored.own_lines(), stored.table());
+        let new = shared.lines.iter().filter(|(name, line)| own.get(*name) != Some(*line));
+        let text: String = new.flat_map(|(_, line)| [line, "\n"]).collect();
+        let new: Table =
+            Document::parse(&self.io, "the shared users", &text, &Document::default())?.table();
+        for name in before.keys().filter(|name| !shared.lines.contains_key(*name)) {
+            if own.contains_key(name) || !keeps_copies {
+                stored.remove(name);
+            }
+        }
+        new.into_values().for_each(|user| stored.put(Arc::unwrap_or_clone(user)));
+        if let Some(default) = before.get(DEFAULT_USER) {
+            // Keep a stricter local `default`: it may have been copied from a peer whose settings require a login, and
+            // settings are not shared.
+            let is_local =
+                !own.contains_key(DEFAULT_USER) || !shared.lines.contains_key(DEFAULT_USER);
+            let other =
+                stored.get(DEFAULT_USER).filter(|_| shared.lines.contains_key(DEFAULT_USER));
+            if is_local && strictness(default) > other.map_or(0, |user| strictness(user)) {
+                stored.put_copy(User::clone(default));
+            }
+        }
+        stored.set_position(shared.position);
+        Ok(stored)
+    }
+
+    async fn save_copy(
+        &self,
+        known: &Document,
+        stored: &Document,
+        is_planned: bool,
+    ) -> Result<(), UsersError> {
+        let path = file::follow_links(&self.io, &self.path).await?;
+        let old = file::read_if_present(&self.io, &path).await?;
+        let mut content = stored.clone();
+        // A planned change has already read the file and includes its edits.
+        if let Some(text) = old.as_ref().filter(|text| !is_planned && !is_blank(text)) {
+            match self.parse(text, known) {
+                // Somebody may have edited the file, and not have sent ACL LOAD yet. Only the stamp proves that: a file
+                // without one may be the first file, which failed writes have left behind.
+                Ok(mut found) if known.is_exact_copy() && found.stamp == known.stamp => {
+                    found.repeat_change(known, stored);
+                    content = found;
+                }
+                Ok(found) if !has_own_users(&found, known, stored) => {}
+                Ok(_) | Err(_) => self.set_aside(text).await?,
+            }
+        }
+        let text = content.text()?;
+        if old.as_ref() == Some(&text) {
+            return Ok(());
+        }
+        file::replace(&self.io, &path, old.as_deref(), text).await
+    }
+
+    async fn set_aside(&self, text: &str) -> Result<(), UsersError> {
+        let path = self.path.with_added_extension("local");
+        let old = file::read_if_present(&self.io, &path).await?;
+        file::replace(&self.io, &path, old.as_deref(), text.to_owned()).await?;
+        tracing::warn!(target: "sierradb", "the shared users replace the content of {}, which was saved as {}; add any users that you still need with ACL SETUSER", self.path.display(), path.display());
+        Ok(())
+    }
+}
+
+/// Whether the file `found` has users that would be lost if `stored` replaced it.
+fn has_own_users(found: &Document, known: &Document, stored: &Document) -> bool {
+    let is_older_copy = known.stamp.is_some() && found.is_exact_copy();
+    let (lines, shared) = (found.own_lines(), stored.own_lines());
+    !is_older_copy && !lines.is_empty() && lines != shared
+}
+
+/// How much the user `default` restricts clients without a login.
+fn strictness(default: &User) -> u8 {
+    match default.is_open() {
+        true => u8::from(!default.is_unlimited()),
+        false => 2,
+    }
+}

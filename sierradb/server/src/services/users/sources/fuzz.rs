@@ -1,0 +1,136 @@
+//! The entry point through which a fuzzer checks how the users file is read, merged with the settings and changed.
+
+use std::path::Path;
+
+use bytes::Bytes;
+use sierradb_io::Io;
+
+use super::{Change, Edit, FILE_NAME, Sources};
+use crate::base::config::DEFAULT_USER;
+use crate::services::users::document::Document;
+use crate::services::users::file;
+use crate::services::users::fuzz::{describe, may_hash_slowly};
+
+/// The users that a server starts with, and one change.
+#[derive(Debug, Clone, Copy)]
+pub struct UsersInput<'a> {
+    /// The content of the users file.
+    pub file: &'a [u8],
+    /// `set <name> <rule> …`, `remove <name> …`, `adopt <lines>` or `limit <lines>`. Anything else is `ACL SAVE`.
+    pub change: &'a str,
+    /// The value of `auth.users`.
+    pub users: &'a str,
+    /// The value of `auth.password`.
+    pub password: Option<&'a str>,
+}
+
+/// Starts with the users of `input` and makes its change. Returns whether the file is accepted. `dir` must be an empty
+/// directory.
+///
+/// # Panics
+/// If the disk fails, a byte order mark or CRLF changes the result, a rejected change alters the file, an accepted change
+/// affects other users or is lost in a restart, or losing the file opens the server.
+pub async fn check_users_file(io: &Io, dir: &Path, input: UsersInput<'_>) -> bool {
+    let UsersInput { file, change, users, password } = input;
+    if [file, change.as_bytes(), users.as_bytes()].into_iter().any(may_hash_slowly) {
+        return false;
+    }
+    let Ok(fixed) = Document::parse(io, "auth.users", users, &Document::default()) else {
+        return false;
+    };
+    let sources = Sources {
+        io: io.clone(),
+        dir: dir.to_owned(),
+        path: dir.join(FILE_NAME),
+        is_named: false,
+        fixed: fixed.table(),
+        password: password.map(str::to_owned),
+    };
+    let stored = start(&sources, file).await;
+    let Some(text) = std::str::from_utf8(file).ok().filter(|text| !text.contains('\0')) else {
+        assert!(stored.is_err(), "a file that is not text was accepted");
+        return false;
+    };
+    if !text.contains('\r') && !text.starts_with('\u{feff}') {
+        let windows = format!("\u{feff}{}", text.replace('\n', "\r\n"));
+        let again = start(&sources, windows.as_bytes()).await;
+        assert_eq!(again.as_ref().map(contents), stored.as_ref().map(contents));
+    }
+    let Ok(stored) = stored else { return false };
+    let written = stored.text().expect("the input is small");
+    assert!(written.len() <= 64 * file.len() + 128, "{text:?} became {written:?}");
+    sources.mark(&stored).await;
+    let stored = check_change(&sources, stored, change).await;
+    sources.mark(&stored).await;
+    if let Ok(lost) = start(&sources, b"# The users were lost.").await {
+        assert!(is_open(&sources, &stored) || !is_open(&sources, &lost), "the server opened");
+    }
+    true
+}
+
+/// Replaces the file, and reads it as a server does at startup.
+async fn start(sources: &Sources, file: &[u8]) -> Result<Document, String> {
+    let file = Bytes::copy_from_slice(file);
+    sources.io.replace_file(&sources.dir, FILE_NAME, file).await.expect("the disk works");
+    sources.read_first().await.map(|(stored, _)| stored).map_err(|error| error.to_string())
+}
+
+/// Makes a change, checks what it has done to the file, and returns the users that are stored afterwards.
+async fn check_change(sources: &Sources, before: Document, change: &str) -> Document {
+    let (verb, rest) = change.split_once(' ').unwrap_or((change, ""));
+    let mut words = rest.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes()));
+    let edit = match verb {
+        "set" => Edit::Set { name: words.next().unwrap_or_default(), rules: words.collect() },
+        "remove" => Edit::Remove(words.collect()),
+        "adopt" => Edit::Adopt(rest.to_owned()),
+        "limit" => Edit::AdoptLimited(rest.to_owned()),
+        _ => Edit::Save,
+    };
+    let old = file::read(&sources.io, &sources.path).await.expect("the file was read before");
+    let changed = sources.change(&before, Change::Write(edit)).await;
+    let new = file::read(&sources.io, &sources.path).await.expect("the file is still text");
+    let Ok(changed) = changed else {
+        assert_eq!(new, old, "the change was rejected");
+        return before;
+    };
+    let after = changed.stored;
+    let (restarted, _) = sources.read_first().await.expect("a written file is valid");
+    assert_eq!(contents(&restarted), contents(&after));
+    let loaded = sources.change(&before, Change::Load).await.expect("a written file is valid");
+    assert_eq!(contents(&loaded.stored), contents(&after));
+    assert!(!new.lines().any(has_clear_text), "{new}");
+
+    let mut removed = 0;
+    for user in before.users() {
+        let (name, now) = (user.name.as_str(), after.get(&user.name).map(|it| describe(it)));
+        match verb {
+            "remove" if rest.split(' ').any(|it| it == name) => {
+                assert_eq!(now, None);
+                removed += 1;
+            }
+            "set" if rest.split(' ').next() == Some(name) => assert!(now.is_some()),
+            "adopt" | "limit" if name == DEFAULT_USER => assert!(now.is_some()),
+            _ => assert_eq!(now, Some(describe(user))),
+        }
+    }
+    assert_eq!(changed.removed, removed);
+    assert!(!(matches!(verb, "adopt" | "limit") && is_open(sources, &after)), "{new}");
+    after
+}
+
+/// The text that would be written, and all users.
+fn contents(document: &Document) -> (Option<String>, Vec<String>) {
+    (document.text().ok(), document.users().map(|user| describe(user)).collect())
+}
+
+/// Whether a client without a login may do everything.
+fn is_open(sources: &Sources, stored: &Document) -> bool {
+    sources.with(stored).get(DEFAULT_USER).is_some_and(|it| it.is_open() && it.is_unlimited())
+}
+
+/// Whether a line defines a user with a clear-text password.
+fn has_clear_text(line: &str) -> bool {
+    let mut words = line.split_whitespace();
+    words.next().is_some_and(|first| !first.starts_with('#'))
+        && words.skip(1).any(|rule| rule.starts_with(['>', '<']))
+}

@@ -1,0 +1,467 @@
+//! One user, and the ACL rules that define it.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use sierradb_io::{Io, mutant};
+use sierradb_protocol::command::{ALL_CATEGORIES, Entry};
+use sierradb_protocol::{Quoted, glob_matches_exactly};
+
+use super::password::{Guess, Password};
+use crate::base::limits::{MAX_PASSWORDS, MAX_RULE_BYTES, MAX_STREAM_RULES, MAX_USER_NAME_BYTES};
+
+mod effect;
+
+/// Redis categories that have no commands in SierraDB. They are accepted because ACLs written for Redis often revoke
+/// them.
+const EMPTY_CATEGORIES: [&str; 10] = [
+    "array",
+    "bitmap",
+    "geo",
+    "hash",
+    "hyperloglog",
+    "list",
+    "scripting",
+    "set",
+    "sortedset",
+    "string",
+];
+
+/// The kind of access to a stream.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Access {
+    Read,
+    Write,
+}
+
+/// The reason why a rule cannot be applied. Messages never quote text that may be a password.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(super) enum RuleError {
+    #[error("a user name must be 1 to {MAX_USER_NAME_BYTES} bytes of UTF-8 without whitespace")]
+    Name,
+    #[error(
+        "unknown rule; expected on, off, >password, ~pattern, %R~pattern, +command, -@category or similar"
+    )]
+    Unknown,
+    #[error("the rule is longer than {MAX_RULE_BYTES} bytes")]
+    TooLong,
+    #[error("a pattern must be non-empty UTF-8 without whitespace; use ? to match any byte")]
+    Pattern,
+    #[error("unknown command or category {0}; see ACL CAT")]
+    Command(Quoted),
+    #[error("a hash must be 64 hex digits of SHA-256, or $argon2id$… as shown by ACL LIST")]
+    Hash,
+    #[error("a password cannot be empty; use nopass to allow logins without one")]
+    EmptyPassword,
+    #[error(
+        "the user has no such password, or it is stored as another hash; see ACL GETUSER, or remove it with <password"
+    )]
+    NoSuchPassword,
+    #[error("a user can have at most {MAX_PASSWORDS} passwords and {MAX_STREAM_RULES} patterns")]
+    TooMany,
+    #[error(
+        "channel rules are not supported; a user who may read a stream may also subscribe to it"
+    )]
+    Channel,
+    #[error("selectors are not supported; create a second user")]
+    Selector,
+    #[error(
+        "adding a pattern after {0} does not have any effect, because patterns only add streams. Put resetkeys first to start with an empty list of patterns"
+    )]
+    Included(String),
+    #[error("AUTH, HELLO, QUIT and RESET are always allowed; use off to disable a user")]
+    AlwaysAllowed,
+    #[error("this Redis category has no commands in SierraDB; see ACL CAT")]
+    EmptyCategory,
+    #[error("payloads are never sanitized, so this rule has no effect; remove it")]
+    Sanitize,
+}
+
+/// A pattern of streams that a user may access.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct StreamRule {
+    glob: String,
+    /// The only access that the rule grants, or `None` for both reading and writing.
+    only: Option<Access>,
+}
+
+/// An ACL user. A new user is disabled and has no permissions.
+#[derive(Clone)]
+pub(crate) struct User {
+    pub(crate) name: String,
+    is_enabled: bool,
+    takes_any_password: bool,
+    passwords: Vec<Password>,
+    streams: Vec<StreamRule>,
+    /// The command rules as given, so that `+@read` also covers commands that a later release adds.
+    command_rules: Vec<String>,
+    /// The commands and subcommands that `command_rules` allow, as `(parent, name)`.
+    commands: BTreeSet<(&'static str, &'static str)>,
+    /// Whether the user may run all commands on all streams.
+    is_unlimited: bool,
+}
+
+impl User {
+    pub(super) fn new(name: &[u8]) -> Result<Self, RuleError> {
+        let name = word(name).filter(|name| name.len() <= MAX_USER_NAME_BYTES);
+        Ok(Self {
+            name: name.ok_or(RuleError::Name)?.to_owned(),
+            is_enabled: false,
+            takes_any_password: false,
+            passwords: Vec::new(),
+            streams: Vec::new(),
+            command_rules: Vec::new(),
+            commands: BTreeSet::new(),
+            is_unlimited: false,
+        })
+    }
+
+    /// Applies the rules of an `ACL SETUSER`, and refuses those that would have no effect.
+    pub(super) fn apply_request(&mut self, io: &Io, rules: &[Bytes]) -> Result<(), String> {
+        for (at, rule) in rules.iter().enumerate() {
+            let (earlier, rest) = rules.split_at(at);
+            self.require_effect(rule, earlier, rest.get(1..).unwrap_or_default())
+                .or_else(|error| mutant!(io, idle_rule_accepted).then_some(()).ok_or(error))
+                .and_then(|()| self.apply(io, rule))
+                .map_err(|error| format!("rule {}: {error}", at + 1))?;
+        }
+        Ok(())
+    }
+
+    /// Applies one rule. A rule with a clear-text password is slow, because it is hashed.
+    pub(super) fn apply(&mut self, io: &Io, rule: &[u8]) -> Result<(), RuleError> {
+        if rule.len() > MAX_RULE_BYTES {
+            return Err(RuleError::TooLong);
+        }
+        match rule {
+            [b'>'] => return Err(RuleError::EmptyPassword),
+            [b'>', text @ ..] => self.add_password(text, || Password::new(io, text))?,
+            [b'<', text @ ..] => {
+                self.learn(text);
+                self.remove_password(|it| it.is(&Guess::of(text)))?;
+            }
+            [b'#', hash @ ..] => self.add_hash(hash)?,
+            [b'!', hash @ ..] => self.remove_hash(hash)?,
+            [b'+' | b'-', ..] => self.add_commands(rule)?,
+            b"&*" => {}
+            [b'&', ..] => return Err(RuleError::Channel),
+            [b'(', ..] => return Err(RuleError::Selector),
+            _ => match StreamRule::parse(rule)? {
+                Some(streams) => self.add_streams(streams)?,
+                None => self.apply_word(&rule.to_ascii_lowercase())?,
+            },
+        }
+        let has_all_streams =
+            [Access::Read, Access::Write].iter().all(|it| self.has_all_from(*it, b""));
+        self.is_unlimited = has_all_streams && self.commands.len() == Entry::all().count();
+        Ok(())
+    }
+
+    fn apply_word(&mut self, rule: &[u8]) -> Result<(), RuleError> {
+        match rule {
+            b"on" | b"off" => self.is_enabled = rule == b"on",
+            b"nopass" | b"resetpass" => {
+                self.passwords.clear();
+                self.takes_any_password = rule == b"nopass";
+            }
+            b"resetkeys" => self.streams.clear(),
+            b"allcommands" => self.add_commands(b"+@all")?,
+            b"nocommands" => self.add_commands(b"-@all")?,
+            b"reset" => *self = Self::new(self.name.as_bytes())?,
+            // Accepted without effect, because Redis ACL files contain these rules.
+            b"allchannels" | b"resetchannels" | b"clearselectors" => {}
+            b"sanitize-payload" | b"skip-sanitize-payload" => {}
+            _ => return Err(RuleError::Unknown),
+        }
+        Ok(())
+    }
+
+    fn add_password(
+        &mut self,
+        text: &[u8],
+        new: impl FnOnce() -> Password,
+    ) -> Result<(), RuleError> {
+        self.learn(text);
+        let guess = Guess::of(text);
+        if self.passwords.iter().any(|it| it.is(&guess)) {
+            Ok(())
+        } else {
+            self.push_password(new())
+        }
+    }
+
+    fn add_hash(&mut self, hash: &[u8]) -> Result<(), RuleError> {
+        let password = word(hash).and_then(Password::of_hash).ok_or(RuleError::Hash)?;
+        // SHA-256 replaces other hashes of its password. After a restart, `!` could not find those.
+        if password.is_sha256() {
+            self.passwords.retain(|it| it.is_sha256() || it.is_same_as(&password) != Some(true));
+        }
+        let is_there = self.passwords.iter().any(|it| it.hash() == password.hash());
+        if is_there { Ok(()) } else { self.push_password(password) }
+    }
+
+    /// Removes the password that has this hash, in every form that can be recognized.
+    fn remove_hash(&mut self, hash: &[u8]) -> Result<(), RuleError> {
+        let given = word(hash).and_then(Password::of_hash).ok_or(RuleError::Hash)?;
+        // Prefer the stored entry, which may have cached its password's digest during a login.
+        let stored = self.passwords.iter().find(|it| it.hash() == given.hash()).cloned();
+        let given = stored.unwrap_or(given);
+        self.remove_password(|it| it.is_same_as(&given) == Some(true))?;
+        if self.passwords.iter().any(|it| it.is_same_as(&given).is_none()) {
+            tracing::warn!(target: "sierradb", user = self.name, "a password was removed by its hash, but the user has other hashes that cannot be compared with it; if the same password was also added in another form, remove it with <password");
+        }
+        Ok(())
+    }
+
+    fn push_password(&mut self, password: Password) -> Result<(), RuleError> {
+        if self.passwords.len() >= MAX_PASSWORDS {
+            return Err(RuleError::TooMany);
+        }
+        self.passwords.push(password);
+        self.takes_any_password = false;
+        Ok(())
+    }
+
+    fn remove_password(&mut self, is_it: impl Fn(&Password) -> bool) -> Result<(), RuleError> {
+        let count = self.passwords.len();
+        self.passwords.retain(|it| !is_it(it));
+        if self.passwords.len() < count { Ok(()) } else { Err(RuleError::NoSuchPassword) }
+    }
+
+    fn add_streams(&mut self, new: StreamRule) -> Result<(), RuleError> {
+        if let Some(known) = self.streams.iter_mut().find(|it| it.glob == new.glob) {
+            known.only = known.only.filter(|_| known.only == new.only);
+        } else if self.streams.len() < MAX_STREAM_RULES {
+            self.streams.push(new);
+        } else {
+            return Err(RuleError::TooMany);
+        }
+        // `~*` stands alone, so that ACL SETUSER accepts what ACL LIST shows.
+        if self.streams.iter().any(StreamRule::is_all) {
+            self.streams.retain(StreamRule::is_all);
+        }
+        Ok(())
+    }
+
+    /// Applies a command rule, which begins with `+` or `-`.
+    fn add_commands(&mut self, rule: &[u8]) -> Result<(), RuleError> {
+        let rule = String::from_utf8_lossy(rule).to_ascii_lowercase();
+        apply_command_rule(&mut self.commands, &rule)?;
+        let undoes_read = rule == "+@read" && self.command_rules.iter().any(|it| it == "-@read");
+        // This rule supersedes earlier rules with the same target.
+        let target = rule.get(1..);
+        self.command_rules.retain(|earlier| target != Some("@all") && earlier.get(1..) != target);
+        self.command_rules.push(rule);
+        if undoes_read {
+            // `-@read` revoked more than `+@read` grants, so recompute the permissions from the remaining rules.
+            self.commands.clear();
+            self.command_rules
+                .iter()
+                .try_for_each(|it| apply_command_rule(&mut self.commands, it))?;
+        }
+        Ok(())
+    }
+
+    /// Returns a copy of the user whose only password is `text`, from `auth.password`.
+    pub(super) fn with_password(&self, text: &str) -> Self {
+        Self {
+            passwords: vec![Password::of_settings(text)],
+            takes_any_password: false,
+            ..self.clone()
+        }
+    }
+
+    pub(super) fn is_enabled(&self) -> bool {
+        self.is_enabled
+    }
+
+    /// Whether the user is enabled and needs no password.
+    pub(super) fn is_open(&self) -> bool {
+        self.is_enabled && self.takes_any_password
+    }
+
+    /// Whether `guess` authenticates the user, judging only by cached results.
+    pub(super) fn admits(&self, guess: &Guess) -> bool {
+        self.is_open() || (self.is_enabled && self.passwords.iter().any(|it| it.is(guess)))
+    }
+
+    /// Whether [`Self::learn`] must run to decide if `guess` authenticates the user.
+    pub(super) fn needs_hash(&self, guess: &Guess) -> bool {
+        self.is_enabled
+            && !self.admits(guess)
+            && self.passwords.iter().any(|it| it.needs_hash(guess))
+    }
+
+    /// Verifies `text` against each password, and caches the results. This is slow.
+    pub(super) fn learn(&self, text: &[u8]) {
+        self.passwords.iter().for_each(|password| password.learn(text));
+    }
+
+    pub(crate) fn is_unlimited(&self) -> bool {
+        self.is_unlimited
+    }
+
+    pub(super) fn may_run(&self, entry: Entry) -> bool {
+        self.commands.contains(&key(entry))
+    }
+
+    pub(crate) fn may(&self, access: Access, stream_id: &[u8]) -> bool {
+        self.is_unlimited || self.globs(access).any(|glob| glob_matches_exactly(glob, stream_id))
+    }
+
+    /// Whether the user has `access` to all streams that begin with `prefix`, through a pattern `<head>*` where
+    /// `prefix` starts with `<head>`.
+    pub(super) fn has_all_from(&self, access: Access, prefix: &[u8]) -> bool {
+        self.prefixes(access).any(|head| prefix.starts_with(head))
+    }
+
+    /// Returns the literal prefix of each pattern of the form `<prefix>*` that grants `access`.
+    pub(crate) fn prefixes(&self, access: Access) -> impl Iterator<Item = &[u8]> {
+        let heads = self.globs(access).filter_map(|glob| glob.strip_suffix(b"*"));
+        heads.filter(|head| plain_head(head) == *head)
+    }
+
+    fn globs(&self, access: Access) -> impl Iterator<Item = &[u8]> {
+        let rules = self.streams.iter().filter(move |it| it.only.is_none_or(|only| only == access));
+        rules.map(|rule| rule.glob.as_bytes())
+    }
+
+    /// Whether this user provably has every permission that `other` has.
+    pub(crate) fn covers(&self, other: &Self) -> bool {
+        let has = |access, glob| {
+            self.globs(access).any(|own| own == glob) || self.has_all_from(access, plain_head(glob))
+        };
+        let has_all = |access| other.globs(access).all(|glob| has(access, glob));
+        (self.is_enabled || !other.is_enabled)
+            && self.commands.is_superset(&other.commands)
+            && has_all(Access::Read)
+            && has_all(Access::Write)
+    }
+
+    /// Returns `on` or `off`, followed by `nopass` if the user needs no password.
+    pub(crate) fn flags(&self) -> impl Iterator<Item = &'static str> {
+        let state = if self.is_enabled { "on" } else { "off" };
+        [state].into_iter().chain(self.takes_any_password.then_some("nopass"))
+    }
+
+    pub(crate) fn hashes(&self) -> impl Iterator<Item = &str> {
+        self.passwords.iter().filter_map(Password::hash)
+    }
+
+    /// Returns the stream rules, separated by spaces.
+    pub(crate) fn stream_rules(&self) -> String {
+        self.streams.iter().map(StreamRule::text).collect::<Vec<_>>().join(" ")
+    }
+
+    /// Returns the command rules, always starting with `+@all` or `-@all`.
+    pub(crate) fn command_rules(&self) -> String {
+        let is_based = self.command_rules.first().is_some_and(|rule| rule.ends_with("@all"));
+        let base = (!is_based).then_some("-@all");
+        base.into_iter()
+            .chain(self.command_rules.iter().map(String::as_str))
+            .collect::<Vec<_>>()
+            .join(" ")
+    }
+
+    /// Describes the user without its passwords, which are only counted. The order of the rules makes no difference.
+    pub(super) fn summary(&self) -> String {
+        let mut streams = self.streams.clone();
+        streams.sort_by(|a, b| a.glob.cmp(&b.glob));
+        let mut words = vec![self.name.clone(), self.passwords.len().to_string()];
+        words.extend(self.flags().map(str::to_owned));
+        words.extend(streams.iter().map(StreamRule::text));
+        words.extend(self.commands.iter().map(|(parent, name)| format!("+{parent}|{name}")));
+        words.join(" ")
+    }
+
+    /// Returns the ACL line that recreates this user.
+    pub(crate) fn line(&self) -> String {
+        let mut words = vec!["user".to_owned(), self.name.clone()];
+        words.extend(self.flags().map(str::to_owned));
+        words.extend(self.hashes().map(|hash| format!("#{hash}")));
+        words.extend([self.stream_rules(), self.command_rules()]);
+        words.retain(|word| !word.is_empty());
+        words.join(" ")
+    }
+}
+
+impl StreamRule {
+    /// Parses a stream rule. Returns `None` for any other kind of rule.
+    fn parse(rule: &[u8]) -> Result<Option<Self>, RuleError> {
+        let (glob, only) = match rule {
+            [b'~', glob @ ..] => (glob, None),
+            [b'%', rest @ ..] => {
+                let mut parts = rest.splitn(2, |byte| *byte == b'~');
+                let only = match parts.next().map(<[u8]>::to_ascii_uppercase).as_deref() {
+                    Some(b"R") => Some(Access::Read),
+                    Some(b"W") => Some(Access::Write),
+                    Some(b"RW" | b"WR") => None,
+                    _ => return Err(RuleError::Unknown),
+                };
+                (parts.next().unwrap_or_default(), only)
+            }
+            _ if rule.eq_ignore_ascii_case(b"allkeys") => (b"*".as_slice(), None),
+            _ => return Ok(None),
+        };
+        Ok(Some(Self { glob: word(glob).ok_or(RuleError::Pattern)?.to_owned(), only }))
+    }
+
+    fn is_all(&self) -> bool {
+        self.glob == "*" && self.only.is_none()
+    }
+
+    fn text(&self) -> String {
+        let glob = &self.glob;
+        match self.only {
+            None => format!("~{glob}"),
+            Some(Access::Read) => format!("%R~{glob}"),
+            Some(Access::Write) => format!("%W~{glob}"),
+        }
+    }
+}
+
+/// The commands and subcommands of a category, whose name is in lower case; `None` if there is no such category.
+pub(crate) fn find_category(name: &str) -> Option<impl Iterator<Item = Entry>> {
+    let exists = ALL_CATEGORIES.contains(&name) || EMPTY_CATEGORIES.contains(&name);
+    exists.then(|| Entry::all().filter(move |entry| entry.categories().any(|it| it == name)))
+}
+
+/// Applies `+name` or `-name`, in lower case, to a set of commands.
+fn apply_command_rule(
+    commands: &mut BTreeSet<(&'static str, &'static str)>,
+    rule: &str,
+) -> Result<(), RuleError> {
+    let (grants, target) = (rule.starts_with('+'), rule.get(1..).unwrap_or_default());
+    let meant: Option<Vec<Entry>> = match target.strip_prefix('@') {
+        Some("all") => Some(Entry::all().collect()),
+        Some(name) => find_category(name)
+            .map(|entries| entries.filter(|it| !grants || it.is_granted_by(name)).collect()),
+        None => Entry::find(target.as_bytes()).map(|it| it.subcommands().chain([it]).collect()),
+    };
+    for entry in meant.ok_or_else(|| RuleError::Command(Quoted::new(target.as_bytes())))? {
+        match grants {
+            true => commands.insert(key(entry)),
+            false => commands.remove(&key(entry)),
+        };
+    }
+    Ok(())
+}
+
+/// Returns the literal prefix of a glob, before its first special character.
+pub(super) fn plain_head(glob: &[u8]) -> &[u8] {
+    glob.split(|byte| b"*?[\\".contains(byte)).next().unwrap_or_default()
+}
+
+fn key(entry: Entry) -> (&'static str, &'static str) {
+    (entry.parent.map_or("", |parent| parent.name), entry.spec.name)
+}
+
+/// Returns `bytes` as text if they form one word of an ACL line: non-empty UTF-8 without whitespace or control
+/// characters.
+fn word(bytes: &[u8]) -> Option<&str> {
+    let text = std::str::from_utf8(bytes).ok().filter(|text| !text.is_empty())?;
+    (!text.contains(|it: char| it.is_whitespace() || it.is_control())).then_some(text)
+}
+
+#[cfg(test)]
+mod tests;
