@@ -35,10 +35,11 @@ use crate::base::slow::Slow;
 use crate::base::start_error::{StartError, resolve};
 use crate::base::tuning::Tuning;
 use crate::data::client_port::ClientPort;
+use crate::data::coordinator::Coordinator;
+use crate::data::marker;
 use crate::data::member::{self, key_rule};
 use crate::data::node_key::{self, IdentityError};
 use crate::data::store::Store;
-use crate::data::{coordinator, marker};
 use crate::observe::http::{HttpPort, send_traces};
 use crate::observe::watch::watch;
 use crate::read::times::Times;
@@ -53,7 +54,7 @@ use crate::services::groups::{self, Groups};
 use crate::services::removal::{self, Removals};
 use crate::services::users::denials::Denials;
 use crate::services::users::logins::Logins;
-use crate::services::users::{self, Users};
+use crate::services::users::{self, UserService, Users};
 
 /// A running server.
 pub struct Server {
@@ -107,10 +108,10 @@ impl Server {
         if let Some(warning) = openness.filter(|_| is_open(&config)) {
             tracing::warn!(target: "sierradb", "{warning}");
         }
-        database.set_filter_memory(config.filter_bytes);
-        database.set_head_memory(config.head_bytes);
-        database.set_stream_cache_memory(config.stream_bytes);
-        database.set_scrub_pace(config.scrub_interval, config.scrub_bytes_per_second);
+        database.local().set_filter_memory(config.filter_bytes);
+        database.local().set_head_memory(config.head_bytes);
+        database.local().set_stream_cache_memory(config.stream_bytes);
+        database.local().set_scrub_pace(config.scrub_interval, config.scrub_bytes_per_second);
         if let Some(in_use) = host::open_files(&io).await
             && let Some(warning) = config.leave_open_files_to_data_in_use(in_use)
         {
@@ -151,9 +152,29 @@ impl Server {
         });
         debug.note(&io, "start", start);
         let output = output_budget(&io, &config);
+        let (stopping, clients) = (Shutdown::new(), Arc::new(Clients::default()));
+        let metrics = Arc::new(Metrics::new(io.clock().now()));
+        let tuning = Arc::new(Tuning::new(&config.log, config.trim_grace));
+        let coordinator = Coordinator {
+            io: io.clone(),
+            database: database.clone(),
+            stopping: stopping.clone(),
+            timeout: config.database.append_timeout,
+        };
+        let reply_max_bytes = config.network.reply_max_bytes;
+        let groups = Arc::new(Groups::new(
+            coordinator.clone(),
+            fork.clone(),
+            metrics.clone(),
+            reply_max_bytes,
+        ));
+        let removals =
+            Removals::new(coordinator.clone(), tuning.clone(), groups.clone(), debug.purge.clone());
+        let user_service =
+            UserService { users: users.clone(), clients: clients.clone(), coordinator };
         let shared = Arc::new(Shared {
             debug,
-            metrics: Metrics::new(io.clock().now()),
+            metrics,
             run_id,
             counts: acceptor.counts(),
             addr,
@@ -163,10 +184,11 @@ impl Server {
             users,
             denials: Denials::default(),
             logins: Logins::default(),
-            tuning: Tuning::new(&config.log, config.trim_grace),
+            tuning,
             bridge: Bridge::default(),
-            groups: Groups::new(database.bucket_count()),
-            removals: Removals::new(&io, database.bucket_count()),
+            groups,
+            removals: Arc::new(removals),
+            user_service: Arc::new(user_service),
             budget: Budget::new(&io),
             uploads: Uploads::new(&io, config.network.max_request_bytes),
             filters: Default::default(),
@@ -175,8 +197,8 @@ impl Server {
             turns: Turns::new(),
             positions: Positions::default(),
             tls,
-            clients: Clients::default(),
-            stopping: Shutdown::new(),
+            clients,
+            stopping,
             io,
             config,
             database,
@@ -204,17 +226,19 @@ impl Server {
             shared.io.spawner().spawn(TaskName { role: "certificates", key: 0 }, Box::pin(body));
         }
         if let Some(node) = shared.database.node().cloned() {
+            node.set_coordinator(Arc::<Shared>::downgrade(&shared));
             let owner = Arc::clone(&shared);
             let body = async move {
-                let follow = users::access::follow_access(&owner, &node);
+                let follow =
+                    users::access::follow_access(&owner.io, &owner.config, &owner.users, &node);
                 owner.stopping.run_until_cancelled(follow).await.unwrap_or_default();
             };
             shared.io.spawner().spawn(TaskName { role: "access", key: 0 }, Box::pin(body));
         }
-        users::follow::start(&shared);
-        coordinator::start(&shared);
-        groups::start(&shared);
-        removal::start(&shared);
+        users::follow::start(&shared.user_service);
+
+        groups::start(&shared.groups);
+        removal::start(&shared.removals);
         send_traces(&shared);
         if let Some(http) = &http {
             http.show(&shared);
@@ -238,9 +262,9 @@ impl Server {
             tracing::warn!(target: "sierradb", "shutdown timed out; closing {} connections, whose appends in flight may or may not be stored", shared.counts.open());
             shared.clients.kill_all();
         }
-        users::follow::flush(shared).await;
-        groups::stop(shared).await;
-        removal::save_elapsed(shared).await;
+        users::follow::flush(&shared.user_service).await;
+        groups::stop(&shared.groups).await;
+        removal::save_elapsed(&shared.removals).await;
         shared.debug.note(&shared.io, "stop", json!({}));
         shared.debug.close(&shared.io).await; // must finish before the directory lock is released
         shared.database.close().await;

@@ -1,5 +1,6 @@
 //! The lowest layer: settings, limits, errors, logging, and the counters and records to which all other layers write.
 
+pub(crate) mod blocking;
 pub(crate) mod clients;
 pub(crate) mod compute;
 pub mod config;

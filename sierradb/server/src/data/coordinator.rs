@@ -1,22 +1,25 @@
-//! Carries requests between the servers of a cluster. The first byte of a request names the service that answers it, and the
-//! rest is postcard.
+//! Runs the requests of services on the leader of a bucket, or on other nodes.
+//!
+//! The first byte of a request names the service that answers it, and the rest is postcard. Each service defines its own
+//! requests and replies. A single-node server leads all buckets, so a service uses the same code with and without a cluster.
 
-use std::sync::Arc;
+use std::time::Duration;
 
-use bytes::Bytes;
+use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize};
-use sierradb_cluster::Coordinator;
-use sierradb_io::{Fut, NodeId};
+use sierradb::{Arrival, PendingAppend, Transaction};
+use sierradb_io::{Io, NodeId, Shutdown};
 use sierradb_protocol::Refusal;
 
+use super::store::Store;
 use crate::base::errors;
-use crate::serve::shared::Shared;
-use crate::services::{groups, removal};
 
 /// The service of consumer groups and shared users.
 pub(crate) const GROUPS: u8 = 0;
 
+/// The request of [`GROUPS`] that asks a node to apply the newest shared users.
+pub(crate) const REFRESH_USERS: u8 = 3;
 /// The service of erasure, trims and retention.
 pub(crate) const REMOVAL: u8 = 1;
 
@@ -33,44 +36,146 @@ impl<'de, T: Deserialize<'de>> Deserialize<'de> for Added<T> {
     }
 }
 
-/// Registers the server as the handler of requests from other nodes.
-pub(crate) fn start(shared: &Arc<Shared>) {
-    if let Some(node) = shared.database.node() {
-        node.set_coordinator(Arc::<Shared>::downgrade(shared));
+/// Another node, or `None` for this node.
+pub(crate) type Destination = Option<NodeId>;
+
+/// How a service retries its requests.
+#[derive(Clone, Copy)]
+pub(crate) struct RetryPolicy {
+    pub(crate) pause: Duration,
+    /// If true, a stopping server makes one last attempt, and replies `CLUSTERDOWN` if that fails. Otherwise it replies
+    /// `TRYAGAIN` without another attempt.
+    pub(crate) tries_at_shutdown: bool,
+}
+
+/// The reason why one attempt failed.
+pub(crate) enum Failure {
+    /// The node does not lead the bucket, or has not replied. The attempt may have taken effect.
+    NoLeader,
+    /// A retry may succeed. The client gets this error if none does.
+    Transient(Refusal),
+    Final(Refusal),
+}
+
+/// Finds the leaders of buckets and sends requests to other nodes.
+#[derive(Clone)]
+pub(crate) struct Coordinator {
+    pub(crate) io: Io,
+    pub(crate) database: Store,
+    pub(crate) stopping: Shutdown,
+    /// The time after which a request is not retried any more.
+    pub(crate) timeout: Duration,
+}
+
+impl Coordinator {
+    /// Calls `attempt` with the leader of a bucket, and retries across changes of leader.
+    pub(crate) async fn on_leader<T, F: Future<Output = Result<T, Failure>>>(
+        &self,
+        bucket_id: u16,
+        policy: RetryPolicy,
+        attempt: impl Fn(Destination) -> F,
+    ) -> Result<T, Refusal> {
+        let attempt = &attempt;
+        let find_and_attempt = |is_leader_stale| async move {
+            let Some(node) = self.database.node() else { return attempt(None).await };
+            let leader = Box::pin(node.find_leader(bucket_id, is_leader_stale)).await;
+            attempt(self.destination(leader.ok_or(Failure::NoLeader)?)).await
+        };
+        self.retry(bucket_id, policy, find_and_attempt).await
+    }
+
+    /// Retries `attempt` until the timeout. Its argument is true once an attempt has found no leader.
+    pub(crate) async fn retry<T, F: Future<Output = Result<T, Failure>>>(
+        &self,
+        bucket_id: u16,
+        policy: RetryPolicy,
+        attempt: impl Fn(bool) -> F,
+    ) -> Result<T, Refusal> {
+        let deadline = self.io.clock().now() + self.timeout;
+        let mut refusal = Refusal::NoGroupLeader { bucket: bucket_id };
+        let mut is_leader_stale = false;
+        while policy.tries_at_shutdown || !self.stopping.is_cancelled() {
+            match attempt(is_leader_stale).await {
+                Ok(outcome) => return Ok(outcome),
+                Err(Failure::NoLeader) => is_leader_stale = true,
+                Err(Failure::Transient(error)) => refusal = error,
+                Err(Failure::Final(error)) => return Err(error),
+            }
+            let was_last = policy.tries_at_shutdown && self.stopping.is_cancelled();
+            if was_last || self.io.clock().now() >= deadline {
+                return Err(refusal);
+            }
+            self.io.sleep(policy.pause).await;
+        }
+        Err(Refusal::ShuttingDown)
+    }
+
+    pub(crate) fn destination(&self, id: NodeId) -> Destination {
+        self.database.node().is_some_and(|node| node.id() != id).then_some(id)
+    }
+
+    /// Returns the other nodes that are connected.
+    pub(crate) fn peers(&self) -> Vec<NodeId> {
+        self.database.node().map(|node| node.connected_peers()).unwrap_or_default()
+    }
+
+    /// Sends a request to a service of another node. Returns `None` if that node does not reply; it may still have acted.
+    pub(crate) async fn ask<T: DeserializeOwned>(
+        &self,
+        peer: NodeId,
+        service: u8,
+        request: &impl Serialize,
+    ) -> Result<Option<T>, Refusal> {
+        let Some(node) = self.database.node() else { return Ok(None) };
+        let internal = |error: postcard::Error| errors::internal(&error.to_string());
+        let request = postcard::to_allocvec(&(service, request)).map_err(internal)?;
+        let reply = Box::pin(node.ask_coordinator(peer, request.into())).await;
+        reply.map(|reply| postcard::from_bytes(&reply).map_err(internal)).transpose()
+    }
+
+    /// Sends a request to all connected nodes, and waits at most `wait` for their replies, which it ignores.
+    pub(crate) async fn announce(&self, service: u8, request: &impl Serialize, wait: Duration) {
+        let ask = |peer| self.ask::<()>(peer, service, request);
+        self.io.timeout(wait, join_all(self.peers().into_iter().map(ask))).await;
     }
 }
 
-/// Sends a request to a service of another node. Returns `None` if that node does not reply; it may still have acted.
-pub(crate) async fn ask<T: DeserializeOwned>(
-    shared: &Shared,
-    (peer, service): (NodeId, u8),
-    request: &impl Serialize,
-) -> Result<Option<T>, Refusal> {
-    let Some(node) = shared.database.node() else { return Ok(None) };
-    let internal = |error: postcard::Error| errors::internal(&error.to_string());
-    let request = postcard::to_allocvec(&(service, request)).map_err(internal)?;
-    let reply = Box::pin(node.ask_coordinator(peer, request.into())).await;
-    reply.map(|reply| postcard::from_bytes(&reply).map_err(internal)).transpose()
+/// This node's leadership of a bucket in one term. The node may have been deposed without knowing, but then its appends fail.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Leadership {
+    bucket_id: u16,
+    /// The Raft term, or `None` on a single-node server.
+    term: Option<u64>,
 }
 
-impl Coordinator for Shared {
-    fn answer(self: Arc<Self>, request: Bytes) -> Fut<'static, Bytes> {
-        Box::pin(async move {
-            let reply = match request.split_first() {
-                Some((&GROUPS, it)) => {
-                    postcard::to_allocvec(&groups::route::answer(&self, it).await)
-                }
-                Some((&REMOVAL, it)) => postcard::to_allocvec(&removal::answer(&self, it).await),
-                Some((&GRACE, _)) => postcard::to_allocvec(&removal::answer_survey(&self)),
-                _ => Ok(Vec::new()),
-            };
-            // The other node reports an empty reply as an internal error.
-            reply.unwrap_or_default().into()
-        })
+impl Leadership {
+    /// Returns `None` unless this node believes that it leads the bucket.
+    pub(crate) fn of(store: &Store, bucket_id: u16) -> Option<Self> {
+        let Some(node) = store.node() else { return Some(Self { bucket_id, term: None }) };
+        Some(Self { bucket_id, term: Some(node.leading_term(bucket_id)?) })
     }
 
-    fn prepare_transfer(self: Arc<Self>, bucket_id: u16) -> Option<Fut<'static, ()>> {
-        groups::prepare_transfer(self, bucket_id)
+    pub(crate) fn is_current(self, store: &Store) -> bool {
+        Self::of(store, self.bucket_id) == Some(self)
+    }
+
+    /// Whether a later term has begun. A failed transfer or a change of members only interrupts a leadership.
+    pub(crate) fn has_ended(self, store: &Store) -> bool {
+        self.term < store.node().and_then(|node| node.leader(self.bucket_id)).map(|(_, term)| term)
+    }
+
+    /// Returns whether a majority confirms the term. If so, local reads see everything that was committed before.
+    pub(crate) async fn confirm(self, store: &Store) -> bool {
+        let Some((node, term)) = store.node().zip(self.term) else { return true };
+        node.confirm_leading(self.bucket_id, term).await
+    }
+
+    /// Appends a note to the bucket. The append fails if the term has ended.
+    pub(crate) fn append(self, io: &Io, store: &Store, note: Transaction) -> PendingAppend {
+        match self.term {
+            Some(term) => store.local().begin_append_in(term, note, Arrival::now(io)),
+            None => store.local().begin_append_at(note, Arrival::now(io)),
+        }
     }
 }
 

@@ -5,10 +5,8 @@
 //! committed when they began. Reads for subscriptions use the local replica if it is caught up and may be served, and
 //! otherwise fall back to the node.
 //!
-//! `Store` dereferences to the local database for sizes and statistics. A method that is reached this way never consults
-//! another node, so it must not be used for a read that has to be linearizable.
-
-use std::ops::Deref;
+//! [`Store::local`] gives the local database, for statistics and the like. It never consults another node, so it must not be
+//! used for a read that has to be linearizable.
 
 use sierradb::backup::{BackupError, Frames, LogPlace, Moment, Origin};
 use sierradb::note::NoteStream;
@@ -19,25 +17,16 @@ use sierradb::{
 };
 use sierradb_cluster::{BucketView, EnableError, Node, NodeView};
 use sierradb_io::NodeId;
-use sierradb_protocol::{PartitionId, Refusal, StreamId};
+use sierradb_protocol::{KeyRule, PartitionId, Refusal, StreamId};
 use uuid::Uuid;
 
 use crate::base::{errors, prose};
 
-/// The local database and, in a cluster, its node. Methods reached through `Deref` use only local state, such as sizes
-/// and statistics.
+/// The local database and, in a cluster, its node.
 #[derive(Clone)]
 pub(crate) struct Store {
     database: Database,
     node: Option<Node>,
-}
-
-impl Deref for Store {
-    type Target = Database;
-
-    fn deref(&self) -> &Database {
-        &self.database
-    }
 }
 
 impl From<Database> for Store {
@@ -56,6 +45,37 @@ impl Store {
     /// Returns this node's local database.
     pub(crate) fn local(&self) -> &Database {
         &self.database
+    }
+
+    pub(crate) fn bucket_count(&self) -> u16 {
+        self.database.bucket_count()
+    }
+
+    pub(crate) fn partition_count(&self) -> u16 {
+        self.database.partition_count()
+    }
+
+    pub(crate) fn partition_of_key(&self, key: Uuid) -> PartitionId {
+        self.database.partition_of_key(key)
+    }
+
+    pub(crate) fn key_rule(&self) -> KeyRule {
+        self.database.key_rule()
+    }
+
+    /// Whether this node knows that a feature flag is enabled.
+    pub(crate) fn has_feature(&self, feature: Feature) -> bool {
+        self.database.features().contains(feature)
+    }
+
+    /// Returns the partitions of a bucket, in ascending order.
+    pub(crate) fn partitions_of(
+        &self,
+        bucket_id: u16,
+    ) -> impl Iterator<Item = PartitionId> + use<> {
+        (bucket_id..self.partition_count())
+            .step_by(self.bucket_count().into())
+            .map(PartitionId::new)
     }
 
     /// Returns the database id, which is the same on all nodes of a cluster.
@@ -249,7 +269,7 @@ impl Store {
         if let Some(node) = &self.node {
             return node.enable(feature).await.map_err(refusal);
         }
-        self.hidden_partition(0).ok_or_else(|| refusal(EnableError::TooManyPartitions))?;
+        self.local().hidden_partition(0).ok_or_else(|| refusal(EnableError::TooManyPartitions))?;
         let required = self.database.require_features(feature.into()).await;
         required.map_err(|error| Refusal::ManifestUnwritten { cause: error.to_string() })?;
         self.database.record_feature(feature).await.map_err(errors::of_append)
@@ -261,7 +281,7 @@ impl Store {
         (bucket_id, stream): (u16, NoteStream),
         range: ReadRange,
     ) -> Result<EventBatch, Refusal> {
-        let hidden = self.hidden_partition(bucket_id);
+        let hidden = self.local().hidden_partition(bucket_id);
         let hidden = hidden.ok_or_else(|| errors::internal("the database cannot have notes"))?;
         let notes = match &self.node {
             Some(node) => Box::pin(node.read_stream(hidden, &stream.id(), range)).await,
@@ -291,12 +311,12 @@ impl Store {
 
     /// Whether events may have been trimmed, which leaves gaps in the positions.
     pub(crate) fn may_have_trims(&self) -> bool {
-        self.features().contains(Feature::Trim)
+        self.has_feature(Feature::Trim)
     }
 
     /// Whether events may have been erased or trimmed.
     pub(crate) fn may_have_removals(&self) -> bool {
-        self.may_have_trims() || self.features().contains(Feature::Redaction)
+        self.may_have_trims() || self.has_feature(Feature::Redaction)
     }
 
     /// Makes subscription reads reflect all erasures and trims that a bucket has committed so far.
@@ -311,7 +331,7 @@ impl Store {
     pub(crate) async fn may_go_on(&self, source: &Source) -> bool {
         let Source { partition, next, .. } = *source;
         let Subject::Stream(stream_id) = &source.subject else {
-            return self.watch_all().watermark(partition) > next;
+            return self.local().watch_all().watermark(partition) > next;
         };
         if let Some(node) = &self.node
             && !(node.may_serve_locally(partition).await && self.is_level(partition))

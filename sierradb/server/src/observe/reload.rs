@@ -14,7 +14,7 @@ pub(crate) async fn reload_on_request(shared: Arc<Shared>, requested: Arc<Notify
         if let Some(tls) = &shared.tls {
             tls.reload_and_report().await;
         }
-        match reload_users(&shared).await {
+        match reload_users(&shared.user_service).await {
             Ok(()) => tracing::info!(target: "sierradb", "reloaded the users"),
             Err(error) => {
                 tracing::warn!(target: "sierradb", "failed to reload the users; keeping the previous ones: {error}");

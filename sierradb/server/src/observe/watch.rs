@@ -19,9 +19,9 @@ pub(crate) async fn watch(shared: Arc<Shared>) {
     let mut set_aside = 0;
     let tell = |event: &str, fields| shared.debug.note(io, event, fields);
     loop {
-        let (stats, all) = (shared.database.stats(), shared.database.bucket_count());
+        let (stats, all) = (shared.database.local().stats(), shared.database.bucket_count());
         // A node may hold only some buckets, so a bucket's index in `stats` is not its id.
-        let held = (0..all).filter(|bucket| shared.database.log_bytes(*bucket).is_some());
+        let held = (0..all).filter(|bucket| shared.database.local().log_bytes(*bucket).is_some());
         seen.look(held, &stats, tell);
         if let Some(node) = shared.database.node() {
             let count = node.replicas_set_aside();

@@ -49,7 +49,7 @@ async fn look_at(database: &Store, source: &Source) -> Result<Option<Ahead>, Rea
     // This node nearly always knows the preceding event, which avoids asking another node.
     let here = match &source.subject {
         Subject::Stream(id) => after(database.local().stream_version(partition, id).await),
-        Subject::Partition => Ok(database.watch_all().watermark(partition)),
+        Subject::Partition => Ok(database.local().watch_all().watermark(partition)),
     };
     let end = match (here, database.node()) {
         (Ok(end), _) if end >= next => return Ok(None),

@@ -80,7 +80,7 @@ pub(crate) async fn search_partition(
 ) -> Result<Matches, ReadError> {
     let mut matches = shared.database.search(partition, search, range).await?;
     if matches.has_more && mutant!(shared.io, filter_next_jumps) {
-        matches.next = matches.next.max(shared.database.watch_all().watermark(partition));
+        matches.next = matches.next.max(shared.database.local().watch_all().watermark(partition));
     }
     matches.next = matches.next.max(range.start);
     Ok(matches)
@@ -113,7 +113,7 @@ pub(crate) async fn wait_for_events(
     feed: &WatchAll,
 ) -> Result<(), ReadError> {
     match sources.only() {
-        Some((partition, seen)) => drop(database.watch(partition)?.past(seen).await),
+        Some((partition, seen)) => drop(database.local().watch(partition)?.past(seen).await),
         None => feed.until(|feed| sources.is_behind(|partition| feed.watermark(partition))).await,
     }
     Ok(())

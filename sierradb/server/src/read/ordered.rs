@@ -18,8 +18,9 @@ use super::merge::{Merge, Step};
 use super::meter::{LongRead, Meter, measured};
 use super::page::Page;
 use super::passed::Passed;
-use super::pull::{refuse_ahead, sources_at, time_left, wait_at_most};
+use super::pull::{refuse_ahead, sources_at, wait_at_most};
 use super::search::{Limits, SearchTime, hold};
+use crate::base::blocking::time_left;
 use crate::base::errors;
 use crate::base::filters::HeldSearch;
 use crate::base::limits::{ORDERED_ENCODED_EVENTS, ORDERED_READS_AT_ONCE, ORDERED_RETRY_PAUSE};
@@ -138,7 +139,7 @@ impl Ordered {
         let store = &self.shared.database;
         let horizon = store.horizon().await?;
         for (id, end) in (0..=u16::MAX).zip(&horizon.ends).filter(|(_, end)| **end < u64::MAX) {
-            store.note_watermark(PartitionId::new(id), *end);
+            store.local().note_watermark(PartitionId::new(id), *end);
         }
         Ok(horizon)
     }
@@ -159,7 +160,7 @@ impl Ordered {
         for (source, next) in sources.iter_mut().zip(next) {
             source.advance(*next, false, 0);
         }
-        let feed = shared.database.watch_all();
+        let feed = shared.database.local().watch_all();
         // Events that are visible but beyond the horizon would end the wait at once.
         if !has_moved && (has_more || sources.is_behind(|partition| feed.watermark(partition))) {
             shared.io.sleep(ORDERED_RETRY_PAUSE.min(left)).await;

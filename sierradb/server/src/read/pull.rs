@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use futures_util::future::{join, join_all};
 use sierradb::{EventRecord, ReadError, ReadRange, Source, Sources, Subject};
-use sierradb_io::{Io, Mono, mutant, mutant_flag};
+use sierradb_io::{Mono, mutant, mutant_flag};
 use sierradb_net::{Dialect, Encoder};
 use sierradb_protocol::command::{EAll, ERead, EStreams, ReadSources};
 use sierradb_protocol::reply::{
@@ -20,6 +20,7 @@ use sierradb_protocol::reply::{
 };
 use sierradb_protocol::{Cursor, CursorFault, PartitionId, Refusal};
 
+use crate::base::blocking::time_left;
 use crate::base::errors;
 use crate::base::limits::{
     AHEAD_WAIT_MS, LIST_BATCH_EVENTS, LIST_SCANNED_BYTES, SUBSCRIPTION_BATCH_EVENTS,
@@ -100,7 +101,7 @@ impl Pull {
         let shared = &self.shared;
         let mut metered = Metered { page: Page::new(self.dialect), meter };
         let sources = read_all(shared, command, &mut metered).await?;
-        let feed = shared.database.watch_all();
+        let feed = shared.database.local().watch_all();
         let has_more = sources.is_behind(|partition| feed.watermark(partition));
         let skipped = u64::from(has_more && mutant!(shared.io, page_passes_one));
         let goes_on = |source: &Source| source.is_behind(feed.watermark(source.partition));
@@ -198,22 +199,13 @@ pub(super) fn shortened(wait_ms: u64) -> u64 {
     if wait_ms == 0 { AHEAD_WAIT_MS } else { wait_ms.min(AHEAD_WAIT_MS) }
 }
 
-/// How much longer a request may block, or `None` if it must reply now. `BLOCK 0` has no limit.
-pub(crate) fn time_left(io: &Io, block_ms: Option<u64>, received: Mono) -> Option<Duration> {
-    let left = match block_ms? {
-        0 => Duration::MAX,
-        ms => Duration::from_millis(ms).saturating_sub(io.clock().now().since(received)),
-    };
-    (!left.is_zero()).then_some(left)
-}
-
 /// Waits up to `left` for new events in `sources`. Returns false on timeout or shutdown.
 pub(super) async fn wait_at_most(
     shared: &Shared,
     sources: &Sources,
     left: Duration,
 ) -> Result<bool, ReadError> {
-    let feed = shared.database.watch_all();
+    let feed = shared.database.local().watch_all();
     let news = wait_for_events(&shared.database, sources, &feed);
     tokio::select! {
         biased; // check for shutdown first, so that blocked clients get a reply
@@ -301,7 +293,7 @@ pub(super) async fn learn_ends(shared: &Shared, sources: &mut Sources) {
     }
     let learn = |partition: PartitionId| async move {
         let next = shared.database.next_sequence(partition).await?;
-        shared.database.note_watermark(partition, next);
+        shared.database.local().note_watermark(partition, next);
         Ok(())
     };
     let learn = |partition| async move { (partition, learn(partition).await) };
@@ -336,7 +328,7 @@ pub(super) async fn learn_ends(shared: &Shared, sources: &mut Sources) {
 /// Probes each source that appears fully read, and marks it as cut if it ends only because of corruption.
 pub(super) async fn look_for_cuts(shared: &Shared, sources: &mut Sources) {
     let mut why = None;
-    let feed = shared.database.watch_all();
+    let feed = shared.database.local().watch_all();
     let has_ended = |source: &&mut Source| {
         !source.is_cut() && !source.is_behind(feed.watermark(source.partition))
     };
@@ -371,7 +363,7 @@ impl Room {
 
 /// Writes available events to `page`, reading the sources round-robin until `room` is used up.
 async fn gather(shared: &Shared, sources: &mut Sources, mut room: Room, page: &mut Metered<'_>) {
-    let feed = shared.database.watch_all();
+    let feed = shared.database.local().watch_all();
     let whole = room.bytes;
     while room.events > 0 && room.bytes > 0 {
         let Some(turn) = sources.next_turn(&feed) else { break };

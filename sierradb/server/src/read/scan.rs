@@ -86,7 +86,7 @@ impl Scan {
         match self.database.next_position(partition, &subject).await {
             // The events before the corruption can still be read.
             Err(ReadError::Damaged { .. }) if subject == Subject::Partition => {
-                Ok(self.database.watch_all().watermark(partition))
+                Ok(self.database.local().watch_all().watermark(partition))
             }
             end => end,
         }
@@ -154,13 +154,13 @@ pub(crate) fn from_cache(
     let mut most = range.max_events as u64;
     if shared.database.node().is_some() {
         // A replica may lag, so this is an estimate. It only decides which thread runs the scan.
-        let len = shared.database.known_stream_len(partition, stream_id);
+        let len = shared.database.local().known_stream_len(partition, stream_id);
         return Err(len.map_or(most, |len| most.min(len.saturating_sub(range.start))));
     }
     let reply = measured_now(&shared.output, |meter| {
         let mut bytes = BytesMut::new();
         let mut writer = Writer::new(&mut bytes, (fields, dialect), true, meter);
-        match shared.database.try_visit_stream(partition, stream_id, range, &mut writer) {
+        match shared.database.local().try_visit_stream(partition, stream_id, range, &mut writer) {
             // A start beyond the end of the stream gets a different reply, and so does a range of trimmed events.
             Immediate::Done(visited)
                 if visited.events == 0 && (range.start > 0 || shared.database.may_have_trims()) =>

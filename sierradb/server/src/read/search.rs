@@ -19,8 +19,9 @@ use super::meter::{LongRead, Meter, measured};
 use super::page::Page;
 use super::pull::{
     Metered, Room, first_source, learn_ends, look_for_cuts, refuse_ahead, repeat_turn, shortened,
-    sources_at, time_left, wait_at_most,
+    sources_at, wait_at_most,
 };
+use crate::base::blocking::time_left;
 use crate::base::errors;
 use crate::base::filters::HeldSearch;
 use crate::base::limits::{SEARCH_TIME_MS, SUBSCRIPTION_BATCH_EVENTS};
@@ -129,7 +130,7 @@ struct Ends(BTreeMap<PartitionId, u64>);
 
 impl Ends {
     fn now(shared: &Shared, sources: &Sources) -> Self {
-        let feed = shared.database.watch_all();
+        let feed = shared.database.local().watch_all();
         Self(sources.iter().map(|it| (it.partition, feed.watermark(it.partition))).collect())
     }
 

@@ -26,9 +26,9 @@ use crate::serve::subscription::lag::Positions;
 use crate::serve::subscription::turns::Turns;
 use crate::services::groups::Groups;
 use crate::services::removal::Removals;
-use crate::services::users::Users;
 use crate::services::users::denials::Denials;
 use crate::services::users::logins::Logins;
+use crate::services::users::{UserService, Users};
 
 /// The server state that all connections and background tasks share.
 pub(crate) struct Shared {
@@ -37,10 +37,10 @@ pub(crate) struct Shared {
     pub(crate) database: Store,
     /// The fork point, if the database was restored from a backup.
     pub(crate) fork: Option<Fork>,
-    pub(crate) clients: Clients,
+    pub(crate) clients: Arc<Clients>,
     /// The counts of open, accepted and rejected connections.
     pub(crate) counts: Arc<ClientCounts>,
-    pub(crate) metrics: Metrics,
+    pub(crate) metrics: Arc<Metrics>,
     /// The slow log and the latency spikes.
     pub(crate) slow: Slow,
     /// The users and their permissions.
@@ -50,11 +50,12 @@ pub(crate) struct Shared {
     /// The throttle for failed logins.
     pub(crate) logins: Logins,
     /// The settings that `CONFIG SET` can change.
-    pub(crate) tuning: Tuning,
+    pub(crate) tuning: Arc<Tuning>,
     /// The registry of pub/sub subscriptions.
     pub(crate) bridge: Bridge,
-    pub(crate) groups: Groups,
-    pub(crate) removals: Removals,
+    pub(crate) groups: Arc<Groups>,
+    pub(crate) removals: Arc<Removals>,
+    pub(crate) user_service: Arc<UserService>,
     /// The connection that ran the most recent scan.
     pub(crate) last_scan: LastScan,
     /// The timestamp cache of `ESEEK` and `EPSEEK`.

@@ -22,6 +22,7 @@ type Counts = BTreeMap<u16, u64>;
 
 /// Purges the request log of a server. Disk I/O runs on a dedicated thread, which holds the lock until it finishes,
 /// even if the caller is cancelled.
+#[derive(Clone)]
 pub(crate) struct Purge(Arc<Mutex<State>>);
 
 struct State {

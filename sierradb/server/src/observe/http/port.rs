@@ -148,7 +148,7 @@ fn readiness(shared: &Shared) -> Response<Full<Bytes>> {
     if shared.stopping.is_cancelled() {
         return line(StatusCode::SERVICE_UNAVAILABLE, "stopping");
     }
-    let refusing = shared.database.refusing(&shared.database.stats());
+    let refusing = shared.database.refusing(&shared.database.local().stats());
     let is_serving = refusing.len() < shared.database.bucket_count().into();
     match refusing.first() {
         _ if is_serving && !shared.database.stuck_buckets().is_empty() => {

@@ -172,13 +172,13 @@ pub const METRICS: &[Metric] = &[
         one(it.sum(|bucket| bucket.log_bytes))
     }),
     gauge("sierradb_order_clock_ahead_seconds", "Whole seconds by which append times are ahead of the wall clock.", |it| {
-        one(it.server.database.order_clock_ahead().as_secs())
+        one(it.server.database.local().order_clock_ahead().as_secs())
     }),
     gauge("sierradb_disk_free_bytes", "Free space on the data file system.", |it| {
         one(it.stats.disk_free_bytes)
     }),
     gauge("sierradb_disk_min_free_bytes", "Free space below which appends are refused.", |it| {
-        one(it.server.database.reserve_bytes())
+        one(it.server.database.local().reserve_bytes())
     }),
     gauge(
         "sierradb_damaged_places",
@@ -279,9 +279,11 @@ impl Snapshot {
         let store = &server.database;
         let (nodes, buckets) =
             store.node().map(|it| (it.nodes(), it.buckets())).unwrap_or_default();
-        let (stats, index, scrub) = (store.stats(), store.index_stats(), store.scrub_stats());
-        let (streams, removals) = (store.stream_cache_stats(), store.removal_stats());
-        let (groups, rules) = (groups::backlogs(&server), report::lags(&server));
+        let (stats, index, scrub) =
+            (store.local().stats(), store.local().index_stats(), store.local().scrub_stats());
+        let (streams, removals) =
+            (store.local().stream_cache_stats(), store.local().removal_stats());
+        let (groups, rules) = (groups::backlogs(&server.groups), report::lags(&server.removals));
         Self {
             server,
             usage,

@@ -49,7 +49,7 @@ pub(crate) fn run(caller: &Caller<'_>, command: Acl) -> Work {
 /// Applies a change to the users. No other request of this connection runs concurrently.
 fn change(caller: &Caller<'_>, change: Change) -> Work {
     let counts = matches!(change, Change::Write(Edit::Remove(_)));
-    let changed = apply_change(caller.shared, change, Some(caller.client));
+    let changed = apply_change(&caller.shared.user_service, change, Some(caller.client));
     let future = async move {
         match changed.await {
             Ok(removed) if counts => Reply::integer(u64::try_from(removed).unwrap_or(u64::MAX)),
@@ -62,7 +62,7 @@ fn change(caller: &Caller<'_>, change: Change) -> Work {
 
 /// Runs `ACL SHARE`. No other request of this connection runs concurrently.
 pub(crate) fn share(caller: &Caller<'_>) -> Work {
-    let shared = share_users(caller.shared, caller.client);
+    let shared = share_users(&caller.shared.user_service, caller.client);
     let future = async { shared.await.map_or_else(|it| Refusal::from(it).into(), |()| Reply::OK) };
     Work::Alone { future: Box::pin(future) }
 }

@@ -100,14 +100,14 @@ fn histogram(caller: &Caller<'_>, commands: &[Bytes]) -> Reply {
 pub(crate) fn memory_stats(caller: &Caller<'_>) -> Work {
     let shared = Arc::clone(caller.shared);
     let future = Box::pin(async move {
-        let streams = match shared.database.stream_count().await {
+        let streams = match shared.database.local().stream_count().await {
             Ok(streams) => streams,
             Err(error) => return errors::of_read(error).into(),
         };
         let usage = host::usage(&shared.io).await;
-        let stats = shared.database.stats();
+        let stats = shared.database.local().stats();
         let live: u64 = stats.buckets.iter().map(|bucket| bucket.live_index_bytes).sum();
-        let sealed = shared.database.index_stats();
+        let sealed = shared.database.local().index_stats();
         let index = live + sealed.filter_bytes + sealed.head_bytes + sealed.pinned_bytes;
         let log: u64 = stats.buckets.iter().map(|bucket| bucket.log_bytes).sum();
         let entry = |name: &'static str, value: u64| {
@@ -122,7 +122,7 @@ pub(crate) fn memory_stats(caller: &Caller<'_>) -> Work {
             entry("index.bytes", index),
             entry("keys.count", streams),
             entry("dataset.bytes", log),
-            entry("stream_cache.bytes", shared.database.stream_cache_stats().bytes),
+            entry("stream_cache.bytes", shared.database.local().stream_cache_stats().bytes),
         ]))
     });
     Work::Read { future, partition: None }

@@ -56,7 +56,7 @@ impl Target {
 /// Returns the target of `command`.
 #[deny(clippy::wildcard_enum_match_arm)]
 pub(crate) fn target(shared: &Shared, command: &AnyCommand) -> Target {
-    let database = &shared.database;
+    let database = shared.database.local();
     // The lint above reports a new variant that is missing here.
     match command {
         AnyCommand::Base(Command::ESVer(it)) if mutant!(shared.io, last_brace_taken) => {

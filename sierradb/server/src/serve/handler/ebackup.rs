@@ -25,7 +25,7 @@ pub(crate) fn run(caller: &Caller<'_>, command: EBackup) -> Work {
         EBackup::Moment => {
             let shared = Arc::clone(caller.shared);
             Box::pin(async move {
-                users::follow::flush(&shared).await;
+                users::follow::flush(&shared.user_service).await;
                 store.moment().await.map_or_else(refused, |it| told(&it))
             })
         }

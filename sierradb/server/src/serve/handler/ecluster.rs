@@ -48,7 +48,7 @@ pub(crate) fn run(caller: &Caller<'_>, query: ECluster) -> Work {
         ECluster::Transfer { bucket, node } => return transfer(shared, bucket, node),
         ECluster::Scrub => Reply::Tree(scrub(shared.database.local())),
         ECluster::ScrubNow => {
-            shared.database.scrub_now();
+            shared.database.local().scrub_now();
             Reply::OK
         }
         ECluster::Moves => {
@@ -145,8 +145,7 @@ fn checked_bucket(store: Store, view: BucketView) -> Work {
 }
 
 fn bucket(store: &Store, bucket: &BucketView, caught_up: &BTreeMap<NodeId, bool>) -> Value {
-    let (count, step) = (store.partition_count(), store.bucket_count());
-    let partitions = (bucket.bucket..count).step_by(step.into()).map(number).collect();
+    let partitions = store.partitions_of(bucket.bucket).map(|it| number(it.get())).collect();
     let replica = |(node, matched): &(NodeId, Option<u64>)| {
         let is_leader = bucket.leader.is_some_and(|(leader, _)| leader == *node);
         map([
@@ -235,7 +234,7 @@ impl<'a> Cluster<'a> {
         };
         let up = self.nodes.iter().filter(|node| node.is_up).count();
         let database = &self.shared.database;
-        let is_ready = database.refusing(&database.stats()).is_empty();
+        let is_ready = database.refusing(&database.local().stats()).is_empty();
         let member = database.node();
         let name = self.shared.config.cluster.as_ref().map_or("sierradb", |it| it.name.as_str());
         let copies = self.buckets.iter().map(|bucket| bucket.replicas.len()).min().unwrap_or(1);

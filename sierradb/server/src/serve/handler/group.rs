@@ -14,8 +14,7 @@ use crate::base::errors;
 use crate::read::meter::{LongRead, Meter, measured};
 use crate::serve::session::{Reply, Work};
 use crate::serve::shared::Shared;
-use crate::services::groups::Definition;
-use crate::services::groups::route::{Route, announce};
+use crate::services::groups::{Definition, Route, announce};
 use crate::services::users::{User, rights};
 
 /// Whether a request may run concurrently with the other reads of its connection, and may be retried if there is no
@@ -68,11 +67,11 @@ impl LongRead for Request {
 
 impl Request {
     async fn reply(&self) -> Result<Reply, Refusal> {
-        let (shared, definitions) = (&*self.shared, &self.shared.groups.definitions);
+        let (service, definitions) = (&*self.shared.groups, &self.shared.groups.definitions);
         match &self.command {
             EGroup::Help => Ok(Reply::Help("EGROUP")),
             EGroup::List => {
-                Box::pin(definitions.refresh(shared)).await?;
+                Box::pin(definitions.refresh(service)).await?;
                 let mut groups = definitions.all();
                 groups.retain(|group| self.judge(group).is_ok());
                 Ok(self.encoded(|sink| {
@@ -81,23 +80,23 @@ impl Request {
                 }))
             }
             EGroup::Create(create) => {
-                Box::pin(definitions.create(shared, create.clone())).await?;
+                Box::pin(definitions.create(service, create.clone())).await?;
                 mistakes::check_group(create);
                 Ok(Reply::OK)
             }
             EGroup::Delete(name) => {
                 let existed =
-                    Box::pin(definitions.delete(shared, name, |it| self.permit(it))).await?;
+                    Box::pin(definitions.delete(service, name, |it| self.permit(it))).await?;
                 if existed {
-                    Box::pin(announce(shared)).await;
+                    Box::pin(announce(service)).await;
                 }
                 Ok(self.encoded(|sink| sink.integer(existed.into())))
             }
             command => {
                 let name = command.group().ok_or_else(unknown)?;
-                let group = Box::pin(definitions.find(shared, name)).await?;
+                let group = Box::pin(definitions.find(service, name)).await?;
                 self.permit(&group)?;
-                self.routed(Route { shared, group: &group, dialect: self.dialect }).await
+                self.routed(Route { service, group: &group, dialect: self.dialect }).await
             }
         }
     }

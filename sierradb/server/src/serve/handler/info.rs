@@ -54,7 +54,7 @@ pub(crate) fn info(caller: &Caller<'_>, sections: &[Bytes]) -> Work {
         let usage = host::usage(&shared.io).await;
         let streams =
             if asked.includes("Keyspace") { streams_in_time(&shared).await } else { None };
-        let stats = shared.database.stats();
+        let stats = shared.database.local().stats();
         let report = Report { shared: &shared, now, usage, stats, streams };
         let mut text = report.text(&asked);
         // This section reads from the store, so it is built after the cache statistics.
@@ -70,7 +70,7 @@ pub(crate) fn info(caller: &Caller<'_>, sections: &[Bytes]) -> Work {
 pub(crate) fn db_size(caller: &Caller<'_>) -> Work {
     let shared = Arc::clone(caller.shared);
     let future = async move {
-        match shared.database.stream_count().await {
+        match shared.database.local().stream_count().await {
             Ok(count) => Reply::integer(count),
             Err(error) => errors::of_read(error).into(),
         }
@@ -90,7 +90,7 @@ async fn subscribers(shared: &Shared, text: &mut InfoText) {
 }
 
 async fn streams_in_time(shared: &Shared) -> Option<u64> {
-    shared.io.timeout(STREAM_COUNT_TIMEOUT, shared.database.stream_count()).await?.ok()
+    shared.io.timeout(STREAM_COUNT_TIMEOUT, shared.database.local().stream_count()).await?.ok()
 }
 
 struct Report<'a> {
@@ -154,10 +154,13 @@ impl Report<'_> {
         text.line("uptime_in_seconds", uptime);
         text.line("uptime_in_days", uptime / 86_400);
         text.line("config_file", &config.config_file);
-        text.line("features", self.shared.database.features());
+        text.line("features", self.shared.database.local().features());
         text.line("key_rule", self.shared.database.key_rule().name());
         text.line("users_version", self.shared.users.version());
-        text.line("order_clock_ahead_ms", self.shared.database.order_clock_ahead().as_millis());
+        text.line(
+            "order_clock_ahead_ms",
+            self.shared.database.local().order_clock_ahead().as_millis(),
+        );
         if let Some(tls) = &self.shared.tls {
             text.line("tls_certificate_expiry", tls.validity().not_after_secs);
         }
@@ -199,7 +202,7 @@ impl Report<'_> {
             text.line("append_refusing_cause", cause.replace(['\r', '\n'], " "));
         }
         text.line("stuck_replicas", self.shared.database.stuck_buckets().len());
-        let removals = self.shared.database.removal_stats();
+        let removals = self.shared.database.local().removal_stats();
         text.line("erased_events", removals.erased);
         text.line("unredacted_events", removals.unredacted);
         text.line("trimmed_events", removals.trimmed);
@@ -278,7 +281,7 @@ impl Report<'_> {
         text.line("held", held * per_bucket);
         text.line("events", self.stats.events());
         text.line("append_in_flight", in_flight);
-        text.line("max_transaction_bytes", database.max_transaction_bytes());
+        text.line("max_transaction_bytes", database.local().max_transaction_bytes());
     }
 
     fn segments(&self, text: &mut InfoText) {
@@ -290,7 +293,7 @@ impl Report<'_> {
         text.line("live_index_bytes", buckets.iter().map(|b| b.live_index_bytes).sum::<u64>());
         text.line("disk_free_bytes", self.stats.disk_free_bytes);
         // A node may hold only some buckets, so an index into `buckets` is not a bucket id.
-        let places = self.shared.database.damaged_places();
+        let places = self.shared.database.local().damaged_places();
         text.line("quarantined", places.len());
         for (nth, (bucket_id, place)) in places.iter().take(INFO_DAMAGED_PLACES).enumerate() {
             let DamagedPlace { segment, offset, cause } = place;
@@ -303,7 +306,7 @@ impl Report<'_> {
     }
 
     fn index(&self, text: &mut InfoText) {
-        let stats = self.shared.database.index_stats();
+        let stats = self.shared.database.local().index_stats();
         text.line("index_sources", stats.sources);
         text.line("index_runs", stats.runs);
         text.line("index_run_bytes", stats.run_bytes);
@@ -365,7 +368,7 @@ impl Report<'_> {
         text.line("max_bytes", cache.max_bytes);
         text.line("block_size_bytes", cache.block_size_bytes);
         text.line("evictions", cache.evictions);
-        let streams = self.shared.database.stream_cache_stats();
+        let streams = self.shared.database.local().stream_cache_stats();
         text.line("stream_cache_hits", streams.hits);
         text.line("stream_cache_misses", streams.misses);
         text.line("stream_cache_entries", streams.entries);

@@ -192,7 +192,7 @@ pub(crate) fn sequence(caller: &Caller<'_>, partition: PartitionId) -> Work {
         Err(error) => errors::of_read(error).into(),
     };
     let Some(node) = store.node().cloned() else {
-        return Work::Done(reply(store.partition_sequence(partition)));
+        return Work::Done(reply(store.local().partition_sequence(partition)));
     };
     let read = async move { reply(node.partition_sequence(partition).await) };
     Work::Read { future: Box::pin(read), partition: Some(partition) }

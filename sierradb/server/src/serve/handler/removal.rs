@@ -8,8 +8,7 @@ use sierradb_protocol::{Refusal, Sink, Value};
 use super::Caller;
 use crate::base::errors;
 use crate::serve::session::{Reply, Work};
-use crate::serve::shared::Shared;
-use crate::services::removal::{erase, find, history, retention, rules, trim};
+use crate::services::removal::{Removals, erase, find, history, retention, rules, trim};
 use crate::services::users::User;
 
 pub(super) fn run(caller: &Caller<'_>, command: AnyCommand) -> Work {
@@ -18,7 +17,7 @@ pub(super) fn run(caller: &Caller<'_>, command: AnyCommand) -> Work {
     };
     let (shared, client) = (Arc::clone(caller.shared), Arc::clone(caller.client));
     let future = async move {
-        reply(&shared, &user, &command).await.unwrap_or_else(|refusal| {
+        reply(&shared.removals, &user, &command).await.unwrap_or_else(|refusal| {
             shared.denials.request(&shared.io, &client, command.spec(), &refusal);
             refusal.into()
         })
@@ -26,41 +25,41 @@ pub(super) fn run(caller: &Caller<'_>, command: AnyCommand) -> Work {
     Work::Alone { future: Box::pin(future) }
 }
 
-async fn reply(shared: &Shared, user: &User, command: &AnyCommand) -> Result<Reply, Refusal> {
+async fn reply(service: &Removals, user: &User, command: &AnyCommand) -> Result<Reply, Refusal> {
     match command {
         AnyCommand::EErase(command) => {
-            let (erased, keys) = Box::pin(erase::run(shared, user, command)).await?;
+            let (erased, keys) = Box::pin(erase::run(service, user, command)).await?;
             Ok(Reply::Tree(Value::collect(|sink| erased.write_with_keys(&keys, sink))))
         }
         AnyCommand::EErasure(EErasure::Help) => Ok(Reply::Help("EERASURE")),
         AnyCommand::EErasure(EErasure::Find { tag, cursor }) => {
-            let page = Box::pin(find::run(shared, tag, *cursor)).await?;
+            let page = Box::pin(find::run(service, tag, *cursor)).await?;
             Ok(Reply::Tree(Value::collect(|sink| page.write_to(sink))))
         }
         AnyCommand::EErasure(EErasure::List(cursor)) => {
-            let page = Box::pin(history::run(shared, *cursor)).await?;
+            let page = Box::pin(history::run(service, *cursor)).await?;
             Ok(Reply::Tree(Value::collect(|sink| page.write_to(sink))))
         }
         AnyCommand::ETrim(command) => {
-            Ok(Reply::Position(Some(Box::pin(trim::run(shared, user, command)).await?)))
+            Ok(Reply::Position(Some(Box::pin(trim::run(service, user, command)).await?)))
         }
-        AnyCommand::ERetain(command) => Box::pin(retain(shared, user, command)).await,
+        AnyCommand::ERetain(command) => Box::pin(retain(service, user, command)).await,
         _ => Err(errors::internal("this command removes no events")),
     }
 }
 
-async fn retain(shared: &Shared, user: &User, command: &ERetain) -> Result<Reply, Refusal> {
+async fn retain(service: &Removals, user: &User, command: &ERetain) -> Result<Reply, Refusal> {
     match command {
         ERetain::Help => Ok(Reply::Help("ERETAIN")),
-        ERetain::Set(rule) => rules::set(shared, user, rule).await.map(|()| Reply::OK),
-        ERetain::Delete(prefix) => rules::delete(shared, user, prefix).await.map(|()| Reply::OK),
-        ERetain::Undo(prefix) => rules::undo(shared, user, prefix).await.map(|()| Reply::OK),
+        ERetain::Set(rule) => rules::set(service, user, rule).await.map(|()| Reply::OK),
+        ERetain::Delete(prefix) => rules::delete(service, user, prefix).await.map(|()| Reply::OK),
+        ERetain::Undo(prefix) => rules::undo(service, user, prefix).await.map(|()| Reply::OK),
         ERetain::DryRun(rule) => {
-            let estimate = retention::dry_run(shared, rule).await?;
+            let estimate = retention::dry_run(service, rule).await?;
             Ok(Reply::Tree(Value::collect(|sink| estimate.write_to(sink))))
         }
         ERetain::List => {
-            let rules = rules::list(shared).await?;
+            let rules = rules::list(service).await?;
             Ok(Reply::Tree(Value::collect(|sink| {
                 sink.array(rules.len());
                 rules.iter().for_each(|rule| rule.write_to(sink));

@@ -147,7 +147,7 @@ impl Multi {
 impl Place {
     /// Reserves `bytes` more, within the transaction size limit and the node's budget.
     fn take(&mut self, bytes: usize) -> Result<(), Refusal> {
-        let limit_bytes = self.shared.database.max_transaction_bytes();
+        let limit_bytes = self.shared.database.local().max_transaction_bytes();
         let size_bytes = u64::try_from(self.bytes + bytes).unwrap_or(u64::MAX);
         if size_bytes > limit_bytes {
             return Err(Refusal::TransactionTooLarge { size_bytes, limit_bytes });

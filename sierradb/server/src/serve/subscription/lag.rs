@@ -151,7 +151,7 @@ pub(crate) async fn measure(shared: &Shared) -> Vec<Lag> {
 
 async fn measure_one(shared: &Shared, tracked: &Tracked) -> Result<Lag, ReadError> {
     let Progress { sources, next_cursor, batches } = lock(&tracked.progress).clone();
-    let (store, feed) = (&shared.database, shared.database.watch_all());
+    let (store, feed) = (&shared.database, shared.database.local().watch_all());
     let (mut unsent_events, mut worst) = (0, (0, None));
     for source in &sources {
         tokio::task::consume_budget().await; // cached lookups never yield, which would starve clients

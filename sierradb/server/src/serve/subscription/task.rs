@@ -147,7 +147,7 @@ async fn deliver(
         let frame = encode(subscription, 0, |sink| write_subscribed(sink, subscription.id, count));
         subscription.sender.send(frame, None).await?;
     }
-    let feed = shared.database.watch_all();
+    let feed = shared.database.local().watch_all();
     sources.skips_overtaken = mutant_flag!(shared.io, handover_gap);
     let begun: Vec<u64> = sources.iter().map(|source| source.next).collect();
     let (mut is_caught_up, mut share) = (false, Share::Usual);

@@ -15,12 +15,11 @@ use sierradb_protocol::{GroupName, PartitionId, Refusal};
 use tokio::sync::Notify;
 use uuid::Uuid;
 
-use super::arguments;
+use super::{Groups, arguments};
 use crate::base::errors;
 use crate::base::limits::{
     GROUP_CHANGE_ATTEMPTS, GROUP_CURSORS_MAX, GROUP_FILTERS_MAX_BYTES, GROUPS_MAX,
 };
-use crate::serve::shared::Shared;
 
 const CREATED: &str = "created";
 const DELETED: &str = "deleted";
@@ -74,11 +73,12 @@ impl Definition {
 
     /// Returns the group's start sequence in a partition that this node leads. It is clamped, because a restore or
     /// `recover` may have truncated the log.
-    pub(super) fn start(&self, shared: &Shared, partition: PartitionId) -> u64 {
+    pub(super) fn start(&self, service: &Groups, partition: PartitionId) -> u64 {
         let of = |sequences: &[u64]| sequences.get(usize::from(partition.get())).copied();
-        let fork = shared.fork.as_ref().filter(|_| self.database_id != shared.database.identity());
+        let fork =
+            service.fork.as_ref().filter(|_| self.database_id != service.database.identity());
         let shared_end = fork.and_then(|it| of(&it.next_sequences)).unwrap_or(u64::MAX);
-        let end = shared.database.watch_all().watermark(partition);
+        let end = service.database.local().watch_all().watermark(partition);
         of(&self.starts).unwrap_or(0).min(shared_end).min(end)
     }
 }
@@ -175,17 +175,17 @@ impl Definitions {
     }
 
     /// Applies all notes that are committed now.
-    pub(crate) async fn refresh(&self, shared: &Shared) -> Result<(), Refusal> {
+    pub(crate) async fn refresh(&self, service: &Groups) -> Result<(), Refusal> {
         // Without the flag there are no groups, and other nodes may not know notes.
-        let is_enabled = || shared.database.features().contains(Feature::Groups);
+        let is_enabled = || service.database.has_feature(Feature::Groups);
         if !is_enabled() {
             // A node that has just joined learns the flags when it first reaches a member, as this read does.
-            shared.database.next_sequence(PartitionId::new(0)).await.map_err(errors::of_read)?;
+            service.database.next_sequence(PartitionId::new(0)).await.map_err(errors::of_read)?;
         }
         let mut has_more = is_enabled();
         while has_more {
             let range = ReadRange::from(self.known().len, NOTES_PER_READ);
-            let notes = shared.database.read_notes((0, NoteStream::Groups), range).await?;
+            let notes = service.database.read_notes((0, NoteStream::Groups), range).await?;
             let mut known = self.known();
             notes.events.iter().for_each(|note| known.apply(note));
             has_more = notes.has_more;
@@ -196,13 +196,13 @@ impl Definitions {
     /// Returns the group with this name. Reads bucket 0 only if the name is not cached.
     pub(crate) async fn find(
         &self,
-        shared: &Shared,
+        service: &Groups,
         name: &GroupName,
     ) -> Result<Arc<Definition>, Refusal> {
         if let Some(group) = self.named(name) {
             return Ok(group);
         }
-        self.refresh(shared).await?;
+        self.refresh(service).await?;
         self.named(name).ok_or_else(|| Refusal::NoSuchGroup { group: name.clone() })
     }
 
@@ -213,37 +213,41 @@ impl Definitions {
     /// The group that another node knows by this id and version. `None` if it was deleted.
     pub(super) async fn find_id(
         &self,
-        shared: &Shared,
+        service: &Groups,
         (id, version): (Uuid, u64),
     ) -> Result<Option<Arc<Definition>>, Refusal> {
         if self.known().len <= version {
-            self.refresh(shared).await?;
+            self.refresh(service).await?;
         }
         Ok(self.known().by_id.get(&id).cloned())
     }
 
     /// Creates a group, unless it exists with the same arguments.
-    pub(crate) async fn create(&self, shared: &Shared, create: GroupCreate) -> Result<(), Refusal> {
-        let payload = encode(shared, &create).await?;
+    pub(crate) async fn create(
+        &self,
+        service: &Groups,
+        create: GroupCreate,
+    ) -> Result<(), Refusal> {
+        let payload = encode(service, &create).await?;
         let _turn = self.turn.lock().await;
-        shared.database.enable(Feature::Groups).await?;
+        service.database.enable(Feature::Groups).await?;
         let change = |known: &Known| {
-            let is_new = known.admits(&create, shared.database.partition_count())?;
+            let is_new = known.admits(&create, service.database.partition_count())?;
             Ok(is_new.then(|| (CREATED, payload.clone())))
         };
-        self.change(shared, change).await.map(drop)
+        self.change(service, change).await.map(drop)
     }
 
     /// Deletes a group if `permit` allows it. Returns whether there was one.
     pub(crate) async fn delete(
         &self,
-        shared: &Shared,
+        service: &Groups,
         name: &GroupName,
         permit: impl Fn(&Definition) -> Result<(), Refusal>,
     ) -> Result<bool, Refusal> {
         let _turn = self.turn.lock().await;
         let note = |()| (DELETED, Bytes::from(name.to_string()));
-        self.change(shared, |known| {
+        self.change(service, |known| {
             known.by_name.get(name).map(|it| permit(it).map(note)).transpose()
         })
         .await
@@ -252,22 +256,22 @@ impl Definitions {
     /// Appends the note that `decide` derives from the newest definitions, if any, and returns whether there was one.
     async fn change(
         &self,
-        shared: &Shared,
+        service: &Groups,
         decide: impl Fn(&Known) -> Result<Option<(&'static str, Bytes)>, Refusal>,
     ) -> Result<bool, Refusal> {
         for _ in 0..GROUP_CHANGE_ATTEMPTS {
-            self.refresh(shared).await?;
+            self.refresh(service).await?;
             let note = {
                 let known = self.known();
                 let Some(content) = decide(&known)? else { return Ok(false) };
                 let last = known.len.checked_sub(1);
                 let expected = last.map_or(ExpectedVersion::Empty, ExpectedVersion::Exact);
-                note::new(&shared.io, (0, NoteStream::Groups), content, expected)
+                note::new(&service.io, (0, NoteStream::Groups), content, expected)
             };
-            match shared.database.begin_append(note, Arrival::now(&shared.io)).await {
+            match service.database.begin_append(note, Arrival::now(&service.io)).await {
                 // The change is durable. A failed refresh is repeated in the background.
                 Ok(_) => {
-                    self.refresh(shared).await.ok();
+                    self.refresh(service).await.ok();
                     return Ok(true);
                 }
                 Err(AppendError::WrongVersion { .. }) => {}
@@ -279,12 +283,12 @@ impl Definitions {
 }
 
 /// The payload of the note for a new group, with its start resolved to sequences.
-async fn encode(shared: &Shared, create: &GroupCreate) -> Result<Bytes, Refusal> {
+async fn encode(service: &Groups, create: &GroupCreate) -> Result<Bytes, Refusal> {
     let mut starts = Vec::new();
-    for (partition, start) in arguments::starts(create, shared.database.partition_count())? {
+    for (partition, start) in arguments::starts(create, service.database.partition_count())? {
         let end = match start {
             Some(0) => 0,
-            _ => shared.database.next_sequence(partition).await.map_err(errors::of_read)?,
+            _ => service.database.next_sequence(partition).await.map_err(errors::of_read)?,
         };
         match start.unwrap_or(end) {
             from if from > end => return Err(Refusal::BeyondEnd { partition, from }),
@@ -293,7 +297,7 @@ async fn encode(shared: &Shared, create: &GroupCreate) -> Result<Bytes, Refusal>
     }
     let request = AnyCommand::from(EGroup::Create(create.clone())).to_args();
     let request = request.iter().map(|word| String::from_utf8_lossy(word).into_owned()).collect();
-    let created = Created { request, starts, database_id: shared.database.identity() };
+    let created = Created { request, starts, database_id: service.database.identity() };
     let payload = serde_json::to_vec(&created).map_err(|it| errors::internal(&it.to_string()))?;
     Ok(payload.into())
 }

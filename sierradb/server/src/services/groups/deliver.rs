@@ -11,6 +11,7 @@ use sierradb_protocol::limits::{EVENT_OVERHEAD_BYTES, SCAN_COUNT_DEFAULT};
 use sierradb_protocol::reply::write_group_batch_head;
 use sierradb_protocol::{Delivery, PartitionId, StreamId};
 
+use super::Groups;
 use super::cursor::{Batch, Cursor, Lease, Position};
 use super::definitions::Definition;
 use super::lead::{Lead, cursor_of};
@@ -20,11 +21,10 @@ use super::progress::GroupState;
 use crate::base::errors;
 use crate::base::event::write_record;
 use crate::base::limits::{GROUP_BATCH_MAX_BYTES, GROUP_SKIPS_UNSAVED, GROUP_TICK, PARKED_MAX};
-use crate::serve::shared::Shared;
 
 /// A partition that is reserved for one read, and the events to look for.
 struct Plan<'a> {
-    shared: &'a Shared,
+    service: &'a Groups,
     lead: &'a Lead,
     group: &'a Definition,
     partition: PartitionId,
@@ -49,24 +49,24 @@ struct Found {
 
 /// Delivers a batch, or returns [`Outcome::NotYet`], possibly after advancing the position in one partition.
 pub(super) async fn take(
-    shared: &Shared,
+    service: &Groups,
     (lead, group): (&Lead, &Definition),
     read: &GroupRead,
     dialect: Dialect,
 ) -> Result<Outcome, Fault> {
-    lead.claim(shared, group).await?;
-    let plan =
-        lead.with_group(shared, group, |state, now| plan(shared, (lead, group), read, state, now));
+    lead.claim(service, group).await?;
+    let plan = lead
+        .with_group(service, group, |state, now| plan(service, (lead, group), read, state, now));
     let Some(plan) = plan? else { return Ok(Outcome::NotYet) };
     let mut found = match plan.find().await {
         Ok(found) => found,
         Err(error) => {
             // Back off in this partition, so that the others can still be served.
-            plan.with_cursor(|it| it.not_before = Some(shared.io.clock().now() + GROUP_TICK));
+            plan.with_cursor(|it| it.not_before = Some(service.io.clock().now() + GROUP_TICK));
             return Err(errors::of_read(error).into());
         }
     };
-    shared.io.chaos(site!("groups.found")).await;
+    service.io.chaos(site!("groups.found")).await;
     let Some(number) = plan.lease(read.consumer.as_str(), &mut found)? else {
         return Ok(Outcome::NotYet);
     };
@@ -78,14 +78,14 @@ pub(super) async fn take(
 
 /// Reserves the partition in which the consumer has a delivery, or else the next one with work.
 fn plan<'a>(
-    shared: &'a Shared,
+    service: &'a Groups,
     (lead, group): (&'a Lead, &'a Definition),
     read: &GroupRead,
     state: &mut GroupState,
     now: Mono,
 ) -> Option<Plan<'a>> {
-    let (feed, count) = (shared.database.watch_all(), state.cursors.len());
-    let all = || lead.partitions(shared).zip(&state.cursors).enumerate();
+    let (feed, count) = (service.database.local().watch_all(), state.cursors.len());
+    let all = || service.database.partitions_of(lead.bucket_id).zip(&state.cursors).enumerate();
     let is_own =
         |it: &Cursor| it.lease.as_ref().is_some_and(|it| it.consumer == read.consumer.as_str());
     let mut in_turn = all().skip(state.turn).chain(all().take(state.turn));
@@ -110,13 +110,13 @@ fn plan<'a>(
         None => (track_end, if position.failures > 0 { 1 } else { asked }),
     };
     cursor.is_busy = true;
-    Some(Plan { shared, lead, group, partition, position, retry, end, max_events, repeats })
+    Some(Plan { service, lead, group, partition, position, retry, end, max_events, repeats })
 }
 
 impl Plan<'_> {
     async fn find(&self) -> Result<Found, ReadError> {
-        let (database, search) = (&self.shared.database, &self.group.search);
-        let max_bytes = GROUP_BATCH_MAX_BYTES.min(self.shared.config.network.reply_max_bytes);
+        let (database, search) = (&self.service.database, &self.group.search);
+        let max_bytes = GROUP_BATCH_MAX_BYTES.min(self.service.reply_max_bytes);
         let range = |start| ReadRange { max_bytes, ..ReadRange::from(start, self.max_events) };
         let next = self.position.next;
         let Some((stream, version)) = &self.retry else {
@@ -125,7 +125,7 @@ impl Plan<'_> {
             let batch = Batch { end: matches.next.min(self.end), events: 0, retry: None };
             return Ok(Found { events: matches.events, batch, is_complete: false });
         };
-        let version = version + u64::from(mutant!(self.shared.io, retry_skips_event));
+        let version = version + u64::from(mutant!(self.service.io, retry_skips_event));
         let batch = Batch { end: next, events: 0, retry: Some((stream.clone(), version)) };
         let found = Found { events: Vec::new(), batch, is_complete: false };
         let mut waiting = Waiting { search, sequences: next..self.end, found };
@@ -140,28 +140,28 @@ impl Plan<'_> {
     /// Leases the events to a consumer, and returns the delivery number. If there are none, advances the position
     /// instead.
     fn lease(&self, consumer: &str, found: &mut Found) -> Result<Option<u64>, Fault> {
-        let Self { shared, lead, group, partition, .. } = *self;
+        let Self { service, lead, group, partition, .. } = *self;
         let mut state = lead.state();
         if state.progress.counter == u32::MAX {
             (state.progress.epoch, state.progress.counter) = (state.progress.epoch + 1, 0);
         }
         let (epoch, counter) = (state.progress.epoch, state.progress.counter + 1);
-        let (group_state, now) = lead.group_in(&mut state, shared, group)?;
+        let (group_state, now) = lead.group_in(&mut state, service, group)?;
         let is_claimed = group_state.claimed == Some(epoch);
-        let cursor = cursor_of(shared, group_state, partition)?;
+        let cursor = cursor_of(service, group_state, partition)?;
         // A handover has withdrawn the claim, or `RETRY … FROM` has moved the track.
         if !is_claimed || *cursor.track(found.batch.stream()) != self.position {
             return Ok(None);
         }
         if self.retry.is_none()
             && !cursor.parks.is_empty()
-            && !mutant!(shared.io, parked_stream_delivered)
+            && !mutant!(service.io, parked_stream_delivered)
         {
             found.events.retain(|it| !cursor.parks.contains_key(stream_of(it)));
         }
         // The event that failed was trimmed, or has lost its tags. The next one must not be parked for those failures.
         if let Some(first) = found.events.first()
-            && shared.database.may_have_removals()
+            && service.database.may_have_removals()
             && self.position.has_failed_before(first.partition_sequence)
         {
             cursor.track(found.batch.stream()).advance(first.partition_sequence);
@@ -210,7 +210,7 @@ impl Plan<'_> {
     fn with_cursor(&self, change: impl FnOnce(&mut Cursor)) {
         let mut state = self.lead.state();
         let group = state.progress.groups.get_mut(&self.group.id);
-        group.and_then(|it| cursor_of(self.shared, it, self.partition).ok()).map(change);
+        group.and_then(|it| cursor_of(self.service, it, self.partition).ok()).map(change);
     }
 }
 

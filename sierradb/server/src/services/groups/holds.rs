@@ -10,11 +10,11 @@ use sierradb_io::mutant;
 use sierradb_protocol::{GroupName, PartitionId, Refusal, Selector};
 use uuid::Uuid;
 
+use super::Groups;
 use super::cursor::Cursor;
 use super::definitions::Definition;
 use super::lead::Lead;
 use super::message::Fault;
-use crate::serve::shared::Shared;
 
 /// The saved positions in one bucket of the groups that can match streams with a prefix.
 pub(crate) struct Holds {
@@ -31,30 +31,34 @@ struct Hold {
 impl Holds {
     /// Reads the groups' positions on the bucket's leader, and returns once they are saved.
     pub(crate) async fn load(
-        shared: &Shared,
+        service: &Groups,
         bucket_id: u16,
         prefix: &str,
     ) -> Result<Self, Refusal> {
         let mut holds =
-            Self { bucket_count: shared.database.bucket_count(), groups: BTreeMap::new() };
-        let groups = matching(shared, prefix).await?;
+            Self { bucket_count: service.database.bucket_count(), groups: BTreeMap::new() };
+        let groups = matching(service, prefix).await?;
         let Some(first) = groups.first() else { return Ok(holds) };
-        let lead = shared.groups.lead(shared, bucket_id).ok_or(Refusal::PartitionUnavailable)?;
-        lead.load(shared).await.map_err(|fault| fault.into_refusal(first))?;
+        let lead = service.lead(bucket_id).ok_or(Refusal::PartitionUnavailable)?;
+        lead.load(service).await.map_err(|fault| fault.into_refusal(first))?;
         for group in &groups {
-            match hold_of(shared, &lead, group, prefix) {
+            match hold_of(service, &lead, group, prefix) {
                 Ok(hold) => drop(holds.groups.insert(group.id, hold)),
                 Err(Fault::Deleted) => {}
                 Err(fault) => return Err(fault.into_refusal(group)),
             }
         }
-        lead.save(shared).await.map_err(|fault| fault.into_refusal(first))?;
+        lead.save(service).await.map_err(|fault| fault.into_refusal(first))?;
         Ok(holds)
     }
 
     /// Returns whether the holds cover every matching group that exists now.
-    pub(crate) async fn is_complete(&self, shared: &Shared, prefix: &str) -> Result<bool, Refusal> {
-        Ok(matching(shared, prefix).await?.iter().all(|it| self.groups.contains_key(&it.id)))
+    pub(crate) async fn is_complete(
+        &self,
+        service: &Groups,
+        prefix: &str,
+    ) -> Result<bool, Refusal> {
+        Ok(matching(service, prefix).await?.iter().all(|it| self.groups.contains_key(&it.id)))
     }
 
     /// The first sequence of a partition that any group may need.
@@ -74,17 +78,17 @@ impl Holds {
 }
 
 /// The groups whose filter can match a stream with the prefix.
-async fn matching(shared: &Shared, prefix: &str) -> Result<Vec<Arc<Definition>>, Refusal> {
-    if mutant!(shared.io, retention_passes_group) {
+async fn matching(service: &Groups, prefix: &str) -> Result<Vec<Arc<Definition>>, Refusal> {
+    if mutant!(service.io, retention_passes_group) {
         return Ok(Vec::new());
     }
-    Box::pin(shared.groups.definitions.refresh(shared)).await?;
+    Box::pin(service.definitions.refresh(service)).await?;
     let prefix = prefix.as_bytes();
     let overlaps = |Selector { prefixes, .. }: &Selector| {
         prefixes.is_empty()
             || prefixes.iter().any(|it| it.starts_with(prefix) || prefix.starts_with(it))
     };
-    let mut groups = shared.groups.definitions.all();
+    let mut groups = service.definitions.all();
     groups.retain(|group| {
         let alternatives = &group.create.filter.alternatives;
         alternatives.is_empty() || alternatives.iter().any(overlaps)
@@ -93,13 +97,13 @@ async fn matching(shared: &Shared, prefix: &str) -> Result<Vec<Arc<Definition>>,
 }
 
 /// The current positions of a group. The next save includes them.
-fn hold_of(shared: &Shared, lead: &Lead, group: &Definition, prefix: &str) -> Result<Hold, Fault> {
+fn hold_of(service: &Groups, lead: &Lead, group: &Definition, prefix: &str) -> Result<Hold, Fault> {
     let floor = |cursor: &Cursor| {
         let parks = cursor.parks.iter().filter(|(stream, _)| stream.starts_with(prefix));
         parks.map(|(_, park)| park.position.next).fold(cursor.position.next, u64::min)
     };
     let mut state = lead.state();
-    let cursors = &lead.group_in(&mut state, shared, group)?.0.cursors;
+    let cursors = &lead.group_in(&mut state, service, group)?.0.cursors;
     let floors = cursors.iter().map(floor).collect();
     // A position that has only skipped filtered-out events is not yet marked for saving.
     if cursors.iter().any(|it| it.skipped > 0) {

@@ -3,9 +3,10 @@
 use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use sierradb::backup::Fork;
 use sierradb::note::{self, NoteStream};
-use sierradb::{Arrival, Direction, ExpectedVersion, ReadRange};
-use sierradb_io::{Mono, mutant, mutant_flag, site};
+use sierradb::{Direction, ExpectedVersion, ReadRange};
+use sierradb_io::{Io, Mono, mutant, mutant_flag, site};
 use sierradb_protocol::{PartitionId, Refusal};
 use tokio::sync::OnceCell;
 
@@ -15,10 +16,18 @@ use super::message::Fault;
 use super::progress::{GroupState, NOTE_NAME, Progress, Replay, base_of};
 use crate::base::errors;
 use crate::base::limits::{PROGRESS_NOTE_BYTES, PROGRESS_SPARE_ITEMS};
-use crate::serve::shared::Shared;
+use crate::base::metrics::Metrics;
+use crate::data::coordinator::{Coordinator, Leadership};
+use crate::data::store::Store;
 
-/// The consumer groups of a server.
+/// The consumer groups of a server, and the parts of the server that they use.
 pub(crate) struct Groups {
+    pub(super) io: Io,
+    pub(super) database: Store,
+    pub(super) coordinator: Coordinator,
+    pub(super) fork: Option<Fork>,
+    pub(super) metrics: Arc<Metrics>,
+    pub(super) reply_max_bytes: usize,
     pub(crate) definitions: Definitions,
     /// For each bucket, the state of the last term in which this node led it.
     leads: Vec<Mutex<Option<Arc<Lead>>>>,
@@ -29,8 +38,7 @@ pub(crate) struct Groups {
 /// The group state of one bucket during one leadership term. On a single-node server it lasts until shutdown.
 pub(super) struct Lead {
     pub(super) bucket_id: u16,
-    /// The Raft term; `None` on a single-node server.
-    term: Option<u64>,
+    leadership: Leadership,
     /// No earlier leader has begun a lease after this time.
     pub(super) since: Mono,
     loaded: OnceCell<()>,
@@ -51,28 +59,28 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Groups {
-    pub(crate) fn new(bucket_count: u16) -> Self {
-        let leads = (0..bucket_count).map(|_| Mutex::default()).collect();
-        Self { definitions: Definitions::default(), leads, turn: AtomicUsize::new(0) }
+    pub(crate) fn new(
+        coordinator: Coordinator,
+        fork: Option<Fork>,
+        metrics: Arc<Metrics>,
+        reply_max_bytes: usize,
+    ) -> Self {
+        let (io, database) = (coordinator.io.clone(), coordinator.database.clone());
+        let leads = (0..database.bucket_count()).map(|_| Mutex::default()).collect();
+        let (definitions, turn) = Default::default();
+        Self { io, database, coordinator, fork, metrics, reply_max_bytes, definitions, leads, turn }
     }
 
     /// The state of a bucket that this node believes it leads. It may not be loaded yet.
-    pub(super) fn lead(&self, shared: &Shared, bucket_id: u16) -> Option<Arc<Lead>> {
+    pub(super) fn lead(&self, bucket_id: u16) -> Option<Arc<Lead>> {
         let mut slot = lock(self.leads.get(usize::from(bucket_id))?);
-        let term = match shared.database.node() {
-            Some(node) => {
-                // A transfer that fails, or a change of members, interrupts a term without ending it.
-                let known = node.leader(bucket_id).map(|(_, term)| term);
-                slot.take_if(|lead| lead.term < known);
-                Some(node.leading_term(bucket_id)?)
-            }
-            None => None,
-        };
-        slot.take_if(|lead| lead.term != term);
+        slot.take_if(|lead| lead.leadership.has_ended(&self.database));
+        let leadership = Leadership::of(&self.database, bucket_id)?;
+        slot.take_if(|lead| lead.leadership != leadership);
         let new = || Lead {
             bucket_id,
-            term,
-            since: shared.io.clock().now(),
+            leadership,
+            since: self.io.clock().now(),
             loaded: OnceCell::new(),
             state: Mutex::default(),
             saving: tokio::sync::Mutex::default(),
@@ -81,8 +89,8 @@ impl Groups {
     }
 
     /// Returns the state of every bucket that this node believes it leads.
-    pub(super) fn leads(&self, shared: &Shared) -> Vec<Arc<Lead>> {
-        (0..shared.database.bucket_count()).filter_map(|it| self.lead(shared, it)).collect()
+    pub(super) fn leads(&self) -> Vec<Arc<Lead>> {
+        (0..self.database.bucket_count()).filter_map(|it| self.lead(it)).collect()
     }
 }
 
@@ -96,13 +104,13 @@ impl Lead {
     }
 
     /// Loads the state by replaying the notes of earlier leaders, unless it is already loaded.
-    pub(super) async fn load(&self, shared: &Shared) -> Result<(), Fault> {
-        self.loaded.get_or_try_init(|| Box::pin(self.replay(shared))).await.copied()
+    pub(super) async fn load(&self, service: &Groups) -> Result<(), Fault> {
+        self.loaded.get_or_try_init(|| Box::pin(self.replay(service))).await.copied()
     }
 
-    async fn replay(&self, shared: &Shared) -> Result<(), Fault> {
+    async fn replay(&self, service: &Groups) -> Result<(), Fault> {
         let read =
-            |range| shared.database.read_notes((self.bucket_id, NoteStream::Progress), range);
+            |range| service.database.read_notes((self.bucket_id, NoteStream::Progress), range);
         let mut newest = ReadRange { direction: Direction::Backward, ..ReadRange::from(0, 1) };
         let base = loop {
             let Some(note) = read(newest).await?.events.pop() else { break 0 };
@@ -126,9 +134,9 @@ impl Lead {
                 "the saved progress of consumer groups is lost; all groups get the events of this bucket again from their start"
             );
         }
-        progress.forgets_parks = mutant_flag!(shared.io, position_before_park);
+        progress.forgets_parks = mutant_flag!(service.io, position_before_park);
         for group in progress.groups.values_mut() {
-            group.is_inherited = group.is_open && !mutant!(shared.io, new_leader_delivers_at_once);
+            group.is_inherited = group.is_open && !mutant!(service.io, new_leader_delivers_at_once);
             let leases = group.cursors.iter_mut().filter_map(|it| it.lease.as_mut());
             leases.for_each(|lease| lease.renew(self.since));
         }
@@ -137,41 +145,34 @@ impl Lead {
     }
 
     /// Returns once a majority has confirmed that this node still leads.
-    pub(super) async fn confirm(&self, shared: &Shared) -> Result<(), Fault> {
-        let Some((node, term)) = shared.database.node().zip(self.term) else { return Ok(()) };
-        let is_leader = mutant!(shared.io, deposed_leader_delivers)
-            || node.confirm_leading(self.bucket_id, term).await;
+    pub(super) async fn confirm(&self, service: &Groups) -> Result<(), Fault> {
+        let is_leader = mutant!(service.io, deposed_leader_delivers)
+            || self.leadership.confirm(&service.database).await;
         is_leader.then_some(()).ok_or(Fault::NotLeader)
-    }
-
-    /// The partitions of the bucket, in the order of a group's cursors.
-    pub(super) fn partitions(&self, shared: &Shared) -> impl Iterator<Item = PartitionId> + use<> {
-        let (count, step) = (shared.database.partition_count(), shared.database.bucket_count());
-        (self.bucket_id..count).step_by(step.into()).map(PartitionId::new)
     }
 
     /// Runs `change` on the loaded state of a group, after its expired deliveries have ended.
     pub(super) fn with_group<T>(
         &self,
-        shared: &Shared,
+        service: &Groups,
         group: &Definition,
         change: impl FnOnce(&mut GroupState, Mono) -> T,
     ) -> Result<T, Fault> {
         let mut state = self.state();
-        let (group_state, now) = self.group_in(&mut state, shared, group)?;
+        let (group_state, now) = self.group_in(&mut state, service, group)?;
         Ok(change(group_state, now))
     }
 
     /// Runs `change` on a group's cursor in one partition. A successful change is saved with the next note.
     pub(super) fn change_cursor<T>(
         &self,
-        shared: &Shared,
+        service: &Groups,
         (group, partition): (&Definition, PartitionId),
         change: impl FnOnce(&mut Cursor, Mono) -> Result<T, Refusal>,
     ) -> Result<T, Fault> {
         let mut state = self.state();
-        let (group_state, now) = self.group_in(&mut state, shared, group)?;
-        let changed = change(cursor_of(shared, group_state, partition)?, now)?;
+        let (group_state, now) = self.group_in(&mut state, service, group)?;
+        let changed = change(cursor_of(service, group_state, partition)?, now)?;
         state.progress.touch(group.id);
         group.changed.notify_waiters();
         Ok(changed)
@@ -181,21 +182,22 @@ impl Lead {
     pub(super) fn group_in<'a>(
         &self,
         state: &'a mut State,
-        shared: &Shared,
+        service: &Groups,
         group: &Definition,
     ) -> Result<(&'a mut GroupState, Mono), Fault> {
-        let now = shared.io.clock().now();
+        let now = service.io.clock().now();
         if state.paused_until.is_some_and(|until| now < until) {
             return Err(Fault::NotLeader);
         }
-        if shared.groups.definitions.is_deleted(group.id, group.version) {
+        if service.definitions.is_deleted(group.id, group.version) {
             return Err(Fault::Deleted);
         }
         let group_state = state.progress.groups.entry(group.id).or_insert_with(|| GroupState {
             version: group.version,
-            cursors: self
-                .partitions(shared)
-                .map(|it| Cursor::at(group.start(shared, it)))
+            cursors: service
+                .database
+                .partitions_of(self.bucket_id)
+                .map(|it| Cursor::at(group.start(service, it)))
                 .collect(),
             ..GroupState::default()
         });
@@ -205,31 +207,31 @@ impl Lead {
     }
 
     /// Durably records that this leader may have deliveries in flight for `group`, unless it has already done so.
-    pub(super) async fn claim(&self, shared: &Shared, group: &Definition) -> Result<(), Fault> {
+    pub(super) async fn claim(&self, service: &Groups, group: &Definition) -> Result<(), Fault> {
         let before = {
             let mut state = self.state();
             let before = (state.progress.epoch, state.paused_until);
-            let (group_state, _) = self.group_in(&mut state, shared, group)?;
+            let (group_state, _) = self.group_in(&mut state, service, group)?;
             if group_state.claimed == Some(before.0) {
                 return Ok(());
             }
-            group_state.is_open |= !mutant!(shared.io, handover_used_twice)
+            group_state.is_open |= !mutant!(service.io, handover_used_twice)
                 || group_state.cursors.iter().all(|it| it.ended.is_none() && it.lease.is_none());
             state.progress.touch(group.id);
             before
         };
-        Box::pin(self.save(shared)).await?;
+        Box::pin(self.save(service)).await?;
         let mut state = self.state();
         // Do not claim the group if a concurrent handover has closed it again.
         if before == (state.progress.epoch, state.paused_until) {
-            self.group_in(&mut state, shared, group)?.0.claimed = Some(before.0);
+            self.group_in(&mut state, service, group)?.0.claimed = Some(before.0);
         }
         Ok(())
     }
 
     /// Commits all changes so far. After an error they stay unsaved, and the next call repeats them.
-    pub(super) async fn save(&self, shared: &Shared) -> Result<(), Fault> {
-        let (io, database) = (&shared.io, shared.database.local());
+    pub(super) async fn save(&self, service: &Groups) -> Result<(), Fault> {
+        let (io, database) = (&service.io, service.database.local());
         let _turn = self.saving.lock().await;
         let limit = usize::try_from(database.max_transaction_bytes() / 4).unwrap_or(usize::MAX);
         let spare_items = io.knob(site!("groups.spare_items"), PROGRESS_SPARE_ITEMS, 0);
@@ -246,10 +248,7 @@ impl Lead {
             let (stream, content) =
                 ((self.bucket_id, NoteStream::Progress), (NOTE_NAME, payload.into()));
             let note = note::new(io, stream, content, ExpectedVersion::Any);
-            let appended = match self.term {
-                Some(term) => database.begin_append_in(term, note, Arrival::now(io)).await,
-                None => database.begin_append(note).await,
-            };
+            let appended = self.leadership.append(io, &service.database, note).await;
             let appended = appended.map_err(errors::of_append)?;
             len = appended.events.last().map_or(len, |it| it.stream_version + 1);
         }
@@ -260,11 +259,11 @@ impl Lead {
 
 /// The cursor of a partition of the bucket.
 pub(super) fn cursor_of<'a>(
-    shared: &Shared,
+    service: &Groups,
     group: &'a mut GroupState,
     partition: PartitionId,
 ) -> Result<&'a mut Cursor, Refusal> {
     let cursor =
-        group.cursors.get_mut(usize::from(partition.get() / shared.database.bucket_count()));
+        group.cursors.get_mut(usize::from(partition.get() / service.database.bucket_count()));
     cursor.ok_or_else(|| errors::internal("a group has no position in a partition"))
 }

@@ -17,7 +17,7 @@ pub(super) enum Request {
     Peek { group: GroupId, consumer: String, wait_ms: u64 },
     /// Runs the `EGROUP` request with these arguments in one bucket.
     Run { group: GroupId, bucket_id: u16, args: Vec<Bytes>, is_resp3: bool },
-    /// Asks the node to apply the newest shared users.
+    /// Reserves the number of `coordinator::REFRESH_USERS`, which never reaches this service.
     RefreshUsers,
 }
 

@@ -25,11 +25,12 @@ mod lead;
 mod message;
 mod offer;
 mod progress;
-pub(crate) mod route;
+mod route;
 mod serve;
 mod upkeep;
 
 pub(crate) use definitions::Definition;
 pub(crate) use holds::Holds;
 pub(crate) use lead::Groups;
+pub(crate) use route::{Route, announce, answer};
 pub(crate) use upkeep::{Backlog, backlogs, prepare_transfer, start, stop};

@@ -7,11 +7,11 @@ use std::time::Duration;
 use sierradb_io::Mono;
 use sierradb_protocol::PartitionId;
 
+use super::Groups;
 use super::cursor::Cursor;
 use super::definitions::Definition;
 use super::lead::Lead;
 use super::message::{Fault, Peeked};
-use crate::serve::shared::Shared;
 
 /// The wake-up conditions after which a batch may be available.
 struct Awaited {
@@ -33,23 +33,23 @@ pub(super) fn has_work(cursor: &Cursor, end: u64) -> bool {
 
 /// Looks for a batch for up to `wait`.
 pub(super) async fn peek(
-    shared: &Shared,
+    service: &Groups,
     group: &Definition,
     consumer: &str,
     wait: Duration,
 ) -> Peeked {
-    let (clock, feed) = (shared.io.clock(), shared.database.watch_all());
+    let (clock, feed) = (service.io.clock(), service.database.local().watch_all());
     let deadline = clock.now() + wait;
     loop {
         let changed = group.changed.notified();
         let (mut peeked, mut awaited) = (Peeked::default(), Awaited { ends: Vec::new(), deadline });
-        let mut leads = shared.groups.leads(shared);
-        let turn = shared.groups.turn.fetch_add(1, Ordering::Relaxed);
+        let mut leads = service.leads();
+        let turn = service.turn.fetch_add(1, Ordering::Relaxed);
         let first = spread(turn, leads.len());
         leads.rotate_left(first);
         for lead in leads {
-            let looked = match lead.load(shared).await {
-                Ok(()) => look(shared, (&lead, group, consumer), &mut peeked, &mut awaited),
+            let looked = match lead.load(service).await {
+                Ok(()) => look(service, (&lead, group, consumer), &mut peeked, &mut awaited),
                 Err(fault) => Err(fault),
             };
             match looked {
@@ -80,18 +80,20 @@ pub(super) fn spread(turn: usize, count: usize) -> usize {
 }
 
 fn look(
-    shared: &Shared,
+    service: &Groups,
     (lead, group, consumer): (&Lead, &Definition, &str),
     peeked: &mut Peeked,
     awaited: &mut Awaited,
 ) -> Result<(), Fault> {
-    let feed = shared.database.watch_all();
-    lead.with_group(shared, group, |state, now| {
+    let feed = service.database.local().watch_all();
+    lead.with_group(service, group, |state, now| {
         if state.is_inherited {
             awaited.deadline = awaited.deadline.min(lead.since + group.lease());
             return;
         }
-        for (partition, cursor) in lead.partitions(shared).zip(&state.cursors) {
+        for (partition, cursor) in
+            service.database.partitions_of(lead.bucket_id).zip(&state.cursors)
+        {
             if let Some(lease) = &cursor.lease {
                 awaited.deadline = awaited.deadline.min(lease.deadline(group.lease()));
                 peeked.own = peeked.own.or((lease.consumer == consumer).then_some(lead.bucket_id));

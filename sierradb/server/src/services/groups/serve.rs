@@ -8,6 +8,7 @@ use sierradb_net::Dialect;
 use sierradb_protocol::command::{EGroup, RetryStream};
 use sierradb_protocol::{Delivery, PartitionId, Refusal};
 
+use super::Groups;
 use super::cursor::{Batch, Cursor};
 use super::definitions::Definition;
 use super::deliver::{self, stream_of};
@@ -15,20 +16,19 @@ use super::lead::{Lead, cursor_of};
 use super::message::{Fault, Outcome, ParkedRow, PartitionRow};
 use crate::base::errors;
 use crate::base::limits::{GROUP_TICK, PARK_REASON_MAX_BYTES, PARKED_LISTED_MAX, PARKED_MAX};
-use crate::serve::shared::Shared;
 
 /// Runs `command` in one bucket. Its partition must belong to that bucket.
 pub(super) async fn run(
-    shared: &Shared,
+    service: &Groups,
     (group, bucket_id): (&Definition, u16),
     command: &EGroup,
     dialect: Dialect,
 ) -> Result<Outcome, Fault> {
-    let lead = shared.groups.lead(shared, bucket_id).ok_or(Fault::NotLeader)?;
-    lead.load(shared).await?;
-    let here = Leader { shared, lead: &lead, group };
+    let lead = service.lead(bucket_id).ok_or(Fault::NotLeader)?;
+    lead.load(service).await?;
+    let here = Leader { service, lead: &lead, group };
     let outcome = match command {
-        EGroup::Read(read) => deliver::take(shared, (&lead, group), read, dialect).await,
+        EGroup::Read(read) => deliver::take(service, (&lead, group), read, dialect).await,
         EGroup::Ack { delivery, next, .. } => here.acknowledge(*delivery, *next, false),
         EGroup::Release { delivery, next, .. } => here.acknowledge(*delivery, *next, true),
         EGroup::Park { delivery, sequence, reason, .. } => {
@@ -38,24 +38,24 @@ pub(super) async fn run(
         EGroup::Wait { partition, sequence, timeout_ms, .. } => {
             Box::pin(here.wait(*partition, *sequence, Duration::from_millis(*timeout_ms))).await
         }
-        EGroup::Info(_) => partition_rows(shared, &lead, group).map(Outcome::Partitions),
+        EGroup::Info(_) => partition_rows(service, &lead, group).map(Outcome::Partitions),
         EGroup::Parked(_) => here.parked(),
         _ => Err(errors::internal("this request does not run on a leader").into()),
     };
     // Confirm leadership for errors too, because a deposed leader's rejection could be based on stale state.
     if !matches!(outcome, Ok(Outcome::NotYet) | Err(Fault::NotLeader)) {
-        lead.confirm(shared).await?;
+        lead.confirm(service).await?;
     }
     outcome
 }
 
 /// The progress of a group in each partition of a bucket.
 pub(super) fn partition_rows(
-    shared: &Shared,
+    service: &Groups,
     lead: &Lead,
     group: &Definition,
 ) -> Result<Vec<PartitionRow>, Fault> {
-    let feed = shared.database.watch_all();
+    let feed = service.database.local().watch_all();
     let row = |(partition, cursor): (PartitionId, &Cursor)| PartitionRow {
         partition: partition.get(),
         next: cursor.position.next,
@@ -64,14 +64,14 @@ pub(super) fn partition_rows(
         tries: cursor.position.failures,
         parked: cursor.parks.len() as u64,
     };
-    lead.with_group(shared, group, |it, _| {
-        lead.partitions(shared).zip(&it.cursors).map(row).collect()
+    lead.with_group(service, group, |it, _| {
+        service.database.partitions_of(lead.bucket_id).zip(&it.cursors).map(row).collect()
     })
 }
 
 #[derive(Clone, Copy)]
 struct Leader<'a> {
-    shared: &'a Shared,
+    service: &'a Groups,
     lead: &'a Lead,
     group: &'a Definition,
 }
@@ -80,7 +80,7 @@ impl Leader<'_> {
     /// The batch of a delivery that has not ended.
     fn batch_of(self, cursor: &Cursor, delivery: Delivery) -> Result<Batch, Refusal> {
         let is_it =
-            |number| number == delivery.number || mutant!(self.shared.io, old_delivery_accepted);
+            |number| number == delivery.number || mutant!(self.service.io, old_delivery_accepted);
         let lease = cursor.lease.as_ref().filter(|it| is_it(it.number));
         let Delivery { partition, number } = delivery;
         lease
@@ -94,7 +94,7 @@ impl Leader<'_> {
         next: u64,
         is_release: bool,
     ) -> Result<Outcome, Fault> {
-        self.lead.change_cursor(self.shared, (self.group, delivery.partition), |cursor, now| {
+        self.lead.change_cursor(self.service, (self.group, delivery.partition), |cursor, now| {
             if cursor.ended.is_some_and(|(number, done)| number == delivery.number && next <= done)
             {
                 return Ok(Outcome::Done);
@@ -120,7 +120,7 @@ impl Leader<'_> {
         sequence: u64,
     ) -> Result<Option<EventRecord>, Fault> {
         let range = ReadRange { end: sequence, ..ReadRange::from(sequence, 1) };
-        let found = self.shared.database.search(partition, &self.group.search, range).await;
+        let found = self.service.database.search(partition, &self.group.search, range).await;
         Ok(found.map_err(errors::of_read)?.events.pop())
     }
 
@@ -130,7 +130,7 @@ impl Leader<'_> {
         partition: PartitionId,
         sequence: u64,
     ) -> Result<Option<EventRecord>, Fault> {
-        let database = &self.shared.database;
+        let database = &self.service.database;
         let event = self.event_at(partition, sequence).await?;
         if event.is_some() || !database.may_have_removals() {
             return Ok(event);
@@ -156,7 +156,7 @@ impl Leader<'_> {
             String::from_utf8_lossy(reason.get(..PARK_REASON_MAX_BYTES).unwrap_or(reason))
                 .into_owned();
         reason.truncate(reason.floor_char_boundary(PARK_REASON_MAX_BYTES));
-        self.lead.change_cursor(self.shared, (self.group, partition), |cursor, _| {
+        self.lead.change_cursor(self.service, (self.group, partition), |cursor, _| {
             let park = event.as_ref().and_then(|it| cursor.parks.get(stream_of(it)));
             let is_parked = park.is_some();
             if cursor.ended == Some((number, sequence))
@@ -178,7 +178,7 @@ impl Leader<'_> {
             (cursor.lease, cursor.ended) = (None, Some((number, sequence)));
             Ok(())
         })?;
-        self.lead.save(self.shared).await.map(|()| Outcome::Done)
+        self.lead.save(self.service).await.map(|()| Outcome::Done)
     }
 
     async fn retry(self, stream: Option<&RetryStream>) -> Result<Outcome, Fault> {
@@ -186,16 +186,16 @@ impl Leader<'_> {
         match stream {
             Some(stream) => count += u64::from(self.retry_stream(stream).await?),
             None => {
-                for partition in self.lead.partitions(self.shared) {
+                for partition in self.service.database.partitions_of(self.lead.bucket_id) {
                     count += self.retry_partition(partition)?;
                 }
             }
         }
-        self.lead.save(self.shared).await.map(|()| Outcome::Number(count))
+        self.lead.save(self.service).await.map(|()| Outcome::Number(count))
     }
 
     fn retry_partition(self, partition: PartitionId) -> Result<u64, Fault> {
-        self.lead.change_cursor(self.shared, (self.group, partition), |cursor, _| {
+        self.lead.change_cursor(self.service, (self.group, partition), |cursor, _| {
             for stream in cursor.parks.keys().cloned().collect::<Vec<_>>() {
                 cursor.park_mut(&stream).into_iter().for_each(|park| park.is_retrying = true);
             }
@@ -206,7 +206,7 @@ impl Leader<'_> {
     /// Starts the retry of one stream. Returns false if the stream is not parked.
     async fn retry_stream(self, stream: &RetryStream) -> Result<bool, Fault> {
         let RetryStream { partition, stream_id, from_version } = stream;
-        let (database, mut skipped, mut end) = (&self.shared.database, None, u64::MAX);
+        let (database, mut skipped, mut end) = (&self.service.database, None, u64::MAX);
         if let Some(last) = from_version.and_then(|it| it.checked_sub(1)) {
             let version = database.stream_version(*partition, stream_id).await;
             end = version.map_err(errors::of_read)?.map_or(0, |it| it + 1);
@@ -218,7 +218,7 @@ impl Leader<'_> {
                 .map_err(errors::of_read)?;
             skipped = events.pop();
         }
-        self.lead.change_cursor(self.shared, (self.group, *partition), |cursor, _| {
+        self.lead.change_cursor(self.service, (self.group, *partition), |cursor, _| {
             let Some(park) = cursor.park_mut(stream_id.as_str()) else { return Ok(false) };
             // If the request is repeated, the running retry may already be past its `FROM` version.
             let first = if park.is_retrying { 0 } else { park.version };
@@ -241,16 +241,16 @@ impl Leader<'_> {
         sequence: u64,
         timeout: Duration,
     ) -> Result<Outcome, Fault> {
-        let Self { shared, lead, group } = self;
-        let (deadline, mut event) = (shared.io.clock().now() + timeout.min(GROUP_TICK), None);
+        let Self { service, lead, group } = self;
+        let (deadline, mut event) = (service.io.clock().now() + timeout.min(GROUP_TICK), None);
         loop {
             let changed = group.changed.notified();
-            let is_stored = sequence < shared.database.watch_all().watermark(partition);
+            let is_stored = sequence < service.database.local().watch_all().watermark(partition);
             if is_stored && event.is_none() {
                 event = Some(self.event_at(partition, sequence).await?);
             }
-            let verdict = lead.with_group(shared, group, |state, _| {
-                let cursor = cursor_of(shared, state, partition).ok()?;
+            let verdict = lead.with_group(service, group, |state, _| {
+                let cursor = cursor_of(service, state, partition).ok()?;
                 let park = event.as_ref()?.as_ref().and_then(|it| cursor.parks.get(stream_of(it)));
                 match park.filter(|it| it.position.next <= sequence) {
                     Some(park) => (!park.is_retrying).then_some(0),
@@ -262,15 +262,16 @@ impl Leader<'_> {
             }
             tokio::select! {
                 biased; // a busy group must not prolong the wait
-                () = shared.io.clock().sleep_until(deadline) => return Ok(Outcome::NotYet),
+                () = service.io.clock().sleep_until(deadline) => return Ok(Outcome::NotYet),
                 () = changed => {}
             }
         }
     }
 
     fn parked(self) -> Result<Outcome, Fault> {
-        self.lead.with_group(self.shared, self.group, |state, _| {
-            let cursors = self.lead.partitions(self.shared).zip(&state.cursors);
+        self.lead.with_group(self.service, self.group, |state, _| {
+            let cursors =
+                self.service.database.partitions_of(self.lead.bucket_id).zip(&state.cursors);
             let rows = cursors.flat_map(|(partition, cursor)| {
                 cursor.parks.iter().map(move |(stream, park)| ParkedRow {
                     partition: partition.get(),

@@ -7,11 +7,11 @@ use futures_util::future::join_all;
 use sierradb::Arrival;
 use sierradb_io::{Mono, mutant};
 
+use super::Removals;
 use super::lead::Leader;
 use super::message::{Fault, Outcome, Request};
 use super::route::on_node;
 use crate::base::limits::{CLOCK_JUMP_MIN, RETENTION_LOOKUP_TIMEOUT};
-use crate::serve::shared::Shared;
 
 /// The wall clock without its forward jumps of the last grace period. It serves a bucket that has no other voter to ask.
 pub(super) struct SteadyClock(Mutex<Readings>);
@@ -29,9 +29,9 @@ impl SteadyClock {
     }
 
     /// Compares the wall clock with the monotonic one. Returns the steady time, and the size of a new jump.
-    pub(super) fn read(&self, shared: &Shared) -> (u64, Option<Duration>) {
+    pub(super) fn read(&self, service: &Removals) -> (u64, Option<Duration>) {
         let mut readings = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        readings.add(Arrival::now(&shared.io), shared.tuning.trim_grace())
+        readings.add(Arrival::now(&service.io), service.tuning.trim_grace())
     }
 }
 
@@ -54,8 +54,8 @@ impl Readings {
 }
 
 /// The steady time in nanoseconds. This logs a new jump.
-pub(super) fn steady_ns(shared: &Shared) -> u64 {
-    let (now_ns, jump) = shared.removals.clock.read(shared);
+pub(super) fn steady_ns(service: &Removals) -> u64 {
+    let (now_ns, jump) = service.clock.read(service);
     if let Some(jump) = jump {
         tracing::warn!(
             target: "sierradb_server::removal::clock",
@@ -68,17 +68,17 @@ pub(super) fn steady_ns(shared: &Shared) -> u64 {
 
 /// A time in nanoseconds that the clocks of a majority of the bucket's voters have reached.
 pub(super) async fn now_ns(leader: Leader<'_>) -> Result<u64, Fault> {
-    let shared = leader.shared;
-    if mutant!(shared.io, retention_trusts_own_clock) {
-        return Ok(shared.io.clock().wall_ns());
+    let service = leader.service;
+    if mutant!(service.io, retention_trusts_own_clock) {
+        return Ok(service.io.clock().wall_ns());
     }
-    let voters = shared.database.node().map(|it| it.holders(leader.bucket_id)).unwrap_or_default();
+    let voters = service.database.node().map(|it| it.holders(leader.bucket_id)).unwrap_or_default();
     let minority = voters.len() / 2;
     if minority == 0 {
-        return Ok(steady_ns(shared));
+        return Ok(steady_ns(service));
     }
     let ask =
-        |it| shared.io.timeout(RETENTION_LOOKUP_TIMEOUT, on_node(shared, it, &Request::Clock));
+        |it| service.io.timeout(RETENTION_LOOKUP_TIMEOUT, on_node(service, it, &Request::Clock));
     let replies = join_all(voters.into_iter().map(ask)).await.into_iter();
     let time = |reply| if let Some(Ok(Outcome::Number(ns))) = reply { Some(ns) } else { None };
     let mut times: Vec<u64> = replies.filter_map(time).collect();

@@ -16,10 +16,9 @@ use super::lead::{Leader, Turn, audit};
 use super::message::{
     Described, ErasedPage, Fault, Located, Mark, Outcome, Step, Stream, unexpected,
 };
-use super::route::{bucket_of, check_support, find_stream, has_copies, on_leader};
-use super::{namesakes, notice, pending};
+use super::route::{bucket_of, check_support, find_stream, has_copies, run_step};
+use super::{Removals, namesakes, notice, pending};
 use crate::base::limits::{REMOVAL_STEP_TIME, UNREDACTED_MAX};
-use crate::serve::shared::Shared;
 use crate::services::users::{Access, User};
 
 /// The result of a command in one bucket.
@@ -47,31 +46,31 @@ impl Tally {
 /// Runs `EERASE` on the node that received it. Also returns the other partition keys under which the stream id exists,
 /// if the user may read the stream.
 pub(crate) async fn run(
-    shared: &Shared,
+    service: &Removals,
     user: &User,
     command: &EErase,
 ) -> Result<(Erased, Vec<Uuid>), Refusal> {
-    check_support(shared, Feature::Redaction)?;
+    check_support(service, Feature::Redaction)?;
     let reason = command.reason.as_deref().unwrap_or_default();
     let audit = &audit(&user.name, reason);
     let (reply, other_keys) = match &command.target {
         EraseTarget::Events(ids) => {
-            let buckets = find_events(shared, user, ids, command.partition_key).await?;
-            Box::pin(shared.database.enable(Feature::Redaction)).await?;
+            let buckets = find_events(service, user, ids, command.partition_key).await?;
+            Box::pin(service.database.enable(Feature::Redaction)).await?;
             tracing::info!(target: "sierradb_server::removal::erase", user = user.name, reason, ids = ids.len(), "erasing events by id");
-            let erase = |(bucket_id, events)| erase_events(shared, bucket_id, events, audit);
+            let erase = |(bucket_id, events)| erase_events(service, bucket_id, events, audit);
             let tallies = join_all(buckets.into_iter().map(erase)).await;
-            (conclude(shared, tallies.into_iter().collect::<Result<_, _>>()?).await, Vec::new())
+            (conclude(service, tallies.into_iter().collect::<Result<_, _>>()?).await, Vec::new())
         }
         EraseTarget::Stream(id) => {
             let may_read = user.may(Access::Read, id.as_bytes());
-            let (stream, found) = match find_stream(shared, id, command.partition_key).await {
+            let (stream, found) = match find_stream(service, id, command.partition_key).await {
                 Err(refusal) if refusal.code() == ErrorCode::NotFound && may_read => {
-                    return Err(name_other_key(shared, id).await.unwrap_or(refusal));
+                    return Err(name_other_key(service, id).await.unwrap_or(refusal));
                 }
                 found => found?,
             };
-            Box::pin(shared.database.enable(Feature::Redaction)).await?;
+            Box::pin(service.database.enable(Feature::Redaction)).await?;
             tracing::info!(
                 target: "sierradb_server::removal::erase",
                 user = user.name,
@@ -79,9 +78,9 @@ pub(crate) async fn run(
                 events = found.last_version + 1,
                 "erasing a stream"
             );
-            let tally = erase_stream(shared, &stream, &found, audit).await?;
-            let others = namesakes::find(shared, id, Some(stream.partition));
-            let (mut reply, others) = join(conclude(shared, vec![tally]), others).await;
+            let tally = erase_stream(service, &stream, &found, audit).await?;
+            let others = namesakes::find(service, id, Some(stream.partition));
+            let (mut reply, others) = join(conclude(service, vec![tally]), others).await;
             reply.other_streams = others.keys.len() as u64;
             reply.unchecked_partitions = others.unchecked;
             (reply, if may_read { others.keys } else { Vec::new() })
@@ -93,37 +92,37 @@ pub(crate) async fn run(
 }
 
 /// Waits briefly for the redaction, and adds up the results.
-async fn conclude(shared: &Shared, tallies: Vec<Tally>) -> Erased {
+async fn conclude(service: &Removals, tallies: Vec<Tally>) -> Erased {
     let mut reply = Erased::default();
     reply.erased = tallies.iter().map(|it| it.events - it.skipped).sum();
     reply.skipped = tallies.iter().map(|it| it.skipped).sum();
     reply.unreadable = tallies.iter().map(|it| it.unreadable).sum();
     let marks = tallies.iter().filter_map(|it| it.mark).collect();
     // A corrupt frame can still hold content, and a client that knows only `pending` must not think that it is gone.
-    reply.pending = Box::pin(pending::count(shared, marks)).await.max(reply.unreadable.min(1));
+    reply.pending = Box::pin(pending::count(service, marks)).await.max(reply.unreadable.min(1));
     reply
 }
 
 /// The error for a stream that exists only under other keys.
-async fn name_other_key(shared: &Shared, id: &StreamId) -> Option<Refusal> {
-    let keys = namesakes::find(shared, id, None).await.keys;
+async fn name_other_key(service: &Removals, id: &StreamId) -> Option<Refusal> {
+    let keys = namesakes::find(service, id, None).await.keys;
     let (stream_id, count) = (Quoted::new(id.as_bytes()), keys.len() as u64);
     Some(Refusal::StreamUnderOtherKey { stream_id, count, key: *keys.first()? })
 }
 
 /// Finds exactly one event for each id, checks the user's permissions, and groups the events by bucket.
 async fn find_events(
-    shared: &Shared,
+    service: &Removals,
     user: &User,
     ids: &[Uuid],
     key: Option<Uuid>,
 ) -> Result<BTreeMap<u16, Vec<Located>>, Refusal> {
     let ids = Vec::from_iter(BTreeSet::from_iter(ids.iter().copied()));
     let buckets: Vec<u16> = match key {
-        Some(key) => vec![bucket_of(shared, shared.database.partition_of_key(key).get())],
-        None => (0..shared.database.bucket_count()).collect(),
+        Some(key) => vec![bucket_of(service, service.database.partition_of_key(key).get())],
+        None => (0..service.database.bucket_count()).collect(),
     };
-    let found = try_join_all(buckets.into_iter().map(|it| locate(shared, it, &ids))).await?;
+    let found = try_join_all(buckets.into_iter().map(|it| locate(service, it, &ids))).await?;
     let mut by_id = BTreeMap::new();
     // The reply must not reveal that an id exists in a stream to which the user has no access.
     let is_meant = |event: &Located| {
@@ -141,19 +140,19 @@ async fn find_events(
         if !user.may(Access::Write, &event.stream.id) {
             return Err(Refusal::EraseDenied { user: user.name.clone(), event_id });
         }
-        buckets.entry(bucket_of(shared, event.stream.partition)).or_default().push(event);
+        buckets.entry(bucket_of(service, event.stream.partition)).or_default().push(event);
     }
     Ok(buckets)
 }
 
 async fn locate(
-    shared: &Shared,
+    service: &Removals,
     bucket_id: u16,
     mut left: &[Uuid],
 ) -> Result<Vec<Located>, Refusal> {
     let mut found = Vec::new();
     while !left.is_empty() {
-        let outcome = on_leader(shared, bucket_id, Step::Locate(left.to_vec())).await?;
+        let outcome = run_step(service, bucket_id, Step::Locate(left.to_vec())).await?;
         let Outcome::Located { ids, events } = outcome else { return Err(unexpected()) };
         left = left.get(ids..).ok_or_else(unexpected)?;
         found.extend(events);
@@ -162,7 +161,7 @@ async fn locate(
 }
 
 async fn erase_events(
-    shared: &Shared,
+    service: &Removals,
     bucket_id: u16,
     mut events: Vec<Located>,
     audit: &Bytes,
@@ -171,33 +170,33 @@ async fn erase_events(
     let (mut tally, mut left) = (Tally::default(), events.as_slice());
     while !left.is_empty() {
         let step = Step::EraseEvents { events: left.to_vec(), audit: audit.clone() };
-        let done = tally.add(on_leader(shared, bucket_id, step).await?)?;
+        let done = tally.add(run_step(service, bucket_id, step).await?)?;
         left = left.get(done.len()..).ok_or_else(unexpected)?;
     }
     let mut by_key = BTreeMap::<Uuid, Vec<Uuid>>::new();
     events.iter().for_each(|it| by_key.entry(it.key).or_default().push(it.event_id));
     let mut notices = Vec::new();
     for (key, ids) in &by_key {
-        notices.push(notice::send(shared, *key, ids, &tally.new_ids));
+        notices.push(notice::send(service, *key, ids, &tally.new_ids));
     }
     try_join_all(notices).await?;
     Ok(tally)
 }
 
 async fn erase_stream(
-    shared: &Shared,
+    service: &Removals,
     stream: &Stream,
     found: &Described,
     audit: &Bytes,
 ) -> Result<Tally, Refusal> {
-    let (bucket_id, last) = (bucket_of(shared, stream.partition), found.last_version);
+    let (bucket_id, last) = (bucket_of(service, stream.partition), found.last_version);
     let (mut tally, mut ids) = (Tally::default(), Vec::new());
     while tally.events + tally.unreadable <= last {
         let from = tally.events + tally.unreadable;
         let (stream, audit) = (stream.clone(), audit.clone());
-        match on_leader(shared, bucket_id, Step::EraseStream { stream, from, last, audit }).await {
+        match run_step(service, bucket_id, Step::EraseStream { stream, from, last, audit }).await {
             // A step ends before a corrupt event, so it fails only if that is its first one.
-            Err(cause) if cause.code() == ErrorCode::ReadErr && !has_copies(shared, bucket_id) => {
+            Err(cause) if cause.code() == ErrorCode::ReadErr && !has_copies(service, bucket_id) => {
                 if tally.unreadable == 0 {
                     tracing::warn!(target: "sierradb_server::removal::erase", bucket = bucket_id, %cause, "failed to erase corrupt events of a stream; the others are erased. Run `sierradb repair`, and repeat the erasure");
                 }
@@ -206,17 +205,17 @@ async fn erase_stream(
             outcome => ids.extend(tally.add(outcome?)?),
         }
         // The ids in each notice must not depend on the step size, or a retried command would store different notices.
-        let rest = ids.split_off(ids.len() - ids.len() % notice::capacity(shared));
-        notice::send(shared, found.key, &ids, &tally.new_ids).await?;
+        let rest = ids.split_off(ids.len() - ids.len() % notice::capacity(service));
+        notice::send(service, found.key, &ids, &tally.new_ids).await?;
         std::mem::replace(&mut ids, rest).iter().for_each(|it| _ = tally.new_ids.remove(it));
     }
-    notice::send(shared, found.key, &ids, &tally.new_ids).await?;
+    notice::send(service, found.key, &ids, &tally.new_ids).await?;
     Ok(tally)
 }
 
 /// Runs [`Step::Locate`].
 pub(super) async fn locate_step(leader: Leader<'_>, all_ids: &[Uuid]) -> Result<Outcome, Fault> {
-    let (database, clock) = (leader.database().with_trimmed(), leader.shared.io.clock());
+    let (database, clock) = (leader.database().with_trimmed(), leader.service.io.clock());
     let (deadline, mut ids, mut events) = (clock.now() + REMOVAL_STEP_TIME, 0, Vec::new());
     for &event_id in all_ids {
         // Only the second lookup finds all events with the id, but it searches every bucket of the node.
@@ -224,7 +223,7 @@ pub(super) async fn locate_step(leader: Leader<'_>, all_ids: &[Uuid]) -> Result<
             Some(_) => database.locate_events(event_id).await?,
             None => Vec::new(),
         };
-        places.retain(|it| bucket_of(leader.shared, it.partition_id.get()) == leader.bucket_id);
+        places.retain(|it| bucket_of(leader.service, it.partition_id.get()) == leader.bucket_id);
         for place in places {
             let (partition, sequence) = (place.partition_id, place.partition_sequence);
             let key = outline_event(leader, partition, sequence, event_id).await?.partition_key;
@@ -257,7 +256,7 @@ pub(super) async fn events_step(
     events: &[Located],
     audit: &Bytes,
 ) -> Result<Outcome, Fault> {
-    let (turn, clock) = (leader.turn().await?, leader.shared.io.clock());
+    let (turn, clock) = (leader.turn().await?, leader.service.io.clock());
     let (deadline, mut found) = (clock.now() + REMOVAL_STEP_TIME, Vec::new());
     for event in events.iter().take(leader.step_events()) {
         let partition = PartitionId::new(event.stream.partition);

@@ -135,7 +135,7 @@ pub(super) struct Slice {
     /// The size of the older events that were fetched through stream reads.
     older_bytes: usize,
     /// For each unreadable frame of several streams, by its first sequence, the stream of each event that has expired.
-    shared: BTreeMap<u64, Vec<Bytes>>,
+    service: BTreeMap<u64, Vec<Bytes>>,
 }
 
 /// The outcome of adding a stream's older expired events to a slice.
@@ -266,7 +266,7 @@ impl<'a> Scan<'a> {
     fn step_over(&self, cursor: &mut Cursor, sequence: u64) -> Slice {
         let mut slice = Slice::default();
         cursor.leave_out(sequence);
-        if mutant!(self.leader.shared.io, retention_trims_unreadable) {
+        if mutant!(self.leader.service.io, retention_trims_unreadable) {
             slice.expired.unreadable.push(Target { stream_id: Bytes::new(), sequence });
         }
         slice
@@ -297,7 +297,7 @@ impl<'a> Scan<'a> {
 
     /// The time at which an event exceeded `AGE`, if it has.
     fn aged_ns(&self, event: &EventRecord, append_time_ns: u64) -> Option<u64> {
-        let uses_timestamp = mutant!(self.leader.shared.io, retention_uses_timestamps);
+        let uses_timestamp = mutant!(self.leader.service.io, retention_uses_timestamps);
         let time_ns = if uses_timestamp { event.timestamp_ns } else { append_time_ns };
         let age_ms = self.now_ns.saturating_sub(time_ns) / NANOS_PER_MILLI;
         self.rule.age_ms.filter(|max| age_ms > *max).map(|max| time_ns + max * NANOS_PER_MILLI)
@@ -322,7 +322,7 @@ impl<'a> Scan<'a> {
                 return Ok(self.step_over(cursor, sequence));
             }
         };
-        let (clock, first) = (self.leader.shared.io.clock(), *cursor);
+        let (clock, first) = (self.leader.service.io.clock(), *cursor);
         let (deadline, mut slice) = (clock.now() + REMOVAL_STEP_TIME, Slice::default());
         let (mut streams, mut blocked) = (BTreeSet::new(), BTreeSet::new());
         for (event, time_ns) in page.events.into_iter().zip(page.append_times_ns) {
@@ -379,7 +379,7 @@ impl<'a> Scan<'a> {
                 return Ok(self.step_over(cursor, sequence));
             }
         };
-        let (clock, first) = (self.leader.shared.io.clock(), cursor.counted);
+        let (clock, first) = (self.leader.service.io.clock(), cursor.counted);
         let deadline = clock.now() + REMOVAL_STEP_TIME;
         let (mut slice, mut streams) = (Slice::default(), BTreeMap::new());
         for (event, time_ns) in page.events.into_iter().zip(page.append_times_ns) {
@@ -448,7 +448,7 @@ impl<'a> Scan<'a> {
             cursor.leave_out(*sequence);
         }
         let expired = oldest.next_version..before.min(frame.versions.end);
-        let streams = slice.shared.entry(frame.sequences.start).or_default();
+        let streams = slice.service.entry(frame.sequences.start).or_default();
         streams.extend(expired.map(|_| event.stream_id.clone()));
         let is_added = frame.sequences.end <= floor && self.add_shared(slice, &frame);
         Ok(if is_added { Older::Unblocked } else { Older::Blocked })
@@ -456,7 +456,7 @@ impl<'a> Scan<'a> {
 
     /// Adds an unreadable frame of several streams if they have as many expired versions in it as it has events.
     fn add_shared(&self, slice: &mut Slice, frame: &FrameOutline) -> bool {
-        let streams = slice.shared.get(&frame.sequences.start).map_or(&[][..], Vec::as_slice);
+        let streams = slice.service.get(&frame.sequences.start).map_or(&[][..], Vec::as_slice);
         let is_proven = streams.len() as u64 == frame.sequences.end - frame.sequences.start;
         let is_added = is_proven && slice.expired.len() + streams.len() <= self.capacity;
         if is_added {
@@ -504,7 +504,7 @@ impl<'a> Scan<'a> {
             Page::Read(page) => page,
             Page::Unreadable(sequence) => return Ok(run.continue_at(sequence + 1)),
         };
-        let clock = self.leader.shared.io.clock();
+        let clock = self.leader.service.io.clock();
         let (deadline, mut streams) = (clock.now() + REMOVAL_STEP_TIME, BTreeMap::new());
         for (event, time_ns) in page.events.iter().zip(page.append_times_ns) {
             if !streams.is_empty() && clock.now() >= deadline {

@@ -13,36 +13,36 @@ use sierradb_protocol::limits::ERASE_IDS_MAX;
 use sierradb_protocol::reply::TagPage;
 use sierradb_protocol::{Filter, PartitionId, Refusal, Selector};
 
+use super::Removals;
 use super::history::check_cursor;
 use super::message::{Fault, Hit, Hits, Label, Outcome, Request, Step, TagQuery, unexpected};
-use super::route::{bucket_of, has_copies, on_leader, on_node};
+use super::route::{bucket_of, has_copies, on_node, run_step};
 use crate::base::limits::{
     ERASURE_LOOKUP_TIME, ERASURE_WAIT, REMOVAL_RETRY_PAUSE, REMOVAL_STEP_BYTES, REMOVAL_STEP_TIME,
 };
-use crate::serve::shared::Shared;
 
 /// The first version of the protocol between nodes that has the requests of this command.
 const SINCE_PROTOCOL: u32 = 2;
 
 /// Runs `EERASURE FIND` on the node that received it.
 pub(crate) async fn run(
-    shared: &Shared,
+    service: &Removals,
     tag: &str,
     cursor: ErasureCursor,
 ) -> Result<TagPage, Refusal> {
-    if let Some(node) = shared.database.node().and_then(|it| it.find_peer_before(SINCE_PROTOCOL)) {
+    if let Some(node) = service.database.node().and_then(|it| it.find_peer_before(SINCE_PROTOCOL)) {
         return Err(Refusal::CommandUnsupported { command: "EERASURE FIND", node });
     }
-    check_cursor(cursor, shared.database.partition_count())?;
+    check_cursor(cursor, service.database.partition_count())?;
     let (mut page, mut silent) = (TagPage::default(), BTreeSet::new());
-    let deadline = shared.io.clock().now() + ERASURE_LOOKUP_TIME;
+    let deadline = service.io.clock().now() + ERASURE_LOOKUP_TIME;
     let mut next = Some((cursor.source, cursor.position));
     'page: while let Some(from) = next {
         let query = TagQuery { tag: tag.to_owned(), from };
-        let found = search_bucket(shared, query, &mut silent).await?;
+        let found = search_bucket(service, query, &mut silent).await?;
         // The first partition of a bucket has the bucket's number.
-        let later = bucket_of(shared, from.0) + 1;
-        next = found.next.or((later < shared.database.bucket_count()).then_some((later, 0)));
+        let later = bucket_of(service, from.0) + 1;
+        next = found.next.or((later < service.database.bucket_count()).then_some((later, 0)));
         for Hit { place, event } in found.hits {
             if page.events.len() == ERASE_IDS_MAX {
                 next = Some(place);
@@ -51,7 +51,7 @@ pub(crate) async fn run(
             page.unreadable += u64::from(event.is_none());
             page.events.extend(event.map(Into::into));
         }
-        if shared.io.clock().now() >= deadline {
+        if service.io.clock().now() >= deadline {
             break;
         }
     }
@@ -62,19 +62,19 @@ pub(crate) async fn run(
 
 /// Runs one step on the leader, and on the replicas if they may differ. Those that do not reply are added to `silent`.
 async fn search_bucket(
-    shared: &Shared,
+    service: &Removals,
     query: TagQuery,
     silent: &mut BTreeSet<NodeId>,
 ) -> Result<Hits, Refusal> {
-    let bucket_id = bucket_of(shared, query.from.0);
-    let outcome = on_leader(shared, bucket_id, Step::FindTag(query.clone())).await?;
+    let bucket_id = bucket_of(service, query.from.0);
+    let outcome = run_step(service, bucket_id, Step::FindTag(query.clone())).await?;
     let Outcome::Hits(mut all) = outcome else { return Err(unexpected()) };
-    let node = shared.database.node().filter(|_| has_copies(shared, bucket_id));
+    let node = service.database.node().filter(|_| has_copies(service, bucket_id));
     let Some((node, noted)) = node.zip(all.noted) else { return Ok(all) };
     let mut peers = node.holders(bucket_id);
     peers.retain(|it| !silent.contains(it));
     let request = &Request::FindTag { query, noted };
-    let ask = |peer: NodeId| shared.io.timeout(ERASURE_WAIT, ask_replica(shared, peer, request));
+    let ask = |peer: NodeId| service.io.timeout(ERASURE_WAIT, ask_replica(service, peer, request));
     let replies = join_all(peers.iter().copied().map(ask)).await;
     for (peer, reply) in peers.into_iter().zip(replies) {
         match reply {
@@ -86,12 +86,12 @@ async fn search_bucket(
 }
 
 /// Asks until the replica has caught up and replies. The caller limits the time.
-async fn ask_replica(shared: &Shared, peer: NodeId, request: &Request) -> Hits {
+async fn ask_replica(service: &Removals, peer: NodeId, request: &Request) -> Hits {
     loop {
-        if let Ok(Outcome::Hits(found)) = on_node(shared, peer, request).await {
+        if let Ok(Outcome::Hits(found)) = on_node(service, peer, request).await {
             return found;
         }
-        shared.io.sleep(REMOVAL_RETRY_PAUSE).await;
+        service.io.sleep(REMOVAL_RETRY_PAUSE).await;
     }
 }
 
@@ -109,11 +109,11 @@ impl Hits {
 
 /// Searches the local replica for a short time. Its hidden partition must have at least `noted` notes.
 pub(super) async fn search_here(
-    shared: &Shared,
+    service: &Removals,
     query: &TagQuery,
     noted: u64,
 ) -> Result<Outcome, Fault> {
-    let (local, bucket_id) = (shared.database.local(), bucket_of(shared, query.from.0));
+    let (local, bucket_id) = (service.database.local(), bucket_of(service, query.from.0));
     let last_note = match local.hidden_partition(bucket_id) {
         Some(hidden) => local.with_notes().partition_sequence(hidden)?,
         None => None,
@@ -124,10 +124,10 @@ pub(super) async fn search_here(
     }
     let status = local.removal_status(bucket_id).await?;
     let database =
-        if mutant!(shared.io, find_skips_trimmed) { local.clone() } else { local.with_trimmed() };
+        if mutant!(service.io, find_skips_trimmed) { local.clone() } else { local.with_trimmed() };
     let mut filter = Filter::from(Selector::new().tag(query.tag.clone()));
     filter.omits_payload = true;
-    let (search, deadline) = (Search::new(filter), shared.io.clock().now() + REMOVAL_STEP_TIME);
+    let (search, deadline) = (Search::new(filter), service.io.clock().now() + REMOVAL_STEP_TIME);
     let (mut hits, mut next) = (Vec::new(), Some(query.from));
     while let Some((number, start)) = next {
         let partition = PartitionId::new(number);
@@ -143,7 +143,7 @@ pub(super) async fn search_here(
             }
             // If there are copies, the failed read has started a repair, and the step is repeated.
             Err(ReadError::Damaged { .. } | ReadError::Disk { .. })
-                if !has_copies(shared, bucket_id)
+                if !has_copies(service, bucket_id)
                     && database.partition_sequence(partition)? >= Some(start) =>
             {
                 hits.push(Hit { place: (number, start), event: None });
@@ -154,7 +154,7 @@ pub(super) async fn search_here(
         let later = number.checked_add(local.bucket_count());
         let later = later.filter(|it| *it < local.partition_count()).map(|it| (it, 0));
         next = rest.map(|sequence| (number, sequence)).or(later);
-        if hits.len() >= ERASE_IDS_MAX || shared.io.clock().now() >= deadline {
+        if hits.len() >= ERASE_IDS_MAX || service.io.clock().now() >= deadline {
             break;
         }
         tokio::task::consume_budget().await;

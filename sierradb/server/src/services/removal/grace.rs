@@ -11,6 +11,7 @@ use futures_util::future::join_all;
 use sierradb::Feature;
 use sierradb_io::{Mono, NodeId, mutant};
 
+use super::Removals;
 use super::lead::Leader;
 use super::message::Fault;
 use super::report::Topic;
@@ -19,7 +20,6 @@ use crate::base::limits::{
     RETENTION_LOOKUP_TIMEOUT,
 };
 use crate::data::coordinator::{self, Added};
-use crate::serve::shared::Shared;
 
 /// The settings of the other nodes that have replied. Release 0.6.0 replies without one.
 type Replies = BTreeMap<NodeId, Option<Duration>>;
@@ -29,29 +29,29 @@ type Replies = BTreeMap<NodeId, Option<Duration>>;
 pub(super) struct Survey(tokio::sync::Mutex<Option<(Mono, Replies)>>);
 
 /// Returns this node's grace period to another node that asks for it.
-pub(crate) fn answer_survey(shared: &Shared) -> Added<Duration> {
-    Added(Some(shared.tuning.trim_grace()))
+pub(crate) fn answer_survey(service: &Removals) -> Added<Duration> {
+    Added(Some(service.tuning.trim_grace()))
 }
 
 /// Asks the other nodes for their settings, unless they have just replied. This logs those that differ.
-async fn survey(shared: &Shared) -> Replies {
-    let Some(node) = shared.database.node() else { return Replies::new() };
-    let (mut last, clock) = (shared.removals.survey.0.lock().await, shared.io.clock());
+async fn survey(service: &Removals) -> Replies {
+    let Some(node) = service.database.node() else { return Replies::new() };
+    let (mut last, clock) = (service.survey.0.lock().await, service.io.clock());
     if let Some((_, replies)) = last.as_ref().filter(|(at, _)| clock.now() < *at + REMOVAL_TICK) {
         return replies.clone();
     }
     let mut peers = node.members();
     peers.retain(|it| *it != node.id() && node.is_supported_by(*it, Feature::Trim));
     let ask = |peer| async move {
-        let reply = coordinator::ask::<Added<Duration>>(shared, (peer, coordinator::GRACE), &());
-        let Added(grace) = shared.io.timeout(RETENTION_LOOKUP_TIMEOUT, reply).await?.ok()??;
+        let reply = service.coordinator.ask::<Added<Duration>>(peer, coordinator::GRACE, &());
+        let Added(grace) = service.io.timeout(RETENTION_LOOKUP_TIMEOUT, reply).await?.ok()??;
         Some((peer, grace))
     };
     let replies: Replies =
         join_all(peers.into_iter().map(ask)).await.into_iter().flatten().collect();
-    let own = shared.tuning.trim_grace();
+    let own = service.tuning.trim_grace();
     for (peer, other) in replies.iter().filter_map(|(peer, it)| Some((*peer, (*it)?))) {
-        if other != own && shared.removals.warnings.is_due(shared, Topic::Grace(peer, own, other)) {
+        if other != own && service.warnings.is_due(service, Topic::Grace(peer, own, other)) {
             tracing::warn!(
                 target: "sierradb_server::removal::grace",
                 node = peer.0.saturating_sub(1),
@@ -67,29 +67,29 @@ async fn survey(shared: &Shared) -> Replies {
 
 /// The grace period that a leader may apply.
 async fn agreed(leader: Leader<'_>) -> Result<Duration, Fault> {
-    let shared = leader.shared;
-    let node = shared.database.node().filter(|_| !mutant!(shared.io, grace_ignores_other_nodes));
-    let Some(node) = node else { return Ok(shared.tuning.trim_grace()) };
-    let (replies, voters) = (survey(shared).await, node.holders(leader.bucket_id));
+    let service = leader.service;
+    let node = service.database.node().filter(|_| !mutant!(service.io, grace_ignores_other_nodes));
+    let Some(node) = node else { return Ok(service.tuning.trim_grace()) };
+    let (replies, voters) = (survey(service).await, node.holders(leader.bucket_id));
     let heard = voters.iter().filter(|it| **it == node.id() || replies.contains_key(it)).count();
     if heard <= voters.len() / 2 {
         return Err(Fault::Retry);
     }
-    Ok(replies.into_values().flatten().fold(shared.tuning.trim_grace(), Duration::max))
+    Ok(replies.into_values().flatten().fold(service.tuning.trim_grace(), Duration::max))
 }
 
 /// Periodically compares `trim.grace_ms` with the other nodes, so that a mismatch is logged even before the first trim.
-pub(super) async fn keep_comparing(shared: &Shared) {
-    while shared.database.node().is_some() {
-        shared.io.sleep(GRACE_SURVEY_INTERVAL).await;
-        survey(shared).await;
+pub(super) async fn keep_comparing(service: &Removals) {
+    while service.database.node().is_some() {
+        service.io.sleep(GRACE_SURVEY_INTERVAL).await;
+        survey(service).await;
     }
 }
 
 /// Commits the notes that make trims final, whenever this node leads the bucket.
-pub(super) async fn keep_advancing(shared: &Shared, bucket_id: u16) {
+pub(super) async fn keep_advancing(service: &Removals, bucket_id: u16) {
     loop {
-        if let Some(leader) = Leader::of(shared, bucket_id)
+        if let Some(leader) = Leader::of(service, bucket_id)
             && let Err(fault) = advance(leader).await
         {
             tracing::debug!(
@@ -99,15 +99,15 @@ pub(super) async fn keep_advancing(shared: &Shared, bucket_id: u16) {
                 "failed to advance the grace period of trims; retrying"
             );
         }
-        let pause = shared.tuning.trim_grace() / GRACE_CHECKS;
-        shared.io.sleep(pause.clamp(REMOVAL_INTERVAL_MIN, REMOVAL_TICK)).await;
+        let pause = service.tuning.trim_grace() / GRACE_CHECKS;
+        service.io.sleep(pause.clamp(REMOVAL_INTERVAL_MIN, REMOVAL_TICK)).await;
     }
 }
 
 async fn advance(leader: Leader<'_>) -> Result<(), Fault> {
     let (database, bucket_id) = (leader.database(), leader.bucket_id);
     // A note that is not due with this node's setting is not due with a longer one either.
-    if database.due_grace_note(bucket_id, leader.shared.tuning.trim_grace()).await?.is_none() {
+    if database.due_grace_note(bucket_id, leader.service.tuning.trim_grace()).await?.is_none() {
         return Ok(());
     }
     let (grace, mut turn) = (agreed(leader).await?, leader.turn().await?);
@@ -118,14 +118,14 @@ async fn advance(leader: Leader<'_>) -> Result<(), Fault> {
 }
 
 /// Records the time since the last note in the buckets that this node leads, so that a restart does not lose it.
-pub(crate) async fn save_elapsed(shared: &Shared) {
+pub(crate) async fn save_elapsed(service: &Removals) {
     let try_save = |leader| async move {
         if let Err(fault) = save(leader).await {
             tracing::debug!(target: "sierradb_server::removal::grace", ?fault, "failed to save the progress of the grace period of trims");
         }
     };
-    let leaders = (0..shared.database.bucket_count()).filter_map(|it| Leader::of(shared, it));
-    shared.io.timeout(RETENTION_LOOKUP_TIMEOUT, join_all(leaders.map(try_save))).await;
+    let leaders = (0..service.database.bucket_count()).filter_map(|it| Leader::of(service, it));
+    service.io.timeout(RETENTION_LOOKUP_TIMEOUT, join_all(leaders.map(try_save))).await;
 }
 
 async fn save(leader: Leader<'_>) -> Result<(), Fault> {

@@ -9,20 +9,20 @@ use sierradb_protocol::limits::ERASE_IDS_MAX;
 use sierradb_protocol::reply::{Erasure, ErasurePage};
 use sierradb_protocol::{ParseError, PartitionId, Quoted, Refusal};
 
+use super::Removals;
 use super::message::Label;
 use crate::base::errors;
 use crate::base::limits::{ERASURE_LOOKUP_TIME, ERASURE_LOOKUPS, REMOVAL_STEP_BYTES};
-use crate::serve::shared::Shared;
 
 const NANOS_PER_MILLI: u64 = 1_000_000;
 
 /// Runs `EERASURE LIST` on the node that received it.
-pub(crate) async fn run(shared: &Shared, cursor: ErasureCursor) -> Result<ErasurePage, Refusal> {
-    let (store, clock) = (&shared.database, shared.io.clock());
+pub(crate) async fn run(service: &Removals, cursor: ErasureCursor) -> Result<ErasurePage, Refusal> {
+    let (store, clock) = (&service.database, service.io.clock());
     check_cursor(cursor, store.bucket_count())?;
     let (mut page, deadline) = (ErasurePage::default(), clock.now() + ERASURE_LOOKUP_TIME);
     // All nodes have enabled the feature before the first erasure.
-    page.next = store.features().contains(Feature::Redaction).then_some(cursor);
+    page.next = store.has_feature(Feature::Redaction).then_some(cursor);
     'page: while let Some(ErasureCursor { source, position }) = page.next {
         let range =
             ReadRange { max_bytes: REMOVAL_STEP_BYTES, ..ReadRange::from(position, ERASE_IDS_MAX) };
@@ -31,7 +31,12 @@ pub(crate) async fn run(shared: &Shared, cursor: ErasureCursor) -> Result<Erasur
             Err(Refusal::Read { .. })
                 if store.node().is_none()
                     && position
-                        < store.removal_status(source).await.map_err(errors::of_read)?.notes =>
+                        < store
+                            .local()
+                            .removal_status(source)
+                            .await
+                            .map_err(errors::of_read)?
+                            .notes =>
             {
                 page.unreadable += 1;
                 page.next = Some(ErasureCursor { source, position: position + 1 });
@@ -49,7 +54,7 @@ pub(crate) async fn run(shared: &Shared, cursor: ErasureCursor) -> Result<Erasur
             }
             if let Some(Removal::Erase(targets)) = Removal::decode(&note.event_name, &note.payload)
             {
-                page.erasures.extend(records_of(shared, note, &targets).await?);
+                page.erasures.extend(records_of(service, note, &targets).await?);
             }
             page.next = Some(ErasureCursor { source, position: note.stream_version + 1 });
             if clock.now() >= deadline {
@@ -76,7 +81,7 @@ pub(super) fn check_cursor(cursor: ErasureCursor, source_count: u16) -> Result<(
 }
 
 async fn records_of(
-    shared: &Shared,
+    service: &Removals,
     note: &EventRecord,
     targets: &Targets,
 ) -> Result<Vec<Erasure>, Refusal> {
@@ -84,7 +89,7 @@ async fn records_of(
     let (user, reason) = audit.rsplit_once('\n').unwrap_or((&*audit, ""));
     let mut records = Vec::with_capacity(targets.sequences.len());
     for sequences in targets.sequences.chunks(ERASURE_LOOKUPS) {
-        let read = |sequence: u64| Box::pin(record_of(shared, targets.partition, sequence));
+        let read = |sequence: u64| Box::pin(record_of(service, targets.partition, sequence));
         records.extend(try_join_all(sequences.iter().copied().map(read)).await?);
         tokio::task::consume_budget().await;
     }
@@ -96,13 +101,13 @@ async fn records_of(
 }
 
 async fn record_of(
-    shared: &Shared,
+    service: &Removals,
     partition: PartitionId,
     sequence: u64,
 ) -> Result<Erasure, Refusal> {
     let range = ReadRange { end: sequence, ..ReadRange::from(sequence, 1) };
     let mut events: Vec<EventRecord> = Vec::new();
-    let store = &shared.database;
+    let store = &service.database;
     match store.visit_with_trimmed(partition, &Subject::Partition, range, &mut events).await {
         Ok(_) | Err(ReadError::Damaged { .. }) => {}
         Err(error) => return Err(errors::of_read(error)),

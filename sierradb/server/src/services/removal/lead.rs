@@ -1,7 +1,7 @@
 //! The leader's removal state for each bucket, and the lock (`Turn`) under which it commits removal notes.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -20,12 +20,23 @@ use super::message::{Fault, Mark};
 use super::report::{Progress, Topic, Warnings};
 use super::rules::Rule;
 use super::unreadable::{Target, Trims};
+use crate::base::debug::purge::Purge;
 use crate::base::errors;
 use crate::base::limits::{AUDIT_USER_MAX_BYTES, REMOVAL_STEP_BYTES, REMOVAL_STEP_EVENTS};
-use crate::serve::shared::Shared;
+use crate::base::tuning::Tuning;
+use crate::data::coordinator::{Coordinator, Leadership};
+use crate::data::store::Store;
+use crate::services::groups::Groups;
 
-/// The state of a server for erasure, trims and retention.
+/// The state of a server for erasure, trims and retention, and the parts of the server that they use.
 pub(crate) struct Removals {
+    pub(super) io: Io,
+    pub(super) database: Store,
+    pub(super) coordinator: Coordinator,
+    pub(super) tuning: Arc<Tuning>,
+    /// Retention keeps the events that these groups still need.
+    pub(super) groups: Arc<Groups>,
+    pub(super) purge: Purge,
     buckets: Vec<BucketState>,
     pub(super) clock: SteadyClock,
     /// Serialises the retention pauses of all buckets, so that retention's share of the time does not grow with the
@@ -50,20 +61,32 @@ impl BucketState {
 #[derive(Default)]
 struct TurnState {
     /// The term to which the other fields belong.
-    term: Option<u64>,
+    leadership: Option<Leadership>,
     /// Whether a note may still be committed although its turn has ended.
     is_in_doubt: bool,
     cursors: Cursors,
 }
 
 impl Removals {
-    pub(crate) fn new(io: &Io, bucket_count: u16) -> Self {
+    pub(crate) fn new(
+        coordinator: Coordinator,
+        tuning: Arc<Tuning>,
+        groups: Arc<Groups>,
+        purge: Purge,
+    ) -> Self {
+        let (io, database) = (coordinator.io.clone(), coordinator.database.clone());
         Self {
-            buckets: (0..bucket_count).map(|_| BucketState::default()).collect(),
-            clock: SteadyClock::new(Arrival::now(io)),
+            buckets: (0..database.bucket_count()).map(|_| BucketState::default()).collect(),
+            clock: SteadyClock::new(Arrival::now(&io)),
             pause: tokio::sync::Mutex::default(),
             survey: Survey::default(),
             warnings: Warnings::default(),
+            io,
+            database,
+            coordinator,
+            tuning,
+            groups,
+            purge,
         }
     }
 
@@ -81,39 +104,34 @@ pub(super) fn audit(user: &str, reason: &str) -> Bytes {
     format!("{user}\n{reason}").into()
 }
 
-/// This node as the leader of a bucket in one term. It may have been deposed without knowing, but then its notes fail.
+/// This node as the leader of a bucket in one term.
 #[derive(Clone, Copy)]
 pub(super) struct Leader<'a> {
-    pub(super) shared: &'a Shared,
+    pub(super) service: &'a Removals,
     pub(super) bucket_id: u16,
-    /// `None` on a single server.
-    term: Option<u64>,
+    leadership: Leadership,
     state: &'a BucketState,
 }
 
 impl<'a> Leader<'a> {
-    pub(super) fn of(shared: &'a Shared, bucket_id: u16) -> Option<Self> {
-        let state = shared.removals.buckets.get(usize::from(bucket_id))?;
-        let term = match shared.database.node() {
-            Some(node) => Some(node.leading_term(bucket_id)?),
-            None => None,
-        };
-        Some(Self { shared, bucket_id, term, state })
+    pub(super) fn of(service: &'a Removals, bucket_id: u16) -> Option<Self> {
+        let state = service.buckets.get(usize::from(bucket_id))?;
+        let leadership = Leadership::of(&service.database, bucket_id)?;
+        Some(Self { service, bucket_id, leadership, state })
     }
 
     pub(super) fn is_current(self) -> bool {
-        self.shared.database.node().and_then(|node| node.leading_term(self.bucket_id)) == self.term
+        self.leadership.is_current(&self.service.database)
     }
 
     /// Returns once a majority has confirmed the term, and local reads see everything that was committed before.
     pub(super) async fn confirm(self) -> Result<(), Fault> {
-        let Some((node, term)) = self.shared.database.node().zip(self.term) else { return Ok(()) };
-        node.confirm_leading(self.bucket_id, term).await.then_some(()).ok_or(Fault::Retry)
+        self.leadership.confirm(&self.service.database).await.then_some(()).ok_or(Fault::Retry)
     }
 
     /// The local replica.
     pub(super) fn database(self) -> &'a Database {
-        self.shared.database.local()
+        self.service.database.local()
     }
 
     pub(super) fn progress(self) -> MutexGuard<'a, BTreeMap<Rule, Progress>> {
@@ -132,7 +150,7 @@ impl<'a> Leader<'a> {
         sequence: u64,
         error: &ReadError,
     ) {
-        if self.shared.removals.warnings.is_due(self.shared, Topic::Unreadable(partition.get())) {
+        if self.service.warnings.is_due(self.service, Topic::Unreadable(partition.get())) {
             tracing::warn!(
                 target: "sierradb_server::removal::lead",
                 partition = partition.get(),
@@ -145,7 +163,7 @@ impl<'a> Leader<'a> {
 
     /// The most events of one step. They fit into one note.
     pub(super) fn step_events(self) -> usize {
-        let events = self.shared.io.knob(site!("removal.step_events"), REMOVAL_STEP_EVENTS, 8);
+        let events = self.service.io.knob(site!("removal.step_events"), REMOVAL_STEP_EVENTS, 8);
         self.database().note_capacity().min(usize::try_from(events).unwrap_or(usize::MAX))
     }
 
@@ -169,29 +187,24 @@ impl<'a> Leader<'a> {
     /// Acquires the bucket's `Turn`, waiting until the notes of all earlier turns have committed or failed.
     pub(super) async fn turn(self) -> Result<Turn<'a>, Fault> {
         let mut state = self.state.turn.lock().await;
-        if state.term != self.term {
+        if state.leadership != Some(self.leadership) {
             self.confirm().await?;
-            *state = TurnState { term: self.term, ..TurnState::default() };
+            *state = TurnState { leadership: Some(self.leadership), ..TurnState::default() };
         }
         if state.is_in_doubt {
             // Appends commit in order, so the outcome of the earlier note is known after this one.
             let (stream, content) =
                 ((self.bucket_id, NoteStream::Ticks), (note::BARRIER_NAME, Bytes::new()));
-            let barrier = note::new(&self.shared.io, stream, content, ExpectedVersion::Any);
+            let barrier = note::new(&self.service.io, stream, content, ExpectedVersion::Any);
             self.append(barrier).await.map_err(errors::of_append)?;
-            *state = TurnState { term: self.term, ..TurnState::default() };
+            *state = TurnState { leadership: Some(self.leadership), ..TurnState::default() };
         }
         let status = self.database().removal_status(self.bucket_id).await?;
         Ok(Turn { leader: self, state, status })
     }
 
     async fn append(self, note: Transaction) -> Result<(), AppendError> {
-        let (database, arrival) = (self.database(), Arrival::now(&self.shared.io));
-        let pending = match self.term {
-            Some(term) => database.begin_append_in(term, note, arrival),
-            None => database.begin_append_at(note, arrival),
-        };
-        pending.await.map(drop)
+        self.leadership.append(&self.service.io, &self.service.database, note).await.map(drop)
     }
 }
 

@@ -6,11 +6,11 @@ use futures_util::future::join_all;
 use sierradb_protocol::{PartitionId, Refusal, StreamId};
 use uuid::Uuid;
 
+use super::Removals;
 use super::message::{Outcome, Step, Stream, unexpected};
-use super::route::{bucket_of, on_leader, partitions_of};
+use super::route::{bucket_of, run_step};
 use crate::base::errors;
 use crate::base::limits::{ERASURE_LOOKUP_TIME, ERASURE_LOOKUPS};
-use crate::serve::shared::Shared;
 
 #[derive(Default)]
 pub(super) struct Namesakes {
@@ -21,8 +21,8 @@ pub(super) struct Namesakes {
 }
 
 /// Looks in all partitions except `own`. An unavailable bucket must not fail an erasure in another one.
-pub(super) async fn find(shared: &Shared, id: &StreamId, own: Option<u16>) -> Namesakes {
-    let buckets = (0..shared.database.bucket_count()).map(|it| in_bucket(shared, it, id, own));
+pub(super) async fn find(service: &Removals, id: &StreamId, own: Option<u16>) -> Namesakes {
+    let buckets = (0..service.database.bucket_count()).map(|it| in_bucket(service, it, id, own));
     let mut all = Namesakes::default();
     for found in join_all(buckets).await {
         all.keys.extend(found.keys);
@@ -32,12 +32,17 @@ pub(super) async fn find(shared: &Shared, id: &StreamId, own: Option<u16>) -> Na
     all
 }
 
-async fn in_bucket(shared: &Shared, bucket_id: u16, id: &StreamId, own: Option<u16>) -> Namesakes {
-    let mut partitions = partitions_of(shared, bucket_id);
-    partitions.retain(|it| Some(it.get()) != own);
+async fn in_bucket(
+    service: &Removals,
+    bucket_id: u16,
+    id: &StreamId,
+    own: Option<u16>,
+) -> Namesakes {
+    let partitions: Vec<_> =
+        service.database.partitions_of(bucket_id).filter(|it| Some(it.get()) != own).collect();
     let mut found = Namesakes { keys: Vec::new(), unchecked: partitions.len() as u64 };
     for partitions in partitions.chunks(ERASURE_LOOKUPS) {
-        let look = |it| shared.io.timeout(ERASURE_LOOKUP_TIME, Box::pin(key_in(shared, it, id)));
+        let look = |it| service.io.timeout(ERASURE_LOOKUP_TIME, Box::pin(key_in(service, it, id)));
         let outcomes = join_all(partitions.iter().copied().map(look)).await;
         if outcomes.iter().all(Option::is_none) {
             break;
@@ -52,15 +57,15 @@ async fn in_bucket(shared: &Shared, bucket_id: u16, id: &StreamId, own: Option<u
 }
 
 async fn key_in(
-    shared: &Shared,
+    service: &Removals,
     partition: PartitionId,
     id: &StreamId,
 ) -> Result<Option<Uuid>, Refusal> {
-    if shared.database.stream_version(partition, id).await.map_err(errors::of_read)?.is_none() {
+    if service.database.stream_version(partition, id).await.map_err(errors::of_read)?.is_none() {
         return Ok(None);
     }
     let step = Step::Describe(Stream { partition: partition.get(), id: id.to_bytes() });
-    match on_leader(shared, bucket_of(shared, partition.get()), step).await? {
+    match run_step(service, bucket_of(service, partition.get()), step).await? {
         Outcome::Described(found) => Ok(Some(found.key)),
         _ => Err(unexpected()),
     }

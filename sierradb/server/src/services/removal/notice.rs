@@ -10,6 +10,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use futures_util::TryFutureExt;
 use sierradb::id::uuid_v7_with_partition_hash_in;
 use sierradb::removal::NOTICE_NAME;
 use sierradb::{
@@ -19,34 +20,34 @@ use sierradb_io::mutant;
 use sierradb_protocol::{EventName, Key, PartitionId, Refusal, Selector, id};
 use uuid::Uuid;
 
+use super::Removals;
 use super::message::stream_id;
-use super::route::{bucket_of, retry};
+use super::route::{RETRY, bucket_of, failure};
 use crate::base::errors;
 use crate::base::limits::ERASURE_NOTICE_IDS;
-use crate::serve::shared::Shared;
 
 /// The size of an id in the payload, with its quotes and a comma.
 const ID_BYTES: u64 = 39;
 
 /// The most ids in one notice.
-pub(super) fn capacity(shared: &Shared) -> usize {
-    let fitting = shared.database.max_transaction_bytes() / 2 / ID_BYTES;
+pub(super) fn capacity(service: &Removals) -> usize {
+    let fitting = service.database.local().max_transaction_bytes() / 2 / ID_BYTES;
     usize::try_from(fitting).unwrap_or(usize::MAX).clamp(1, ERASURE_NOTICE_IDS)
 }
 
 /// Announces the erased `ids` of a key. `new` has the ids whose tombstones this command has committed.
 pub(super) async fn send(
-    shared: &Shared,
+    service: &Removals,
     key: Uuid,
     ids: &[Uuid],
     new: &BTreeSet<Uuid>,
 ) -> Result<(), Refusal> {
-    for ids in ids.chunks(capacity(shared)) {
+    for ids in ids.chunks(capacity(service)) {
         let payload = Bytes::from(serde_json::json!({ "event_ids": ids }).to_string());
-        let notice = Notice { shared, key, stream: format!("{NOTICE_NAME}.{key}"), payload };
+        let notice = Notice { service, key, stream: format!("{NOTICE_NAME}.{key}"), payload };
         let from = match notice.append(id::event_id_of_write(key, &notice.payload, 0)).await? {
             Attempt::Stored => continue,
-            Attempt::Taken if mutant!(shared.io, notice_suppressed) => continue,
+            Attempt::Taken if mutant!(service.io, notice_suppressed) => continue,
             Attempt::Repeated { sequence } => sequence,
             Attempt::Taken => 0,
         };
@@ -58,7 +59,7 @@ pub(super) async fn send(
 }
 
 struct Notice<'a> {
-    shared: &'a Shared,
+    service: &'a Removals,
     key: Uuid,
     stream: String,
     payload: Bytes,
@@ -77,14 +78,14 @@ enum Attempt {
 
 impl Notice<'_> {
     fn partition(&self) -> PartitionId {
-        self.shared.database.partition_of_key(self.key)
+        self.service.database.partition_of_key(self.key)
     }
 
     async fn append(&self, event_id: Uuid) -> Result<Attempt, Refusal> {
-        let shared = self.shared;
+        let service = self.service;
         let attempt = |_| async move {
             let transaction = self.transaction(event_id)?;
-            match shared.database.begin_append(transaction, Arrival::now(&shared.io)).await {
+            match service.database.begin_append(transaction, Arrival::now(&service.io)).await {
                 Ok(stored) if stored.duplicate => {
                     Ok(Attempt::Repeated { sequence: stored.first_partition_sequence })
                 }
@@ -95,12 +96,14 @@ impl Notice<'_> {
                 Err(error) => Err(errors::of_append(error).into()),
             }
         };
-        retry(shared, bucket_of(shared, self.partition().get()), attempt).await
+        let bucket_id = bucket_of(service, self.partition().get());
+        let attempt = |it| attempt(it).map_err(|fault| failure(service, bucket_id, fault));
+        service.coordinator.retry(bucket_id, RETRY, attempt).await
     }
 
     async fn append_with_random_id(mut self) -> Result<(), Refusal> {
         let hash = id::uuid_to_partition_hash(self.key);
-        let event_id = uuid_v7_with_partition_hash_in(&self.shared.io, hash);
+        let event_id = uuid_v7_with_partition_hash_in(&self.service.io, hash);
         if self.append(event_id).await? != Attempt::Taken {
             return Ok(());
         }
@@ -118,7 +121,7 @@ impl Notice<'_> {
 
     /// Whether readers can see an equal notice at the sequence `from` or later.
     async fn is_visible_from(&self, mut from: u64) -> Result<bool, Refusal> {
-        let (store, partition) = (&self.shared.database, self.partition());
+        let (store, partition) = (&self.service.database, self.partition());
         let search = Search::new(Selector::new().name(NOTICE_NAME).prefix(self.stream.clone()))
             .with_key(Key::Uuid(self.key));
         loop {

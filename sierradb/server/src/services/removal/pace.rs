@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use super::Removals;
 use crate::base::limits::{
     REMOVAL_INTERVAL_MIN, REMOVAL_TICK, RETENTION_HEADROOM, RETENTION_INTERVAL,
     RETENTION_PAUSE_FACTOR,
 };
-use crate::serve::shared::Shared;
 
 /// The ratio of pause time to work time for one rule in one bucket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -41,14 +41,14 @@ impl Pace {
 }
 
 /// Whether disk space is so low that this node refuses appends, or soon will.
-pub(super) fn is_disk_low(shared: &Shared) -> bool {
-    shared.database.local().is_near_reserve()
+pub(super) fn is_disk_low(service: &Removals) -> bool {
+    service.database.local().is_near_reserve()
 }
 
 /// The time between two passes of a rule.
-pub(super) fn interval(shared: &Shared) -> Duration {
-    let longest = if is_disk_low(shared) { REMOVAL_TICK } else { RETENTION_INTERVAL };
-    shared.tuning.trim_grace().clamp(REMOVAL_INTERVAL_MIN, longest)
+pub(super) fn interval(service: &Removals) -> Duration {
+    let longest = if is_disk_low(service) { REMOVAL_TICK } else { RETENTION_INTERVAL };
+    service.tuning.trim_grace().clamp(REMOVAL_INTERVAL_MIN, longest)
 }
 
 #[cfg(test)]

@@ -3,39 +3,40 @@
 use futures_util::future::{join, join_all};
 use sierradb_io::{NodeId, mutant};
 
+use super::Removals;
 use super::message::{Mark, Outcome, Request};
 use super::route::on_node;
 use crate::base::limits::ERASURE_WAIT;
-use crate::serve::shared::Shared;
 
 /// Asks every node in the table, because learners and former replicas have files too. A node that does not reply is pending.
-pub(super) async fn count(shared: &Shared, marks: Vec<Mark>) -> u64 {
-    let Some(node) = shared.database.node() else {
-        return u64::from(!wait_here(shared, &marks).await);
+pub(super) async fn count(service: &Removals, marks: Vec<Mark>) -> u64 {
+    let Some(node) = service.database.node() else {
+        return u64::from(!wait_here(service, &marks).await);
     };
     let mut nodes = node.members();
-    if mutant!(shared.io, pending_counts_voters) {
+    if mutant!(service.io, pending_counts_voters) {
         nodes.retain(|it| marks.iter().any(|mark| node.holders(mark.bucket_id).contains(it)));
     }
     let request = &Request::AwaitErasure(marks);
-    let ask = |peer: NodeId| shared.io.timeout(ERASURE_WAIT, on_node(shared, peer, request));
+    let ask = |peer: NodeId| service.io.timeout(ERASURE_WAIT, on_node(service, peer, request));
     let replies = join_all(nodes.into_iter().map(ask)).await;
     replies.iter().filter(|it| !matches!(it, Some(Ok(Outcome::Done)))).count() as u64
 }
 
 /// Waits until erased content is gone from this node's store and request log. Returns whether both finished in time.
-pub(super) async fn wait_here(shared: &Shared, marks: &[Mark]) -> bool {
+pub(super) async fn wait_here(service: &Removals, marks: &[Mark]) -> bool {
     // Leave a tenth of the timeout for sending the reply.
-    let (database, patience) = (shared.database.local(), ERASURE_WAIT * 9 / 10);
+    let (database, patience) = (service.database.local(), ERASURE_WAIT * 9 / 10);
     let buckets = join_all(
         marks.iter().map(|it| database.wait_until_redacted(it.bucket_id, it.notes, patience)),
     );
-    let (buckets, log) = join(buckets, shared.io.timeout(patience, purge_log(shared, marks))).await;
+    let (buckets, log) =
+        join(buckets, service.io.timeout(patience, purge_log(service, marks))).await;
     !buckets.contains(&false) && log == Some(true)
 }
 
 /// Clears the request log, unless it is newer than these erasures. Returns false if that fails.
-pub(super) async fn purge_log(shared: &Shared, marks: &[Mark]) -> bool {
+pub(super) async fn purge_log(service: &Removals, marks: &[Mark]) -> bool {
     let erased = marks.iter().map(|it| (it.bucket_id, it.erased)).collect();
-    shared.debug.purge.after(erased).await
+    service.purge.after(erased).await
 }

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use sierradb_io::{Mono, NodeId};
 
+use super::Removals;
 use super::lead::Leader;
 use super::pace::Pace;
 use crate::base::limits::{REMOVAL_WARNING_INTERVAL, REMOVAL_WARNINGS_MAX};
-use crate::serve::shared::Shared;
 
 /// The state of one rule in one bucket.
 #[derive(Default)]
@@ -29,9 +29,9 @@ pub(crate) struct RuleLag {
 }
 
 /// The state of each rule, by its prefix.
-pub(crate) fn lags(shared: &Shared) -> BTreeMap<String, RuleLag> {
-    let (mut lags, now_ns) = (BTreeMap::<_, RuleLag>::new(), shared.io.clock().wall_ns());
-    for leader in (0..shared.database.bucket_count()).filter_map(|it| Leader::of(shared, it)) {
+pub(crate) fn lags(service: &Removals) -> BTreeMap<String, RuleLag> {
+    let (mut lags, now_ns) = (BTreeMap::<_, RuleLag>::new(), service.io.clock().wall_ns());
+    for leader in (0..service.database.bucket_count()).filter_map(|it| Leader::of(service, it)) {
         for (rule, progress) in leader.progress().iter() {
             let sum = lags.entry(rule.prefix.clone()).or_default();
             let lag_ns = progress.due_ns.map_or(0, |it| now_ns.saturating_sub(it));
@@ -61,8 +61,8 @@ pub(super) struct Warnings(Mutex<BTreeMap<Topic, Mono>>);
 
 impl Warnings {
     /// Whether to log a warning now. A topic is repeated only after an interval.
-    pub(super) fn is_due(&self, shared: &Shared, topic: Topic) -> bool {
-        let now = shared.io.clock().now();
+    pub(super) fn is_due(&self, service: &Removals, topic: Topic) -> bool {
+        let now = service.io.clock().now();
         let is_recent = |at: &Mono| now < *at + REMOVAL_WARNING_INTERVAL;
         let mut logged = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if logged.get(&topic).is_some_and(is_recent) {

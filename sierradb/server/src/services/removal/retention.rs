@@ -13,19 +13,18 @@ use sierradb_protocol::command::RetentionRule;
 use sierradb_protocol::reply::RetentionEstimate;
 use sierradb_protocol::{PartitionId, Refusal};
 
-use super::clock;
 use super::expiry::{DryRun, Scan};
 use super::lead::{Leader, audit};
 use super::message::{Fault, Outcome, Step, unexpected};
 use super::pace::{Pace, is_disk_low};
 use super::report::Topic;
-use super::route::{check_support, on_leader, partitions_of};
+use super::route::{check_support, run_step};
 use super::rules::{self, Rule};
+use super::{Removals, clock};
 use crate::base::limits::{
     RETENTION_HELD_LAG, RETENTION_HOLDERS_MAX, RETENTION_LOOKUP_TIMEOUT, RETENTION_PAUSE_MAX,
     RETENTION_PAUSE_MAX_PER_EVENT, RETENTION_PAUSE_MIN, RETENTION_STEP_GROWTH, RETENTION_TURN,
 };
-use crate::serve::shared::Shared;
 use crate::services::groups::Holds;
 
 /// The unfinished passes of a bucket, in the order of their next turns.
@@ -50,7 +49,7 @@ impl<'a> Passes<'a> {
         let leader = self.leader;
         rules.retain(Rule::has_limit);
         self.waiting.retain(|pass| rules.contains(&pass.rule));
-        let began_ns = leader.shared.io.clock().wall_ns();
+        let began_ns = leader.service.io.clock().wall_ns();
         leader.progress().retain(|rule, _| rules.contains(rule));
         for rule in &rules {
             leader.progress().entry(rule.clone()).or_default().due_ns.get_or_insert(began_ns);
@@ -103,13 +102,20 @@ struct Pass<'a> {
 /// The number of events that were ever appended to a bucket.
 fn appended(leader: Leader<'_>) -> u64 {
     let watch = leader.database().watch_all();
-    partitions_of(leader.shared, leader.bucket_id).into_iter().map(|it| watch.watermark(it)).sum()
+    leader
+        .service
+        .database
+        .partitions_of(leader.bucket_id)
+        .into_iter()
+        .map(|it| watch.watermark(it))
+        .sum()
 }
 
 impl<'a> Pass<'a> {
     fn new(leader: Leader<'a>, rule: Rule, now_ns: u64, began_ns: u64) -> Self {
         let pace = leader.progress().get(&rule).map(|it| it.pace).unwrap_or_default();
-        let (rule, partitions) = (Arc::new(rule), partitions_of(leader.shared, leader.bucket_id));
+        let (rule, partitions) =
+            (Arc::new(rule), leader.service.database.partitions_of(leader.bucket_id));
         let scan = |it| Scan::new(leader, Arc::clone(&rule), it, now_ns);
         Self {
             leader,
@@ -128,11 +134,12 @@ impl<'a> Pass<'a> {
     }
 
     async fn take_turn(&mut self, pace: Pace) -> Result<Ending, Fault> {
-        let (leader, clock) = (self.leader, self.leader.shared.io.clock());
+        let (leader, clock) = (self.leader, self.leader.service.io.clock());
         // The holds can be large, so only the pass that has its turn keeps them.
         let holds =
-            Box::pin(Holds::load(leader.shared, leader.bucket_id, &self.rule.prefix)).await?;
-        let pace = if is_disk_low(leader.shared) { Pace::FULL_SPEED } else { pace };
+            Box::pin(Holds::load(&leader.service.groups, leader.bucket_id, &self.rule.prefix))
+                .await?;
+        let pace = if is_disk_low(leader.service) { Pace::FULL_SPEED } else { pace };
         let deadline = clock.now() + RETENTION_TURN;
         while let Some(mut scan) = self.scans.pop_front() {
             let before = scan.read_events;
@@ -169,13 +176,13 @@ impl<'a> Pass<'a> {
 
     /// Publishes the result, and warns of the groups that hold the rule back.
     fn finish(&mut self) -> Result<Ending, Fault> {
-        let (shared, prefix) = (self.leader.shared, &self.rule.prefix);
+        let (service, prefix) = (self.leader.service, &self.rule.prefix);
         let held_by: Vec<_> = self.held_by.iter().take(RETENTION_HOLDERS_MAX).cloned().collect();
-        let lag_ns = self.held_ns.map_or(0, |it| shared.io.clock().wall_ns().saturating_sub(it));
+        let lag_ns = self.held_ns.map_or(0, |it| service.io.clock().wall_ns().saturating_sub(it));
         let lag = Duration::from_nanos(lag_ns);
         for group in held_by.iter().filter(|_| lag >= RETENTION_HELD_LAG) {
             let topic = Topic::Held { prefix: prefix.clone(), group: group.clone() };
-            if shared.removals.warnings.is_due(shared, topic) {
+            if service.warnings.is_due(service, topic) {
                 tracing::warn!(
                     target: "sierradb_server::removal::retention",
                     prefix,
@@ -194,17 +201,17 @@ impl<'a> Pass<'a> {
     }
 
     async fn slice(&mut self, scan: &mut Scan<'_>, holds: &Holds, pace: Pace) -> Result<(), Fault> {
-        let (leader, shared, partition) = (self.leader, self.leader.shared, scan.partition);
+        let (leader, service, partition) = (self.leader, self.leader.service, scan.partition);
         if !leader.is_current() {
             return Err(Fault::Retry);
         }
         let growth = if pace == Pace::FULL_SPEED { RETENTION_STEP_GROWTH } else { 1 };
         scan.capacity = leader.database().note_capacity().min(leader.step_events() * growth);
         let mut turn = leader.turn().await?;
-        let (began, before) = (shared.io.clock().now(), *turn.cursors().of(partition, &self.rule));
+        let (began, before) = (service.io.clock().now(), *turn.cursors().of(partition, &self.rule));
         let mut cursor = before;
         let slice = scan.next(&mut cursor, holds.floor(partition)).await?;
-        self.pause += pace.pause(shared.io.clock().now().since(began));
+        self.pause += pace.pause(service.io.clock().now().since(began));
         self.passed += cursor.passed_since(&before);
         if let Some((sequence, due_ns)) = slice.held {
             self.held_by.extend(holds.groups_needing(partition, sequence));
@@ -212,7 +219,7 @@ impl<'a> Pass<'a> {
         }
         if !slice.expired.is_empty() {
             let is_valid = Box::pin(self.is_valid(holds));
-            let is_valid = shared.io.timeout(RETENTION_LOOKUP_TIMEOUT, is_valid).await;
+            let is_valid = service.io.timeout(RETENTION_LOOKUP_TIMEOUT, is_valid).await;
             is_valid.transpose()?.filter(|it| *it).ok_or(Fault::Retry)?;
             self.reached_ns = slice.due_ns.unwrap_or(self.began_ns);
         }
@@ -223,28 +230,28 @@ impl<'a> Pass<'a> {
 
     /// Whether the rule is unchanged, and no new group can need its events.
     async fn is_valid(&self, holds: &Holds) -> Result<bool, Refusal> {
-        let shared = self.leader.shared;
-        Ok(rules::read(shared).await?.rules.contains(&self.rule)
-            && holds.is_complete(shared, &self.rule.prefix).await?)
+        let service = self.leader.service;
+        Ok(rules::read(service).await?.rules.contains(&self.rule)
+            && holds.is_complete(&service.groups, &self.rule.prefix).await?)
     }
 
     async fn rest(&mut self, longest: Duration) {
         if self.pause < RETENTION_PAUSE_MIN {
             return tokio::task::yield_now().await;
         }
-        let shared = self.leader.shared;
-        let _turn = shared.removals.pause.lock().await;
-        shared.io.sleep(std::mem::take(&mut self.pause).min(longest)).await;
+        let service = self.leader.service;
+        let _turn = service.pause.lock().await;
+        service.io.sleep(std::mem::take(&mut self.pause).min(longest)).await;
     }
 }
 
 /// Runs `ERETAIN SET … DRYRUN`.
 pub(crate) async fn dry_run(
-    shared: &Shared,
+    service: &Removals,
     rule: &RetentionRule,
 ) -> Result<RetentionEstimate, Refusal> {
-    check_support(shared, Feature::Trim)?;
-    let buckets = (0..shared.database.bucket_count()).map(|it| dry_run_bucket(shared, it, rule));
+    check_support(service, Feature::Trim)?;
+    let buckets = (0..service.database.bucket_count()).map(|it| dry_run_bucket(service, it, rule));
     let mut sum = RetentionEstimate::default();
     for run in try_join_all(buckets).await?.into_iter().flatten() {
         (sum.events, sum.bytes) = (sum.events + run.events, sum.bytes + run.bytes);
@@ -253,15 +260,15 @@ pub(crate) async fn dry_run(
 }
 
 async fn dry_run_bucket(
-    shared: &Shared,
+    service: &Removals,
     bucket_id: u16,
     rule: &RetentionRule,
 ) -> Result<Vec<DryRun>, Refusal> {
     let mut open: VecDeque<_> =
-        partitions_of(shared, bucket_id).into_iter().map(|it| (it.get(), None)).collect();
+        service.database.partitions_of(bucket_id).into_iter().map(|it| (it.get(), None)).collect();
     let mut done = Vec::new();
     while let Some((partition, run)) = open.pop_front() {
-        match on_leader(shared, bucket_id, Step::DryRun { partition, rule: rule.into(), run })
+        match run_step(service, bucket_id, Step::DryRun { partition, rule: rule.into(), run })
             .await?
         {
             Outcome::DryRun(run) if run.is_done() => done.push(run),

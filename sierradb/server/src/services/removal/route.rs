@@ -1,5 +1,6 @@
 //! Sends requests to the leaders of buckets and to other nodes, and answers them there.
 
+use futures_util::TryFutureExt;
 use sierradb::{Feature, ReadError};
 use sierradb_io::{Fut, NodeId};
 use sierradb_protocol::{ErrorCode, PartitionId, Quoted, Refusal, StreamId};
@@ -7,44 +8,41 @@ use uuid::Uuid;
 
 use super::lead::Leader;
 use super::message::{Described, Fault, Outcome, Request, Step, Stream, unexpected};
-use super::{erase, find, pending, retention, trim};
+use super::{Removals, erase, find, pending, retention, trim};
 use crate::base::errors;
 use crate::base::limits::{REMOVAL_RETRY_PAUSE, STREAM_KEY_PROBES};
-use crate::data::coordinator;
-use crate::serve::shared::Shared;
+use crate::data::coordinator::{self, Destination, Failure, RetryPolicy};
 
-pub(super) fn bucket_of(shared: &Shared, partition: u16) -> u16 {
-    partition % shared.database.bucket_count()
-}
+pub(super) const RETRY: RetryPolicy =
+    RetryPolicy { pause: REMOVAL_RETRY_PAUSE, tries_at_shutdown: false };
 
-pub(super) fn partitions_of(shared: &Shared, bucket_id: u16) -> Vec<PartitionId> {
-    let (count, step) = (shared.database.partition_count(), shared.database.bucket_count());
-    (bucket_id..count).step_by(step.into()).map(PartitionId::new).collect()
+pub(super) fn bucket_of(service: &Removals, partition: u16) -> u16 {
+    partition % service.database.bucket_count()
 }
 
 /// Whether a corrupt frame of the bucket can be repaired from another replica.
-pub(super) fn has_copies(shared: &Shared, bucket_id: u16) -> bool {
-    shared.database.node().is_some_and(|node| node.holders(bucket_id).len() > 1)
+pub(super) fn has_copies(service: &Removals, bucket_id: u16) -> bool {
+    service.database.node().is_some_and(|node| node.holders(bucket_id).len() > 1)
 }
 
 /// Refuses a command while a connected node runs a release without `feature`. This enables nothing.
-pub(super) fn check_support(shared: &Shared, feature: Feature) -> Result<(), Refusal> {
-    let checked = shared.database.node().map_or(Ok(()), |node| node.check_support(feature));
+pub(super) fn check_support(service: &Removals, feature: Feature) -> Result<(), Refusal> {
+    let checked = service.database.node().map_or(Ok(()), |node| node.check_support(feature));
     checked.map_err(|error| errors::of_enable(feature, error))
 }
 
 /// Finds the stream that a command names.
 pub(super) async fn find_stream(
-    shared: &Shared,
+    service: &Removals,
     stream_id: &StreamId,
     key: Option<Uuid>,
 ) -> Result<(Stream, Described), Refusal> {
-    let database = &shared.database;
+    let database = &service.database;
     let key = key.unwrap_or_else(|| database.key_rule().key_of(stream_id.as_bytes()));
     let stream =
         Stream { partition: database.partition_of_key(key).get(), id: stream_id.to_bytes() };
     let step = Step::Describe(stream.clone());
-    match on_leader(shared, bucket_of(shared, stream.partition), step).await? {
+    match run_step(service, bucket_of(service, stream.partition), step).await? {
         Outcome::Described(found) if found.key == key => Ok((stream, found)),
         // The stream has the same id and partition only by chance, so it may belong to somebody else.
         Outcome::Described(found) => {
@@ -77,60 +75,42 @@ async fn describe(leader: Leader<'_>, stream: &Stream) -> Result<Outcome, Fault>
 }
 
 /// Runs a step on the leader of a bucket.
-pub(super) async fn on_leader(
-    shared: &Shared,
+pub(super) async fn run_step(
+    service: &Removals,
     bucket_id: u16,
     step: Step,
 ) -> Result<Outcome, Refusal> {
     let request = &Request::Step(bucket_id, step);
-    let attempt = |is_repeated| async move {
-        let Some(node) = shared.database.node() else { return serve(shared, request).await };
-        let leader = Box::pin(node.find_leader(bucket_id, is_repeated)).await;
-        on_node(shared, leader.ok_or(Fault::Retry)?, request).await
-    };
-    retry(shared, bucket_id, attempt).await
+    let attempt =
+        |leader| send(service, leader, request).map_err(|it| failure(service, bucket_id, it));
+    service.coordinator.on_leader(bucket_id, RETRY, attempt).await
 }
 
-/// Retries `attempt` on a bucket until the append timeout. The closure's argument is true on a retry.
-pub(super) async fn retry<T, F: Future<Output = Result<T, Fault>>>(
-    shared: &Shared,
-    bucket_id: u16,
-    attempt: impl Fn(bool) -> F,
-) -> Result<T, Refusal> {
-    let clock = shared.io.clock();
-    let (deadline, mut is_repeated) = (clock.now() + shared.config.database.append_timeout, false);
-    let mut refusal = Refusal::NoGroupLeader { bucket: bucket_id };
-    while clock.now() < deadline {
-        if shared.stopping.is_cancelled() {
-            return Err(Refusal::ShuttingDown);
-        }
-        match attempt(is_repeated).await {
-            Ok(outcome) => return Ok(outcome),
-            Err(Fault::Retry) => is_repeated = true,
-            Err(Fault::Refused(code, text)) => {
-                let code = ErrorCode::from_word(&code).unwrap_or(ErrorCode::Err);
-                refusal = Refusal::Relayed { code, text };
-                // A step reads only the leader's replica. Its failed read has started a repair from another one.
-                if code != ErrorCode::ReadErr || !has_copies(shared, bucket_id) {
-                    break;
-                }
-            }
-        }
-        shared.io.sleep(REMOVAL_RETRY_PAUSE).await;
+/// Decides whether a fault in a bucket is worth a retry.
+pub(super) fn failure(service: &Removals, bucket_id: u16, fault: Fault) -> Failure {
+    let Fault::Refused(code, text) = fault else { return Failure::NoLeader };
+    let code = ErrorCode::from_word(&code).unwrap_or(ErrorCode::Err);
+    // A step reads only the leader's replica. Its failed read has started a repair from another one.
+    match code == ErrorCode::ReadErr && has_copies(service, bucket_id) {
+        true => Failure::Transient(Refusal::Relayed { code, text }),
+        false => Failure::Final(Refusal::Relayed { code, text }),
     }
-    Err(refusal)
 }
 
 /// Runs a request once on a node, which may be this one.
 pub(super) async fn on_node(
-    shared: &Shared,
+    service: &Removals,
     peer: NodeId,
     request: &Request,
 ) -> Result<Outcome, Fault> {
-    match shared.database.node().filter(|node| node.id() != peer) {
-        None => serve(shared, request).await,
-        Some(node) if node.is_supported_by(peer, Feature::Redaction) => {
-            let reply = coordinator::ask(shared, (peer, coordinator::REMOVAL), request).await?;
+    send(service, service.coordinator.destination(peer), request).await
+}
+
+async fn send(service: &Removals, to: Destination, request: &Request) -> Result<Outcome, Fault> {
+    match service.database.node().zip(to) {
+        None => serve(service, request).await,
+        Some((node, peer)) if node.is_supported_by(peer, Feature::Redaction) => {
+            let reply = service.coordinator.ask(peer, coordinator::REMOVAL, request).await?;
             reply.ok_or(Fault::Retry)?
         }
         Some(_) => Err(Fault::Retry),
@@ -138,26 +118,26 @@ pub(super) async fn on_node(
 }
 
 /// Answers the encoded request of another node.
-pub(crate) async fn answer(shared: &Shared, request: &[u8]) -> impl serde::Serialize + use<> {
+pub(crate) async fn answer(service: &Removals, request: &[u8]) -> impl serde::Serialize + use<> {
     match postcard::from_bytes(request) {
-        Ok(request) => serve(shared, &request).await,
+        Ok(request) => serve(service, &request).await,
         Err(error) => Err(errors::internal(&error.to_string()).into()),
     }
 }
 
-fn serve<'a>(shared: &'a Shared, request: &'a Request) -> Fut<'a, Result<Outcome, Fault>> {
+fn serve<'a>(service: &'a Removals, request: &'a Request) -> Fut<'a, Result<Outcome, Fault>> {
     Box::pin(async move {
         match request {
-            Request::Clock => Ok(Outcome::Number(shared.io.clock().wall_ns())),
+            Request::Clock => Ok(Outcome::Number(service.io.clock().wall_ns())),
             Request::AwaitErasure(marks) => {
-                let is_done = pending::wait_here(shared, marks).await;
+                let is_done = pending::wait_here(service, marks).await;
                 Ok(if is_done { Outcome::Done } else { Outcome::Pending })
             }
-            Request::FindTag { query, noted } => find::search_here(shared, query, *noted).await,
+            Request::FindTag { query, noted } => find::search_here(service, query, *noted).await,
             Request::Step(bucket_id, step) => {
                 // Other requests get a turn between the steps of a long command.
                 tokio::task::yield_now().await;
-                let leader = Leader::of(shared, *bucket_id).ok_or(Fault::Retry)?;
+                let leader = Leader::of(service, *bucket_id).ok_or(Fault::Retry)?;
                 leader.confirm().await?;
                 let outcome = run(leader, step).await;
                 // A replica that was removed meanwhile finds nothing, which must not become `NOTFOUND`.
@@ -189,7 +169,7 @@ fn run<'a>(leader: Leader<'a>, step: &'a Step) -> Fut<'a, Result<Outcome, Fault>
         Step::DryRun { partition, rule, run } => {
             Box::pin(retention::dry_run_step(leader, PartitionId::new(*partition), rule, *run))
         }
-        Step::FindTag(query) => Box::pin(find::search_here(leader.shared, query, 0)),
+        Step::FindTag(query) => Box::pin(find::search_here(leader.service, query, 0)),
         Step::Held => Box::pin(async move { Ok(Outcome::Held(leader.held())) }),
     }
 }

@@ -16,15 +16,15 @@ use sierradb_protocol::command::RetentionRule;
 use sierradb_protocol::reply::ListedRule;
 use sierradb_protocol::{PartitionId, Quoted, Refusal};
 
+use super::Removals;
 use super::lead::audit;
 use super::message::{Outcome, Step};
-use super::route::on_leader;
+use super::route::run_step;
 use super::trim::restore_prefix;
 use crate::base::errors;
 use crate::base::limits::{
     RETENTION_CURSORS_MAX, RETENTION_LOOKUP_TIMEOUT, RETENTION_RULES_MAX, RULE_CHANGE_ATTEMPTS,
 };
-use crate::serve::shared::Shared;
 use crate::services::users::User;
 
 const STREAM: (u16, NoteStream) = (0, NoteStream::Retention);
@@ -77,11 +77,11 @@ pub(super) struct Stored {
 }
 
 /// Reads the rules that are committed now.
-pub(super) async fn read(shared: &Shared) -> Result<Stored, Refusal> {
-    let is_enabled = || shared.database.features().contains(Feature::Trim);
+pub(super) async fn read(service: &Removals) -> Result<Stored, Refusal> {
+    let is_enabled = || service.database.has_feature(Feature::Trim);
     if !is_enabled() {
         // A node that has just joined learns the flags when it first reaches a member, as this read does.
-        Box::pin(shared.database.next_sequence(PartitionId::new(0)))
+        Box::pin(service.database.next_sequence(PartitionId::new(0)))
             .await
             .map_err(errors::of_read)?;
     }
@@ -89,7 +89,7 @@ pub(super) async fn read(shared: &Shared) -> Result<Stored, Refusal> {
         return Ok(Stored::default());
     }
     let newest = ReadRange { direction: Direction::Backward, ..ReadRange::from(0, 1) };
-    let Some(note) = Box::pin(shared.database.read_notes(STREAM, newest)).await?.events.pop()
+    let Some(note) = Box::pin(service.database.read_notes(STREAM, newest)).await?.events.pop()
     else {
         return Ok(Stored::default());
     };
@@ -102,15 +102,15 @@ pub(super) async fn read(shared: &Shared) -> Result<Stored, Refusal> {
 }
 
 /// Runs `ERETAIN LIST`. A bucket without a leader adds no groups.
-pub(crate) async fn list(shared: &Shared) -> Result<Vec<ListedRule>, Refusal> {
-    let mut rules = read(shared).await?.rules;
+pub(crate) async fn list(service: &Removals) -> Result<Vec<ListedRule>, Refusal> {
+    let mut rules = read(service).await?.rules;
     rules.retain(Rule::has_limit);
     if rules.is_empty() {
         return Ok(Vec::new());
     }
-    let ask = |it| shared.io.timeout(RETENTION_LOOKUP_TIMEOUT, on_leader(shared, it, Step::Held));
+    let ask = |it| service.io.timeout(RETENTION_LOOKUP_TIMEOUT, run_step(service, it, Step::Held));
     let mut held = Vec::new();
-    for outcome in join_all((0..shared.database.bucket_count()).map(ask)).await {
+    for outcome in join_all((0..service.database.bucket_count()).map(ask)).await {
         if let Some(Ok(Outcome::Held(more))) = outcome {
             held.extend(more);
         }
@@ -126,25 +126,30 @@ pub(crate) async fn list(shared: &Shared) -> Result<Vec<ListedRule>, Refusal> {
 }
 
 /// Runs `ERETAIN SET`.
-pub(crate) async fn set(shared: &Shared, user: &User, rule: &RetentionRule) -> Result<(), Refusal> {
-    Box::pin(shared.database.enable(Feature::Trim)).await?;
+pub(crate) async fn set(
+    service: &Removals,
+    user: &User,
+    rule: &RetentionRule,
+) -> Result<(), Refusal> {
+    Box::pin(service.database.enable(Feature::Trim)).await?;
     let RetentionRule { prefix, age_ms, count, bytes, .. } = rule;
-    let existed = change(shared, prefix, |_| Some(rule.into())).await?;
+    let existed = change(service, prefix, |_| Some(rule.into())).await?;
     tracing::info!(target: "sierradb_server::removal::rules", user = user.name, prefix, age_ms, count, bytes, "set a retention rule");
-    if existed { settle(shared).await } else { Ok(()) }
+    if existed { settle(service).await } else { Ok(()) }
 }
 
 /// Runs `ERETAIN DELETE`.
-pub(crate) async fn delete(shared: &Shared, user: &User, prefix: &str) -> Result<(), Refusal> {
-    stop(shared, user, prefix, None).await
+pub(crate) async fn delete(service: &Removals, user: &User, prefix: &str) -> Result<(), Refusal> {
+    stop(service, user, prefix, None).await
 }
 
 /// Runs `ERETAIN DELETE … UNDO`. The prefix stays in the list until the end, so that the command can be repeated.
-pub(crate) async fn undo(shared: &Shared, user: &User, prefix: &str) -> Result<(), Refusal> {
-    stop(shared, user, prefix, Some(Rule { prefix: prefix.to_owned(), ..Rule::default() })).await?;
+pub(crate) async fn undo(service: &Removals, user: &User, prefix: &str) -> Result<(), Refusal> {
+    stop(service, user, prefix, Some(Rule { prefix: prefix.to_owned(), ..Rule::default() }))
+        .await?;
     let audit = &audit(&user.name, prefix);
     let buckets =
-        (0..shared.database.bucket_count()).map(|it| restore_prefix(shared, it, prefix, audit));
+        (0..service.database.bucket_count()).map(|it| restore_prefix(service, it, prefix, audit));
     // The grace period is running, so one bucket that fails must not stop the others.
     let counts = join_all(buckets).await.into_iter().collect::<Result<Vec<_>, _>>()?;
     // Clients of earlier releases accept only the reply `OK`, so the count can only be logged.
@@ -159,24 +164,24 @@ pub(crate) async fn undo(shared: &Shared, user: &User, prefix: &str) -> Result<(
             tracing::info!(target: "sierradb_server::removal::rules", user = user.name, prefix, events, "undid the trims of a retention rule")
         }
     }
-    change(shared, prefix, |old| old.filter(Rule::has_limit)).await.map(drop)
+    change(service, prefix, |old| old.filter(Rule::has_limit)).await.map(drop)
 }
 
 /// Replaces an existing rule with `rest`, and waits until no leader applies it.
 async fn stop(
-    shared: &Shared,
+    service: &Removals,
     user: &User,
     prefix: &str,
     rest: Option<Rule>,
 ) -> Result<(), Refusal> {
-    let existed = change(shared, prefix, |old| old.and(rest.clone())).await?;
+    let existed = change(service, prefix, |old| old.and(rest.clone())).await?;
     if existed {
         tracing::info!(target: "sierradb_server::removal::rules", user = user.name, prefix, undo = rest.is_some(), "deleted a retention rule");
     }
     // An undo need not settle, because each of its steps waits for a turn. Settle even for an unknown rule, because an
     // earlier attempt may have deleted it and then failed here.
-    if rest.is_none() && shared.database.features().contains(Feature::Trim) {
-        settle(shared).await?;
+    if rest.is_none() && service.database.has_feature(Feature::Trim) {
+        settle(service).await?;
     }
     existed
         .then_some(())
@@ -184,19 +189,19 @@ async fn stop(
 }
 
 /// Waits until the trims that leaders have begun have an outcome.
-async fn settle(shared: &Shared) -> Result<(), Refusal> {
-    let buckets = 0..shared.database.bucket_count();
-    try_join_all(buckets.map(|it| on_leader(shared, it, Step::Settle))).await.map(drop)
+async fn settle(service: &Removals) -> Result<(), Refusal> {
+    let buckets = 0..service.database.bucket_count();
+    try_join_all(buckets.map(|it| run_step(service, it, Step::Settle))).await.map(drop)
 }
 
 /// Replaces the rule for a prefix with the result of `decide`, and returns whether there was one.
 async fn change(
-    shared: &Shared,
+    service: &Removals,
     prefix: &str,
     decide: impl Fn(Option<Rule>) -> Option<Rule>,
 ) -> Result<bool, Refusal> {
     let limit = RETENTION_RULES_MAX
-        .min(RETENTION_CURSORS_MAX / usize::from(shared.database.partition_count()));
+        .min(RETENTION_CURSORS_MAX / usize::from(service.database.partition_count()));
     // The usual texts for these errors speak of event ids, or say that nothing was written.
     let reword = |refusal| match refusal {
         Refusal::OutcomeUnknown | Refusal::PartitionUnavailable => {
@@ -205,7 +210,7 @@ async fn change(
         refusal => refusal,
     };
     for _ in 0..RULE_CHANGE_ATTEMPTS {
-        let Stored { version, mut rules, .. } = read(shared).await.map_err(reword)?;
+        let Stored { version, mut rules, .. } = read(service).await.map_err(reword)?;
         let old = rules.extract_if(.., |it| it.prefix == prefix).next();
         let new = decide(old.clone());
         if new == old {
@@ -218,8 +223,8 @@ async fn change(
         rules.sort_by(|a, b| a.prefix.cmp(&b.prefix));
         let payload = serde_json::to_vec(&rules).map_err(|it| errors::internal(&it.to_string()))?;
         let expected = version.map_or(ExpectedVersion::Empty, ExpectedVersion::Exact);
-        let note = note::new(&shared.io, STREAM, (NOTE_NAME, payload.into()), expected);
-        match shared.database.begin_append(note, Arrival::now(&shared.io)).await {
+        let note = note::new(&service.io, STREAM, (NOTE_NAME, payload.into()), expected);
+        match service.database.begin_append(note, Arrival::now(&service.io)).await {
             Ok(_) => return Ok(old.is_some()),
             Err(AppendError::WrongVersion { .. }) => {}
             Err(AppendError::TooLarge { .. }) if old.is_none() => {

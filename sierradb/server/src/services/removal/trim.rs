@@ -9,27 +9,27 @@ use sierradb::{Direction, Feature, ReadError, ReadRange};
 use sierradb_protocol::command::{ETrim, TrimAction};
 use sierradb_protocol::{ErrorCode, PartitionId, Refusal};
 
+use super::Removals;
 use super::lead::{Leader, Turn, audit};
 use super::message::{Fault, Outcome, Step, Stream, stream_id, unexpected};
-use super::route::{bucket_of, check_support, find_stream, has_copies, on_leader, partitions_of};
+use super::route::{bucket_of, check_support, find_stream, has_copies, run_step};
 use super::unreadable::{StreamReader, Target, is_unreadable};
 use crate::base::errors;
 use crate::base::limits::REMOVAL_STEP_TIME;
 use crate::data::coordinator::Added;
-use crate::serve::shared::Shared;
 use crate::services::users::User;
 
 /// Runs `ETRIM` on the node that received it, and returns the first visible version of the stream.
-pub(crate) async fn run(shared: &Shared, user: &User, command: &ETrim) -> Result<u64, Refusal> {
-    check_support(shared, Feature::Trim)?;
-    let (stream, found) = find_stream(shared, &command.stream_id, command.partition_key).await?;
+pub(crate) async fn run(service: &Removals, user: &User, command: &ETrim) -> Result<u64, Refusal> {
+    check_support(service, Feature::Trim)?;
+    let (stream, found) = find_stream(service, &command.stream_id, command.partition_key).await?;
     if let TrimAction::Before(before @ 1..) = command.action {
         if before > found.last_version + 1 {
             return Err(Refusal::TrimBeyondEnd { before, last: found.last_version });
         }
-        Box::pin(shared.database.enable(Feature::Trim)).await?;
+        Box::pin(service.database.enable(Feature::Trim)).await?;
     }
-    let reached = run_steps(shared, user, stream, command).await;
+    let reached = run_steps(service, user, stream, command).await;
     let (user, stream_id) = (&user.name, command.stream_id.as_str());
     // A command that fails may have had a part of its effect, so it is logged too.
     let (first_version, error) =
@@ -46,19 +46,19 @@ pub(crate) async fn run(shared: &Shared, user: &User, command: &ETrim) -> Result
 }
 
 async fn run_steps(
-    shared: &Shared,
+    service: &Removals,
     user: &User,
     stream: Stream,
     command: &ETrim,
 ) -> Result<u64, Refusal> {
-    let (bucket_id, mut least_left) = (bucket_of(shared, stream.partition), u64::MAX);
+    let (bucket_id, mut least_left) = (bucket_of(service, stream.partition), u64::MAX);
     loop {
         let (stream, audit) = (stream.clone(), audit(&user.name, ""));
         let (step, goal) = match command.action {
             TrimAction::Before(before) => (Step::Trim { stream, before, audit }, before),
             TrimAction::Undo => (Step::RestoreStream { stream, audit }, 0),
         };
-        let Outcome::Reached { position, is_done, .. } = on_leader(shared, bucket_id, step).await?
+        let Outcome::Reached { position, is_done, .. } = run_step(service, bucket_id, step).await?
         else {
             return Err(unexpected());
         };
@@ -84,18 +84,18 @@ pub(super) struct Restored {
 /// Restores the events of all streams with a prefix in one bucket, unless their trims are final. Returns their number,
 /// unless a leader runs a release that does not report it. An unreadable event is reported after all others are restored.
 pub(super) async fn restore_prefix(
-    shared: &Shared,
+    service: &Removals,
     bucket_id: u16,
     prefix: &str,
     audit: &Bytes,
 ) -> Result<Option<u64>, Refusal> {
     let (mut events, mut failure) = (Some(0), None);
-    for partition in partitions_of(shared, bucket_id) {
+    for partition in service.database.partitions_of(bucket_id) {
         let mut skipped =
-            restore_partition(shared, partition, (prefix, audit), &mut events).await?;
+            restore_partition(service, partition, (prefix, audit), &mut events).await?;
         // An unreadable event is restored together with its predecessor, so only a second round shows whether it remains.
         if skipped.is_some() {
-            skipped = restore_partition(shared, partition, (prefix, audit), &mut events).await?;
+            skipped = restore_partition(service, partition, (prefix, audit), &mut events).await?;
         }
         failure = failure.or(skipped);
     }
@@ -104,18 +104,18 @@ pub(super) async fn restore_prefix(
 
 /// Restores one partition and adds the count to `events`. Returns the error of a skipped unreadable event, if any.
 async fn restore_partition(
-    shared: &Shared,
+    service: &Removals,
     partition: PartitionId,
     (prefix, audit): (&str, &Bytes),
     events: &mut Option<u64>,
 ) -> Result<Option<String>, Refusal> {
     let (bucket_id, mut end, mut skipped) =
-        (bucket_of(shared, partition.get()), Some(u64::MAX), None);
+        (bucket_of(service, partition.get()), Some(u64::MAX), None);
     while let Some(before) = end {
         let (prefix, audit) = (prefix.to_owned(), audit.clone());
         let step = Step::RestorePrefix { partition: partition.get(), prefix, before, audit };
         let Outcome::Reached { position, is_done, restored: Added(restored) } =
-            on_leader(shared, bucket_id, step).await?
+            run_step(service, bucket_id, step).await?
         else {
             return Err(unexpected());
         };
@@ -173,7 +173,7 @@ pub(super) async fn restore_prefix_step(
     (partition, before): (PartitionId, u64),
     audit: &Bytes,
 ) -> Result<Outcome, Fault> {
-    let (mut turn, clock) = (leader.turn().await?, leader.shared.io.clock());
+    let (mut turn, clock) = (leader.turn().await?, leader.service.io.clock());
     let deadline = clock.now() + REMOVAL_STEP_TIME;
     let sequences = leader.database().undoable(partition, before, leader.step_events()).await?;
     let (mut left, mut position) = (sequences.as_slice(), before);
@@ -183,7 +183,9 @@ pub(super) async fn restore_prefix_step(
         let page = match outline_run(leader, partition, left).await {
             // End the step, because the unreadable event may belong to one of `streams`. That is resolved when its
             // predecessor is examined.
-            Err(error) if is_unreadable(&error) && !has_copies(leader.shared, leader.bucket_id) => {
+            Err(error)
+                if is_unreadable(&error) && !has_copies(leader.service, leader.bucket_id) =>
+            {
                 (position, restored.skipped) = (*next, Some(errors::of_read(error).to_string()));
                 break;
             }

@@ -166,7 +166,7 @@ impl StreamReader<'_> {
     }
 
     async fn oldest_unreadable(self, before: u64, max_events: usize) -> Result<Oldest, Fault> {
-        let clock = self.leader.shared.io.clock();
+        let clock = self.leader.service.io.clock();
         let mut oldest = Oldest { next_version: self.first_version().await?, ..Oldest::default() };
         let deadline = clock.now() + REMOVAL_STEP_TIME;
         while oldest.next_version < before && !oldest.has_more {

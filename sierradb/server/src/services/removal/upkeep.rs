@@ -13,53 +13,53 @@ use super::lead::Leader;
 use super::message::{Fault, Outcome, Step};
 use super::report::Topic;
 use super::retention::{Ending, Passes};
-use super::route::on_leader;
-use super::{clock, grace, pace, pending, rules};
+use super::route::run_step;
+use super::{Removals, clock, grace, pace, pending, rules};
 use crate::base::limits::REMOVAL_TICK;
-use crate::serve::shared::Shared;
 
 /// Starts the background work, which ends when the server begins to stop.
-pub(crate) fn start(shared: &Arc<Shared>) {
-    let owner = Arc::clone(shared);
+pub(crate) fn start(service: &Arc<Removals>) {
+    let owner = Arc::clone(service);
     let body = async move {
         owner
+            .coordinator
             .stopping
             .run_until_cancelled(join(keep_trims(&owner), keep_request_log(&owner)))
             .await;
     };
-    shared.io.spawner().spawn(TaskName { role: "removal", key: 0 }, Box::pin(body));
+    service.io.spawner().spawn(TaskName { role: "removal", key: 0 }, Box::pin(body));
 }
 
-async fn keep_trims(shared: &Shared) {
-    while !shared.database.features().contains(Feature::Trim) {
+async fn keep_trims(service: &Removals) {
+    while !service.database.has_feature(Feature::Trim) {
         // Otherwise the first rule would take all earlier corrections of the clock for one new jump.
-        shared.removals.clock.read(shared);
-        shared.io.sleep(REMOVAL_TICK).await;
+        service.clock.read(service);
+        service.io.sleep(REMOVAL_TICK).await;
     }
     let bucket =
-        |it| join(Box::pin(grace::keep_advancing(shared, it)), Box::pin(keep_rules(shared, it)));
-    let buckets = join_all((0..shared.database.bucket_count()).map(bucket));
-    join3(keep_clock(shared), Box::pin(grace::keep_comparing(shared)), buckets).await;
+        |it| join(Box::pin(grace::keep_advancing(service, it)), Box::pin(keep_rules(service, it)));
+    let buckets = join_all((0..service.database.bucket_count()).map(bucket));
+    join3(keep_clock(service), Box::pin(grace::keep_comparing(service)), buckets).await;
 }
 
-async fn keep_clock(shared: &Shared) {
+async fn keep_clock(service: &Removals) {
     loop {
-        clock::steady_ns(shared);
-        shared.io.sleep(REMOVAL_TICK).await;
+        clock::steady_ns(service);
+        service.io.sleep(REMOVAL_TICK).await;
     }
 }
 
 /// Applies the rules at intervals, whenever this node leads the bucket.
-async fn keep_rules(shared: &Shared, bucket_id: u16) {
-    let mut schedule = Schedule::new(shared, bucket_id);
+async fn keep_rules(service: &Removals, bucket_id: u16) {
+    let mut schedule = Schedule::new(service, bucket_id);
     loop {
-        schedule.since = shared.io.clock().now();
+        schedule.since = service.io.clock().now();
         // The interval can become shorter meanwhile.
         while let Some(left) = schedule.time_left() {
-            shared.io.sleep(left.min(REMOVAL_TICK)).await;
+            service.io.sleep(left.min(REMOVAL_TICK)).await;
         }
-        let Some(leader) = Leader::of(shared, bucket_id) else {
-            shared.removals.forget_progress(bucket_id);
+        let Some(leader) = Leader::of(service, bucket_id) else {
+            service.forget_progress(bucket_id);
             continue;
         };
         let mut passes = Passes::new(leader);
@@ -79,7 +79,7 @@ async fn keep_rules(shared: &Shared, bucket_id: u16) {
 
 /// Decides when the rules of a bucket begin their next passes.
 struct Schedule<'a> {
-    shared: &'a Shared,
+    service: &'a Removals,
     bucket_id: u16,
     /// The start of the current interval.
     since: Mono,
@@ -90,26 +90,26 @@ struct Schedule<'a> {
 }
 
 impl<'a> Schedule<'a> {
-    fn new(shared: &'a Shared, bucket_id: u16) -> Self {
+    fn new(service: &'a Removals, bucket_id: u16) -> Self {
         Self {
-            shared,
+            service,
             bucket_id,
-            since: shared.io.clock().now(),
+            since: service.io.clock().now(),
             is_retrying: false,
             is_lost: false,
         }
     }
 
     fn time_left(&self) -> Option<Duration> {
-        let interval = pace::interval(self.shared);
+        let interval = pace::interval(self.service);
         let interval = if self.is_retrying { interval.min(REMOVAL_TICK) } else { interval };
-        let left = interval.saturating_sub(self.shared.io.clock().now().since(self.since));
+        let left = interval.saturating_sub(self.service.io.clock().now().since(self.since));
         (!left.is_zero()).then_some(left)
     }
 
     async fn begin(&mut self, passes: &mut Passes<'_>) {
-        (self.since, self.is_retrying) = (self.shared.io.clock().now(), false);
-        let stored = match Box::pin(rules::read(self.shared)).await {
+        (self.since, self.is_retrying) = (self.service.io.clock().now(), false);
+        let stored = match Box::pin(rules::read(self.service)).await {
             Ok(stored) => stored,
             Err(refusal) => return self.fail(&refusal.into()),
         };
@@ -130,7 +130,7 @@ impl<'a> Schedule<'a> {
             self.is_retrying = true;
             return;
         };
-        if self.shared.removals.warnings.is_due(self.shared, Topic::Failure(self.bucket_id)) {
+        if self.service.warnings.is_due(self.service, Topic::Failure(self.bucket_id)) {
             tracing::warn!(
                 target: "sierradb_server::removal::upkeep",
                 bucket = self.bucket_id,
@@ -142,17 +142,17 @@ impl<'a> Schedule<'a> {
 }
 
 /// Purges the request log after erasures that this node has missed. It logs requests for all buckets, so it asks all leaders.
-async fn keep_request_log(shared: &Shared) {
-    while !shared.database.features().contains(Feature::Redaction) {
-        shared.io.sleep(REMOVAL_TICK).await;
+async fn keep_request_log(service: &Removals) {
+    while !service.database.has_feature(Feature::Redaction) {
+        service.io.sleep(REMOVAL_TICK).await;
     }
-    while shared.debug.purge.has_log().await {
-        let ask = |it| shared.io.timeout(REMOVAL_TICK, on_leader(shared, it, Step::Settle));
-        let replies = join_all((0..shared.database.bucket_count()).map(ask)).await;
+    while service.purge.has_log().await {
+        let ask = |it| service.io.timeout(REMOVAL_TICK, run_step(service, it, Step::Settle));
+        let replies = join_all((0..service.database.bucket_count()).map(ask)).await;
         let mark =
             |reply| if let Some(Ok(Outcome::Mark(mark))) = reply { Some(mark) } else { None };
         let marks: Vec<_> = replies.into_iter().filter_map(mark).collect();
-        pending::purge_log(shared, &marks).await;
-        shared.io.sleep(REMOVAL_TICK).await;
+        pending::purge_log(service, &marks).await;
+        service.io.sleep(REMOVAL_TICK).await;
     }
 }

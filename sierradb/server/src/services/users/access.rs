@@ -13,7 +13,7 @@ use sierradb_io::{Io, NodeId, mutant};
 use crate::base::config::Config;
 use crate::base::start_error::StartError;
 use crate::data::member::join::is_open_to_anybody;
-use crate::serve::shared::Shared;
+
 use crate::services::users::Users;
 
 /// The polling interval while a new node waits for its peers.
@@ -156,12 +156,12 @@ async fn close(
 
 /// Publishes changes of the users to the other nodes, and warns if this node is more permissive than they are. Never
 /// returns.
-pub(crate) async fn follow_access(shared: &Shared, node: &Node) {
-    let logins = Logins::of(&shared.config, &shared.users);
+pub(crate) async fn follow_access(io: &Io, config: &Config, users: &Arc<Users>, node: &Node) {
+    let logins = Logins::of(config, users);
     // The users may have changed since startup published them.
     let (mut published, mut was_exposed) = (None, false);
     loop {
-        shared.io.sleep(FOLLOW).await;
+        io.sleep(FOLLOW).await;
         let access = logins.access();
         if published.replace(access) != Some(access) {
             node.publish_access(logins.clone());

@@ -4,35 +4,49 @@ use std::sync::Arc;
 
 use sierradb_io::mutant;
 
+use super::Users;
 use super::document::Table;
 use super::sharing::Sharing;
 use super::sources::Change;
-use crate::base::clients::{Client, Filter};
+use crate::base::clients::{Client, Clients, Filter};
 use crate::base::config::DEFAULT_USER;
+use crate::base::limits::USERS_TICK;
 use crate::base::users_error::ChangeError;
-use crate::serve::shared::Shared;
-use crate::services::groups::route::announce_users;
+use crate::data::coordinator::{Coordinator, GROUPS, REFRESH_USERS};
+
+/// The parts of a running server that a change of users affects.
+pub(crate) struct UserService {
+    pub(crate) users: Arc<Users>,
+    pub(crate) clients: Arc<Clients>,
+    pub(crate) coordinator: Coordinator,
+}
+
+impl UserService {
+    pub(super) fn sharing<'a>(&'a self, effects: &'a Effects) -> Sharing<'a> {
+        Sharing { users: &self.users, store: &self.coordinator.database, effects }
+    }
+}
 
 /// Reads the users file again, as `ACL LOAD` does. A server that never had one stays as it is.
 ///
 /// # Errors
 /// If the file cannot be read or parsed, or has lost the line that makes `default` need a login. The users then stay as they are.
-pub(crate) async fn reload_users(shared: &Arc<Shared>) -> Result<(), ChangeError> {
-    apply_change(shared, Change::Reload, None).await.map(drop)
+pub(crate) async fn reload_users(service: &Arc<UserService>) -> Result<(), ChangeError> {
+    apply_change(service, Change::Reload, None).await.map(drop)
 }
 
 /// Carries out `change` for the connection `by`, and returns how many users it removed.
 pub(crate) fn apply_change(
-    shared: &Arc<Shared>,
+    service: &Arc<UserService>,
     change: Change,
     by: Option<&Client>,
 ) -> impl Future<Output = Result<usize, ChangeError>> + Send + use<> {
-    let (shared, effects) = (Arc::clone(shared), Effects::of(shared, by));
+    let (service, effects) = (Arc::clone(service), Effects::of(service, by));
     async move {
-        let sharing = Sharing { users: &shared.users, store: &shared.database, effects: &effects };
+        let sharing = service.sharing(&effects);
         let removed = sharing.change(change).await?;
         if sharing.is_enabled() {
-            announce_users(&shared).await;
+            service.coordinator.announce(GROUPS, &REFRESH_USERS, USERS_TICK).await;
         }
         Ok(removed)
     }
@@ -40,16 +54,14 @@ pub(crate) fn apply_change(
 
 /// Carries out `ACL SHARE` for the connection `by`.
 pub(crate) fn share_users(
-    shared: &Arc<Shared>,
+    service: &Arc<UserService>,
     by: &Client,
 ) -> impl Future<Output = Result<(), ChangeError>> + Send + use<> {
-    let (shared, effects) = (Arc::clone(shared), Effects::of(shared, Some(by)));
+    let (service, effects) = (Arc::clone(service), Effects::of(service, Some(by)));
     async move {
-        Sharing { users: &shared.users, store: &shared.database, effects: &effects }
-            .share()
-            .await?;
+        service.sharing(&effects).share().await?;
         tracing::info!(target: "sierradb", by = effects.by, "the stored users of this node are now the shared users");
-        announce_users(&shared).await;
+        service.coordinator.announce(GROUPS, &REFRESH_USERS, USERS_TICK).await;
         Ok(())
     }
 }
@@ -57,7 +69,7 @@ pub(crate) fn share_users(
 /// The context for logging a change of users and closing the affected connections. Empty during startup.
 #[derive(Clone, Default)]
 pub(super) struct Effects {
-    shared: Option<Arc<Shared>>,
+    service: Option<Arc<UserService>>,
     /// The connection that asked for the change. It is not closed here, because it must get its reply first.
     own: Option<u64>,
     /// The name of the user who requested the change.
@@ -65,16 +77,16 @@ pub(super) struct Effects {
 }
 
 impl Effects {
-    pub(super) fn of(shared: &Arc<Shared>, by: Option<&Client>) -> Self {
+    pub(super) fn of(service: &Arc<UserService>, by: Option<&Client>) -> Self {
         Self {
-            shared: Some(Arc::clone(shared)),
+            service: Some(Arc::clone(service)),
             own: by.map(|client| client.id),
             by: by.map(|client| client.named(|named| named.user.clone())),
         }
     }
 
     pub(super) fn follow(self, before: &Table, after: &Table) {
-        let Self { shared: Some(shared), own, by } = self else { return };
+        let Self { service: Some(service), own, by } = self else { return };
         let names = changed_names(before, after);
         if !names.is_empty() {
             tracing::info!(target: "sierradb", by, ?names, "users were changed");
@@ -88,11 +100,11 @@ impl Effects {
             before.get(*name).is_some_and(|was| after.get(*name).is_none_or(|now| !now.covers(was)))
         };
         let losers: Vec<_> = names.into_iter().filter(has_lost).collect();
-        for client in shared.clients.matching(&Filter { except: own, ..Filter::default() }) {
+        for client in service.clients.matching(&Filter { except: own, ..Filter::default() }) {
             let is_over = client.named(|it| {
                 is_gone(&it.user) || losers.iter().any(|name| it.lasting.contains(*name))
             });
-            if is_over && !mutant!(shared.io, subscription_outlives_right) {
+            if is_over && !mutant!(service.coordinator.io, subscription_outlives_right) {
                 client.kill.cancel();
             }
         }

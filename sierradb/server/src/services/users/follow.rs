@@ -6,6 +6,7 @@ use sierradb::Feature;
 use sierradb_cluster::{JoinError, Node, PeerAccess, SharedUsers};
 use sierradb_io::{Io, TaskName, mutant};
 
+use super::UserService;
 use super::apply::Effects;
 use super::registry::Users;
 use super::sharing::Sharing;
@@ -16,7 +17,6 @@ use crate::base::start_error::StartError;
 use crate::base::users_error::UsersError;
 use crate::data::marker;
 use crate::data::store::Store;
-use crate::serve::shared::Shared;
 
 /// Waits until this node has the users that it needs to serve clients. A node without a local copy waits for the log.
 ///
@@ -32,7 +32,7 @@ pub(crate) async fn settle(users: &Arc<Users>, store: &Store) -> Result<(), Star
         sharing.set_new(false).await;
     }
     if users.sharing.is_external {
-        if store.features().contains(Feature::Users) {
+        if store.has_feature(Feature::Users) {
             tracing::warn!(target: "sierradb", "this node ignores the shared users, and backups lack its changes of users, because auth.users_file is set or users.acl is a symbolic link");
         }
         return Ok(());
@@ -123,17 +123,21 @@ async fn wait_for_users(sharing: Sharing<'_>, is_newcomer: bool) -> Result<(), S
 }
 
 /// Starts the background work, which ends when the server begins to stop.
-pub(crate) fn start(shared: &Arc<Shared>) {
-    let owner = Arc::clone(shared);
+pub(crate) fn start(service: &Arc<UserService>) {
+    let owner = Arc::clone(service);
     let body = async move {
-        owner.stopping.run_until_cancelled(follow(&owner)).await;
+        owner.coordinator.stopping.run_until_cancelled(follow(&owner)).await;
     };
-    shared.io.spawner().spawn(TaskName { role: "shared-users", key: 0 }, Box::pin(body));
+    service
+        .coordinator
+        .io
+        .spawner()
+        .spawn(TaskName { role: "shared-users", key: 0 }, Box::pin(body));
 }
 
-async fn follow(shared: &Arc<Shared>) {
-    let (users, store, effects) = (&shared.users, &shared.database, &Effects::of(shared, None));
-    let sharing = Sharing { users, store, effects };
+async fn follow(service: &Arc<UserService>) {
+    let effects = Effects::of(service, None);
+    let sharing @ Sharing { users, store, .. } = service.sharing(&effects);
     let (mut logged, mut mirrored) = (None, None);
     loop {
         // The log of a single-node server changes only when its users do.
@@ -150,19 +154,23 @@ async fn follow(shared: &Arc<Shared>) {
             }
             logged = problem;
         }
-        shared.io.sleep(USERS_TICK).await;
+        service.coordinator.io.sleep(USERS_TICK).await;
     }
 }
 
 /// Applies the changes that another node has announced. A failure is retried and logged in the background.
-pub(crate) async fn refresh(shared: &Arc<Shared>) {
-    let (users, store, effects) = (&shared.users, &shared.database, &Effects::of(shared, None));
-    shared.io.timeout(USERS_CHANGE_TIMEOUT, Sharing { users, store, effects }.catch_up()).await;
+pub(crate) async fn refresh(service: &Arc<UserService>) {
+    let effects = Effects::of(service, None);
+    service
+        .coordinator
+        .io
+        .timeout(USERS_CHANGE_TIMEOUT, service.sharing(&effects).catch_up())
+        .await;
 }
 
 /// Makes sure, if the disk allows it, that the log of a single-node server has its users. A backup then has them too.
-pub(crate) async fn flush(shared: &Arc<Shared>) {
-    if shared.database.node().is_none() {
-        refresh(shared).await;
+pub(crate) async fn flush(service: &Arc<UserService>) {
+    if service.coordinator.database.node().is_none() {
+        refresh(service).await;
     }
 }

@@ -29,7 +29,7 @@ mod sources;
 mod stamp;
 mod user;
 
-pub(crate) use apply::{apply_change, reload_users, share_users};
+pub(crate) use apply::{UserService, apply_change, reload_users, share_users};
 pub use fuzz::check_rules;
 pub use notes::fuzz::check_user_notes;
 pub(crate) use registry::Users;

@@ -189,7 +189,7 @@ impl Notes<'_> {
 
     /// The most text that one note gets. The rest of a transaction is much smaller than this.
     fn note_bytes(self) -> usize {
-        let half = usize::try_from(self.store.max_transaction_bytes() / 2);
+        let half = usize::try_from(self.store.local().max_transaction_bytes() / 2);
         half.map_or(USERS_NOTE_MAX_BYTES, |half| half.min(USERS_NOTE_MAX_BYTES))
     }
 }

@@ -144,7 +144,7 @@ impl<'a> Sharing<'a> {
 
     /// Whether the log may have users for this node.
     pub(super) fn is_enabled(self) -> bool {
-        !self.state().is_external && self.store.features().contains(Feature::Users)
+        !self.state().is_external && self.store.has_feature(Feature::Users)
     }
 
     /// Whether this node must compare its users with the log.
@@ -306,7 +306,7 @@ impl<'a> Sharing<'a> {
     /// Shares the users of a new database, whose stream has `count` notes.
     async fn begin(self, known: &Document, count: u64) -> Result<Status, Stop> {
         // With notes, an otherwise empty directory could no longer join a cluster.
-        let is_unused = || known.own_lines().is_empty() || !has_events(self.store);
+        let is_unused = || known.own_lines().is_empty() || !has_events(self.store.local());
         if self.store.node().is_none() && is_unused() {
             return Ok(Status::Local);
         }

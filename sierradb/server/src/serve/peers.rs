@@ -1,0 +1,34 @@
+//! Passes the requests of other nodes to the services that answer them.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use postcard::to_allocvec;
+use sierradb_io::Fut;
+
+use super::shared::Shared;
+use crate::data::coordinator::{GRACE, GROUPS, REFRESH_USERS, REMOVAL};
+use crate::services::{groups, removal, users};
+
+impl sierradb_cluster::Coordinator for Shared {
+    fn answer(self: Arc<Self>, request: Bytes) -> Fut<'static, Bytes> {
+        Box::pin(async move {
+            let reply = match &*request {
+                [GROUPS, REFRESH_USERS, ..] => {
+                    users::follow::refresh(&self.user_service).await;
+                    Ok(vec![0, 0]) // the encoding of `Ok(Outcome::Done)` in this service
+                }
+                [GROUPS, it @ ..] => to_allocvec(&groups::answer(&self.groups, it).await),
+                [REMOVAL, it @ ..] => to_allocvec(&removal::answer(&self.removals, it).await),
+                [GRACE, ..] => to_allocvec(&removal::answer_survey(&self.removals)),
+                _ => Ok(Vec::new()),
+            };
+            // The other node reports an empty reply as an internal error.
+            reply.unwrap_or_default().into()
+        })
+    }
+
+    fn prepare_transfer(self: Arc<Self>, bucket_id: u16) -> Option<Fut<'static, ()>> {
+        groups::prepare_transfer(Arc::clone(&self.groups), bucket_id)
+    }
+}
