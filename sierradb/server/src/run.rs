@@ -42,6 +42,7 @@ use crate::data::node_key::{self, IdentityError};
 use crate::data::store::Store;
 use crate::observe::http::{HttpPort, send_traces};
 use crate::observe::watch::watch;
+use crate::read::plan::Reader;
 use crate::read::times::Times;
 use crate::serve::conn::{self, Tls};
 use crate::serve::memory::budget::Budget;
@@ -172,6 +173,14 @@ impl Server {
             Removals::new(coordinator.clone(), tuning.clone(), groups.clone(), debug.purge.clone());
         let user_service =
             UserService { users: users.clone(), clients: clients.clone(), coordinator };
+        let reader = Reader {
+            io: io.clone(),
+            database: database.clone(),
+            fork,
+            metrics: metrics.clone(),
+            stopping: stopping.clone(),
+            reply_max_bytes,
+        };
         let shared = Arc::new(Shared {
             debug,
             metrics,
@@ -202,7 +211,7 @@ impl Server {
             io,
             config,
             database,
-            fork,
+            reader: Arc::new(reader),
             peer_id,
         });
         let body = conn::accept(Arc::clone(&shared), acceptor);

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use proptest::prelude::*;
 use proptest::test_runner::{Config, RngSeed};
 use sierradb_protocol::command::EScan;
-use sierradb_protocol::reply::{write_position, write_scan_head};
+use sierradb_protocol::reply::{PageHead, write_position};
 use sierradb_protocol::{AnyCommand, Command, PartitionId, RangeEnd, RangeStart, Value};
 use tokio::sync::Mutex;
 
@@ -72,7 +72,7 @@ impl Model {
         let has_more = events.len() > count;
         events.truncate(count);
         Value::collect(|sink| {
-            write_scan_head(sink, has_more, events.len());
+            PageHead::Scan { has_more }.write_start(sink, events.len(), 0);
             for event in &events {
                 match fields {
                     Some(fields) => event.fields().write_row(fields, [], sink),

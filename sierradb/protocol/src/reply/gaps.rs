@@ -86,68 +86,6 @@ impl EventFields<'_> {
     }
 }
 
-/// As [`write_event_frame`](super::write_event_frame), for an erased event.
-pub fn write_erased_event_frame<S: Sink + ?Sized>(
-    sink: &mut S,
-    kind: PushKind,
-    subscription_id: Uuid,
-    cursor: u64,
-    event: &EventFields<'_>,
-) {
-    sink.push(4);
-    sink.word(kind.as_str());
-    sink.uuid(subscription_id);
-    sink.integer(cursor);
-    event.write_erased(sink);
-}
-
-/// As [`write_scan_head`](super::write_scan_head), for a reply that ends with [`write_trimmed`].
-pub fn write_trimmed_scan_head<S: Sink + ?Sized>(
-    sink: &mut S,
-    has_more: bool,
-    events: usize,
-    trimmed: u64,
-) {
-    sink.map(2 + usize::from(trimmed > 0));
-    sink.word("has_more");
-    sink.boolean(has_more);
-    sink.word("events");
-    sink.array(events);
-}
-
-/// As [`write_event_page_head`](super::write_event_page_head), for a reply that ends with [`write_trimmed`].
-pub fn write_trimmed_page_head<S: Sink + ?Sized>(
-    sink: &mut S,
-    (cursor, has_more): (&Cursor, bool),
-    events: usize,
-    trimmed: u64,
-) {
-    sink.map(3 + usize::from(trimmed > 0));
-    write_place(sink, cursor, has_more);
-    sink.word("events");
-    sink.array(events);
-}
-
-/// As [`write_pulled_head`](super::write_pulled_head), for a reply that ends with [`write_trimmed`].
-pub fn write_trimmed_pulled_head<S: Sink + ?Sized>(
-    sink: &mut S,
-    events: usize,
-    has_ahead: bool,
-    trimmed: u64,
-) {
-    sink.map(2 + usize::from(has_ahead) + usize::from(trimmed > 0));
-    sink.word("events");
-    sink.array(events);
-}
-
-/// Writes the entry `trimmed`, unless the count is 0.
-pub fn write_trimmed<S: Sink + ?Sized>(sink: &mut S, trimmed: u64) {
-    if trimmed > 0 {
-        sink.word("trimmed");
-        sink.integer(trimmed);
-    }
-}
-
 /// Returns the number of trimmed events that a reply to `ESCAN`, `EPSCAN`, `EREAD` or `EALL` skipped.
 ///
 /// # Errors
@@ -194,6 +132,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::reply::PageHead;
     use crate::reply::event::tests::any_event;
     use crate::reply::fields::resp2;
     use crate::reply::{Event, EventBatch, EventRow, RowBatch, TaggedBatch};
@@ -209,9 +148,9 @@ mod tests {
             let row = EventRow::read(&row, fields).unwrap();
             prop_assert_eq!(&row.payload, &None);
             let reply = Value::collect(|sink| {
-                write_trimmed_scan_head(sink, false, 1, trimmed);
+                PageHead::Scan { has_more: false }.write_start(sink, 1, trimmed);
                 event.fields().write_erased(sink);
-                write_trimmed(sink, trimmed);
+                PageHead::Scan { has_more: false }.write_end(sink, trimmed);
             });
             for reply in [resp2(reply.clone()), reply] {
                 prop_assert_eq!(&EventBatch::read(&reply).unwrap().events[0], &event);

@@ -18,12 +18,14 @@ mod gaps;
 mod group;
 mod hello;
 mod info;
+mod page;
 mod pull;
 mod push;
 mod removal;
 mod row;
 mod scan;
 mod tags;
+mod view;
 
 pub use append::{Appended, AppendedEvent, MultiAppended, Written};
 pub use cluster::{
@@ -33,26 +35,22 @@ pub use command::{write_command_reply, write_help};
 pub use erasure::{Erasure, ErasurePage, ListedEvent, TagPage};
 pub use event::{Event, EventFields};
 pub use fields::{Fields, ReplyError};
-pub use gaps::{
-    TrimmedFrame, read_first_version, read_frame_erased, read_trimmed, write_erased_event_frame,
-    write_trimmed, write_trimmed_page_head, write_trimmed_pulled_head, write_trimmed_scan_head,
-};
+pub use gaps::{TrimmedFrame, read_first_version, read_frame_erased, read_trimmed};
 pub use group::{GroupBatch, GroupInfo, GroupPartition, ParkedStream, write_group_batch_head};
 pub use hello::HelloReply;
 pub use info::{InfoSelection, InfoText};
+pub use page::PageHead;
 pub use pull::{
-    EventPage, ListedStream, PulledEvents, StreamInfo, StreamPage, read_ahead,
-    write_event_page_head, write_found_head, write_found_next, write_listed_stream,
-    write_pulled_head, write_pulled_next, write_stream_page_head,
+    EventPage, ListedStream, PulledEvents, StreamInfo, StreamPage, read_ahead, write_listed_stream,
+    write_stream_page_head,
 };
 pub use push::{
     Frame, FrameEnd, read_frame_tags, write_ahead, write_end, write_event_frame, write_subscribed,
-    write_tagged_event_frame,
 };
 pub use removal::{Erased, ListedRule, RetentionEstimate};
 pub use row::{EventRow, RowBatch};
 pub use scan::{
     EventBatch, read_event, read_position, write_event, write_position, write_scan_ahead,
-    write_scan_head,
 };
 pub use tags::{FoundEvents, FoundPage, TaggedBatch, TaggedEvent, tags_len};
+pub use view::EventView;

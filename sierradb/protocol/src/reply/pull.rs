@@ -7,7 +7,6 @@ use crate::cursor::Cursor;
 use crate::partition::PartitionId;
 use crate::reply::event::Event;
 use crate::reply::fields::{Fields, ReplyError};
-use crate::reply::gaps::{write_trimmed_page_head, write_trimmed_pulled_head};
 use crate::value::{Sink, Value};
 
 /// Reply of EREAD.
@@ -73,53 +72,6 @@ pub struct StreamInfo {
     pub last_partition_sequence: u64,
 }
 
-/// Writes the start of the reply to `EREAD`. The caller must then write the
-/// [events](crate::reply::EventFields::write_to) and the [next positions](write_pulled_next). `has_ahead` must be true
-/// if the reply will have an `ahead` entry.
-pub fn write_pulled_head<S: Sink + ?Sized>(sink: &mut S, events: usize, has_ahead: bool) {
-    write_trimmed_pulled_head(sink, events, has_ahead, 0);
-}
-
-/// Writes the end of the reply to `EREAD`. `ahead` has the end position of each source that ends before the requested
-/// position. That entry is omitted if it is empty.
-pub fn write_pulled_next<S: Sink + ?Sized>(
-    sink: &mut S,
-    next: impl ExactSizeIterator<Item = (Bytes, u64)>,
-    ahead: impl ExactSizeIterator<Item = (Bytes, u64)>,
-) {
-    sink.word("next");
-    write_positions(sink, next);
-    if ahead.len() > 0 {
-        sink.word("ahead");
-        write_positions(sink, ahead);
-    }
-}
-
-/// Writes the start of the reply to an `EREAD` with a filter or a key. The events follow, and then [`write_found_next`]
-/// and [`write_trimmed`](super::write_trimmed).
-pub fn write_found_head<S: Sink + ?Sized>(
-    sink: &mut S,
-    events: usize,
-    has_ahead: bool,
-    trimmed: u64,
-) {
-    sink.map(3 + usize::from(has_ahead) + usize::from(trimmed > 0));
-    sink.word("events");
-    sink.array(events);
-}
-
-/// Writes the end of a filtered `EREAD` reply: the entries of [`write_pulled_next`], and then `has_more`.
-pub fn write_found_next<S: Sink + ?Sized>(
-    sink: &mut S,
-    next: impl ExactSizeIterator<Item = (Bytes, u64)>,
-    ahead: impl ExactSizeIterator<Item = (Bytes, u64)>,
-    has_more: bool,
-) {
-    write_pulled_next(sink, next, ahead);
-    sink.word("has_more");
-    sink.boolean(has_more);
-}
-
 /// Writes positions by stream id or partition.
 pub(crate) fn write_positions<S: Sink + ?Sized>(
     sink: &mut S,
@@ -159,16 +111,6 @@ pub fn read_ahead(value: &Value) -> Result<Vec<(Bytes, u64)>, ReplyError> {
         return read_positions(fields.get("ahead")?);
     }
     Ok(Vec::new())
-}
-
-/// Writes the start of the reply to `EALL`. The caller must then write the
-/// [events](crate::reply::EventFields::write_to).
-pub fn write_event_page_head<S: Sink + ?Sized>(
-    sink: &mut S,
-    (cursor, has_more): (&Cursor, bool),
-    events: usize,
-) {
-    write_trimmed_page_head(sink, (cursor, has_more), events, 0);
 }
 
 /// Writes the start of the reply to `ESTREAMS`. The caller must then write the [streams](write_listed_stream).
@@ -321,6 +263,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::reply::PageHead;
     use crate::reply::event::tests::any_event;
     use crate::reply::fields::resp2;
 
@@ -335,7 +278,7 @@ mod tests {
             let cursor = Cursor { turn: 0, next: next.clone() };
             let fields = || events.iter().map(Event::fields);
             let value = Value::collect(|sink| {
-                write_event_page_head(sink, (&cursor, has_more), events.len());
+                PageHead::All { cursor: &cursor, has_more }.write_start(sink, events.len(), 0);
                 fields().for_each(|event| event.write_to(sink));
             });
             let page = EventPage { cursor, has_more, events: events.clone() };
@@ -344,9 +287,10 @@ mod tests {
             let next: Vec<_> = next.iter().map(|at| (Bytes::from(at.to_string()), *at)).collect();
             let ahead = if has_more { next.clone() } else { vec![] };
             let value = Value::collect(|sink| {
-                write_pulled_head(sink, events.len(), has_more);
+                let head = PageHead::Read { next: &next, ahead: &ahead, has_more: None };
+                head.write_start(sink, events.len(), 0);
                 fields().for_each(|event| event.write_to(sink));
-                write_pulled_next(sink, next.iter().cloned(), ahead.iter().cloned());
+                head.write_end(sink, 0);
             });
             prop_assert_eq!(read_ahead(&value), Ok(ahead.clone()));
             prop_assert_eq!(read_ahead(&resp2(value.clone())), Ok(ahead));

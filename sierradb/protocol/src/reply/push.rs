@@ -11,6 +11,7 @@ use crate::reply::event::{Event, EventFields};
 use crate::reply::fields::{Fields, ReplyError};
 use crate::reply::pull::{read_positions, write_positions};
 use crate::reply::tags::tags_of;
+use crate::reply::view::EventView;
 use crate::value::{Sink, Value};
 
 /// A decoded push frame of a subscription.
@@ -73,31 +74,19 @@ pub fn write_subscribed<S: Sink + ?Sized>(sink: &mut S, subscription_id: Uuid, c
     sink.integer(count);
 }
 
-/// Writes a frame with an event that has no tags. Nothing is allocated here.
-pub fn write_event_frame<S: Sink + ?Sized>(
+/// Writes a frame with an event, without allocating.
+pub fn write_event_frame<'a, S: Sink + ?Sized>(
     sink: &mut S,
     kind: PushKind,
     subscription_id: Uuid,
     cursor: u64,
-    event: &EventFields<'_>,
-) {
-    write_tagged_event_frame(sink, kind, subscription_id, cursor, event, []);
-}
-
-/// Writes a frame with an event and its tags. Nothing is allocated here.
-pub fn write_tagged_event_frame<'t, S: Sink + ?Sized>(
-    sink: &mut S,
-    kind: PushKind,
-    subscription_id: Uuid,
-    cursor: u64,
-    event: &EventFields<'_>,
-    tags: impl IntoIterator<Item = &'t [u8]>,
+    event: EventView<'a, impl IntoIterator<Item = &'a [u8]>>,
 ) {
     sink.push(4);
     sink.word(kind.as_str());
     sink.uuid(subscription_id);
     sink.integer(cursor);
-    event.write_tagged(tags, sink);
+    event.write(None, sink);
 }
 
 /// Reads the tags of the event in a frame. A frame that is not a [`Frame::Event`] has none.
@@ -222,7 +211,7 @@ mod tests {
         fn event_frames_round_trip(event in any_event(), cursor in 0..u64::MAX >> 1) {
             for kind in [PushKind::Message, PushKind::Event] {
                 let value = Value::collect(|sink| {
-                    write_event_frame(sink, kind, ID, cursor, &event.fields());
+                    write_event_frame(sink, kind, ID, cursor, EventView { fields: event.fields(), tags: [], is_erased: false });
                 });
                 let event = Box::new(event.clone());
                 let frame = Frame::Event { subscription_id: ID, cursor, event };

@@ -1,7 +1,7 @@
 //! The reply to `ESCAN … FIELDS`, in which each event is a *row*: an array of the selected values.
 //!
-//! A value has the same type as in the event map. The server writes [`write_scan_head`](super::write_scan_head), and
-//! then each row with [`EventFields::write_row`](super::EventFields::write_row).
+//! A value has the same type as in the event map. The server writes a [`PageHead`](super::PageHead), and
+//! then each row with [`EventView::write`](super::EventView::write).
 
 use bytes::Bytes;
 use uuid::Uuid;
@@ -142,10 +142,10 @@ mod tests {
 
     use super::*;
     use crate::field::tests::any_fields;
+    use crate::reply::PageHead;
     use crate::reply::event::Event;
     use crate::reply::event::tests::any_event;
     use crate::reply::fields::resp2;
-    use crate::reply::scan::write_scan_head;
 
     fn selected(event: Event, fields: FieldList) -> EventRow {
         let has = |field: EventField| fields.contains(field);
@@ -175,11 +175,11 @@ mod tests {
             has_more: bool,
         ) {
             let with_rows = Value::collect(|sink| {
-                write_scan_head(sink, has_more, events.len());
+                PageHead::Scan { has_more }.write_start(sink, events.len(), 0);
                 events.iter().for_each(|event| event.fields().write_row(fields, [], sink));
             });
             let with_maps = Value::collect(|sink| {
-                write_scan_head(sink, has_more, events.len());
+                PageHead::Scan { has_more }.write_start(sink, events.len(), 0);
                 events.iter().for_each(|event| event.fields().write_to(sink));
             });
             let rows = events.into_iter().map(|event| selected(event, fields)).collect();

@@ -2,7 +2,6 @@
 
 use crate::reply::event::{Event, EventFields};
 use crate::reply::fields::{Fields, ReplyError};
-use crate::reply::gaps::write_trimmed_scan_head;
 use crate::value::{Sink, Value};
 
 /// Reply of ESCAN and EPSCAN.
@@ -12,12 +11,6 @@ pub struct EventBatch {
     pub has_more: bool,
     /// The events, in scan order.
     pub events: Vec<Event>,
-}
-
-/// Writes the start of a scan reply. The caller must then write the [events](EventFields::write_to). `has_more` must be
-/// exact.
-pub fn write_scan_head<S: Sink + ?Sized>(sink: &mut S, has_more: bool, events: usize) {
-    write_trimmed_scan_head(sink, has_more, events, 0);
 }
 
 /// Writes the reply to a scan that starts beyond `end`, the version or sequence that the next event will have.
@@ -92,6 +85,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::reply::PageHead;
     use crate::reply::event::tests::any_event;
     use crate::reply::fields::resp2;
 
@@ -103,7 +97,7 @@ mod tests {
             has_more: bool,
         ) {
             let value = Value::collect(|sink| {
-                write_scan_head(sink, has_more, events.len());
+                PageHead::Scan { has_more }.write_start(sink, events.len(), 0);
                 events.iter().for_each(|event| event.fields().write_to(sink));
             });
             let batch = EventBatch { has_more, events };

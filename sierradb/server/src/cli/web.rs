@@ -26,6 +26,7 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::sync::Semaphore;
 
 use crate::base::config::{AllowPlain, Config, split_address};
+use crate::base::event::view_received;
 use crate::cli::tool::{ServerArgs, parse_time};
 use crate::serve::pubsub::json;
 
@@ -191,14 +192,7 @@ impl Port {
             public_url: None,
             port: self.listener.local_addr().port(),
             parse_time,
-            dump_line: |event| {
-                json::event(
-                    &event.fields(),
-                    event.tags.iter().map(AsRef::as_ref),
-                    event.is_erased,
-                    None,
-                )
-            },
+            dump_line: |event| json::event(view_received(event), None).finish(),
         }
     }
 

@@ -1,5 +1,7 @@
 //! Reads the next events of a stream or partition, for subscriptions and EREAD.
 
+use std::time::Duration;
+
 use sierradb::{
     Direction, EventBatch, EventRecord, Matches, ReadError, ReadRange, Search, Source, Sources,
     Subject, WatchAll,
@@ -7,8 +9,8 @@ use sierradb::{
 use sierradb_io::mutant;
 use sierradb_protocol::PartitionId;
 
+use super::plan::Reader;
 use crate::data::store::Store;
-use crate::serve::shared::Shared;
 
 /// The result of one read of a source, with or without a filter.
 pub(crate) struct Found {
@@ -22,28 +24,28 @@ pub(crate) struct Found {
 
 /// Reads the next events of a source, or its next matches if there is a `search`. Only partitions can be searched.
 pub(crate) async fn find_on(
-    shared: &Shared,
+    reader: &Reader,
     source: &Source,
     search: Option<&Search>,
     (max_events, max_bytes): (usize, usize),
 ) -> Result<Found, ReadError> {
     let range = ReadRange { max_bytes, ..ReadRange::from(source.next, max_events) };
     let Some(search) = search else {
-        let batch = read_on(&shared.database, source, max_events, max_bytes).await?;
-        let (batch, next) = if batch.events.is_empty() && shared.database.may_have_trims() {
-            Box::pin(pass_trimmed_end(&shared.database, source, range, batch)).await?
+        let batch = read_on(&reader.database, source, max_events, max_bytes).await?;
+        let (batch, next) = if batch.events.is_empty() && reader.database.may_have_trims() {
+            Box::pin(pass_trimmed_end(&reader.database, source, range, batch)).await?
         } else {
             let next = source.next_after(&batch);
             (batch, next)
         };
         let trimmed = (next - source.next).saturating_sub(batch.events.len() as u64);
         let trimmed =
-            if trimmed > 0 && mutant!(shared.io, trimmed_not_reported) { 0 } else { trimmed };
+            if trimmed > 0 && mutant!(reader.io, trimmed_not_reported) { 0 } else { trimmed };
         return Ok(Found { events: batch.events, next, has_more: batch.has_more, trimmed });
     };
 
     let Matches { events, next, has_more, trimmed, .. } =
-        Box::pin(search_partition(shared, source.partition, search, range)).await?;
+        Box::pin(search_partition(reader, source.partition, search, range)).await?;
     Ok(Found { events, next, has_more, trimmed })
 }
 
@@ -73,14 +75,14 @@ async fn pass_trimmed_end(
 
 /// Runs one bounded step of a search. The returned position is never before the start of `range`.
 pub(crate) async fn search_partition(
-    shared: &Shared,
+    reader: &Reader,
     partition: PartitionId,
     search: &Search,
     range: ReadRange,
 ) -> Result<Matches, ReadError> {
-    let mut matches = shared.database.search(partition, search, range).await?;
-    if matches.has_more && mutant!(shared.io, filter_next_jumps) {
-        matches.next = matches.next.max(shared.database.local().watch_all().watermark(partition));
+    let mut matches = reader.database.search(partition, search, range).await?;
+    if matches.has_more && mutant!(reader.io, filter_next_jumps) {
+        matches.next = matches.next.max(reader.database.local().watch_all().watermark(partition));
     }
     matches.next = matches.next.max(range.start);
     Ok(matches)
@@ -117,4 +119,24 @@ pub(crate) async fn wait_for_events(
         None => feed.until(|feed| sources.is_behind(|partition| feed.watermark(partition))).await,
     }
     Ok(())
+}
+
+/// Waits up to `left` for new events in `sources`. Returns false on timeout or shutdown.
+pub(super) async fn wait_at_most(
+    reader: &Reader,
+    sources: &Sources,
+    left: Duration,
+) -> Result<bool, ReadError> {
+    let feed = reader.database.local().watch_all();
+    let news = wait_for_events(&reader.database, sources, &feed);
+    tokio::select! {
+        biased; // check for shutdown first, so that blocked clients get a reply
+        () = reader.stopping.cancelled() => Ok(false),
+        found = async {
+            match left {
+                Duration::MAX => Some(news.await),
+                left => reader.io.timeout(left, news).await,
+            }
+        } => found.transpose().map(|found| found.is_some()),
+    }
 }

@@ -1,15 +1,21 @@
 //! Collects the streams for ESTREAMS by scanning partitions for events of version 0.
 
-use bytes::Bytes;
-use sierradb::{EventRef, EventVisitor};
-use sierradb_io::MutantFlag;
-use sierradb_net::Encoder;
-use sierradb_protocol::reply::write_listed_stream;
+use bytes::{Bytes, BytesMut};
+use sierradb::{EventRef, EventVisitor, ReadRange, Subject};
+use sierradb_io::{MutantFlag, mutant, mutant_flag};
+use sierradb_net::{Dialect, Encoder};
+use sierradb_protocol::command::EStreams;
+use sierradb_protocol::reply::{write_listed_stream, write_stream_page_head};
+use sierradb_protocol::{Cursor, PartitionId, Refusal};
 
+use super::cursor::{refuse_ahead, sources_at};
+use super::plan::Reader;
+use crate::base::errors;
+use crate::base::limits::{LIST_BATCH_EVENTS, LIST_SCANNED_BYTES};
 use crate::read::page::Page;
 
 /// A visitor that encodes each matching stream into the reply as soon as it is found.
-pub(super) struct Listing<'a> {
+struct Listing<'a> {
     prefix: Bytes,
     max: usize,
     encoder: Encoder<'a>,
@@ -20,12 +26,12 @@ pub(super) struct Listing<'a> {
     /// The partition at which the page stopped early, if any.
     stopped_at: Option<usize>,
     /// Deliberate bug: streams that do not fit in this page are skipped instead of left for the next one.
-    pub(super) passes_over: MutantFlag,
+    passes_over: MutantFlag,
 }
 
 impl<'a> Listing<'a> {
     /// Creates a listing of at most `max` streams whose ids begin with `prefix`.
-    pub(super) fn new(prefix: Bytes, max: usize, page: &'a mut Page) -> Self {
+    fn new(prefix: Bytes, max: usize, page: &'a mut Page) -> Self {
         let (encoder, found) = page.writer();
         Self {
             prefix,
@@ -39,40 +45,8 @@ impl<'a> Listing<'a> {
         }
     }
 
-    /// Sets the sequence at which the next read starts.
-    pub(super) fn begin(&mut self, next: u64) {
-        self.next = next;
-    }
-
-    /// Returns the sequence after the last examined event.
-    pub(super) fn next(&self) -> u64 {
-        self.next
-    }
-
-    pub(super) fn is_full(&self) -> bool {
+    fn is_full(&self) -> bool {
         *self.found >= self.max
-    }
-
-    pub(super) fn is_empty(&self) -> bool {
-        *self.found == 0
-    }
-
-    pub(super) fn scanned_bytes(&self) -> usize {
-        self.scanned_bytes
-    }
-
-    /// Ends the page at partition `turn`. More streams may follow.
-    pub(super) fn stop_at(&mut self, turn: usize) {
-        self.stopped_at = Some(turn);
-    }
-
-    pub(super) fn is_stopped(&self) -> bool {
-        self.stopped_at.is_some()
-    }
-
-    /// Returns the partition at which the page stopped early, if any.
-    pub(super) fn stopped_at(&self) -> Option<usize> {
-        self.stopped_at
     }
 }
 
@@ -93,4 +67,65 @@ impl EventVisitor for Listing<'_> {
             *self.found += 1;
         }
     }
+}
+
+/// Scans the partitions for the first events of streams, including trimmed events.
+///
+/// The cursor of the last page can be used to list streams that are created later.
+pub(crate) async fn list(
+    reader: &Reader,
+    command: &EStreams,
+    dialect: Dialect,
+) -> Result<BytesMut, Refusal> {
+    let mut page = Page::new(dialect);
+    let count = usize::try_from(command.count()).unwrap_or(usize::MAX);
+    let first = usize::from(command.cursor.turn);
+    let sources = sources_at(reader, &command.cursor).await?;
+    refuse_ahead(reader, &sources).await?;
+    let mut next: Vec<u64> = sources.iter().map(|source| source.next).collect();
+    let prefix = command.prefix.clone().filter(|_| !mutant!(reader.io, prefix_ignored));
+    let mut listing = Listing::new(prefix.unwrap_or_default(), count, &mut page);
+    listing.passes_over = mutant_flag!(reader.io, listed_stream_lost);
+    let mut cut = None;
+    for (turn, next) in next.iter_mut().enumerate().skip(first) {
+        let partition = PartitionId::new(u16::try_from(turn).unwrap_or(u16::MAX));
+        loop {
+            listing.next = *next;
+            let range = ReadRange::from(*next, LIST_BATCH_EVENTS);
+            let read = reader
+                .database
+                .visit_with_trimmed(partition, &Subject::Partition, range, &mut listing)
+                .await;
+            let has_more = match read {
+                Ok(read) => read.has_more,
+                Err(error) => {
+                    cut.get_or_insert((turn, error));
+                    break;
+                }
+            };
+            *next = listing.next;
+            if listing.is_full() || (has_more && listing.scanned_bytes > LIST_SCANNED_BYTES) {
+                listing.stopped_at = Some(turn);
+                break;
+            }
+            if !has_more {
+                break;
+            }
+        }
+        if listing.stopped_at.is_some() {
+            break;
+        }
+    }
+    match cut {
+        Some((_, error)) if *listing.found == 0 && listing.stopped_at.is_none() => {
+            return Err(errors::of_read(error));
+        }
+        Some((turn, _)) => listing.stopped_at = Some(turn), // the next page starts at the failed partition
+        None => {}
+    }
+    let turn = listing.stopped_at.and_then(|turn| u16::try_from(turn).ok());
+    let cursor = Cursor::sealed(turn.unwrap_or(0), next, reader.database.identity());
+    let has_more = listing.stopped_at.is_some();
+    drop(listing);
+    Ok(page.prepend(|sink, streams| write_stream_page_head(sink, (&cursor, has_more), streams)))
 }

@@ -1,8 +1,7 @@
 //! Accounts for the memory of a reply while it is built.
 //!
 //! A long reply leases memory in steps from the server-wide output budget. If the budget is exhausted, the data read so
-//! far is dropped and the rest is only measured. The read is retried once it is the oldest request of its connection
-//! and the budget has granted the measured size.
+//! far is dropped and the rest is only measured. The caller can then retry the read with that much memory.
 
 use std::fmt;
 use std::future::Future;
@@ -13,63 +12,13 @@ use sierradb_net::limits::{OUTPUT_GROWTH, OWN_OUTPUT_BYTES};
 use sierradb_net::{OutputBudget, OutputLease};
 use sierradb_protocol::Refusal;
 
-use crate::serve::session::Reply;
-
-/// A read that may produce a long reply and is safe to retry.
-pub(crate) trait LongRead: Send + Sync + 'static {
-    /// Performs the read, discarding any data that `meter` does not allow.
-    fn read(&self, meter: &mut Meter) -> impl Future<Output = Reply> + Send;
-}
-
-/// An encoded reply and the leases for its memory.
-#[derive(Debug)]
-pub(crate) struct Long {
-    pub(crate) bytes: BytesMut,
-    pub(crate) leases: Vec<OutputLease>,
-}
-
-/// The retry of a read that ran out of output memory. Poll it only after all earlier requests of its connection have
-/// finished.
-pub(crate) struct Postponed(pub(crate) Fut<'static, Reply>);
-
-impl fmt::Debug for Postponed {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Postponed").finish_non_exhaustive()
-    }
-}
-
-/// Runs `read` within `budget`, or returns a postponed retry if the budget is exhausted.
-pub(crate) async fn measured(budget: OutputBudget, read: impl LongRead) -> Reply {
-    let mut meter = Meter::new(budget.clone(), None);
-    let reply = read.read(&mut meter).await;
-    if !meter.is_short {
-        return meter.finish(reply);
-    }
-    let needed = meter.needed;
-    Reply::Postponed(Postponed(Box::pin(async move {
-        let lease = budget.take(needed).await;
-        let mut meter = Meter::new(budget, Some(lease));
-        let reply = read.read(&mut meter).await;
-        meter.finish(reply)
-    })))
-}
-
-/// Builds a reply within `budget` without waiting. `None` if `read` gives none, or if there is no memory for it.
-pub(crate) fn measured_now(
-    budget: &OutputBudget,
-    read: impl FnOnce(&mut Meter) -> Option<Reply>,
-) -> Option<Reply> {
-    let mut meter = Meter::new(budget.clone(), None);
-    let reply = read(&mut meter)?;
-    (!meter.is_short).then(|| meter.finish(reply))
-}
-
 /// Leases output memory for one reply as it grows.
 pub(crate) struct Meter {
     budget: OutputBudget,
-    leases: Vec<OutputLease>,
+    pub(crate) leases: Vec<OutputLease>,
     allowed: usize,
-    needed: usize,
+    /// The largest size that the reply has asked for.
+    pub(crate) needed: usize,
     /// Whether this is a retry that has already waited for its memory. A retry may exceed its lease, because few events
     /// arrive during the wait.
     has_waited: bool,
@@ -77,7 +26,7 @@ pub(crate) struct Meter {
 }
 
 impl Meter {
-    fn new(budget: OutputBudget, lease: Option<OutputLease>) -> Self {
+    pub(crate) fn new(budget: OutputBudget, lease: Option<OutputLease>) -> Self {
         let allowed = lease.as_ref().map_or(0, OutputLease::bytes).max(OWN_OUTPUT_BYTES);
         let has_waited = lease.is_some();
         let leases = lease.into_iter().collect();
@@ -88,15 +37,6 @@ impl Meter {
     #[inline]
     pub(crate) fn allows(&mut self, bytes: usize) -> bool {
         (bytes <= self.allowed && !self.is_short) || self.grows_to(bytes)
-    }
-
-    /// Asks for the memory of a finished reply. Without that memory the read is repeated, and the result is never sent.
-    pub(crate) fn admit(&mut self, reply: Result<Reply, Refusal>) -> Reply {
-        match reply {
-            Ok(reply) if self.allows(reply.held_bytes()) => reply,
-            Ok(_too_long) => Reply::OK,
-            Err(refusal) => refusal.into(),
-        }
     }
 
     /// Whether the budget refused memory for this reply.
@@ -121,15 +61,6 @@ impl Meter {
             }
         }
         !self.is_short
-    }
-
-    fn finish(self, reply: Reply) -> Reply {
-        match reply {
-            Reply::Encoded(bytes) if !self.leases.is_empty() => {
-                Reply::Long(Box::new(Long { bytes, leases: self.leases }))
-            }
-            other => other,
-        }
     }
 }
 

@@ -7,55 +7,31 @@
 
 use std::sync::Arc;
 
+use bytes::BytesMut;
 use futures_util::future::try_join_all;
 use futures_util::{FutureExt, StreamExt, stream};
 use sierradb::{Horizon, ReadError, ReadRange, Sources, TimedEvent};
 use sierradb_net::Dialect;
 use sierradb_protocol::command::{EAll, EAllFiltered};
+use sierradb_protocol::reply::PageHead;
 use sierradb_protocol::{Cursor, PartitionId, Refusal};
 
+use super::cursor::refuse_ahead;
 use super::merge::{Merge, Step};
-use super::meter::{LongRead, Meter, measured};
+use super::meter::Meter;
 use super::page::Page;
 use super::passed::Passed;
-use super::pull::{refuse_ahead, sources_at, wait_at_most};
-use super::search::{Limits, SearchTime, hold};
+use super::plan::{ReadPlan, Reader, SearchTime};
 use crate::base::blocking::time_left;
 use crate::base::errors;
 use crate::base::filters::HeldSearch;
 use crate::base::limits::{ORDERED_ENCODED_EVENTS, ORDERED_READS_AT_ONCE, ORDERED_RETRY_PAUSE};
-use crate::read::batch::search_partition;
-use crate::serve::handler::Caller;
-use crate::serve::session::{Reply, Work};
-use crate::serve::shared::Shared;
+use crate::read::batch::{search_partition, wait_at_most};
 
-/// Starts a read without a filter.
-pub(crate) fn all(caller: &Caller<'_>, command: EAll) -> Work {
-    let limits = Limits::new(caller, command.count(), None, None);
-    start(caller, command.cursor, None, limits)
-}
-
-/// Starts a read with a filter, BYTES or BLOCK.
-pub(crate) fn filtered(caller: &Caller<'_>, command: EAllFiltered) -> Work {
-    let limits = Limits::new(caller, command.all.count(), command.bytes, command.block_ms);
-    match (!command.filter.is_empty()).then(|| hold(caller, &command.filter)).transpose() {
-        Ok(search) => start(caller, command.all.cursor, search, limits),
-        Err(refusal) => Work::Done(refusal.into()),
-    }
-}
-
-fn start(caller: &Caller<'_>, cursor: Cursor, search: Option<HeldSearch>, limits: Limits) -> Work {
-    let (shared, dialect) = (Arc::clone(caller.shared), caller.state.dialect);
-    let read = Ordered { shared, dialect, cursor, search, limits };
-    Work::Read { future: Box::pin(measured(caller.shared.output.clone(), read)), partition: None }
-}
-
-struct Ordered {
-    shared: Arc<Shared>,
-    dialect: Dialect,
-    cursor: Cursor,
-    search: Option<HeldSearch>,
-    limits: Limits,
+/// An ordered read in progress.
+pub(super) struct Ordered<'a> {
+    pub(super) reader: &'a Reader,
+    pub(super) plan: &'a ReadPlan,
 }
 
 /// The result of one read of a partition.
@@ -68,29 +44,26 @@ struct Part {
     trimmed: u64,
 }
 
-impl LongRead for Ordered {
-    async fn read(&self, meter: &mut Meter) -> Reply {
-        let reply = self.page(meter).await;
-        meter.admit(reply)
-    }
-}
+impl Ordered<'_> {
+    pub(super) async fn page(
+        &self,
+        mut sources: Sources,
+        meter: &mut Meter,
+    ) -> Result<BytesMut, Refusal> {
+        let reader = self.reader;
 
-impl Ordered {
-    async fn page(&self, meter: &mut Meter) -> Result<Reply, Refusal> {
-        let shared = &self.shared;
-        let mut sources = sources_at(shared, &self.cursor).await?;
         let mut horizon = self.horizon().await?;
-        refuse_ahead(shared, &sources).await?;
-        if shared.database.may_have_removals() {
-            let buckets = 0..shared.database.bucket_count();
-            try_join_all(buckets.map(|it| shared.database.learn_removals(it)))
+        refuse_ahead(reader, &sources).await?;
+        if reader.database.may_have_removals() {
+            let buckets = 0..reader.database.bucket_count();
+            try_join_all(buckets.map(|it| reader.database.learn_removals(it)))
                 .await
                 .map_err(errors::of_read)?;
         }
-        let _blocked = self.limits.block_ms.map(|_| shared.metrics.block());
-        let mut page = Page::new(self.dialect);
+        let _blocked = self.plan.block_ms.map(|_| reader.metrics.block());
+        let mut page = Page::new(self.plan.dialect);
         let (next, has_more) = loop {
-            let held_bytes = shared.config.network.reply_max_bytes;
+            let held_bytes = reader.reply_max_bytes;
             let mut merge = Merge::new(&horizon, sources.iter().map(|it| it.next), held_bytes);
             let mut passed = Passed::default();
             let filled = self.fill((&mut merge, &mut passed), &mut page, meter).await;
@@ -113,8 +86,8 @@ impl Ordered {
             }
             horizon = self.horizon().await?;
         };
-        let cursor = Cursor::sealed(0, next, shared.database.identity());
-        Ok(page.finish_at(&cursor, has_more))
+        let cursor = Cursor::sealed(0, next, reader.database.identity());
+        Ok(page.finish(PageHead::All { cursor: &cursor, has_more }))
     }
 
     /// Counts the trimmed events of a merge that has moved from `sources` to `next` and returned this many `events`.
@@ -125,18 +98,18 @@ impl Ordered {
         mut passed: Passed,
     ) -> Result<u64, ReadError> {
         let moves = sources.iter().zip(next);
-        let Some(search) = self.search.as_deref() else {
+        let Some(search) = self.plan.search.as_deref() else {
             let positions: u64 = moves.map(|(source, next)| next.saturating_sub(source.next)).sum();
             return Ok(positions.saturating_sub(events as u64));
         };
         for (source, next) in moves {
-            passed.settle((&self.shared.database, search), source.partition, *next).await?;
+            passed.settle((&self.reader.database, search), source.partition, *next).await?;
         }
         Ok(passed.trimmed)
     }
 
     async fn horizon(&self) -> Result<Horizon, Refusal> {
-        let store = &self.shared.database;
+        let store = &self.reader.database;
         let horizon = store.horizon().await?;
         for (id, end) in (0..=u16::MAX).zip(&horizon.ends).filter(|(_, end)| **end < u64::MAX) {
             store.local().note_watermark(PartitionId::new(id), *end);
@@ -152,20 +125,20 @@ impl Ordered {
         next: &[u64],
         has_more: bool,
     ) -> Result<bool, ReadError> {
-        let (shared, Limits { count, block_ms, received, .. }) = (&*self.shared, self.limits);
-        let Some(left) = time_left(&shared.io, block_ms, received).filter(|_| count > 0) else {
+        let (reader, &ReadPlan { count, block_ms, received, .. }) = (self.reader, self.plan);
+        let Some(left) = time_left(&reader.io, block_ms, received).filter(|_| count > 0) else {
             return Ok(false);
         };
         let has_moved = sources.iter().zip(next).any(|(source, next)| source.next != *next);
         for (source, next) in sources.iter_mut().zip(next) {
             source.advance(*next, false, 0);
         }
-        let feed = shared.database.local().watch_all();
+        let feed = reader.database.local().watch_all();
         // Events that are visible but beyond the horizon would end the wait at once.
         if !has_moved && (has_more || sources.is_behind(|partition| feed.watermark(partition))) {
-            shared.io.sleep(ORDERED_RETRY_PAUSE.min(left)).await;
+            reader.io.sleep(ORDERED_RETRY_PAUSE.min(left)).await;
         }
-        wait_at_most(shared, sources, left).await
+        wait_at_most(reader, sources, left).await
     }
 
     /// Writes events to `page` until it is full, the merge ends, or the search time is used up.
@@ -175,9 +148,9 @@ impl Ordered {
         page: &mut Page,
         meter: &mut Meter,
     ) -> Result<(), ReadError> {
-        let (io, max_bytes) = (&self.shared.io, self.limits.max_bytes);
-        let time = self.search.as_ref().map(|_| SearchTime::start(io));
-        let mut wanted = usize::try_from(self.limits.count).unwrap_or(usize::MAX);
+        let (io, max_bytes) = (&self.reader.io, self.plan.max_bytes);
+        let time = self.plan.search.as_ref().map(|_| SearchTime::start(io));
+        let mut wanted = usize::try_from(self.plan.count).unwrap_or(usize::MAX);
         let (mut bytes, mut events) = (0, Vec::new());
         loop {
             let (mut reads, mut is_done, before) = (Vec::new(), false, bytes);
@@ -220,9 +193,9 @@ impl Ordered {
         reads: Vec<(PartitionId, ReadRange)>,
         time: Option<SearchTime>,
     ) -> Result<bool, ReadError> {
-        if let Some(search) = self.search.as_deref() {
+        if let Some(search) = self.plan.search.as_deref() {
             for (partition, range) in &reads {
-                passed.settle((&self.shared.database, search), *partition, range.start).await?;
+                passed.settle((&self.reader.database, search), *partition, range.start).await?;
             }
         }
         // The future of a read is large. Without a box, the stream would copy it several times.
@@ -234,7 +207,7 @@ impl Ordered {
             let Part { events, read_to, trimmed } = read?;
             // The bucket was replaced or repaired since its end was read.
             if read_to == range.start {
-                let bucket_id = partition.get() % self.shared.database.bucket_count();
+                let bucket_id = partition.get() % self.reader.database.bucket_count();
                 return Err(ReadError::NoLeader { bucket_id });
             }
             let is_unfinished = events.is_empty() && read_to <= range.end;
@@ -244,7 +217,7 @@ impl Ordered {
                 tokio::task::yield_now().await;
                 // The next request must find the first match of every partition again. So a read that stopped after a
                 // finished search could stop at the same place for ever.
-                if is_unfinished && time.is_over(&self.shared.io) {
+                if is_unfinished && time.is_over(&self.reader.io) {
                     return Ok(false);
                 }
             }
@@ -254,8 +227,8 @@ impl Ordered {
 
     /// Returns the next events or matches of a partition.
     async fn read_one(&self, partition: PartitionId, range: ReadRange) -> Result<Part, ReadError> {
-        let Some(search) = self.search.as_deref() else {
-            let store = &self.shared.database;
+        let Some(search) = self.plan.search.as_deref() else {
+            let store = &self.reader.database;
             let events = store.read_timed(partition, range).await?;
             let read_to = match events.last() {
                 Some((_, last)) => last.partition_sequence + 1,
@@ -269,7 +242,7 @@ impl Ordered {
             };
             return Ok(Part { events, read_to, trimmed: 0 });
         };
-        let found = Box::pin(search_partition(&self.shared, partition, search, range)).await?;
+        let found = Box::pin(search_partition(self.reader, partition, search, range)).await?;
         let events = found.append_times_ns.into_iter().zip(found.events).collect();
         Ok(Part { events, read_to: found.next, trimmed: found.trimmed })
     }

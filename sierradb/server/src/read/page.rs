@@ -7,11 +7,10 @@ use bytes::{Buf, BytesMut};
 use sierradb::EventRecord;
 use sierradb_net::{Dialect, Encoder};
 use sierradb_protocol::Cursor;
-use sierradb_protocol::reply::{write_trimmed, write_trimmed_page_head};
+use sierradb_protocol::reply::PageHead;
 
-use crate::base::event::write_record;
+use crate::base::event::view;
 use crate::base::limits::PAGE_TURN_BYTES;
-use crate::serve::session::Reply;
 
 /// Bytes reserved for the reply header: enough for a count and the resume positions of a few dozen partitions.
 const HEAD_ROOM: usize = 512;
@@ -44,7 +43,7 @@ impl Page {
     /// Encodes `events` at the end of the page.
     pub(super) fn add(&mut self, events: &[EventRecord]) {
         let mut encoder = Encoder::new(&mut self.bytes, self.dialect);
-        events.iter().for_each(|event| write_record(&mut encoder, event, None));
+        events.iter().for_each(|event| view(event).write(None, &mut encoder));
         self.items += events.len();
     }
 
@@ -61,39 +60,34 @@ impl Page {
         }
     }
 
-    /// Completes the reply of EALL.
-    pub(super) fn finish_at(self, cursor: &Cursor, has_more: bool) -> Reply {
+    /// Completes a page of events.
+    pub(super) fn finish(mut self, head: PageHead<'_>) -> BytesMut {
         let trimmed = self.trimmed;
-        self.finish(
-            |sink, events| write_trimmed_page_head(sink, (cursor, has_more), events, trimmed),
-            |_| {},
-        )
+        head.write_end(&mut Encoder::new(&mut self.bytes, self.dialect), trimmed);
+        self.prepend(|sink, events| head.write_start(sink, events, trimmed))
     }
 
-    /// Puts `head` before the items, and `tail` after them. The entry `trimmed` comes last, and `head` must count it.
-    pub(super) fn finish(
-        self,
-        head: impl FnOnce(&mut Encoder<'_>, usize),
-        tail: impl FnOnce(&mut Encoder<'_>),
-    ) -> Reply {
-        let Self { mut bytes, dialect, items, trimmed, .. } = self;
-        let mut end = Encoder::new(&mut bytes, dialect);
-        tail(&mut end);
-        write_trimmed(&mut end, trimmed);
-        drop(end);
-        let mut before = BytesMut::new();
-        head(&mut Encoder::new(&mut before, dialect), items);
+    /// Puts `head` before the items, and returns the reply.
+    pub(super) fn prepend(self, head: impl FnOnce(&mut Encoder<'_>, usize)) -> BytesMut {
+        let Self { mut bytes, dialect, items, .. } = self;
+        let mut before = encoded(dialect, |sink| head(sink, items));
         match HEAD_ROOM.checked_sub(before.len()) {
             Some(free) => {
                 bytes.advance(free);
                 bytes.iter_mut().zip(&before).for_each(|(place, byte)| *place = *byte);
-                Reply::Encoded(bytes)
+                bytes
             }
             None => {
                 bytes.advance(HEAD_ROOM);
                 before.unsplit(bytes);
-                Reply::Encoded(before)
+                before
             }
         }
     }
+}
+
+pub(crate) fn encoded(dialect: Dialect, write: impl FnOnce(&mut Encoder<'_>)) -> BytesMut {
+    let mut bytes = BytesMut::new();
+    write(&mut Encoder::new(&mut bytes, dialect));
+    bytes
 }

@@ -8,20 +8,17 @@ use sierradb::{
 };
 use sierradb_io::{MutantFlag, mutant};
 use sierradb_net::{Dialect, Encoder, OutputBudget};
-use sierradb_protocol::reply::{
-    tags_len, write_scan_ahead, write_trimmed, write_trimmed_scan_head,
-};
+use sierradb_protocol::reply::{PageHead, tags_len, write_scan_ahead};
 use sierradb_protocol::{FieldList, PartitionId, Sink, StreamId};
 
+use super::plan::Reader;
 use crate::base::errors;
-use crate::base::event::fields_in_place;
+use crate::base::event::view_in_place;
 use crate::base::limits::SCAN_ROOM_MAX_BYTES;
 use crate::data::store::Store;
 use crate::read::ahead::{self, Ahead};
-use crate::read::meter::{LongRead, Meter, measured, measured_now};
-use crate::read::pull::encoded;
-use crate::serve::session::Reply;
-use crate::serve::shared::Shared;
+use crate::read::meter::Meter;
+use crate::read::page::encoded;
 
 /// Bytes reserved for the reply header, which is known only after the events are written.
 const HEAD_ROOM: usize = 64;
@@ -62,7 +59,7 @@ impl Source {
 /// A pending `ESCAN` or `EPSCAN` request.
 pub(crate) struct Scan {
     pub(crate) database: Store,
-    pub(crate) output: OutputBudget,
+
     pub(crate) source: Source,
     pub(crate) range: ReadRange,
     /// The values of each row, or `None` for event maps.
@@ -75,11 +72,6 @@ pub(crate) struct Scan {
 }
 
 impl Scan {
-    /// Runs the scan, encoding the reply as events are read.
-    pub(crate) fn reply(self) -> impl Future<Output = Reply> {
-        measured(self.output.clone(), self)
-    }
-
     /// Returns the position after the last event of the source, whether or not that event is trimmed.
     async fn end(&self) -> Result<u64, ReadError> {
         let (partition, subject) = (self.source.partition(), self.source.subject());
@@ -91,10 +83,9 @@ impl Scan {
             end => end,
         }
     }
-}
 
-impl LongRead for Scan {
-    async fn read(&self, meter: &mut Meter) -> Reply {
+    /// Runs the scan, encoding the reply as events are read.
+    pub(crate) async fn run(&self, meter: &mut Meter) -> Result<BytesMut, ReadError> {
         let Self { database, source, range, fields, dialect, ends_early, .. } = self;
         let (range, dialect) = (*range, *dialect);
         let mut bytes = BytesMut::new();
@@ -105,12 +96,9 @@ impl LongRead for Scan {
         let (mut needs_end, mut end) = (!is_stream && database.may_have_trims(), 0);
         let mut visited = loop {
             if needs_end {
-                match Box::pin(self.end()).await {
-                    Ok(found) if is_stream && found <= range.start => {
-                        break Visited { events: 0, has_more: false };
-                    }
-                    Ok(found) => end = found,
-                    Err(error) => return errors::of_read(error).into(),
+                end = Box::pin(self.end()).await?;
+                if is_stream && end <= range.start {
+                    break Visited { events: 0, has_more: false };
                 }
             }
             let visited = match source {
@@ -120,16 +108,11 @@ impl LongRead for Scan {
                 Source::Partition(partition) => {
                     database.visit_partition(*partition, range, &mut writer).await
                 }
-            };
-            match visited {
-                Ok(Visited { events: 0, has_more: false })
-                    if !needs_end && database.may_have_trims() =>
-                {
-                    needs_end = true
-                }
-                Ok(visited) => break visited,
-                Err(error) => return errors::of_read(error).into(),
+            }?;
+            if visited.events > 0 || visited.has_more || needs_end || !database.may_have_trims() {
+                break visited;
             }
+            needs_end = true;
         };
         let trimmed = count_trimmed(range, end, writer.seen.clone(), &visited);
         visited.has_more &= !ends_early.is_on();
@@ -137,48 +120,46 @@ impl LongRead for Scan {
             .finish(&visited, if trimmed > 0 && self.hides_trimmed.is_on() { 0 } else { trimmed });
         let is_beyond = visited.events == 0 && !visited.has_more && range.start <= range.end;
         if is_beyond && let Some(ahead) = source.find_ahead(database, range.start).await {
-            return encoded(dialect, |sink| write_scan_ahead(sink, ahead.end));
+            return Ok(encoded(dialect, |sink| write_scan_ahead(sink, ahead.end)));
         }
-        Reply::Encoded(bytes)
+        Ok(bytes)
     }
 }
 
 /// Answers a scan of a stream from the stream cache, if this is a single-node server and the cache has all of its events.
 /// Otherwise returns the number of events to expect.
 pub(crate) fn from_cache(
-    shared: &Shared,
+    reader: &Reader,
     (partition, stream_id): (PartitionId, &StreamId),
     range: ReadRange,
     (fields, dialect): (Option<FieldList>, Dialect),
-) -> Result<Reply, u64> {
-    let mut most = range.max_events as u64;
-    if shared.database.node().is_some() {
+    meter: &mut Meter,
+) -> Result<BytesMut, u64> {
+    let most = range.max_events as u64;
+    if reader.database.node().is_some() {
         // A replica may lag, so this is an estimate. It only decides which thread runs the scan.
-        let len = shared.database.local().known_stream_len(partition, stream_id);
+        let len = reader.database.local().known_stream_len(partition, stream_id);
         return Err(len.map_or(most, |len| most.min(len.saturating_sub(range.start))));
     }
-    let reply = measured_now(&shared.output, |meter| {
-        let mut bytes = BytesMut::new();
-        let mut writer = Writer::new(&mut bytes, (fields, dialect), true, meter);
-        match shared.database.local().try_visit_stream(partition, stream_id, range, &mut writer) {
-            // A start beyond the end of the stream gets a different reply, and so does a range of trimmed events.
-            Immediate::Done(visited)
-                if visited.events == 0 && (range.start > 0 || shared.database.may_have_trims()) =>
-            {
-                most = 0
-            }
-            Immediate::Done(mut visited) => {
-                let trimmed = count_trimmed(range, 0, writer.seen.clone(), &visited);
-                visited.has_more &= !mutant!(shared.io, scan_ends_early);
-                writer.finish(&visited, trimmed);
-                return Some(Reply::Encoded(bytes));
-            }
-            Immediate::Uncached(events) => most = events,
-            Immediate::Unknown => {}
+
+    let mut bytes = BytesMut::new();
+    let mut writer = Writer::new(&mut bytes, (fields, dialect), true, meter);
+    match reader.database.local().try_visit_stream(partition, stream_id, range, &mut writer) {
+        // A start beyond the end of the stream gets a different reply, and so does a range of trimmed events.
+        Immediate::Done(visited)
+            if visited.events == 0 && (range.start > 0 || reader.database.may_have_trims()) =>
+        {
+            Err(0)
         }
-        None
-    });
-    reply.ok_or(most)
+        Immediate::Done(mut visited) => {
+            let trimmed = count_trimmed(range, 0, writer.seen.clone(), &visited);
+            visited.has_more &= !mutant!(reader.io, scan_ends_early);
+            writer.finish(&visited, trimmed);
+            if meter.is_short() { Err(most) } else { Ok(bytes) }
+        }
+        Immediate::Uncached(events) => Err(events),
+        Immediate::Unknown => Err(most),
+    }
 }
 
 /// Counts the trimmed events that a scan has passed: up to its last event if more follow, and otherwise in all of `range`.
@@ -236,10 +217,9 @@ impl<'a> Writer<'a> {
     /// Completes the reply by putting the head directly before the events.
     #[inline]
     fn finish(mut self, visited: &Visited, trimmed: u64) {
-        write_trimmed(&mut self.encoder, trimmed);
-        self.encoder.put_head(HEAD_ROOM, |head| {
-            write_trimmed_scan_head(head, visited.has_more, visited.events, trimmed)
-        });
+        let head = PageHead::Scan { has_more: visited.has_more };
+        head.write_end(&mut self.encoder, trimmed);
+        self.encoder.put_head(HEAD_ROOM, |sink| head.write_start(sink, visited.events, trimmed));
     }
 }
 
@@ -248,13 +228,12 @@ impl EventVisitor for Writer<'_> {
         self.expected = events;
     }
 
-    fn event(&mut self, stored: &EventRef<'_>) {
-        let event = fields_in_place(stored);
+    fn event(&mut self, event: &EventRef<'_>) {
         let position = if self.is_stream { event.stream_version } else { event.partition_sequence };
         self.seen = self.seen.start.min(position)..self.seen.end.max(position + 1);
         let len = match self.fields {
-            Some(fields) => event.row_len(fields, stored.tags()),
-            None => stored.data_len() + EVENT_WORDS_BYTES,
+            Some(_) => view_in_place(event).encoded_len(self.fields),
+            None => event.data_len() + EVENT_WORDS_BYTES,
         };
         if !self.meter.allows(self.encoder.total_len() + self.left_out + len) {
             self.left_out += len;
@@ -262,19 +241,10 @@ impl EventVisitor for Writer<'_> {
         }
         if self.expected > 0 {
             // Events of a stream are often of about the same length.
-            let each = if self.fields.is_some() {
-                len
-            } else {
-                event.encoded_len() + tags_len(stored.tags())
-            };
+            let each = view_in_place(event).encoded_len(self.fields);
             let room = each.saturating_mul(std::mem::take(&mut self.expected));
             self.encoder.expect(room.saturating_add(HEAD_ROOM).min(SCAN_ROOM_MAX_BYTES));
         }
-        match self.fields {
-            Some(fields) if stored.is_erased() => event.write_erased_row(fields, &mut self.encoder),
-            None if stored.is_erased() => event.write_erased(&mut self.encoder),
-            Some(fields) => event.write_row(fields, stored.tags(), &mut self.encoder),
-            None => event.write_tagged(stored.tags(), &mut self.encoder),
-        }
+        view_in_place(event).write(self.fields, &mut self.encoder);
     }
 }

@@ -16,6 +16,7 @@ use crate::base::metrics::Metrics;
 use crate::base::slow::Slow;
 use crate::base::tuning::Tuning;
 use crate::data::store::Store;
+use crate::read::plan::Reader;
 use crate::read::times::Times;
 use crate::serve::conn::Tls;
 use crate::serve::handler::Mistakes;
@@ -35,8 +36,7 @@ pub(crate) struct Shared {
     pub(crate) io: Io,
     pub(crate) config: Config,
     pub(crate) database: Store,
-    /// The fork point, if the database was restored from a backup.
-    pub(crate) fork: Option<Fork>,
+    pub(crate) reader: Arc<Reader>,
     pub(crate) clients: Arc<Clients>,
     /// The counts of open, accepted and rejected connections.
     pub(crate) counts: Arc<ClientCounts>,

@@ -7,7 +7,7 @@ use crate::field::FieldList;
 use crate::partition::PartitionId;
 use crate::reply::event::tests::any_event;
 use crate::reply::fields::resp2;
-use crate::reply::*;
+use crate::reply::{EventView, PageHead, write_event_frame, *};
 use crate::value::ValueBuilder;
 
 fn any_tagged() -> impl Strategy<Value = TaggedEvent> {
@@ -51,7 +51,8 @@ proptest! {
         let expected = Frame::Event { subscription_id, cursor: 3, event: Box::new(event.event.clone()) };
         for kind in [PushKind::Message, PushKind::Event] {
             for frame in both_forms(|sink| {
-                write_tagged_event_frame(sink, kind, subscription_id, 3, &event.fields(), tags(&event));
+                let view = EventView { fields: event.fields(), tags: tags(&event), is_erased: false };
+                write_event_frame(sink, kind, subscription_id, 3, view);
             }) {
                 prop_assert_eq!(read_frame_tags(&frame), Ok(event.tags.clone()));
                 prop_assert_eq!(Frame::read(&frame), Ok(expected.clone()));
@@ -65,11 +66,11 @@ proptest! {
     fn scans_carry_tags(event in any_tagged(), has_more: bool) {
         let fields = FieldList::new(EventField::Tags).with(EventField::Payload);
         let rows = Value::collect(|sink| {
-            write_scan_head(sink, has_more, 1);
+            PageHead::Scan { has_more }.write_start(sink, 1, 0);
             event.fields().write_row(fields, tags(&event), sink);
         });
         let maps = Value::collect(|sink| {
-            write_scan_head(sink, has_more, 1);
+            PageHead::Scan { has_more }.write_start(sink, 1, 0);
             event.fields().write_tagged(tags(&event), sink);
         });
         let batch = RowBatch::read(&rows, fields).unwrap();
@@ -84,9 +85,10 @@ proptest! {
         let ahead = if has_ahead { vec![(Bytes::from("21"), 5)] } else { Vec::new() };
         let found = FoundEvents { events: vec![event.clone()], next: next.clone(), has_more, trimmed: 0 };
         for reply in both_forms(|sink| {
-            write_found_head(sink, 1, has_ahead, 0);
+            let head = PageHead::Read { next: &next, ahead: &ahead, has_more: Some(has_more) };
+            head.write_start(sink, 1, 0);
             event.fields().write_tagged(tags(&event), sink);
-            write_found_next(sink, next.iter().cloned(), ahead.iter().cloned(), has_more);
+            head.write_end(sink, 0);
         }) {
             prop_assert_eq!(last_key(&reply), Some("has_more"));
             prop_assert_eq!(FoundEvents::read(&reply), Ok(found.clone()));
@@ -94,7 +96,7 @@ proptest! {
             prop_assert_eq!(&PulledEvents::read(&reply).unwrap().next, &next);
         }
         let page = Value::collect(|sink| {
-            write_event_page_head(sink, (&Cursor::default(), has_more), 1);
+            PageHead::All { cursor: &Cursor::default(), has_more }.write_start(sink, 1, 0);
             event.fields().write_tagged(tags(&event), sink);
         });
         prop_assert_eq!(FoundPage::read(&page), Ok(FoundPage { cursor: Cursor::default(), has_more, trimmed: 0, events: vec![event] }));

@@ -33,6 +33,7 @@ use sierradb_protocol::{
 
 use uuid::Uuid;
 
+use crate::base::event::view_received;
 use crate::cli::output::{DAMAGED, FAILED, fail, print_above, progress_bar};
 use crate::cli::tool::server_info::ServerInfo;
 use crate::cli::tool::{DumpFilter, ServerArgs};
@@ -252,12 +253,11 @@ impl Reader<'_> {
 
     /// Prints `event` if it passes the filters.
     fn print(&mut self, event: &TaggedEvent) -> std::io::Result<()> {
-        let tags = || event.tags.iter().map(|tag| &**tag);
-        let has_tag = |tag: &[u8]| tags().any(|it| it == tag);
+        let has_tag = |tag: &[u8]| event.tags.iter().any(|it| it == tag);
         if self.filter.fits(event)
             && self.selector.matches(&event.stream_id, &event.event_name, has_tag)
         {
-            let mut line = json::event_line(&event.fields(), tags(), event.is_erased, None);
+            let mut line = json::event(view_received(event), None);
             if self.filter.ordered {
                 line.switch("ordered", true);
             }

@@ -9,11 +9,10 @@ use sierradb_protocol::{KeyRule, PartitionId, PartitionSelector, Refusal, Stream
 use uuid::Uuid;
 
 use crate::base::errors;
-use crate::read::{ordered, pull, search};
 use crate::serve::handler::append::{self, AppendKey};
 use crate::serve::handler::{
     Caller, acl, channel, client, config_get, diagnose, ebackup, ecluster, follow, group, info,
-    look, mistakes, read, removal, seek, system, transaction, write,
+    look, mistakes, pull, read, removal, seek, system, transaction, write,
 };
 use crate::serve::session::multi::Multi;
 use crate::serve::session::order::Touches;
@@ -162,8 +161,9 @@ fn base_target(database: &Database, command: &Command) -> Target {
 /// Starts `command` with its previously computed `target`.
 #[deny(clippy::wildcard_enum_match_arm)]
 pub(crate) fn run(caller: &mut Caller<'_>, command: AnyCommand, target: Target) -> Work {
+    let refused = |refusal: Refusal| Work::Done(refusal.into());
     if let Target::Refused(refusal) = target {
-        return Work::Done(refusal.into());
+        return refused(refusal);
     }
     super::audit::record(caller, &command);
     // The lint above reports a new variant that is missing here.
@@ -172,14 +172,13 @@ pub(crate) fn run(caller: &mut Caller<'_>, command: AnyCommand, target: Target) 
         AnyCommand::EScanFields(command) => at_one(caller, &target, |it, at| {
             read::stream(it, at, command.scan, Some(command.fields))
         }),
-        AnyCommand::EAllOrdered(command) => ordered::all(caller, command.all),
-        AnyCommand::EAllFiltered(it) if it.is_ordered => ordered::filtered(caller, it),
-        AnyCommand::EAllFiltered(command) => search::all(caller, command),
-        AnyCommand::EReadFiltered(command) => search::read(caller, command),
-        AnyCommand::EPSubFiltered(it) => match search::hold(caller, &it.filter) {
-            Ok(search) => follow::partitions(caller, it.subscription, Some(search)),
-            Err(refusal) => Work::Done(refusal.into()),
-        },
+        AnyCommand::EAllOrdered(command) => pull::all(caller, command.all, true),
+        AnyCommand::EAllFiltered(it) => pull::all_filtered(caller, it).unwrap_or_else(refused),
+        AnyCommand::EReadFiltered(it) => pull::read_filtered(caller, it).unwrap_or_else(refused),
+        AnyCommand::EPSubFiltered(it) => pull::hold(caller, &it.filter)
+            .map_or_else(refused, |search| {
+                follow::partitions(caller, it.subscription, Some(search))
+            }),
         AnyCommand::EWrite(command) => match target {
             Target::Append(key, at) => {
                 mistakes::check_conditions(caller, &command.conditions);
@@ -230,17 +229,9 @@ fn run_base(caller: &mut Caller<'_>, command: Command, target: Target) -> Work {
         Command::Memory(Memory::Usage { stream_id, samples }) => {
             at_one(caller, &target, |it, at| look::memory_usage(it, at, stream_id, samples))
         }
-        Command::ERead(read) => {
-            if let ReadSources::Streams(streams) = &read.sources {
-                mistakes::check_streams(caller, "EREAD STREAMS", streams);
-            }
-            pull::read(caller, read)
-        }
-        Command::EAll(all) => pull::all(caller, all),
-        Command::EStreams(streams) => {
-            mistakes::check_values(caller, streams.prefix.iter().map(|it| ("PREFIX", it)));
-            pull::streams(caller, streams)
-        }
+        Command::ERead(read) => pull::read(caller, read),
+        Command::EAll(all) => pull::all(caller, all, false),
+        Command::EStreams(streams) => pull::streams(caller, streams),
         Command::Subscribe(channels) => channel::subscribe(caller, channels),
         Command::PSubscribe(globs) => channel::subscribe_patterns(caller, globs),
         Command::Memory(Memory::Stats) => diagnose::memory_stats(caller),

@@ -11,9 +11,10 @@ use sierradb_protocol::{Refusal, Sink, Value};
 use crate::base::compute::beside;
 use crate::base::errors;
 use crate::data::store::Store;
-use crate::read::meter::{LongRead, Meter, measured};
-use crate::read::pull::encoded;
+use crate::read::meter::Meter;
+use crate::read::page::encoded;
 use crate::serve::handler::Caller;
+use crate::serve::handler::long::{LongRead, measured};
 use crate::serve::session::{Reply, Work};
 use crate::services::users;
 
@@ -56,11 +57,11 @@ impl LongRead for Copy {
     async fn read(&self, meter: &mut Meter) -> Reply {
         match self.store.clone().frames(self.place).await {
             Ok(Frames { bytes, .. }) if !meter.allows(bytes.len()) => Reply::OK, // placeholder, never sent
-            Ok(Frames { segment, bytes }) => encoded(self.dialect, |sink| {
+            Ok(Frames { segment, bytes }) => Reply::Encoded(encoded(self.dialect, |sink| {
                 sink.array(2);
                 sink.integer(segment);
                 sink.bulk(&bytes);
-            }),
+            })),
             Err(error) => refused(error),
         }
     }

@@ -11,7 +11,9 @@ use sierradb_protocol::{Refusal, Sink};
 use super::{Caller, mistakes};
 use crate::base::clients::Client;
 use crate::base::errors;
-use crate::read::meter::{LongRead, Meter, measured};
+use crate::read::meter::Meter;
+use crate::read::page::encoded;
+use crate::serve::handler::long::{LongRead, admit, measured};
 use crate::serve::session::{Reply, Work};
 use crate::serve::shared::Shared;
 use crate::services::groups::{Definition, Route, announce};
@@ -61,7 +63,7 @@ struct Request {
 impl LongRead for Request {
     async fn read(&self, meter: &mut Meter) -> Reply {
         let reply = self.reply().await;
-        meter.admit(reply)
+        admit(meter, reply)
     }
 }
 
@@ -152,9 +154,7 @@ impl Request {
     }
 
     fn encoded(&self, write: impl FnOnce(&mut Encoder<'_>)) -> Reply {
-        let mut bytes = BytesMut::new();
-        write(&mut Encoder::new(&mut bytes, self.dialect));
-        Reply::Encoded(bytes)
+        Reply::Encoded(encoded(self.dialect, write))
     }
 }
 

@@ -37,7 +37,7 @@ impl Reported {
 }
 
 /// Warns of a wildcard in the filter of a group.
-pub(crate) fn check_group(create: &GroupCreate) {
+pub(super) fn check_group(create: &GroupCreate) {
     let mut values = create.filter.alternatives.iter().flat_map(values_of);
     if let Some((option, value)) = values.find(|(_, value)| prose::has_wildcard(value)) {
         let (group, value) = (create.group.as_str(), Quoted::new(value));
@@ -46,7 +46,7 @@ pub(crate) fn check_group(create: &GroupCreate) {
 }
 
 /// Warns of a wildcard in the conditions of a write, which would then always hold.
-pub(crate) fn check_conditions(caller: &Caller<'_>, conditions: &[Condition]) {
+pub(super) fn check_conditions(caller: &Caller<'_>, conditions: &[Condition]) {
     let selectors = conditions.iter().filter_map(|condition| match condition {
         Condition::Absent { selector, .. } => Some(selector),
         Condition::Stream { .. } => None,
@@ -55,7 +55,7 @@ pub(crate) fn check_conditions(caller: &Caller<'_>, conditions: &[Condition]) {
 }
 
 /// Warns of a wildcard in a filter.
-pub(crate) fn check_selectors<'a>(
+pub(super) fn check_selectors<'a>(
     caller: &Caller<'_>,
     selectors: impl Iterator<Item = &'a Selector>,
 ) {
@@ -63,7 +63,7 @@ pub(crate) fn check_selectors<'a>(
 }
 
 /// Warns of a wildcard in the value of an option. The value stays out of the log, because a tag can be personal data.
-pub(crate) fn check_values<'a>(
+pub(super) fn check_values<'a>(
     caller: &Caller<'_>,
     mut values: impl Iterator<Item = (&'static str, &'a Bytes)>,
 ) {
@@ -81,7 +81,7 @@ pub(crate) fn check_values<'a>(
 }
 
 /// Warns of `TAG <tag>` after an event of `EMAPPEND`, which is stored as another event.
-pub(crate) fn check_emappend(caller: &Caller<'_>, command: &EMAppend) {
+pub(super) fn check_emappend(caller: &Caller<'_>, command: &EMAppend) {
     if command.events.iter().skip(1).any(|event| event.stream_id.as_bytes() == b"TAG")
         && caller.shared.mistakes.tag_as_stream.is_due(caller.now)
     {
@@ -95,7 +95,7 @@ pub(crate) fn check_emappend(caller: &Caller<'_>, command: &EMAppend) {
 }
 
 /// Warns of a filter option in a list of streams, which is read as another stream.
-pub(crate) fn check_streams(caller: &Caller<'_>, command: &str, streams: &ESub) {
+pub(super) fn check_streams(caller: &Caller<'_>, command: &str, streams: &ESub) {
     let mut ids = streams.sources.iter().skip(1).map(|it| it.stream_id.as_str());
     if let Some(option) = ids.find(|id| ["NAME", "PREFIX", "TAG", "SINCE"].contains(id))
         && caller.shared.mistakes.filter_as_stream.is_due(caller.now)

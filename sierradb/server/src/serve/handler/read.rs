@@ -14,9 +14,10 @@ use crate::base::clients::Client;
 use crate::base::compute::beside;
 use crate::base::errors;
 use crate::base::limits::LONG_SCAN_EVENTS;
-use crate::read::meter::{LongRead, Meter, measured};
+use crate::read::meter::Meter;
 use crate::read::scan::{Scan, Source, from_cache};
 use crate::serve::handler::Caller;
+use crate::serve::handler::long::{LongRead, finish, measured};
 use crate::serve::session::{Reply, Work};
 use crate::serve::shared::Shared;
 use crate::services::users::{Access, User};
@@ -119,8 +120,9 @@ pub(crate) fn stream(
     }
     let range = range_of(caller, (command.range, command.is_reversed), command.count());
     let (stream, form) = ((partition, &command.stream_id), (fields, caller.state.dialect));
-    match from_cache(caller.shared, stream, range, form) {
-        Ok(reply) => Work::Done(reply),
+    let mut meter = Meter::new(caller.shared.output.clone(), None);
+    match from_cache(&caller.shared.reader, stream, range, form, &mut meter) {
+        Ok(bytes) => Work::Done(finish(meter, Reply::Encoded(bytes))),
         Err(most) => {
             scan(caller, Source::Stream(partition, command.stream_id), range, most, fields)
         }
@@ -154,7 +156,7 @@ fn scan(
     let partition = Some(source.partition());
     let scan = Scan {
         database: caller.shared.database.clone(),
-        output: caller.shared.output.clone(),
+
         source,
         range,
         fields,
@@ -163,13 +165,20 @@ fn scan(
         hides_trimmed: mutant_flag!(caller.shared.io, trimmed_not_reported),
     };
     let is_shared = caller.shared.last_scan.is_shared_by(caller.client.id);
-    let reply = Box::pin(scan.reply()); // boxed, or every enclosing future would be as large
+    // Without a box, every enclosing future would be as large as this one.
+    let reply = Box::pin(measured(caller.shared.output.clone(), scan));
     if count < LONG_SCAN_EVENTS || !is_shared {
         return Work::Read { future: reply, partition };
     }
     let io = caller.shared.io.clone();
     let future = Box::pin(async move { beside(&io, reply).await });
     Work::Read { future, partition }
+}
+
+impl LongRead for Scan {
+    async fn read(&self, meter: &mut Meter) -> Reply {
+        self.run(meter).await.map_or_else(|error| errors::of_read(error).into(), Reply::Encoded)
+    }
 }
 
 /// Runs `ESVER`, which returns the current version of a stream.

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use sierradb_net::Dialect;
 use sierradb_protocol::command::PushKind;
-use sierradb_protocol::reply::{EventFields, write_erased_event_frame, write_tagged_event_frame};
+use sierradb_protocol::reply::{EventFields, EventView, write_event_frame};
 use sierradb_protocol::{Sink, glob_matches_exactly};
 use uuid::Uuid;
 
@@ -54,23 +54,17 @@ impl Form {
         sink: &mut S,
         id: Uuid,
         cursor: u64,
-        event: &EventFields<'_>,
-        tags: impl IntoIterator<Item = &'t [u8]>,
-        is_erased: bool,
+        event: EventView<'t, impl IntoIterator<Item = &'t [u8]>>,
     ) {
         match self {
-            Self::Push(kind) if is_erased => {
-                write_erased_event_frame(sink, *kind, id, cursor, event)
-            }
-            Self::Push(kind) => write_tagged_event_frame(sink, *kind, id, cursor, event, tags),
+            Self::Push(kind) => write_event_frame(sink, *kind, id, cursor, event),
             Self::Channel { name, has_window } => {
-                let payload =
-                    json::event(event, tags, is_erased, has_window.then_some((id, cursor)));
+                let payload = json::event(event, has_window.then_some((id, cursor))).finish();
                 write_message(sink, name, &payload);
             }
             Self::Pattern { name, glob } => {
-                let payload = json::event(event, tags, is_erased, None);
-                for channel in names(event).iter().filter(|it| glob_matches_exactly(glob, it)) {
+                let (names, payload) = (names(&event.fields), json::event(event, None).finish());
+                for channel in names.iter().filter(|it| glob_matches_exactly(glob, it)) {
                     write_parts(sink, &[b"pmessage", name, channel, payload.as_bytes()]);
                 }
             }
@@ -135,7 +129,12 @@ mod tests {
 
     fn frames(form: &Form) -> Vec<Vec<String>> {
         let mut sink = ValueBuilder::default();
-        form.write(&mut sink, Uuid::nil(), 5, &EVENT, [], false);
+        form.write(
+            &mut sink,
+            Uuid::nil(),
+            5,
+            EventView { fields: EVENT, tags: [], is_erased: false },
+        );
         let text = |value: &Value| value.text().unwrap_or_default().to_owned();
         sink.finish()
             .iter()

@@ -2,28 +2,18 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use sierradb_protocol::reply::EventFields;
+use sierradb_protocol::reply::EventView;
 use uuid::Uuid;
 
 use crate::base::debug::line::Line;
 
-/// Encodes the fields of the event map as JSON. `to_acknowledge` adds the subscription id and cursor that `EACK` needs.
+/// Encodes the event map as a JSON line, to which the caller can add fields. `to_acknowledge` adds the subscription id and
+/// cursor that `EACK` needs.
 pub(crate) fn event<'t>(
-    event: &EventFields<'_>,
-    tags: impl IntoIterator<Item = &'t [u8]>,
-    is_erased: bool,
-    to_acknowledge: Option<(Uuid, u64)>,
-) -> String {
-    event_line(event, tags, is_erased, to_acknowledge).finish()
-}
-
-/// Like [`event`], but the caller can add fields.
-pub(crate) fn event_line<'t>(
-    event: &EventFields<'_>,
-    tags: impl IntoIterator<Item = &'t [u8]>,
-    is_erased: bool,
+    event: EventView<'t, impl IntoIterator<Item = &'t [u8]>>,
     to_acknowledge: Option<(Uuid, u64)>,
 ) -> Line {
+    let EventView { fields: event, tags, is_erased } = event;
     let mut line = Line::new();
     if let Some((id, cursor)) = to_acknowledge {
         line.id("subscription_id", Some(id));
@@ -68,6 +58,7 @@ fn put_bytes(line: &mut Line, [name, in_base64]: [&str; 2], bytes: &[u8]) {
 #[cfg(test)]
 mod tests {
     use sierradb_protocol::PartitionId;
+    use sierradb_protocol::reply::EventFields;
 
     use super::*;
 
@@ -86,8 +77,8 @@ mod tests {
             metadata: b"{\"a\":1}",
             payload: &[0xFF, 0x00],
         };
-        let found: serde_json::Value =
-            serde_json::from_str(&event(&fields, [b"a\"".as_slice(), b"b"], false, None)).unwrap();
+        let view = EventView { fields, tags: [b"a\"".as_slice(), b"b"], is_erased: false };
+        let found: serde_json::Value = serde_json::from_str(&event(view, None).finish()).unwrap();
         let expected = serde_json::json!({
             "event_id": "00000000-0000-0000-0000-000000000001",
             "partition_key": "00000000-0000-0000-0000-000000000002",

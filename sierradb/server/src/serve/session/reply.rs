@@ -11,10 +11,10 @@ use sierradb_protocol::reply::{
 use sierradb_protocol::{ErrorCode, Sink, StreamId, Value};
 use uuid::Uuid;
 
-use crate::base::event::{NANOS_PER_MILLI, write_record};
+use crate::base::event::{NANOS_PER_MILLI, view};
 use crate::base::filters::HeldSearch;
 use crate::base::metrics::Ended;
-use crate::read::meter::{Long, Postponed};
+use crate::serve::handler::long::{Long, Postponed};
 use crate::serve::pubsub::Form;
 use crate::serve::subscription::window::Window;
 
@@ -158,7 +158,7 @@ impl Reply {
             Self::Written(result, streams) => written(result, streams).write_to(sink),
             Self::Executed(result, parts) => write_parts(sink, result.as_ref(), parts),
             Self::Queued => sink.word("QUEUED"),
-            Self::Event(Some(event)) => write_record(sink, event, None),
+            Self::Event(Some(event)) => view(event).write(None, sink),
             Self::Event(None) => sink.null(),
             Self::Position(position) => write_position(sink, *position),
             Self::Subscribed(prepared) => sink.uuid(prepared.id),

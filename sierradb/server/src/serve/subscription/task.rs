@@ -14,7 +14,7 @@ use sierradb_protocol::{Refusal, Sink};
 
 use crate::base::clients::Client;
 use crate::base::errors;
-use crate::base::event::fields;
+use crate::base::event::view;
 use crate::base::filters::HeldSearch;
 use crate::base::limits::{BROKEN_CHANNEL_PAUSE, EXPLAIN_TIMEOUT};
 use crate::read::ahead::{self, Ahead};
@@ -206,20 +206,13 @@ async fn deliver(
             if mutant!(shared.io, drop_on_full_window) && subscription.room() == 1 {
                 continue;
             }
-            let fields = fields(event);
-            if !subscription.form.shows(&fields) {
+            let view = view(event);
+            if !subscription.form.shows(&view.fields) {
                 continue;
             }
             let cursor = subscription.take_cursor();
             let frame = encode(subscription, event.data_len(), |sink| {
-                subscription.form.write(
-                    sink,
-                    subscription.id,
-                    cursor,
-                    &fields,
-                    event.tags(),
-                    event.is_erased(),
-                );
+                subscription.form.write(sink, subscription.id, cursor, view);
             });
             shared.metrics.push_bytes.add_len(frame.len());
             subscription.sender.send(frame, lease.clone()).await?;
@@ -316,7 +309,7 @@ async fn read(
         let room = usize::try_from(subscription.room()).unwrap_or(usize::MAX);
         let events = room.min(events);
         shared.turns.next().await;
-        match find_on(shared, source, search, (events, bytes)).await {
+        match find_on(&shared.reader, source, search, (events, bytes)).await {
             Err(ReadError::NoLeader { .. }) => shared.io.sleep(LEADER_WAIT).await,
             other => return other,
         }

@@ -19,7 +19,7 @@ use super::message::{Fault, Outcome};
 use super::offer::{has_work, is_free};
 use super::progress::GroupState;
 use crate::base::errors;
-use crate::base::event::write_record;
+use crate::base::event::view;
 use crate::base::limits::{GROUP_BATCH_MAX_BYTES, GROUP_SKIPS_UNSAVED, GROUP_TICK, PARKED_MAX};
 
 /// A partition that is reserved for one read, and the events to look for.
@@ -264,7 +264,7 @@ fn encode(
     let mut sink = Encoder::new(&mut bytes, dialect);
     write_group_batch_head(&mut sink, delivery, (found.batch.end, tries), found.events.len());
     for event in &found.events {
-        write_record(&mut sink, event, read.fields);
+        view(event).write(read.fields, &mut sink);
     }
     drop(sink);
     bytes.freeze()

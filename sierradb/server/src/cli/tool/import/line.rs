@@ -287,7 +287,7 @@ fn bytes(fields: &Fields<'_>, [name, in_base64]: [&str; 2]) -> Result<Bytes, Str
 mod tests {
     use proptest::prelude::*;
     use sierradb_protocol::id::default_partition_key;
-    use sierradb_protocol::reply::EventFields;
+    use sierradb_protocol::reply::{EventFields, EventView};
     use sierradb_protocol::{KeyRule, PartitionId};
 
     use super::*;
@@ -325,7 +325,8 @@ mod tests {
                 metadata: metadata.as_bytes(),
                 payload: &payload,
             };
-            let line = parse(&json::event(&fields, tags.iter().map(String::as_bytes), false, None)).unwrap();
+            let view = EventView { fields, tags: tags.iter().map(String::as_bytes), is_erased: false };
+            let line = parse(&json::event(view, None).finish()).unwrap();
             prop_assert_eq!(line.tags, Vec::from_iter(tags));
             prop_assert_eq!((line.partition_key, line.transaction_id), (id, Some(id)));
             prop_assert_eq!(line.version, Some(stream_version));

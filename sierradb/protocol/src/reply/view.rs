@@ -1,0 +1,40 @@
+//! The one view of an event from which replies, push frames and JSON are written.
+
+use crate::field::FieldList;
+use crate::reply::event::EventFields;
+use crate::reply::tags::tags_len;
+use crate::value::Sink;
+
+/// A borrowed event with all of its fields. [`EventFields`] is released and cannot grow, so new fields are added here.
+#[derive(Debug, Clone, Copy)]
+pub struct EventView<'a, T> {
+    /// The fields that every event has.
+    pub fields: EventFields<'a>,
+    /// An iterator over the tags, which decodes them only if they are written.
+    pub tags: T,
+    /// Whether `EERASE` has removed the payload, the metadata and the tags.
+    pub is_erased: bool,
+}
+
+impl<'a, T: IntoIterator<Item = &'a [u8]>> EventView<'a, T> {
+    /// Estimates the number of bytes that [`write`](Self::write) produces. For a row, this is an upper bound.
+    #[inline]
+    pub fn encoded_len(self, row: Option<FieldList>) -> usize {
+        match row {
+            Some(row) => self.fields.row_len(row, self.tags),
+            None => self.fields.encoded_len() + tags_len(self.tags),
+        }
+    }
+
+    /// Writes the event map, or the `row` of selected fields, without allocating.
+    #[inline]
+    pub fn write<S: Sink + ?Sized>(self, row: Option<FieldList>, sink: &mut S) {
+        let Self { fields, tags, is_erased } = self;
+        match (row, is_erased) {
+            (None, false) => fields.write_tagged(tags, sink),
+            (None, true) => fields.write_erased(sink),
+            (Some(row), false) => fields.write_row(row, tags, sink),
+            (Some(row), true) => fields.write_erased_row(row, sink),
+        }
+    }
+}

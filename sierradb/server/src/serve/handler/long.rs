@@ -1,0 +1,72 @@
+//! Runs a read within the server's output budget.
+//!
+//! If the budget is exhausted, the read is retried once it is the oldest request of its connection and the budget has
+//! granted the size that its [`Meter`] measured.
+
+use std::fmt;
+
+use bytes::BytesMut;
+use sierradb_io::Fut;
+use sierradb_net::{OutputBudget, OutputLease};
+use sierradb_protocol::Refusal;
+
+use crate::read::meter::Meter;
+use crate::serve::session::Reply;
+
+/// A read that may produce a long reply and is safe to retry.
+pub(crate) trait LongRead: Send + Sync + 'static {
+    /// Performs the read, discarding any data that `meter` does not allow.
+    fn read(&self, meter: &mut Meter) -> impl Future<Output = Reply> + Send;
+}
+
+/// An encoded reply and the leases for its memory.
+#[derive(Debug)]
+pub(crate) struct Long {
+    pub(crate) bytes: BytesMut,
+    pub(crate) leases: Vec<OutputLease>,
+}
+
+/// The retry of a read that ran out of output memory. Poll it only after all earlier requests of its connection have
+/// finished.
+pub(crate) struct Postponed(pub(crate) Fut<'static, Reply>);
+
+impl fmt::Debug for Postponed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Postponed").finish_non_exhaustive()
+    }
+}
+
+/// Runs `read` within `budget`, or returns a postponed retry if the budget is exhausted.
+pub(crate) async fn measured(budget: OutputBudget, read: impl LongRead) -> Reply {
+    let mut meter = Meter::new(budget.clone(), None);
+    let reply = read.read(&mut meter).await;
+    if !meter.is_short() {
+        return finish(meter, reply);
+    }
+    let needed = meter.needed;
+    Reply::Postponed(Postponed(Box::pin(async move {
+        let lease = budget.take(needed).await;
+        let mut meter = Meter::new(budget, Some(lease));
+        let reply = read.read(&mut meter).await;
+        finish(meter, reply)
+    })))
+}
+
+/// Asks for the memory of a finished reply. Without that memory the read is retried, and the result is never sent.
+pub(super) fn admit(meter: &mut Meter, reply: Result<Reply, Refusal>) -> Reply {
+    match reply {
+        Ok(reply) if meter.allows(reply.held_bytes()) => reply,
+        Ok(_too_long) => Reply::OK,
+        Err(refusal) => refusal.into(),
+    }
+}
+
+/// Attaches the leases of `meter` to its reply, so that they are held until the reply is sent.
+pub(super) fn finish(meter: Meter, reply: Reply) -> Reply {
+    match reply {
+        Reply::Encoded(bytes) if !meter.leases.is_empty() => {
+            Reply::Long(Box::new(Long { bytes, leases: meter.leases }))
+        }
+        other => other,
+    }
+}

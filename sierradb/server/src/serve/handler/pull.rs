@@ -1,0 +1,102 @@
+//! Converts each form of `EREAD` and `EALL` to a [`ReadPlan`], and starts `ESTREAMS`.
+
+use std::sync::Arc;
+
+use sierradb_net::Dialect;
+use sierradb_protocol::command::{
+    EAll, EAllFiltered, ERead, EReadFiltered, EStreams, FilteredSources, ReadSources,
+};
+use sierradb_protocol::{Filter, Refusal};
+
+use super::long::{LongRead, admit, measured};
+use super::{Caller, mistakes};
+use crate::base::filters::HeldSearch;
+use crate::read::meter::Meter;
+use crate::read::plan::{ReadPlan, Reader, Start};
+use crate::read::{list, pull};
+use crate::serve::session::{Reply, Work};
+
+pub(super) fn read(caller: &Caller<'_>, command: ERead) -> Work {
+    if let ReadSources::Streams(streams) = &command.sources {
+        mistakes::check_streams(caller, "EREAD STREAMS", streams);
+    }
+    let plan = plan(caller, command.count(), command.bytes, Start::Sources(command.sources));
+    start(caller, Request::Events(ReadPlan { block_ms: command.block_ms, ..plan }))
+}
+
+pub(super) fn read_filtered(caller: &Caller<'_>, command: EReadFiltered) -> Result<Work, Refusal> {
+    let (count, search) = (command.count(), hold(caller, &command.filter)?);
+    let (from, search) = match command.sources {
+        FilteredSources::Partitions(it) => (Start::Sources(ReadSources::Partitions(it)), search),
+        FilteredSources::Key { key, from } => {
+            let key = caller.shared.database.key_rule().resolve(&key);
+            (Start::Key { key: key.uuid(), from }, search.with_key(key))
+        }
+    };
+    let (plan, search) = (plan(caller, count, command.bytes, from), Some(search));
+    Ok(start(caller, Request::Events(ReadPlan { search, block_ms: command.block_ms, ..plan })))
+}
+
+pub(super) fn all(caller: &Caller<'_>, all: EAll, is_ordered: bool) -> Work {
+    let plan = plan(caller, all.count(), None, Start::Cursor { cursor: all.cursor, is_ordered });
+    start(caller, Request::Events(plan))
+}
+
+pub(super) fn all_filtered(caller: &Caller<'_>, command: EAllFiltered) -> Result<Work, Refusal> {
+    let EAllFiltered { all, filter, bytes, block_ms, is_ordered, .. } = command;
+    let search = (!is_ordered || !filter.is_empty()).then(|| hold(caller, &filter)).transpose()?;
+    let plan = plan(caller, all.count(), bytes, Start::Cursor { cursor: all.cursor, is_ordered });
+    Ok(start(caller, Request::Events(ReadPlan { search, block_ms, ..plan })))
+}
+
+pub(super) fn streams(caller: &Caller<'_>, command: EStreams) -> Work {
+    mistakes::check_values(caller, command.prefix.iter().map(|it| ("PREFIX", it)));
+    start(caller, Request::Streams(command, caller.state.dialect))
+}
+
+/// Builds the search of a read or a subscription, if there is memory for its filter.
+pub(super) fn hold(caller: &Caller<'_>, filter: &Filter) -> Result<HeldSearch, Refusal> {
+    mistakes::check_selectors(caller, filter.alternatives.iter());
+    caller.shared.filters.hold(filter)
+}
+
+/// Plans a read that has no filter and does not block.
+fn plan(caller: &Caller<'_>, count: u64, bytes: Option<u64>, start: Start) -> ReadPlan {
+    let bytes = bytes.and_then(|bytes| usize::try_from(bytes).ok()).unwrap_or(usize::MAX);
+    let (max_bytes, dialect) =
+        (bytes.min(caller.shared.reader.reply_max_bytes), caller.state.dialect);
+    ReadPlan {
+        start,
+        search: None,
+        count,
+        max_bytes,
+        block_ms: None,
+        received: caller.now,
+        dialect,
+    }
+}
+
+fn start(caller: &Caller<'_>, request: Request) -> Work {
+    let read = PendingRead { reader: Arc::clone(&caller.shared.reader), request };
+    Work::Read { future: Box::pin(measured(caller.shared.output.clone(), read)), partition: None }
+}
+
+enum Request {
+    Events(ReadPlan),
+    Streams(EStreams, Dialect),
+}
+
+struct PendingRead {
+    reader: Arc<Reader>,
+    request: Request,
+}
+
+impl LongRead for PendingRead {
+    async fn read(&self, meter: &mut Meter) -> Reply {
+        let bytes = match &self.request {
+            Request::Events(plan) => pull::run(&self.reader, plan, meter).await,
+            Request::Streams(command, dialect) => list::list(&self.reader, command, *dialect).await,
+        };
+        admit(meter, bytes.map(Reply::Encoded))
+    }
+}
