@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use sierradb_protocol::command::{EGroup, ERetain, EWrite, Flag};
+use sierradb_protocol::command::{EGroup, ERetain, EWrite, Flag, Needs, Profile, Scope};
 use sierradb_protocol::id::default_partition_key;
 use sierradb_protocol::{AnyCommand, Command, ErrorCode, Key};
 
@@ -66,20 +66,10 @@ pub(crate) fn is_verdict(command: &AnyCommand, error: &ClientError) -> bool {
 
 /// Returns how long the server may wait for events, or work on a removal, before it replies.
 pub(crate) fn blocks_for(command: &AnyCommand) -> Option<Duration> {
-    let block_ms = match command {
-        AnyCommand::Base(Command::ERead(read)) => read.block_ms,
-        AnyCommand::EReadFiltered(read) => read.block_ms,
-        AnyCommand::EAllFiltered(read) => read.block_ms,
-        AnyCommand::EGroup(EGroup::Read(read)) => read.block_ms,
-        AnyCommand::EErase(_)
-        | AnyCommand::EErasure(_)
-        | AnyCommand::ERetain(ERetain::DryRun(_) | ERetain::Undo(_)) => {
-            return Some(REMOVAL_TIMEOUT);
-        }
-        // Unlike `BLOCK 0`, this timeout of 0 does not wait.
-        AnyCommand::EGroup(EGroup::Wait { timeout_ms, .. }) if *timeout_ms > 0 => Some(*timeout_ms),
-        _ => None,
-    };
+    let Profile { block_ms, is_long_running, .. } = Profile::of(command);
+    if is_long_running {
+        return Some(REMOVAL_TIMEOUT);
+    }
     block_ms.map(|wait| if wait == 0 { Duration::MAX } else { Duration::from_millis(wait) })
 }
 
@@ -165,5 +155,20 @@ mod tests {
         let invalid = ClientError::refused("INVALIDARG", "");
         assert!(is_verdict(&append, &invalid) && !is_verdict(&write, &invalid));
         assert!(is_verdict(&write, &ClientError::refused("WRONGVER", "")));
+    }
+
+    #[test]
+    fn every_append_command_gets_event_ids() {
+        let samples = [
+            "EAPPEND s E",
+            "EMAPPEND 550e8400-e29b-41d4-a716-446655440000 s E",
+            "EWRITE * EVENT s E",
+        ]
+        .map(parsed);
+        let specs = sierradb_protocol::command::table::COMMANDS.iter();
+        for spec in specs.filter(|it| it.flags.contains(&Flag::Write)) {
+            let sample = samples.iter().find(|it| it.spec().name == spec.name).expect(spec.name);
+            assert_ne!(with_event_ids(sample.clone()), *sample);
+        }
     }
 }

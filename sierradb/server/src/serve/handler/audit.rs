@@ -12,37 +12,8 @@ use sierradb_protocol::command::{
 use super::Caller;
 use crate::base::limits::AUDIT_REQUEST_MAX_BYTES;
 
-/// Logs a request if it is destructive.
-#[inline]
-pub(super) fn record(caller: &Caller<'_>, command: &AnyCommand) {
-    if is_destructive(command) {
-        log(caller, command);
-    }
-}
-
-#[inline]
-fn is_destructive(command: &AnyCommand) -> bool {
-    matches!(
-        command,
-        AnyCommand::ETrim(_)
-            | AnyCommand::ERetain(ERetain::Set(_) | ERetain::Delete(_) | ERetain::Undo(_))
-            | AnyCommand::EGroup(EGroup::Delete(_) | EGroup::Retry { .. })
-            | AnyCommand::AclShare(_)
-            | AnyCommand::Base(
-                Command::Acl(Acl::DelUser(_) | Acl::Load | Acl::LogReset)
-                    | Command::Client(ClientCommand::Kill(_) | ClientCommand::KillAddress(_))
-                    | Command::Config(ConfigQuery::Set(_) | ConfigQuery::ResetStat)
-                    | Command::ECluster(
-                        ECluster::Drain(_) | ECluster::Remove(_) | ECluster::Replace(_)
-                    )
-                    | Command::Latency(Latency::Reset(_))
-                    | Command::SlowLog(SlowLog::Reset)
-            )
-    )
-}
-
 #[cold]
-fn log(caller: &Caller<'_>, command: &AnyCommand) {
+pub(super) fn log(caller: &Caller<'_>, command: &AnyCommand) {
     let words = match command {
         // Log only the names: a value may be a password intended for a Redis setting.
         AnyCommand::Base(Command::Config(ConfigQuery::Set(settings))) => {

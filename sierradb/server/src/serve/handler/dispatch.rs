@@ -3,7 +3,7 @@
 use sierradb::Database;
 use sierradb_io::mutant;
 use sierradb_protocol::command::{
-    AnyCommand, Command, ConfigQuery, Memory, ModuleQuery, ReadSources,
+    AnyCommand, Command, ConfigQuery, Memory, ModuleQuery, Needs, Profile, ReadSources, Scope,
 };
 use sierradb_protocol::{KeyRule, PartitionId, PartitionSelector, Refusal, StreamId, Value};
 use uuid::Uuid;
@@ -52,109 +52,32 @@ impl Target {
     }
 }
 
-/// Returns the target of `command`.
-#[deny(clippy::wildcard_enum_match_arm)]
+/// Resolves the scope of a command to its key and partition.
 pub(crate) fn target(shared: &Shared, command: &AnyCommand) -> Target {
-    let database = shared.database.local();
-    // The lint above reports a new variant that is missing here.
-    match command {
-        AnyCommand::Base(Command::ESVer(it)) if mutant!(shared.io, last_brace_taken) => {
-            let key = it.partition_key.or_else(|| key_of_last_brace(database, &it.stream_id));
-            stream_target(database, &it.stream_id, key)
-        }
-        AnyCommand::Base(command) => base_target(database, command),
-        AnyCommand::EScanFields(it) => {
-            stream_target(database, &it.scan.stream_id, it.scan.partition_key)
-        }
-        AnyCommand::EWrite(command) => match write::key_of(database.key_rule(), command) {
-            Ok(key) => append_target(database, key),
-            Err(refusal) => Target::Refused(refusal),
-        },
-        AnyCommand::EAllOrdered(_) | AnyCommand::EAllFiltered(_) | AnyCommand::EReadFiltered(_) => {
-            Target::ReadAny
-        }
-        AnyCommand::EGroup(command) if group::only_reads(command) => Target::ReadAny,
-        AnyCommand::EPSubFiltered(_) | AnyCommand::EGroup(_) => Target::Everything,
-        AnyCommand::EErase(_) | AnyCommand::ETrim(_) | AnyCommand::ERetain(_) => Target::Everything,
-        AnyCommand::EErasure(_) => Target::Everything,
-        AnyCommand::AclGenPass(_) => Target::Nothing,
-        AnyCommand::AclDryRun(_) | AnyCommand::AclShare(_) | AnyCommand::CheckedHello(_) => {
-            Target::Everything
-        }
-        _ => Target::Everything,
-    }
-}
-
-/// The target of a read of one stream.
-fn stream_target(database: &Database, stream_id: &StreamId, key: Option<Uuid>) -> Target {
-    let key = key.unwrap_or_else(|| database.key_rule().key_of(stream_id.as_bytes()));
-    Target::Read(database.partition_of_key(key))
-}
-
-/// A deliberate bug: the last pair of braces decides the key instead of the first.
-fn key_of_last_brace(database: &Database, stream_id: &StreamId) -> Option<Uuid> {
-    let name = stream_id.as_bytes();
-    let tail = name.get(name.iter().rposition(|byte| *byte == b'{')?..)?;
-    (database.key_rule() == KeyRule::Braces).then(|| KeyRule::Braces.key_of(tail))
-}
-
-fn append_target(database: &Database, key: AppendKey) -> Target {
-    let partition = database.partition_of_key(key.partition_key());
-    Target::Append(key, partition)
-}
-
-fn base_target(database: &Database, command: &Command) -> Target {
-    let stream = |stream_id: &StreamId, key: Option<Uuid>| stream_target(database, stream_id, key);
-    let append = |key: AppendKey| append_target(database, key);
-    let selected = |selector: PartitionSelector| match selector.resolve(database.partition_count())
-    {
-        Ok(partition) => Target::Read(partition),
-        Err(error) => Target::Refused(error.into()),
+    let database = &shared.database;
+    let append = |key: AppendKey| {
+        let partition = database.partition_of_key(key.partition_key());
+        Target::Append(key, partition)
     };
-    match command {
-        Command::EAppend(command) => {
-            let default = || AppendKey::of_name(database.key_rule(), &command.event.stream_id);
-            append(command.partition_key.map_or_else(default, AppendKey::Chosen))
+    match Profile::of(command).scope {
+        Scope::AppendToStream(id) => append(AppendKey::of_name(database.key_rule(), id)),
+        Scope::AppendToKey(key) => append(AppendKey::Chosen(key)),
+        Scope::Write(it) => {
+            write::key_of(database.key_rule(), it).map_or_else(Target::Refused, append)
         }
-        Command::EMAppend(command) => append(AppendKey::Chosen(command.partition_key)),
-        Command::EGet(_) => Target::ReadAny,
-        Command::EScan(scan) => stream(&scan.stream_id, scan.partition_key),
-        Command::EPScan(scan) => selected(scan.partition),
-        Command::ESVer(version) => stream(&version.stream_id, version.partition_key),
-        Command::EPSeq(sequence) => selected(sequence.partition),
-        Command::ERead(_) | Command::EAll(_) | Command::EStreams(_) => Target::ReadAny,
-        Command::EBackup(_) => Target::ReadAny,
-        Command::ESInfo(info) => stream(&info.stream_id, info.partition_key),
-        Command::ESeek(seek) => stream(&seek.stream_id, seek.partition_key),
-        Command::EPSeek(seek) => selected(seek.partition),
-        Command::Memory(Memory::Usage { stream_id, .. }) => stream(stream_id, None),
-        Command::SlowLog(_) | Command::Latency(_) | Command::PubSub(_) => Target::Nothing,
-        Command::Ping(_) | Command::Echo(_) | Command::Time | Command::Select(_) => Target::Nothing,
-        Command::EAck(_) | Command::Client(_) | Command::Command(_) => Target::Nothing,
-        Command::Multi | Command::Discard | Command::Watch(_) | Command::Unwatch => Target::Nothing,
-        Command::Exec // the session takes its real target from the queued commands
-        | Command::ESub(_)
-        | Command::EPSub(_)
-        | Command::EUnsub(_)
-        | Command::Subscribe(_)
-        | Command::PSubscribe(_)
-        | Command::Unsubscribe(_)
-        | Command::PUnsubscribe(_)
-        | Command::Memory(Memory::Stats | Memory::Help)
-        | Command::Hello(_)
-        | Command::Auth(_)
-        | Command::Acl(_)
-        | Command::DbSize
-        | Command::Quit
-        | Command::Reset
-        | Command::Info(_)
-        | Command::Config(_)
-        | Command::ECluster(_)
-        | Command::Role
-        | Command::Module(_)
-        | Command::Cluster(_)
-        | Command::ReadOnly
-        | Command::ReadWrite => Target::Everything,
+        Scope::Stream(id, key) => {
+            let (rule, mut name) = (database.key_rule(), id.as_bytes());
+            if rule == KeyRule::Braces && mutant!(shared.io, last_brace_taken) {
+                name = name.split_at(name.iter().rposition(|it| *it == b'{').unwrap_or(0)).1;
+            }
+            Target::Read(database.partition_of_key(key.unwrap_or_else(|| rule.key_of(name))))
+        }
+        Scope::Partition(selector) => selector
+            .resolve(database.partition_count())
+            .map_or_else(|error| Target::Refused(error.into()), Target::Read),
+        Scope::AnyPartition => Target::ReadAny,
+        Scope::Nothing => Target::Nothing,
+        Scope::Everything => Target::Everything,
     }
 }
 
@@ -165,7 +88,9 @@ pub(crate) fn run(caller: &mut Caller<'_>, command: AnyCommand, target: Target) 
     if let Target::Refused(refusal) = target {
         return refused(refusal);
     }
-    super::audit::record(caller, &command);
+    if Profile::of(&command).is_audited {
+        super::audit::log(caller, &command);
+    }
     // The lint above reports a new variant that is missing here.
     match command {
         AnyCommand::Base(command) => run_base(caller, command, target),
@@ -191,7 +116,7 @@ pub(crate) fn run(caller: &mut Caller<'_>, command: AnyCommand, target: Target) 
             | Target::Everything
             | Target::Refused(_) => misled("EWRITE"),
         },
-        AnyCommand::EGroup(command) => group::run(caller, command),
+        AnyCommand::EGroup(command) => group::run(caller, command, &target),
         AnyCommand::EErase(_) | AnyCommand::ETrim(_) | AnyCommand::ERetain(_) => {
             removal::run(caller, command)
         }

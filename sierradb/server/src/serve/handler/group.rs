@@ -8,7 +8,7 @@ use sierradb_net::{Dialect, Encoder};
 use sierradb_protocol::command::{AnyCommand, EGroup};
 use sierradb_protocol::{Refusal, Sink};
 
-use super::{Caller, mistakes};
+use super::{Caller, Target, mistakes};
 use crate::base::clients::Client;
 use crate::base::errors;
 use crate::read::meter::Meter;
@@ -19,30 +19,14 @@ use crate::serve::shared::Shared;
 use crate::services::groups::{Definition, Route, announce};
 use crate::services::users::{User, rights};
 
-/// Whether a request may run concurrently with the other reads of its connection, and may be retried if there is no
-/// memory for its reply.
-///
-/// `READ` qualifies because a retry gives the consumer the same batch.
-pub(super) fn only_reads(command: &EGroup) -> bool {
-    matches!(
-        command,
-        EGroup::Help
-            | EGroup::List
-            | EGroup::Info(_)
-            | EGroup::Parked(_)
-            | EGroup::Read(_)
-            | EGroup::Wait { .. }
-    )
-}
-
-pub(super) fn run(caller: &Caller<'_>, command: EGroup) -> Work {
+pub(super) fn run(caller: &Caller<'_>, command: EGroup, target: &Target) -> Work {
     let Some(user) = caller.state.user.clone() else {
         return Work::Done(Refusal::NotLoggedIn.into());
     };
     let (shared, client) = (Arc::clone(caller.shared), Arc::clone(caller.client));
     let (dialect, received) = (caller.state.dialect, caller.now);
     let request = Request { shared, client, user, dialect, received, command };
-    if only_reads(&request.command) {
+    if matches!(target, Target::ReadAny) {
         let future = Box::pin(measured(caller.shared.output.clone(), request));
         return Work::Read { future, partition: None };
     }

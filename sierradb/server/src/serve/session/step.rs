@@ -12,7 +12,8 @@ use sierradb::Arrival;
 use sierradb_io::{Fut, Mono, TaskName, mutant, mutant_flag};
 use sierradb_net::{Outgoing, ProtocolError};
 use sierradb_protocol::command::{
-    AnyCommand, Auth, ClientCommand, Command, EErase, EGroup, EraseTarget, Spec, table,
+    AnyCommand, Auth, ClientCommand, Command, EErase, EGroup, EraseTarget, Needs, Profile, Scope,
+    Spec, table,
 };
 use sierradb_protocol::{ErrorCode, ParseError, Refusal, Request, StreamId, Word};
 
@@ -189,7 +190,7 @@ impl Session {
                     };
                     self.reject(error, Some(spec), now);
                 }
-                None if self.state.multi.is_some() && waits_for_exec(&command) => {
+                None if self.state.multi.is_some() && !Profile::of(&command).skips_queue => {
                     self.queue(command, now);
                 }
                 None => self.admit(command, now),
@@ -258,7 +259,7 @@ impl Session {
         let spec = command.spec();
         // Register before checking permissions, so that either a concurrent change of users sees this connection, or
         // this request sees the change.
-        if rights::lasts(command) && self.is_authenticated() {
+        if Profile::of(command).lasts && self.is_authenticated() {
             self.last_lasting = Some(self.order.next_number());
             self.client.named(|named| {
                 named.lasting.insert(named.user.clone());
@@ -377,7 +378,8 @@ impl Session {
 
     /// Starts a request that does not conflict with those in flight.
     fn start(&mut self, command: AnyCommand, target: Target, now: Mono) {
-        if let Some(auth) = login_of(&command)
+        let profile = Profile::of(&command);
+        if let Some(auth) = profile.login
             && let Some(hashed) = self.shared.users.prepare(&self.client, auth)
         {
             let command = Box::pin(async move {
@@ -389,8 +391,8 @@ impl Session {
         }
         let spec = command.spec();
         let mut before = self.ticket(Some(spec), now);
-        before.stream_id = stream_of(&command).cloned();
-        before.may_block = may_block(&command);
+        before.stream_id = profile.stream_id.cloned();
+        before.may_block = profile.may_block;
         self.note(|| journal::request(&command, &target), now);
         let sets_replies =
             matches!(command.as_base(), Some(Command::Client(ClientCommand::Reply(_))));
@@ -580,68 +582,8 @@ impl Session {
     }
 }
 
-/// Whether a request between MULTI and EXEC is queued; the others run at once, as with Redis.
-fn waits_for_exec(command: &AnyCommand) -> bool {
-    !matches!(
-        command,
-        AnyCommand::Base(
-            Command::Multi
-                | Command::Exec
-                | Command::Discard
-                | Command::Watch(_)
-                | Command::Quit
-                | Command::Reset
-        )
-    )
-}
-
 /// The reply to an EXEC that is refused.
 fn exec_aborted(cause: String) -> (ErrorCode, String) {
     let refusal = Refusal::DiscardedFor { cause };
     (refusal.code(), refusal.to_string())
-}
-
-fn login_of(command: &AnyCommand) -> Option<&Auth> {
-    match command {
-        AnyCommand::Base(Command::Auth(auth)) => Some(auth),
-        AnyCommand::Base(Command::Hello(hello)) => hello.auth.as_ref(),
-        AnyCommand::CheckedHello(checked) => checked.hello.auth.as_ref(),
-        _ => None,
-    }
-}
-
-/// Whether a request may wait for events, which does not make it slow.
-fn may_block(command: &AnyCommand) -> bool {
-    match command {
-        AnyCommand::Base(Command::ERead(_)) | AnyCommand::EReadFiltered(_) => true,
-        AnyCommand::EAllFiltered(all) => all.block_ms.is_some(),
-        AnyCommand::EGroup(EGroup::Read(read)) => read.block_ms.is_some(),
-        AnyCommand::EGroup(EGroup::Wait { .. }) => true,
-        _ => false,
-    }
-}
-
-/// Returns the stream that a command accesses, if any, for the slow log.
-fn stream_of(command: &AnyCommand) -> Option<&StreamId> {
-    if let AnyCommand::EScanFields(it) = command {
-        return Some(&it.scan.stream_id);
-    }
-    if let AnyCommand::ETrim(trim) = command {
-        return Some(&trim.stream_id);
-    }
-    if let AnyCommand::EErase(EErase { target: EraseTarget::Stream(stream_id), .. }) = command {
-        return Some(stream_id);
-    }
-    if let AnyCommand::EWrite(write) = command {
-        return write.events.first().map(|it| &it.event.stream_id);
-    }
-    match command.as_base()? {
-        Command::EAppend(append) => Some(&append.event.stream_id),
-        Command::EMAppend(append) => append.events.first().map(|event| &event.stream_id),
-        Command::EScan(scan) => Some(&scan.stream_id),
-        Command::ESVer(version) => Some(&version.stream_id),
-        Command::ESInfo(info) => Some(&info.stream_id),
-        Command::ESeek(seek) => Some(&seek.stream_id),
-        _ => None,
-    }
 }

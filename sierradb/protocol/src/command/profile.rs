@@ -1,0 +1,259 @@
+//! Describes each request once: the data that it touches, the permissions that it needs, and how long it may wait.
+//!
+//! The server derives permission checks, the order of a connection's requests, the slow log and the audit log from a
+//! [`Profile`], and the client derives its timeouts. The matches here have no wildcard, so a new command does not compile
+//! until it is described.
+
+#![deny(clippy::wildcard_enum_match_arm)]
+
+use bytes::Bytes;
+use uuid::Uuid;
+
+use crate::command::{
+    Acl, AnyCommand, AppendEvent, Auth, Channel, ClientCommand, Command, ConfigQuery, EBackup,
+    ECluster, EErasure, EGroup, ERetain, ESub, EWrite, EraseTarget, Latency, Memory, PubSub,
+    ReadSources, SlowLog,
+};
+use crate::{Filter, PartitionSelector, StreamId};
+
+const READ_ALL: Needs<'_> = Needs::ReadPrefix(b"");
+/// A request that runs alone on its connection and needs no permission for streams.
+const EXCLUSIVE: Profile<'_> = Profile::new(Scope::Everything, Needs::Nothing);
+/// A request that is independent of all others and needs no permission for streams.
+const INDEPENDENT: Profile<'_> = Profile::new(Scope::Nothing, Needs::Nothing);
+
+/// The properties of one request that do not depend on the state of the server.
+#[derive(Debug, Clone, Copy)]
+pub struct Profile<'a> {
+    /// The data that the request touches.
+    pub scope: Scope<'a>,
+    /// The permissions that it needs besides the command itself.
+    pub needs: Needs<'a>,
+    /// The stream that the slow log shows.
+    pub stream_id: Option<&'a StreamId>,
+    /// The credentials with which the request logs in.
+    pub login: Option<&'a Auth>,
+    /// The longest time for which the request waits for events. The value 0 means no limit.
+    pub block_ms: Option<u64>,
+    /// Whether the slow log ignores the request, because it may wait for events.
+    pub may_block: bool,
+    /// Whether the request works through many events, so that a client must allow it a long timeout.
+    pub is_long_running: bool,
+    /// Whether it relies on its user's permissions after it starts, as subscriptions, blocking reads and transactions do.
+    pub lasts: bool,
+    /// Whether it runs at once between `MULTI` and `EXEC`, instead of being queued.
+    pub skips_queue: bool,
+    /// Whether the server logs the request with its user, because it destroys data or records.
+    pub is_audited: bool,
+}
+
+/// The data that a request touches. This decides which requests of a connection may run concurrently.
+#[derive(Debug, Clone, Copy)]
+pub enum Scope<'a> {
+    /// An append under the default key of this stream.
+    AppendToStream(&'a StreamId),
+    /// An append under this key.
+    AppendToKey(Uuid),
+    /// An append whose key follows from all of its streams.
+    Write(&'a EWrite),
+    /// A read of one stream, under the given key or its default key.
+    Stream(&'a StreamId, Option<Uuid>),
+    /// A read of one partition.
+    Partition(PartitionSelector),
+    /// A read of any partitions. The server may repeat it if there is no memory for its reply.
+    AnyPartition,
+    /// The request neither depends on other requests nor affects them.
+    Nothing,
+    /// The request reads or changes state on which all other requests depend.
+    Everything,
+}
+
+/// The permissions that a request needs.
+#[derive(Debug, Clone, Copy)]
+pub enum Needs<'a> {
+    /// The request touches no stream, or its handler checks the streams once it has found them.
+    Nothing,
+    /// The permission to run this other command.
+    Command(&'static str),
+    /// Read access to this stream.
+    Read(&'a StreamId),
+    /// Read access to each of these streams.
+    ReadEach(&'a ESub),
+    /// Read access to all streams with this prefix.
+    ReadPrefix(&'a [u8]),
+    /// Read access to all streams in which this filter can match an event.
+    Filter(&'a Filter),
+    /// Read access to the streams of these channels.
+    Channels(&'a [Channel]),
+    /// Read access to the streams of all channels that match these patterns.
+    Patterns(&'a [Bytes]),
+    /// Write access to this stream.
+    Write(&'a StreamId),
+    /// Write access to the streams of these events.
+    WriteEach(&'a [AppendEvent]),
+    /// Write access to all streams with this prefix.
+    WritePrefix(&'a str),
+    /// Write access to the streams of the events, and access to those of the conditions.
+    WriteAndCheck(&'a EWrite),
+}
+
+impl<'a> Profile<'a> {
+    /// Describes a request.
+    #[inline]
+    pub fn of(command: &'a AnyCommand) -> Self {
+        match command {
+            AnyCommand::Base(command) => Self::of_base(command),
+            AnyCommand::EWrite(it) => Self {
+                stream_id: it.events.first().map(|it| &it.event.stream_id),
+                ..Self::new(Scope::Write(it), Needs::WriteAndCheck(it))
+            },
+            AnyCommand::EScanFields(it) => Self::stream(&it.scan.stream_id, it.scan.partition_key),
+            AnyCommand::EAllOrdered(_) => Self::read(READ_ALL, None),
+            AnyCommand::EAllFiltered(it) => Self::read(Needs::Filter(&it.filter), it.block_ms),
+            AnyCommand::EReadFiltered(it) => {
+                Self { may_block: true, ..Self::read(Needs::Filter(&it.filter), it.block_ms) }
+            }
+            AnyCommand::EPSubFiltered(it) => Self::subscription(Needs::Filter(&it.filter)),
+            AnyCommand::EGroup(command) => Self::of_group(command),
+            // The handler logs an erasure, without the event ids.
+            AnyCommand::EErase(erase) => match &erase.target {
+                EraseTarget::Stream(id) => Self { is_long_running: true, ..Self::removal(id) },
+                EraseTarget::Events(_) => Self { is_long_running: true, ..EXCLUSIVE },
+            },
+            AnyCommand::EErasure(EErasure::Help) => Self { is_long_running: true, ..EXCLUSIVE },
+            AnyCommand::EErasure(EErasure::Find { .. } | EErasure::List(_)) => {
+                Self { needs: READ_ALL, is_long_running: true, ..EXCLUSIVE }
+            }
+            AnyCommand::ETrim(it) => Self { is_audited: true, ..Self::removal(&it.stream_id) },
+            AnyCommand::ERetain(it) => Self {
+                needs: it.prefix().map_or(Needs::Nothing, Needs::WritePrefix),
+                is_long_running: matches!(it, ERetain::DryRun(_) | ERetain::Undo(_)),
+                is_audited: !matches!(it, ERetain::Help | ERetain::List | ERetain::DryRun(_)),
+                ..EXCLUSIVE
+            },
+            AnyCommand::AclGenPass(_) => INDEPENDENT,
+            AnyCommand::AclDryRun(_) => EXCLUSIVE,
+            AnyCommand::AclShare(_) => Self { is_audited: true, ..EXCLUSIVE },
+            AnyCommand::CheckedHello(it) => Self { login: it.hello.auth.as_ref(), ..EXCLUSIVE },
+        }
+    }
+
+    /// The handler checks the filter of an existing group, once it knows the definition.
+    fn of_group(command: &'a EGroup) -> Self {
+        match command {
+            EGroup::Create(it) => Self { needs: Needs::Filter(&it.filter), ..EXCLUSIVE },
+            // `+@write` alone must not let a user read events. A repeated read gives the consumer the same batch.
+            EGroup::Read(it) => Self::read(Needs::Command("eread"), it.block_ms),
+            // Unlike `BLOCK 0`, a timeout of 0 does not wait.
+            EGroup::Wait { timeout_ms: ms, .. } => {
+                Self { may_block: true, ..Self::read(Needs::Nothing, (*ms > 0).then_some(*ms)) }
+            }
+            EGroup::Help | EGroup::List | EGroup::Info(_) | EGroup::Parked(_) => {
+                Self::read(Needs::Nothing, None)
+            }
+            EGroup::Ack { .. } | EGroup::Release { .. } | EGroup::Park { .. } => EXCLUSIVE,
+            EGroup::Delete(_) | EGroup::Retry { .. } => Self { is_audited: true, ..EXCLUSIVE },
+        }
+    }
+
+    #[inline]
+    fn of_base(command: &'a Command) -> Self {
+        match command {
+            Command::EAppend(it) => {
+                let id = &it.event.stream_id;
+                let scope = it.partition_key.map_or(Scope::AppendToStream(id), Scope::AppendToKey);
+                Self { stream_id: Some(id), ..Self::new(scope, Needs::Write(id)) }
+            }
+            Command::EMAppend(it) => Self {
+                stream_id: it.events.first().map(|event| &event.stream_id),
+                ..Self::new(Scope::AppendToKey(it.partition_key), Needs::WriteEach(&it.events))
+            },
+            Command::EScan(it) => Self::stream(&it.stream_id, it.partition_key),
+            Command::ESVer(it) => Self::stream(&it.stream_id, it.partition_key),
+            Command::ESInfo(it) => Self::stream(&it.stream_id, it.partition_key),
+            Command::ESeek(it) => Self::stream(&it.stream_id, it.partition_key),
+            Command::Memory(Memory::Usage { stream_id, .. }) => {
+                Self { stream_id: None, ..Self::stream(stream_id, None) }
+            }
+            Command::EPScan(it) => Self::new(Scope::Partition(it.partition), READ_ALL),
+            Command::EPSeq(it) => Self::new(Scope::Partition(it.partition), Needs::Nothing),
+            Command::EPSeek(it) => Self::new(Scope::Partition(it.partition), Needs::Nothing),
+            Command::EGet(_) | Command::EBackup(EBackup::Help) => Self::read(Needs::Nothing, None),
+            Command::EAll(_) | Command::EBackup(_) => Self::read(READ_ALL, None),
+            Command::ERead(it) => {
+                let needs = match &it.sources {
+                    ReadSources::Streams(streams) => Needs::ReadEach(streams),
+                    ReadSources::Partitions(_) => READ_ALL,
+                };
+                Self { may_block: true, ..Self::read(needs, it.block_ms) }
+            }
+            Command::EStreams(it) => {
+                Self::read(it.prefix.as_deref().map_or(READ_ALL, Needs::ReadPrefix), None)
+            }
+            Command::ESub(streams) => Self::subscription(Needs::ReadEach(streams)),
+            Command::EPSub(_) => Self::subscription(READ_ALL),
+            Command::Subscribe(channels) => Self::subscription(Needs::Channels(channels)),
+            Command::PSubscribe(globs) => Self::subscription(Needs::Patterns(globs)),
+            Command::EUnsub(_) | Command::Unsubscribe(_) | Command::PUnsubscribe(_) => EXCLUSIVE,
+            Command::EAck(_) | Command::PubSub(PubSub::NumPat | PubSub::Help) => INDEPENDENT,
+            Command::PubSub(_) => Self { needs: READ_ALL, ..INDEPENDENT },
+            Command::Multi => Self { lasts: true, skips_queue: true, ..INDEPENDENT },
+            Command::Discard | Command::Watch(_) => Self { skips_queue: true, ..INDEPENDENT },
+            // The server narrows the scope of `EXEC` to that of the queued commands.
+            Command::Exec | Command::Quit | Command::Reset => {
+                Self { skips_queue: true, ..EXCLUSIVE }
+            }
+            Command::Auth(auth) => Self { login: Some(auth), ..EXCLUSIVE },
+            Command::Hello(hello) => Self { login: hello.auth.as_ref(), ..EXCLUSIVE },
+            // The handler logs `ACL SETUSER`, without the passwords.
+            Command::Acl(Acl::DelUser(_) | Acl::Load | Acl::LogReset)
+            | Command::Config(ConfigQuery::Set(_) | ConfigQuery::ResetStat)
+            | Command::ECluster(ECluster::Drain(_) | ECluster::Remove(_) | ECluster::Replace(_)) => {
+                Self { is_audited: true, ..EXCLUSIVE }
+            }
+            Command::Client(ClientCommand::Kill(_) | ClientCommand::KillAddress(_))
+            | Command::Latency(Latency::Reset(_))
+            | Command::SlowLog(SlowLog::Reset) => Self { is_audited: true, ..INDEPENDENT },
+            Command::Acl(_) | Command::Config(_) | Command::ECluster(_) => EXCLUSIVE,
+            Command::Info(_) | Command::Memory(_) | Command::DbSize | Command::Role => EXCLUSIVE,
+            Command::Module(_) | Command::Cluster(_) | Command::ReadOnly | Command::ReadWrite => {
+                EXCLUSIVE
+            }
+            Command::Client(_) | Command::Latency(_) | Command::SlowLog(_) => INDEPENDENT,
+            Command::Ping(_) | Command::Echo(_) | Command::Time => INDEPENDENT,
+            Command::Command(_) | Command::Select(_) | Command::Unwatch => INDEPENDENT,
+        }
+    }
+
+    const fn new(scope: Scope<'a>, needs: Needs<'a>) -> Self {
+        Self {
+            scope,
+            needs,
+            stream_id: None,
+            login: None,
+            block_ms: None,
+            may_block: false,
+            is_long_running: false,
+            lasts: false,
+            skips_queue: false,
+            is_audited: false,
+        }
+    }
+
+    fn stream(id: &'a StreamId, key: Option<Uuid>) -> Self {
+        Self { stream_id: Some(id), ..Self::new(Scope::Stream(id, key), Needs::Read(id)) }
+    }
+
+    fn read(needs: Needs<'a>, block_ms: Option<u64>) -> Self {
+        let blocks = block_ms.is_some();
+        Self { block_ms, may_block: blocks, lasts: blocks, ..Self::new(Scope::AnyPartition, needs) }
+    }
+
+    fn subscription(needs: Needs<'a>) -> Self {
+        Self { needs, lasts: true, ..EXCLUSIVE }
+    }
+
+    fn removal(id: &'a StreamId) -> Self {
+        Self { needs: Needs::Write(id), stream_id: Some(id), ..EXCLUSIVE }
+    }
+}
