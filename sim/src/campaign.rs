@@ -1,4 +1,4 @@
-//! Many seeds of a lane: each twice, over several threads, with one entry per failure.
+//! Runs a range of seeds on several threads, by default twice each, and collects the failures.
 
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
@@ -44,24 +44,24 @@ impl std::fmt::Display for Lane {
     }
 }
 
-/// What to run.
+/// The configuration for running a range of seeds.
 #[derive(Debug, Clone)]
 pub struct Campaign {
-    /// Which lane.
+    /// The lane to run.
     pub lane: Lane,
     /// First seed.
     pub first_seed: u64,
-    /// One above the last seed.
+    /// Exclusive end of the seed range.
     pub next_seed: u64,
-    /// Threads.
+    /// Number of threads.
     pub jobs: usize,
     /// How often each seed runs.
     pub repeats: Repeats,
-    /// Whether the first failure ends it.
+    /// Whether to stop at the first failure.
     pub until: Until,
-    /// Deliberate bugs switched on.
+    /// Names of the enabled deliberate bugs.
     pub mutants: BTreeSet<String>,
-    /// Lines of the trace, disk operations included, to keep of a failing seed.
+    /// Number of trace lines, including disk operations, to keep for a failing seed.
     pub trace_lines: usize,
     /// Length of a simulation step in the lane `everything`; drawn from the seed if `None`.
     pub tick_ms: Option<u64>,
@@ -74,7 +74,7 @@ pub struct Campaign {
 /// How often each seed runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Repeats {
-    /// Once.
+    /// Each seed runs once.
     Once,
     /// Twice; the traces must be equal.
     Twice,
@@ -83,7 +83,7 @@ pub enum Repeats {
 /// When a campaign ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Until {
-    /// After its last seed.
+    /// After the last seed.
     LastSeed,
     /// At the first failure.
     FirstFailure,
@@ -94,16 +94,16 @@ pub enum Until {
 pub struct Failure {
     /// The seed.
     pub seed: u64,
-    /// What it broke.
+    /// The violated guarantee.
     pub violation: Violation,
-    /// The end of its trace, if asked for.
+    /// The last lines of the trace, if requested.
     pub trace: Vec<String>,
 }
 
-/// What one run did, or many together: numbers by name, as `acks`.
+/// Statistics of one or more runs.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Tally {
-    /// Numbers by name.
+    /// Counters by name, such as `acks`.
     pub counts: BTreeMap<&'static str, u64>,
     /// Hits of coverage marks.
     pub marks: BTreeMap<Site, u64>,
@@ -111,14 +111,14 @@ pub struct Tally {
     pub sent: BTreeSet<Form>,
 }
 
-/// What a campaign found.
+/// The results of a campaign.
 #[derive(Debug, Clone, Default)]
 pub struct Summary {
-    /// Seeds that ran.
+    /// Number of seeds that ran.
     pub seeds: u64,
-    /// What they did together.
+    /// Counters summed over the runs.
     pub counts: BTreeMap<&'static str, u64>,
-    /// Per coverage mark its hits, and the seeds that hit it.
+    /// Hit statistics for each coverage mark.
     pub marks: BTreeMap<Site, MarkHits>,
     /// The commands, subcommands and options that were sent.
     pub sent: BTreeSet<Form>,
@@ -129,7 +129,7 @@ pub struct Summary {
 /// How often a coverage mark was hit.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 pub struct MarkHits {
-    /// In all.
+    /// Total number of hits.
     pub hits: u64,
     /// Seeds with at least one hit.
     pub seeds: u64,
@@ -138,16 +138,16 @@ pub struct MarkHits {
 /// One seed's outcome and trace hash.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Outcome {
-    /// What it did, or what it broke.
+    /// The run's statistics, or its violation.
     pub result: Result<Tally, Violation>,
-    /// xxh3-128 over its trace; 0 after a panic.
+    /// xxh3-128 hash of the trace; 0 after a panic.
     pub trace_hash: u128,
-    /// The end of its trace, if asked for.
+    /// The last lines of the trace, if requested.
     pub trace: Vec<String>,
 }
 
 impl Campaign {
-    /// Fixed seeds of a lane, each twice, on two threads.
+    /// Creates a campaign that runs each seed in the range twice, on two threads.
     pub fn of(lane: Lane, first_seed: u64, next_seed: u64) -> Self {
         Self {
             lane,
@@ -172,7 +172,7 @@ impl Campaign {
         spec
     }
 
-    /// What was drawn for a seed: sizes, limits and the class of faults.
+    /// Describes the settings generated from a seed: sizes, limits and the fault class.
     pub fn settings(&self, seed: u64) -> String {
         match self.lane {
             Lane::Disk => format!("{:?}", DiskSpec::new(seed, &self.mutants)),
@@ -226,7 +226,7 @@ fn run_everything(spec: &RunSpec, mutants: &BTreeSet<String>, trace_lines: usize
     Outcome { result, trace_hash: outcome.trace_hash, trace }
 }
 
-/// Runs one seed as often as asked for.
+/// Runs one seed and, if the campaign asks for it, runs it again to check determinism.
 pub fn run_checked(seed: u64, campaign: &Campaign) -> Outcome {
     let run = || campaign.run_seed(seed);
     let first = run();
@@ -241,7 +241,7 @@ pub fn run_checked(seed: u64, campaign: &Campaign) -> Outcome {
     first
 }
 
-/// Runs all seeds of a campaign. `done` hears of each, and says whether to go on.
+/// Runs all seeds of a campaign. Calls `done` after each seed, and stops if it returns false.
 pub fn run(campaign: &Campaign, done: &(dyn Fn() -> bool + Sync)) -> Summary {
     let next = AtomicU64::new(campaign.first_seed);
     let is_over = AtomicBool::new(false);
@@ -288,13 +288,14 @@ impl Summary {
         }
     }
 
-    /// A number by its name; 0 if no run had it.
+    /// Returns the counter `name`, or 0 if no run reported it.
     pub fn count(&self, name: &str) -> u64 {
         self.counts.get(name).copied().unwrap_or(0)
     }
 }
 
-/// How the simulator is started; with deliberate bugs it is built apart, as `cargo ci mutants` does.
+/// Returns the command that starts the simulator. Builds with deliberate bugs use a separate target directory, as in
+/// `cargo ci mutants`.
 pub fn command(mutants: &BTreeSet<String>) -> &'static str {
     if mutants.is_empty() {
         "cargo run --release --package sim --"
@@ -303,7 +304,7 @@ pub fn command(mutants: &BTreeSet<String>) -> &'static str {
     }
 }
 
-/// The line that repeats a failure.
+/// Returns the `REPRO:` line with the command that reproduces a failure.
 pub fn repro_line(campaign: &Campaign, failure: &Failure) -> String {
     let mutants = campaign.mutants.iter().map(|name| format!(" --mutant {name}"));
     let tick = campaign.tick_ms.map(|tick| format!(" --tick {tick}"));

@@ -1,4 +1,5 @@
-//! One seed, expanded: sizes, machine, faults. Everything else is drawn from keyed streams while the run goes on.
+//! Derives a run's sizes, machine and faults from its seed. All other choices come from keyed random streams during the
+//! run.
 
 use std::collections::BTreeSet;
 
@@ -8,29 +9,29 @@ use sierradb_io::sim::{SectorWrites, SimConfig, Survival};
 
 use crate::workload::generate::PlacesSize;
 
-/// Which persistent trouble a run of lane 1 has beside crashes.
+/// The class of disk faults that a run injects in addition to crashes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Trouble {
-    /// None: crashes, kills, slow disks and odd schedules alone.
+    /// Only crashes, kills, slow disks and unusual schedules.
     Crashes,
-    /// Index and checkpoint files are damaged, cut or removed while the host is down.
+    /// Index and checkpoint files are corrupted, truncated or removed while the host is down.
     Derived,
     /// Reads, writes and syncs fail.
     Errors,
-    /// The disk runs full.
+    /// The disk fills up.
     Full,
-    /// Bits of segments rot while the host is down: with one copy, refusals are allowed, wrong answers are not.
+    /// Bits in segments flip while the host is down. With a single copy, errors are allowed but wrong results are not.
     Rot,
-    /// A sector that is being written when the power goes may hold garbage, also where it held synced bytes: as after
-    /// rot, refusals are allowed.
+    /// A sector that is being written during a power loss may contain garbage, even where it held synced bytes. As with
+    /// bit rot, errors are allowed.
     Garbage,
-    /// Some syncs lie: only inventions count.
+    /// Some syncs report success without persisting data. Data loss is allowed, but fabricated data is not.
     Lying,
 }
 
 impl Trouble {
-    /// Its name in reports.
+    /// Returns the name used in reports.
     pub fn name(self) -> &'static str {
         match self {
             Self::Crashes => "crashes",
@@ -44,59 +45,59 @@ impl Trouble {
     }
 }
 
-/// A run of lane 1.
+/// The parameters of a run in the lane `disk`.
 #[derive(Debug, Clone)]
 pub struct DiskSpec {
-    /// The seed it was drawn from.
+    /// The seed that generated these parameters.
     pub seed: u64,
-    /// What goes wrong beside crashes.
+    /// The class of faults injected in addition to crashes.
     pub trouble: Trouble,
-    /// Boots that end in a crash or a close.
+    /// Number of boots. Each ends in a crash or a clean close.
     pub cycles: u32,
     /// Partitions of the database.
     pub partitions: u16,
-    /// Buckets; divide the partitions.
+    /// Number of buckets, which is a divisor of `partitions`.
     pub buckets: u16,
     /// Size limit of a segment.
     pub segment_size_bytes: u64,
-    /// Appends in work per bucket.
+    /// Maximum number of appends in flight per bucket.
     pub append_buffer_count: usize,
-    /// Whether space is made ready as zeros rather than reserved.
+    /// Whether space is preallocated by writing zeros instead of reserving it.
     pub is_zeroed: bool,
-    /// Bytes of the block cache.
+    /// Capacity of the block cache.
     pub cache_capacity_bytes: u64,
-    /// Bytes of a block of it.
+    /// Size of a cache block.
     pub cache_block_bytes: usize,
     /// Writer threads.
     pub write_threads: usize,
-    /// Clients at once.
+    /// Number of concurrent clients.
     pub clients: u32,
-    /// Most operations of a client per boot.
+    /// Maximum number of operations per client and boot.
     pub operations: u32,
     /// Partition keys in use.
     pub keys: u32,
-    /// Most streams of a key.
+    /// Maximum number of streams per key.
     pub streams: u32,
-    /// Largest usual payload.
+    /// Maximum payload size of an ordinary event.
     pub payload_bytes: u64,
-    /// Most events of a usual transaction.
+    /// Maximum number of events in an ordinary transaction.
     pub events: u64,
-    /// Whether some transactions have hundreds of events, most of them for streams of their own.
+    /// Whether some transactions have hundreds of events, mostly in distinct streams.
     pub is_crowded: bool,
-    /// The machine.
+    /// Configuration of the simulated machine.
     pub machine: SimConfig,
 }
 
-/// Largest usual payload, and most events of a usual transaction. Some fill segments with many small events, some with
-/// few large ones.
+/// Choices for the maximum payload size and event count of ordinary transactions. Some fill segments with many small
+/// events, others with a few large ones.
 const LOADS: [(u64, u64); 8] =
     [(16, 3), (40, 40), (200, 1), (200, 10), (600, 3), (1_500, 2), (4_200, 1), (4_200, 3)];
 
-/// Knobs with which two index files make a run: few simulations get as far as 16 segments.
+/// Knobs whose minimum merges index files two at a time, because few simulations reach 16 segments.
 pub const EARLY_MERGES: &[&str] = &["index.run_inputs", "secondary.fan_in"];
 
-/// The knobs that have their least value in a small lane: [`EARLY_MERGES`] for three seeds of four. With an odd seed,
-/// the repair of a replica also takes an extra step.
+/// Returns the knobs that the small lanes set to their minimum: [`EARLY_MERGES`] for three seeds out of four. Odd seeds
+/// also make replica repair take an extra step.
 pub fn least_knobs(seed: u64) -> &'static [&'static str] {
     match (Prng::new(seed ^ 0x6d65_7267_6573).chance(3, 4), seed % 2 == 1) {
         (true, true) => &["index.run_inputs", "secondary.fan_in", "replica.whole_piece"],
@@ -107,7 +108,7 @@ pub fn least_knobs(seed: u64) -> &'static [&'static str] {
 }
 
 impl DiskSpec {
-    /// The run of `seed`, with these deliberate bugs switched on.
+    /// Generates the run for `seed`, with the given deliberate bugs enabled.
     pub fn new(seed: u64, mutants: &BTreeSet<String>) -> Self {
         let mut draw = Prng::new(seed ^ 0x6c61_6e65_0000_0001);
         let trouble = match draw.below(100) {
@@ -177,7 +178,7 @@ impl DiskSpec {
 }
 
 impl DiskSpec {
-    /// Where its events go.
+    /// Returns the parameters for generating the run's keys, streams and events.
     pub fn places(&self) -> PlacesSize {
         PlacesSize {
             seed: self.seed,
@@ -192,7 +193,7 @@ impl DiskSpec {
     }
 }
 
-/// Whether one log is to fill enough segments for several levels of merged index files.
+/// Returns whether the run should fill one log with enough segments for several levels of merged index files.
 fn has_many_segments(seed: u64, trouble: Trouble) -> bool {
     let mut draw = Prng::new(seed ^ 0x0067_726f_776e);
     match trouble {
@@ -202,8 +203,8 @@ fn has_many_segments(seed: u64, trouble: Trouble) -> bool {
     }
 }
 
-/// Size limits of segments. What a start claims beyond its log shows only while nothing is sealed: runs with lying
-/// disks, which look for that, mostly have large ones.
+/// Returns the segment sizes to choose from. Runs with lying disks mostly get large ones: they check that recovery
+/// reports nothing beyond the end of the log, which is only observable while no segment is sealed.
 fn segment_sizes(trouble: Trouble) -> &'static [u64] {
     match trouble {
         Trouble::Lying => &[64 << 10, 256 << 10, 256 << 10, 256 << 10],

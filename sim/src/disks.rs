@@ -20,17 +20,17 @@ pub const DIR: &str = "/data";
 
 /// A source of durable bytes.
 pub trait Device {
-    /// Copies durable bytes from `offset` of a file into `buf`, zeros beyond its end. The file's length, `None` if there
-    /// is no such file.
+    /// Copies a file's durable bytes at `offset` into `buf`, padding with zeros past the end. Returns the file's
+    /// length, or `None` if it does not exist.
     fn read_durable(&self, path: &Path, offset: u64, buf: &mut [u8]) -> Option<u64>;
 
-    /// Whether a log may hold frames for a while that never come to count. A leader may put an entry on most disks, and
-    /// fall before it is committed; then the next one may replace it.
+    /// Returns whether durable frames may later be rolled back. A leader may replicate an entry to a majority and fail
+    /// before committing it, and the next leader may then replace the entry.
     fn may_take_back(&self) -> bool {
         false
     }
 
-    /// The plain bytes of a segment that one of several copies has compacted.
+    /// Returns the expanded bytes of a segment that one of the replicas has compacted.
     fn expanded_copy(&self, _path: &Path) -> Option<Vec<u8>> {
         None
     }
@@ -38,7 +38,7 @@ pub trait Device {
     /// Prepares for reads. Returns false if the logs must not be read now.
     ///
     /// # Errors
-    /// If the disks break a rule of membership changes.
+    /// Fails if the disks violate a rule of membership changes.
     fn refresh(&self) -> Result<bool, Violation> {
         Ok(true)
     }
@@ -85,7 +85,8 @@ impl std::fmt::Debug for Disks {
 }
 
 impl Disks {
-    /// The disks of `machines`. The database starts on the first `founders` of them, with so many copies of each bucket.
+    /// Creates a view of the disks of `machines`. The database starts on the first `founders` of them, with `copies`
+    /// replicas per bucket.
     pub fn new(machines: Vec<SimHost>, founders: u8, copies: u8) -> Self {
         Self {
             machines,
@@ -96,12 +97,12 @@ impl Disks {
         }
     }
 
-    /// Whether the database started with one copy of everything.
+    /// Returns whether the database started with a single replica per bucket.
     pub fn is_one(&self) -> bool {
         self.copies.get() == 1
     }
 
-    /// Starts so far, if there is one machine; with several an attempt may outlive any start.
+    /// Returns the boot count of the only machine, or 0 in a cluster, where an append attempt may outlive any restart.
     pub fn boots(&self) -> u64 {
         match self.machines.as_slice() {
             [only] => only.boots(),
@@ -114,7 +115,7 @@ impl Disks {
         self.is_frozen.set(is_frozen);
     }
 
-    /// From now on, the database is the single-node one on `machine`.
+    /// Switches the view to the single-node database on `machine`.
     pub fn restart_on(&self, machine: usize) {
         *self.founders.borrow_mut() = vec![machine];
         *self.changes.borrow_mut() = None;
@@ -122,7 +123,7 @@ impl Disks {
         self.freeze(false);
     }
 
-    /// From now on, members may change. `first` has the replica ids that each bucket started with.
+    /// Starts tracking membership changes. `first` holds the initial replica ids of each bucket.
     pub fn expect_changes(&self, first: Vec<Vec<u64>>) {
         let buckets = u16::try_from(first.len()).unwrap_or(u16::MAX);
         let mut members = Members::new(DIR, first);
@@ -144,14 +145,14 @@ impl Disks {
         });
     }
 
-    /// The empty disk of `machine` may become that of any node.
+    /// Records that `machine` has an empty disk and may join under any node number.
     pub fn expect_join(&self, machine: usize) {
         if let Some(changes) = self.changes.borrow_mut().as_mut() {
             changes.joining.insert(machine);
         }
     }
 
-    /// The disk of `machine` belongs to no node any more.
+    /// Records that the disk of `machine` no longer belongs to a node.
     pub fn forget(&self, machine: usize) {
         if let Some(changes) = self.changes.borrow_mut().as_mut() {
             changes.nodes.retain(|_, it| *it != machine);
@@ -176,7 +177,7 @@ impl Disks {
     /// Checks that an event which a client has seen is durable on a majority of the voters.
     ///
     /// # Errors
-    /// If it is not.
+    /// Fails if too few voters have the event.
     pub fn require_quorum(&self, place: (u16, u64), id: u128) -> Checked {
         if !self.refresh()? {
             return Ok(());

@@ -9,7 +9,7 @@ use crate::spec::RunSpec;
 use crate::timeline::field;
 use crate::trace::Event;
 
-/// The most faults and restarts that are shown, and the most other events.
+/// Maximum number of events shown. It applies separately to faults and restarts, and to other events.
 const MOST_EVENTS: usize = 20;
 
 /// The events that matter for a violation, besides faults and restarts.
@@ -61,7 +61,7 @@ fn checkers(role: &Role) -> &'static [&'static str] {
 /// The prefixes of the kinds of event that matter for a checker of the clients or the disks.
 fn kinds(checker: &str) -> &'static [&'static str] {
     match checker {
-        // These judge what a read returns from stored data. The violation itself describes the read.
+        // These check the result of a read against stored data. The violation itself describes the read.
         "index-scan" | "damage" | "invention" => &[],
         "read-lin" => &["op.ack"],
         "subscription" => &["sub.", "op.ack", "op.connect", "op.broken", "op.hang_up"],
@@ -95,7 +95,7 @@ fn select<'a>(events: &'a [Event], topic: &Topic, t_us: u64) -> (Vec<&'a Event>,
     (shown, omitted)
 }
 
-/// The story of a failure, oldest event first.
+/// Returns the lines that explain a failure, oldest event first.
 pub fn lines(repro: &Repro, outcome: &Outcome) -> Vec<String> {
     let Some((violation, t_us)) = &outcome.violation else {
         return vec!["this run violates no promise".to_owned()];
@@ -118,7 +118,7 @@ pub fn lines(repro: &Repro, outcome: &Outcome) -> Vec<String> {
     lines
 }
 
-/// One event in words; `None` for what only fills traces.
+/// Describes an event in one sentence. Returns `None` for low-level trace events.
 pub fn sentence(event: &Event) -> Option<String> {
     let who = &event.who;
     let get = |name| field(event, name).unwrap_or("?");

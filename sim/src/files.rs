@@ -1,4 +1,4 @@
-//! The simulator's own files: repros, traces, timelines. The product has no part in them.
+//! Reads and writes the simulator's repros, traces and timelines on the real file system.
 #![expect(clippy::disallowed_methods, reason = "a tool for engineers reads and writes real files")]
 
 use std::io;
@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 /// Reads a file of at most `limit` bytes.
 ///
 /// # Errors
-/// As the system says, or if it is longer.
+/// Fails on an I/O error, or if the file exceeds the limit.
 pub fn read(path: &Path, limit: usize) -> io::Result<Vec<u8>> {
     let len = std::fs::metadata(path)?.len();
     if len > limit as u64 {
@@ -16,10 +16,10 @@ pub fn read(path: &Path, limit: usize) -> io::Result<Vec<u8>> {
     std::fs::read(path)
 }
 
-/// Writes a file, with the folders above it.
+/// Writes a file, creating its parent directories.
 ///
 /// # Errors
-/// As the system says.
+/// Fails on an I/O error.
 pub fn write(path: &Path, text: &str) -> io::Result<()> {
     if let Some(dir) = path.parent() {
         std::fs::create_dir_all(dir)?;
@@ -27,10 +27,10 @@ pub fn write(path: &Path, text: &str) -> io::Result<()> {
     std::fs::write(path, text)
 }
 
-/// The files of a folder whose names end with `.json`, sorted; none if there is no such folder.
+/// Returns the sorted `.json` files in `dir`, or an empty list if `dir` does not exist.
 ///
 /// # Errors
-/// As the system says.
+/// Fails on any other I/O error.
 pub fn repros(dir: &Path) -> io::Result<Vec<PathBuf>> {
     let entries = match std::fs::read_dir(dir) {
         Ok(entries) => entries,

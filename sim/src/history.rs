@@ -9,21 +9,21 @@ use crate::oracle::removals::REMOVABLE;
 /// A stream: its partition and its id.
 pub type StreamKey = (u16, String);
 
-/// What an append demands of a stream.
+/// The stream version that an append expects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Expected {
-    /// Anything.
+    /// Any version.
     Any,
-    /// At least one event.
+    /// The stream has at least one event.
     Exists,
-    /// No event.
+    /// The stream has no events.
     Empty,
-    /// This last version.
+    /// The stream's last event has exactly this version.
     Exact(u64),
 }
 
 impl Expected {
-    /// Whether a stream whose next version is `next` meets it.
+    /// Returns whether a stream whose next version is `next` meets the expectation.
     pub fn is_met_by(self, next: u64) -> bool {
         match self {
             Self::Any => true,
@@ -41,7 +41,7 @@ pub struct Draft {
     pub id: u128,
     /// Stream id.
     pub stream: String,
-    /// What the stream must be at.
+    /// Expected stream version.
     pub expected: Expected,
     /// Event name.
     pub name: String,
@@ -62,11 +62,11 @@ pub struct Submission {
     pub partition: u16,
     /// Partition key.
     pub partition_key: u128,
-    /// Its events, in order.
+    /// The transaction's events, in order.
     pub events: Vec<Draft>,
 }
 
-/// An event as a reader of any kind saw it.
+/// An event as observed by a client or read from a disk.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Seen {
     /// Event id.
@@ -79,7 +79,7 @@ pub struct Seen {
     pub version: u64,
     /// Partition key.
     pub partition_key: u128,
-    /// Transaction id, where the reader tells one.
+    /// Transaction id, if the reader reports one.
     pub transaction_id: Option<u128>,
     /// Nanoseconds since 1970.
     pub timestamp_ns: u64,
@@ -98,19 +98,19 @@ pub struct Seen {
 }
 
 impl Seen {
-    /// Its partition and its sequence.
+    /// Returns the event's partition and sequence.
     #[must_use]
     pub fn position(&self) -> (u16, u64) {
         (self.partition, self.sequence)
     }
 
-    /// Whether its stream may be erased or trimmed.
+    /// Returns whether the event's stream may be erased or trimmed.
     #[must_use]
     pub fn is_removable(&self) -> bool {
         self.stream.starts_with(REMOVABLE.as_bytes())
     }
 
-    /// The same event without its content.
+    /// Returns the event without its payload, metadata and tags.
     #[must_use]
     pub fn erased(self) -> Self {
         Self {
@@ -131,45 +131,45 @@ impl Seen {
                 && self.clone().erased() == other.clone().erased())
     }
 
-    /// Whether this is the event `earlier`, which may have lost its content but has not got it back.
+    /// Returns whether this is a valid later copy of `earlier`: content may be erased, but may not reappear.
     pub fn is_later_copy_of(&self, earlier: &Self) -> bool {
         self.is_copy_of(earlier) && (self.is_erased || !earlier.is_erased)
     }
 }
 
-/// The answer to a successful append.
+/// The reply to a successful append.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Acked {
-    /// Sequences of its events, in order.
+    /// Sequences of the appended events.
     pub sequences: Range<u64>,
     /// Per event, in order: id, version, timestamp.
     pub events: Vec<(u128, u64, u64)>,
-    /// Whether the store says that these events were there before.
+    /// Whether the store reported the events as already stored.
     pub is_duplicate: bool,
 }
 
-/// How an append ended without success.
+/// The reason why an append failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Failure {
-    /// A stream was not at the expected version; its next version by that answer.
+    /// A stream was not at the expected version.
     WrongVersion {
-        /// Which stream.
+        /// The conflicting stream.
         stream: String,
-        /// One above the last version told; 0 for an empty stream.
+        /// The reported last version plus one; 0 for an empty stream.
         next: u64,
     },
     /// An event id is used by another event.
     Duplicate,
     /// The stream has another partition key.
     KeyMismatch,
-    /// Too much in flight, or the store closes: nothing was written. May always happen.
+    /// Too many appends are in flight, or the store is closing. Nothing was written. This is always allowed.
     Busy,
-    /// Refused for want of space or a healthy disk: nothing was written.
+    /// The disk is full or unhealthy. Nothing was written.
     Unavailable,
-    /// Refused as too large.
+    /// The transaction is too large.
     TooLarge,
-    /// What the decision needs could not be read: nothing was written.
+    /// The data needed to validate the append could not be read. Nothing was written.
     Unreadable,
-    /// Stored or not, nobody knows.
+    /// The append may or may not have been stored.
     Unknown,
 }

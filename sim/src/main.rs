@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use clap::Parser;
 use sim::cli::Cli;
 
-/// A cycle makes hundreds of thousands of short-lived allocations.
+/// A fast allocator, because each simulated boot makes hundreds of thousands of short-lived allocations.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -2,14 +2,14 @@
 
 use crate::campaign::{Lane, Summary};
 
-/// A mark that so many seeds of a lane hit, except once in thousands of campaigns.
+/// A coverage mark that a large enough campaign must hit. A miss by chance happens once in thousands of campaigns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MustHit {
-    /// Which lane.
+    /// The lane that must hit the mark.
     pub lane: Lane,
-    /// The name of its site.
+    /// The mark's name.
     pub name: &'static str,
-    /// Seeds: about ten times as many as one hit takes on average.
+    /// The campaign size from which a hit is required: about ten times the average number of seeds per hit.
     pub seeds: u64,
 }
 

@@ -1,4 +1,4 @@
-//! Deliberate bugs: does the simulation catch them, and how soon?
+//! Lists the deliberate bugs, and measures how many seeds the simulator needs to catch each.
 
 use std::collections::BTreeSet;
 
@@ -8,19 +8,19 @@ use crate::roles::RoleKind;
 /// A deliberate bug in the product.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Mutant {
-    /// Its name in `mutant!(io, name)`.
+    /// The name used in `mutant!(io, name)`.
     pub name: &'static str,
-    /// The lane that must catch it.
+    /// The lane that must catch the bug.
     pub lane: Lane,
-    /// What it breaks.
+    /// A description of the faulty behaviour.
     pub breaks: &'static str,
-    /// Seeds within which it must be caught.
+    /// Number of seeds within which the bug must be caught.
     pub budget_seeds: u64,
-    /// The number of servers that its runs start with, if it needs a certain one.
+    /// The initial number of servers, if the bug needs a specific one.
     pub nodes: Option<u8>,
-    /// The role that must catch it. Its runs have no other role, except `beside`.
+    /// The role that must catch the bug. The runs have no other role, except `beside`.
     pub role: Option<RoleKind>,
-    /// A second role without which it cannot show.
+    /// A second role that is needed to trigger the bug.
     pub beside: Option<RoleKind>,
 }
 
@@ -37,7 +37,7 @@ pub(crate) const fn server(name: &'static str, breaks: &'static str, budget_seed
     Mutant { lane: Lane::Everything, ..mutant(name, breaks, budget_seeds) }
 }
 
-/// The same for a bug that shows with so many servers.
+/// A bug that the lane `everything` must catch with `nodes` servers.
 pub(crate) const fn servers(
     nodes: u8,
     name: &'static str,
@@ -178,7 +178,7 @@ pub(crate) fn is_on(io: &sierradb_io::Io, name: &'static str) -> bool {
     false
 }
 
-/// All of them.
+/// Returns all deliberate bugs.
 pub fn all() -> impl Iterator<Item = Mutant> {
     DISK.iter().chain(&REPLICA).chain(&MEMBERS).chain(&SERVERS).copied().chain(crate::roles::bugs())
 }
@@ -196,12 +196,12 @@ pub const HARD_TO_SEE: [(&str, &str); 2] = [
     ),
 ];
 
-/// What became of one mutant.
+/// The result of testing one mutant.
 #[derive(Debug, Clone)]
 pub struct Verdict {
-    /// Which one.
+    /// The tested mutant.
     pub mutant: Mutant,
-    /// Seeds until it was caught, and the signature; `None` if it survived its budget.
+    /// The number of seeds needed to catch the mutant, and the failure signature; `None` if it survived its budget.
     pub killed: Option<(u64, String)>,
 }
 

@@ -1,7 +1,7 @@
-//! Sockets of a simulated host: turmoil's TCP behind the product's `Net`.
+//! Implements the product's `Net` trait on turmoil's simulated TCP.
 //!
-//! turmoil repeats no lost segment: a stream that lost one is silent for ever. So whoever uses a connection has a
-//! deadline and makes another one, as the contract of `Net` demands anyway.
+//! turmoil does not retransmit, so a stream that loses a segment stalls forever. Callers must therefore use a deadline
+//! and reconnect, which the contract of `Net` requires anyway.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -17,7 +17,7 @@ use crate::workload::session::PORT;
 /// A connection between two hosts.
 pub type WorldStream = Pieces<TcpStream>;
 
-/// Sockets of the host that is current where they are made.
+/// Creates sockets on the turmoil host that runs the calling task.
 #[derive(Debug)]
 pub struct WorldNet {
     seed: u64,
@@ -28,12 +28,12 @@ pub struct WorldNet {
 }
 
 impl WorldNet {
-    /// Sockets that read at most `chunk_bytes` at once, or whatever fits if that is 0.
+    /// Creates a network whose sockets read at most `chunk_bytes` at once. Zero means no limit.
     pub fn new(seed: u64, chunk_bytes: u32) -> Self {
         Self { seed, chunk_bytes, streams: AtomicU64::new(0), is_serving: Arc::default() }
     }
 
-    /// The same sockets, which set `is_serving` once the client port accepts connections.
+    /// Makes the network set `is_serving` once the client port accepts connections.
     #[must_use]
     pub fn reporting_to(self, is_serving: Arc<AtomicBool>) -> Self {
         Self { is_serving, ..self }
@@ -43,14 +43,14 @@ impl WorldNet {
         let (local, peer) = (stream.local_addr()?, stream.peer_addr()?);
         let number = self.streams.fetch_add(1, Ordering::Relaxed);
         let draw = Prng::new(self.seed ^ (number << 20) ^ 0x736f_636b);
-        // Each write is a message of its own, and turmoil looks at all of them with each.
+        // Do not split writes: each becomes a message, and turmoil scans all queued messages on every send.
         Ok(Pieces::new(stream, self.chunk_bytes, draw, (local, peer)).writing_whole())
     }
 
-    /// Connects; also for clients, which are not part of the product.
+    /// Connects to `host` and `port`. Simulated clients use this too.
     ///
     /// # Errors
-    /// As the network says.
+    /// Fails if the connection cannot be established.
     pub async fn dial(&self, host: &str, port: u16) -> Result<WorldStream, NetError> {
         let stream = TcpStream::connect((host, port)).await;
         let error = |error| net_error("connect", &format!("{host}:{port}"), &error);

@@ -1,4 +1,5 @@
-//! The page on placement: what moves when nodes come and go in a large cluster, by the product's own functions.
+//! Generates the documentation page on placement. It uses the product's functions to show how many replicas move when
+//! nodes join or leave a large cluster.
 
 use std::fmt::Write;
 
@@ -6,7 +7,7 @@ use sierradb_cluster::{Charter, Holders, Rehearsal, rebalance, rehearse};
 use sierradb_io::NodeId;
 use uuid::Uuid;
 
-/// Where the page and its picture lie, from the root of the sources.
+/// Paths of the page and its chart, relative to the repository root.
 pub const PATHS: [&str; 2] =
     ["sierradb/docs/internals/placement.md", "sierradb/docs/internals/placement.svg"];
 
@@ -15,7 +16,7 @@ const BUCKETS: u16 = 1_000;
 const FACTOR: u16 = 3;
 const SEED: u64 = 1;
 
-/// Height of one change in the picture, and of a replica in its bars.
+/// Height in pixels of a chart row, and of one replica in a bar.
 const ROW: usize = 84;
 const UNIT: usize = 2;
 
@@ -44,7 +45,7 @@ has settled. Each bucket takes at most one step every 200 ms, independently of t
 `replication.copy_bytes_per_second`.
 ";
 
-/// Nodes come or go.
+/// A change in the number of nodes, with the placements before and after it.
 struct Change {
     name: &'static str,
     before: Holders,
@@ -77,7 +78,7 @@ fn load(holders: &Holders, node: NodeId) -> usize {
 }
 
 impl Change {
-    /// From the first placement of `from` nodes to `to` nodes; those with the highest numbers come or go.
+    /// Rebalances the initial placement of `from` nodes onto `to` nodes. The highest-numbered nodes join or leave.
     fn new(name: &'static str, from: u16, to: u16) -> Self {
         let (before, nodes) = (first(from), up_to(to));
         let after = rebalance(&before, &nodes, FACTOR, SEED);
@@ -100,7 +101,7 @@ impl Change {
         )
     }
 
-    /// One bar per node, standing on `floor`.
+    /// Draws one SVG bar per node, with its baseline at `floor`.
     fn bars(&self, floor: usize) -> String {
         let mut shapes = format!("<text x=\"8\" y=\"{}\">{}</text>\n", floor - 12, self.name);
         let (mut stayed, mut came) = (String::new(), String::new());
@@ -119,7 +120,7 @@ impl Change {
     }
 }
 
-/// The page, and its picture.
+/// Returns the Markdown page and its SVG chart.
 pub fn page() -> [String; 2] {
     let changes = [
         Change::new("The first start", NODES, NODES),
@@ -150,7 +151,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_page_shows_what_the_product_does() {
+    fn generated_placement_page_is_up_to_date() {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
         for (path, text) in PATHS.into_iter().zip(page()) {
             let kept = crate::files::read(&root.join(path), 1 << 20).unwrap();

@@ -2,14 +2,14 @@
 
 use crate::campaign::Lane::{self, Disk, Everything, Members, Replica};
 
-/// A promise.
+/// A guarantee that the simulator checks.
 #[derive(Debug, Clone, Copy)]
 pub struct Promise {
-    /// Its number in documents.
+    /// The identifier used in the documentation, such as `P1`.
     pub id: &'static str,
-    /// What users can rely on.
+    /// The statement of the guarantee.
     pub text: &'static str,
-    /// Checkers, at least one.
+    /// Names of the checkers that verify it; at least one.
     pub checkers: &'static [&'static str],
     /// Letters of the faults under which it is checked, as explained in `simulation.md`.
     pub faults: &'static str,
@@ -27,7 +27,7 @@ const fn promise(
     Promise { id, text, checkers, faults, lanes }
 }
 
-/// All of them.
+/// All promises, ordered by id.
 pub const PROMISES: [Promise; 39] = [
     promise(
         "P1",

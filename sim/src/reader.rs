@@ -1,8 +1,8 @@
 //! Independent reader of a bucket's log, written from the tables of `storage.md` alone.
 //!
-//! It shares no code with the store, so that an error in the store's own decoder cannot hide itself. It reads one
-//! frame after the other from an image and stops at the first bytes that are not the next frame; what the end
-//! means (clean, torn, damaged) is not its business.
+//! It shares no code with the store, so a bug in the store's decoder cannot mask itself. It reads frames sequentially
+//! from an image and stops at the first bytes that are not the next frame. It does not classify that end as clean, torn
+//! or corrupt.
 //!
 //! It expands a [`compacted`] segment in memory, and completes a half-overwritten frame from the redaction journal.
 
@@ -16,49 +16,49 @@ use bytes::Bytes;
 
 use crate::history::Seen;
 
-/// Files of one bucket as some observer sees them.
+/// A view of one bucket's files, such as their durable or cached contents.
 pub trait Image {
-    /// Copies bytes from `offset` of the file into `buf`, zeros beyond its end. The file's length, `None` if there
-    /// is no such file.
+    /// Copies a file's bytes at `offset` into `buf`, padding with zeros past the end. Returns the file's length, or
+    /// `None` if it does not exist.
     fn read(&self, file: &str, offset: u64, buf: &mut [u8]) -> Option<u64>;
 
-    /// The plain bytes of a segment that one of several copies has compacted, so that their bytes no longer agree.
+    /// Returns the expanded bytes of a segment that differs between replicas because one of them has compacted it.
     fn expanded_copy(&self, _file: &str) -> Option<Vec<u8>> {
         None
     }
 }
 
-/// A frame as its bytes say.
+/// A decoded frame.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoredFrame {
     /// Segment number.
     pub segment: u64,
-    /// Where it starts in the segment.
+    /// Offset of the frame in the segment.
     pub offset: u64,
-    /// Bytes with header and pad.
+    /// Length in bytes, including header and padding.
     pub len: u64,
-    /// Its events; none unless it is a transaction.
+    /// The events of a transaction frame; empty for other frames.
     pub events: Vec<Seen>,
-    /// Whether its events are notes, which servers write for themselves in a partition beyond the visible ones.
+    /// Whether the events are notes: internal records that servers write to a hidden partition.
     pub is_note: bool,
-    /// The term of its leader.
+    /// The Raft term of the entry.
     pub term: u64,
     /// The append time of a transaction, in nanoseconds since 1970; otherwise 0.
     pub append_time_ns: u64,
-    /// The members that it names, if it does.
+    /// The new membership, if the frame is a membership change.
     pub change: Option<Arc<Change>>,
 }
 
-/// The members of a bucket from some entry on.
+/// A bucket's membership, as set by a log entry.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Change {
-    /// That entry.
+    /// The entry's log index.
     pub index: u64,
-    /// Its term.
+    /// The entry's Raft term.
     pub term: u64,
-    /// How many changes there were.
+    /// The sequence number of this membership change.
     pub number: u64,
-    /// The voter that it has added or removed, or 0.
+    /// The voter that this change adds or removes, or 0.
     pub changed_voter: u64,
     /// Ids of the voters.
     pub voters: Vec<u64>,
@@ -66,27 +66,27 @@ pub struct Change {
     pub learners: Vec<u64>,
 }
 
-/// What the state file of a bucket says.
+/// Selected fields of a bucket's state file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Noted {
     /// Id of the replica.
     pub replica: u64,
-    /// The entry of the last members.
+    /// Log index of the latest membership change.
     pub members_index: u64,
 }
 
-/// Why the log does not go on at some place.
+/// The reason why no further frame can be read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum End {
     /// Bytes that are not the next frame, and no next segment.
     Nothing,
-    /// A frame or segment header whose own checksum holds, but which cannot stand here.
+    /// A frame or segment header with a valid checksum that is invalid at this position.
     Wrong(String),
     /// A frame with a malformed salt, or with a redacted event that is not just filler.
     Redaction(String),
 }
 
-/// How far a log was read.
+/// A sequential reader of one bucket's log.
 #[derive(Debug, Clone)]
 pub struct LogReader {
     group: u16,
@@ -97,7 +97,7 @@ pub struct LogReader {
     chain: u32,
     /// The number of visible partitions, from the segment header.
     partitions: u64,
-    /// The last one that was read.
+    /// The last membership change that was read.
     change: Option<Arc<Change>>,
     /// The plain bytes of `segment`, if it is compacted.
     expanded: Option<Bytes>,
@@ -124,7 +124,7 @@ fn size(number: u64) -> usize {
     usize::try_from(number).unwrap_or(usize::MAX)
 }
 
-/// Takes a number off the front of `rest`, in groups of seven bits with the lowest first.
+/// Consumes an unsigned LEB128 number from the front of `rest`.
 pub fn varint(rest: &mut &[u8]) -> Option<u64> {
     let bytes = rest.split_off(..=rest.iter().position(|byte| *byte < 0x80)?)?;
     Some(bytes.iter().rev().fold(0, |value, byte| (value << 7) | u64::from(byte & 0x7f)))
@@ -186,8 +186,8 @@ impl LogReader {
         }
     }
 
-    /// A reader before the first frame of segment `number`, which is taken to continue whatever comes before it. `None` if
-    /// its header cannot be read.
+    /// Creates a reader at the start of segment `number`, without checking earlier segments. Returns `None` if its
+    /// header is unreadable.
     pub fn at_segment(bucket: u16, image: &impl Image, number: u64) -> Option<Self> {
         let mut header = [0; 64];
         image.read(&segment_name(number), 0, &mut header)?;
@@ -207,7 +207,7 @@ impl LogReader {
         (self.term, self.next_index - 1)
     }
 
-    /// Checksum of the last frame's header; the next frame names it.
+    /// Returns the checksum of the last frame's header, which the next frame links to.
     pub fn chain(&self) -> u32 {
         self.chain
     }
@@ -217,7 +217,7 @@ impl LogReader {
         self.change.as_ref()
     }
 
-    /// Where in the segment.
+    /// Returns the offset at which the next frame is expected.
     pub fn offset(&self) -> u64 {
         self.offset.max(HEADER_LEN)
     }
@@ -225,7 +225,7 @@ impl LogReader {
     /// Reads the next frame.
     ///
     /// # Errors
-    /// Why there is none; the reader then stands where it stood.
+    /// Fails if there is no valid next frame. The reader's position is then unchanged.
     pub fn next_frame(&mut self, image: &impl Image) -> Result<StoredFrame, End> {
         if self.offset == 0 {
             self.enter(image, self.segment)?;
@@ -238,7 +238,7 @@ impl LogReader {
                 if entered.is_err() {
                     *self = before;
                 }
-                // The next segment does not follow if this one was compacted while it was being read.
+                // The next segment appears discontinuous if this one was compacted while it was being read.
                 if matches!(entered, Err(End::Wrong(_)))
                     && self.expanded.is_none()
                     && let Some(expanded) = compacted::read(image, self.segment).or_else(|| {
@@ -254,7 +254,7 @@ impl LogReader {
         }
     }
 
-    /// Checks the header of segment `number` and stands at its first frame.
+    /// Checks the header of segment `number` and moves to its first frame.
     fn enter(&mut self, image: &impl Image, number: u64) -> Result<(), End> {
         let mut header = [0; 64];
         let len = image.read(&segment_name(number), 0, &mut header).ok_or(End::Nothing)?;
@@ -357,7 +357,7 @@ pub fn frame_at(image: &impl Image, segment: u64, offset: u64) -> Option<u32> {
     is_one.then_some(header_crc)
 }
 
-/// The newer of the two slots of a state file that holds; `None` if neither does.
+/// Reads the newest intact slot of the state file. Returns `None` if neither slot is intact.
 pub fn noted(image: &impl Image) -> Option<Noted> {
     let slot = state_slot(image)?;
     Some(Noted { replica: le::<8>(&slot, 48), members_index: le::<8>(&slot, 72) })
@@ -398,12 +398,12 @@ pub fn segment_name(number: u64) -> String {
     format!("{number:010}.seg")
 }
 
-/// Every byte of the pad is its length.
+/// Returns whether the padding is valid: every byte must equal the padding's length.
 fn is_pad(pad: &[u8]) -> bool {
     pad.iter().all(|byte| usize::from(*byte) == pad.len())
 }
 
-/// Applies or removes a mask.
+/// Applies or removes the XOR mask of a frame body.
 pub fn unmask(body: &mut [u8], mask: u8) {
     if !(1..=7).contains(&mask) {
         return;
@@ -415,12 +415,12 @@ pub fn unmask(body: &mut [u8], mask: u8) {
     }
 }
 
-/// The bytes of `range`, if all are there.
+/// Returns the bytes in `range`, or `None` if it is out of bounds.
 fn part(bytes: &Bytes, range: Range<usize>) -> Option<Bytes> {
     (range.start <= range.end && range.end <= bytes.len()).then(|| bytes.slice(range))
 }
 
-/// Takes the first `len` bytes off.
+/// Splits off the first `len` bytes.
 fn take(left: &mut Bytes, len: usize) -> Option<Bytes> {
     (len <= left.len()).then(|| left.split_to(len))
 }
@@ -435,8 +435,8 @@ fn entries(mut extensions: Bytes) -> Option<Vec<(u16, Bytes)>> {
     Some(entries)
 }
 
-/// Checks the salt and the filler of an event, and drops the filler. `has_fix` says whether the frame has had a place for its
-/// fix bytes: the salt, or else the end of the first redacted event.
+/// Checks the salt and the redaction filler of an event, and drops the filler. `has_fix` tracks whether the frame's
+/// checksum correction bytes were already located. They are the salt, or else the end of the first redacted event.
 fn without_filler(
     event: Seen,
     flags: u16,

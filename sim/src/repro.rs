@@ -7,98 +7,98 @@ use crate::lane::everything::{self, Options, Outcome};
 use crate::spec::{RunSpec, SpecError};
 use crate::violation::Violation;
 
-/// Format of these files; another one is refused.
+/// The supported version of the file format. Other versions are rejected.
 const FORMAT: u32 = 1;
 
-/// Largest file that is read.
+/// Maximum size of a repro file.
 pub const MAX_BYTES: usize = 16 << 20;
 
-/// A failure and the run that shows it.
+/// A failure and the run that reproduces it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Repro {
-    /// Format of this file.
+    /// Version of the file format.
     pub format: u32,
-    /// The version that wrote it.
+    /// Version of the simulator that wrote the file.
     pub version: String,
-    /// What is to be seen in it, in the words of whoever kept it.
+    /// A free-form description of the failure.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub note: String,
-    /// What a replay is to show.
+    /// The expected result of a replay.
     pub expect: Expect,
-    /// Deliberate bugs that are to be switched on.
+    /// Names of the deliberate bugs to enable.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub mutants: Vec<String>,
-    /// The broken promise.
+    /// The recorded violation.
     pub violation: Broken,
-    /// How it was made smaller.
+    /// Shrinking statistics, if the run was shrunk.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shrunk: Option<ShrinkReport>,
-    /// Hash of its trace, as hexadecimal number: equal for the same version and compiler.
+    /// Hexadecimal hash of the trace. It is stable for the same version and compiler.
     pub trace_hash: String,
-    /// The run.
+    /// The specification of the run.
     pub run: RunSpec,
 }
 
-/// What a replay is to show.
+/// The expected result of a replay.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Expect {
-    /// The violation.
+    /// The replay must reproduce the violation.
     Violation,
-    /// Nothing: the bug is fixed and must stay so.
+    /// The replay must pass, because the bug has been fixed.
     Clean,
 }
 
-/// A broken promise, as files have it.
+/// A violation in its serialised form.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Broken {
-    /// Checker and code; the verdict of a replay is that this is equal.
+    /// The checker and code. A replay reproduces the failure if its signature is equal.
     pub signature: String,
-    /// What exactly.
+    /// The run-specific description.
     pub detail: String,
-    /// When it was noticed, in microseconds.
+    /// The detection time in microseconds.
     pub t_us: u64,
 }
 
-/// How much smaller a run became.
+/// Statistics from shrinking a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ShrinkReport {
-    /// Acts of the nemesis before.
+    /// Number of scheduled faults before shrinking.
     pub from_acts: usize,
-    /// Requests of clients before.
+    /// Number of client requests before shrinking.
     pub from_requests: usize,
-    /// Runs that it took.
+    /// Number of runs that the shrinker executed.
     pub runs: u64,
 }
 
-/// Why a file is no repro.
+/// An error from reading a repro file.
 #[derive(Debug, thiserror::Error)]
 pub enum ReproError {
-    /// Too long to be one.
+    /// The file exceeds the size limit.
     #[error("the repro file has {len} bytes; the limit is {MAX_BYTES}")]
     TooLong {
-        /// Its length.
+        /// The file's length in bytes.
         len: usize,
     },
-    /// Not what the format says.
+    /// The file is not JSON of the expected structure.
     #[error("not a valid repro file: {0}")]
     Malformed(#[from] serde_json::Error),
-    /// Of another time.
+    /// The format version is not supported.
     #[error("format {found} is not supported; expected format {FORMAT}")]
     Format {
-        /// Its format.
+        /// The file's format version.
         found: u32,
     },
-    /// A run that no version makes.
+    /// The run's parameters are out of range.
     #[error("invalid run: {0}")]
     Run(#[from] SpecError),
 }
 
 impl Repro {
-    /// The failure of `run`.
+    /// Creates a repro for `run`. Returns `None` if `outcome` has no violation.
     pub fn new(run: RunSpec, outcome: &Outcome, mutants: Vec<String>) -> Option<Self> {
         let (violation, t_us) = outcome.violation.clone()?;
         let Violation { signature, detail } = violation;
@@ -115,10 +115,10 @@ impl Repro {
         })
     }
 
-    /// Reads one from text of any origin.
+    /// Parses an untrusted repro file.
     ///
     /// # Errors
-    /// [`ReproError`].
+    /// Fails with a [`ReproError`] if the file is too long, malformed or invalid.
     pub fn read(text: &[u8]) -> Result<Self, ReproError> {
         if text.len() > MAX_BYTES {
             return Err(ReproError::TooLong { len: text.len() });
@@ -131,29 +131,29 @@ impl Repro {
         Ok(repro)
     }
 
-    /// The file's text.
+    /// Serialises the repro as JSON.
     pub fn text(&self) -> String {
-        // A repro has no map with other keys than strings, the one thing that JSON cannot hold.
+        // Serialisation can only fail on non-string map keys, and a repro has none.
         serde_json::to_string_pretty(self).unwrap_or_default() + "\n"
     }
 
-    /// Eight digits that files of the same failure share.
+    /// Returns a file name of eight hex digits, derived from the failure's signature.
     pub fn name(&self) -> String {
         format!("{:08x}", xxh3_64(self.violation.signature.as_bytes()) >> 32)
     }
 
-    /// What to switch on.
+    /// Returns the run options, with the repro's deliberate bugs enabled.
     pub fn options(&self, keeps_events: bool) -> Options {
         Options { mutants: self.mutants.iter().cloned().collect(), keeps_events }
     }
 
-    /// Runs it again.
+    /// Replays the run.
     pub fn replay(&self, keeps_events: bool) -> Outcome {
         everything::run(&self.run, &self.options(keeps_events))
     }
 
-    /// What is wrong with a repro that is kept for good: without deliberate bugs its run must be clean, and with them it
-    /// must still show what it did.
+    /// Replays a corpus entry, and describes any unexpected result. The run must pass without its deliberate bugs, and
+    /// still reproduce its violation with them.
     pub fn wrong(&self) -> Option<String> {
         if self.expect == Expect::Clean || !self.mutants.is_empty() {
             let outcome = everything::run(&self.run, &Options::default());
@@ -173,7 +173,7 @@ impl Repro {
         None
     }
 
-    /// Whether a replay showed what it is to show.
+    /// Returns whether a replay's outcome matches `expect`.
     pub fn is_as_expected(&self, outcome: &Outcome) -> bool {
         let signature =
             outcome.violation.as_ref().map(|(violation, _)| violation.signature.as_str());

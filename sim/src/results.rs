@@ -11,16 +11,16 @@ use crate::files;
 use crate::mutants::{self, Verdict};
 use crate::promises::{PROMISES, Promise};
 
-/// Where results are kept, from the root of the sources.
+/// Path of the results file, relative to the repository root.
 pub const PATH: &str = "sim/results.json";
 
-/// Largest file of results, and largest document.
+/// Maximum size of the results file and of each document.
 const MAX_BYTES: usize = 4 << 20;
 
-/// The document, the name between its markers, and what makes the table.
+/// A generated table: its document's path, its marker name, and the function that renders it.
 type Table = (&'static str, &'static str, fn(&Results) -> String);
 
-/// Documents with a table of results, and its name there.
+/// The generated tables in the documentation.
 const TABLES: [Table; 3] = [
     ("sierradb/docs/internals/guarantees.md", "deliberate bugs", Results::mutant_table),
     ("sierradb/docs/internals/simulation.md", "promises", Results::promise_table),
@@ -34,46 +34,46 @@ pub struct Results {
     /// The last clean campaign of each lane.
     #[serde(default)]
     pub campaigns: Vec<CampaignResult>,
-    /// Deliberate bugs.
+    /// The latest result for each deliberate bug.
     #[serde(default)]
     pub mutants: Vec<MutantResult>,
 }
 
-/// A clean campaign.
+/// The record of a campaign without failures.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct CampaignResult {
-    /// Its lane.
+    /// The lane that ran.
     pub lane: Lane,
     /// The version that ran.
     pub version: String,
-    /// Seeds.
+    /// Number of seeds.
     pub seeds: u64,
-    /// What they did, by name.
+    /// Counters summed over all seeds.
     pub counts: BTreeMap<String, u64>,
 }
 
-/// What became of a deliberate bug.
+/// The recorded result for a deliberate bug.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct MutantResult {
-    /// Its name.
+    /// The bug's name.
     pub name: String,
-    /// What it breaks.
+    /// A description of the faulty behaviour.
     pub breaks: String,
     /// The lane that ran.
     pub lane: Lane,
-    /// Seeds until it was noticed; absent if it was not.
+    /// Number of seeds needed to catch the bug, or `None` if it was not caught.
     pub seeds: Option<u64>,
-    /// As what it was noticed.
+    /// The signature of the violation that caught the bug.
     pub signature: String,
 }
 
 impl Results {
-    /// Reads them; none if there is no such file.
+    /// Loads the results. Returns empty results if the file does not exist.
     ///
     /// # Errors
-    /// As the system says, or if they cannot be understood.
+    /// Fails on an I/O error or invalid content.
     pub fn load(root: &Path) -> io::Result<Self> {
         match files::read(&root.join(PATH), MAX_BYTES) {
             Ok(text) => serde_json::from_slice(&text).map_err(io::Error::other),
@@ -82,10 +82,10 @@ impl Results {
         }
     }
 
-    /// Writes them, and the tables in all documents.
+    /// Saves the results and regenerates the tables in all documents.
     ///
     /// # Errors
-    /// As the system says, or if a document has no place for its table.
+    /// Fails on an I/O error, or if a document lacks the markers for its table.
     pub fn save(&self, root: &Path) -> io::Result<()> {
         let text = serde_json::to_string_pretty(self).map_err(io::Error::other)? + "\n";
         files::write(&root.join(PATH), &text)?;
@@ -95,10 +95,10 @@ impl Results {
         Ok(())
     }
 
-    /// The documents with their tables as these results have them.
+    /// Returns each document's text with regenerated tables.
     ///
     /// # Errors
-    /// As [`Self::save`].
+    /// Fails in the same cases as [`Self::save`].
     pub fn documents(&self, root: &Path) -> io::Result<BTreeMap<PathBuf, String>> {
         let mut documents = BTreeMap::new();
         for (path, name, table) in TABLES {
@@ -114,8 +114,8 @@ impl Results {
         Ok(documents)
     }
 
-    /// Notes a campaign without failures. One that begins with the seed at which the last one ended is added to that, if
-    /// the version is the same: long ones can run in parts.
+    /// Records a campaign without failures. If it starts where the recorded one of the same version ended, the two are
+    /// merged, so long campaigns can run in parts.
     pub fn ran(&mut self, campaign: &Campaign, summary: &Summary) {
         let lane = campaign.lane;
         let version = env!("CARGO_PKG_VERSION").to_owned();
@@ -134,7 +134,7 @@ impl Results {
         self.campaigns.sort_by_key(|it| it.lane);
     }
 
-    /// Notes what became of deliberate bugs, in place of what was known of them, and forgets those that are no more.
+    /// Records new verdicts for deliberate bugs, and drops the results of bugs that no longer exist.
     pub fn judged(&mut self, verdicts: &[Verdict]) {
         self.mutants.retain(|known| mutants::all().any(|listed| listed.name == known.name));
         for verdict in verdicts {
@@ -155,7 +155,7 @@ impl Results {
         self.mutants.sort_by_key(place);
     }
 
-    /// Deliberate bugs that a checker noticed.
+    /// Returns the number of deliberate bugs that `checker` caught.
     pub fn noticed_by(&self, checker: &str) -> usize {
         let is_by = |it: &&MutantResult| it.signature.split('/').next() == Some(checker);
         self.mutants.iter().filter(is_by).count()
@@ -222,7 +222,7 @@ impl Results {
     }
 }
 
-/// Puts `table` between the comments that bear its name.
+/// Replaces the text between the marker comments for `name` with `table`.
 fn put(text: &str, name: &str, table: &str) -> Option<String> {
     let (begin, end) = (format!("<!-- {name} -->\n"), format!("\n<!-- end of {name} -->"));
     let (before, rest) = text.split_once(&begin)?;
@@ -230,7 +230,7 @@ fn put(text: &str, name: &str, table: &str) -> Option<String> {
     Some([before, &begin, table, &end, behind].concat())
 }
 
-/// `1234567` as `1,234,567`.
+/// Formats a number with thousands separators, such as `1,234,567`.
 fn grouped(number: u64) -> String {
     let digits = number.to_string();
     let groups: Vec<&str> = digits
@@ -247,7 +247,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_campaign_goes_on_where_the_last_one_ended() {
+    fn campaigns_are_merged_only_if_their_seed_ranges_are_consecutive() {
         let mut results = Results::default();
         let mut run = |seeds: std::ops::Range<u64>| {
             let campaign = Campaign::of(Lane::Disk, seeds.start, seeds.end);
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn tables_replace_what_stands_in_their_place() {
+    fn tables_replace_the_text_between_their_markers() {
         let text = "a\n<!-- t -->\nold\nlines\n<!-- end of t -->\nb";
         assert_eq!(
             put(text, "t", "new").as_deref(),

@@ -1,4 +1,5 @@
-//! A run of servers and clients as data. The seed is expanded once; what is drawn later comes from keyed streams.
+//! The serialisable specification of a run with servers and clients. It is generated once from the seed. Later random
+//! choices come from keyed streams.
 
 use std::collections::BTreeMap;
 
@@ -19,22 +20,22 @@ pub const KEY_RULE: &str = "partition.key_rule";
 /// The setting that decides how long a trim can be undone.
 pub const GRACE: &str = "trim.grace_ms";
 
-/// Everything a run is made of.
+/// The complete specification of a run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RunSpec {
-    /// Root of all keyed draws.
+    /// The seed of all keyed random streams.
     #[serde(with = "hex")]
     pub seed: u64,
     /// Sizes and limits.
     pub settings: Settings,
-    /// What the machines are like.
+    /// Properties of the simulated machines.
     pub machine: Machine,
-    /// What the clients do.
+    /// The plan of each client.
     pub clients: Vec<ClientPlan>,
-    /// What goes wrong.
+    /// The fault schedule.
     pub nemesis: Vec<Scheduled>,
-    /// What the operators and the other roles do.
+    /// The plans of the operators and other roles.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub roles: Vec<Role>,
 }
@@ -43,40 +44,40 @@ pub struct RunSpec {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Settings {
-    /// Which lasting damage is done, and so what is excused.
+    /// The class of disk faults, which also determines the errors that checkers accept.
     pub trouble: Trouble,
-    /// How long faults happen.
+    /// Duration of the fault phase.
     pub faults_ms: u64,
-    /// Length of a step of the world.
+    /// Duration of one simulation step.
     pub tick_ms: u64,
-    /// Shortest time of a message.
+    /// Minimum network latency.
     pub latency_min_ms: u64,
-    /// Longest time of a message.
+    /// Maximum network latency.
     pub latency_max_ms: u64,
     /// Partitions of the database.
     pub partitions: u16,
-    /// Buckets; divide the partitions.
+    /// Number of buckets, which is a divisor of `partitions`.
     pub buckets: u16,
     /// Size limit of a segment.
     pub segment_size_bytes: u64,
-    /// Appends in work per bucket.
+    /// Maximum number of appends in flight per bucket.
     pub append_buffer_count: usize,
-    /// Whether space is made ready as zeros.
+    /// Whether space is preallocated by writing zeros.
     pub is_zeroed: bool,
-    /// Bytes of the block cache.
+    /// Capacity of the block cache.
     pub cache_capacity_bytes: u64,
-    /// Event data in one scan reply.
+    /// Maximum size of the event data in one scan reply.
     pub reply_max_bytes: u64,
     /// Writer threads.
     pub write_threads: usize,
     /// Partition keys in use.
     pub keys: u32,
-    /// Most streams of a key.
+    /// Maximum number of streams per key.
     pub streams: u32,
-    /// Servers; several are a cluster.
+    /// Initial number of servers. More than one form a cluster.
     #[serde(default = "one")]
     pub nodes: u8,
-    /// Copies of each event; no more than there are servers.
+    /// The replication factor, capped at the number of servers.
     #[serde(default = "three")]
     pub factor: u8,
     /// Further machines, on which no server runs until a role starts one.
@@ -85,8 +86,8 @@ pub struct Settings {
     /// Whether the first start also listens for members of an existing cluster, as every start on a new disk does.
     #[serde(default)]
     pub listens_at_first: bool,
-    /// Whether the first nodes start on unused directories, and so share their users by themselves. Otherwise they act as after
-    /// an upgrade.
+    /// Whether the founding nodes start on unused directories, and so enable shared users automatically. Otherwise they
+    /// behave as after an upgrade.
     #[serde(default)]
     pub is_new_database: bool,
     /// More settings of every server, as dotted keys with TOML values. They replace the settings above.
@@ -108,37 +109,37 @@ fn three() -> u8 {
     3
 }
 
-/// What a machine is like; the default is a healthy one without any peculiarity.
+/// Properties of a simulated machine. The default is healthy and has no unusual behaviour.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Machine {
     /// Sectors of 4 KiB instead of 512 bytes.
     pub has_large_sectors: bool,
-    /// Names and lengths reach the disk in any order.
+    /// Whether directory entries and file lengths may be persisted out of order.
     pub is_loose: bool,
     /// A torn sector may hold garbage.
     pub tears_sectors: bool,
-    /// How many of 1,000 unsynced sectors survive a loss of power; drawn each time if absent.
+    /// Unsynced sectors per 1,000 that survive a power loss; random each time if `None`.
     pub survival_permille: Option<u32>,
-    /// Time of an operation: base, per MiB, tail, in microseconds.
+    /// Disk latency in microseconds: base, per MiB, and tail.
     pub latency_us: Option<[u64; 3]>,
     /// How many of 1,000 reads miss the page cache.
     pub cache_miss_permille: u32,
-    /// One poll in this many of a dedicated thread stalls; 0 never.
+    /// One in this many polls of a dedicated thread stalls. Zero disables stalls.
     pub stall_one_in: u32,
-    /// One poll in this many steps back for others; 0 never.
+    /// One in this many polls yields to other tasks. Zero disables yields.
     pub yield_one_in: u32,
-    /// Delays at places where races matter.
+    /// Whether random delays are injected at race-prone points.
     pub has_chaos: bool,
-    /// Odd values of tunables.
+    /// Whether internal tunables get unusual values.
     pub has_knobs: bool,
     /// Tasks that sync share a thread with all others.
     pub shares_thread: bool,
-    /// Rate of the clocks in millionths.
+    /// Clock drift in parts per million.
     pub drift_ppm: i32,
-    /// How far the wall clock is off.
+    /// Offset of the wall clock from true time.
     pub offset_ms: i64,
-    /// Largest piece that is read from a socket at once; 0 means whatever fits.
+    /// Maximum size of one socket read. Zero means no limit.
     pub chunk_bytes: u32,
 }
 
@@ -166,7 +167,7 @@ impl Default for Machine {
 /// The setting `storage.min_free_bytes` of all servers.
 pub(crate) const RESERVE_BYTES: u64 = 1 << 20;
 
-/// Bytes of a simulated disk.
+/// Capacity of a simulated disk.
 const DISK_BYTES: u64 = 1 << 30;
 
 impl Machine {
@@ -203,23 +204,23 @@ impl Machine {
     }
 }
 
-/// Why a run is refused before it begins.
+/// A run parameter that is out of range.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{what} is {found}; it must be between 1 and {limit}")]
 pub struct SpecError {
-    /// What is wrong.
+    /// The name of the parameter.
     pub what: &'static str,
-    /// What it is.
+    /// The actual value.
     pub found: u64,
-    /// What it may be.
+    /// The maximum allowed value.
     pub limit: u64,
 }
 
 impl RunSpec {
-    /// Refuses what would run for ever or need more than a machine has.
+    /// Rejects runs that would take too long or use too many resources.
     ///
     /// # Errors
-    /// The first limit that is exceeded.
+    /// Fails on the first parameter that is out of range.
     pub fn check(&self) -> Result<(), SpecError> {
         let settings = &self.settings;
         let steps = || self.clients.iter().flat_map(|client| &client.steps);
@@ -281,7 +282,7 @@ impl RunSpec {
         }
     }
 
-    /// Acts and requests: how large it is.
+    /// Returns the number of scheduled faults and the number of requests.
     pub fn size(&self) -> (usize, usize) {
         let steps = self.clients.iter().flat_map(|client| &client.steps);
         let requests: usize = steps.map(|step| step.requests.len()).sum();
@@ -311,12 +312,12 @@ impl RunSpec {
         self.roles.iter().any(|role| matches!(role, Role::Groups(_)))
     }
 
-    /// Whether it has the role `users`, which needs separate users on each node.
+    /// Returns whether the run has the role `users`, which needs separate users on each node.
     pub fn has_local_users(&self) -> bool {
         self.roles.iter().any(|role| matches!(role, Role::Users(_)))
     }
 
-    /// Whether it has the role `forget`.
+    /// Returns whether the run has the role `forget`.
     #[must_use]
     pub fn has_removals(&self) -> bool {
         self.roles.iter().any(|role| matches!(role, Role::Forget(_)))
@@ -328,17 +329,17 @@ impl RunSpec {
         self.settings.extra.get(GRACE).and_then(|it| it.parse().ok()).unwrap_or(86_400_000)
     }
 
-    /// Whether it has the role `sharing`.
+    /// Returns whether the run has the role `sharing`.
     pub fn has_shared_users(&self) -> bool {
         self.roles.iter().any(|role| matches!(role, Role::Sharing(_)))
     }
 
-    /// Whether its database takes default keys from the text in braces.
+    /// Returns whether default partition keys come from the part of a stream id in braces.
     pub fn has_brace_keys(&self) -> bool {
         self.settings.extra.get(KEY_RULE).is_some_and(|rule| rule == "'braces'")
     }
 
-    /// Where its events go.
+    /// Returns the parameters for generating the run's keys and streams.
     pub fn places(&self) -> PlacesSize {
         PlacesSize {
             seed: self.seed,
@@ -374,7 +375,7 @@ impl RunSpec {
     }
 }
 
-/// Seeds are written as people read them: `"0x51f3"`.
+/// Serialises seeds as hexadecimal strings, such as `"0x51f3"`.
 mod hex {
     use serde::{Deserialize, Deserializer, Serializer, de::Error};
 

@@ -11,7 +11,7 @@ use crate::roles::{self, RoleKind};
 use crate::spec::{Machine, RESERVE_BYTES, RunSpec, Settings};
 use crate::workload::draw;
 
-/// How long faults happen.
+/// Duration of the fault phase.
 const FAULTS_MS: u64 = 12_000;
 
 /// The numbers of servers that runs start with.
@@ -24,9 +24,9 @@ fn pick<T: Copy>(draw: &mut Prng, items: &[T]) -> T {
 /// Parts of a run that are fixed instead of drawn from the seed.
 #[derive(Debug, Clone, Default)]
 pub struct Choices {
-    /// The number of servers that it starts with.
+    /// The initial number of servers.
     pub nodes: Option<u8>,
-    /// Its roles.
+    /// The roles to run.
     pub roles: Option<Vec<RoleKind>>,
 }
 
@@ -38,12 +38,12 @@ impl Choices {
 }
 
 impl RunSpec {
-    /// The run of `seed`.
+    /// Generates the run for `seed`.
     pub fn draw(seed: u64) -> Self {
         Self::draw_with(seed, &Choices::default())
     }
 
-    /// The run of `seed` with these choices. Of several servers, only one has persistent faults.
+    /// Generates the run for `seed` with fixed `choices`. In a cluster, only one server has persistent faults.
     pub fn draw_with(seed: u64, choices: &Choices) -> Self {
         let nodes = pick(&mut Prng::new(seed ^ 0x006e_6f64_6573), &NODES);
         // Transactions of thousands of events are too slow to replicate often.
@@ -58,8 +58,8 @@ impl RunSpec {
             87..97 => Trouble::Rot,
             _ => Trouble::Lying,
         };
-        // A disk that lies breaks what replication rests on: what it promised to keep.
-        // Of two voters, one with corruption can elect no leader that would repair it.
+        // Replication assumes that synced data is durable, so lying disks need a single server.
+        // With two voters, corruption on one prevents the election of a leader that could repair it.
         let is_bearable = match trouble {
             Trouble::Lying => nodes == 1,
             Trouble::Rot => nodes != 2,
@@ -103,8 +103,8 @@ impl RunSpec {
     }
 }
 
-/// In most runs with full disks, one machine or all get a disk with about the reserve left, until the faults end. The servers
-/// then fill it themselves, and must trim, erase and compact within it.
+/// In most runs with full disks, limits the free space of one or all machines to roughly the reserve until the faults
+/// end. The servers then fill the disk themselves, and must trim, erase and compact within that space.
 fn shrink_disks(spec: &mut RunSpec) {
     let mut draw = Prng::new(spec.seed ^ 0x736d_616c_6c21);
     if spec.settings.trouble != Trouble::Full || draw.chance(1, 3) {
@@ -121,7 +121,7 @@ fn shrink_disks(spec: &mut RunSpec) {
     }
 }
 
-/// Copies of each event: mostly as many as usual. Where a disk may lose something, two others must have it.
+/// Chooses the replication factor, usually 3. If a disk may lose data, two other replicas must have it.
 fn factor(seed: u64, nodes: u8, trouble: Trouble) -> u8 {
     let mut draw = Prng::new(seed ^ 0x0066_6163_746f_7221);
     let fewest = match trouble {

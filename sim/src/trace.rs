@@ -4,22 +4,22 @@ use serde::Serialize;
 use sierradb_io::sim::TraceLine;
 use xxhash_rust::xxh3::Xxh3;
 
-/// Who did it.
+/// The source of a trace event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Actor {
-    /// The nemesis and the harness.
+    /// The fault injector or the harness.
     World,
-    /// A server, from 0.
+    /// A server, numbered from 0.
     Node(u8),
-    /// A client, from 0.
+    /// A client, numbered from 0.
     Client(u8),
 }
 
-/// The client that comes when all is healthy again.
+/// The number of the client that runs the final audit.
 pub const AUDIT: u8 = 250;
 
 impl Actor {
-    /// Its name in reports: `n1` is node 0, `c1` client 0.
+    /// Returns the name used in reports: `n1` for node 0, `c1` for client 0.
     pub fn name(self) -> String {
         match self {
             Self::World => "world".to_owned(),
@@ -30,18 +30,18 @@ impl Actor {
     }
 }
 
-/// Something that happened.
+/// A trace event.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Event {
-    /// Its number in the run, from 1.
+    /// The event's number in the run, starting at 1.
     pub id: u64,
     /// Microseconds since the run began.
     pub t_us: u64,
-    /// Who: `n1`, `c1`, `world`.
+    /// The actor's name, such as `n1`, `c1` or `world`.
     pub who: String,
-    /// What, as `op.ack`.
+    /// The event type, such as `op.ack`.
     pub kind: String,
-    /// Its numbers, as `p=11 seq=212`.
+    /// The event's fields, such as `p=11 seq=212`.
     pub fields: String,
 }
 
@@ -53,7 +53,7 @@ impl std::fmt::Display for Event {
     }
 }
 
-/// Whether events are kept beside their hash.
+/// Whether a trace stores its events in addition to their hash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Keep {
     /// Only the hash.
@@ -77,7 +77,7 @@ impl std::fmt::Debug for Trace {
 }
 
 impl Trace {
-    /// Nothing happened yet.
+    /// Creates an empty trace.
     pub fn new(keep: Keep) -> Self {
         Self { hash: Xxh3::new(), count: 0, keep, events: Vec::new() }
     }
@@ -100,14 +100,15 @@ impl Trace {
         }
     }
 
-    /// Adds a message that was under way from one time to the other; kept on request, no part of the hash.
+    /// Records a network message that was in flight from `sent_us` to `t_us`. Messages are recorded only on request,
+    /// and are not hashed.
     pub fn message(&mut self, (sent_us, t_us): (u64, u64), (from, to): (Actor, Actor), bytes: u64) {
         let fields = format!("to={} sent_us={sent_us} bytes={bytes}", to.name());
         let (who, kind) = (from.name(), "net.message".to_owned());
         self.events.push(Event { id: 0, t_us, who, kind, fields });
     }
 
-    /// Events so far.
+    /// Returns the number of events recorded so far.
     pub fn count(&self) -> u64 {
         self.count
     }
@@ -117,7 +118,7 @@ impl Trace {
         self.hash.digest128()
     }
 
-    /// The events kept, with those of the hosts among them, by time; numbered anew.
+    /// Returns the stored events merged with the hosts' traces, sorted by time and renumbered.
     pub fn with_hosts(&self, hosts: &[Vec<TraceLine>]) -> Vec<Event> {
         let mut events = self.events.clone();
         for (lines, number) in hosts.iter().zip(0..) {

@@ -1,21 +1,22 @@
-//! A broken promise, as a checker states it.
+//! The error type that checkers use to report a violated guarantee.
 
 use std::fmt;
 
-/// What was broken. Two runs fail alike if their signatures are equal; the detail tells this run's numbers.
+/// A violated guarantee. Two runs have the same failure if their signatures are equal. The detail is specific to one
+/// run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation {
     /// `checker/code/class`, without numbers, times or names of nodes.
     pub signature: String,
-    /// What was seen, and what should have been.
+    /// A description of the observed and the expected behaviour.
     pub detail: String,
 }
 
-/// What checkers return.
+/// The result of a check.
 pub type Checked = Result<(), Violation>;
 
 impl Violation {
-    /// A violation found by `checker`: what went wrong, and where it belongs.
+    /// Creates a violation with the signature `checker/code`.
     pub fn new(checker: &str, code: &str, detail: impl Into<String>) -> Self {
         Self { signature: format!("{checker}/{code}"), detail: detail.into() }
     }
@@ -32,10 +33,10 @@ impl fmt::Display for Violation {
     }
 }
 
-/// `Ok` if `holds`, else a violation; the detail is only made if needed.
+/// Checks a condition. Calls `detail` only on failure.
 ///
 /// # Errors
-/// The violation.
+/// Fails if `holds` is false.
 pub fn require(holds: bool, checker: &str, code: &str, detail: impl FnOnce() -> String) -> Checked {
     if holds { Ok(()) } else { Err(Violation::new(checker, code, detail())) }
 }

@@ -9,7 +9,7 @@ use sierradb_io::{DirLock, Disk, DiskError, DiskFut, Entry, File, Fut, Io, OpenO
 use crate::oracle::poison::Poison;
 use crate::violation::{Checked, Violation};
 
-/// What was heard during one boot.
+/// The disk activity observed during one boot.
 #[derive(Debug, Default)]
 struct Heard {
     poison: Poison,
@@ -17,20 +17,20 @@ struct Heard {
     violation: Option<Violation>,
 }
 
-/// The ear at the disk of one boot. Cheap to clone.
+/// An observer of the disk operations of one boot. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub struct Watch {
     heard: Arc<Mutex<Heard>>,
 }
 
 impl Watch {
-    /// A world whose disk is heard.
+    /// Returns a copy of `io` whose disk operations are observed.
     pub fn listen(&self, io: &Io) -> Io {
         let disk = WatchedDisk { world: io.clone(), watch: self.clone() };
         io.clone().with_disk(Arc::new(disk))
     }
 
-    /// Bytes read of segment files so far.
+    /// Returns the number of bytes read from segment files so far.
     pub fn segment_bytes_read(&self) -> u64 {
         self.heard().segment_bytes_read
     }
@@ -40,10 +40,10 @@ impl Watch {
         self.heard().poison.has_segment_of(bucket)
     }
 
-    /// What was heard and must not be.
+    /// Checks the disk operations observed so far.
     ///
     /// # Errors
-    /// The first of it.
+    /// Returns the first violation since the last call.
     pub fn check(&self) -> Checked {
         self.heard().violation.take().map_or(Ok(()), Err)
     }
@@ -75,7 +75,7 @@ impl Watch {
     }
 }
 
-/// Index and checkpoint files promise nothing that a failed write could break.
+/// Returns whether durability depends on the file. It does not depend on index and checkpoint files.
 fn is_promised(path: &Path) -> bool {
     path.extension().is_none_or(|ext| ext != "idx" && ext != "sdx" && ext != "ckp")
 }

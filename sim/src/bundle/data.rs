@@ -14,13 +14,13 @@ use crate::history::Seen;
 use crate::reader::{Image, LogReader};
 use crate::violation::{Checked, Violation, require};
 
-/// Where the directory is on a simulated machine.
+/// Path of the data directory on the simulated machine.
 const DIR: &str = "/data";
 
-/// Crashes in a start, evenly spread over its disk operations.
+/// Maximum number of crash points to test, spread evenly over the disk operations of a startup.
 const MOST_CRASHES: u64 = 200;
 
-/// What the segments hold that are there as a whole.
+/// The events in the segments that the bundle contains in full.
 #[derive(Debug, Default)]
 pub struct Log {
     /// Events by their ids.
@@ -45,12 +45,12 @@ impl Bundle {
         self.about.parts.iter().filter_map(|part| Some((part, part.file.as_deref()?)))
     }
 
-    /// Whether it has any file of the data directory.
+    /// Returns whether the bundle contains any file of the data directory.
     pub fn has_data(&self) -> bool {
         self.files().next().is_some()
     }
 
-    /// Puts the data directory onto a machine that is off.
+    /// Copies the data directory onto a powered-off machine.
     pub fn install(&self, host: &SimHost) {
         let known = |path: &Path| host.files().iter().any(|(file, _)| file == path);
         for (part, file) in self.files() {
@@ -63,7 +63,7 @@ impl Bundle {
         }
     }
 
-    /// Buckets, each with the number of the first segment that is there as a whole, as are all behind it.
+    /// Returns, per bucket, the first segment from which all segments are included in full.
     fn buckets(&self) -> BTreeMap<u16, u64> {
         let mut segments: BTreeMap<u16, BTreeMap<u64, bool>> = BTreeMap::new();
         for (part, file) in self.files() {
@@ -100,7 +100,7 @@ impl Bundle {
         log
     }
 
-    /// The settings of its store: those that it was created with, and others as far as they were packed.
+    /// Returns the store's options: those fixed in the manifest, and the rest from the bundled configuration, if any.
     pub fn options(&self) -> DatabaseOptions {
         let manifest = self.text("data/manifest").unwrap_or_default();
         let line =
@@ -127,11 +127,11 @@ impl Bundle {
         config.map(|config| config.database).unwrap_or_default()
     }
 
-    /// Starts a store on the data, then again with a loss of power at each disk operation of that start: whatever was there
-    /// must still be there. Returns how many crashes that were.
+    /// Opens a store on the data, then repeats the startup with a power loss at each of its disk operations, and checks
+    /// that no data is lost. Returns the number of crashes tested.
     ///
     /// # Errors
-    /// If no store starts, or a start after a crash finds something else.
+    /// Fails if the store does not open, or if a crash changes the recovered sequences.
     pub fn recover(&self) -> Result<u64, Violation> {
         let options = self.options();
         let (first, operations) = self.start(&options, None);
@@ -151,7 +151,8 @@ impl Bundle {
         Ok(crashes)
     }
 
-    /// What a start says of the data, and its disk operations. With a crash it is the start after that.
+    /// Opens the store and returns its partition heads and the number of disk operations. If `crash` is set, a first
+    /// attempt crashes at that operation, and the result describes the second.
     fn start(&self, options: &DatabaseOptions, crash: Option<u64>) -> (Heads, u64) {
         run_with(crash.unwrap_or(0), SimConfig::default(), |host| async move {
             self.install(&host);
@@ -178,7 +179,7 @@ fn parsed<T: std::str::FromStr>(text: Option<&str>, otherwise: T) -> T {
     text.and_then(|text| text.parse().ok()).unwrap_or(otherwise)
 }
 
-/// Per partition the last sequence, or why a store does not start.
+/// The last sequence of each partition, or the error from opening the store.
 type Heads = Result<Vec<Result<Option<u64>, String>>, String>;
 
 fn heads(store: &Database) -> Heads {
@@ -189,16 +190,16 @@ fn heads(store: &Database) -> Heads {
 }
 
 impl Log {
-    /// Holds what clients were told against the log. Returns how many events were looked for.
+    /// Checks the recorded acknowledgements against the log. Returns the number of events checked.
     ///
     /// # Errors
-    /// The first answered event that is not in its place.
+    /// Fails at the first acknowledged event that is not at its reported position.
     pub fn check(&self, ops: &[Op]) -> Result<u64, Violation> {
         let mut checked = 0;
         for op in ops {
             let (Some(partition), Some(first)) = (op.partition, op.sequence) else { continue };
             for ((sequence, id), version) in (first..).zip(&op.ids).zip(&op.versions) {
-                // What lies before the whole segments is not in the bundle.
+                // Events before the first complete segment are not in the bundle.
                 if self.partitions.get(&partition).is_none_or(|(start, _)| sequence < *start) {
                     continue;
                 }

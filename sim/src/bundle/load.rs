@@ -7,23 +7,23 @@ use std::path::{Component, Path};
 use serde::Deserialize;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Format of the bundles that are understood.
+/// The supported version of the bundle format.
 const FORMAT: u64 = 1;
 
-/// Largest archive, before it is unpacked.
+/// Maximum size of the compressed archive.
 pub const MAX_PACKED_BYTES: usize = 1 << 30;
 
-/// Most bytes that it may unpack to, and most members.
+/// Limits on the unpacked size and on the number of archive members.
 const MAX_BYTES: u64 = 2 << 30;
 const MAX_MEMBERS: usize = 100_000;
 
-/// Longest file that a part may claim to be from.
+/// Maximum length that a part may declare for its source file.
 const MAX_FILE_BYTES: u64 = 1 << 36;
 
-/// An unpacked bundle whose hashes hold.
+/// An unpacked bundle with verified hashes.
 #[derive(Debug)]
 pub struct Bundle {
-    /// What it says of itself.
+    /// The bundle's metadata.
     pub about: About,
     members: BTreeMap<String, Vec<u8>>,
 }
@@ -32,66 +32,66 @@ pub struct Bundle {
 #[derive(Debug, Deserialize)]
 pub struct About {
     format: u64,
-    /// Version of the program that wrote it.
+    /// Version of the server that wrote the bundle.
     pub version: String,
-    /// Its commit, if the build knew it.
+    /// The server's commit hash, if it was known at build time.
     pub commit: Option<String>,
-    /// How much of the data directory it has.
+    /// The extent to which the data directory is included.
     pub data: String,
-    /// What was made unreadable.
+    /// The redaction that was applied.
     pub redaction: String,
-    /// Its other members.
+    /// The archive members other than `bundle.json`.
     pub parts: Vec<Part>,
 }
 
-/// A member, and which stretch of which file it is.
+/// An archive member, and the file range that it was copied from.
 #[derive(Debug, Deserialize)]
 pub struct Part {
-    /// Its name in the archive.
+    /// The member's name in the archive.
     pub path: String,
     len: u64,
     xxh3: String,
     /// The file's path inside the data directory.
     pub file: Option<String>,
-    /// Where the stretch begins.
+    /// Offset of the copied range in the file.
     #[serde(default)]
     pub offset: u64,
     /// Length of the whole file.
     #[serde(default)]
     pub file_len: u64,
-    /// Whether the file has nothing but zeros outside of it.
+    /// Whether the file contains only zeros outside the copied range.
     #[serde(default)]
     pub complete: bool,
 }
 
-/// Why something is no bundle.
+/// An error from reading a bundle.
 #[derive(Debug, thiserror::Error)]
 pub enum BundleError {
-    /// It cannot be unpacked.
+    /// The archive cannot be unpacked.
     #[error("failed to unpack it: {0}")]
     Unpack(#[from] io::Error),
-    /// It is larger than any bundle.
+    /// The archive exceeds the size or member limit.
     #[error("it has more than {MAX_MEMBERS} files or more than {MAX_BYTES} bytes")]
     TooLarge,
-    /// A member has a name that no bundle has.
+    /// A member is not a regular file with a safe relative path.
     #[error("{path:?} is not a safe relative path")]
     Path {
-        /// The name.
+        /// The member's path.
         path: String,
     },
-    /// Its list of contents cannot be read.
+    /// `bundle.json` is missing or invalid.
     #[error("bundle.json: {0}")]
     About(#[from] serde_json::Error),
-    /// It is of another time.
+    /// The format version is not supported.
     #[error("format {found} is not supported; expected format {FORMAT}")]
     Format {
-        /// Its format.
+        /// The bundle's format version.
         found: u64,
     },
-    /// A member is not what was packed.
+    /// A member does not match its recorded length or hash.
     #[error("{path} was modified or is corrupt: its length or hash does not match")]
     Altered {
-        /// Its name.
+        /// The member's path.
         path: String,
     },
 }
@@ -100,18 +100,18 @@ impl Bundle {
     /// Unpacks a compressed archive.
     ///
     /// # Errors
-    /// [`BundleError`].
+    /// Fails with a [`BundleError`] if the archive is not a valid bundle.
     pub fn read(packed: &[u8]) -> Result<Self, BundleError> {
         Self::read_tar(zstd::stream::read::Decoder::new(packed)?)
     }
 
-    /// The same of the archive inside.
+    /// Unpacks an uncompressed tar archive.
     ///
     /// # Errors
-    /// [`BundleError`].
+    /// Fails with a [`BundleError`] if the archive is not a valid bundle.
     pub fn read_tar(archive: impl Read) -> Result<Self, BundleError> {
         let mut members = BTreeMap::new();
-        // One byte more than allowed tells an archive that is too long from one that just fits.
+        // Reading one extra byte distinguishes an oversized archive from one that fits exactly.
         let mut archive = tar::Archive::new(archive.take(MAX_BYTES + 1));
         let mut left = MAX_BYTES;
         for entry in archive.entries()? {
@@ -150,18 +150,18 @@ impl Bundle {
         if is_same && fits { Ok(()) } else { Err(BundleError::Altered { path: part.path.clone() }) }
     }
 
-    /// Content of a member; `None` if it was not packed.
+    /// Returns the content of a member, or `None` if the archive lacks it.
     pub fn member(&self, path: &str) -> Option<&[u8]> {
         self.members.get(path).map(Vec::as_slice)
     }
 
-    /// The same as text.
+    /// Returns the content of a member as text.
     pub fn text(&self, path: &str) -> Option<String> {
         self.member(path).map(|bytes| String::from_utf8_lossy(bytes).into_owned())
     }
 }
 
-/// Whether a path goes nowhere but down.
+/// Returns whether a path is relative and cannot escape its base directory.
 fn is_plain(path: &str) -> bool {
     !path.is_empty() && Path::new(path).components().all(|it| matches!(it, Component::Normal(_)))
 }
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_altered_or_leads_elsewhere_is_refused() {
+    fn modified_members_and_unsafe_paths_are_rejected() {
         let part = |hash: u64| json!([{ "path": "a", "len": 1, "xxh3": format!("{hash:016x}") }]);
         let good = about(part(xxh3_64(b"x")));
         let bundle = Bundle::read_tar(&*archive(&[("a", b"x"), ("bundle.json", &good)])).unwrap();

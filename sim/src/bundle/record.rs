@@ -8,34 +8,34 @@ use super::load::Bundle;
 /// A request, from `ops.jsonl`.
 #[derive(Debug, Clone, Deserialize)]
 pub struct Op {
-    /// When it was taken, in microseconds since 1970.
+    /// Arrival time, in microseconds since 1970.
     pub t_us: u64,
-    /// Until its answer.
+    /// Time until the reply, in microseconds.
     #[serde(default)]
     pub took_us: u64,
-    /// Its connection.
+    /// Id of the connection.
     pub conn: u64,
-    /// Its name; none if it could not be understood.
+    /// The command name, or `None` if the request could not be parsed.
     pub cmd: Option<String>,
-    /// The partition it was about.
+    /// The target partition.
     pub partition: Option<u16>,
     /// `ok`, an error code, or `unanswered`.
     pub outcome: String,
-    /// The partition key given.
+    /// The partition key, if the client supplied one.
     pub key: Option<String>,
-    /// The stream asked about.
+    /// The target stream of a read.
     pub stream: Option<String>,
-    /// First position, last position and most events of a scan.
+    /// Start position, end position and maximum event count of a scan.
     pub range: Option<[u64; 3]>,
-    /// What it appends.
+    /// The events to append.
     #[serde(default)]
     pub events: Vec<OpEvent>,
-    /// Sequence that the first event got.
+    /// Sequence assigned to the first event.
     pub sequence: Option<u64>,
-    /// Versions that the events got.
+    /// Stream versions assigned to the events.
     #[serde(default)]
     pub versions: Vec<u64>,
-    /// Ids that they have.
+    /// Ids of the events.
     #[serde(default)]
     pub ids: Vec<String>,
 }
@@ -43,56 +43,56 @@ pub struct Op {
 /// An event of an append.
 #[derive(Debug, Clone, Deserialize)]
 pub struct OpEvent {
-    /// Its stream.
+    /// The stream id.
     pub stream: String,
-    /// What the stream was to be at.
+    /// The expected stream version.
     pub expected: OpExpected,
-    /// Bytes of its payload.
+    /// Payload size in bytes.
     pub payload_len: usize,
 }
 
-/// An expected version as it was written down.
+/// An expected version in its recorded form.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(untagged)]
 pub enum OpExpected {
-    /// Exactly this one.
+    /// An exact version.
     Version(u64),
     /// `any`, `exists` or `empty`.
     Word(String),
 }
 
-/// Something that happened to the server, from `events.jsonl`.
+/// A lifecycle event or fault of the server, from `events.jsonl`.
 #[derive(Debug, Clone, Deserialize)]
 pub struct Note {
-    /// When, in microseconds since 1970.
+    /// Timestamp in microseconds since 1970.
     pub t_us: u64,
-    /// What: `start`, `stop`, `bucket`, `stall`, `clock_step`, …
+    /// The kind of event: `start`, `stop`, `bucket`, `stall`, `clock_step`, …
     pub event: String,
-    /// The system's number of a disk error.
+    /// The OS error number of a disk error.
     pub errno: Option<i32>,
-    /// How long all tasks waited.
+    /// Duration of a stall of all tasks.
     pub late_ms: Option<u64>,
-    /// How far the wall clock was set.
+    /// Size of a wall clock step.
     pub by_ms: Option<i64>,
 }
 
-/// What a bundle tells of the past.
+/// The history recorded in a bundle.
 #[derive(Debug, Clone, Default)]
 pub struct Record {
-    /// Requests, by the time they were taken.
+    /// Requests in arrival order.
     pub ops: Vec<Op>,
-    /// What happened, oldest first.
+    /// Server events, oldest first.
     pub notes: Vec<Note>,
 }
 
 impl Record {
-    /// What a bundle has of it.
+    /// Extracts the history from a bundle.
     pub fn of(bundle: &Bundle) -> Self {
         let text = |member| bundle.text(member).unwrap_or_default();
         Self::read(&text("ops.jsonl"), &text("events.jsonl"))
     }
 
-    /// Reads both rings. A line that cannot be read, as the first one with its format, is left out.
+    /// Parses both logs. Skips lines that do not parse, such as the format header.
     pub fn read(ops: &str, notes: &str) -> Self {
         let mut ops: Vec<Op> = lines(ops);
         ops.sort_by_key(|op| op.t_us);

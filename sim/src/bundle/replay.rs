@@ -1,7 +1,7 @@
 //! Converts a server's record into a run of the lane `everything`, with the same requests, timing and faults.
 //!
-//! It begins with an empty store, and keys and streams have other names: places are kept, not what is stored there. Threads
-//! of the real server are not repeated, so the same fault may need other seeds around it ([`around`]).
+//! The run starts with an empty store and renames keys and streams, so it preserves the access pattern but not the
+//! data. The real server's thread schedule is not reproduced, so a failure may need several seeds ([`around`]).
 
 use std::collections::BTreeMap;
 
@@ -18,30 +18,30 @@ use crate::timeline::field;
 use crate::trace::Event;
 use crate::workload::plan::{ClientPlan, EventPlan, Expect, Request, Step};
 
-/// Connections that are replayed, those with the most requests first.
+/// Maximum number of connections to replay. The busiest are chosen.
 pub const MOST_CLIENTS: usize = 100;
 
-/// Longest run.
+/// Maximum duration of a run.
 const MOST_MS: u64 = 600_000;
 
 /// Largest segment of a simulated store.
 const MOST_SEGMENT_BYTES: u64 = 64 << 20;
 
-/// Longest time for which a node is down after a crash.
+/// Maximum downtime of a node after a crash.
 const MOST_DOWN_MS: u64 = 2_000;
 
-/// What a request takes in a run, with its answer.
+/// Assumed round-trip time of a simulated request.
 const REQUEST_US: u64 = 5_000;
 
-/// Error numbers of the system: an error of the device, and no space.
+/// OS error numbers for an I/O error and a full disk.
 const EIO: i32 = 5;
 const ENOSPC: i32 = 28;
 
-/// The run that does what `record` says; `None` if it has no request that can be repeated.
+/// Builds the run that replays `record`. Returns `None` if no request can be replayed.
 pub fn spec(record: &Record, options: &DatabaseOptions) -> Option<RunSpec> {
     let mut places = Places::default();
     record.ops.iter().for_each(|op| places.learn(op));
-    // In the order of time: what a version is relative to depends on all connections.
+    // Convert in time order, because relative versions depend on the appends of all connections.
     let asked = record.ops.iter().filter_map(|op| Some((op, request(op, &mut places)?)));
     let mut connections: BTreeMap<u64, Vec<Asked<'_>>> = BTreeMap::new();
     asked.for_each(|asked| connections.entry(asked.0.conn).or_default().push(asked));
@@ -62,10 +62,10 @@ pub fn spec(record: &Record, options: &DatabaseOptions) -> Option<RunSpec> {
     })
 }
 
-/// A request with what was written down of it.
+/// A recorded request and its simulated equivalent.
 type Asked<'a> = (&'a Op, Request);
 
-/// Requests by connection, those with most first.
+/// Returns the requests of the busiest connections, busiest first.
 fn busiest<T>(connections: BTreeMap<u64, Vec<T>>) -> Vec<Vec<T>> {
     let mut connections: Vec<Vec<T>> = connections.into_values().collect();
     connections.sort_by_key(|asked| std::cmp::Reverse(asked.len()));
@@ -73,7 +73,7 @@ fn busiest<T>(connections: BTreeMap<u64, Vec<T>>) -> Vec<Vec<T>> {
     connections
 }
 
-/// Turns the record's time into that of the run, in which a request takes longer than on a real machine.
+/// Scales recorded time to simulated time, because simulated requests are slower than real ones.
 struct Pace {
     start_us: u64,
     factor: u64,
@@ -99,7 +99,7 @@ impl Pace {
     }
 }
 
-/// The same requests on a peculiar machine, with more that goes wrong.
+/// Returns a variation of `spec` with the same requests, a random machine and additional faults.
 pub fn around(spec: &RunSpec, seed: u64) -> RunSpec {
     let drawn = RunSpec::draw_with(seed, &Choices::single_server());
     let clients = u8::try_from(spec.clients.len()).unwrap_or(u8::MAX);
@@ -110,7 +110,7 @@ pub fn around(spec: &RunSpec, seed: u64) -> RunSpec {
     RunSpec { seed, machine: drawn.machine, nemesis, ..spec.clone() }
 }
 
-/// Appends that ended otherwise than in the record, by connection; at most `limit`.
+/// Describes up to `limit` appends whose replayed outcome differs from the record, grouped by connection.
 pub fn differences(record: &Record, events: &[Event], limit: usize) -> Vec<String> {
     let mut lines = Vec::new();
     let mut connections: BTreeMap<u64, Vec<&Op>> = BTreeMap::new();
@@ -134,7 +134,7 @@ pub fn differences(record: &Record, events: &[Event], limit: usize) -> Vec<Strin
     lines
 }
 
-/// How the appends of a client ended, in the order in which they were sent.
+/// Returns the outcomes of a client's appends, in the order sent.
 fn outcomes(events: &[Event], client: &str) -> Vec<&'static str> {
     let mut order = Vec::new();
     let mut ended = BTreeMap::new();
@@ -154,30 +154,30 @@ fn outcomes(events: &[Event], client: &str) -> Vec<&'static str> {
     order.iter().map(|op| ended.get(op).copied().unwrap_or("unanswered")).collect()
 }
 
-/// An append that was understood, and so can be asked for again.
+/// Returns whether `op` is a valid append, which can be replayed.
 fn is_append(op: &Op) -> bool {
     !op.events.is_empty() && !matches!(op.outcome.as_str(), "INVALIDARG" | "ERR" | "NOAUTH")
 }
 
-/// What runs can ask for.
+/// Returns whether the simulator can replay `op`.
 fn is_request(op: &Op) -> bool {
     let reads = ["EGET", "ESCAN", "EPSCAN", "ESVER", "EPSEQ", "PING"];
     is_append(op) || op.cmd.as_deref().is_some_and(|name| reads.contains(&name))
 }
 
-/// Keys and streams by their numbers, and how far streams were.
+/// Maps recorded keys and streams to indexes, and tracks stream versions.
 #[derive(Default)]
 struct Places {
     keys: Vec<String>,
     streams: Vec<Vec<String>>,
-    /// A key of each partition.
+    /// The index of one key in each partition.
     of_partition: BTreeMap<u16, u32>,
     /// Next version by key and stream.
     next: BTreeMap<(u32, u32), u64>,
 }
 
 impl Places {
-    /// The place of a stream; without a key its own.
+    /// Returns the key index and stream index of a stream. A stream without a key gets a key of its own.
     fn place(&mut self, key: Option<&String>, stream: &str) -> (u32, u32) {
         let key = key.cloned().unwrap_or_else(|| format!("of {stream}"));
         let at = number(&mut self.keys, &key);
@@ -213,7 +213,7 @@ impl Places {
     }
 }
 
-/// Expected versions are relative in a run: those that were met are met again.
+/// Converts an expected version to the simulator's relative form, so that one that matched matches again.
 fn expect(expected: &OpExpected, next: Option<u64>, was_refused: bool) -> Expect {
     let missed_by = i64::from(was_refused);
     match (expected, next) {
@@ -238,7 +238,7 @@ fn to_u32(number: usize) -> u32 {
     u32::try_from(number).unwrap_or(u32::MAX)
 }
 
-/// What came while an answer was due is sent together with what came before.
+/// Groups requests into steps. A request that arrived while a reply was pending is pipelined with the previous one.
 fn steps(asked: Vec<Asked<'_>>, pace: &Pace) -> Vec<Step> {
     let mut steps: Vec<Step> = Vec::new();
     let mut answered_us = pace.start_us;
@@ -327,19 +327,19 @@ fn settings(
     }
 }
 
-/// What went wrong, at its time.
+/// Converts the recorded faults into a fault schedule.
 fn nemesis(record: &Record, pace: &Pace, faults_ms: u64) -> Vec<Scheduled> {
     let mut acts = Vec::new();
     let mut was_stopped = true;
     for note in &record.notes {
-        // Of what was before the first request nothing can be repeated.
+        // Faults before the first request cannot be replayed.
         let is_late = note.t_us >= pace.start_us;
         let last_us =
             record.ops.iter().map(|op| op.t_us).take_while(|t_us| *t_us < note.t_us).last();
         let since_us = last_us.unwrap_or(note.t_us);
         let down_ms = ((note.t_us - since_us) / 1_000).clamp(1, MOST_DOWN_MS);
         let (at_us, act) = match note.event.as_str() {
-            // A start without a stop before it followed a crash, which was right after the last request.
+            // A start without a preceding stop implies a crash. Place the crash right after the last request.
             "start" if !was_stopped => (since_us, Some(Act::Power { node: 0, down_ms })),
             "stop" => (note.t_us, Some(Act::Stop { node: 0, down_ms: 1 })),
             _ => (note.t_us, fault(note)),
@@ -383,7 +383,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_becomes_requests_with_their_times_and_its_crash_an_act() {
+    fn record_converts_to_timed_requests_and_a_scheduled_crash() {
         let event = |expected: serde_json::Value| json!([{ "stream": "s", "expected": expected, "payload_len": 9 }]);
         let ops = vec![
             op(1_000_000, json!({ "events": event(json!(41)), "versions": [42], "sequence": 9 })),

@@ -55,7 +55,7 @@ enum Command {
 }
 
 impl Cli {
-    /// Does what was asked; the process' exit code.
+    /// Runs the command and returns the process exit code.
     pub fn run(self) -> u8 {
         quiet_panics();
         let result = match self.command {
@@ -79,13 +79,13 @@ impl Cli {
     }
 }
 
-/// One line of the report.
+/// Prints one line of the report.
 #[expect(clippy::print_stdout, reason = "this is the simulator's report")]
 pub(super) fn say(line: &str) {
     println!("{line}");
 }
 
-/// Why a command could not do what was asked.
+/// A usage or file error that stops a command.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Wrong {
     #[error("{0}")]
@@ -110,7 +110,7 @@ pub(super) enum Wrong {
     },
 }
 
-/// Reads `0..100` or `0x51f0..0x5200`.
+/// Parses a seed range such as `0..100` or `0x51f0..0x5200`.
 pub(super) fn parse_seeds(text: &str) -> Result<(u64, u64), String> {
     let (first, next) = text.split_once("..").ok_or("expected a range such as 0..100")?;
     let seed = |text: &str| parse_seed(text).map_err(|error| format!("{text:?}: {error}"));
@@ -120,7 +120,7 @@ pub(super) fn parse_seeds(text: &str) -> Result<(u64, u64), String> {
     }
 }
 
-/// Reads the name of a deliberate bug.
+/// Validates the name of a deliberate bug.
 pub(super) fn parse_mutant(name: &str) -> Result<String, String> {
     let known: Vec<&str> = all().map(|mutant| mutant.name).collect();
     match known.contains(&name) {
@@ -129,7 +129,7 @@ pub(super) fn parse_mutant(name: &str) -> Result<String, String> {
     }
 }
 
-/// Reads `90s`, `10m` or `2h`.
+/// Parses a duration such as `90s`, `10m` or `2h`.
 pub(super) fn parse_budget(text: &str) -> Result<Duration, String> {
     let wrong = || format!("{text:?} is not a duration such as 90s, 10m or 2h");
     let (number, unit) = text.split_at_checked(text.len().saturating_sub(1)).ok_or_else(wrong)?;
@@ -143,10 +143,10 @@ pub(super) fn parse_budget(text: &str) -> Result<Duration, String> {
     Ok(Duration::from_secs(number.saturating_mul(seconds)))
 }
 
-/// A seed as decimal or `0x` hexadecimal number.
+/// Parses a decimal or `0x` hexadecimal seed.
 ///
 /// # Errors
-/// If it is neither.
+/// Fails if `text` is neither.
 pub fn parse_seed(text: &str) -> Result<u64, ParseIntError> {
     match text.strip_prefix("0x") {
         Some(hex) => u64::from_str_radix(hex, 16),
@@ -154,12 +154,12 @@ pub fn parse_seed(text: &str) -> Result<u64, ParseIntError> {
     }
 }
 
-/// Panics of the simulated product are violations and reported as such.
+/// Silences the panic hook, because panics in simulated code are reported as violations.
 fn quiet_panics() {
     std::panic::set_hook(Box::new(|_| {}));
 }
 
-/// Real time, for the report alone.
+/// Measures real time, which is used only for reporting.
 #[expect(
     clippy::disallowed_types,
     clippy::disallowed_methods,
@@ -168,7 +168,7 @@ fn quiet_panics() {
 pub(super) mod watch {
     use std::time::{Duration, Instant};
 
-    /// Measures from its making on.
+    /// Measures the time since its creation.
     #[derive(Debug, Clone, Copy)]
     pub(in crate::cli) struct Stopwatch(Instant);
 
@@ -183,7 +183,7 @@ pub(super) mod watch {
     }
 }
 
-/// A bar for what takes long; it goes to stderr, and only to a terminal.
+/// Creates a progress bar, which is drawn on stderr only if that is a terminal.
 pub(super) fn bar(length: u64, unit: &str) -> ProgressBar {
     let style =
         ProgressStyle::with_template(&format!("{{bar:40}} {{pos}}/{{len}} {unit}  {{eta}} left"));
@@ -197,7 +197,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn seeds_and_times_are_read_as_people_write_them() {
+    fn seed_ranges_and_durations_are_parsed_and_validated() {
         assert_eq!(parse_seeds("0x10..20"), Ok((16, 20)));
         assert!(parse_seeds("10").is_err() && parse_seeds("a..b").is_err());
         assert!(parse_seeds("5..5").is_err() && parse_seeds("5..2").is_err(), "nothing would run");
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn a_misspelled_bug_is_no_clean_run() {
+    fn unknown_mutant_name_is_rejected() {
         assert_eq!(parse_mutant("skip_sync"), Ok("skip_sync".to_owned()));
         assert!(parse_mutant("skip_sink").is_err_and(|error| error.contains("skip_sync")));
     }

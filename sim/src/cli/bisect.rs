@@ -7,11 +7,11 @@ use std::process::Command;
 use super::args::{Wrong, say};
 use super::replay::{CLEAN, load};
 
-/// The work tree, which stays for the next search, and what is built there.
+/// The work tree, which is reused by later searches, and its build directory.
 const TREE: &str = "target/bisect/tree";
 const BUILT: &str = "target/bisect/target";
 
-/// What `git bisect run` takes for "cannot be tested".
+/// The exit code that makes `git bisect run` skip a commit.
 const SKIP: u8 = 125;
 
 #[derive(Debug, clap::Args)]

@@ -11,7 +11,8 @@ use crate::shrink::{Limits, shrink};
 use crate::spec::RunSpec;
 use crate::{files, timeline};
 
-/// Makes `spec`, which ends with `signature`, smaller and writes what is left to `out`. False if it did not fail again.
+/// Shrinks `spec`, which fails with `signature`, and saves the result in `out`. Returns false if the failure does not
+/// recur.
 pub(super) fn keep(
     spec: &RunSpec,
     signature: &str,

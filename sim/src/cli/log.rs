@@ -8,7 +8,7 @@ use tracing_subscriber::filter::ParseError;
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::FormatTime;
 
-/// Milliseconds since the run began, and the machine.
+/// Prefixes log lines with the simulated time in milliseconds and the machine number.
 struct WorldTime;
 
 impl FormatTime for WorldTime {
@@ -18,12 +18,12 @@ impl FormatTime for WorldTime {
     }
 }
 
-/// Understands a filter; it is large.
+/// Parses a log filter. The result is boxed because the type is large.
 pub(super) fn parse_filter(text: &str) -> Result<Box<EnvFilter>, ParseError> {
     text.parse().map(Box::new)
 }
 
-/// Prints them to stderr from now on.
+/// Installs a subscriber that prints the logs to stderr.
 pub(super) fn print_logs(filter: EnvFilter) {
     let logs = tracing_subscriber::fmt().with_env_filter(filter).with_timer(WorldTime);
     logs.with_ansi(false).with_writer(std::io::stderr).init();

@@ -55,7 +55,7 @@ pub(super) fn run(args: &MutantArgs) -> Result<u8, Wrong> {
     Ok(unexplained.min(1))
 }
 
-/// Changes the results that are kept with the sources.
+/// Applies `change` to the results file in the repository.
 pub(super) fn keep_results(change: impl FnOnce(&mut Results)) -> Result<(), Wrong> {
     let wrong = |source| Wrong::File { path: PATH.into(), source };
     let mut results = Results::load(Path::new(".")).map_err(wrong)?;

@@ -150,7 +150,7 @@ pub(super) fn check_determinism(args: &DeterminismArgs) -> u8 {
     let progress = bar(args.seeds.1 - args.seeds.0, "seeds");
     for seed in args.seeds.0..args.seeds.1 {
         let first = campaign.run_seed(seed);
-        // Another run in between: nothing of it may be left.
+        // Run another seed in between, to detect state that leaks from one run to the next.
         campaign.run_seed(seed ^ 0x00ff_0000);
         let second = campaign.run_seed(seed);
         all = all.rotate_left(7) ^ first.trace_hash;
@@ -169,7 +169,7 @@ pub(super) fn check_determinism(args: &DeterminismArgs) -> u8 {
     u8::from(different > 0)
 }
 
-/// The first line that differs, with those before it.
+/// Prints the first trace line that differs between two runs, and the lines before it.
 fn show_difference(campaign: &Campaign, seed: u64) {
     const BEFORE: usize = 20;
     let loud = Campaign { trace_lines: usize::MAX, ..campaign.clone() };

@@ -12,7 +12,7 @@ use crate::files;
 use crate::lane::everything::{self, Options};
 use crate::violation::Violation;
 
-/// Appends that ended otherwise, at most so many are told.
+/// Maximum number of differing append outcomes to print.
 const MOST_DIFFERENCES: usize = 5;
 
 #[derive(Debug, clap::Args)]
@@ -102,7 +102,7 @@ fn introduce(bundle: &Bundle) {
     }
 }
 
-/// Checks what is stored; the number of promises found broken.
+/// Checks the bundled data and returns the number of violations.
 fn look_at_data(bundle: &Bundle, record: &Record) -> u32 {
     if !bundle.has_data() {
         say("data     none");

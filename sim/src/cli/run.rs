@@ -1,4 +1,4 @@
-//! `sim run`: seeds, a progress bar, and for each kind of failure a small repro file.
+//! `sim run`: runs a range of seeds and writes a shrunk repro file for each kind of failure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -74,7 +74,7 @@ pub(super) struct RunArgs {
     out: PathBuf,
 }
 
-/// Failures of different kinds that are made smaller; more of them are only listed.
+/// Maximum number of distinct failures to shrink. Any others are only listed.
 const MOST_SHRUNK: usize = 5;
 
 pub(super) fn run(args: RunArgs) -> Result<u8, Wrong> {
@@ -160,7 +160,7 @@ fn report(campaign: &Campaign, summary: &Summary, took: Duration) {
     say(&format!("         {}", counts.join("  ")));
 }
 
-/// Runs, not seeds, that a core does in an hour.
+/// Returns the throughput in runs (not seeds) per CPU hour.
 fn per_cpu_hour(campaign: &Campaign, summary: &Summary, took: Duration) -> u64 {
     let times = if campaign.repeats == Repeats::Twice { 2 } else { 1 };
     let cpu_ms = u64::try_from(took.as_millis()).unwrap_or(u64::MAX).max(1) * campaign.jobs as u64;

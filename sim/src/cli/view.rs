@@ -47,7 +47,7 @@ pub(super) fn timeline(args: &TimelineArgs) -> Result<u8, Wrong> {
     Ok(0)
 }
 
-/// Writes the page on placement.
+/// Writes the documentation page on replica placement.
 pub(super) fn placement() -> Result<u8, Wrong> {
     for (path, text) in crate::placement::PATHS.into_iter().zip(crate::placement::page()) {
         let written = crate::files::write(path.as_ref(), &text);

@@ -1,8 +1,8 @@
-//! The disk lane (1): one embedded store on a simulated disk, crashed and recovered again and again.
+//! The lane `disk`: one embedded store on a simulated disk, which crashes and recovers repeatedly.
 //!
-//! A run is a row of boots. Each opens the store, checks what must be there, lets clients work and ends by a crash
-//! somewhere (also inside the start or the close), a kill or an orderly close. The last boot is quiet: everything is
-//! read back and compared with the model and with the independent reader.
+//! A run is a series of boots. Each opens the store, checks the recovered state, runs clients, and ends with a crash at
+//! any point (including startup and close), a kill or a clean close. The last boot has no faults: all data is read back
+//! and compared with the model and with the independent reader.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -22,44 +22,44 @@ use crate::watch::Watch;
 use crate::workload::client::Client;
 use crate::workload::judge::World;
 
-/// Where the store is on the simulated machine.
+/// The data directory on the simulated machine.
 const DIR: &str = "/data";
 
-/// What a start reads of any segment: its header.
+/// Bytes that startup reads for the header of each segment.
 const HEADER_READ_BYTES: u64 = 4 << 10;
 
-/// What it reads of the log to find the last frame that a checkpoint covers; a longer one is read again, whole.
+/// Bytes that startup reads to find the last frame covered by a checkpoint. A longer frame is read again in full.
 const LAST_FRAME_READ_BYTES: u64 = 4 << 10;
 
-/// What it may read beside frames where it scans them: they are read in pieces, and a piece again where a frame
-/// crosses its end.
+/// Allowance for extra reads during a frame scan, which reads in chunks and rereads where a frame crosses a chunk
+/// boundary.
 const SCAN_READS_BYTES: u64 = 256 << 10;
 
-/// Events that the second start after the end is asked for by their ids.
+/// Number of events looked up by id in the second of the final verification boots.
 const SECOND_LOOK_IDS: usize = 50;
 
-/// Quiet attempts to open at the end of a run: faults that still wait for their operation may spoil some.
+/// Maximum number of attempts to open the store at the end of a run. Some may fail on faults that are still armed.
 const LAST_OPENS: u32 = 12;
 
-/// What a run did, for reports.
+/// Statistics of a run.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Report {
-    /// Boots that ended.
+    /// Number of completed boots.
     pub cycles: u64,
-    /// Of them by losing power.
+    /// Number of boots that ended in a power loss.
     pub power_losses: u64,
-    /// Answered appends.
+    /// Number of acknowledged appends.
     pub acks: u64,
     /// Events durable at the end.
     pub events: u64,
-    /// Starts that met a torn tail.
+    /// Number of torn tails that recovery found.
     pub torn: u64,
     /// Hits of coverage marks.
     pub marks: BTreeMap<Site, u64>,
 }
 
 impl Report {
-    /// The same as numbers by name.
+    /// Converts the report to named counters.
     pub fn tally(self) -> Tally {
         let counts = [
             ("boots", self.cycles),
@@ -80,16 +80,16 @@ pub(super) struct Run<'a> {
     pub(super) dir: PathBuf,
     pub(super) draw: Prng,
     report: Report,
-    /// Which sync of the boot the power is to interrupt, once it is open.
+    /// The sync that a power loss will interrupt, counted from when the store has opened.
     pub(super) torn_sync: Option<u64>,
     /// Whether the last boot ended by an orderly close.
     was_closed: bool,
 }
 
-/// Runs `spec` on `host` until its end or the first violation.
+/// Runs `spec` on `host` to completion.
 ///
 /// # Errors
-/// The violation.
+/// Returns the first violation.
 pub async fn run(host: SimHost, spec: &DiskSpec) -> Result<Report, Violation> {
     let mut run = Run::new(host, spec);
     let outcome = run.cycles().await;
@@ -163,7 +163,7 @@ impl<'a> Run<'a> {
         self.boundary()
     }
 
-    /// Now and then somebody sets the clock back while the store is down.
+    /// Occasionally sets the wall clock back while the store is down.
     fn set_clock_back(&self) {
         let key = self.world.host.boots().wrapping_mul(0x636c_6f63_6b21);
         let mut draw = Prng::new(self.spec.seed ^ key);
@@ -172,8 +172,8 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// A store that refuses appends after a failed sync is started again, as a rule, on a machine that goes on: what it has in
-    /// memory is all that the next start sees.
+    /// Chooses how the boot ends. A store that is poisoned by a failed sync is usually restarted without a power loss,
+    /// so that recovery sees data that exists only in the page cache.
     fn after_faults(&self, kind: CrashKind, watch: &Watch) -> CrashKind {
         let is_poisoned = (0..self.spec.buckets).any(|bucket| watch.is_poisoned(bucket));
         let key = self.world.host.boots().wrapping_mul(0x9e37_79b9_7f4a_7c15);
@@ -181,7 +181,7 @@ impl<'a> Run<'a> {
         if is_poisoned && is_restarted && self.world.host.is_up() { CrashKind::Kill } else { kind }
     }
 
-    /// What must hold whenever the host is down.
+    /// Checks the invariants that must hold whenever the host is down.
     fn boundary(&self) -> Checked {
         self.world.ledger.borrow_mut().crashed(self.world.host.boots());
         if self.world.trouble == Trouble::Lying {
@@ -192,7 +192,7 @@ impl<'a> Run<'a> {
         ghost.sealed_are_final(&self.world.host)
     }
 
-    /// Opens the store; `None` if an injected error excuses that it did not open.
+    /// Opens the store. Returns `None` if opening fails and an injected fault can explain it.
     async fn open(
         &self,
         io: sierradb_io::Io,
@@ -220,10 +220,12 @@ impl<'a> Run<'a> {
         Ok(Some(db))
     }
 
-    /// What the start to come may read of segments: of a sealed one its header, of each other one also what lies
-    /// behind its last frame, twice (once for frames, once for the verdict), and that frame; without a close before
-    /// also the frames. A segment with an index file but without a frame behind it counts as not sealed: where a torn
-    /// first batch of its successor is cut, it is the active one again.
+    /// Returns the maximum number of segment bytes that the next startup may read.
+    ///
+    /// For a sealed segment, that is the header. For any other, it also includes the last frame and, twice, the space
+    /// after it (once to look for frames, once to classify the tail). After an unclean stop, it includes all frames. An
+    /// indexed segment counts as unsealed if no later segment has a frame, because it becomes active again when its
+    /// successor's torn first batch is truncated.
     fn start_limit(&self) -> u64 {
         let ghost = self.world.ghost.borrow();
         let files = self.world.host.files();
@@ -251,7 +253,7 @@ impl<'a> Run<'a> {
         limit
     }
 
-    /// Clients at work.
+    /// Verifies the recovered state, then runs the clients for one boot.
     async fn work(&self, db: &Database, watch: &Watch, cycle: u32) -> Checked {
         if self.spec.trouble == Trouble::Lying {
             self.nothing_beyond_the_log(db)?;
@@ -273,8 +275,9 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    /// A disk that loses all it lied about leaves the log a prefix of what it was: a start may not go by what lies
-    /// beyond. Sealed segments are not read at a start; their index files vouch for them.
+    /// Checks that recovery reports no sequence beyond the end of the log. This applies if a lying disk loses all
+    /// falsely synced data, which leaves a prefix of the log. Buckets with sealed segments are skipped, because startup
+    /// trusts their index files.
     fn nothing_beyond_the_log(&self, db: &Database) -> Checked {
         if self.spec.machine.survival != Survival::Permille(0) {
             return Ok(());
@@ -290,7 +293,7 @@ impl<'a> Run<'a> {
         };
         let stored = Ghost::count_seen(&self.dir, self.spec.buckets, &self.world.host);
         for partition in (0..self.spec.partitions).filter(|it| !is_sealed(*it)) {
-            // A bucket that found its log damaged refuses to tell.
+            // A bucket that has detected corruption returns an error.
             if let Ok(Some(last)) = db.partition_sequence(PartitionId(partition)) {
                 let found = stored.get(&partition).copied().unwrap_or(0);
                 index_scan::start_claims(partition, last + 1, found)?;
@@ -299,12 +302,12 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    /// Fills the disk up, works on, frees it, and expects appends to work again.
+    /// Fills the disk, continues the workload, frees the space, and checks that appends succeed again.
     async fn fill(&self, db: &Database, watch: &Watch, client: &mut Client<'_>) -> Checked {
         self.world.host.inject(Fault::Fill { free_bytes: 4_096 });
         *self.world.is_full.borrow_mut() = true;
         client.work(self.spec.operations).await?;
-        // By now the store has looked at the space that is left.
+        // Give the store time to check the free space.
         world_sleep(Duration::from_secs(2)).await;
         client.work(2 * self.spec.operations).await?;
         self.world.host.inject(Fault::Free);
@@ -320,11 +323,11 @@ impl<'a> Run<'a> {
         client.work(self.spec.operations / 2 + 1).await
     }
 
-    /// The last boots: quiet, everything is read back.
+    /// Runs the final boots, which inject no new faults and read all data back.
     async fn finish(&mut self) -> Checked {
         for attempt in 0..LAST_OPENS {
             if attempt + 1 == LAST_OPENS {
-                // Each start so far met a fault that was armed before: the last one must be a healthy one.
+                // Every attempt so far hit a previously armed fault. Clear the faults for the last attempt.
                 self.world.host.heal();
             }
             let watch = Watch::default();
@@ -335,7 +338,7 @@ impl<'a> Run<'a> {
             self.was_closed = true;
             self.world.host.kill();
             self.boundary()?;
-            // Twice: what the first one wrote must not change what the second one finds.
+            // Open and verify again: the writes of the first recovery must not change the result of the second.
             if attempt + 1 < LAST_OPENS && self.spec.trouble == Trouble::Crashes {
                 let io = watch.listen(&self.world.host.boot());
                 if let Some(db) = self.open(io, &Watch::default()).await? {

@@ -1,5 +1,5 @@
-//! Lane 2 with SierraDB's own nodes: three to five databases that keep one history, whatever becomes of messages and
-//! machines. Clients sit in the nodes, so nothing but replication stands between them and the disks.
+//! The lane `replica`: three to five SierraDB nodes that must keep one history despite message and machine faults.
+//! Clients run inside the nodes, so only replication lies between them and the disks.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,58 +35,59 @@ mod trail;
 /// The data directory of every machine.
 const DIR: &str = "/data";
 
-/// How often it is looked who leads.
+/// Interval between polls of the bucket leaders.
 const LOOK_MS: u64 = 20;
 
-/// How long a stream is young. For half of that time it is only asked for.
+/// Interval at which clients switch to a new stream. For the first half of it, appends expect the stream to exist, and
+/// so do not create it.
 const YOUNG_NS: u64 = 8_000_000_000;
 
-/// In so long a quick scrub reads everything: twice while all is healthy.
+/// Duration of a full pass of the fast scrub. Two passes fit into the fault-free phase.
 const SCRUB_INTERVAL: Duration = Duration::from_secs(4);
 
-/// Part of the key of events that are sent right behind others.
+/// The event id bit that marks the second append of a pipelined pair.
 const BEHIND: u64 = 1 << 63;
 
-/// What all clients of a run have seen.
+/// The combined observations of all clients in a run.
 #[derive(Default)]
 struct Book {
-    /// Event by partition and sequence, as first told by anybody.
+    /// The first event id observed at each partition and sequence.
     history: BTreeMap<(u16, u64), u128>,
-    /// Places of acknowledged events.
+    /// Partition and sequence of each acknowledged event.
     acked: BTreeMap<u128, (u16, u64)>,
-    /// All that was ever submitted.
+    /// Ids of all submitted events.
     submitted: BTreeSet<u128>,
-    /// The last version of each stream that anybody was told.
+    /// The highest acknowledged version of each stream.
     versions: BTreeMap<StreamId, u64>,
-    /// Who was told which version of which stream.
+    /// The id of the event acknowledged at each stream version.
     owners: BTreeMap<(StreamId, u64), u128>,
-    /// Refused for good: must never be stored.
+    /// Ids of definitely rejected events, which must never be stored.
     refused: BTreeSet<u128>,
     counts: BTreeMap<&'static str, u64>,
     violation: Option<Violation>,
-    /// Appends answered since all faults ended.
+    /// Number of appends acknowledged since all faults ended.
     calm_acks: u64,
-    /// Machines that hold a bucket, from 0.
+    /// The zero-based numbers of the machines that hold each bucket.
     holders: BTreeMap<u16, Vec<usize>>,
-    /// Who led each bucket in each term.
+    /// The leader of each bucket in each term.
     leaders: BTreeMap<(u16, u64), NodeId>,
-    /// Who shall lead the first bucket.
+    /// The target of a pending leadership transfer for bucket 0.
     next_leader: Option<NodeId>,
-    /// Where the last answered events are on the disks.
+    /// Disk positions of the most recently acknowledged events.
     bookmarks: Bookmarks,
-    /// How often the machine whose disk rotted had been mended by then.
+    /// The machine with bit rot, and its repair count when the rot was injected.
     rotten: Option<(usize, u64)>,
-    /// A page of a sealed segment was lost. Reads bring it back, some time before the end.
+    /// Whether old log data was corrupted. It is repaired when it is read, at some point before the end of the run.
     is_scarred: bool,
-    /// Files that lost a page while their node ran, with the machine and the number of that start.
+    /// Files that lost a page while their node was running, with the machine and its boot number.
     lost_in_use: Vec<((usize, u64), String)>,
-    /// What was on the victim's disk once.
+    /// An earlier snapshot of the victim's disk.
     copy: Option<loss::Copy>,
-    /// A machine whose disk was emptied, or holds an older copy: the others refuse it.
+    /// A machine whose disk was wiped or rolled back, and which the other nodes reject.
     outsider: Option<usize>,
-    /// Appends that had no answer when that happened: the disk may have been one of their majority.
+    /// Appends that were in flight when that disk was lost. The disk may have been part of their quorum.
     under_way: BTreeSet<u128>,
-    /// Where members change: what the disks have shown of them.
+    /// The membership history read from the disks, in runs with membership changes.
     members: Option<Members>,
 }
 
@@ -95,7 +96,7 @@ impl Book {
         *self.counts.entry(what).or_default() += 1;
     }
 
-    /// The disk of a machine lost everything, or all that is newer than some copy.
+    /// Records that a machine's disk was wiped or rolled back to an older snapshot.
     fn lose(&mut self, victim: usize) {
         self.outsider = Some(victim);
         let is_open = |id: &&u128| !self.acked.contains_key(*id) && !self.refused.contains(*id);
@@ -114,13 +115,13 @@ impl Book {
 }
 
 impl Book {
-    /// Bits of a machine's disk flip.
+    /// Records that a machine's disk was corrupted.
     fn rots(&mut self, number: usize, machine: &SimHost) {
         self.rotten = Some((number, machine.mark_hits("replica.refilled")));
         self.count("rotten");
     }
 
-    /// Whether a disk may lack what it held, since it rotted and was not mended yet.
+    /// Returns whether a disk may have corruption that is not yet repaired.
     fn is_mending(&self, machines: &[SimHost]) -> bool {
         self.is_scarred
             || self.rotten.is_some_and(|(number, before)| {
@@ -130,7 +131,7 @@ impl Book {
             })
     }
 
-    /// A node says that it leads.
+    /// Records a leader, and checks that its term has no other.
     fn leads(&mut self, bucket: u16, term: u64, node: NodeId) -> Checked {
         let known = *self.leaders.entry((bucket, term)).or_insert(node);
         require(known == node, "raft-safety", "two-leaders", || {
@@ -158,7 +159,7 @@ impl Insight for RefCell<Book> {
         let path = format!("{dir}/{}", segment_name(frame.segment));
         let offset = frame.offset + byte % frame.len;
         if byte.is_multiple_of(3) {
-            // It takes others of its page with it.
+            // An unreadable sector also affects the other frames in its page.
             machine.inject(Fault::LatentSector { path: path.clone().into(), offset });
             self.borrow_mut().count("lost sectors");
             if machine.is_up() {
@@ -167,13 +168,13 @@ impl Insight for RefCell<Book> {
         } else {
             machine.flip_bit(&path, offset, bit);
         }
-        // Else a start believes what was read once, and does not look again.
+        // Remove the checkpoint, or startup would trust it and not rescan the segment.
         machine.remove_file(path.replace(".seg", ".ckp"));
         self.borrow_mut().rots(number, machine);
     }
 }
 
-/// What goes wrong in the run of a seed.
+/// Generates the fault schedule for a seed.
 pub fn spec(seed: u64) -> ReplicaSpec {
     let mut spec = ReplicaSpec::draw(seed);
     let mut draw = Prng::new(seed ^ 0x6772_6f75_7000_0002);
@@ -185,13 +186,13 @@ pub fn spec(seed: u64) -> ReplicaSpec {
         None => play(&mut draw, spec.nodes),
     };
     if draw.chance(1, 2) {
-        spec.nemesis.clear(); // nothing else disturbs it
+        spec.nemesis.clear(); // run the scenario without other faults
     }
     spec.nemesis.extend(acts);
     spec.nemesis.sort_by_key(|it| it.at_ms);
     if sizes.victim.is_some() && sizes.payload_bytes.1 * 8 > sizes.segment_size_bytes {
-        // With so few events in a segment, who is mended has one to seal for every few that it gets, and some disks take
-        // a tenth of a second for that.
+        // With so few events per segment, a replica under repair must seal a segment every few events, which takes 100
+        // ms on some disks.
         spec.quiet_ms += 6_000;
     }
     spec
@@ -226,19 +227,19 @@ fn carry_out(spec: &ReplicaSpec, sizes: &Sizes) -> Outcome {
     Outcome { result, trace_hash: outcome.trace_hash, trace: Vec::new() }
 }
 
-/// One life of a node and its clients.
+/// Runs a node and its clients for one boot.
 async fn live(seat: Seat, sizes: &Sizes, book: &RefCell<Book>, (seed, life): (u64, u64)) {
     let nodes = u16::try_from(seat.nodes.len()).unwrap_or(u16::MAX);
     let beginning =
         Beginning::Together { nodes, factor: sizes.factor, cluster: u128::from(seed) << 64 };
     let options = NodeOptions::new(DIR.into(), sizes.database(), beginning);
     loss::strike(&seat, sizes.victim, book, (seed, life));
-    // An emptied disk waits for an operator, and none comes.
+    // A node with a wiped disk waits for an operator, and this lane has none.
     let start = Node::start(seat.io.clone(), seat.link.clone(), options);
     let Some(started) = seat.stop.run_until_cancelled(start).await else { return };
     let node = match started {
         Ok(node) => node,
-        // The next start may read what this one could not.
+        // The read error is transient, so the next start may succeed.
         Err(StartError::Open(_)) if sizes.is_unreadable && !seat.calm.is_cancelled() => {
             return book.borrow_mut().count("unreadable start");
         }
@@ -257,14 +258,14 @@ async fn live(seat: Seat, sizes: &Sizes, book: &RefCell<Book>, (seed, life): (u6
         book.borrow_mut().holders.insert(bucket, holders);
     }
     tokio::select! {
-        biased; // the end first
+        biased; // check for shutdown first
         () = seat.stop.cancelled() => node.close().await,
         () = watch(&seat, &node, sizes, book) => {}
         () = clients((&seat, &node), sizes, book, (seed, life)) => seat.stop.cancelled().await,
     }
 }
 
-/// The clients of one life of a node.
+/// Runs the clients of a node for one boot.
 async fn clients(
     (seat, node): (&Seat, &Node),
     sizes: &Sizes,
@@ -279,7 +280,8 @@ async fn clients(
     futures_util::future::join_all(clients).await;
 }
 
-/// Notes when the node leads, and does what an operator would. Returns once it leads where that cannot be.
+/// Records the node's leadership terms, and performs operator actions (restarts and leadership transfers). Returns only
+/// if a term has two leaders.
 async fn watch(seat: &Seat, node: &Node, sizes: &Sizes, book: &RefCell<Book>) {
     let own_id = seat.link.local();
     loop {
@@ -323,7 +325,7 @@ struct Client<'a> {
     draw: Prng,
     key: u64,
     ops: u64,
-    /// Whether all faults had ended when its last append began.
+    /// Whether all faults had ended when the client's last append began.
     is_calm: bool,
 }
 
@@ -332,7 +334,7 @@ impl Client<'_> {
         let done = self.work_until_rest().await;
         let is_first = self.key & 0xff == 0;
         let done = match done {
-            // Rot in a sealed segment is mended when a read meets it.
+            // Corruption in a sealed segment is repaired when a read encounters it.
             Ok(()) if is_first && !self.sizes.is_scrubbed => match self.read_all().await {
                 Ok(()) => self.read_here().await,
                 broken => broken,
@@ -349,7 +351,7 @@ impl Client<'_> {
             let pause = Duration::from_millis(self.draw.between(1, self.sizes.clients.1));
             self.seat.io.sleep(pause).await;
             if self.seat.rest.is_cancelled() {
-                break; // what begins now may be under way at the end, when disks are compared
+                break; // a new request could still be in flight when the disks are compared
             }
             self.ops += 1;
             match self.draw.chance(1, 5) {
@@ -370,7 +372,7 @@ impl Client<'_> {
 
     async fn append(&mut self) -> Checked {
         self.is_calm = self.seat.calm.is_cancelled();
-        // Now and then a young one: whoever wants it to exist may come too early.
+        // Sometimes use a new stream, so that an append that expects it to exist may arrive before it does.
         let now_ns = self.seat.io.clock().wall_ns();
         let is_young = self.draw.chance(1, 3);
         let number = match is_young {
@@ -379,7 +381,7 @@ impl Client<'_> {
         };
         let is_too_early = now_ns % YOUNG_NS < YOUNG_NS / 2 || self.draw.chance(2, 3);
         let event_id = Uuid::from_u64_pair(self.key, self.ops);
-        // Only the first pair of a stream can change places, so half of the pairs get a new one.
+        // Reordering is only possible for the first pair of appends to a stream, so half of the pairs use a new stream.
         let is_first_pair = is_young && is_too_early && self.ops % 4 == 1;
         let (stream_id, key) =
             self.stream(if is_first_pair { (self.key + 1) << 32 | self.ops } else { number });
@@ -388,11 +390,11 @@ impl Client<'_> {
         let expected = if is_young && is_too_early {
             ExpectedVersion::Exists
         } else if self.draw.chance(1, 2) {
-            // Now and then ahead of all that anybody has seen.
+            // Sometimes expect a version beyond any that has been acknowledged.
             let ahead = self.draw.below(6).saturating_sub(3);
             told.map_or(ExpectedVersion::Empty, |told| ExpectedVersion::Exact(told + ahead))
         } else if self.draw.chance(1, 3) {
-            // What this node knows without asking: often right, sometimes not.
+            // Expect the version in the local replica, which may be stale.
             let known = self.node.database().stream_version(partition, &stream_id).await;
             known.ok().flatten().map_or(ExpectedVersion::Empty, ExpectedVersion::Exact)
         } else {
@@ -406,7 +408,7 @@ impl Client<'_> {
         if expected != ExpectedVersion::Exists || self.ops.is_multiple_of(2) {
             return self.judge(event_id.as_u128(), (expected, stream_id, told), first.await);
         }
-        // Another one right behind it makes the stream exist, which comes too late for the first.
+        // Pipeline a second append that creates the stream. It must not overtake the first.
         let (behind, any) =
             (Uuid::from_u64_pair(self.key | BEHIND, self.ops), ExpectedVersion::Any);
         let second = self.begin(behind, (stream_id.clone(), key, any), (len, is_given));
@@ -514,8 +516,8 @@ impl Client<'_> {
                 book.refused.insert(id);
                 Ok(())
             }
-            // Others have what a rotten disk lost, and can write where it cannot. They may be out of reach for as long as an
-            // append waits.
+            // Other replicas can read and write where a corrupt disk cannot, but they may be unreachable until the
+            // append times out.
             Err(AppendError::Read(_) | AppendError::ReadOnly { .. })
                 if (book.rotten.is_some() || self.sizes.is_unreadable) && !self.is_calm =>
             {
@@ -537,8 +539,8 @@ mod tests {
     use crate::nemesis::act::{Act, PARTS, Scheduled};
 
     #[test]
-    fn a_node_that_cannot_write_into_a_lost_page_is_restarted_and_catches_up() {
-        // The leader, then a follower.
+    fn node_with_an_unwritable_page_catches_up_after_a_restart() {
+        // Corrupt the leader first, then a follower.
         for node in [PARTS, PARTS + 1] {
             for seed in 0..2 {
                 let acts = [Act::Cast, Act::Rot { node, back: 0, byte: 0, bit: 0 }];

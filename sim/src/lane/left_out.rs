@@ -9,12 +9,11 @@ use super::disk::Run;
 use crate::oracle::recovery;
 use crate::violation::Checked;
 
-/// One run in so many ends with it: a start more takes time.
+/// Only one in this many runs ends with this check, because the extra startup takes time.
 const ONE_IN: u64 = 4;
 
 impl Run<'_> {
-    /// The directory was closed. A start without the files of a bucket that held events must not take the rest for all
-    /// there was.
+    /// Removes the files of a non-empty bucket from the closed directory, and checks that the store refuses to open.
     pub(super) async fn left_out(&self) -> Checked {
         let host = &self.world.host;
         let mut draw = Prng::new(self.spec.seed ^ 0x6c65_6674_5f6f_7574);

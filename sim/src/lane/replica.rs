@@ -1,8 +1,8 @@
-//! Lane 2: programs that speak only by messages, each on a machine of its own, over queues that may lose, repeat and
-//! overtake what is sent.
+//! The harness of the lane `replica`: runs one program per machine, linked by queues that may lose, duplicate and
+//! reorder messages.
 //!
-//! The lane knows nothing of what its programs do: they get an `Io` and their links at each start, and a checker looks
-//! at the disks in the end. All machines share one thread and one virtual clock.
+//! The harness is independent of the programs. They get an `Io` and their links at each start, and a checker inspects
+//! the disks at the end. All machines share one thread and one virtual clock.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,45 +22,45 @@ use crate::nemesis::machine;
 use crate::nemesis::recipe::{self, Scene};
 use crate::violation::{Checked, Violation};
 
-/// How long things go wrong: the nodes of a new cluster need some seconds to meet.
+/// Duration of the fault phase. It includes the few seconds that a new cluster needs to form.
 const FAULTS_MS: u64 = 13_000;
 
-/// How long a program that ended by itself stays down.
+/// Delay before restarting a program that has exited.
 const START_AGAIN_MS: u64 = 100;
 
-/// How long programs may need for their own work once all is healthy, and how often they are asked.
+/// Time limit for background work to finish after the faults end, and the polling interval.
 const SETTLE_MS: (u64, u64) = (60_000, 500);
 
-/// A run of lane 2.
+/// The parameters of a run in the lane `replica`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ReplicaSpec {
-    /// Root of all keyed draws.
+    /// The seed of all keyed random streams.
     pub seed: u64,
-    /// Machines.
+    /// Number of machines.
     pub nodes: u8,
-    /// How long things go wrong.
+    /// Duration of the fault phase.
     pub faults_ms: u64,
-    /// How long everything is healthy after that, before the disks are looked at.
+    /// Duration of the fault-free phase before the disks are checked.
     pub quiet_ms: u64,
-    /// What becomes of messages while things go wrong.
+    /// Network conditions during the fault phase.
     pub weather: Weather,
-    /// What goes wrong beside it.
+    /// The schedule of other faults.
     pub nemesis: Vec<Scheduled>,
-    /// Deliberate bugs switched on.
+    /// Names of the enabled deliberate bugs.
     #[serde(default)]
     pub mutants: BTreeSet<String>,
 }
 
 impl ReplicaSpec {
-    /// The run of `seed`: three to five machines in any weather.
+    /// Generates the run for `seed`, with three or five machines and random network conditions.
     pub fn draw(seed: u64) -> Self {
         let mut draw = Prng::new(seed ^ 0x6c61_6e65_0000_0002);
         let nodes = draw.pick(&[3, 3, 3, 5]).copied().unwrap_or(3);
         Self::draw_on(seed, nodes, &mut draw)
     }
 
-    /// The same for so many machines.
+    /// Generates a run with `nodes` machines.
     pub fn draw_on(seed: u64, nodes: u8, draw: &mut Prng) -> Self {
         let longest = draw.pick(&[500, 5_000, 80_000]).copied().unwrap_or(500);
         let mut permille = || draw.pick(&[0, 0, 10, 200]).copied().unwrap_or(0);
@@ -75,26 +75,26 @@ impl ReplicaSpec {
     }
 }
 
-/// What a program is given at each start.
+/// The environment that a program receives at each start.
 #[derive(Clone)]
 pub struct Seat {
-    /// The machine.
+    /// The machine's I/O interface.
     pub io: Io,
-    /// The way to its peers; whom to be connected to is for the program to say.
+    /// The link to other nodes. The program chooses which peers to connect to.
     pub link: Arc<dyn ClusterLink>,
-    /// All nodes of the run, itself included.
+    /// All nodes of the run, including this one.
     pub nodes: Vec<NodeId>,
-    /// Asks it to end.
+    /// Cancelled to ask the program to stop.
     pub stop: Shutdown,
-    /// Cancelled when nothing goes wrong any more.
+    /// Cancelled when the fault phase ends.
     pub calm: Shutdown,
-    /// Cancelled when no new work is to be begun: what is left of the run is for catching up.
+    /// Cancelled when no new work may start, so that replicas can catch up before the run ends.
     pub rest: Shutdown,
-    /// All machines; for checkers alone.
+    /// All machines. Only checkers may use them.
     pub machines: Vec<SimHost>,
 }
 
-/// When a run becomes quiet.
+/// Signals for the end of the faults and the end of the workload.
 #[derive(Clone, Default)]
 struct Hours {
     calm: Shutdown,
@@ -104,36 +104,36 @@ struct Hours {
 /// How a run ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Outcome {
-    /// What the checker said, or a panic.
+    /// The checker's result. A panic counts as a violation.
     pub result: Checked,
-    /// Equal for equal runs; 0 after a panic.
+    /// Hash of the trace, which is equal for identical runs; 0 after a panic.
     pub trace_hash: u128,
-    /// What happened to messages.
+    /// Message counters.
     pub traffic: Traffic,
-    /// Starts of programs.
+    /// Number of program starts.
     pub boots: u64,
     /// Hits of coverage marks on all machines.
     pub marks: BTreeMap<Site, u64>,
 }
 
-/// What faults need to know of the programs they strike.
+/// Program-specific hooks that fault injection needs.
 pub trait Insight {
-    /// The machine that leads, from 0, as far as anybody can tell.
+    /// Returns the zero-based machine number of the last known leader.
     fn leader(&self) -> Option<usize>;
 
-    /// Hands the lead to a machine.
+    /// Transfers leadership to a machine.
     fn hand_over(&self, to: usize);
 
     /// Flips a bit of a stored frame, as in [`Act::Rot`].
     fn rot(&self, numbered: (usize, &SimHost), back: u64, byte_and_bit: (u64, u8));
 
-    /// Whether the programs have nothing left to do by themselves: only then does the run come to its end, or after a minute.
+    /// Returns whether the programs have finished their background work. The run waits up to a minute for this.
     fn is_settled(&self) -> bool {
         true
     }
 }
 
-/// Programs that nobody leads, and whose files nobody knows.
+/// No-op hooks for programs without a leader or a known file format.
 impl Insight for () {
     fn leader(&self) -> Option<usize> {
         None
@@ -144,7 +144,8 @@ impl Insight for () {
     fn rot(&self, _: (usize, &SimHost), _: u64, _: (u64, u8)) {}
 }
 
-/// Runs `program` on every machine of `spec`, through all its faults and a quiet time; then `check` looks at the disks.
+/// Runs `program` on every machine of `spec` through the fault phase and the fault-free phase, then calls `check` on
+/// the disks.
 pub fn run<F: Future<Output = ()>>(
     spec: &ReplicaSpec,
     insight: &impl Insight,
@@ -184,7 +185,7 @@ async fn course<F: Future<Output = ()>>(
         struck: BTreeMap::new(),
     };
     tokio::select! {
-        biased; // what strikes comes before what is struck
+        biased; // inject faults before polling the programs
         () = strike(spec, &world, stage, &hours) => {}
         _ = futures_util::future::join_all(lives) => {}
     }
@@ -208,7 +209,7 @@ async fn course<F: Future<Output = ()>>(
     Outcome { result, trace_hash, traffic, boots, marks }
 }
 
-/// A machine, and how it comes back after a crash.
+/// A machine and its restart state.
 struct Node {
     id: NodeId,
     host: SimHost,
@@ -223,7 +224,7 @@ impl Node {
             mutants: spec.mutants.clone(),
             host: number.into(),
             least_knobs: crate::config::least_knobs(seed),
-            // Garbage in a torn sector may replace what was synced: damage, which these runs do without.
+            // A torn sector could corrupt synced data, which these runs do not allow for.
             sectors: SectorWrites::Atomic,
             ..SimConfig::swarm(seed)
         };
@@ -235,7 +236,7 @@ impl Node {
         }
     }
 
-    /// One life after the other.
+    /// Runs the program, and restarts it whenever it exits or crashes.
     async fn live<F: Future<Output = ()>>(
         &self,
         board: &Arc<Switchboard>,
@@ -275,14 +276,14 @@ enum Edge {
     Begins,
 }
 
-/// Where faults strike.
+/// The nodes and links that faults are injected into.
 struct Stage<'a, I> {
     nodes: &'a [Node],
     board: &'a Switchboard,
     insight: &'a I,
-    /// Who plays each part.
+    /// Maps each leader-relative node number to a node.
     cast: Vec<usize>,
-    /// The node and the peer that an act of the plan struck; parts may have changed since.
+    /// The node and peer of each started act, saved because `cast` may change before the act ends.
     struck: BTreeMap<usize, (usize, usize)>,
 }
 
@@ -328,7 +329,7 @@ impl<I: Insight> Stage<'_, I> {
         }
     }
 
-    /// The node that a number of the plan means now.
+    /// Resolves an absolute or leader-relative node number to a node index.
     fn place(&self, number: u8) -> usize {
         let count = self.nodes.len().max(1);
         let part = number.checked_sub(PARTS).map(|part| usize::from(part) % count);
@@ -358,7 +359,7 @@ impl<I: Insight> Stage<'_, I> {
     }
 }
 
-/// Carries out the plan, then lets everything be healthy.
+/// Executes the fault schedule, then heals all faults and waits for the run to end.
 async fn strike<I: Insight>(
     spec: &ReplicaSpec,
     world: &SimHost,

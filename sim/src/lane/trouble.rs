@@ -8,7 +8,7 @@ use sierradb_io::{DiskOp, Prng};
 use super::disk::Run;
 use crate::config::Trouble;
 
-/// Marks at which a crash is worth trying.
+/// Coverage marks that serve as crash points.
 const CRASH_MARKS: [&str; 8] = [
     "segment.roll",
     "segment.sealed",
@@ -20,20 +20,20 @@ const CRASH_MARKS: [&str; 8] = [
     "index.merged",
 ];
 
-/// Bytes of a page of an index file, and of the largest sector.
+/// Size of an index page, and of the largest sector.
 const PAGE_BYTES: u64 = 4 << 10;
 
 /// Bytes of a frame's header.
 const FRAME_HEADER_BYTES: u64 = 64;
 
-/// Syncs of a boot that may lie, one after the other.
+/// Number of consecutive syncs that falsely report success in a boot.
 const LIES: u64 = 40;
 
 impl Run<'_> {
-    /// Chooses how the boot that begins now is to end, and whether its store is closed before.
+    /// Chooses the kind of crash that ends the current boot, and whether the store is closed first.
     pub(super) fn arm_end(&mut self) -> (CrashKind, bool) {
         self.torn_sync = None;
-        // A close notes how far the log goes; the power cut behind it shows what the disk had lied about.
+        // A close records the end of the log, and the following power loss drops the falsely synced data.
         if self.spec.trouble == Trouble::Lying && self.draw.chance(1, 2) {
             return (CrashKind::Power, true);
         }
@@ -46,7 +46,7 @@ impl Run<'_> {
         let draw = &mut self.draw;
         let far = draw.below(5);
         let point = match draw.below(20) {
-            // Anywhere, also inside the start.
+            // Crash at an arbitrary operation, including during startup.
             0..2 => CrashPoint::Completion(draw.between(1, 60)),
             2..5 => CrashPoint::Completion(60 + draw.below(60 << far)),
             5..8 => CrashPoint::Sync(draw.between(2, 30)),
@@ -63,15 +63,15 @@ impl Run<'_> {
         self.world.host.crash_at(point, kind);
     }
 
-    /// The power goes in the middle of a batch: what a torn end needs. Only once the store is open: what a start writes
-    /// again is there already, and leaves nothing torn.
+    /// Arms a power loss in the middle of a batch, to produce a torn tail. This waits until the store is open, because
+    /// startup only rewrites existing data, which cannot tear.
     pub(super) fn arm_torn_sync(&mut self) {
         if let Some(nth) = self.torn_sync.take() {
             self.world.host.crash_at(CrashPoint::Unsynced(".seg", nth), CrashKind::Power);
         }
     }
 
-    /// Faults of operations to come.
+    /// Arms faults for future disk operations.
     pub(super) fn inject_errors(&mut self, closes: bool) {
         match self.spec.trouble {
             Trouble::Errors => {
@@ -80,7 +80,8 @@ impl Run<'_> {
                 self.fail((DiskOp::Sync, OpFault::Eio, ".seg"));
                 self.hide_index_files();
             }
-            // A log that lost more than a checkpoint knows of is damaged for good: mostly it is to know.
+            // A log that loses data without a checkpoint covering it is permanently corrupt, so mostly lie in boots
+            // that end with a close.
             Trouble::Lying if closes || self.draw.chance(1, 4) => self.lie(),
             Trouble::Lying
             | Trouble::Crashes
@@ -104,7 +105,7 @@ impl Run<'_> {
         (op, fault, draw.pick(&targets).unwrap_or(&".seg"))
     }
 
-    /// In two boots of three such an operation fails sooner or later.
+    /// Arms a fault on a future matching operation, in two boots out of three.
     fn fail(&mut self, (op, fault, suffix): (DiskOp, OpFault, &str)) {
         let far = self.draw.below(4);
         let after = self.draw.below(4 << far);
@@ -113,12 +114,13 @@ impl Run<'_> {
         }
     }
 
-    /// In some boots a few index files cannot be opened or read, one after the other: those that were just built as well.
+    /// In some boots, makes several consecutive opens or reads of index files fail, including files that were just
+    /// rebuilt.
     fn hide_index_files(&self) {
         let key = self.world.host.boots().wrapping_mul(0x9e37_79b9_7f4a_7c15);
         let mut draw = Prng::new(self.spec.seed ^ key);
         let is_index = |path: &Path| path.extension().is_some_and(|it| it == "idx");
-        // Else they would wait for the first one, and there would be too many.
+        // Without any index file, the armed faults would pile up until the first one is created.
         let is_met = self.world.host.files().iter().any(|(path, _)| is_index(path));
         if is_met && draw.chance(2, 3) {
             let failure = match draw.chance(1, 2) {
@@ -132,7 +134,7 @@ impl Run<'_> {
         }
     }
 
-    /// From some sync on, all of them are forgotten.
+    /// Usually makes one or many upcoming segment syncs report success without persisting anything.
     fn lie(&mut self) {
         let after = self.draw.below(8);
         if self.draw.chance(2, 3) {
@@ -148,7 +150,7 @@ impl Run<'_> {
         self.world.host.inject(Fault::On { op, target, after, fault });
     }
 
-    /// Damage done while the host is down.
+    /// Corrupts files while the host is down.
     pub(super) fn damage_files(&mut self) {
         match self.spec.trouble {
             Trouble::Derived => self.damage_derived(),
@@ -162,13 +164,14 @@ impl Run<'_> {
         }
     }
 
-    /// Index and checkpoint files may be lost or damaged without harm.
+    /// Removes or corrupts index and checkpoint files, which the store must tolerate.
     fn damage_derived(&mut self) {
         let is_derived = |path: &Path| {
             path.extension().is_some_and(|ext| ext == "idx" || ext == "sdx" || ext == "ckp")
         };
         for (path, len) in self.world.host.files() {
-            // A start reads most pages of a small run. The first one, with its ids, only a look-up meets.
+            // Startup reads most pages of a small merged index, but only lookups read the first page, which holds the
+            // ids.
             let is_run = path.file_name().is_some_and(|name| name.to_string_lossy().contains('-'));
             if is_run && len >= PAGE_BYTES && self.draw.chance(1, 2) {
                 self.flip(&path, 0..PAGE_BYTES);
@@ -193,7 +196,7 @@ impl Run<'_> {
         }
     }
 
-    /// A page loses a write, gets that of another page, or rots where it holds something.
+    /// Corrupts a page with a lost write, a misdirected write, or bit flips in its used part.
     fn damage_page(&mut self, path: &Path, len: u64) {
         let pages = len / PAGE_BYTES;
         let Some(image) = self.world.host.durable_image(path).filter(|_| pages > 0) else { return };
@@ -217,7 +220,7 @@ impl Run<'_> {
         }
     }
 
-    /// Up to four bits of a range flip.
+    /// Flips up to four bits in `range`. Returns whether any flip was applied.
     fn flip(&mut self, path: &Path, range: std::ops::Range<u64>) -> bool {
         let mut is_done = false;
         let count = if range.end - range.start == 1 { 1 } else { self.draw.between(1, 4) };
@@ -229,7 +232,7 @@ impl Run<'_> {
         is_done
     }
 
-    /// Bits of a durable frame flip, or one of its header: half of the time in one of the last three.
+    /// Flips bits in a durable frame, or one bit in its header. Half of the time, targets one of the last three frames.
     fn rot(&mut self) {
         let (path, place) = {
             let ghost = self.world.ghost.borrow();

@@ -1,4 +1,4 @@
-//! Reading a store back: some of it after each start, all of it at the end of a run.
+//! Verifies a store by reading it back: the heads after each start, and all data at the end of a run.
 
 use std::collections::BTreeMap;
 
@@ -13,13 +13,13 @@ use crate::watch::Watch;
 use crate::workload::client::Client;
 use crate::workload::judge::World;
 
-/// Events asked for in one scan of the full check.
+/// Number of events requested per scan in the full check.
 const SCAN_COUNT: usize = 256;
 
-/// The ends of all partitions and streams that anybody was told of.
+/// Checks the head of every partition and stream that a client has observed.
 ///
 /// # Errors
-/// If one ends too early.
+/// Fails if a head is behind an observed position.
 pub async fn heads(world: &World, db: &Database, watch: &Watch) -> Checked {
     let client = Client::new(world, db, watch, Prng::new(0));
     let partitions: Vec<u16> =
@@ -35,10 +35,11 @@ pub async fn heads(world: &World, db: &Database, watch: &Watch) -> Checked {
     Ok(())
 }
 
-/// Events by their ids (every one, or `by_id` of them, evenly spread), every partition and stream by scans, and ids that nobody stored.
+/// Looks up at most `by_id` evenly sampled event ids, including ids that were never stored, and scans every partition
+/// and stream.
 ///
 /// # Errors
-/// If an answer differs from the model or from the independent reader.
+/// Fails if a result differs from the model or from the independent reader.
 pub async fn everything(world: &World, db: &Database, watch: &Watch, by_id: usize) -> Checked {
     let client = Client::new(world, db, watch, Prng::new(0));
     let is_exact = world.is_whole();

@@ -1,3 +1,3 @@
-//! Links between nodes, as the simulation has them.
+//! Simulated links between nodes.
 
 pub mod queue;

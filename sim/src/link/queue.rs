@@ -1,7 +1,8 @@
-//! Links of lane 2: queues in memory.
+//! In-memory queues that link the nodes of the lane `replica`.
 //!
-//! In fair [`Weather`] they keep the contract of [`ClusterLink`]. Otherwise they are harsher than any link we have: they
-//! also lose, repeat and overtake frames within an epoch. What survives that survives a network.
+//! With the default [`Weather`], they satisfy the contract of [`ClusterLink`]. Otherwise they are less reliable than
+//! any real transport: they also lose, duplicate and reorder frames within an epoch. Code that tolerates this also
+//! tolerates a real network.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -15,75 +16,75 @@ use tokio::sync::Notify;
 
 use crate::lane::world_sleep;
 
-/// Frames of a class on their way from one node to another, at most.
+/// Maximum number of frames in flight per class and direction.
 const QUEUE_FRAMES: usize = 1_000;
 
-/// Largest frame.
+/// Maximum frame size.
 const FRAME_BYTES: usize = 16 << 20;
 
-/// Heartbeats, votes and their answers are shorter, frames with entries are longer.
+/// The size that separates heartbeats, votes and their replies (shorter) from frames with log entries (longer).
 const ENTRIES_BYTES: usize = 128;
 
-/// How long a node may take to notice that a peer is gone or back, in microseconds: at least, and at most in one world
-/// or another.
+/// The delay until a node detects a connect or disconnect, in microseconds: the minimum, and two maximums that the seed
+/// chooses from.
 const NOTICE_US: (u64, [u64; 2]) = (1_000, [50_000, 2_000_000]);
 
-/// What becomes of frames on their way.
+/// Network conditions: delay, loss, duplication and reordering.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Weather {
-    /// Shortest and longest way, in microseconds.
+    /// Minimum and maximum delay, in microseconds.
     pub delay_us: (u64, u64),
-    /// How many of 1,000 are lost.
+    /// Frames lost per 1,000.
     pub lost_permille: u32,
-    /// How many of 1,000 arrive twice.
+    /// Frames duplicated per 1,000.
     pub repeated_permille: u32,
-    /// Whether a frame may overtake those of its class.
+    /// Whether frames of the same class may be reordered.
     pub overtakes: bool,
 }
 
 impl Default for Weather {
-    /// Fair: nothing but a way of half a millisecond.
+    /// Returns a reliable network with a delay of half a millisecond.
     fn default() -> Self {
         Self { delay_us: (500, 500), lost_permille: 0, repeated_permille: 0, overtakes: false }
     }
 }
 
-/// What happened to frames.
+/// Frame counters.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Traffic {
-    /// Handed over by their senders.
+    /// Frames accepted for sending.
     pub sent: u64,
-    /// Lost by the weather, by a cut or with their epoch.
+    /// Frames lost at random, on a cut link, or because their epoch ended.
     pub lost: u64,
-    /// Sent on twice.
+    /// Frames that were duplicated.
     pub repeated: u64,
-    /// Given to their receivers.
+    /// Frames delivered to their receivers.
     pub received: u64,
 }
 
-/// Which frames wait until a way is healed.
+/// The frames that a link holds back until it is healed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Held {
-    /// All of them.
+    /// All frames.
     All,
-    /// Requests and answers.
+    /// RPC requests and replies.
     Requests,
-    /// One of three of these, drawn at random.
+    /// A random third of RPC requests and replies.
     SomeRequests,
-    /// Entries of logs.
+    /// Frames that carry log entries.
     Entries,
 }
 
 /// One direction between two nodes.
 type Way = (NodeId, NodeId);
 
-/// A frame, and the epoch its sender knew.
+/// A frame with its class and the sender's link epoch.
 type Sent = (Class, LinkEpoch, Bytes);
 
-/// All links of a world.
+/// All links of a simulation.
 pub struct Switchboard {
-    /// Only its time is used.
+    /// The host that provides the global simulated time.
     world: SimHost,
     state: Mutex<State>,
     changed: Notify,
@@ -93,28 +94,28 @@ struct State {
     draw: Prng,
     longest_notice_us: u64,
     weather: Weather,
-    /// Who is there, in which life, and whom it wants to be connected to.
+    /// The running nodes, each with its incarnation number and its configured peers.
     nodes: BTreeMap<NodeId, (u64, BTreeSet<NodeId>)>,
     lives: u64,
-    /// Epoch of each pair, lower node first, and when its last change is noticed.
+    /// For each pair of nodes (lower id first), the link epoch and the time at which they detect its last change.
     pairs: BTreeMap<Way, (Option<LinkEpoch>, u64)>,
     epochs: u64,
-    /// Epochs as their owners know them.
+    /// The epoch that each node has last seen for each peer.
     known: BTreeMap<Way, LinkEpoch>,
     cuts: BTreeSet<Way>,
     held: BTreeMap<Way, (Held, Vec<Sent>)>,
-    /// What comes, by time and number.
+    /// The pending events of each node, ordered by delivery time and sequence number.
     inboxes: BTreeMap<NodeId, BTreeMap<(u64, u64), LinkEvent>>,
     events: u64,
-    /// Frames under way, and when the last one arrives.
+    /// The number of frames in flight on each queue, and the arrival time of the last one.
     queues: BTreeMap<(NodeId, NodeId, Class), (usize, u64)>,
     traffic: Traffic,
 }
 
-/// What a node finds when it looks for an event.
+/// The result of polling a node's inbox.
 enum Next {
     Event(LinkEvent),
-    /// One comes in so many microseconds.
+    /// The next event is due in this many microseconds.
     In(u64),
     Nothing,
 }
@@ -124,7 +125,7 @@ fn pair(a: NodeId, b: NodeId) -> Way {
 }
 
 impl Switchboard {
-    /// No node is there yet.
+    /// Creates a switchboard without nodes.
     pub fn new(seed: u64, world: SimHost, weather: Weather) -> Arc<Self> {
         let mut draw = Prng::new(seed ^ 0x0071_7565_7565_7321);
         let state = State {
@@ -146,7 +147,8 @@ impl Switchboard {
         Arc::new(Self { world, state: Mutex::new(state), changed: Notify::new() })
     }
 
-    /// The links of a node that starts. What an earlier life of it sent and expected is gone.
+    /// Attaches a starting node and returns its link. Discards the connections and pending events of its previous
+    /// incarnation.
     pub fn attach(self: &Arc<Self>, node: NodeId) -> Arc<dyn ClusterLink> {
         self.detach(node);
         let life = {
@@ -159,7 +161,7 @@ impl Switchboard {
         Arc::new(QueueLink { board: Arc::clone(self), node, life })
     }
 
-    /// A node is gone; its peers notice sooner or later.
+    /// Detaches a stopped node. Its peers detect this after a delay.
     pub fn detach(&self, node: NodeId) {
         self.change(|state, now_us| {
             state.nodes.remove(&node);
@@ -170,7 +172,8 @@ impl Switchboard {
         });
     }
 
-    /// From now on nothing gets from one node to the other; what is on this way is lost. With both ways cut they notice.
+    /// Drops all frames from `from` to `to`, including those in flight. The nodes detect a disconnect only if both
+    /// directions are cut.
     pub fn cut(&self, from: NodeId, to: NodeId) {
         self.change(|state, now_us| {
             state.cuts.insert((from, to));
@@ -179,12 +182,12 @@ impl Switchboard {
         });
     }
 
-    /// What is sent from now on waits until the next [`Self::heal`], if it is one of those `held`.
+    /// Holds back new frames that match `held` until the next [`Self::heal`].
     pub fn hold(&self, from: NodeId, to: NodeId, held: Held) {
         self.state().held.entry((from, to)).or_insert((held, Vec::new())).0 = held;
     }
 
-    /// This way is open again, and what was held is under way.
+    /// Restores one direction of a link, and sends the frames that were held back.
     pub fn heal(&self, from: NodeId, to: NodeId) {
         self.change(|state, now_us| {
             state.cuts.remove(&(from, to));
@@ -196,12 +199,12 @@ impl Switchboard {
         });
     }
 
-    /// Sets what becomes of frames sent from now on.
+    /// Sets the network conditions for frames sent from now on.
     pub fn set_weather(&self, weather: Weather) {
         self.state().weather = weather;
     }
 
-    /// What happened so far.
+    /// Returns the frame counters.
     pub fn traffic(&self) -> Traffic {
         self.state().traffic
     }
@@ -223,7 +226,7 @@ impl Switchboard {
 }
 
 impl State {
-    /// Ends the epochs of pairs that are apart, and begins one where two nodes can reach each other.
+    /// Ends the epoch of each disconnected pair, and starts a new one for each pair that can now connect.
     fn connect(&mut self, now_us: u64) {
         let wanted = self.nodes.iter().flat_map(|(node, (_, peers))| {
             peers.iter().filter(|peer| self.nodes.contains_key(peer)).map(|peer| pair(*node, *peer))
@@ -254,7 +257,7 @@ impl State {
         }
     }
 
-    /// Both ends hear of it at once, if they are there.
+    /// Schedules an event at the same time for each end of a link that is running.
     fn tell(&mut self, (a, b): Way, due_us: u64, event: impl Fn(NodeId) -> LinkEvent) {
         for (node, peer) in [(a, b), (b, a)] {
             if self.nodes.contains_key(&node) {
@@ -319,7 +322,7 @@ impl State {
         }
     }
 
-    /// Takes what `is_lost` out of an inbox.
+    /// Drops the events that match `is_lost` from a node's inbox.
     fn lose(&mut self, node: NodeId, is_lost: impl Fn(&LinkEvent) -> bool) {
         let Some(inbox) = self.inboxes.get_mut(&node) else { return };
         let before = inbox.len();
@@ -351,7 +354,7 @@ impl State {
                 }
                 LinkEvent::Down { peer, epoch } => {
                     if self.known.get(&(node, *peer)) != Some(epoch) {
-                        continue; // it never heard of that one
+                        continue; // the node never saw this epoch start
                     }
                     self.known.remove(&(node, *peer));
                     let ended = *epoch;
@@ -376,7 +379,7 @@ impl State {
     }
 }
 
-/// The links of one life of a node.
+/// The links of one incarnation of a node.
 struct QueueLink {
     board: Arc<Switchboard>,
     node: NodeId,
@@ -438,7 +441,7 @@ impl ClusterLink for QueueLink {
                 };
                 match next {
                     Next::Event(event) => {
-                        self.board.changed.notify_waiters(); // there is room again
+                        self.board.changed.notify_waiters(); // wake senders waiting for space
                         return event;
                     }
                     Next::In(wait_us) => tokio::select! {

@@ -1,170 +1,171 @@
-//! Acts. Each names its victims and how long it lasts, draws nothing, and does nothing where it no longer applies: so
-//! a plan stays sound whichever acts are taken out of it.
+//! Acts: the individual faults of a schedule. Each names its target and duration, uses no randomness, and has no effect
+//! if it no longer applies. So a schedule stays valid when any acts are removed.
 
 use serde::{Deserialize, Serialize};
 
-/// An act and its moment.
+/// An act and its start time.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Scheduled {
     /// Milliseconds since the run began.
     pub at_ms: u64,
-    /// What happens then.
+    /// The act to execute.
     pub act: Act,
 }
 
-/// Numbers from here on are not nodes but parts, given out by [`Act::Cast`].
+/// The first leader-relative node number. [`Act::Cast`] maps numbers from here on to actual nodes.
 pub const PARTS: u8 = 100;
 
-/// Something that happens to a run. Nodes and clients count from 0.
+/// A fault or operator action in a run. Nodes and clients are numbered from 0.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "do", rename_all = "kebab-case", deny_unknown_fields)]
 pub enum Act {
-    /// Gives out the parts: the first to whoever leads now, the others to those that follow in the ring. Lane 2 alone.
+    /// Maps the leader-relative node numbers: the first to the current leader, and the rest to the following nodes in
+    /// ring order. Only in the replica lanes.
     Cast,
-    /// An operator hands the lead to a node. Lane 2 alone.
+    /// An operator transfers leadership to a node. Only in the replica lanes.
     HandOver {
-        /// Which node.
+        /// The new leader.
         node: u8,
     },
-    /// The process dies; what it wrote stays. It starts again after `down_ms`.
+    /// The process is killed, and restarts after `down_ms`. Unsynced writes survive.
     Kill {
-        /// Which node.
+        /// The node to kill.
         node: u8,
-        /// How long it is down.
+        /// Downtime before the restart.
         down_ms: u64,
     },
-    /// The power goes: what was not synced may be lost, its connections hang.
+    /// The node loses power. Unsynced data may be lost, and its connections hang.
     Power {
-        /// Which node.
+        /// The node that loses power.
         node: u8,
-        /// How long it is down.
+        /// Downtime before the restart.
         down_ms: u64,
     },
-    /// The node crashes at an operation to come; never, if that does not come before another crash.
+    /// The node crashes at a future operation, unless another crash comes first.
     Crash {
-        /// Which node.
+        /// The node to crash.
         node: u8,
-        /// At which operation.
+        /// The operation that triggers the crash.
         point: Moment,
-        /// Whether the power goes, too.
+        /// Whether the crash is a power loss instead of a kill.
         power: bool,
-        /// How long it is down.
+        /// Downtime before the restart.
         down_ms: u64,
     },
     /// The server is asked to stop, and starts again after `down_ms`.
     Stop {
-        /// Which node.
+        /// The node to stop.
         node: u8,
-        /// How long it is down.
+        /// Downtime before the restart.
         down_ms: u64,
     },
-    /// The process stands still, its sockets and disk do not.
+    /// The process is suspended, while its sockets and disk keep working.
     Pause {
-        /// Which node.
+        /// The node to pause.
         node: u8,
-        /// How long.
+        /// Duration of the pause.
         for_ms: u64,
     },
-    /// Nothing gets through between a client and a node; what is under way is lost.
+    /// All messages between a client and a node are dropped, including those in flight.
     Cut {
-        /// Which node.
+        /// The node end of the link.
         node: u8,
-        /// Which client.
+        /// The client end of the link.
         client: u8,
-        /// Which way; both if absent.
+        /// The direction to cut; both if `None`.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         only: Option<Way>,
-        /// How long.
+        /// Duration of the cut.
         for_ms: u64,
     },
-    /// What is sent between a client and a node arrives later.
+    /// Messages between a client and a node are delayed.
     Hold {
-        /// Which node.
+        /// The node end of the link.
         node: u8,
-        /// Which client.
+        /// The client end of the link.
         client: u8,
-        /// How long.
+        /// How long messages are held back.
         for_ms: u64,
     },
-    /// Two nodes are apart.
+    /// Two nodes are partitioned from each other.
     Part {
-        /// Which node.
+        /// The first node.
         node: u8,
-        /// From which other; nothing happens if it is the same.
+        /// The second node. The act has no effect if this equals `node`.
         peer: u8,
-        /// What becomes of their messages.
+        /// The effect on their messages.
         how: Parted,
-        /// How long.
+        /// Duration of the partition.
         for_ms: u64,
     },
     /// The wall clock jumps.
     ClockJump {
-        /// Which node.
+        /// The node whose clock jumps.
         node: u8,
-        /// Forward, or back.
+        /// Size of the jump; negative for backwards.
         by_ms: i64,
     },
     /// The wall clock stands still, then catches up.
     ClockFreeze {
-        /// Which node.
+        /// The node whose clock freezes.
         node: u8,
-        /// How long.
+        /// Duration of the freeze.
         for_ms: u64,
     },
-    /// Both clocks run at another rate from now on.
+    /// The wall clock and the monotonic clock run at a different rate from now on.
     ClockDrift {
-        /// Which node.
+        /// The node whose clocks drift.
         node: u8,
-        /// In millionths, within ±500.
+        /// Drift in parts per million, within ±500.
         ppm: i32,
     },
-    /// No operation of the disk completes.
+    /// All disk operations stall.
     Stall {
-        /// Which node.
+        /// The node whose disk stalls.
         node: u8,
-        /// How long.
+        /// Duration of the stall.
         for_ms: u64,
     },
     /// Operations of the disk take longer.
     Slow {
-        /// Which node.
+        /// The node whose disk slows down.
         node: u8,
-        /// How much longer.
+        /// The latency multiplier.
         factor: u32,
-        /// How long.
+        /// Duration of the slowdown.
         for_ms: u64,
     },
-    /// Something else fills the disk.
+    /// Another process fills the disk.
     Fill {
-        /// Which node.
+        /// The node whose disk fills up.
         node: u8,
-        /// How long.
+        /// Time until the space is freed.
         for_ms: u64,
-        /// The space that is left, if the disk only becomes small. Otherwise almost nothing is left.
+        /// The remaining free space; almost none if `None`.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         free_bytes: Option<u64>,
     },
-    /// An operation to come fails.
+    /// A future disk operation fails.
     Fail {
-        /// Which node.
+        /// The node whose disk fails.
         node: u8,
-        /// How.
+        /// The operation and its failure mode.
         how: Failing,
-        /// On files whose names end so.
+        /// The name suffix of the affected files.
         suffix: String,
-        /// How many such operations pass first.
+        /// Number of matching operations that succeed first.
         after: u64,
     },
     /// A bit of a stored frame flips.
     Rot {
-        /// Which node.
+        /// The node whose log is corrupted.
         node: u8,
-        /// Which frame, from the last one back, wrapping around.
+        /// Index of the frame, counted backwards from the last one and wrapping around.
         back: u64,
-        /// Which byte of it, round and round.
+        /// Byte offset in the frame, modulo its length.
         byte: u64,
-        /// Which bit of that, 0 to 7.
+        /// Bit within the byte, 0 to 7.
         bit: u8,
     },
 }
@@ -183,41 +184,41 @@ pub enum Way {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Moment {
-    /// So many operations of the disk later.
+    /// At the nth disk operation from now.
     Operation(u64),
-    /// At the end of the so-manieth sync from now.
+    /// At the end of the nth sync from now.
     Sync(u64),
-    /// In the so-manieth sync of a segment from now that can be torn.
+    /// During the nth segment sync from now that has data to tear.
     TornSync(u64),
-    /// At the so-manieth hit of a coverage mark, one of [`CRASH_MARKS`], [`REMOVAL_MARKS`] or [`REPLICA_MARKS`].
+    /// At the nth hit of a coverage mark from [`CRASH_MARKS`], [`REMOVAL_MARKS`] or [`REPLICA_MARKS`].
     Mark(String, u64),
     /// Some disk operations after a coverage mark of any name.
     AfterMark {
-        /// Selects the marks that count.
+        /// Selects the subset of marks whose hits are counted.
         group: u8,
-        /// Which of their hits.
+        /// The number of the hit that arms the crash.
         nth: u64,
-        /// At which disk operation after it.
+        /// Number of disk operations from that hit to the crash.
         operation: u64,
     },
 }
 
-/// What becomes of messages between two nodes.
+/// The effect of a network partition on the messages between two nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Parted {
-    /// They are lost, both ways.
+    /// Messages are lost in both directions.
     Both,
-    /// Those to the other one are lost.
+    /// Messages to the peer are lost.
     OneWay,
-    /// They arrive later.
+    /// Messages are delayed in both directions.
     Held,
-    /// Requests to the other one arrive later, what replicas tell each other does not. As [`Self::Held`] outside lane 2.
+    /// RPCs to the peer are delayed, but Raft messages are not. Same as [`Self::Held`] outside the replica lanes.
     LateRequests,
-    /// The same for one request in three: the others overtake it. As [`Self::Held`] outside lane 2.
+    /// One RPC in three is delayed, so the others overtake it. Same as [`Self::Held`] outside the replica lanes.
     SomeLateRequests,
-    /// What replicas tell the other one arrives later if it is longer than a heartbeat: it hears of them, and gets no
-    /// entries. As [`Self::Held`] outside lane 2.
+    /// Raft messages longer than a heartbeat are delayed, so the peer gets heartbeats but no entries. Same as
+    /// [`Self::Held`] outside the replica lanes.
     LateEntries,
 }
 
@@ -225,25 +226,25 @@ pub enum Parted {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Failing {
-    /// A sync with EIO; half of the data got there.
+    /// A sync fails with `EIO` after persisting half of the data.
     Sync,
-    /// A write with EIO.
+    /// A write fails with `EIO`.
     Write,
-    /// A write for want of space.
+    /// A write fails with `ENOSPC`.
     WriteSpace,
-    /// An allocation for want of space.
+    /// An allocation fails with `ENOSPC`.
     AllocateSpace,
-    /// An open for want of descriptors.
+    /// An open fails with `EMFILE`.
     Open,
-    /// A read with EIO. The next one is well.
+    /// A read fails with `EIO`. The next read succeeds.
     Read,
-    /// A sync that says it is done and is not.
+    /// A sync reports success without persisting the data.
     LyingSync,
     /// A sync takes 300 ms and succeeds. Other operations go on meanwhile.
     SlowSync,
 }
 
-/// Coverage marks at which a crash is worth trying.
+/// Coverage marks that serve as crash points.
 pub const CRASH_MARKS: [&str; 6] = [
     "segment.roll",
     "segment.sealed",
@@ -268,7 +269,7 @@ pub const REPLICA_MARKS: [&str; 3] =
     ["replica.voted", "replica.damage_cleared", "replica.cut_written_over"];
 
 impl Act {
-    /// Its name in reports.
+    /// Returns the name used in reports.
     pub fn name(&self) -> &'static str {
         match self {
             Self::Cast => "cast",
@@ -292,7 +293,7 @@ impl Act {
         }
     }
 
-    /// The node it is about.
+    /// Returns the target node.
     pub fn node(&self) -> u8 {
         match self {
             Self::Cast => PARTS,
@@ -316,7 +317,7 @@ impl Act {
         }
     }
 
-    /// The client it is about, if it is about one.
+    /// Returns the target client, if any.
     pub fn client(&self) -> Option<u8> {
         match self {
             Self::Cut { client, .. } | Self::Hold { client, .. } => Some(*client),
@@ -324,7 +325,7 @@ impl Act {
         }
     }
 
-    /// How far it sets the wall clock, and whether ahead.
+    /// Returns the direction and size of a clock jump, or `None` for other acts.
     pub fn clock_jump(&self) -> Option<(&'static str, u64)> {
         match self {
             Self::ClockJump { by_ms, .. } => {
@@ -334,7 +335,7 @@ impl Act {
         }
     }
 
-    /// How long it lasts; 0 for what happens at once or waits for its moment.
+    /// Returns the duration, or 0 for acts that are instantaneous or wait for a trigger.
     pub fn lasts_ms(&self) -> u64 {
         match self {
             Self::Kill { down_ms: ms, .. }

@@ -7,10 +7,11 @@ use sierradb_io::sim::{CrashKind, CrashPoint, Fault, OpFault, SimHost, Target};
 
 use super::act::{Act, CRASH_MARKS, Failing, Moment, REMOVAL_MARKS, REPLICA_MARKS};
 
-/// Free bytes that are left when something else fills a disk.
+/// Free bytes that remain on a filled disk.
 const FULL_BYTES: u64 = 4_096;
 
-/// Does to `host` what needs nothing but it. What kills it, cuts links or knows the content of files is left to the lane.
+/// Applies `act` if it needs only `host`. The lane handles acts that stop the process, cut links or depend on file
+/// contents.
 pub fn strike(host: &SimHost, act: &Act) {
     match act {
         Act::Crash { point, power, .. } => {
@@ -48,7 +49,7 @@ pub fn strike(host: &SimHost, act: &Act) {
     }
 }
 
-/// Ends what lasted for a while.
+/// Ends a temporary fault.
 pub fn relent(host: &SimHost, act: &Act) {
     match act {
         Act::Pause { .. } => host.resume(),

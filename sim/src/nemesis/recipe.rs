@@ -8,24 +8,24 @@ use crate::config::Trouble;
 /// A generator of acts.
 #[derive(Debug, Clone, Copy)]
 pub struct Recipe {
-    /// Its name.
+    /// The recipe's name, which also keys its random stream.
     pub name: &'static str,
-    /// Makes its acts from a draw.
+    /// Generates the acts.
     make: fn(&mut Prng, &Scene) -> Vec<Scheduled>,
 }
 
-/// What recipes need to know.
+/// The run parameters that recipes depend on.
 #[derive(Debug, Clone, Copy)]
 pub struct Scene {
-    /// How long faults happen.
+    /// Duration of the fault phase.
     pub faults_ms: u64,
-    /// Servers.
+    /// Number of servers.
     pub nodes: u8,
-    /// Clients.
+    /// Number of clients.
     pub clients: u8,
 }
 
-/// Recipes of every run, each in with probability one half.
+/// Recipes that apply to any run. Each is selected independently, usually with probability one half.
 pub const ALWAYS: [Recipe; 10] = [
     Recipe { name: "power-during-sync", make: power_during_sync },
     Recipe { name: "crash-at-mark", make: crash_at_mark },
@@ -44,20 +44,22 @@ pub const BETWEEN_NODES: [Recipe; 2] =
     [Recipe { name: "parts", make: parts }, Recipe { name: "alone", make: alone }];
 
 impl Recipe {
-    /// Its acts for this scene.
+    /// Generates the recipe's acts for `scene`.
     pub fn acts(&self, seed: u64, scene: &Scene) -> Vec<Scheduled> {
         let key = xxhash_rust::xxh3::xxh3_64(self.name.as_bytes());
         (self.make)(&mut Prng::new(seed ^ key), scene)
     }
 }
 
-/// The plan of a run with servers. Some runs have few recipes or none, so that long procedures finish undisturbed.
+/// Generates the fault schedule of a run with servers. Some runs have few recipes or none, so that long procedures
+/// finish undisturbed.
 pub fn plan(seed: u64, trouble: Trouble, scene: &Scene) -> Vec<Scheduled> {
     let one_in = Prng::new(seed ^ 0x6361_6c6d).pick(&[2, 2, 2, 2, 6, 30]).copied().unwrap_or(2);
     plan_from(&ALWAYS, one_in, seed, trouble, scene)
 }
 
-/// The plan of a run of nodes without servers. Their lanes aim crashes at marks themselves, so the last recipe is left out.
+/// Generates the fault schedule for the replica lanes. They schedule their own crashes at marks, so the last recipe is
+/// omitted.
 pub fn plan_for_replicas(seed: u64, scene: &Scene) -> Vec<Scheduled> {
     let [recipes @ .., _] = &ALWAYS;
     plan_from(recipes, 2, seed, Trouble::Crashes, scene)
@@ -83,7 +85,8 @@ fn plan_from(
     acts
 }
 
-/// Damage that only this trouble excuses. Among several nodes it strikes one, so that a sound majority is left.
+/// Generates the disk faults of the class `trouble`. They all target one node, so that a cluster keeps a healthy
+/// majority.
 fn lasting(draw: &mut Prng, trouble: Trouble, scene: &Scene) -> Vec<Scheduled> {
     let count = draw.between(1, 8);
     let (_, victim) = moment(draw, scene);
@@ -138,7 +141,7 @@ fn some(draw: &mut Prng, most: u64, mut act: impl FnMut(&mut Prng) -> Scheduled)
     (0..draw.between(1, most)).map(|_| act(draw)).collect()
 }
 
-/// The power goes while data is on its way to the disk: what a torn end needs.
+/// Cuts the power while data is being written, to produce torn tails.
 fn power_during_sync(draw: &mut Prng, scene: &Scene) -> Vec<Scheduled> {
     some(draw, 8, |draw| {
         let (at_ms, node) = moment(draw, scene);
@@ -162,7 +165,7 @@ fn crash_at_mark(draw: &mut Prng, scene: &Scene) -> Vec<Scheduled> {
     })
 }
 
-/// The node crashes a few operations into a rare procedure, whichever that is.
+/// Crashes a node a few operations after an arbitrary coverage mark, to interrupt rare procedures.
 fn crash_after_mark(draw: &mut Prng, scene: &Scene) -> Vec<Scheduled> {
     some(draw, 6, |draw| {
         let (at_ms, node) = moment(draw, scene);
@@ -174,7 +177,7 @@ fn crash_after_mark(draw: &mut Prng, scene: &Scene) -> Vec<Scheduled> {
     })
 }
 
-/// One crash after the other.
+/// Crashes one node repeatedly in quick succession.
 fn restart_storm(draw: &mut Prng, scene: &Scene) -> Vec<Scheduled> {
     let (mut at_ms, node) = moment(draw, scene);
     some(draw, 6, |draw| {
@@ -215,7 +218,7 @@ fn pause(draw: &mut Prng, scene: &Scene) -> Vec<Scheduled> {
     })
 }
 
-/// Links are cut, one-way too, or hold back what is sent.
+/// Cuts client links in one or both directions, or delays their messages.
 fn links(draw: &mut Prng, scene: &Scene) -> Vec<Scheduled> {
     if scene.clients == 0 {
         return Vec::new();
@@ -234,7 +237,7 @@ fn links(draw: &mut Prng, scene: &Scene) -> Vec<Scheduled> {
     })
 }
 
-/// Pairs of nodes lose each other, and find each other again.
+/// Temporarily partitions pairs of nodes.
 fn parts(draw: &mut Prng, scene: &Scene) -> Vec<Scheduled> {
     some(draw, 8, |draw| {
         let (at_ms, node) = moment(draw, scene);
@@ -245,7 +248,7 @@ fn parts(draw: &mut Prng, scene: &Scene) -> Vec<Scheduled> {
     })
 }
 
-/// One node loses all others at once.
+/// Isolates one node from all others.
 fn alone(draw: &mut Prng, scene: &Scene) -> Vec<Scheduled> {
     let (at_ms, node) = moment(draw, scene);
     let for_ms = draw.between(500, 5_000);

@@ -1,28 +1,28 @@
-//! Troubles that aim at what only replicas promise. Each is a short play whose parts are given out while it runs: who leads
-//! then is the first of them, the others follow in a ring.
+//! Plays: short fault scenarios that each target one replication rule. They refer to nodes relative to the leader at
+//! run time: the leader is first, and the others follow in ring order.
 
 use sierradb_io::Prng;
 
 use super::act::{Act, Failing, Moment, PARTS, Parted, Scheduled};
 
-/// The leader of the moment, and those behind it in the ring.
+/// The current leader, and the next two nodes in ring order.
 const FIRST: u8 = PARTS;
 const SECOND: u8 = PARTS + 1;
 const THIRD: u8 = PARTS + 2;
 
-/// When plays begin: by then a new cluster has a leader, as a rule.
+/// The range of scenario start times. By then a new cluster usually has a leader.
 const BEGINS_MS: (u64, u64) = (4_000, 5_500);
 
-/// After so long without a leader there is another one, nearly always.
+/// Time within which a new leader is almost always elected.
 const ELECTED_MS: u64 = 2_500;
 
-/// By then everybody has noticed who came and who went.
+/// When a paused leader resumes. By then all nodes have detected the link changes.
 const WAKES_MS: u64 = 5_500;
 
-/// How long the longest play lasts.
+/// Duration of the longest scenario.
 pub const PLAY_MS: u64 = 8_000;
 
-/// Writes down what happens in a play.
+/// A builder for the acts of a scenario.
 struct Script {
     begins_ms: u64,
     acts: Vec<Scheduled>,
@@ -37,14 +37,14 @@ impl Script {
         self.at(after_ms, Act::Part { node, peer, how, for_ms });
     }
 
-    /// Cuts a part off from all others.
+    /// Isolates the leader-relative node `part` from all others.
     fn isolate(&mut self, after_ms: u64, part: u8, nodes: u8, for_ms: u64) {
         for peer in (PARTS..PARTS + nodes).filter(|peer| *peer != part) {
             self.part(after_ms, (part, peer), Parted::Both, for_ms);
         }
     }
 
-    /// A part loses power once a mark is hit.
+    /// Arms a power loss on `node` at `point`.
     fn crash_at(&mut self, after_ms: u64, node: u8, point: Moment, down_ms: u64) {
         self.at(after_ms, Act::Crash { node, point, power: true, down_ms });
     }
@@ -54,7 +54,7 @@ fn mark(name: &str) -> Moment {
     Moment::Mark(name.to_owned(), 1)
 }
 
-/// One of the plays that need no bad disk.
+/// Generates a random scenario without disk corruption.
 pub fn play(draw: &mut Prng, nodes: u8) -> Vec<Scheduled> {
     let mut script = Script { begins_ms: draw.between(BEGINS_MS.0, BEGINS_MS.1), acts: Vec::new() };
     script.at(0, Act::Cast);
@@ -70,14 +70,15 @@ pub fn play(draw: &mut Prng, nodes: u8) -> Vec<Scheduled> {
     script.acts
 }
 
-/// One of the plays in which a disk rots. So many of the nodes hold each bucket.
+/// Generates a random scenario with bit rot. `copies` is the replication factor.
 pub fn rotten_play(draw: &mut Prng, nodes: u8, copies: u16) -> Vec<Scheduled> {
     let mut script = Script { begins_ms: draw.between(BEGINS_MS.0, BEGINS_MS.1), acts: Vec::new() };
     script.at(0, Act::Cast);
     let (byte, bit) = (draw.below(400), 3);
     let rot = |node, back| Act::Rot { node, back, byte, bit };
     match draw.below(4) {
-        // What two of five have stored is lost by one of them, and is stored by a third one later: that is no majority.
+        // Two of five replicas store an entry, one loses it, and a third stores it later. That must not count as a
+        // majority.
         _ if copies == 5 && draw.chance(3, 4) => {
             let lost_ms = draw.between(300, 800);
             for peer in THIRD..PARTS + nodes {
@@ -87,14 +88,14 @@ pub fn rotten_play(draw: &mut Prng, nodes: u8, copies: u16) -> Vec<Scheduled> {
             script.at(lost_ms, Act::Power { node: SECOND, down_ms: 20 });
             script.at(lost_ms + 10, rot(SECOND, 0));
         }
-        // What a lone leader holds was replaced by others, and a part of it cannot be read.
+        // The other nodes replace an isolated leader's uncommitted entries, one of which is then corrupted on its disk.
         0 => {
             let alone_ms = draw.between(1_500, 2_500);
             script.isolate(0, FIRST, nodes, alone_ms);
             script.at(alone_ms - 10, Act::Power { node: FIRST, down_ms: 1_000 });
             script.at(alone_ms + 200, rot(FIRST, 0));
         }
-        // One that was deposed in its sleep is the only one whom a damaged replica can ask.
+        // A corrupt replica can only reach a leader that was deposed while paused.
         1 => {
             script.at(0, Act::Pause { node: FIRST, for_ms: WAKES_MS });
             script.part(0, (SECOND, FIRST), Parted::Both, PLAY_MS);
@@ -114,7 +115,8 @@ pub fn rotten_play(draw: &mut Prng, nodes: u8, copies: u16) -> Vec<Scheduled> {
     script.acts
 }
 
-/// A voter loses power right after its vote. Whom it voted for is cut off, and another asks for the same vote.
+/// A voter loses power right after voting. Its candidate is then isolated, and another requests a vote in the same
+/// term.
 fn second_vote(script: &mut Script, nodes: u8) {
     script.isolate(0, FIRST, nodes, ELECTED_MS);
     for voter in PARTS + 1..PARTS + nodes {
@@ -124,7 +126,7 @@ fn second_vote(script: &mut Script, nodes: u8) {
     script.isolate(ELECTED_MS, FIRST, nodes, 3_500);
 }
 
-/// A leader hears nothing of its successor, and is asked meanwhile.
+/// A leader receives requests before it learns that it was deposed.
 fn stale_leader(script: &mut Script, nodes: u8, draw: &mut Prng) {
     let for_ms = draw.between(1_500, 3_500);
     match draw.chance(2, 3) {
@@ -133,7 +135,7 @@ fn stale_leader(script: &mut Script, nodes: u8, draw: &mut Prng) {
     }
 }
 
-/// A leader is heard of, but its entries come so late that it gives appends up which are stored later.
+/// A leader's heartbeats arrive, but its entries are delayed until appends time out. Those appends commit later.
 fn late_entries(script: &mut Script, nodes: u8, draw: &mut Prng) {
     let for_ms = draw.between(4_000, 6_000);
     for peer in PARTS + 1..PARTS + nodes {
@@ -141,14 +143,15 @@ fn late_entries(script: &mut Script, nodes: u8, draw: &mut Prng) {
     }
 }
 
-/// What was asked of a leader arrives when it leads again, and another one has answered it meanwhile.
+/// Delayed requests reach a leader after it has lost and regained leadership, and after the interim leader has answered
+/// their retries.
 fn late_letters(script: &mut Script) {
     script.part(0, (THIRD, FIRST), Parted::LateRequests, 4_000);
     script.at(1_000, Act::HandOver { node: SECOND });
     script.at(2_500, Act::HandOver { node: FIRST });
 }
 
-/// Some of what a leader is asked arrives after other attempts to get the same.
+/// Some requests reach the leader after their own retries.
 fn overtaken_letters(script: &mut Script, nodes: u8, draw: &mut Prng) {
     for after_ms in [0, PLAY_MS / 2] {
         for peer in PARTS + 1..PARTS + nodes {
@@ -172,7 +175,7 @@ fn short_lives(script: &mut Script, nodes: u8, draw: &mut Prng) {
     }
 }
 
-/// A leader that wrote alone takes that back, and loses power before much is written over it.
+/// An isolated leader truncates its uncommitted entries, and crashes soon after it starts to overwrite them.
 fn cut_back(script: &mut Script, nodes: u8, draw: &mut Prng) {
     let alone_ms = draw.between(1_200, 1_800);
     for peer in PARTS + 1..PARTS + nodes {
@@ -182,8 +185,8 @@ fn cut_back(script: &mut Script, nodes: u8, draw: &mut Prng) {
     script.at(1, Act::Crash { node: FIRST, point, power, down_ms: draw.between(1, 500) });
 }
 
-/// Nodes that start cannot open or read some of their files, not even those that they have just written. Then one of them
-/// is to lead.
+/// Restarting nodes fail to open or read some files, even ones they have just written, and are then asked to take over
+/// leadership.
 pub fn unreadable(draw: &mut Prng) -> Vec<Scheduled> {
     let mut script = Script { begins_ms: BEGINS_MS.0, acts: Vec::new() };
     for at_ms in (0..PLAY_MS).step_by(2_000) {
@@ -200,8 +203,8 @@ pub fn unreadable(draw: &mut Prng) -> Vec<Scheduled> {
     script.acts
 }
 
-/// A node writes alone for a while, and loses power: what it holds then may have been replaced. While it is mended it may
-/// lose power again.
+/// Isolates a node and cuts its power, so its log may hold entries that the others have replaced. It may lose power
+/// again during repair.
 pub fn alone_then_down(draw: &mut Prng, node: u8, nodes: u8, faults_ms: u64) -> Vec<Scheduled> {
     let mut acts = Vec::new();
     for _ in 0..draw.between(1, 4) {

@@ -8,10 +8,11 @@ use super::ledger::{Ledger, OpId, Place};
 use crate::history::{Acked, Seen, StreamKey};
 use crate::violation::{Checked, Violation, require};
 
-/// Takes in an acknowledgement. `was_stored`: the submission was known to be stored when the attempt began.
+/// Checks and records an acknowledgement. `was_stored` is true if the submission was known to be stored when the
+/// attempt began.
 ///
 /// # Errors
-/// If it contradicts itself, the submission, or what was known before.
+/// Fails if the reply is malformed, or contradicts the submission or earlier observations.
 pub fn acknowledged(ledger: &mut Ledger, op: OpId, acked: &Acked, was_stored: bool) -> Checked {
     ledger.answered(op);
     let known = ledger.op(op);
@@ -48,7 +49,7 @@ pub fn acknowledged(ledger: &mut Ledger, op: OpId, acked: &Acked, was_stored: bo
     Ok(())
 }
 
-/// Whether the versions given are those the submission demanded.
+/// Checks the assigned versions against the submission's expected versions.
 fn met_expectations(ledger: &Ledger, op: OpId, acked: &Acked) -> Checked {
     for (draft, (_, version, _)) in ledger.op(op).submission.events.iter().zip(&acked.events) {
         require(draft.expected.is_met_by(*version), "acked", "expectation", || {
@@ -61,10 +62,10 @@ fn met_expectations(ledger: &Ledger, op: OpId, acked: &Acked) -> Checked {
     Ok(())
 }
 
-/// Takes in an event that a read returned, and pins it.
+/// Checks an event that a read returned, and records its position.
 ///
 /// # Errors
-/// If nobody submitted it, or it was elsewhere or different before.
+/// Fails if the event was never submitted, or has moved or changed.
 pub fn seen(ledger: &mut Ledger, seen: &Seen) -> Result<OpId, Violation> {
     let (op, nth) = invention::origin(ledger, seen)?;
     let known = ledger.op_mut(op);
@@ -94,30 +95,30 @@ pub fn seen(ledger: &mut Ledger, seen: &Seen) -> Result<OpId, Violation> {
     Ok(op)
 }
 
-/// A partition must go at least up to `floor`, its floor when it was asked.
+/// Checks a partition's reported end against `floor`, the end that clients had observed before the request.
 ///
 /// # Errors
-/// If it does not.
+/// Fails if `next` is below `floor`.
 pub fn partition_reaches(partition: u16, next: u64, floor: u64) -> Checked {
     require(next >= floor, "acked", "lost", || {
         format!("partition {partition} goes up to {next}, but sequence {} was seen", floor - 1)
     })
 }
 
-/// A stream must go at least up to `floor`, its floor when it was asked.
+/// Checks a stream's reported end against `floor`, the end that clients had observed before the request.
 ///
 /// # Errors
-/// If it does not.
+/// Fails if `next` is below `floor`.
 pub fn stream_reaches(stream: &StreamKey, next: u64, floor: u64) -> Checked {
     require(next >= floor, "acked", "lost", || {
         format!("stream {stream:?} goes up to {next}, but version {} was seen", floor - 1)
     })
 }
 
-/// An event that was acknowledged or seen when it was asked for must be there.
+/// Checks the lookup of an event that was acknowledged or read before the request.
 ///
 /// # Errors
-/// If it is not.
+/// Fails if the event was not found.
 pub fn event_is_there(id: u128, found: bool) -> Checked {
     require(found, "acked", "lost", || {
         format!("event {id:032x} was acknowledged or seen and is not found by its id")

@@ -1,13 +1,13 @@
-//! P4: a transaction is visible wholly or not at all, adjacent in its partition.
+//! P4: a transaction is visible in full or not at all, and its events are contiguous in their partition.
 
 use super::ledger::{Ledger, OpId};
 use crate::violation::{Checked, require};
 
-/// Checks what a forward scan of a partition returned: submission and number of each event, in order. `is_end`: the
-/// store says that nothing follows.
+/// Checks the result of a forward partition scan. `events` holds each event's submission and its index in it. `is_end`
+/// is true if the store reported no more events.
 ///
 /// # Errors
-/// If a transaction is torn apart or cut off at the end.
+/// Fails if a transaction is not contiguous, or is incomplete at the end.
 pub fn partition_scan(ledger: &Ledger, events: &[(OpId, usize)], is_end: bool) -> Checked {
     for pair in events.windows(2) {
         let [(op, nth), (next_op, next_nth)] = pair else { continue };

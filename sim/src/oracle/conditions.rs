@@ -1,4 +1,5 @@
-//! P33: the conditions of a stored write hold at its place in the log, and a refusal rests on what is stored.
+//! P33: the conditions of a stored write hold at its position in the log, and every rejection is justified by stored
+//! events.
 
 use std::collections::BTreeSet;
 
@@ -24,7 +25,7 @@ const MS: u64 = 1_000_000;
 pub struct Conditional {
     /// The submission.
     pub op: OpId,
-    /// Its conditions.
+    /// The submission's conditions.
     pub conditions: Vec<Condition>,
 }
 
@@ -39,7 +40,7 @@ pub fn events_of(write: &EWrite, key: Uuid) -> Vec<(AppendEvent, Vec<Bytes>)> {
     stored.collect()
 }
 
-/// An event of a request as the ledger has it.
+/// Converts an event of a request to the ledger's representation.
 pub fn draft(event: &AppendEvent, tags: Vec<Bytes>) -> Draft {
     Draft {
         id: event.event_id.map_or(GENERATED_ID, |it| it.as_u128()),
@@ -91,10 +92,10 @@ fn holds(ghost: &Ghost, condition: &Condition, first: &Seen) -> bool {
 }
 
 impl Conditional {
-    /// Judges the write at its place, if the durable log has it.
+    /// Checks the write's conditions at its log position, if the write is durable.
     ///
     /// # Errors
-    /// If a condition does not hold there.
+    /// Fails if a condition does not hold there.
     pub fn check_stored(&self, world: &World) -> Checked {
         let (ghost, ledger) = (world.ghost.borrow(), world.ledger.borrow());
         let draft = ledger.op(self.op).submission.events.first();
@@ -106,11 +107,11 @@ impl Conditional {
         })
     }
 
-    /// Whether an error is the refusal that one of the conditions must or may get. `floor` is the number of events that
-    /// clients had seen in the partition when the write was sent.
+    /// Returns whether one of the conditions justifies an error reply. `floor` is the number of events that clients had
+    /// seen in the partition when the write was sent.
     ///
     /// # Errors
-    /// If the event that the error names breaks a promise.
+    /// Fails if the event that the error names violates a guarantee.
     pub fn explains(
         &self,
         world: &World,
@@ -159,7 +160,7 @@ impl Conditional {
             return Ok(false);
         };
         drop(ghost);
-        // The refusal has shown the event, so it must be committed.
+        // The rejection revealed the event to a client, so it must be committed.
         world.event(&Seen { timestamp_ns: event.timestamp_ns / MS * MS, ..event }).map(|_| true)
     }
 }

@@ -1,39 +1,39 @@
-//! P11: damage is detected and refused; it is never served and never silently cut.
+//! P11: corruption is detected and reported. Corrupt data is never served or silently truncated.
 //!
-//! With a single copy a damaged frame cannot be healed, so in buckets that were damaged an answer may be an error. It
-//! may not be "there is nothing", and what is returned must be right (`invention` and `acked` see to that).
+//! With a single copy, a corrupt frame cannot be repaired, so reads of a corrupted bucket may fail. They must not
+//! report the data as absent, and any data they return must be correct (which `invention` and `acked` check).
 
 use std::collections::BTreeSet;
 
 use crate::violation::{Checked, require};
 
-/// Where damage was done.
+/// The buckets in which corruption was injected.
 #[derive(Debug, Default)]
 pub struct Damage {
     buckets: BTreeSet<u16>,
 }
 
 impl Damage {
-    /// Bytes of a segment of `bucket` were changed.
+    /// Records that a segment of `bucket` was corrupted.
     pub fn done(&mut self, bucket: u16) {
         self.buckets.insert(bucket);
     }
 
-    /// Whether errors of this bucket are excused.
+    /// Returns whether injected corruption justifies errors from `bucket`.
     pub fn excuses(&self, bucket: u16) -> bool {
         self.buckets.contains(&bucket)
     }
 
-    /// Whether any damage was done.
+    /// Returns whether any corruption was injected.
     pub fn any(&self) -> bool {
         !self.buckets.is_empty()
     }
 }
 
-/// A read that ended without error said that nothing follows below what had been shown.
+/// Checks that a successful read did not end before positions that clients had already observed.
 ///
 /// # Errors
-/// If it did.
+/// Fails if `next` is below `floor`.
 pub fn not_silently_cut(what: &str, next: u64, floor: u64) -> Checked {
     require(next >= floor, "damage", "silently-cut", || {
         format!("{what} ends before {next} without an error, but {floor} positions were seen")

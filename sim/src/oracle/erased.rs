@@ -20,10 +20,10 @@ use crate::violation::{Checked, require};
 /// The name of the event that announces an erasure.
 pub const NOTICE: &str = "sierradb.erased";
 
-/// The words of some events.
+/// A set of marker words, each of which identifies one event's content.
 pub type Words = BTreeSet<String>;
 
-/// The word of an event: a marker and the last digits of its id.
+/// Returns the marker word of an event: `#` and the last seven hex digits of its id.
 #[must_use]
 pub fn word_of(id: u128) -> String {
     format!("#{:07x}", id & 0xfff_ffff)
@@ -35,7 +35,7 @@ pub fn targets_of<'a>(notes: impl Iterator<Item = &'a Seen>) -> BTreeSet<Positio
     tombstones.flat_map(|it| it.targets).collect()
 }
 
-/// The words of those `events` that a tombstone among them lists.
+/// Returns the marker words of the events that are erased by tombstones in `events`.
 pub fn words_in<'a>(events: impl Iterator<Item = &'a Seen>) -> Words {
     let (notes, events): (Vec<_>, Vec<_>) = events.partition(|it| it.stream == "removals");
     let targets = targets_of(notes.into_iter());
@@ -78,10 +78,10 @@ pub fn files_in(host: &SimHost, dir: &Path) -> impl Iterator<Item = PathBuf> {
     host.files().into_iter().map(|it| it.0).filter(move |path| path.starts_with(dir))
 }
 
-/// Searches files in the page cache and on the device.
+/// Searches files in the page cache and on the device for erased content.
 ///
 /// # Errors
-/// With this `code`, if any of them holds one of `words`.
+/// Fails with `code` if any file contains one of `words`.
 pub fn require_gone(
     code: &str,
     host: &SimHost,
@@ -117,10 +117,10 @@ pub fn listed(notice: &Seen) -> Vec<u128> {
     ids.map(|id| id.parse::<Uuid>().unwrap_or_default().as_u128()).collect()
 }
 
-/// Checks a notice at its place in the log.
+/// Checks an erasure notice at its position in the log.
 ///
 /// # Errors
-/// If it lists anything but erased events of its key.
+/// Fails if the notice lists anything but erased events of its partition key.
 pub fn check_notice(ghost: &Ghost, notice: &Seen) -> Checked {
     let is_erased = |id: &u128| {
         ghost.events().get(id).is_some_and(|it| {

@@ -17,9 +17,9 @@ const MS: u64 = 1_000_000;
 /// The events that a read asks for.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Wanted {
-    /// Its filter.
+    /// The read's filter.
     pub filter: Filter,
-    /// The partition key, if it reads only one.
+    /// The partition key, if the read is limited to one.
     pub key: Option<u128>,
 }
 
@@ -74,10 +74,10 @@ impl Wanted {
         passing.map(|it| it.sequence).collect()
     }
 
-    /// Returns a received event with its stored payload, if the read has asked to leave that out.
+    /// Checks a received event, and fills in its stored payload if the read omitted payloads.
     ///
     /// # Errors
-    /// If the event does not pass, or has a payload that was not asked for.
+    /// Fails if the event does not match the filter, or has a payload that was not requested.
     pub fn complete(&self, world: &World, mut event: Seen) -> Result<Seen, Violation> {
         let is_right =
             self.passes(&event) && (!self.filter.omits_payload || event.payload.is_empty());
@@ -107,7 +107,7 @@ impl Wanted {
             let own = events.iter().filter(|it| it.partition == span.partition);
             let found: Vec<u64> = own.clone().map(|it| it.sequence).collect();
             let mut expected = self.sequences(world, *span);
-            // The read may have found them before they were removed.
+            // The read may have returned events that were removed afterwards.
             let removable =
                 own.filter(|it| it.is_removable() && self.passes(it)).map(|it| it.sequence);
             expected.extend(removable.filter(|it| (span.start..span.next).contains(it)));
@@ -123,10 +123,10 @@ impl Wanted {
         })
     }
 
-    /// Checks that an ordered page is sorted, and that no match that clients have seen belongs before its last event.
+    /// Checks the order of a page of an ordered read.
     ///
     /// # Errors
-    /// If not.
+    /// Fails if the page is unsorted, or omits an already observed match that sorts before its last event.
     pub fn check_order(&self, world: &World, spans: &[Span], events: &[Seen]) -> Checked {
         let (ghost, ledger) = (world.ghost.borrow(), world.ledger.borrow());
         let following = spans.iter().filter_map(|span| {

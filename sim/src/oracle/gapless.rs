@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use crate::history::{Seen, StreamKey};
 use crate::violation::{Checked, Violation, require};
 
-/// The log as an independent reader goes through it, in order.
+/// Tracks the next sequences and versions while the independent reader scans the log.
 #[derive(Debug, Default)]
 pub struct Progress {
     sequences: BTreeMap<u16, u64>,
@@ -15,10 +15,10 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// Takes in the next event of the log.
+    /// Checks and records the next event of the log.
     ///
     /// # Errors
-    /// If it is not the next of its partition and stream, or has another key than its stream.
+    /// Fails if the event is not next in its partition and stream, or its partition key differs from the stream's.
     pub fn next(&mut self, seen: &Seen) -> Checked {
         let sequence = self.sequences.entry(seen.partition).or_default();
         require(*sequence == seen.sequence, "gapless", "log/sequence", || {
@@ -47,21 +47,21 @@ impl Progress {
         self.versions.insert(stream, seen.version);
     }
 
-    /// One above the last sequence, per partition.
+    /// Returns the next sequence of each partition.
     pub fn sequences(&self) -> &BTreeMap<u16, u64> {
         &self.sequences
     }
 
-    /// One above the last version, per stream.
+    /// Returns the next version of each stream.
     pub fn versions(&self) -> &BTreeMap<StreamKey, u64> {
         &self.versions
     }
 }
 
-/// A batch of positions that a scan from `start` returned must go up one by one.
+/// Checks that a scan returned consecutive positions from `start`.
 ///
 /// # Errors
-/// If it does not.
+/// Fails at the first unexpected position.
 pub fn batch(what: &str, start: u64, positions: impl Iterator<Item = u64>) -> Checked {
     for (expected, found) in (start..).zip(positions) {
         if found != expected {

@@ -1,5 +1,5 @@
-//! What the device truly holds, as the independent reader finds it in the simulated disk's durable images: not what
-//! the store claims. An acknowledged event must be in there at the moment of its acknowledgement.
+//! The ground truth: the log that the independent reader finds in the durable bytes of the simulated disks, regardless
+//! of what the store reports. An event must be in this log when it is acknowledged.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -19,7 +19,7 @@ use crate::history::{Acked, Seen};
 use crate::reader::{End, Image, LogReader, StoredFrame, compacted, frame_at, segment_name};
 use crate::violation::{Checked, Violation, require};
 
-/// Where a durable frame lies.
+/// The location of a durable frame.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FramePlace {
     /// Bucket.
@@ -28,7 +28,7 @@ pub struct FramePlace {
     pub segment: u64,
     /// Offset in the segment.
     pub offset: u64,
-    /// Bytes with header and pad.
+    /// Length in bytes, including header and padding.
     pub len: u64,
 }
 
@@ -37,9 +37,9 @@ pub struct FramePlace {
 pub struct LogTip {
     /// Segment number.
     pub segment: u64,
-    /// End of its last frame.
+    /// End offset of the segment's last frame.
     pub end: u64,
-    /// Bytes of that frame.
+    /// Length of the last frame in bytes.
     pub last_frame_len: u64,
 }
 
@@ -71,7 +71,7 @@ impl<D: Device> Image for Durable<'_, D> {
     }
 }
 
-/// The durable log, read as far as it goes, and on from there each time.
+/// An incrementally read copy of the durable log.
 #[derive(Debug)]
 pub struct Ghost {
     readers: Vec<(PathBuf, LogReader)>,
@@ -79,19 +79,19 @@ pub struct Ghost {
     events: BTreeMap<u128, Seen>,
     /// The event ids of each partition (without a stream id) and of each stream, in order.
     ids: BTreeMap<(u16, Option<Bytes>), Vec<u128>>,
-    /// Events whose id the server has generated, until the ledger is told of them.
+    /// Server-generated event ids that are not yet in the ledger.
     generated: Vec<u128>,
     frames: Vec<FramePlace>,
     /// Per bucket and segment the end of its last frame, and that frame's length.
     tips: BTreeMap<(usize, u64), (u64, u64)>,
     /// Where the frames of each segment end, including those without events.
     segment_ends: BTreeMap<(usize, u64), u64>,
-    /// Segments that had an index file, and then were the last ones again.
+    /// Segments that were indexed and then became active again.
     reopened: BTreeSet<(usize, u64)>,
-    /// What was read, by bucket, if the log may replace it.
+    /// The frames read from each bucket. Only kept if frames can be rolled back.
     steps: BTreeMap<usize, Vec<Step>>,
     timeline: Timeline,
-    /// The notes. They are in neither `events` nor `progress`.
+    /// Internal log records (notes). They are in neither `events` nor `progress`.
     notes: Notes,
     /// The erasures and trims among the notes.
     pub removals: Removals,
@@ -102,7 +102,7 @@ pub struct Ghost {
 /// A frame that was read.
 #[derive(Debug)]
 struct Step {
-    /// The reader before it.
+    /// The reader's state before this frame.
     before: LogReader,
     segment: u64,
     offset: u64,
@@ -110,7 +110,7 @@ struct Step {
     events: Vec<u128>,
 }
 
-/// Where the device has an event: partition, sequence and version.
+/// Describes an event's position on disk for a violation message.
 fn told(found: Option<(u16, u64, u64)>) -> String {
     match found {
         Some((partition, sequence, version)) => {
@@ -126,7 +126,7 @@ fn readers(dir: &Path, buckets: u16) -> Vec<(PathBuf, LogReader)> {
 }
 
 impl Ghost {
-    /// Nothing read yet of the database in `dir`.
+    /// Creates an empty model of the database in `dir`.
     pub fn new(dir: &Path, buckets: u16) -> Self {
         Self {
             readers: readers(dir, buckets),
@@ -146,10 +146,10 @@ impl Ghost {
         }
     }
 
-    /// Reads what became durable since.
+    /// Reads the frames that became durable since the last call.
     ///
     /// # Errors
-    /// If the log has an event nobody submitted, a gap, an id twice, or a frame that cannot stand where it does.
+    /// Fails if the log has an event that was never submitted, a gap, a duplicate id, or a misplaced frame.
     pub fn advance(&mut self, device: &impl Device, ledger: &Ledger) -> Checked {
         if !device.refresh()? {
             return Ok(());
@@ -165,13 +165,13 @@ impl Ghost {
         Ok(())
     }
 
-    /// Forgets the end of a log where it holds other frames now. Nobody may have been told of an event there.
+    /// Rolls back frames that were replaced on disk, and checks that no client has observed their events.
     fn take_back(&mut self, device: &impl Device, ledger: &Ledger, bucket: usize) -> Checked {
         let Some((dir, reader)) = self.readers.get_mut(bucket) else { return Ok(()) };
         let (steps, image) = (self.steps.entry(bucket).or_default(), Durable { device, dir });
         let mut replaced = None;
         for (number, step) in steps.iter().enumerate().rev() {
-            // The first of a segment may be replaced by one more of the segment before.
+            // A segment's first frame may be replaced by a frame at the end of the previous segment.
             let places =
                 [(step.before.segment(), step.before.offset()), (step.segment, step.offset)];
             let mut found =
@@ -324,10 +324,10 @@ impl Ghost {
         self.removals.inherited = events.map(Seen::position).collect();
     }
 
-    /// Every event of an acknowledgement must be durable, where the answer says it is.
+    /// Checks that every event of an acknowledgement is durable at its reported position.
     ///
     /// # Errors
-    /// If one is not.
+    /// Fails if an event is missing or at another position.
     pub fn holds(&self, partition: u16, acked: &Acked) -> Checked {
         for (sequence, (id, version, _)) in acked.sequences.clone().zip(&acked.events) {
             let found =
@@ -347,10 +347,10 @@ impl Ghost {
         Ok(())
     }
 
-    /// An event that is pinned at `place` must be durable.
+    /// Checks that an event observed at `place` is durable there.
     ///
     /// # Errors
-    /// If it is not.
+    /// Fails if the event is missing or at another position.
     pub fn holds_place(&self, id: u128, place: &Place) -> Checked {
         let found = self.events.get(&id).map(|seen| (seen.partition, seen.sequence, seen.version));
         let expected = (place.partition, place.sequence, place.version);
@@ -359,10 +359,10 @@ impl Ghost {
         })
     }
 
-    /// An event that a read returned must be durable, where it was said to be.
+    /// Checks that an event that a read returned is durable.
     ///
     /// # Errors
-    /// If it is not.
+    /// Fails if the durable log lacks the event.
     pub fn holds_seen(&mut self, device: &impl Device, ledger: &Ledger, seen: &Seen) -> Checked {
         if !self.events.contains_key(&seen.id) {
             self.advance(device, ledger)?;
@@ -375,7 +375,7 @@ impl Ghost {
         })
     }
 
-    /// Everything durable, by event id.
+    /// Returns all durable events by id.
     pub fn events(&self) -> &BTreeMap<u128, Seen> {
         &self.events
     }
@@ -385,12 +385,12 @@ impl Ghost {
         &self.notes
     }
 
-    /// The append times of all that is durable.
+    /// Returns the append times of all durable frames.
     pub fn timeline(&self) -> &Timeline {
         &self.timeline
     }
 
-    /// The sum of the buckets' last terms. There have been no more leaders than that.
+    /// Returns the sum of the buckets' last terms, which is an upper bound on the number of leaders so far.
     pub fn terms(&self) -> u64 {
         self.readers.iter().map(|(_, reader)| reader.position().0).sum()
     }
@@ -425,7 +425,7 @@ impl Ghost {
         &self.frames
     }
 
-    /// Where the durable log ends that the segment file at `path` belongs to.
+    /// Returns the end of the durable log of the bucket that contains `path`.
     pub fn log_of(&self, path: &Path) -> Option<LogTip> {
         let bucket = self.readers.iter().position(|(dir, _)| path.starts_with(dir))?;
         let (_, reader) = self.readers.get(bucket)?;
@@ -434,11 +434,11 @@ impl Ghost {
         Some(LogTip { segment: reader.segment(), end: reader.offset(), last_frame_len })
     }
 
-    /// A segment gets its index file once it is final: on the device it ends with its last frame. Where all frames
-    /// behind it were torn and cut, it is written to again, and its index file means nothing any more.
+    /// Checks that each indexed segment ends with its last frame on the device. A segment is exempt if it became active
+    /// again because all later frames were torn and truncated, which makes its index file stale.
     ///
     /// # Errors
-    /// If one does not.
+    /// Fails if a sealed segment has a different durable length.
     pub fn sealed_are_final(&mut self, host: &SimHost) -> Checked {
         for (place, end) in &self.segment_ends {
             let Some((dir, reader)) = self.readers.get(place.0) else { continue };
@@ -465,7 +465,7 @@ impl Ghost {
         Ok(())
     }
 
-    /// Events per partition in the log as processes see it now, read from its start.
+    /// Counts the events per partition by reading the whole log, including unsynced data.
     pub fn count_seen(dir: &Path, buckets: u16, host: &SimHost) -> BTreeMap<u16, u64> {
         let mut counts = BTreeMap::new();
         for (dir, mut reader) in readers(dir, buckets) {
@@ -478,12 +478,12 @@ impl Ghost {
         counts
     }
 
-    /// How far partitions and streams go.
+    /// Returns the durable ends of all partitions and streams.
     pub fn progress(&self) -> &Progress {
         &self.progress
     }
 
-    /// Where the files of a bucket are.
+    /// Returns the directory of a bucket.
     pub fn bucket_dir(&self, bucket: u16) -> Option<&Path> {
         self.readers.get(usize::from(bucket)).map(|(dir, _)| dir.as_path())
     }

@@ -1,7 +1,9 @@
-//! P35: a consumer group delivers every matching event until it is done or parked, in stream order and to one worker at a time.
+//! P35: a consumer group delivers every matching event until it is done or parked, in stream order and to one worker at
+//! a time.
 //!
-//! The model knows only what the clients have sent and received, and when. A request may take effect at any time after it was
-//! sent, even if it gets an error or no reply. So the model is told of a request before it is sent, and again if it succeeds.
+//! The model knows only what the clients have sent and received, and when. A request may take effect at any time after
+//! it was sent, even if it gets an error or no reply. So each request is recorded before it is sent, and again if it
+//! succeeds.
 
 use std::collections::BTreeMap;
 
@@ -24,13 +26,13 @@ pub type Stream = (u16, Bytes);
 /// A batch that a worker has received.
 #[derive(Debug, Clone)]
 pub struct Batch {
-    /// Its partition.
+    /// The partition of the events.
     pub partition: u16,
-    /// Its delivery number.
+    /// The delivery number.
     pub number: u64,
-    /// The sequence that acknowledges all of it.
+    /// The sequence that acknowledges the whole batch.
     pub next: u64,
-    /// Its events.
+    /// The delivered events.
     pub events: Vec<Seen>,
 }
 
@@ -39,11 +41,11 @@ pub struct Batch {
 struct Lease {
     consumer: String,
     received_ms: u64,
-    /// When its `READ`, or the last `ACK` that renewed it, was sent.
+    /// When the `READ`, or the last `ACK` that renewed the lease, was sent.
     renewed_ms: u64,
-    /// When its worker first sent a request that may end or replace it.
+    /// When the worker first sent a request that may end or replace the lease.
     left_ms: Option<u64>,
-    /// Whether such a request has named it. The server accepts repeats of that request.
+    /// Whether a request has explicitly ended this delivery. The server accepts retries of that request.
     was_ended: bool,
 }
 
@@ -59,17 +61,19 @@ struct Park {
 /// The model of one group.
 #[derive(Debug, Default)]
 pub struct GroupModel {
-    /// Its filter.
+    /// The group's filter.
     pub wanted: Wanted,
-    /// Its `LEASE`.
+    /// The group's `LEASE` duration.
     pub lease_ms: u64,
     /// Whether the server parks streams by itself.
     pub has_tries: bool,
     /// The lowest and the highest possible start of each partition. They differ after `FROM LATEST`.
     pub starts: BTreeMap<u16, (u64, u64)>,
-    /// The ends of the partitions when the group was known to exist. Retention rules must wait for it from there on.
+    /// The partition ends at the time when the group was known to exist. Retention must keep later events until the
+    /// group has processed them.
     pub held_from: Option<BTreeMap<u16, u64>>,
-    /// The prefixes of the rules that had been requested by then. All other rules must also wait for earlier events.
+    /// The prefixes of the retention rules requested before `held_from` was recorded. All other rules must also keep
+    /// earlier events.
     pub earlier_rules: Vec<String>,
     /// By event id, the number of requests that may have marked it as done.
     done: BTreeMap<u128, u32>,
@@ -77,9 +81,9 @@ pub struct GroupModel {
     acknowledged: BTreeMap<u128, u64>,
     /// The version before which `RETRY … FROM` may have skipped events.
     skipped: BTreeMap<Stream, u64>,
-    /// By partition and delivery number.
+    /// Leases by partition and delivery number.
     leases: BTreeMap<(u16, u64), Lease>,
-    /// By era, partition and delivery number.
+    /// `PARK` requests by era, partition and delivery number.
     parks: BTreeMap<(usize, u16, u64), Park>,
     /// The stream of each `RETRY`, and the time of its reply if it has succeeded.
     retries: Vec<(Option<Stream>, Option<u64>)>,
@@ -98,7 +102,7 @@ impl Batch {
 }
 
 impl GroupModel {
-    /// A restore or recovery has set the group back. It must still skip no event that was never done.
+    /// Records that a restore or recovery has rolled the group back. The group must still not skip unprocessed events.
     pub fn begin_era(&mut self) {
         self.era += 1;
         self.held_from = None;
@@ -128,17 +132,17 @@ impl GroupModel {
         self.skipped.get(&stream_of(event)).is_some_and(|it| event.version < *it)
     }
 
-    /// `consumer` sends a `READ`, which may replace its deliveries.
+    /// Records that `consumer` is sending a `READ`, which may replace its deliveries.
     pub fn reading(&mut self, consumer: &str) {
         for lease in self.leases.values_mut().filter(|it| it.consumer == consumer) {
             lease.left_ms.get_or_insert(now_ms());
         }
     }
 
-    /// The `READ` that `consumer` sent at `sent_ms` has returned `batch`.
+    /// Checks and records `batch`, the reply to the `READ` that `consumer` sent at `sent_ms`.
     ///
     /// # Errors
-    /// If the group must not deliver these events, or not now.
+    /// Fails if the group must not deliver these events at this time.
     pub fn delivered(
         &mut self,
         ghost: &Ghost,
@@ -180,7 +184,7 @@ impl GroupModel {
             format!("{}, but {:?} is not done", place(), pending.map(|it| it.sequence))
         })?;
 
-        // Within one epoch, the server has not lost its memory.
+        // Within one epoch the server keeps its in-memory state, so it must not redeliver acknowledged events.
         let done_in = self.acknowledged.get(&event.id);
         let is_repeated = done_in.is_some_and(|it| *it < number && it >> 32 == number >> 32);
         require(!is_repeated, "group", "repeated", || {
@@ -207,7 +211,8 @@ impl GroupModel {
         })
     }
 
-    /// A worker sends an `ACK`, `RELEASE` or `PARK` for the events before `next`. Returns whether the server may accept it.
+    /// Records that a worker is sending an `ACK`, `RELEASE` or `PARK` for the events before `next`. Returns whether the
+    /// server may accept it.
     pub fn finishing(&mut self, batch: &Batch, next: u64, ends: bool) -> bool {
         let key = (batch.partition, batch.number);
         let is_replaced = self.leases.range(key..=(key.0, u64::MAX)).nth(1).is_some();
@@ -223,10 +228,10 @@ impl GroupModel {
         true
     }
 
-    /// The request of [`Self::finishing`], sent at `sent_ms`, has succeeded.
+    /// Records that the request of [`Self::finishing`], sent at `sent_ms`, has succeeded.
     ///
     /// # Errors
-    /// If it has renewed a lease that overlaps the next one.
+    /// Fails if the renewed lease overlaps the next one.
     pub fn finished(&mut self, batch: &Batch, next: u64, sent_ms: u64) -> Checked {
         self.acknowledged.extend(batch.before(next).map(|it| (it.id, batch.number)));
         if let Some(lease) = self.leases.get_mut(&(batch.partition, batch.number)) {
@@ -235,28 +240,29 @@ impl GroupModel {
         self.check_leases(batch.partition)
     }
 
-    /// The request of [`Self::finishing`] has certainly had no effect.
+    /// Records that the request of [`Self::finishing`] definitely had no effect.
     pub fn not_finished(&mut self, batch: &Batch, next: u64) {
         for event in batch.before(next) {
             self.done.entry(event.id).and_modify(|count| *count = count.saturating_sub(1));
         }
     }
 
-    /// A worker sends a `PARK` for `event`.
+    /// Records that a worker is sending a `PARK` for `event`.
     pub fn parking(&mut self, batch: &Batch, event: &Seen) {
         let (stream, sequence) = (stream_of(event), event.sequence);
         let park = Park { stream, sequence, sent_ms: now_ms(), acknowledged_ms: None };
         self.parks.insert((self.era, batch.partition, batch.number), park);
     }
 
-    /// That `PARK`, or a repeat of it, has succeeded.
+    /// Records that the `PARK` for `batch`, or a retry of it, has succeeded.
     pub fn parked(&mut self, batch: &Batch) {
         if let Some(park) = self.parks.get_mut(&(self.era, batch.partition, batch.number)) {
             park.acknowledged_ms = Some(now_ms());
         }
     }
 
-    /// An operator sends a `RETRY` that skips the versions before `from`. Returns its number.
+    /// Records that an operator is sending a `RETRY` that skips the versions before `from`. Returns the request's
+    /// number.
     pub fn retrying(&mut self, stream: Option<Stream>, from: u64) -> usize {
         if let Some(stream) = stream.clone() {
             self.skipped.entry(stream).and_modify(|it| *it = from.max(*it)).or_insert(from);
@@ -265,7 +271,7 @@ impl GroupModel {
         self.retries.len() - 1
     }
 
-    /// That `RETRY` has succeeded, so it does not affect later parks.
+    /// Records that the `RETRY` with this number has succeeded, so it cannot affect later parks.
     pub fn retried(&mut self, number: usize) {
         if let Some((_, replied_ms)) = self.retries.get_mut(number) {
             *replied_ms = Some(now_ms());
@@ -289,7 +295,7 @@ impl GroupModel {
     /// Checks the reply to a `PARKED` that was sent at `sent_ms`.
     ///
     /// # Errors
-    /// If it lacks a parked stream, or has one that nobody has parked.
+    /// Fails if the reply omits a parked stream, or lists one that was never parked.
     pub fn check_parked(&self, listed: &[ParkedStream], sent_ms: u64) -> Checked {
         let stream = |it: &ParkedStream| (it.partition.get(), it.stream_id.clone());
         let is_listed = |park: &Park| {

@@ -4,11 +4,12 @@ use super::ledger::{Ledger, OpId};
 use crate::history::{Acked, Failure};
 use crate::violation::{Checked, require};
 
-/// Checks the answer to an attempt, before it is pinned. `was_stored`: the submission was known to be stored when
-/// the attempt began.
+/// Checks an acknowledgement before the ledger records it. `was_stored` is true if the submission was known to be
+/// stored when the attempt began.
 ///
 /// # Errors
-/// If a first attempt is called a duplicate, a repetition is not, or ids of another event were accepted.
+/// Fails if a first attempt is reported as a duplicate, a stored submission is reported as new, or another event's id
+/// was accepted.
 pub fn answered(ledger: &Ledger, op: OpId, acked: &Acked, was_stored: bool) -> Checked {
     let known = ledger.op(op);
     let is_first = known.attempts == 1;
@@ -29,10 +30,10 @@ pub fn answered(ledger: &Ledger, op: OpId, acked: &Acked, was_stored: bool) -> C
     })
 }
 
-/// Checks a refusal.
+/// Checks the rejection of an append.
 ///
 /// # Errors
-/// If the refusal cannot be explained by what was submitted.
+/// Fails if the submissions so far do not justify the rejection.
 pub fn refused(ledger: &Ledger, op: OpId, failure: &Failure, was_stored: bool) -> Checked {
     let known = ledger.op(op);
     let ids = known.submission.events.iter().map(|draft| draft.id);

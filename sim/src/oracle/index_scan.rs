@@ -4,10 +4,10 @@ use super::ghost::Ghost;
 use crate::history::{Seen, StreamKey};
 use crate::violation::{Checked, require};
 
-/// Compares the answer to a look-up by id.
+/// Checks the result of a lookup by id.
 ///
 /// # Errors
-/// If they differ.
+/// Fails if the result differs from the durable log.
 pub fn event(ghost: &Ghost, id: u128, found: Option<&Seen>) -> Checked {
     let stored = ghost.events().get(&id);
     let equal = match (stored, found) {
@@ -25,10 +25,10 @@ pub fn event(ghost: &Ghost, id: u128, found: Option<&Seen>) -> Checked {
     })
 }
 
-/// Compares the end of a partition.
+/// Checks the reported end of a partition.
 ///
 /// # Errors
-/// If they differ.
+/// Fails if `next` differs from the durable log.
 pub fn partition_end(ghost: &Ghost, partition: u16, next: u64) -> Checked {
     let stored = ghost.progress().sequences().get(&partition).copied().unwrap_or(0);
     require(stored == next, "index-scan", "partition", || {
@@ -36,10 +36,10 @@ pub fn partition_end(ghost: &Ghost, partition: u16, next: u64) -> Checked {
     })
 }
 
-/// Compares the end of a stream.
+/// Checks the reported end of a stream.
 ///
 /// # Errors
-/// If they differ.
+/// Fails if `next` differs from the durable log.
 pub fn stream_end(ghost: &Ghost, stream: &StreamKey, next: u64) -> Checked {
     let stored = ghost.progress().versions().get(stream).copied().unwrap_or(0);
     require(stored == next, "index-scan", "stream", || {
@@ -47,20 +47,20 @@ pub fn stream_end(ghost: &Ghost, stream: &StreamKey, next: u64) -> Checked {
     })
 }
 
-/// A full scan must return as many events as the log has.
+/// Checks that a full scan returned as many events as the log has.
 ///
 /// # Errors
-/// If it does not.
+/// Fails if the counts differ.
 pub fn scan_len(what: &str, stored: u64, returned: u64) -> Checked {
     require(stored == returned, "index-scan", "scan", || {
         format!("{what} has {stored} events in the log, the scan returned {returned}")
     })
 }
 
-/// What a store claims of a partition after its start must be in the log.
+/// Checks the length that a store reports for a partition after startup.
 ///
 /// # Errors
-/// If it is not.
+/// Fails if the log has fewer events.
 pub fn start_claims(partition: u16, claimed: u64, stored: u64) -> Checked {
     require(claimed <= stored, "index-scan", "beyond-log", || {
         format!("partition {partition} claims {claimed} events; the log has {stored}")

@@ -4,10 +4,10 @@ use super::ledger::{Fate, Ledger, OpId};
 use crate::history::{Draft, Seen, Submission};
 use crate::violation::Violation;
 
-/// Which submission an event comes from, and which of its events it is.
+/// Returns the submission that an event came from, and the event's index in it.
 ///
 /// # Errors
-/// If nobody submitted it, it was refused every time, or one of its bytes differs.
+/// Fails if the event was never submitted, was rejected on every attempt, or differs in any byte.
 pub fn origin(ledger: &Ledger, seen: &Seen) -> Result<(OpId, usize), Violation> {
     let candidates = ledger.submissions_of(seen.id);
     let mut difference = "no client submitted this event id".to_owned();

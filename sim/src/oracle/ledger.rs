@@ -1,7 +1,8 @@
 //! The model of the clients' view: all submitted, acknowledged and observed events, which constrain later replies.
 //!
-//! An event is *pinned* once an answer or a read showed its coordinates: from then on it must stay there, whole and
-//! unchanged. A *floor* is a position below which everything must be visible: whatever anybody was told raises it.
+//! An event is *pinned* once an acknowledgement or a read has shown its position. From then on it must stay there,
+//! complete and unchanged. A *floor* is a position below which everything must be visible. Every position reported to a
+//! client raises it.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -14,17 +15,17 @@ use crate::violation::{Checked, require};
 /// The placeholder id of an event that is submitted without `EVENT_ID`. Such an event must have unique metadata.
 pub const GENERATED_ID: u128 = u128::MAX - 1;
 
-/// Number of a submitted transaction.
+/// The index of a submitted transaction.
 pub type OpId = usize;
 
-/// What is known of a submission's fate.
+/// The known outcome of a submission.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fate {
-    /// An attempt is under way.
+    /// An attempt is in flight.
     Pending,
-    /// Answered or seen: stored for ever.
+    /// The submission was acknowledged or read, so it must stay stored.
     Stored,
-    /// Every attempt was refused: never stored.
+    /// Every attempt was rejected, so the submission must not be stored.
     Refused,
     /// An attempt ended without an answer.
     Unknown,
@@ -33,27 +34,27 @@ pub enum Fate {
 /// One submission.
 #[derive(Debug, Clone)]
 pub struct Op {
-    /// What was submitted.
+    /// The submitted transaction.
     pub submission: Rc<Submission>,
-    /// What became of it.
+    /// The known outcome.
     pub fate: Fate,
     /// Attempts so far.
     pub attempts: u32,
-    /// Attempts under way.
+    /// Number of attempts in flight.
     pub in_flight: u32,
-    /// In which boot the last attempt ended unknown.
+    /// The last boot in which an attempt ended with an unknown outcome.
     pub unknown_in_boot: Option<u64>,
     /// Transaction id shown by reads.
     pub transaction_id: Option<u128>,
     /// Timestamps, once known.
     pub timestamps: Vec<Option<u64>>,
-    /// When it was submitted, by [`Ledger::now`].
+    /// The logical submission time, from [`Ledger::now`].
     pub sent_at: u64,
-    /// When a client first learned that it is stored, by [`Ledger::now`].
+    /// The logical time, from [`Ledger::now`], at which a client first learned that the transaction is stored.
     pub acked_at: Option<u64>,
 }
 
-/// Coordinates of a stored event.
+/// The position and origin of a stored event.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Place {
     /// Partition.
@@ -62,17 +63,17 @@ pub struct Place {
     pub sequence: u64,
     /// Version.
     pub version: u64,
-    /// The submission it came from.
+    /// The submission that contains the event.
     pub op: OpId,
-    /// Which of its events it is.
+    /// The event's index in the submission.
     pub nth: usize,
 }
 
-/// Everything the checkers remember.
+/// The record of all submissions and client observations.
 #[derive(Debug, Default)]
 pub struct Ledger {
     ops: Vec<Op>,
-    /// Every event id submitted, in order; twice where submitted twice.
+    /// Every submitted event id in order, including duplicates.
     ids: Vec<u128>,
     by_id: BTreeMap<u128, Vec<(OpId, usize)>>,
     places: BTreeMap<u128, Place>,
@@ -83,12 +84,12 @@ pub struct Ledger {
     ticks: u64,
     /// Events whose id the server generates and has not shown yet, by their metadata.
     unnamed: BTreeMap<Bytes, (OpId, usize)>,
-    /// Answered appends.
+    /// Number of acknowledged appends.
     pub acks: u64,
 }
 
 impl Ledger {
-    /// Notes a submission before its first attempt.
+    /// Records a submission before its first attempt.
     pub fn submit(&mut self, submission: Submission) -> OpId {
         let op = self.ops.len();
         for (nth, draft) in submission.events.iter().enumerate() {
@@ -102,8 +103,8 @@ impl Ledger {
         self.submit_in_vain(submission)
     }
 
-    /// The same for one that must be refused: its events are stored already, as those of another one. No event that is seen
-    /// comes from it.
+    /// Records a submission that must be rejected because another one has already stored its events. Observed events
+    /// are never attributed to it.
     pub fn submit_in_vain(&mut self, submission: Submission) -> OpId {
         let op = self.ops.len();
         let timestamps = submission.events.iter().map(|draft| draft.timestamp_ns).collect();
@@ -122,7 +123,7 @@ impl Ledger {
         op
     }
 
-    /// A logical time: submissions and acknowledgements so far have this time or an earlier one, and later ones a higher one.
+    /// Returns the logical time. All later submissions and acknowledgements get a higher one.
     pub fn now(&self) -> u64 {
         self.ticks
     }
@@ -184,7 +185,7 @@ impl Ledger {
         }
     }
 
-    /// Notes that an attempt begins.
+    /// Records the start of an attempt.
     pub fn begin(&mut self, op: OpId) {
         let op = self.op_mut(op);
         op.attempts += 1;
@@ -194,7 +195,7 @@ impl Ledger {
         }
     }
 
-    /// Notes that an attempt ended without certainty.
+    /// Records that an attempt ended with an unknown outcome.
     pub fn unknown(&mut self, op: OpId, boot: u64) {
         let op = self.op_mut(op);
         op.in_flight = op.in_flight.saturating_sub(1);
@@ -204,13 +205,13 @@ impl Ledger {
         }
     }
 
-    /// Notes that an attempt was refused. An earlier one of the same boot may still be under way; one of an earlier
-    /// boot cannot, if the refusal looked for the event ids first (`is_final`).
+    /// Records a rejected attempt. An earlier attempt from the same boot may still be stored. One from an earlier boot
+    /// is ruled out if the store checked for the event ids before rejecting (`is_final`).
     pub fn refused(&mut self, op: OpId, boot: u64, is_final: bool) {
         let op = self.op_mut(op);
         op.in_flight = op.in_flight.saturating_sub(1);
         if op.in_flight > 0 {
-            return; // the other attempt decides
+            return; // another attempt is still in flight
         }
         let earlier = op.unknown_in_boot;
         if op.fate == Fate::Pending
@@ -220,13 +221,13 @@ impl Ledger {
         }
     }
 
-    /// Notes that an attempt was answered.
+    /// Records that an attempt was acknowledged.
     pub fn answered(&mut self, op: OpId) {
         let op = self.op_mut(op);
         op.in_flight = op.in_flight.saturating_sub(1);
     }
 
-    /// Every attempt under way was cut off.
+    /// Records a crash, which leaves the outcome of every in-flight attempt unknown.
     pub fn crashed(&mut self, boot: u64) {
         for op in 0..self.ops.len() {
             if self.op(op).in_flight > 0 {
@@ -236,18 +237,18 @@ impl Ledger {
         }
     }
 
-    /// A submission.
+    /// Returns a submission.
     ///
     /// # Panics
-    /// If `op` does not come from [`Ledger::submit`].
+    /// Panics if `op` does not come from [`Ledger::submit`].
     pub fn op(&self, op: OpId) -> &Op {
         self.ops.get(op).expect("numbers of submissions come from `submit`")
     }
 
-    /// A submission, to note what was learnt of it.
+    /// Returns a submission for updating.
     ///
     /// # Panics
-    /// If `op` does not come from [`Ledger::submit`].
+    /// Panics if `op` does not come from [`Ledger::submit`].
     pub fn op_mut(&mut self, op: OpId) -> &mut Op {
         self.ops.get_mut(op).expect("numbers of submissions come from `submit`")
     }
@@ -257,12 +258,12 @@ impl Ledger {
         self.ops.iter().enumerate()
     }
 
-    /// How many submissions there are: the number of the next one.
+    /// Returns the number of submissions, which is also the next `OpId`.
     pub fn op_count(&self) -> usize {
         self.ops.len()
     }
 
-    /// The submission of one of these fates that `start` or, round and round, one behind it has.
+    /// Returns the first submission at or after `start`, wrapping around, whose outcome is in `fates`.
     pub fn op_of_fate(&self, fates: &[Fate], start: usize) -> Option<OpId> {
         let count = self.ops.len();
         let (late, early) = self.ops.split_at_checked(start)?;
@@ -271,7 +272,7 @@ impl Ledger {
         Some((start + found) % count)
     }
 
-    /// Every event id submitted, in order; twice where submitted twice.
+    /// Returns every submitted event id in order, including duplicates.
     pub fn ids(&self) -> &[u128] {
         &self.ids
     }
@@ -296,42 +297,42 @@ impl Ledger {
         self.sequences.get(&(partition, sequence)).copied()
     }
 
-    /// All sequences of `partition` below this must be visible.
+    /// Returns the sequence below which all events of `partition` must be visible.
     pub fn sequence_floor(&self, partition: u16) -> u64 {
         self.sequence_floors.get(&partition).copied().unwrap_or(0)
     }
 
-    /// All versions of `stream` below this must be visible.
+    /// Returns the version below which all events of `stream` must be visible.
     pub fn version_floor(&self, stream: &StreamKey) -> u64 {
         self.version_floors.get(stream).copied().unwrap_or(0)
     }
 
-    /// Streams with a floor.
+    /// Returns each observed stream with its version floor.
     pub fn streams(&self) -> impl Iterator<Item = (&StreamKey, u64)> {
         self.version_floors.iter().map(|(stream, floor)| (stream, *floor))
     }
 
-    /// Partitions with a floor.
+    /// Returns each observed partition with its sequence floor.
     pub fn partitions(&self) -> impl Iterator<Item = (u16, u64)> + '_ {
         self.sequence_floors.iter().map(|(partition, floor)| (*partition, *floor))
     }
 
-    /// Somebody was told that the partition goes up to `next`.
+    /// Records that a client has observed the partition up to `next`.
     pub fn raise_sequence(&mut self, partition: u16, next: u64) {
         let floor = self.sequence_floors.entry(partition).or_default();
         *floor = (*floor).max(next);
     }
 
-    /// Somebody was told that the stream goes up to `next`.
+    /// Records that a client has observed the stream up to `next`.
     pub fn raise_version(&mut self, stream: &StreamKey, next: u64) {
         let floor = self.version_floors.entry(stream.clone()).or_default();
         *floor = (*floor).max(next);
     }
 
-    /// Pins an event that is visible now: one id, one place, for ever. With it its whole transaction must be visible.
+    /// Permanently records the position of an observed event. From now on its whole transaction must be visible.
     ///
     /// # Errors
-    /// If it was elsewhere before, or another event was there.
+    /// Fails if the event has moved, or another event was observed at this position.
     pub fn pin(&mut self, id: u128, place: Place) -> Checked {
         if let Some(before) = self.places.get(&id) {
             return require(*before == place, "acked", "moved", || {

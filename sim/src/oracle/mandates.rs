@@ -15,7 +15,7 @@ use crate::history::Seen;
 use crate::violation::{Checked, Violation, require};
 use crate::workload::stage::{Stage, now_ms};
 
-/// What a request allows.
+/// The removal or restoration that a request authorises.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Mandate {
     /// Erasing these events.

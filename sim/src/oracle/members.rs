@@ -11,23 +11,24 @@ use super::quorum::{Bookmarks, Durable, find};
 use crate::reader::{Change, LogReader, frame_at, noted};
 use crate::violation::{Checked, Violation, require};
 
-/// What was seen so far.
+/// The membership history observed on the disks so far.
 pub struct Members {
     dir: &'static str,
     /// The members that each bucket began with.
     first: Vec<Arc<Change>>,
-    /// By machine and bucket.
+    /// Read progress by machine and bucket.
     disks: BTreeMap<(usize, u16), Disk>,
     /// All changes that any disk has held, by bucket, index and term.
     changes: BTreeMap<(u16, u64, u64), Arc<Change>>,
-    /// Replicas that were on a disk, and are no more.
+    /// Replicas that were deleted from their disks.
     ended: BTreeSet<(u16, u64)>,
     bookmarks: Bookmarks,
     /// By bucket, the last entry of a restored or recovered log. Changes up to it belong to the earlier cluster.
     pub inherited: Vec<u64>,
-    /// A machine whose disk has lost something, or may show another time: it proves nothing, for or against.
+    /// A machine whose disk has lost data or was rolled back. The checks do not treat it as evidence.
     pub unsound: Option<usize>,
-    /// Copies of each bucket, if nothing goes wrong in this run: then none ever has fewer voters than before and than this.
+    /// The replication factor, set only in fault-free runs. No change may then reduce a bucket's voters to fewer than
+    /// this.
     pub undisturbed: Option<usize>,
 }
 
@@ -36,7 +37,7 @@ struct Disk {
     reader: LogReader,
     /// Segment and offset of the last frame.
     last: Option<(u64, u64)>,
-    /// The highest number of a change that it ever held.
+    /// The highest membership change number that this disk has ever held.
     reached: u64,
     replica: Option<u64>,
 }
@@ -47,7 +48,7 @@ pub fn machine_of(replica: u64) -> usize {
 }
 
 impl Members {
-    /// For data directories `dir`, whose buckets begin with these voters.
+    /// Creates an empty history for the data directory `dir`. `first` holds the initial voters of each bucket.
     pub fn new(dir: &'static str, first: Vec<Vec<u64>>) -> Self {
         let change = |voters| Arc::new(Change { index: 1, voters, ..Change::default() });
         Self {
@@ -67,7 +68,7 @@ impl Members {
         0..u16::try_from(self.first.len()).unwrap_or(u16::MAX)
     }
 
-    /// The last members that a reader has passed.
+    /// Returns the membership in effect at the reader's position.
     fn in_force(&self, bucket: u16, reader: &LogReader) -> Arc<Change> {
         let own = reader.change().filter(|change| self.is_own(bucket, change));
         own.or(self.first.get(usize::from(bucket))).cloned().unwrap_or_default()
@@ -82,14 +83,14 @@ impl Members {
         self.changes.len() as u64
     }
 
-    /// The last members of a bucket on any disk.
+    /// Returns the latest membership of a bucket on any disk.
     pub fn latest(&self, bucket: u16) -> Arc<Change> {
         let all = self.changes.range((bucket, 0, 0)..=(bucket, u64::MAX, u64::MAX));
         let latest = all.map(|(_, change)| change).max_by_key(|it| (it.number, it.term));
         latest.or(self.first.get(usize::from(bucket))).cloned().unwrap_or_default()
     }
 
-    /// The last members of a bucket on one disk.
+    /// Returns the latest membership of a bucket on one disk.
     pub fn on(&self, machine: usize, bucket: u16) -> Option<Arc<Change>> {
         let disk = self.disks.get(&(machine, bucket)).filter(|disk| disk.replica.is_some())?;
         Some(self.in_force(bucket, &disk.reader))
@@ -104,7 +105,8 @@ impl Members {
         best.map(|((machine, _), _)| *machine)
     }
 
-    /// Whether every bucket would outlast the loss of any one disk, by the last members that each disk has.
+    /// Returns whether every bucket would survive the loss of any one disk, according to the latest membership on each
+    /// disk.
     pub fn is_redundant(&self) -> bool {
         let is_redundant = |bucket| {
             let latest = self.latest(bucket);
@@ -114,18 +116,18 @@ impl Members {
         self.buckets().all(is_redundant)
     }
 
-    /// Reads what is new on all disks.
+    /// Reads and checks the new data on all disks.
     ///
     /// # Errors
-    /// A rule of changes is broken.
+    /// Fails if a rule of membership changes is violated.
     pub fn look(&mut self, machines: &[SimHost]) -> Checked {
         self.look_at(machines, |_| true)
     }
 
-    /// Reads what is new on the disks that may have changed.
+    /// Reads and checks the new data on the disks that may have changed.
     ///
     /// # Errors
-    /// A rule of changes is broken.
+    /// Fails if a rule of membership changes is violated.
     pub fn look_at(
         &mut self,
         machines: &[SimHost],
@@ -145,7 +147,7 @@ impl Members {
         Ok(())
     }
 
-    /// Returns changes that no disk has shown before, each behind the members before it.
+    /// Reads new frames. Returns each change not yet seen on any disk, paired with the preceding membership.
     fn read_on(
         &mut self,
         key: (usize, u16),
@@ -155,7 +157,7 @@ impl Members {
             || Disk { reader: LogReader::new(key.1), last: None, reached: 0, replica: None };
         let mut disk = self.disks.remove(&key).unwrap_or_else(fresh);
         if disk.last.is_some_and(|it| frame_at(image, it.0, it.1) != Some(disk.reader.chain())) {
-            (disk.reader, disk.last) = (LogReader::new(key.1), None); // it was cut, or deleted
+            (disk.reader, disk.last) = (LogReader::new(key.1), None); // log truncated or deleted
         }
         let (mut new, mut before) = (Vec::new(), self.in_force(key.1, &disk.reader));
         while let Ok(frame) = disk.reader.next_frame(image) {
@@ -171,7 +173,8 @@ impl Members {
         new
     }
 
-    /// Returns the replica that was here and is no more.
+    /// Checks the state file. Returns the id of the replica that was deleted from this disk since the last read, if
+    /// any.
     fn read_state(
         &mut self,
         key: (usize, u16),
@@ -225,7 +228,8 @@ impl Members {
         rule(voters.len() >= least, "too-few-voters")
     }
 
-    /// A replica may go once a majority has stored that its removal is committed: by a change behind it.
+    /// Checks that a replica was deleted only after a majority had stored a later change, which proves that its removal
+    /// was committed.
     fn check_end(&mut self, bucket: u16, replica: u64) -> Checked {
         self.ended.insert((bucket, replica));
         let all =
@@ -245,11 +249,11 @@ impl Members {
         })
     }
 
-    /// An event that was answered is durable on a majority of the voters of its time; or of later ones, if the answer came
-    /// late. The machine `lost` is taken to hold it.
+    /// Checks that an acknowledged event is durable on a majority of the voters at its log position, or of a later
+    /// membership if the reply was delayed. The machine `lost` is assumed to hold the event.
     ///
     /// # Errors
-    /// It is not.
+    /// Fails if no such majority has the event.
     pub fn require_quorum(
         &mut self,
         machines: &[SimHost],

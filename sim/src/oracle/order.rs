@@ -16,10 +16,10 @@ use crate::violation::{Checked, require};
 /// The position of an event in the order: its append time, its partition and its sequence.
 type Key = (u64, u16, u64);
 
-/// What the ordered reads of one era have shown.
+/// The observations from the ordered reads of one era.
 #[derive(Debug, Default)]
 pub struct Order {
-    /// For a partition and a sequence, the last event that was returned before the event there.
+    /// Maps a partition and sequence to the last returned event that must sort before the event at that position.
     claims: BTreeMap<(u16, u64), Key>,
     /// Whether an ordered read has succeeded in a cluster.
     pub is_enabled: bool,
@@ -31,10 +31,10 @@ pub(super) fn key(ghost: &Ghost, event: &Seen) -> Key {
 }
 
 impl Order {
-    /// Adds a page whose cursor has the positions `next`. The ghost must have its events.
+    /// Checks and records a page whose cursor has the positions `next`. `ghost` must contain its events.
     ///
     /// # Errors
-    /// If it is not sorted.
+    /// Fails if the page is not sorted.
     pub fn add_page(&mut self, ghost: &Ghost, events: &[Seen], next: &[u64]) -> Checked {
         let keys: Vec<Key> = events.iter().map(|event| key(ghost, event)).collect();
         let inverted = keys.windows(2).find(|pair| pair.first() >= pair.last());
@@ -49,10 +49,10 @@ impl Order {
         Ok(())
     }
 
-    /// Checks the claims about the events that clients have seen by now.
+    /// Checks the recorded ordering claims against the events that clients have seen so far.
     ///
     /// # Errors
-    /// If an event belongs before one that a page has returned without it.
+    /// Fails if a page skipped an event that sorts before one it returned.
     pub fn check_claims(&mut self, ghost: &Ghost, ledger: &Ledger) -> Checked {
         let mut result = Ok(());
         self.claims.retain(|&(partition, sequence), returned| {
@@ -73,11 +73,11 @@ let id = ledger.at_sequence(partition, sequence);
     }
 }
 
-/// Checks that the log of every bucket keeps later leaders after an event that a cluster has returned. This finds a missing
-/// tick without waiting for a leader change and a slow clock.
+/// Checks that every bucket's log forces future leaders to assign times after the `returned` event. This detects a
+/// missing tick without needing a leader change and a slow clock.
 ///
 /// # Errors
-/// If the newest entry of a bucket is more than the lease before the event.
+/// Fails if the newest entry of a bucket is more than one lease older than the event.
 pub fn check_leases(ghost: &Ghost, buckets: u16, returned: &Seen) -> Checked {
     let (time_ns, ..) = key(ghost, returned);
     (0..buckets).try_for_each(|bucket| {

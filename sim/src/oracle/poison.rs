@@ -6,27 +6,27 @@ use std::path::{Path, PathBuf};
 
 use crate::violation::{Checked, require};
 
-/// Files of one boot that failed.
+/// The files that have had a failed write or sync during one boot.
 #[derive(Debug, Default)]
 pub struct Poison {
     files: BTreeSet<PathBuf>,
 }
 
 impl Poison {
-    /// A write or sync of `path` failed.
+    /// Records that a write or sync of `path` failed.
     pub fn failed(&mut self, path: &Path) {
         self.files.insert(path.to_owned());
     }
 
-    /// A file of this name may be made anew.
+    /// Records that `path` no longer exists, so a new file may use the name.
     pub fn gone(&mut self, path: &Path) {
         self.files.remove(path);
     }
 
-    /// The store is about to write or sync `path`.
+    /// Checks that the store may write or sync `path`.
     ///
     /// # Errors
-    /// If that file failed before.
+    /// Fails if an earlier write or sync of the file failed.
     pub fn touched(&self, path: &Path, op: &str) -> Checked {
         require(!self.files.contains(path), "poison", "touched-again", || {
             format!("{op} of {} after a write or sync of it failed", path.display())
@@ -43,10 +43,10 @@ impl Poison {
     }
 }
 
-/// A new append was stored by `bucket`; `was_poisoned` when its attempt began.
+/// Checks a new append that `bucket` has stored.
 ///
 /// # Errors
-/// If it was.
+/// Fails if the bucket was already poisoned when the attempt began.
 pub fn stored(bucket: u16, was_poisoned: bool) -> Checked {
     require(!was_poisoned, "poison", "acknowledged", || {
         format!("bucket {bucket} stored an append that began after its segment had failed")

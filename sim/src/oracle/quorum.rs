@@ -1,5 +1,5 @@
-//! What the disks of a cluster really hold, read by the independent reader: an answered event must be durable on a
-//! majority, and in the end all logs must be equal.
+//! Checks a cluster's disks with the independent reader: an acknowledged event must be durable on a majority, and all
+//! logs must be equal at the end.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -14,18 +14,18 @@ pub type Stored = BTreeMap<(u16, u64), u128>;
 /// An event: segment and offset of its frame, its partition and sequence, and its id.
 type Placed = ((u64, u64), (u16, u64), u128);
 
-/// How many frames before the last one found a search begins: answers do not come in the order of the log.
+/// Number of frames that a search starts before the previous match, because replies do not arrive in log order.
 const STEPS_BACK: usize = 8;
 
-/// Where the last event was found in each log, by machine and bucket: each frame names the checksum of the one before
-/// it, so a search can go on from there.
+/// A saved reader near the last match in each log, by machine and bucket. A search can safely resume there, because
+/// each frame holds its predecessor's checksum.
 pub type Bookmarks = BTreeMap<(usize, u16), LogReader>;
 
 /// The logs of all machines.
 pub struct Logs<'a> {
     machines: &'a [SimHost],
     dir: &'a str,
-    /// Machines that hold a bucket, from 0.
+    /// The zero-based numbers of the machines that hold each bucket.
     holders: BTreeMap<u16, Vec<usize>>,
     trusted: Option<usize>,
 }
@@ -37,7 +37,7 @@ pub struct Durable<'a> {
 }
 
 impl<'a> Durable<'a> {
-    /// Those below the data directory `dir` of a machine.
+    /// Creates a view of `bucket` in the data directory `dir` of `machine`.
     pub fn new(machine: &'a SimHost, dir: &str, bucket: u16) -> Self {
         Self { machine, dir: format!("{dir}/buckets/{bucket:05}") }
     }
@@ -50,19 +50,19 @@ impl Image for Durable<'_> {
 }
 
 impl<'a> Logs<'a> {
-    /// Those below `dir` of each machine.
+    /// Creates a view of the logs in the data directory `dir` of each machine.
     pub fn new(machines: &'a [SimHost], dir: &'a str, holders: BTreeMap<u16, Vec<usize>>) -> Self {
         Self { machines, dir, holders, trusted: None }
     }
 
-    /// The same without a machine that lost everything.
+    /// Excludes a machine that has lost its disk.
     #[must_use]
     pub fn without(mut self, machine: Option<usize>) -> Self {
         self.holders.values_mut().for_each(|holders| holders.retain(|it| Some(*it) != machine));
         self
     }
 
-    /// The same with a machine that is taken to hold each event: it may have, before it lost everything.
+    /// Assumes that `machine` holds every event, because it may have done so before it lost its disk.
     #[must_use]
     pub fn trusting(self, machine: Option<usize>) -> Self {
         Self { trusted: machine, ..self }
@@ -82,15 +82,15 @@ impl<'a> Logs<'a> {
         Durable::new(machine, self.dir, bucket)
     }
 
-    /// An event that was answered is durable on a majority of machines.
+    /// Checks that an acknowledged event is durable on a majority of its bucket's machines.
     ///
     /// # Errors
-    /// It is not.
+    /// Fails if too few disks have the event.
     pub fn require_quorum(&self, marks: &mut Bookmarks, place: (u16, u64), id: u128) -> Checked {
         let buckets = u16::try_from(self.holders.len()).unwrap_or(u16::MAX).max(1);
         let bucket = place.0 % buckets;
         let count = self.holders(bucket).count();
-        // From the bookmarks first: a majority mostly shows there.
+        // Search from the bookmarks first, which usually finds a majority.
         let mut holders = self.count_disks_with(place, id, bucket, marks);
         if 2 * holders <= count {
             marks.clear();
@@ -107,7 +107,7 @@ impl<'a> Logs<'a> {
         Err(Violation::new("ghost-quorum", "not-durable", detail))
     }
 
-    /// How many disks hold an event, as far as they are read before it is a majority.
+    /// Counts the disks that hold an event, stopping at a majority.
     fn count_disks_with(
         &self,
         place: (u16, u64),
@@ -130,7 +130,7 @@ impl<'a> Logs<'a> {
         self.numbered_holders(bucket).filter(|it| has_it(it)).take(enough).count()
     }
 
-    /// Where the readable log of a machine ends, for people.
+    /// Describes where a machine's readable log ends, for a violation message.
     fn end_of(&self, machine: &SimHost, bucket: u16) -> String {
         let (image, mut reader) = (self.image(machine, bucket), LogReader::new(bucket));
         let mut events = 0;
@@ -147,10 +147,10 @@ impl<'a> Logs<'a> {
         }
     }
 
-    /// All machines hold the same log.
+    /// Checks that all replicas hold the same log, and returns its events.
     ///
     /// # Errors
-    /// Two differ, or one does not make sense.
+    /// Fails if two logs differ or one is invalid.
     pub fn require_equal(&self) -> Result<Stored, Violation> {
         let mut stored = Stored::new();
         for bucket in self.holders.keys().copied() {
@@ -211,7 +211,7 @@ pub fn frames_of(machine: &SimHost, dir: &str) -> Vec<StoredFrame> {
     std::iter::from_fn(|| reader.next_frame(&image).ok()).collect()
 }
 
-/// Looks for an event from `reader` on. A reader some frames before it.
+/// Searches for an event from the position of `reader`. Returns a reader positioned a few frames before the event.
 pub(super) fn find(
     image: &Durable<'_>,
     mut reader: LogReader,

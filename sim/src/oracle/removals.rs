@@ -22,16 +22,16 @@ pub type Position = (u16, u64);
 /// For each bucket, the number of removal notes that a read must have applied.
 pub type Floors = BTreeMap<u16, u64>;
 
-/// What a note does to its targets.
+/// The effect of a removal note on its target events.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Effect {
-    /// It erases their content.
+    /// Erases the content of the targets.
     Erase,
-    /// It hides them.
+    /// Hides the targets from reads.
     Trim,
-    /// It shows them again.
+    /// Makes trimmed targets visible again.
     Restore,
-    /// Time has passed. Its targets are the trims that have become final.
+    /// Records elapsed time. The targets are the events whose trims become final.
     Elapse {
         /// The time that has passed.
         ms: u64,
@@ -43,22 +43,22 @@ pub enum Effect {
 /// A note of the stream `removals`.
 #[derive(Debug, Clone)]
 pub struct Note {
-    /// Its event id.
+    /// The note's event id.
     pub id: u128,
-    /// What it does.
+    /// The effect on the targets.
     pub effect: Effect,
-    /// The events that it changes.
+    /// The affected events.
     pub targets: Vec<Position>,
 }
 
 /// The state of an event after some number of notes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct State {
-    /// Whether its content is erased.
+    /// Whether the event's content is erased.
     pub is_erased: bool,
-    /// The version of the note that hides it.
+    /// The version of the note that trimmed the event.
     pub trimmed_by: Option<u64>,
-    /// Whether its trim can no longer be undone.
+    /// Whether the trim can no longer be undone.
     pub is_final: bool,
 }
 
@@ -73,7 +73,7 @@ pub struct Removals {
     pub inherited: BTreeSet<Position>,
     /// The notes whose requests have been acknowledged.
     pub acknowledged: Floors,
-    /// The floors of the readers that do not record their own. They rise once, before the audit.
+    /// The default floors, for readers that do not record their own. They are raised once, before the audit.
     pub settled: Floors,
 }
 

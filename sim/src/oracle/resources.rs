@@ -4,10 +4,10 @@ use sierradb_io::sim::SimHost;
 
 use crate::violation::{Checked, require};
 
-/// A server stopped in order: none of its tasks and open files may be left.
+/// Checks for leaks after a clean server shutdown.
 ///
 /// # Errors
-/// If one is.
+/// Fails if a task is still alive or a file is still open.
 pub fn ended(host: &SimHost) -> Checked {
     let tasks = host.task_counts();
     let left: Vec<String> = tasks

@@ -8,7 +8,7 @@ use crate::history::Seen;
 use crate::nemesis::act::Act;
 use crate::workload::stage::{Stage, now_ms};
 
-/// The error of a measured time, because clocks drift and move in ticks.
+/// Returns the tolerance for time comparisons, because clocks drift and advance in ticks.
 pub(super) fn slack_ms(stage: &Stage) -> u64 {
     now_ms() / 1_000 + 2 * stage.fleet.spec.settings.tick_ms + 2
 }
@@ -35,7 +35,7 @@ pub(super) fn may_trim(
             || rule.bytes.is_some_and(|most| newer().map(content_bytes).sum::<u64>() > most))
 }
 
-/// What an event counts towards `BYTES`.
+/// Returns the size of an event as the `BYTES` limit counts it.
 #[must_use]
 pub fn content_bytes(event: &Seen) -> u64 {
     (event.payload.len() + event.metadata.len()) as u64

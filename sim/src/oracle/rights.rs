@@ -1,13 +1,16 @@
 //! P24: the model of each server's users and their permissions.
 //!
-//! Its runs have an upgraded database that never shares its users, so the model has a history for each machine.
-//! The history lists the users that may have been in effect,
-//! in order. A request is right if the users at some point between its sending and its reply explain that reply.
+//! These runs use an upgraded database that never shares its users, so the model has a history for each machine. The
+//! history lists, in order, the user tables that may have been in effect. A reply is correct if it matches a table in
+//! effect at some time between the request and the reply.
 //!
-//! - [`user`], [`rules`], [`needs`] and [`categories`] say what one user may do. They are written from section 5.7 of `wire.md`.
-//! - [`file`](mod@file) predicts the reply to a change and the next content of the users file, as `security.md` describes them.
-//! - `history` follows changes, restarts and new disks. After a restart, the users are those of the file on the simulated disk,
-//!   and that file must hold the last acknowledged change or a later one. A new disk must be as closed as its cluster.
+//! - [`user`], [`rules`], [`needs`] and [`categories`] define what one user may do. They are written from section 5.7
+//!   of `wire.md`.
+//! - [`file`](mod@file) predicts the reply to a change and the next content of the users file, as `security.md`
+//!   describes them.
+//! - `history` tracks changes, restarts and new disks. After a restart, the users come from the file on the simulated
+//!   disk, which must hold the last acknowledged change or a later one. A new disk must not allow more anonymous access
+//!   than its cluster.
 //! - `judge` compares replies with the history.
 
 pub mod categories;
@@ -59,7 +62,8 @@ impl Rights {
             && self.constant(machine, user, since_ms, User::clone).is_none()
     }
 
-    /// Whether `user` could read `stream` on `machine` at every time since `since_ms`, or at none. `None` if that is unknown.
+    /// Returns true if `user` could read `stream` on `machine` at all times since `since_ms`, false if never, and
+    /// `None` if that is unknown.
     pub fn may_read(
         &self,
         machine: usize,

@@ -16,7 +16,7 @@ use crate::violation::{Checked, require};
 /// The users that the model follows.
 pub const USERS: [&str; 4] = ["team0", "team1", "temp0", "temp1"];
 
-/// The start of a grant, which its number follows.
+/// The prefix of a grant pattern. The grant's number follows it.
 pub const GRANT: &str = "~grant-";
 
 /// The numbers of the grants of a user. The user exists only if it has any.
@@ -26,34 +26,34 @@ pub type Grants = BTreeSet<u64>;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct View(BTreeMap<String, Grants>);
 
-/// What a change does to its user.
+/// The effect of a change on its user.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Effect {
-    /// It adds a grant, and creates the user if necessary.
+    /// Adds a grant, and creates the user if necessary.
     Add(u64),
-    /// It replaces all grants. Without any, it deletes the user.
+    /// Replaces all grants. An empty set deletes the user.
     Replace(Grants),
 }
 
 /// A change that was sent and not refused.
 #[derive(Debug, Clone)]
 pub struct Change {
-    /// Its user.
+    /// The name of the changed user.
     pub user: &'static str,
-    /// What it does.
+    /// The effect on the user.
     pub effect: Effect,
-    /// Where it was sent. `None` stands for the users with which an era begins.
+    /// The server that received the change, or `None` for the initial users of an era.
     pub via: Option<Via>,
-    /// When it was sent.
+    /// When the change was sent.
     pub sent_ms: u64,
-    /// When it was acknowledged.
+    /// When the change was acknowledged.
     pub acked_ms: Option<u64>,
 }
 
-/// One run of a server.
+/// Identifies one boot of a server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Via {
-    /// Its machine.
+    /// The machine number.
     pub machine: usize,
     /// How often the disk of that machine had been replaced.
     pub disk: u32,
@@ -109,7 +109,7 @@ impl History {
         }
     }
 
-    /// Forgets all changes. No view is judged until [`History::begin`].
+    /// Forgets all changes. No view is checked until [`History::begin`].
     pub fn clear(&mut self) {
         self.changes.clear();
     }
@@ -136,10 +136,10 @@ impl History {
         self.changes.remove(&number);
     }
 
-    /// Judges the users of `holder`, which must include the acknowledged changes for which `is_due` holds.
+    /// Checks the users of `holder`, which must include the acknowledged changes for which `is_due` holds.
     ///
     /// # Errors
-    /// If no order of the changes explains them.
+    /// Fails if no valid order of the changes produces `view`.
     pub fn check(&self, holder: &str, view: &View, is_due: impl Fn(&Change) -> bool) -> Checked {
         let is_certain = |it: &Change| {
             it.acked_ms.is_some() && is_due(it) || it.via.is_some() && it.is_shown_in(view)
@@ -164,7 +164,8 @@ impl History {
             require(is_whole && grants.iter().all(is_sent), "sharing", "invented", detail)?;
             let (applied, shown) =
                 (|it: &&&Change| is_applied(it), |it: &&&Change| it.is_shown_in(view));
-            // The replacements that can be the last one: they keep no grant that they should have removed.
+            // Find the replacements that may have been applied last: the view has no grant that they would have
+            // removed.
             let lasts = changes.iter().filter(|last| {
                 let is_kept = |it: &&Change| {
                     std::ptr::eq(*it, **last)
@@ -198,7 +199,8 @@ impl History {
 mod tests {
     use super::*;
 
-    /// A history of one user. Each change has the times at which it was sent and acknowledged.
+    /// Checks `line` against one user's changes, each with its send and acknowledgement times. Returns the violation's
+    /// signature.
     fn judge(changes: &[(Effect, u64, Option<u64>)], line: &str, due_ms: u64) -> Option<String> {
         let mut history = History::default();
         history.begin(&View::default(), 0);

@@ -2,20 +2,20 @@
 
 use crate::violation::{Checked, require};
 
-/// A read while the disk was full.
+/// Checks a read that ran while the disk was full.
 ///
 /// # Errors
-/// If it failed.
+/// Fails if the read returned an error.
 pub fn read_went_on(failure: Option<&str>) -> Checked {
     require(failure.is_none(), "space", "read-refused", || {
         format!("a read failed while the disk was full: {}", failure.unwrap_or_default())
     })
 }
 
-/// An append some seconds after space returned, on a healthy bucket.
+/// Checks that a healthy bucket accepts appends a few seconds after space was freed.
 ///
 /// # Errors
-/// If it was refused.
+/// Fails if the bucket still rejects appends.
 pub fn append_works_again(bucket: u16, refusal: Option<&str>) -> Checked {
     require(refusal.is_none(), "space", "still-refused", || {
         format!("bucket {bucket} has space but rejects appends: {}", refusal.unwrap_or_default())

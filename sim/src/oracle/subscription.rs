@@ -1,36 +1,36 @@
-//! P9: a subscription gives each matching event once, in order, within its window, and goes on where it ended.
+//! P9: a subscription delivers each matching event once, in order and within its window, and resumes where it left off.
 
 use std::collections::BTreeMap;
 
 use crate::history::{Seen, StreamKey};
 use crate::violation::{Checked, Violation, require};
 
-/// What one position of a subscription counts.
+/// A stream or partition that a subscription follows.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Source {
-    /// Versions of a stream.
+    /// A stream, whose positions are versions.
     Stream(StreamKey),
-    /// Sequences of a partition.
+    /// A partition, whose positions are sequences.
     Partition(u16),
 }
 
-/// Where a source began that was asked for "behind the last event".
+/// The range of valid start positions for a source that is subscribed from its current end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Latest {
-    /// What was known to be there when it was asked for: no event below this may come.
+    /// The observed end when the request was sent. No earlier event may be delivered.
     pub floor: u64,
-    /// What was there when it was granted: no event from here on may be left out.
+    /// The end when the subscription was confirmed. No event from here on may be skipped.
     pub ceiling: u64,
 }
 
 /// One subscription over all its connections.
 #[derive(Debug, Default)]
 pub struct Subscription {
-    /// Next position, per source that has one.
+    /// The next position of each source, where it is known.
     next: BTreeMap<Source, u64>,
-    /// Where the others may begin.
+    /// The valid start ranges of the sources whose position is not known yet.
     latest: BTreeMap<Source, Latest>,
-    /// Cursor of the next frame, and one above the acknowledged one, on this connection.
+    /// The cursor of the next frame, and the first unacknowledged cursor, on the current connection.
     cursor: u64,
     acked: u64,
     window: Option<u64>,
@@ -39,17 +39,17 @@ pub struct Subscription {
 }
 
 impl Subscription {
-    /// At most `window` events may be sent beyond the acknowledged ones.
+    /// Creates a subscription that allows at most `window` unacknowledged events.
     pub fn new(window: Option<u64>) -> Self {
         Self { window, ..Self::default() }
     }
 
-    /// Says where a source begins.
+    /// Sets the start position of a source.
     pub fn begins(&mut self, source: Source, position: u64) {
         self.next.insert(source, position);
     }
 
-    /// Says that a source begins behind its last event.
+    /// Records that a source starts after its last event.
     pub fn begins_latest(&mut self, source: Source, latest: Latest) {
         self.latest.insert(source, latest);
     }
@@ -72,12 +72,12 @@ impl Subscription {
         self.next.iter().map(|(source, next)| (source, *next))
     }
 
-    /// A connection made it anew: cursors count from 0 again.
+    /// Records a resubscription, which restarts the cursors at 0.
     pub fn is_renewed(&mut self) {
         (self.cursor, self.acked) = (0, 0);
     }
 
-    /// Events up to `cursor` are acknowledged from now on; false if they were before.
+    /// Records an acknowledgement of the events up to `cursor`. Returns false if they were already acknowledged.
     pub fn acknowledges(&mut self, cursor: u64) -> bool {
         let is_new = cursor + 1 > self.acked;
         self.acked = self.acked.max(cursor + 1);
@@ -89,10 +89,10 @@ impl Subscription {
         self.cursor.checked_sub(1)
     }
 
-    /// Takes in a frame.
+    /// Checks and records a pushed event.
     ///
     /// # Errors
-    /// If it is not the next one of its source, or not allowed now.
+    /// Fails if the event is not the next of a subscribed source, has the wrong cursor, or exceeds the window.
     pub fn event(&mut self, source: &Source, cursor: u64, seen: &Seen) -> Checked {
         require(cursor == self.cursor, "subscription", "cursor", || {
             format!("{source:?}: got cursor {cursor}, expected {}", self.cursor)
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn gaps_repetitions_and_full_windows_are_noticed() {
+    fn gaps_duplicates_and_window_overruns_are_detected() {
         let code = |result: Checked| result.unwrap_err().signature;
         assert_eq!(follow(4, &[4, 5, 6]), Ok(()));
         assert_eq!(code(follow(4, &[4, 6])), "subscription/gap");
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn what_begins_behind_the_last_event_has_a_floor_and_a_ceiling() {
+    fn subscription_from_latest_must_start_within_its_bounds() {
         for (position, is_right) in [(2, false), (3, true), (5, true), (6, false)] {
             let mut subscription = Subscription::new(None);
             let latest = Latest { floor: 3, ceiling: 5 };

@@ -11,12 +11,12 @@ use crate::reader::StoredFrame;
 use crate::violation::{Checked, require};
 use crate::workload::stage::{Stage, now_ms};
 
-/// A leader may close the order up to this long after the newest entry of its log.
+/// How far past its newest log entry a leader may declare the order final for ordered reads.
 pub const LEASE_NS: u64 = 1_000_000_000;
 
 const NANOS_PER_MILLI: u64 = 1_000_000;
 
-/// What is searched.
+/// The target of a search by time.
 #[derive(Debug, Clone)]
 pub enum Searched {
     /// A stream, by version.
@@ -26,7 +26,7 @@ pub enum Searched {
 }
 
 impl Searched {
-    /// Where it lies.
+    /// Returns the partition that is searched.
     pub fn partition(&self) -> u16 {
         match self {
             Self::Stream((partition, _)) | Self::Partition(partition) => *partition,
@@ -44,12 +44,12 @@ impl Searched {
     }
 }
 
-/// A transaction in a log.
+/// The term and append time of a transaction in a log.
 #[derive(Debug, Clone, Copy)]
 struct Stamp {
     term: u64,
     time_ns: u64,
-    /// Whether it is a note that only an ordered read causes.
+    /// Whether the transaction is a note that is only written for ordered reads.
     is_of_order: bool,
 }
 
@@ -64,7 +64,7 @@ impl Timeline {
     /// Adds the next transaction in the log of `bucket`.
     ///
     /// # Errors
-    /// If its time does not rise, or if a new leader has used a time that an earlier one may have closed.
+    /// Fails if the append time does not increase, or if a new leader uses a time within its predecessor's lease.
     pub fn add(&mut self, bucket: u16, frame: &StoredFrame) -> Checked {
         let (log, time_ns) = (self.logs.entry(bucket).or_default(), frame.append_time_ns);
         if let Some(last) = log.last() {
@@ -75,7 +75,7 @@ impl Timeline {
                 )
             };
             require(time_ns > last.time_ns, "times", "fell", detail)?;
-            // Such a note proves that all nodes had enabled ordered reads before this term.
+            // A note for ordered reads proves that all nodes had enabled them before this term.
             let has_lease = frame.term > last.term && log.iter().any(|it| it.is_of_order);
             let is_after_lease = !has_lease || time_ns > last.time_ns + LEASE_NS;
             require(is_after_lease, "order", "lease-ignored", detail)?;
@@ -103,10 +103,10 @@ impl Timeline {
     }
 }
 
-/// Checks an event whose timestamp the server has assigned.
+/// Checks a server-assigned timestamp.
 ///
 /// # Errors
-/// If that is not the append time of its transaction.
+/// Fails if the timestamp differs from the transaction's append time.
 pub fn given(append_time_ns: u64, seen: &Seen) -> Checked {
     require(seen.timestamp_ns == append_time_ns, "times", "not-append-time", || {
         format!(
@@ -116,11 +116,11 @@ pub fn given(append_time_ns: u64, seen: &Seen) -> Checked {
     })
 }
 
-/// Checks the time of an append that was sent at `sent_ms` and is acknowledged now. It is after the fastest wall clock by
-/// at most one lease for each leader so far. On a single server, it is not before the wall clock either.
+/// Checks the time of an append that was sent at `sent_ms` and is acknowledged now. It may be ahead of the fastest wall
+/// clock by at most one lease per leader so far. On a single server, it must not be behind the wall clock.
 ///
 /// # Errors
-/// If the clock faults of the run do not explain it.
+/// Fails if the run's clock faults cannot explain the time.
 pub fn near_wall_clock(stage: &Stage, sent_ms: u64, time_ns: u64) -> Checked {
     let (first, now_ms) = (stage.fleet.machine(0), now_ms());
     let clock = &first.host.config().clock;
@@ -141,17 +141,18 @@ pub fn near_wall_clock(stage: &Stage, sent_ms: u64, time_ns: u64) -> Checked {
         least = 0; // a batch of forwarded appends has the arrival time of its first one
         most += i128::from(stage.world.ghost.borrow().terms() * (LEASE_NS / NANOS_PER_MILLI));
     }
-    // A restored log need not have the terms of all leaders that have raised its times.
+    // A restored log may lack the terms of some leaders that advanced its times, so the upper bound does not apply.
     let time_ms = i128::from(time_ns / NANOS_PER_MILLI);
     require(least <= time_ms && (time_ms <= most || stage.era() > 0), "times", "far-off", || {
         format!("an append has the time {time_ms} ms; the clocks explain {least} to {most}")
     })
 }
 
-/// Somebody was told the first position at or after `time_ms`; `floor` was the end he knew of when he asked.
+/// Checks the result of a search for the first position at or after `time_ms`. `floor` is the end that clients had
+/// observed before the request.
 ///
 /// # Errors
-/// If it is another one.
+/// Fails if `answer` is not the first matching position.
 pub fn found(
     ghost: &Ghost,
     searched: &Searched,
@@ -171,7 +172,7 @@ pub fn found(
         }
     };
     let first = late.filter(counts).filter_map(|seen| searched.position(seen)).min();
-    // Where nothing was found, something may have come since.
+    // An empty result is valid if the first match may have been appended after the request.
     let is_right = answer == first || (answer.is_none() && first.is_none_or(|it| it >= floor));
     require(is_right, "times", "search", || {
         format!("search of {searched:?} from {time_ms} ms returned {answer:?}, expected {first:?}")
@@ -183,7 +184,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_must_rise_and_new_leaders_must_pass_the_lease_after_a_note() {
+    fn append_times_must_increase_and_skip_the_previous_leaders_lease() {
         let mut timeline = Timeline::default();
         let mut add = |term, append_time_ns, is_note| {
             let (segment, offset, len, events, change) = (1, 0, 0, Vec::new(), None);

@@ -25,15 +25,15 @@ pub struct Read<'a> {
 /// A scan and its reply, without the events.
 #[derive(Debug)]
 pub struct Scanned {
-    /// The positions that it asked for.
+    /// The requested positions.
     pub range: Range<u64>,
-    /// Whether it began at the end.
+    /// Whether the scan ran backwards.
     pub is_reversed: bool,
-    /// The least and the greatest number of events that its source may have had.
+    /// Lower and upper bounds on the length of the stream or partition during the scan.
     pub ends: (u64, u64),
-    /// The entry `has_more`.
+    /// The reply's `has_more` field.
     pub has_more: bool,
-    /// The entry `trimmed`.
+    /// The reply's `trimmed` field.
     pub trimmed: u64,
 }
 
@@ -52,10 +52,11 @@ impl Read<'_> {
         self.ghost.events().get(id).map(Seen::position)
     }
 
-    /// Checks that the ascending `events` are the visible ones of `range`. Returns the number of the others.
+    /// Checks that the ascending `events` are exactly the visible events in `range`. Returns the number of skipped
+    /// events.
     ///
     /// # Errors
-    /// If an event is missing, extra or in the wrong state.
+    /// Fails if an event is missing, extra or in the wrong state.
     pub fn check_span<'e>(
         &self,
         range: Range<u64>,

@@ -1,8 +1,8 @@
-//! Delta debugging: which items of a list does a failure need?
+//! Delta debugging: reduces a list to the items that are needed to reproduce a failure.
 
-/// The items that remain when none of the groups tried can be left out any more; `fails` says whether a list still
-/// fails, and is asked about shorter and shorter lists only. After Zeller and Hildebrandt, "Simplifying and Isolating
-/// Failure-Inducing Input" (2002), without the step that tests subsets alone.
+/// Removes groups of items for as long as `fails` stays true, and returns the rest. `fails` is only called on lists
+/// shorter than the last failing one. Follows Zeller and Hildebrandt, "Simplifying and Isolating Failure-Inducing
+/// Input" (2002), without the step that tests subsets alone.
 pub fn minimise<T: Clone>(items: Vec<T>, mut fails: impl FnMut(&[T]) -> bool) -> Vec<T> {
     let mut left = items;
     if left.is_empty() || fails(&[]) {
@@ -35,7 +35,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_a_failure_needs_is_left() {
+    fn minimise_keeps_only_the_items_needed_to_fail() {
         let mut tests = 0;
         let left = minimise((0..100).collect(), |items: &[i32]| {
             tests += 1;

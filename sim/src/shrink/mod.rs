@@ -1,4 +1,4 @@
-//! From a run that fails to the smallest one that fails in the same way.
+//! Shrinks a failing run to a minimal one that fails with the same signature.
 
 mod minimise;
 mod run;

@@ -1,4 +1,4 @@
-//! Makes a failing run smaller, in an order that gets rid of the most first: acts, steps, clients, then values.
+//! Shrinks a failing run, trying the largest reductions first: faults, roles, clients and their steps, then settings.
 
 use crate::lane::everything::{self, Options, Outcome};
 use crate::spec::{Machine, RunSpec};
@@ -6,10 +6,10 @@ use crate::workload::plan::{ClientPlan, Step};
 
 use super::minimise;
 
-/// When to stop trying.
+/// The shrinker's budget.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
-    /// Runs.
+    /// Maximum number of runs to try.
     pub runs: u64,
 }
 
@@ -22,11 +22,11 @@ impl Default for Limits {
 /// The smallest run found.
 #[derive(Debug, Clone)]
 pub struct Shrunk {
-    /// The run.
+    /// The specification of the shrunk run.
     pub spec: RunSpec,
-    /// How it ended.
+    /// The outcome of the shrunk run.
     pub outcome: Outcome,
-    /// Runs that this took.
+    /// Number of runs that the shrinker executed.
     pub runs: u64,
 }
 
@@ -38,7 +38,7 @@ struct Shrinker<'a> {
     limits: Limits,
 }
 
-/// The smallest run found that breaks the same promise as `spec`, which ends with `signature`.
+/// Shrinks `spec` to the smallest run found that still fails with `signature`.
 pub fn shrink(spec: &RunSpec, signature: &str, options: &Options, limits: Limits) -> Shrunk {
     let mut shrinker = Shrinker { best: spec.clone(), signature, options, runs: 0, limits };
     shrinker.cut_rest();
@@ -70,7 +70,7 @@ impl Shrinker<'_> {
         outcome.violation.is_some_and(|(violation, _)| violation.signature == self.signature)
     }
 
-    /// Takes the candidate if it fails as well.
+    /// Applies `change` and keeps it if the run still fails. Returns whether it was kept.
     fn attempt(&mut self, change: impl FnOnce(&mut RunSpec)) -> bool {
         let mut candidate = self.best.clone();
         change(&mut candidate);
@@ -81,7 +81,7 @@ impl Shrinker<'_> {
         is_better
     }
 
-    /// What comes after the violation is not needed.
+    /// Tries to end the fault phase at the time of the violation.
     fn cut_rest(&mut self) {
         let outcome = everything::run(&self.best, self.options);
         self.runs += 1;
@@ -93,7 +93,7 @@ impl Shrinker<'_> {
         });
     }
 
-    /// Minimises one list of the run; `put` makes a run of a shorter one.
+    /// Minimises one list in the run. `put` installs a candidate list in a specification.
     fn list<T: Clone>(&mut self, items: Vec<T>, put: impl Fn(&mut RunSpec, &[T])) {
         let base = self.best.clone();
         let with = |items: &[T]| {
@@ -119,7 +119,8 @@ impl Shrinker<'_> {
         while !self.best.roles.is_empty() && self.attempt(|spec| drop(spec.roles.pop())) {}
     }
 
-    /// Clients are emptied, not removed: acts name them by number. Those at the end are taken away.
+    /// Empties clients instead of removing them, because acts refer to them by number. Only trailing clients are
+    /// removed.
     fn clients(&mut self) {
         for at in 0..self.best.clients.len() {
             self.attempt(|spec| {
@@ -134,7 +135,7 @@ impl Shrinker<'_> {
         while self.best.clients.len() > 1 && self.attempt(|spec| drop(spec.clients.pop())) {}
     }
 
-    /// Steps that are left out leave their time behind, so that the others keep theirs.
+    /// Removes client steps. A removed step's wait is added to the next, so the remaining steps keep their timing.
     fn steps(&mut self) {
         for at in 0..self.best.clients.len() {
             let steps = self.best.clients.get(at).map(|client| client.steps.clone());
@@ -156,7 +157,7 @@ impl Shrinker<'_> {
         }
     }
 
-    /// Single requests of pipelines, and events of transactions.
+    /// Removes individual requests from pipelines.
     fn requests(&mut self) {
         for client in 0..self.best.clients.len() {
             let steps = self.best.clients.get(client).map_or(0, |client| client.steps.len());
@@ -215,7 +216,7 @@ impl Shrinker<'_> {
         }
     }
 
-    /// Shorter waits, as long as that helps.
+    /// Repeatedly halves the waits and fault times while the run still fails.
     fn times(&mut self) {
         for _ in 0..4 {
             let is_shorter = self.attempt(|spec| {

@@ -1,4 +1,4 @@
-//! One static page: no network, everything inline. What it shows is drawn by the script of `page.html` from the events.
+//! Renders a timeline as a self-contained HTML page. The script in `page.html` draws the embedded events.
 
 use serde_json::json;
 
@@ -6,16 +6,16 @@ use crate::explain::sentence;
 use crate::repro::Repro;
 use crate::trace::Event;
 
-/// The page; its two placeholders are the title and the data.
+/// The page template, with placeholders for the title and the data.
 const TEMPLATE: &str = include_str!("page.html");
 
-/// More events than this are thinned out: disk operations and messages go first.
+/// The event count above which disk syncs are left out of the timeline.
 const MOST_EVENTS: usize = 20_000;
 
-/// Messages are drawn this long before the violation.
+/// Network messages are drawn only for this period before the violation.
 const MESSAGES_US: u64 = 200_000;
 
-/// The page of a run.
+/// Returns the HTML timeline of a run.
 pub fn page(repro: &Repro, events: &[Event]) -> String {
     let is_crowded = events.len() > MOST_EVENTS;
     let broken_us = repro.violation.t_us;
@@ -43,7 +43,7 @@ pub fn page(repro: &Repro, events: &[Event]) -> String {
         "faults_ms": repro.run.settings.faults_ms,
         "events": drawn,
     });
-    // Inside a script element only `</` could end it.
+    // Escape `<` so that the data cannot close its script element.
     let data = data.to_string().replace('<', "\\u003c");
     let title = repro.violation.signature.replace(['<', '>', '&'], " ");
     TEMPLATE.replacen("@TITLE@", &title, 1).replacen("@DATA@", &data, 1)

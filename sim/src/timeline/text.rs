@@ -1,20 +1,20 @@
-//! The state of each node in a column, a row whenever one changes, and the last events in full.
+//! Renders a text timeline: one column per node, one row per state change, and then the last events in full.
 
 use std::collections::BTreeMap;
 
 use crate::repro::Repro;
 use crate::trace::Event;
 
-/// Rows of states, at most.
+/// Maximum number of state rows.
 const MOST_ROWS: usize = 24;
 
-/// Events in full behind them.
+/// Number of events printed in full after the state rows.
 const LAST_EVENTS: usize = 15;
 
-/// Characters of a line.
+/// Maximum line width in characters.
 const WIDTH: usize = 100;
 
-/// What is known of a node.
+/// The displayed state of a node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct State {
     /// `+` up, `-` down, `!` without power, `Z` paused.
@@ -31,12 +31,12 @@ impl State {
     }
 }
 
-/// The value of a field, as `7` of `seq=7`.
+/// Returns the value of an event's field, such as `7` for `seq=7`.
 pub(crate) fn field<'a>(event: &'a Event, name: &str) -> Option<&'a str> {
     event.fields.split(' ').find_map(|field| field.strip_prefix(name)?.strip_prefix('='))
 }
 
-/// Lines for a terminal, at most 40.
+/// Renders the timeline as at most 40 lines of text.
 pub fn columns(repro: &Repro, events: &[Event]) -> Vec<String> {
     let mut nodes: BTreeMap<String, State> = BTreeMap::new();
     let mut rows: Vec<String> = Vec::new();

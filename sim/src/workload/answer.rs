@@ -14,16 +14,16 @@ use crate::history::{Acked, Failure, Seen, StreamKey};
 use crate::oracle::times::Searched;
 use crate::violation::{Checked, Violation};
 
-/// What an answer to come is about.
+/// A request that awaits its reply, with the context needed to check that reply.
 #[derive(Debug)]
 pub enum Awaited {
     /// HELLO 3.
     Hello,
-    /// ESUB or EPSUB of this follower.
+    /// `ESUB` or `EPSUB`, with the index of the follower.
     Subscription(usize),
     /// EACK.
     Acknowledgement,
-    /// EUNSUB of this follower.
+    /// `EUNSUB`, with the index of the follower.
     End(usize),
     /// EAPPEND or EMAPPEND.
     Append {
@@ -31,16 +31,16 @@ pub enum Awaited {
         attempt: Attempt,
         /// Partition of the transaction.
         partition: u16,
-        /// How it was asked.
+        /// The commands used for the append.
         shape: Shape,
     },
-    /// MULTI, or a command behind it.
+    /// `MULTI`, or a command queued after it.
     Queued,
     /// EGET.
     Event {
         /// Event id.
         id: u128,
-        /// Partition in which it was known to be.
+        /// The event's partition, if the event was known to be stored.
         pinned: Option<u16>,
     },
     /// ESCAN.
@@ -49,30 +49,30 @@ pub enum Awaited {
     Partition(Scan),
     /// EREAD of one partition.
     Pull(Scan),
-    /// ESVER, with the floor of the stream.
+    /// `ESVER`, with the stream length observed before the request.
     StreamVersion(StreamKey, u64),
-    /// EPSEQ, with the floor of the partition.
+    /// `EPSEQ`, with the partition length observed before the request.
     PartitionSequence(u16, u64),
-    /// EALL from here on.
+    /// `EALL` from this cursor.
     EventPage(Cursor),
-    /// ESTREAMS from here on.
+    /// `ESTREAMS` from this cursor.
     StreamPage(Cursor),
-    /// ESEEK or EPSEEK, with the time and the floor.
+    /// `ESEEK` or `EPSEEK`, with the requested time and the length observed before the request.
     Found(Searched, (u64, u64)),
-    /// ESINFO, with the floor of the stream.
+    /// `ESINFO`, with the stream length observed before the request.
     Description(StreamKey, u64),
     /// PING.
     Pong,
 }
 
 impl Awaited {
-    /// Whether it is that of a subscription, of this follower.
+    /// Returns whether this is the subscription request of follower `of`.
     pub fn is_channel(&self, of: usize) -> bool {
         matches!(self, Self::Subscription(at) if *at == of)
     }
 }
 
-/// How an append is asked, and so answered.
+/// The commands used for an append, which determine the format of the reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Shape {
     /// EAPPEND.
@@ -83,7 +83,7 @@ pub enum Shape {
     Queued,
 }
 
-/// Nanoseconds of a millisecond.
+/// Nanoseconds per millisecond.
 const MS: u64 = 1_000_000;
 
 /// The id that ESUB and EPSUB answer with.
@@ -95,7 +95,7 @@ pub fn subscription_id(value: &Value) -> Option<Uuid> {
     }
 }
 
-/// An event as the history has it.
+/// Converts a protocol event to the checkers' representation.
 pub fn seen(event: &TaggedEvent) -> Seen {
     Seen {
         id: event.event_id.as_u128(),
@@ -131,15 +131,16 @@ pub(crate) fn framed(event: Event, frame: &Value) -> Result<Seen, Violation> {
     Ok(Seen { is_erased: read_frame_erased(frame).map_err(fault)?, ..seen(&event) })
 }
 
-/// Copied before use: it tells of a reply, and most replies are fine.
+/// Returns a function that converts a parse error into a violation. It formats `value` lazily, because most replies are
+/// valid.
 pub(crate) fn unreadable(value: &Value) -> impl Fn(ReplyError) -> Violation + Copy {
     move |error| Violation::new("wire", "reply", format!("{error}: {:.300}", format!("{value:?}")))
 }
 
-/// Checks the answer to one request.
+/// Checks the reply to one request.
 ///
 /// # Errors
-/// If it breaks a promise.
+/// Fails if the reply violates a guarantee.
 pub fn take(stage: &Stage, client: usize, awaited: Awaited, value: &Value) -> Checked {
     let world = &stage.world;
     let fault = unreadable(value);
@@ -165,7 +166,7 @@ pub fn take(stage: &Stage, client: usize, awaited: Awaited, value: &Value) -> Ch
                 &[("op", op), ("p", u64::from(partition)), ("seq", first)],
             );
             stage.acks.set(stage.acks.get() + 1);
-            // A disk that lies about syncs gives a sequence twice.
+            // With a disk that lies about syncs, a sequence may be assigned twice.
             if !is_duplicate && world.trouble != Trouble::Lying {
                 stage.in_order((client, partition), first)?;
             }
@@ -181,7 +182,8 @@ pub fn take(stage: &Stage, client: usize, awaited: Awaited, value: &Value) -> Ch
             world.stream_scanned(&scan, &events, has_more).map(drop)
         }
         Awaited::Partition(mut scan) => {
-            // Requests are answered as if one had run after the other, also if all were sent at once.
+            // Pipelined requests must behave as if they ran sequentially, so the scan must see the client's earlier
+            // appends.
             let own = stage.own_end((client, scan.partition));
             scan.floor = scan.floor.max(scan.last.map_or(own, |last| own.min(last + 1)));
             let (events, has_more) = batch(value, scan.is_backward)?;
@@ -190,7 +192,7 @@ pub fn take(stage: &Stage, client: usize, awaited: Awaited, value: &Value) -> Ch
         Awaited::Pull(scan) => {
             let pulled = FoundEvents::read(value).map_err(fault)?;
             let events: Vec<_> = pulled.events.iter().map(seen).collect();
-            // How much comes at a time is the server's business; nothing at all means that nothing is there.
+            // The server chooses the batch size, so only an empty batch marks the end.
             let end = world.partition_scanned(&scan, &events, !events.is_empty())?;
             let next = pulled.next.first().map(|(_, next)| *next);
             let end = world.pass_trimmed(scan.partition, end, next.unwrap_or(end))?;
@@ -214,7 +216,7 @@ pub fn take(stage: &Stage, client: usize, awaited: Awaited, value: &Value) -> Ch
             let info = StreamInfo::read(value).map_err(fault)?;
             world.described(&stream, info.as_ref(), floor)
         }
-        Awaited::EventPage(_) | Awaited::StreamPage(_) => Ok(()), // its session has taken it
+        Awaited::EventPage(_) | Awaited::StreamPage(_) => Ok(()), // checked by the session
         Awaited::Acknowledgement => simple(value, "OK"),
         Awaited::Queued => simple(value, "OK").or_else(|_| simple(value, "QUEUED")),
         Awaited::Pong => simple(value, "PONG"),
@@ -222,10 +224,11 @@ pub fn take(stage: &Stage, client: usize, awaited: Awaited, value: &Value) -> Ch
     }
 }
 
-/// Events from the first to the last, and whether more follow; `is_backward` if they were asked for backwards.
+/// Parses a scan reply into its events in ascending order and its `has_more` flag. `is_backward` is true for a reverse
+/// scan.
 ///
 /// # Errors
-/// If the reply is no scan's.
+/// Fails if `value` is not a scan reply.
 pub fn batch(value: &Value, is_backward: bool) -> Result<(Vec<Seen>, bool), Violation> {
     let batch = TaggedBatch::read(value).map_err(unreadable(value))?;
     let mut events: Vec<_> = batch.events.iter().map(seen).collect();
@@ -260,7 +263,7 @@ pub(crate) fn multi(answer: &MultiAppended, is_duplicate: bool) -> (u16, Acked) 
     (answer.partition_id.get(), acked)
 }
 
-/// Each event has a reply of its own. They must stand behind each other, as those of one transaction do.
+/// Combines the per-event replies of an `EXEC`, and checks that their sequences are consecutive.
 fn executed(value: &Value, is_duplicate: bool) -> Result<(u16, Acked), Violation> {
     let fault = unreadable(value);
     let items = value.items().map_err(fault)?;
@@ -296,7 +299,7 @@ fn refused(stage: &Stage, client: usize, awaited: Awaited, code: ErrorCode, text
             stage.note(client, "op.fail", &[("op", attempt.op as u64), ("code", code as u64)]);
             world.refused(attempt, &failure, text)
         }
-        // A server that stops refuses what it did not begin; a cluster may have no leader for a while.
+        // A stopping server rejects requests that it has not started, and a cluster may temporarily have no leader.
         _ if matches!(code, ErrorCode::TryAgain | ErrorCode::ClusterDown) => Ok(()),
         Awaited::Event { pinned, .. } if code == ErrorCode::ReadErr => {
             world.read_failed(pinned.map(|partition| partition % world.buckets), text)
@@ -317,7 +320,7 @@ fn refused(stage: &Stage, client: usize, awaited: Awaited, code: ErrorCode, text
         Awaited::EventPage(_) | Awaited::StreamPage(_) if code == ErrorCode::ReadErr => {
             world.read_failed(None, text)
         }
-        // EXEC says it again.
+        // `EXEC` reports these errors again.
         Awaited::Queued if text.starts_with("too many appends wait") => Ok(()),
         Awaited::Queued if text.starts_with("transaction of") => Ok(()),
         // The subscription may have ended meanwhile.
@@ -326,7 +329,7 @@ fn refused(stage: &Stage, client: usize, awaited: Awaited, code: ErrorCode, text
     }
 }
 
-/// The kind of an error that an append may get.
+/// Classifies an error reply to an append. Returns `None` for errors that an append must not get.
 pub(crate) fn failure(code: ErrorCode, text: &str) -> Option<Failure> {
     Some(match code {
         ErrorCode::WrongVer => {

@@ -1,5 +1,5 @@
-//! Planned requests, made concrete when they are sent: ids, expected versions and positions that depend on what is
-//! known by then.
+//! Converts planned requests into commands at send time, filling in the ids, expected versions and positions that
+//! depend on earlier replies.
 
 use bytes::Bytes;
 use sierradb_protocol::command::{
@@ -25,7 +25,7 @@ use crate::oracle::ledger::{Fate, OpId};
 use crate::oracle::times::Searched;
 use crate::violation::Violation;
 
-/// Where a request comes from: what makes its ids and bytes unique.
+/// A request's position in the plans, which makes its ids and payloads unique.
 #[derive(Debug, Clone, Copy)]
 struct Origin {
     client: u64,
@@ -40,10 +40,10 @@ impl Origin {
     }
 }
 
-/// Nanoseconds of a millisecond.
+/// Nanoseconds per millisecond.
 const MS: u64 = 1_000_000;
 
-/// First of the milliseconds that events are given.
+/// The base of client-supplied timestamps, in milliseconds since 1970.
 const EPOCH_MS: u64 = 1_700_000_000_000;
 
 type Prepared = Result<Vec<(Command, Awaited)>, Violation>;
@@ -109,11 +109,12 @@ fn earlier(session: &Session, back: usize) -> Option<OpId> {
     session.sent.get(at).copied()
 }
 
-/// The same event ids with other content: another payload, or one thing alone that is different.
+/// Registers a conflicting submission: it reuses the event ids of `op`, but differs in one aspect, such as the payload.
 fn similar(world: &World, origin: Origin, op: OpId) -> OpId {
     let mut ledger = world.ledger.borrow_mut();
     let mut other = Submission::clone(&ledger.op(op).submission);
-    // Where the first one may be lost, nobody could tell later which of both an event came from.
+    // Reuse identical events only if the original cannot be lost. Otherwise a stored event could come from either
+    // submission.
     let is_stored = ledger.op(op).fate == Fate::Stored && world.is_whole();
     let len = other.events.len();
     let (tag, way) = (origin.tag(), (origin.step + origin.nth) % 8);
@@ -202,7 +203,7 @@ fn expected(plan: Expect, next: u64) -> Expected {
     }
 }
 
-/// Half of the ids tell their partition as the server's own do, half are any numbers.
+/// Generates an event id. Half embed the partition hash, like server-generated ids, and half are arbitrary.
 fn event_id(home: &Home, origin: Origin, nth: u64) -> u128 {
     let unique = (origin.client << 24) | (origin.nth << 12) | nth;
     if origin.step.is_multiple_of(2) {
@@ -287,7 +288,7 @@ fn read(world: &World, request: &Request) -> Result<Option<(Command, Awaited)>, 
     };
     let scan = |what: String, partition: u16, floor: u64, back: u64| {
         let start = floor.saturating_sub(back);
-        // Some of them backwards, and some with an end, without draws of their own.
+        // Derive the direction and the optional end from `back`, to avoid extra random draws.
         let last = (back % 7 == 2).then_some(start + back / 2);
         let floor = last.map_or(floor, |last| floor.min(last + 1));
         Scan { what, partition, start, floor, is_backward: back % 3 == 1, last }
@@ -318,7 +319,7 @@ fn read(world: &World, request: &Request) -> Result<Option<(Command, Awaited)>, 
             let (range, count) = (range(&scan), Some(*count));
             let partition = selector(partition);
             if back % 5 == 3 {
-                // The same as who fetches and keeps a position of his own; sometimes he waits for it.
+                // Use `EREAD` instead, like a consumer that tracks its own position. Sometimes block for new events.
                 let (from, window) = (FollowFrom::At(scan.start), None);
                 let partitions = PartitionSet::Some(vec![PartitionItem::One(partition)]);
                 let sources = EPSub { partitions, from, window, push: PushKind::default() };

@@ -1,4 +1,4 @@
-//! One client of an embedded store: does operations one after another and hands every answer to the checkers.
+//! A client of an embedded store. It runs operations sequentially and passes every result to the checkers.
 
 use std::rc::Rc;
 
@@ -15,7 +15,7 @@ use crate::oracle::poison;
 use crate::violation::{Checked, Violation};
 use crate::watch::Watch;
 
-/// A client of one boot.
+/// A client that lives for one boot of the store.
 #[derive(Debug)]
 pub struct Client<'a> {
     world: &'a World,
@@ -26,15 +26,15 @@ pub struct Client<'a> {
 }
 
 impl<'a> Client<'a> {
-    /// A client that draws from `draw`.
+    /// Creates a client that takes its random choices from `draw`.
     pub fn new(world: &'a World, db: &'a Database, watch: &'a Watch, draw: Prng) -> Self {
         Self { world, db, watch, boot: world.host.boots(), draw }
     }
 
-    /// Does `count` operations.
+    /// Runs `count` random operations.
     ///
     /// # Errors
-    /// The first broken promise.
+    /// Returns the first violation.
     pub async fn work(&mut self, count: u32) -> Checked {
         for _ in 0..count {
             match self.draw.below(20) {
@@ -65,7 +65,7 @@ impl<'a> Client<'a> {
         self.append(op).await
     }
 
-    /// Several appends in flight at once, sometimes one of them twice.
+    /// Runs several appends concurrently, sometimes including a duplicate.
     async fn burst(&mut self) -> Checked {
         let count = self.draw.between(2, 6);
         let mut ops: Vec<OpId> = (0..count).map(|_| self.new_submission()).collect();
@@ -77,7 +77,7 @@ impl<'a> Client<'a> {
         Ok(())
     }
 
-    /// Submits once more what was stored or remained unknown.
+    /// Retries a submission that was stored or has an unknown outcome.
     async fn repeat(&mut self) -> Checked {
         let fates = [Fate::Unknown, Fate::Stored];
         match self.some_op(&fates) {
@@ -112,10 +112,10 @@ impl<'a> Client<'a> {
         ledger.op_of_fate(fates, usize::try_from(start).unwrap_or(0))
     }
 
-    /// One attempt of a submission.
+    /// Makes one attempt to append a submission.
     ///
     /// # Errors
-    /// If the answer breaks a promise.
+    /// Fails if the result violates a guarantee.
     pub async fn append(&self, op: OpId) -> Checked {
         let submission = Rc::clone(&self.world.ledger.borrow().op(op).submission);
         let bucket = submission.partition % self.world.buckets;
@@ -158,7 +158,7 @@ impl<'a> Client<'a> {
     /// Reads one event by its id.
     ///
     /// # Errors
-    /// If the answer breaks a promise.
+    /// Fails if the result violates a guarantee.
     pub async fn read_event(&self, id: u128) -> Result<Option<Option<Seen>>, Violation> {
         let pinned = self.world.ledger.borrow().place(id).map(|place| place.partition);
         match self.db.read_event(Uuid::from_u128(id)).await {
@@ -184,11 +184,11 @@ impl<'a> Client<'a> {
         self.scan_partition(partition, start, count, backward).await.map(|_| ())
     }
 
-    /// Reads a piece of a partition: its events, and whether the store says that more follow. `None` after an excused
-    /// error.
+    /// Reads a batch from a partition. Returns the sequence after the batch and whether more events follow, or `None`
+    /// after an error that an injected fault explains.
     ///
     /// # Errors
-    /// If the answer breaks a promise.
+    /// Fails if the result violates a guarantee.
     pub async fn scan_partition(
         &self,
         partition: u16,
@@ -221,11 +221,11 @@ impl<'a> Client<'a> {
         self.scan_stream(&stream, start, count, backward).await.map(|_| ())
     }
 
-    /// Reads a piece of a stream: one above the last version returned, and whether more follow. `None` after an excused
-    /// error.
+    /// Reads a batch from a stream. Returns the version after the batch and whether more events follow, or `None` after
+    /// an error that an injected fault explains.
     ///
     /// # Errors
-    /// If the answer breaks a promise.
+    /// Fails if the result violates a guarantee.
     pub async fn scan_stream(
         &self,
         stream: &StreamKey,
@@ -250,17 +250,17 @@ impl<'a> Client<'a> {
         Ok(Some((end, batch.has_more)))
     }
 
-    /// The ends of some partition and stream.
+    /// Checks the ends of a random stream and of its partition.
     async fn heads(&mut self) -> Checked {
         let stream = self.world.places.stream(&mut self.draw);
         self.stream_end(&stream).await?;
         self.partition_end(stream.0).map(|_| ())
     }
 
-    /// Asks for the end of a stream: one above its last version. `None` after an excused error.
+    /// Returns a stream's next version, or `None` after an error that an injected fault explains.
     ///
     /// # Errors
-    /// If the answer breaks a promise.
+    /// Fails if the result violates a guarantee.
     pub async fn stream_end(&self, stream: &StreamKey) -> Result<Option<u64>, Violation> {
         let floor = self.world.ledger.borrow().version_floor(stream);
         let id = stream_id(&stream.1)?;
@@ -277,10 +277,10 @@ impl<'a> Client<'a> {
         }
     }
 
-    /// Asks for the end of a partition: one above its last sequence. `None` after an excused error.
+    /// Returns a partition's next sequence, or `None` after an error that an injected fault explains.
     ///
     /// # Errors
-    /// If the answer breaks a promise.
+    /// Fails if the result violates a guarantee.
     pub fn partition_end(&self, partition: u16) -> Result<Option<u64>, Violation> {
         let floor = self.world.ledger.borrow().sequence_floor(partition);
         match self.db.partition_sequence(PartitionId(partition)) {

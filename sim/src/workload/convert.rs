@@ -1,4 +1,4 @@
-//! Between the history's plain data and the types of the embedded store.
+//! Converts between the history's plain data and the types of the embedded store.
 
 use bytes::Bytes;
 use sierradb::{
@@ -86,12 +86,12 @@ pub(super) fn failure(error: &AppendError) -> Failure {
             Failure::Unavailable
         }
         AppendError::Read(_) => Failure::Unreadable,
-        // Also what later versions may add, and an invalid transaction, which the workload does not make.
+        // This also covers future error variants, and invalid transactions, which the workload never generates.
         _ => Failure::Unknown,
     }
 }
 
-/// A number for the trace.
+/// Returns the numeric code of a failure for the trace.
 pub(super) fn kind(failure: &Failure) -> u64 {
     match failure {
         Failure::WrongVersion { .. } => 1,

@@ -1,34 +1,34 @@
-//! Plans of clients, drawn from a seed.
+//! Generates the clients' plans from a seed.
 
 use sierradb_io::Prng;
 
 use super::plan::{ClientPlan, EventPlan, Expect, Follow, Followed, Request, Step};
 use crate::spec::Settings;
 
-/// Most events of a usual transaction and the largest usual payload: some runs fill segments with many small events,
-/// some with few large ones.
+/// Choices for the maximum event count and payload size of ordinary transactions. Some runs fill segments with many
+/// small events, others with a few large ones.
 const LOADS: [(u64, u64); 6] = [(3, 16), (20, 40), (1, 200), (10, 200), (3, 1_500), (2, 4_200)];
 
-/// Bytes that a transaction has beside its payload, at most.
+/// Upper bound on the size of a transaction excluding its payload.
 const OVERHEAD_BYTES: u64 = 400;
 
-/// An event of a few bytes takes no more than this in a transaction.
+/// Upper bound on the encoded size of an event with a tiny payload.
 const SMALL_EVENT_BYTES: u64 = 150;
 
-/// Ids of events have room for so many in a request, and for those that are planned.
+/// Maximum number of extra events per request. With the planned events, they must fit the index bits of an event id.
 const MOST_MORE: u64 = 4_000;
 
-/// What the clients of one run have in common.
+/// Workload parameters shared by all clients of a run.
 #[derive(Debug, Clone, Copy)]
 struct Habits {
     events: u64,
     payload_bytes: u64,
     largest_bytes: u64,
-    /// Kinds of requests that are left out, one bit each.
+    /// A bit mask of the request kinds that this run omits.
     left_out: u64,
 }
 
-/// Plans of `count` clients that are busy for about as long as faults happen.
+/// Generates plans for `count` clients, each lasting about as long as the fault phase.
 pub fn clients(seed: u64, count: u64, settings: &Settings) -> Vec<ClientPlan> {
     let mut draw = Prng::new(seed ^ 0x0063_6c69_656e_7473);
     let (events, payload_bytes) = draw.pick(&LOADS).copied().unwrap_or((1, 16));
@@ -51,11 +51,11 @@ pub fn is_crowded(seed: u64) -> bool {
     Prng::new(seed ^ 0x0063_726f_7764_6564).chance(1, 12)
 }
 
-/// Some appends bring as many events more as fit in.
+/// Pads some appends with small events, up to the transaction size limit.
 fn crowd(seed: u64, clients: &mut [ClientPlan], largest_bytes: u64) {
     let mut draw = Prng::new(seed ^ 0x6372_6f77);
     let fitting = (largest_bytes / SMALL_EVENT_BYTES).min(MOST_MORE);
-    // Small windows would let them through one by one.
+    // Remove the subscription windows, because small ones would deliver these events too slowly.
     let follows = clients.iter_mut().flat_map(|client| &mut client.follows);
     follows.for_each(|follow| follow.window = None);
     for client in clients.iter_mut().take(2) {
@@ -79,7 +79,7 @@ fn client(seed: u64, number: u64, habits: &Habits, busy_ms: u64) -> ClientPlan {
     };
     let is_channel = |follow: &Follow| matches!(follow.what, Followed::Channel(_));
     if follows.iter().all(is_channel) {
-        follows.truncate(1); // two might have the same name, and be one for the server
+        follows.truncate(1); // the server would merge two subscriptions to the same channel
     }
     if let [first, _] = follows.as_mut_slice()
         && !is_channel(first)
@@ -119,7 +119,7 @@ fn follow(draw: &mut Prng) -> Follow {
     let ack_every = u32::try_from(draw.between(1, 7)).unwrap_or(1).min(window.unwrap_or(7));
     let from_start = draw.chance(2, 3);
     let ends_after = draw.chance(1, 4).then(|| u32::try_from(draw.below(40)).unwrap_or(0));
-    // Pub/sub has neither.
+    // Pub/sub subscriptions have no window and are not ended early.
     let is_channel = matches!(what, Followed::Channel(_));
     let (window, ends_after) = if is_channel { (None, None) } else { (window, ends_after) };
     Follow { what, from_start, window, ack_every, ends_after, ends_in_quiet: false }
@@ -166,7 +166,7 @@ fn append(draw: &mut Prng, habits: &Habits) -> Request {
             .unwrap_or(0),
     };
     let events: Vec<_> = (0..count).map(|_| event(draw)).collect();
-    // A third of those with several, without a draw of their own.
+    // Send a third of multi-event appends with `MULTI`. The choice uses the lengths, to avoid an extra random draw.
     let is_queued = count > 1 && events.iter().map(|event| event.len).sum::<usize>() % 3 == 1;
     Request::Append { key, events, is_queued, more: 0 }
 }

@@ -21,20 +21,20 @@ use crate::violation::{Checked, Violation};
 #[derive(Debug)]
 pub struct Follower {
     plan: Follow,
-    /// Its number on the present connection.
+    /// The subscription id on the current connection.
     pub id: Option<Uuid>,
-    /// It cannot go on: what it reads is damaged.
+    /// Whether the subscription has ended permanently, on request or because its data is corrupt.
     pub is_over: bool,
-    /// The channel it has subscribed to, if it is pub/sub.
+    /// The channel name of a pub/sub subscription.
     pub channel: Option<Bytes>,
     subscription: Subscription,
     sources: Vec<Source>,
-    /// Floors of the sources when the present subscription was asked for.
+    /// The observed end of each source when the current subscription was requested.
     floors: BTreeMap<Source, u64>,
 }
 
 impl Follower {
-    /// A subscription that was not made yet.
+    /// Creates a follower that has not subscribed yet.
     pub fn new(plan: Follow, world: &World, partitions: u16) -> Self {
         let home = |key: u32| world.places.home_at(key);
         let sources = match &plan.what {
@@ -52,7 +52,7 @@ impl Follower {
             Followed::Streams(places) => {
                 let stream = |(key, stream): &(u32, u32)| world.places.stream_at(*key, *stream);
                 let mut all: Vec<_> = places.iter().map(stream).collect();
-                // One name in several partitions cannot be told apart in FROM MAP.
+                // `FROM MAP` cannot distinguish streams with the same id in different partitions.
                 all.sort_by(|one, other| one.1.cmp(&other.1));
                 all.dedup_by(|one, other| one.1 == other.1);
                 all.into_iter().map(Source::Stream).collect()
@@ -68,7 +68,7 @@ impl Follower {
         Self { plan, id, is_over: false, channel, subscription, sources, floors }
     }
 
-    /// Where its sources lie.
+    /// Returns the partition of each source.
     pub fn partitions(&self) -> Vec<u16> {
         let partition = |source: &Source| match source {
             Source::Stream((partition, _)) | Source::Partition(partition) => *partition,
@@ -76,10 +76,10 @@ impl Follower {
         self.sources.iter().map(partition).collect()
     }
 
-    /// The request that makes it go on where it was.
+    /// Returns the command that starts or resumes the subscription.
     ///
     /// # Errors
-    /// If a stream's name is none.
+    /// Fails if a stream id is invalid.
     pub fn ask(&mut self, world: &World) -> Result<Command, Violation> {
         let ledger = world.ledger.borrow();
         let floor = |source: &Source| match source {
@@ -114,7 +114,7 @@ impl Follower {
         Ok(Command::ESub(ESub { sources, from, window, push }))
     }
 
-    /// As libraries do it that know nothing else: the same again, and the position in the name.
+    /// Subscribes as a plain Redis client would, with the resume position in the channel name.
     fn ask_for_channel(&mut self) -> Result<Command, Violation> {
         let source = self.sources.first();
         let next = source.and_then(|source| self.subscription.next(source));
@@ -154,19 +154,19 @@ impl Follower {
         Command::EPSub(EPSub { partitions, from, window, push })
     }
 
-    /// Takes in an event of its channel. Pub/sub counts nothing.
+    /// Checks and records a pub/sub event. Pub/sub has no cursors, so the next one is assumed.
     ///
     /// # Errors
-    /// If it breaks a promise.
+    /// Fails if the event violates a guarantee.
     pub fn message(&mut self, world: &World, seen: &Seen) -> Checked {
         let cursor = self.subscription.last_cursor().map_or(0, |last| last + 1);
         self.event(world, cursor, seen)
     }
 
-    /// The request was granted.
+    /// Records that the server has confirmed the subscription.
     ///
     /// # Errors
-    /// If the device holds what it must not.
+    /// Fails if the durable log is invalid.
     pub fn granted(&mut self, id: Uuid, world: &World) -> Checked {
         self.id = Some(id);
         self.subscription.is_renewed();
@@ -178,7 +178,7 @@ impl Follower {
         for source in &self.sources {
             if self.subscription.next(source).is_none() {
                 let floor = self.floors.get(source).copied().unwrap_or(0);
-                // What a lying disk holds says nothing of what the server has been told it holds.
+                // With a lying disk, the server may be ahead of the durable log, so there is no upper bound.
                 let ceiling = if is_lying { u64::MAX } else { end_of(source, ghost.progress()) };
                 let latest = Latest { floor, ceiling };
                 self.subscription.begins_latest(source.clone(), latest);
@@ -187,10 +187,10 @@ impl Follower {
         Ok(())
     }
 
-    /// Takes in an event.
+    /// Checks and records a pushed event.
     ///
     /// # Errors
-    /// If it breaks a promise.
+    /// Fails if the event violates a guarantee.
     pub fn event(&mut self, world: &World, cursor: u64, seen: &Seen) -> Checked {
         let source = match self.plan.what {
             Followed::Stream(..) | Followed::Streams(_) => {
@@ -214,7 +214,7 @@ impl Follower {
         self.subscription.event(&source, cursor, seen)
     }
 
-    /// What is to be acknowledged now: subscription and cursor. From now on more may come.
+    /// Returns the subscription id and cursor if an acknowledgement is due, and advances the model's window.
     pub fn acknowledges(&mut self) -> Option<(Uuid, u64)> {
         let id = self.id.filter(|_| self.channel.is_none())?;
         let last = self.subscription.last_cursor()?;
@@ -223,8 +223,8 @@ impl Follower {
         self.subscription.acknowledges(cursor).then_some((id, cursor))
     }
 
-    /// The number of the subscription, if it has had all that it wants: it is to be ended, and not made again. `is_calm` says
-    /// that faults are over, and the server has answered since.
+    /// Returns the subscription id if the client should now unsubscribe permanently. `is_calm` is true if the faults
+    /// are over and the server has replied since.
     pub fn ends(&mut self, is_calm: bool) -> Option<Uuid> {
         let received = self.subscription.received;
         let has_enough = self.plan.ends_after.is_some_and(|after| received >= u64::from(after));
@@ -235,10 +235,10 @@ impl Follower {
         self.id
     }
 
-    /// The server ended it; `next_cursor` is what it says comes next.
+    /// Records that the server has ended the subscription at `next_cursor`.
     ///
     /// # Errors
-    /// If that is not what came last.
+    /// Fails if `next_cursor` does not follow the last received frame.
     pub fn ended(&mut self, next_cursor: u64) -> Checked {
         self.id = None;
         let received = self.subscription.last_cursor().map_or(0, |last| last + 1);
@@ -247,7 +247,7 @@ impl Follower {
         })
     }
 
-    /// Whether everything that the device holds has come.
+    /// Returns whether the follower has received all durable events of its sources.
     pub fn is_caught_up(&self, world: &World) -> bool {
         let ghost = world.ghost.borrow();
         let has_all = |source: &Source, next: u64| {

@@ -1,4 +1,4 @@
-//! Transactions and the streams they go to.
+//! Generates the partition keys, streams and transactions of a run.
 
 use sierradb_io::Prng;
 use sierradb_protocol::PartitionId;
@@ -14,15 +14,15 @@ use crate::oracle::ledger::Ledger;
 /// A partition key and the streams that use it.
 #[derive(Debug, Clone)]
 pub struct Home {
-    /// The key.
+    /// The partition key.
     pub key: Uuid,
-    /// Its partition.
+    /// The partition that the key maps to.
     pub partition: u16,
     /// Stream ids.
     pub streams: Vec<String>,
 }
 
-/// Where the events of a run go.
+/// The partition keys and streams that a run writes to.
 #[derive(Debug, Clone)]
 pub struct Places {
     /// Keys with their streams.
@@ -30,28 +30,28 @@ pub struct Places {
     size: PlacesSize,
 }
 
-/// How many places there are, and what goes there.
+/// Parameters for generating keys, streams and transactions.
 #[derive(Debug, Clone)]
 pub struct PlacesSize {
     /// Seed of keys and names.
     pub seed: u64,
     /// Partitions of the database.
     pub partitions: u16,
-    /// Partition keys.
+    /// Number of partition keys.
     pub keys: u32,
-    /// Most streams of a key.
+    /// Maximum number of streams per key.
     pub streams: u32,
     /// Size limit of a segment.
     pub segment_size_bytes: u64,
-    /// Largest usual payload.
+    /// Maximum payload size of an ordinary event.
     pub payload_bytes: u64,
-    /// Most events of a usual transaction.
+    /// Maximum number of events in an ordinary transaction.
     pub events: u64,
-    /// Whether some have as many as fit in.
+    /// Whether some transactions are filled to the size limit with small events.
     pub is_crowded: bool,
 }
 
-/// Stands behind the first stream of a key in the names of streams for one event.
+/// The separator in the name of a single-event stream. It follows the name of the key's first stream.
 const SINGLE: &str = "/only-";
 
 impl Places {
@@ -62,24 +62,24 @@ impl Places {
         Self { homes, size }
     }
 
-    /// Any stream.
+    /// Returns a random stream.
     pub fn stream(&self, draw: &mut Prng) -> StreamKey {
         let home = self.home(draw);
         let stream = draw.pick(&home.streams).cloned().unwrap_or_default();
         (home.partition, stream)
     }
 
-    /// Key number `key`, round and round.
+    /// Returns the key at index `key`, modulo the number of keys.
     ///
     /// # Panics
-    /// If the run has no key.
+    /// Panics if the run has no keys.
     pub fn home_at(&self, key: u32) -> &Home {
         let count = u32::try_from(self.homes.len()).unwrap_or(u32::MAX).max(1);
         let at = usize::try_from(key % count).unwrap_or(0);
         self.homes.get(at).expect("a run has at least one key")
     }
 
-    /// Stream number `stream` of that key, round and round.
+    /// Returns the stream at index `stream` of the key at index `key`. Both indexes wrap around.
     pub fn stream_at(&self, key: u32, stream: u32) -> StreamKey {
         let home = self.home_at(key);
         let count = u32::try_from(home.streams.len()).unwrap_or(u32::MAX).max(1);
@@ -87,7 +87,7 @@ impl Places {
         (home.partition, home.streams.get(at).cloned().unwrap_or_default())
     }
 
-    /// A stream of key number `key` that one event alone goes to.
+    /// Returns a stream for a single event, under the key at index `key`.
     pub fn single_stream(&self, key: u32, tag: u64) -> StreamKey {
         let home = self.home_at(key);
         let first = home.streams.first().map_or("", String::as_str);
@@ -107,7 +107,7 @@ impl Places {
         draw.pick(&self.homes).expect("a run has at least one key")
     }
 
-    /// A transaction as nobody submitted it before; `op` is the number it will have.
+    /// Generates a new, unique transaction. `op` is its future submission number.
     pub fn submission(&self, draw: &mut Prng, ledger: &Ledger, op: u64) -> Submission {
         let home = self.or_rare(self.home(draw), op);
         if self.size.is_crowded && op % 6 == 3 && op < 60 {
@@ -146,8 +146,8 @@ impl Places {
         Submission { partition: home.partition, partition_key: home.key.as_u128(), events }
     }
 
-    /// At times, in place of `home`, a stream that gets events so seldom that only sealed segments know it; and at times
-    /// with another key of the same partition, of which only one may be taken.
+    /// Usually returns `home`. Occasionally returns a stream that is written so rarely that it is only in sealed
+    /// segments, sometimes with a second key of the same partition. The store must accept only one of the keys.
     fn or_rare(&self, home: &Home, op: u64) -> Home {
         let mut draw = Prng::new(self.size.seed ^ op.wrapping_mul(0x7261_7265_7261_7265));
         let Some(first) = self.homes.first().filter(|_| draw.chance(1, 12)) else {
@@ -157,7 +157,7 @@ impl Places {
         Home { key, partition: first.partition, streams: vec![format!("rare-{}", draw.below(4))] }
     }
 
-    /// As many small events as fit into a transaction, every other one for a stream of its own.
+    /// Generates a transaction that is filled with small events. Every second event has its own stream.
     fn crowd(&self, draw: &mut Prng, home: &Home, op: u64) -> Submission {
         let fitting = (self.size.segment_size_bytes / 4 - 400) / 150;
         let first = home.streams.first().cloned().unwrap_or_default();
@@ -178,12 +178,12 @@ impl Places {
         Submission { partition: home.partition, partition_key: home.key.as_u128(), events }
     }
 
-    /// The same event ids with another payload.
+    /// Generates a submission that reuses the event ids of `original` with different payloads.
     pub fn conflict(&self, draw: &mut Prng, original: &Submission, op: u64) -> Submission {
         let mut other = original.clone();
         let (len, stays) = (other.events.len() as u64, draw.chance(1, 4));
         for (nth, draft) in (0..).zip(&mut other.events) {
-            // Every event differs, so that it is known later which submission a stored one came from.
+            // Change every event, so that each stored event can be traced to one submission.
             draft.payload = payload(op, nth, draft.payload.len() + 24 + usize::from(stays));
             draft.expected = Expected::Any;
         }
@@ -203,13 +203,13 @@ impl Places {
         }
     }
 
-    /// Half of the ids tell their partition as the server's own do, half are any numbers.
+    /// Generates an event id. Half embed the partition hash, like server-generated ids, and half are arbitrary.
     fn event_id(&self, draw: &mut Prng, home: &Home, op: u64, nth: u64) -> u128 {
         let unique = (op << 16) | nth;
         if draw.chance(1, 2) {
             let hash = uuid_to_partition_hash(home.key);
             let random_a = u16::try_from(draw.below(1 << 12)).unwrap_or(0);
-            // Some come from a clock that is far off.
+            // Give some ids a timestamp far from the current time.
             let time_ms =
                 if random_a < 200 { u64::from(random_a) << 35 } else { 1_767_225_600_000 + op };
             uuid_v7_with_partition_hash_from(time_ms, random_a, unique, hash).as_u128()
@@ -219,7 +219,7 @@ impl Places {
     }
 }
 
-/// Mostly no expectation or the right one, sometimes a stale or impossible one.
+/// Chooses an expected version: usually `Any` or the correct one, sometimes a stale or impossible one.
 fn expected(draw: &mut Prng, next: u64) -> Expected {
     let right = if next == 0 { Expected::Empty } else { Expected::Exact(next - 1) };
     match draw.below(10) {
@@ -238,7 +238,7 @@ fn home(draw: &mut Prng, size: &PlacesSize, number: u32) -> Home {
     } else {
         Uuid::from_u128((u128::from(draw.next_u64()) << 64) | u128::from(draw.next_u64()))
     };
-    // One name in many partitions, and sometimes under two keys of one partition, which is refused.
+    // Reuse one stream id across keys. If two of them share a partition, the store must reject the second key.
     if draw.chance(1, 4) {
         streams.push("shared".to_owned());
     }

@@ -20,28 +20,28 @@ use crate::oracle::times::{self, Searched};
 use crate::oracle::{acked, atomic, gapless, idempotent, invention, space, version_lin};
 use crate::violation::{Checked, Violation, require};
 
-/// What all clients of a run share.
+/// The models and checker state shared by all clients of a run.
 #[derive(Debug)]
 pub struct World {
-    /// The machine; the first of several.
+    /// The first (or only) server machine.
     pub host: SimHost,
-    /// What is durable: on its disk, or on most of several.
+    /// The durable contents of the single disk, or of a majority of the cluster's disks.
     pub disks: Disks,
-    /// What goes wrong beside crashes.
+    /// The class of faults injected in addition to crashes.
     pub trouble: Trouble,
     /// Partitions of the database.
     pub partitions: u16,
     /// Buckets of the database.
     pub buckets: u16,
-    /// Where events go.
+    /// The keys and streams that clients write to.
     pub places: Places,
-    /// The model.
+    /// The record of all submissions and client observations.
     pub ledger: RefCell<Ledger>,
-    /// What the device holds.
+    /// The durable log, as read from the disks.
     pub ghost: RefCell<Ghost>,
-    /// What ordered reads have shown.
+    /// The observations from ordered reads.
     pub order: RefCell<Order>,
-    /// Damage done to segments.
+    /// The buckets with injected corruption.
     pub damage: RefCell<Damage>,
     /// Whether the disk was filled up in this boot.
     pub is_full: RefCell<bool>,
@@ -49,20 +49,20 @@ pub struct World {
     pub has_removals: bool,
 }
 
-/// What was asked of a scan.
+/// The parameters of a scan request.
 #[derive(Debug, Clone)]
 pub struct Scan {
-    /// For reports.
+    /// A description of the target, for violation messages.
     pub what: String,
-    /// Its partition.
+    /// The partition that is read.
     pub partition: u16,
-    /// First position asked for.
+    /// The first requested position.
     pub start: u64,
-    /// The floor when it was asked.
+    /// The end that clients had observed when the request was sent.
     pub floor: u64,
-    /// Whether it went from the end to `start`.
+    /// Whether the scan runs backwards from the end to `start`.
     pub is_backward: bool,
-    /// The last position asked for, if there was one.
+    /// The last requested position, if the range is bounded.
     pub last: Option<u64>,
 }
 
@@ -71,14 +71,14 @@ pub struct Scan {
 pub struct Attempt {
     /// The submission.
     pub op: OpId,
-    /// Boot of the machine in which it ended.
+    /// The boot in which the attempt ended.
     pub boot: u64,
     /// Whether the submission was known to be stored when the attempt began.
     pub was_stored: bool,
 }
 
 impl World {
-    /// The world around the database in `dir`, which does not exist yet.
+    /// Creates empty models for a database that will be created in `dir`.
     pub fn new(
         host: SimHost,
         dir: &Path,
@@ -106,10 +106,10 @@ impl World {
         }
     }
 
-    /// Reads what has become durable.
+    /// Reads newly durable frames from the disks.
     ///
     /// # Errors
-    /// If the logs break a promise.
+    /// Fails if the durable log is invalid.
     pub fn advance(&self) -> Checked {
         if self.trouble == Trouble::Lying {
             return Ok(());
@@ -158,10 +158,11 @@ impl World {
         Ok(())
     }
 
-    /// An ordered read has returned `events`, which were passed to [`World::event`], and the positions `next`.
+    /// Checks a page of an ordered read with the cursor positions `next`. The `events` must already have been passed to
+    /// [`World::event`].
     ///
     /// # Errors
-    /// If that contradicts the append times or an earlier ordered read.
+    /// Fails if the page contradicts the append times or an earlier ordered read.
     pub fn ordered_page(&self, events: &[Seen], next: &[u64]) -> Checked {
         self.order.borrow_mut().add_page(&self.ghost.borrow(), events, next)?;
         self.check_order()
@@ -184,7 +185,7 @@ impl World {
         })
     }
 
-    /// Whether all that is stored must be readable in the end.
+    /// Returns whether all stored events must be readable at the end of the run.
     pub fn is_whole(&self) -> bool {
         match self.trouble {
             Trouble::Rot => !self.disks.is_one(),
@@ -193,7 +194,7 @@ impl World {
         }
     }
 
-    /// Notes that an attempt begins.
+    /// Records the start of an append attempt.
     pub fn begin(&self, op: OpId, boot: u64) -> Attempt {
         let mut ledger = self.ledger.borrow_mut();
         let was_stored = ledger.op(op).fate == Fate::Stored;
@@ -201,18 +202,19 @@ impl World {
         Attempt { op, boot, was_stored }
     }
 
-    /// An append was answered with success.
+    /// Checks and records an acknowledged append.
     ///
     /// # Errors
-    /// If the answer breaks a promise.
+    /// Fails if the acknowledgement violates a guarantee.
     pub fn appended(&self, attempt: Attempt, partition: u16, answer: &Acked) -> Checked {
         let mut ledger = self.ledger.borrow_mut();
         if self.trouble == Trouble::Lying {
-            // The device may have lost it already: only what is read back counts.
+            // A lying disk may already have lost the append, so treat its outcome as unknown.
             ledger.unknown(attempt.op, attempt.boot);
             return Ok(());
         }
-        // An uncommitted frame with these events may have been replaced earlier, when nobody had been told of them.
+        // Read the disks first: an uncommitted frame with these events may have been replaced before any client saw
+        // them.
         let mut ghost = self.ghost.borrow_mut();
         ghost.advance(&self.disks, &ledger)?;
         acked::acknowledged(&mut ledger, attempt.op, answer, attempt.was_stored)?;
@@ -221,10 +223,10 @@ impl World {
         self.disks.require_quorum((partition, answer.sequences.start), *id)
     }
 
-    /// An append ended without success; `text` is what was told.
+    /// Checks and records a failed append. `text` is the error message.
     ///
     /// # Errors
-    /// If nothing explains it.
+    /// Fails if neither the history nor an injected fault justifies the error.
     pub fn refused(&self, attempt: Attempt, failure: &Failure, text: &str) -> Checked {
         let Attempt { op, boot, was_stored } = attempt;
         if self.trouble != Trouble::Lying {
@@ -252,7 +254,7 @@ impl World {
         Ok(())
     }
 
-    /// The version told must be above what was shown before, and must not meet what was expected.
+    /// Checks a version conflict: the reported version must be durable, and must fail one of the append's expectations.
     fn explain_version(
         &self,
         ledger: &mut Ledger,
@@ -270,7 +272,7 @@ impl World {
                 format!("stream {key:?} at {next} meets every expectation of the rejected append");
             return Err(Violation::new("acked", "wrong-refusal", detail));
         }
-        // With several events of the stream the number may count some of the rejected append itself.
+        // If the append has several events for the stream, the reported version may count some of them.
         let of_itself = submission.events.iter().filter(of_stream).count() as u64 - 1;
         if self.trouble != Trouble::Lying {
             let mut ghost = self.ghost.borrow_mut();
@@ -283,10 +285,10 @@ impl World {
         Ok(())
     }
 
-    /// Checks an event that was read or pushed, and pins it unless disks lie.
+    /// Checks an event that was read or pushed, and records its position unless disks lie about syncs.
     ///
     /// # Errors
-    /// If nobody submitted it, it was elsewhere before, or the device does not have it.
+    /// Fails if the event was never submitted, has moved, or is not durable.
     pub fn event(&self, seen: &Seen) -> Result<OpId, Violation> {
         if self.ledger.borrow().place(seen.id).is_none() {
             // The server may have generated the id, or replaced an uncommitted frame with this event.
@@ -314,10 +316,11 @@ impl World {
         }
     }
 
-    /// A look-up by event id was answered. `was_pinned`: the event was known to be there when it began.
+    /// Checks the result of a lookup by event id. `was_pinned` is true if the event was known to be stored before the
+    /// request.
     ///
     /// # Errors
-    /// If the answer breaks a promise.
+    /// Fails if the result violates a guarantee.
     pub fn looked_up(&self, id: u128, was_pinned: bool, found: Option<&Seen>) -> Checked {
         if let Some(seen) = found {
             self.event(seen)?;
@@ -338,7 +341,7 @@ impl World {
         Ok(self.pass_trimmed(partition, sequence, sequence + 1)? > sequence)
     }
 
-    /// The sequences of the events of a scan, with the trimmed ones that it may have passed.
+    /// Returns the sequences of a scan's events, plus those of the trimmed events that it may have skipped.
     fn with_trimmed(
         &self,
         scan: &Scan,
@@ -358,10 +361,10 @@ impl World {
         Ok(sequences)
     }
 
-    /// A piece of a partition was read, `events` in ascending order. One above the last sequence.
+    /// Checks a partition scan that returned `events`, given in ascending order. Returns the sequence after the batch.
     ///
     /// # Errors
-    /// If the answer breaks a promise.
+    /// Fails if the result violates a guarantee.
     pub fn partition_scanned(
         &self,
         scan: &Scan,
@@ -384,10 +387,10 @@ impl World {
         self.check_end(scan, end, has_more)
     }
 
-    /// A piece of a stream was read, `events` in ascending order. One above the last version.
+    /// Checks a stream scan that returned `events`, given in ascending order. Returns the version after the batch.
     ///
     /// # Errors
-    /// If the answer breaks a promise.
+    /// Fails if the result violates a guarantee.
     pub fn stream_scanned(
         &self,
         scan: &Scan,
@@ -405,10 +408,10 @@ impl World {
         self.check_end(scan, end, has_more)
     }
 
-    /// Somebody was told that a stream goes up to `next`; `floor` was its floor when he asked.
+    /// Checks and records the reported end of a stream. `floor` is the end observed before the request.
     ///
     /// # Errors
-    /// If it was longer before.
+    /// Fails if `next` is below `floor`.
     pub fn stream_ends(&self, stream: &StreamKey, next: u64, floor: u64) -> Checked {
         if self.trouble == Trouble::Lying {
             return Ok(());
@@ -418,10 +421,10 @@ impl World {
         Ok(())
     }
 
-    /// Somebody was told that a partition goes up to `next`; `floor` was its floor when he asked.
+    /// Checks and records the reported end of a partition. `floor` is the end observed before the request.
     ///
     /// # Errors
-    /// If it was longer before.
+    /// Fails if `next` is below `floor`.
     pub fn partition_ends(&self, partition: u16, next: u64, floor: u64) -> Checked {
         if !self.is_damaged(partition) {
             acked::partition_reaches(partition, next, floor)?;
@@ -432,11 +435,11 @@ impl World {
         Ok(())
     }
 
-    /// Somebody searched for a time: at or after that `asked.0`, when he knew of an end of `asked.1`. `may_read` tells
-    /// whether the user may read a stream, if that is known.
+    /// Checks a search by time. `asked` holds the requested time and the end observed before the request. `may_read`
+    /// returns whether the user may read a stream, if that is known.
     ///
     /// # Errors
-    /// If it is not the first such event.
+    /// Fails if `found` is not the first event at or after that time.
     pub fn sought(
         &self,
         searched: &Searched,
@@ -452,10 +455,10 @@ impl World {
         times::found(&ghost, searched, asked, found, may_read)
     }
 
-    /// Somebody was told of a stream; `floor` was its floor when he asked.
+    /// Checks an `ESINFO` reply. `floor` is the stream's end observed before the request.
     ///
     /// # Errors
-    /// If what he was told of its last event is not so.
+    /// Fails if the reply is stale, or its last event does not match the durable log.
     pub fn described(&self, stream: &StreamKey, info: Option<&StreamInfo>, floor: u64) -> Checked {
         let next = info.map_or(0, |info| info.stream_version + 1);
         self.stream_ends(stream, next, floor)?;
@@ -492,7 +495,8 @@ impl World {
         Ok(end)
     }
 
-    /// A scan that reached the end must not have been cut. Asked last: other checks name the reason.
+    /// Checks that a scan that reached the end was not truncated. Runs last, because other checks report more specific
+    /// causes.
     fn check_end(&self, scan: &Scan, end: u64, has_more: bool) -> Result<u64, Violation> {
         if self.trouble != Trouble::Lying && (scan.is_backward || !has_more) {
             damage::not_silently_cut(&scan.what, end, scan.floor)?;
@@ -500,12 +504,12 @@ impl World {
         Ok(end)
     }
 
-    /// Whether what a partition says of itself may be wrong.
+    /// Returns whether injected faults may have corrupted or lost data of `partition`.
     pub fn is_damaged(&self, partition: u16) -> bool {
         self.trouble == Trouble::Lying || self.damage.borrow().excuses(partition % self.buckets)
     }
 
-    /// Whether appends to this partition may be refused for lack of health.
+    /// Returns whether injected faults justify rejecting appends to `partition`.
     pub fn is_troubled(&self, partition: u16) -> bool {
         match self.trouble {
             Trouble::Crashes | Trouble::Derived => false,
@@ -514,10 +518,10 @@ impl World {
         }
     }
 
-    /// A read failed: may it? `bucket` is where it looked, if that is known.
+    /// Checks a read error. `bucket` is the bucket that was read, if known.
     ///
     /// # Errors
-    /// If not.
+    /// Fails if no injected fault justifies the error.
     pub fn read_failed(&self, bucket: Option<u16>, text: &str) -> Checked {
         let damage = self.damage.borrow();
         let is_excused = match self.trouble {

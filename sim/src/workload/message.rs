@@ -1,4 +1,4 @@
-//! Events as pub/sub has them: JSON texts.
+//! Parses the JSON messages that carry events on pub/sub channels.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -9,20 +9,20 @@ use uuid::Uuid;
 use crate::history::Seen;
 use crate::violation::Violation;
 
-/// What a message of a channel says.
+/// A parsed pub/sub message.
 pub(crate) enum Message {
     /// An event.
     Event(Box<Seen>),
-    /// Why nothing follows.
+    /// The error that ended the subscription.
     Error(String),
 }
 
 const NANOS_PER_MILLI: u64 = 1_000_000;
 
-/// Reads the text of a message.
+/// Parses a pub/sub message.
 ///
 /// # Errors
-/// If it is neither.
+/// Fails if the message is neither an event nor an error.
 pub(crate) fn read(text: &[u8]) -> Result<Message, Violation> {
     let shown = || String::from_utf8_lossy(text).chars().take(300).collect::<String>();
     let broken = || Violation::new("wire", "message", shown());

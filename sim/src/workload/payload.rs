@@ -3,11 +3,11 @@
 use bytes::Bytes;
 use sierradb_io::Prng;
 
-/// Bytes of the head that names the submission.
+/// Length of the payload header that identifies the submission.
 const HEAD_LEN: usize = 24;
 
-/// The payload of event `nth` of submission `op`: `{magic, op, nth, len, crc}`, then filler of some kind. Shorter
-/// ones are cut from it.
+/// Returns the payload of event `nth` of submission `op`: the header `{magic, op, nth, len, crc}` and filler, truncated
+/// to `len`.
 pub fn payload(op: u64, nth: u64, len: usize) -> Bytes {
     let mut bytes = Vec::with_capacity(len.max(HEAD_LEN));
     bytes.extend_from_slice(b"load");
@@ -23,10 +23,10 @@ pub fn payload(op: u64, nth: u64, len: usize) -> Bytes {
         bytes.resize(len, 0);
         let rest = bytes.get_mut(start..).unwrap_or_default();
         match filler {
-            // All zeros: a body that needs a mask.
+            // All zeros, which forces the store to mask the frame body.
             0 => {}
             1 => rest.fill(0xff),
-            // Mostly zeros, as structures often are.
+            // Mostly zeros, like typical binary structures.
             2 => rest.iter_mut().step_by(97).for_each(|byte| *byte = 1),
             _ => prng.fill(rest),
         }

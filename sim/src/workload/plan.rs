@@ -2,36 +2,37 @@
 
 use serde::{Deserialize, Serialize};
 
-/// One client: a connection that is made anew whenever it breaks.
+/// The plan of one client, which reconnects whenever its connection breaks.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ClientPlan {
-    /// What it follows, on the connection it sends requests on. Followers speak RESP3.
+    /// Subscriptions, which share the connection with the requests and require RESP3.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub follows: Vec<Follow>,
-    /// Whether it speaks RESP2.
+    /// Whether the client uses RESP2.
     #[serde(default)]
     pub is_resp2: bool,
-    /// What it does, one step after the other.
+    /// The steps to execute, in order.
     pub steps: Vec<Step>,
 }
 
-/// Requests that are sent at once.
+/// A batch of pipelined requests.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Step {
-    /// Its number when the plan was made: part of the ids of its events, whichever steps are left out later.
+    /// The step's original index. It is part of the event ids, which therefore stay the same when other steps are
+    /// removed.
     pub number: u32,
-    /// How long the client does nothing before.
+    /// Idle time before the step.
     pub wait_ms: u64,
     /// The requests, in one write.
     pub requests: Vec<Request>,
-    /// Whether it closes the connection without reading the replies.
+    /// Whether the client closes the connection without reading the replies.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub hangs_up: bool,
 }
 
-/// One request. Places are numbers into the keys and streams of the run, round and round.
+/// A planned request. `key` and `stream` are indexes into the run's keys and streams, and wrap around.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "do", rename_all = "kebab-case", deny_unknown_fields)]
 pub enum Request {
@@ -39,86 +40,86 @@ pub enum Request {
     Append {
         /// Partition key.
         key: u32,
-        /// At least one.
+        /// The events to append; at least one.
         events: Vec<EventPlan>,
         /// Whether each event is an EAPPEND between MULTI and EXEC.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         is_queued: bool,
-        /// So many small events more, every other one to a stream of its own.
+        /// Number of extra small events. Every second one has its own stream.
         #[serde(default, skip_serializing_if = "is_zero")]
         more: u32,
     },
-    /// The transaction that this client sent `back` appends ago, again.
+    /// A retry of the transaction that this client sent `back` appends ago.
     Repeat {
-        /// 0 is the last one.
+        /// How many appends to go back; 0 is the most recent.
         back: usize,
     },
-    /// The same event ids with other content.
+    /// An append that reuses an earlier append's event ids with different content.
     Conflict {
-        /// 0 is the last one.
+        /// How many appends to go back; 0 is the most recent.
         back: usize,
     },
-    /// EGET of an event that anybody submitted, from the last one back.
+    /// `EGET` of an event that any client has submitted.
     Get {
-        /// 0 is the last one.
+        /// How many submitted events to go back; 0 is the most recent.
         back: usize,
     },
     /// ESCAN.
     ScanStream {
         /// Partition key.
         key: u32,
-        /// Stream of it.
+        /// Index of the stream within the key.
         stream: u32,
-        /// First version, counted back from the end that is known; from 0 if it is larger than that.
+        /// Distance of the first version from the known end. The start is clamped to version 0.
         back: u64,
-        /// Most events.
+        /// Maximum number of events.
         count: u64,
     },
     /// EPSCAN.
     ScanPartition {
-        /// Partition key whose partition it is.
+        /// The key whose partition is scanned.
         key: u32,
-        /// First sequence, counted as above.
+        /// Distance of the first sequence from the known end. The start is clamped to sequence 0.
         back: u64,
-        /// Most events.
+        /// Maximum number of events.
         count: u64,
     },
     /// ESVER.
     StreamVersion {
         /// Partition key.
         key: u32,
-        /// Stream of it.
+        /// Index of the stream within the key.
         stream: u32,
     },
     /// EPSEQ.
     PartitionSequence {
-        /// Partition key whose partition it is.
+        /// The key whose partition is queried.
         key: u32,
     },
-    /// EALL: the page behind the last one that this client got.
+    /// `EALL` for this client's next page.
     EventPage {
-        /// Most events.
+        /// Maximum number of events.
         count: u64,
     },
-    /// ESTREAMS: likewise.
+    /// `ESTREAMS` for this client's next page.
     StreamPage {
-        /// Most streams.
+        /// Maximum number of streams.
         count: u64,
     },
     /// ESEEK, or EPSEEK.
     Seek {
         /// Partition key.
         key: u32,
-        /// Stream of it, or its partition.
+        /// Index of the stream within the key, or `None` to search the key's partition.
         stream: Option<u32>,
-        /// The time of this event, from the last one submitted back.
+        /// The event whose timestamp is searched for, counted back from the most recently submitted.
         back: usize,
     },
     /// ESINFO.
     Describe {
         /// Partition key.
         key: u32,
-        /// Stream of it.
+        /// Index of the stream within the key.
         stream: u32,
     },
     /// PING.
@@ -130,7 +131,7 @@ fn is_zero(count: &u32) -> bool {
 }
 
 impl Request {
-    /// Bytes of the payloads that it sends.
+    /// Returns the total size of the planned payloads.
     pub fn payload_bytes(&self) -> u64 {
         match self {
             Self::Append { events, .. } => {
@@ -145,12 +146,12 @@ impl Request {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct EventPlan {
-    /// Stream of the key.
+    /// Index of the stream within the key.
     pub stream: u32,
-    /// What the stream must be at.
+    /// The expected stream version.
     #[serde(default, skip_serializing_if = "Expect::is_any")]
     pub expect: Expect,
-    /// Bytes of its payload.
+    /// Payload size in bytes.
     pub len: usize,
 }
 
@@ -158,44 +159,44 @@ pub struct EventPlan {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Expect {
-    /// Anything.
+    /// Any version.
     #[default]
     Any,
-    /// At least one event.
+    /// The stream has at least one event.
     Exists,
-    /// The last version known, plus this.
+    /// The last known version plus this offset.
     Last(i64),
 }
 
 impl Expect {
-    /// Whether nothing is expected.
+    /// Returns whether any version is accepted.
     pub fn is_any(&self) -> bool {
         *self == Self::Any
     }
 }
 
-/// A subscription, made anew on each connection from where the one before ended.
+/// A planned subscription. It resumes from its last position on each new connection.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Follow {
-    /// What is followed.
+    /// The target of the subscription.
     pub what: Followed,
-    /// Whether it begins with the first event there is, or behind the last one.
+    /// Whether to start at the first event instead of after the last.
     pub from_start: bool,
-    /// Most events sent beyond the acknowledged ones; no limit if absent.
+    /// Maximum number of unacknowledged events; unlimited if `None`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub window: Option<u32>,
-    /// Events are acknowledged in groups of this many, at most a window.
+    /// Number of events per acknowledgement. It must not exceed the window.
     pub ack_every: u32,
-    /// Events after which the client ends it; never if absent.
+    /// Number of events after which the client unsubscribes; never if `None`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ends_after: Option<u32>,
-    /// Whether the client ends it once faults are over, while others on the same connection go on.
+    /// Whether the client unsubscribes once the faults are over, while other subscriptions on the connection continue.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub ends_in_quiet: bool,
 }
 
-/// What a subscription is about.
+/// The target of a subscription.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Followed {
@@ -207,6 +208,6 @@ pub enum Followed {
     All,
     /// Several streams: ESUB.
     Streams(Vec<(u32, u32)>),
-    /// The partition of this key: SUBSCRIBE, again by itself after each connection.
+    /// The partition of this key, through a `SUBSCRIBE` that is repeated after each reconnect.
     Channel(u32),
 }

@@ -1,27 +1,27 @@
-//! Replies and pushes as a client reads them, in RESP2 and RESP3.
+//! Decodes RESP2 and RESP3 replies and pushes.
 //!
-//! Decoding took a sixth of a run's time when it was left to the library that the server uses; and what checks the server's
-//! bytes had better not share its code.
+//! The server's library is not used, because it would take a sixth of a run's time, and because code that checks the
+//! server's output should be independent of it.
 
 use bytes::Bytes;
 use sierradb_protocol::{ErrorCode, Value};
 
-/// Arrays and maps inside each other; the server's replies have four.
+/// Maximum nesting depth of arrays and maps. The server's replies have at most four levels.
 const MOST_DEPTH: u32 = 16;
 
-/// Why there is no value.
+/// The reason why no value could be decoded.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Unread {
-    /// There must be at least so many bytes.
+    /// The input is incomplete, and needs at least this many bytes in total.
     Short(usize),
-    /// This is no reply.
+    /// The input is not a valid reply.
     Malformed(String),
 }
 
-/// The value at the beginning of `bytes`, and its length there.
+/// Decodes the value at the start of `bytes`, and returns it with its encoded length.
 ///
 /// # Errors
-/// [`Unread`].
+/// Fails with [`Unread`] if the input is incomplete or malformed.
 pub(crate) fn value(bytes: &[u8]) -> Result<(Value, usize), Unread> {
     let mut reader = Reader { bytes, at: 0 };
     let value = reader.value(0)?;
@@ -60,7 +60,7 @@ impl<'a> Reader<'a> {
     }
 
     fn values(&mut self, count: usize, depth: u32) -> Result<Vec<Value>, Unread> {
-        // Not as many as are announced: nobody knows yet whether they come.
+        // Cap the preallocation, because the announced elements may never arrive.
         let mut values = Vec::with_capacity(count.min(16));
         for _ in 0..count {
             values.push(self.inner(depth)?);
@@ -125,7 +125,7 @@ mod tests {
     const REPLY: &[u8] = b"%2\r\n+has_more\r\n#f\r\n$6\r\nevents\r\n*3\r\n:-7\r\n$-1\r\n_\r\n";
 
     #[test]
-    fn a_value_is_read_once_it_is_whole() {
+    fn value_is_decoded_only_when_complete() {
         let events = Value::Array(vec![Value::Integer(-7), Value::Null, Value::Null]);
         let map = Value::Map(vec![
             (Value::Simple("has_more".to_owned()), Value::Boolean(false)),
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_server_never_sends_is_malformed() {
+    fn invalid_or_deeply_nested_replies_are_rejected() {
         for bytes in
             ["hello\r\n", ":1x\r\n", "$1\r\nab\r\n", "-NOSUCHCODE x\r\n", "*-2\r\n", "+a\rb"]
         {

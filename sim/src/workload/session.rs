@@ -1,5 +1,5 @@
-//! A client of a server: carries out its plan over a connection that may break at any moment, and hands every answer
-//! to the checkers.
+//! A network client. It executes its plan over a connection that may break at any time, and passes every reply to the
+//! checkers.
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -30,34 +30,34 @@ pub const PORT: u16 = 9_090;
 /// How long a client waits for a connection.
 const CONNECT_MS: u64 = 1_000;
 
-/// How long it waits for an answer before it gives the connection up, while things go wrong.
+/// Reply timeout during the fault phase, after which the client drops the connection.
 const PATIENCE_MS: u64 = 2_000;
 
-/// How long a healthy server may take.
+/// Reply timeout after the faults have ended.
 const ANSWER_MS: u64 = 8_000;
 
-/// How long it waits before it tries to connect again.
+/// Delay between connection attempts.
 const RETRY_MS: u64 = 40;
 
-/// How long events wait for their acknowledgement, so that a window is full now and then.
+/// Delay before acknowledging pushed events, so that windows sometimes fill up.
 const ACK_DELAY_MS: u64 = 20;
 
-/// A connection that was silent for so long is asked whether it still works: a dead one tells nobody.
+/// Idle time after which the client sends a `PING`, because a dead connection is otherwise undetectable.
 const HEARTBEAT_MS: u64 = 1_000;
 
-/// How often a client that only follows looks whether it may end.
+/// Interval at which a client with only subscriptions left checks whether it may finish.
 const LOOK_MS: u64 = 50;
 
-/// A client.
+/// The state of one simulated network client.
 pub struct Session {
     pub(super) stage: Rc<Stage>,
     pub(super) number: usize,
     pub(super) sent: Vec<OpId>,
     plan: ClientPlan,
     net: WorldNet,
-    /// Connections that it has tried to make.
+    /// Number of connection attempts so far.
     dials: usize,
-    /// The era that its positions belong to.
+    /// The era (number of restores and recoveries) in which the client's positions are valid.
     era: usize,
     line: Option<Line>,
     followers: Vec<Follower>,
@@ -65,7 +65,7 @@ pub struct Session {
     pub(super) stream_tour: StreamTour,
 }
 
-/// A connection and what is still to come on it.
+/// A connection and its outstanding requests.
 struct Line {
     wire: Wire,
     since_ms: u64,
@@ -105,7 +105,7 @@ fn arguments(stage: &Stage, commands: &[Command]) -> Vec<Vec<Bytes>> {
 }
 
 impl Session {
-    /// Client `number`.
+    /// Creates the client with the index `number`.
     pub fn new(stage: Rc<Stage>, number: usize, plan: ClientPlan, net: WorldNet) -> Self {
         let (followers, era) = (followers(&plan, &stage), stage.era());
         let (event_tour, stream_tour) = Default::default();
@@ -136,7 +136,7 @@ impl Session {
         let steps = std::mem::take(&mut self.plan.steps);
         for (done, step) in steps.iter().enumerate() {
             self.stage.does(self.number, || format!("step {done} of {}", steps.len()));
-            // What is left once faults are over is done without long breaks.
+            // Once the faults are over, run the remaining steps without long waits.
             let wait_ms =
                 if self.stage.is_quiet() { step.wait_ms.min(LOOK_MS) } else { step.wait_ms };
             self.idle(wait_ms).await?;
@@ -153,7 +153,7 @@ impl Session {
         Ok(())
     }
 
-    /// Nobody writes any more, and everything there is has come.
+    /// Returns whether the client may finish: it has no subscriptions, or all writers are done and it has caught up.
     fn may_end(&self) -> bool {
         self.followers.is_empty()
             || (self.stage.is_quiet()
@@ -161,7 +161,7 @@ impl Session {
                 && self.followers.iter().all(|follower| follower.is_caught_up(&self.stage.world)))
     }
 
-    /// Does nothing for a while but take in what is pushed.
+    /// Waits for `ms` while handling pushes.
     async fn idle(&mut self, ms: u64) -> Checked {
         let until = now_ms() + ms;
         while now_ms() < until {
@@ -184,8 +184,8 @@ impl Session {
         Ok(())
     }
 
-    /// Whether a connection was silent for long. Once faults are over and it has answered, it is not asked any more: events
-    /// must come by themselves, and a question would wake whoever forgot them.
+    /// Returns whether an idle connection needs a `PING`. Pings stop once the server has replied after the faults,
+    /// because a request could mask a lost wakeup in the server.
     fn is_in_doubt(&self, line: &Line) -> bool {
         !self.is_proven(line) && now_ms() > line.heard_ms + HEARTBEAT_MS
     }
@@ -195,7 +195,8 @@ impl Session {
         matches!(self.stage.phase.get(), Phase::Quiet(from) if line.answered_ms > from)
     }
 
-    /// Acknowledges what is due. Not sooner than here: what came until now came without it.
+    /// Sends the acknowledgements and unsubscribes that are due. The model's window advances only here, so earlier
+    /// pushes are checked against the old window.
     async fn acknowledge(&mut self) -> Result<(), Halt> {
         let is_calm = self.line.as_ref().is_some_and(|line| self.is_proven(line));
         for at in 0..self.followers.len() {
@@ -214,7 +215,7 @@ impl Session {
         Ok(())
     }
 
-    /// Waits until everything asked for is answered, or it takes too long.
+    /// Waits for all outstanding replies, up to the timeout.
     async fn await_answers(&mut self) -> Checked {
         let answered = within_ms(self.patience_ms(), self.hear(0)).await;
         match answered {
@@ -245,7 +246,7 @@ impl Session {
         if self.stage.is_quiet() { ANSWER_MS } else { PATIENCE_MS }
     }
 
-    /// Nothing came for too long: may that be?
+    /// Handles a reply timeout. It is a violation if the connection was opened after the servers became healthy.
     fn unanswered(&mut self) -> Checked {
         if let (Phase::Quiet(from_ms), Some(line)) = (self.stage.phase.get(), &self.line)
             && line.since_ms > from_ms
@@ -259,7 +260,7 @@ impl Session {
         Ok(())
     }
 
-    /// Makes a connection, with its subscriptions, however often that takes.
+    /// Connects and subscribes, retrying until it succeeds.
     async fn connect(&mut self) -> Checked {
         if self.era != self.stage.era() {
             self.hang_up("op.broken");
@@ -336,7 +337,8 @@ impl Session {
         Ok(line.wire.send(&arguments(&self.stage, &[command])).await?)
     }
 
-    /// Takes in what comes, until no more than `rest` answers are due (for ever, if more than are).
+    /// Handles replies and pushes until at most `rest` replies are outstanding, or indefinitely if `rest` is
+    /// `usize::MAX`.
     async fn hear(&mut self, rest: usize) -> Result<(), Halt> {
         while let Some(line) = &mut self.line {
             if line.awaited.len() <= rest && rest != usize::MAX {
@@ -380,7 +382,7 @@ impl Session {
                 }
             }
             Awaited::End(at) => {
-                // The server may have ended it a moment before. Behind the answer nothing of it may come.
+                // The server may just have ended the subscription itself. No frame for it may follow this reply.
                 self.followers.get_mut(at).into_iter().for_each(|it| it.id = None);
                 let is_end = matches!(
                     value,
@@ -400,13 +402,14 @@ impl Session {
         }
     }
 
-    /// The follower whose channel a frame of pub/sub is about.
+    /// Returns the index of the follower that a pub/sub frame belongs to.
     fn channel_of(&self, items: &[Value]) -> Option<usize> {
         let name = items.get(1)?.bytes().ok()?;
         self.followers.iter().position(|follower| follower.channel.as_ref() == Some(&name))
     }
 
-    /// Takes in a frame of pub/sub: the answer to SUBSCRIBE, or an event. Libraries mistake any other.
+    /// Handles a pub/sub frame, which must be a `SUBSCRIBE` confirmation or a message. Client libraries would
+    /// misinterpret any other.
     fn published(&mut self, at: usize, items: &[Value]) -> Checked {
         let kind = items.first().and_then(|kind| kind.bytes().ok()).unwrap_or_default();
         let Some(follower) = self.followers.get_mut(at) else { return Ok(()) };
@@ -443,7 +446,7 @@ impl Session {
                 self.hang_up("op.hang_up");
                 Ok(())
             }
-            // A disk that lied has lost events that were shown.
+            // A lying disk has lost events that the client already received.
             Value::Error { code: ErrorCode::InvalidArg, text }
                 if text.contains("begins with event") && self.has_lost_events(at) =>
             {
@@ -461,7 +464,7 @@ impl Session {
         }
     }
 
-    /// Whether a follower may know of events that are no more.
+    /// Returns whether a follower may have received events that were later lost.
     fn has_lost_events(&self, at: usize) -> bool {
         let partitions = self.followers.get(at).map(Follower::partitions);
         partitions.into_iter().flatten().any(|it| self.stage.world.is_damaged(it))
@@ -480,7 +483,7 @@ impl Session {
             return Err(broken(format!("a frame of an unknown subscription: {value:?}")));
         };
         match frame {
-            // A disk that lost or damaged events ends before what was seen of it; others look for that.
+            // After data loss, the log may end before the client's position. Other checkers cover that case.
             Frame::Subscribed { .. } | Frame::Ahead { .. } => {}
             Frame::Event { cursor, event, .. } => {
                 let seen = answer::framed(*event, value)?;
@@ -501,7 +504,7 @@ impl Session {
         Ok(())
     }
 
-    /// Takes in how work on the connection went; a broken one is forgotten.
+    /// Handles the result of connection I/O: propagates violations, and drops a broken connection.
     fn settle(&mut self, result: Result<(), Halt>) -> Checked {
         match result {
             Ok(()) => Ok(()),
@@ -516,7 +519,7 @@ impl Session {
         }
     }
 
-    /// Drops the connection; nobody knows what became of the appends under way.
+    /// Drops the connection, and marks the outcome of its in-flight appends as unknown.
     fn hang_up(&mut self, kind: &str) {
         let Some(line) = self.line.take() else { return };
         self.stage.note(self.number, kind, &[("unanswered", line.awaited.len() as u64)]);
@@ -531,7 +534,8 @@ impl Session {
         }
     }
 
-    /// Turns a planned request into those to send, each with what its answer is about; none if it makes no sense now.
+    /// Converts a planned request into commands, each with the context for checking its reply. Returns none if the
+    /// request does not apply now.
     fn prepare(
         &mut self,
         step: u32,

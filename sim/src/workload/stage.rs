@@ -15,16 +15,16 @@ use crate::roles::table::Form;
 use crate::trace::{Actor, Trace};
 use crate::violation::{Checked, Violation, require};
 
-/// How far a run is.
+/// The phase of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd)]
 pub enum Phase {
-    /// Things go wrong.
+    /// Faults are being injected.
     Faults,
-    /// Everything is healthy since this millisecond: whatever is asked must be answered.
+    /// The faults have ended. From this time in milliseconds, every request must get a reply.
     Quiet(u64),
 }
 
-/// What all clients share.
+/// State shared by all clients and roles.
 #[derive(Debug)]
 pub struct Stage {
     /// The checkers.
@@ -37,7 +37,7 @@ pub struct Stage {
     pub sharing: RefCell<History>,
     /// The requests that may erase, trim or restore events.
     pub mandates: RefCell<Mandates>,
-    /// The words of the erasures of this era that have reported no pending node.
+    /// Marker words of the content erased in this era, for erasures that have reported no pending node.
     pub purged: RefCell<Words>,
     /// The user and password of the trusted clients, if the servers require a login.
     pub login: Option<(String, String)>,
@@ -45,29 +45,29 @@ pub struct Stage {
     pub eras: RefCell<Vec<BTreeMap<u16, u64>>>,
     /// The commands, subcommands and options that were sent.
     pub sent: RefCell<BTreeSet<Form>>,
-    /// What the roles have counted.
+    /// Counters reported by the roles.
     pub counts: RefCell<BTreeMap<&'static str, u64>>,
     /// Clients and roles that may still use a connection.
     pub active: Cell<usize>,
-    /// What happened.
+    /// The trace of the run.
     pub trace: RefCell<Trace>,
-    /// How far the run is.
+    /// The current phase.
     pub phase: Cell<Phase>,
     /// Clients that have steps left.
     pub busy: Cell<usize>,
-    /// Appends that were answered.
+    /// Number of acknowledged appends.
     pub acks: Cell<u64>,
-    /// Events that subscriptions brought.
+    /// Number of events delivered by subscriptions.
     pub pushes: Cell<u64>,
-    /// Where the last append of each client to each partition begins.
+    /// The first sequence of each client's last append to each partition.
     last_appends: RefCell<BTreeMap<(usize, u16), u64>>,
-    /// What each client does, for the report of a hang.
+    /// Each client's current activity, reported if the run hangs.
     pub doing: RefCell<Vec<String>>,
     violation: RefCell<Option<(Violation, u64)>>,
 }
 
 impl Stage {
-    /// A run that begins with `clients` clients.
+    /// Creates the shared state for a run with `clients` clients.
     pub fn new(world: World, fleet: Fleet, trace: Trace, clients: usize) -> Self {
         Self {
             world,
@@ -92,10 +92,10 @@ impl Stage {
         }
     }
 
-    /// The next append of `client` to `partition` was answered: it must lie behind those that were sent before it.
+    /// Records that an append of `client` to `partition` was acknowledged at sequence `first`.
     ///
     /// # Errors
-    /// If it does not.
+    /// Fails if it is not after the client's previous append to that partition.
     pub fn in_order(&self, (client, partition): (usize, u16), first: u64) -> Checked {
         let before = self.last_appends.borrow_mut().insert((client, partition), first);
         require(before.is_none_or(|before| before < first), "version-lin", "order", || {
@@ -103,7 +103,7 @@ impl Stage {
         })
     }
 
-    /// One above the first event that `client` appended last to `partition`, of those whose answers it has read.
+    /// Returns one more than the first sequence of the client's last acknowledged append to `partition`, or 0.
     pub fn own_end(&self, (client, partition): (usize, u16)) -> u64 {
         self.last_appends.borrow().get(&(client, partition)).map_or(0, |first| first + 1)
     }
@@ -125,7 +125,7 @@ impl Stage {
         Ok(())
     }
 
-    /// Adds one to a figure of the run's report.
+    /// Increments a counter in the run's report.
     pub fn count(&self, name: &'static str) {
         *self.counts.borrow_mut().entry(name).or_default() += 1;
     }
@@ -135,23 +135,23 @@ impl Stage {
         matches!(self.phase.get(), Phase::Quiet(_))
     }
 
-    /// Notes what a client did.
+    /// Records a client's action in the trace.
     pub fn note(&self, client: usize, kind: &str, fields: &[(&str, u64)]) {
         let who = Actor::Client(u8::try_from(client).unwrap_or(u8::MAX));
         self.trace.borrow_mut().record(now_us(), who, kind, fields);
     }
 
-    /// Reports a broken promise; the first one counts.
+    /// Reports a violation. Only the first one is kept.
     pub fn report(&self, violation: Violation, t_us: u64) {
         self.violation.borrow_mut().get_or_insert((violation, t_us));
     }
 
-    /// The first broken promise, and when it was noticed.
+    /// Returns the first violation and its detection time.
     pub fn violation(&self) -> Option<(Violation, u64)> {
         self.violation.borrow().clone()
     }
 
-    /// Says what a client does now.
+    /// Records a client's current activity.
     pub fn does(&self, client: usize, what: impl FnOnce() -> String) {
         if let Some(doing) = self.doing.borrow_mut().get_mut(client) {
             *doing = what();
@@ -159,18 +159,18 @@ impl Stage {
     }
 }
 
-/// Time since the run began, on a host.
+/// Returns the simulated microseconds since the run began. Must be called on a simulated host.
 pub fn now_us() -> u64 {
     let elapsed = turmoil::sim_elapsed().unwrap_or_default();
     u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// The same in milliseconds.
+/// Returns the simulated milliseconds since the run began.
 pub fn now_ms() -> u64 {
     now_us() / 1_000
 }
 
-/// Waits on a host.
+/// Sleeps in the simulated time of the current host.
 #[expect(
     clippy::disallowed_methods,
     reason = "clients live in the time of their host, not in a product's"
@@ -179,10 +179,10 @@ pub async fn sleep_ms(ms: u64) {
     tokio::time::sleep(Duration::from_millis(ms)).await;
 }
 
-/// What `body` gives within `ms`.
+/// Returns the output of `body`, or `None` if it takes longer than `ms`.
 pub async fn within_ms<T>(ms: u64, body: impl Future<Output = T>) -> Option<T> {
     tokio::select! {
-        biased; // a result that is there counts
+        biased; // a ready result wins over the timeout
         done = body => Some(done),
         () = sleep_ms(ms) => None,
     }

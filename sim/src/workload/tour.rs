@@ -12,29 +12,29 @@ use super::judge::World;
 use crate::history::StreamKey;
 use crate::violation::{Checked, Violation, require};
 
-/// How far a client has read all events.
+/// A client's progress in paging through `EALL`.
 #[derive(Debug, Default)]
 pub struct EventTour {
-    /// Where it goes on.
+    /// The cursor of the next page.
     pub cursor: Cursor,
     /// By partition, the next sequence.
     next: BTreeMap<u16, u64>,
-    /// What had to be there when it began.
+    /// The observed end of each partition when paging began.
     floors: BTreeMap<u16, u64>,
 }
 
-/// How far a client has listed all streams.
+/// A client's progress in paging through `ESTREAMS`.
 #[derive(Debug, Default)]
 pub struct StreamTour {
-    /// Where it goes on.
+    /// The cursor of the next page.
     pub cursor: Cursor,
     told: BTreeSet<StreamKey>,
-    /// Those that had to be there when it began.
+    /// The streams that were known to exist when paging began.
     due: BTreeSet<StreamKey>,
 }
 
 impl EventTour {
-    /// A page is asked for.
+    /// Returns the cursor to request. On the first page, records which events must be returned.
     pub fn asks(&mut self, world: &World) -> Cursor {
         if self.cursor == Cursor::default() {
             self.floors = world.ledger.borrow().partitions().collect();
@@ -42,10 +42,10 @@ impl EventTour {
         self.cursor.clone()
     }
 
-    /// The page behind `asked` came. Only the first answer to each cursor counts.
+    /// Checks the page returned for the cursor `asked`. Only the first reply to each cursor advances the position.
     ///
     /// # Errors
-    /// If it is not what comes next, or the last one and something is missing.
+    /// Fails if the page skips or repeats events, or if events are missing after the last page.
     pub fn page(&mut self, world: &World, asked: &Cursor, page: FoundPage) -> Checked {
         let events: Vec<_> = page.events.iter().map(seen).collect();
         events.iter().try_for_each(|event| world.event(event).map(drop))?;
@@ -77,7 +77,7 @@ impl EventTour {
 }
 
 impl StreamTour {
-    /// A page is asked for.
+    /// Returns the cursor to request. On the first page, records which streams must be listed.
     pub fn asks(&mut self, world: &World) -> Cursor {
         if self.cursor == Cursor::default() {
             let ledger = world.ledger.borrow();
@@ -87,10 +87,10 @@ impl StreamTour {
         self.cursor.clone()
     }
 
-    /// The page behind `asked` came. Only the first answer to each cursor counts.
+    /// Checks the page returned for the cursor `asked`. Only the first reply to each cursor counts.
     ///
     /// # Errors
-    /// If a stream is told twice or was never begun, or if the page is the last one and a stream is missing.
+    /// Fails if a stream is listed twice or does not exist, or if one is missing after the last page.
     pub fn page(&mut self, world: &World, asked: &Cursor, page: StreamPage) -> Checked {
         if *asked != self.cursor {
             return Ok(());
@@ -113,7 +113,7 @@ impl StreamTour {
     }
 }
 
-/// The stream that is listed so: somebody must have begun it.
+/// Resolves a listed stream, and checks that it exists in the durable log with this partition key.
 fn stream(world: &World, id: &Bytes, key: Uuid) -> Result<StreamKey, Violation> {
     let name = String::from_utf8_lossy(id).into_owned();
     let mut ghost = world.ghost.borrow_mut();

@@ -11,32 +11,32 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 use super::resp::{self, Unread};
 use crate::net::WorldStream;
 
-/// Why a connection is of no use any more.
+/// The reason why a connection became unusable.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Broken {
-    /// The other end closed it, or the network did.
+    /// The peer or the network closed the connection.
     #[error("the connection ended: {0}")]
     Ended(String),
-    /// Bytes that are no reply.
+    /// The received bytes are not a valid reply.
     #[error("invalid RESP reply: {0}")]
     Malformed(String),
 }
 
-/// A connection.
+/// A client's RESP connection.
 #[derive(Debug)]
 pub struct Wire<S = WorldStream> {
     stream: S,
     input: BytesMut,
-    /// Before there are so many bytes, it need not be looked at again.
+    /// The input length required before decoding is attempted again.
     needed: usize,
     buffer: Vec<u8>,
 }
 
-/// Bytes taken from the socket at once.
+/// Maximum size of one socket read.
 const READ_BYTES: usize = 16 << 10;
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Wire<S> {
-    /// A client on this connection.
+    /// Wraps a connected stream.
     pub fn new(stream: S) -> Self {
         Self { stream, input: BytesMut::new(), needed: 0, buffer: vec![0; READ_BYTES] }
     }
@@ -59,10 +59,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Wire<S> {
         self.stream.write_all(bytes).await.map_err(|error| Broken::Ended(error.to_string()))
     }
 
-    /// The next reply or push. Dropped before it is ready, it loses nothing.
+    /// Returns the next reply or push. This method is cancel-safe.
     ///
     /// # Errors
-    /// If the connection ended, or what came is no reply.
+    /// Fails if the connection ended or the input is malformed.
     pub async fn next(&mut self) -> Result<Value, Broken> {
         loop {
             if let Some(value) = self.decode()? {
@@ -90,7 +90,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Wire<S> {
         }
     }
 
-    /// Takes in everything that has arrived, at least one byte.
+    /// Waits for at least one byte, and reads all available input.
     async fn receive(&mut self) -> Result<(), Broken> {
         let Self { stream, input, buffer, .. } = self;
         let mut received = 0;
@@ -103,7 +103,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Wire<S> {
                         input.put_slice(part.filled());
                     }
                     Poll::Pending if received == 0 => return Poll::Pending,
-                    // An end behind something is met again next time.
+                    // Return the data first. The next call sees any end of stream or error again.
                     Poll::Pending | Poll::Ready(_) if received > 0 => return Poll::Ready(Ok(())),
                     Poll::Pending => return Poll::Pending,
                     Poll::Ready(Ok(())) => {

@@ -28,22 +28,22 @@ use crate::workload::session::{PORT, Session};
 use crate::workload::stage::{Stage, now_us, sleep_ms, within_ms};
 use crate::workload::wire::Wire;
 
-/// How long all of it may take, if there are no events.
+/// Base time limit of the audit. It is extended for each stored event.
 const LIMIT_MS: u64 = 60_000;
 
-/// How long a server may take to get what its disk has lost from others, in seconds.
+/// Time limit, in seconds, for a server to repair lost data from other replicas.
 const REPAIRED_WITHIN_S: u64 = 20;
 
-/// How long one answer may take.
+/// Time limit for one reply.
 const ANSWER_MS: u64 = 10_000;
 
-/// Events asked for at once.
+/// Number of events requested per scan.
 const SCAN_COUNT: u64 = 500;
 
-/// Events that are asked for by their ids at once.
+/// Number of pipelined lookups by event id.
 const BY_ID: usize = 100;
 
-/// Streams that are read one by one; of more some are left out.
+/// Maximum number of streams to read. If there are more, the audit samples them.
 const STREAMS: usize = 200;
 
 /// Appends to every key, then reads everything back.
@@ -84,7 +84,7 @@ pub(super) fn run(course: &mut Course<'_>, sim: &mut Sim<'_>, nodes: &mut [Node]
     course.until_done(sim, nodes, LIMIT_MS)
 }
 
-/// Each key takes an append, unless its bucket was damaged for good.
+/// Checks that the append to each key was acknowledged, unless data was permanently corrupted.
 fn check_acks(stage: &Stage, before: u64) -> Checked {
     let world = &stage.world;
     if !world.is_whole() {
@@ -96,7 +96,7 @@ fn check_acks(stage: &Stage, before: u64) -> Checked {
     })
 }
 
-/// Reads of one connection.
+/// A connection that the audit reads through.
 pub(super) struct Reader<'a> {
     stage: &'a Stage,
     wire: Wire,
@@ -157,7 +157,7 @@ async fn read_back(stage: &Stage) -> Checked {
     leaks::look(stage).await
 }
 
-/// For the report of a connection that was not made.
+/// Describes why a connection attempt failed.
 trait ErrText {
     fn err_text(&self) -> String;
 }
@@ -181,12 +181,12 @@ fn whole(what: &str, partition: u16, (start, floor): (u64, u64)) -> Scan {
 }
 
 impl<'a> Reader<'a> {
-    /// A connection to the first member.
+    /// Connects to the first member.
     pub(super) async fn connect(stage: &'a Stage) -> Result<Self, Violation> {
         Self::connect_to(stage, stage.fleet.member(0)).await
     }
 
-    /// A connection to a machine.
+    /// Connects to the server on `machine`.
     pub(super) async fn connect_to(stage: &'a Stage, machine: usize) -> Result<Self, Violation> {
         let name = &stage.fleet.machine(machine).name;
         let stream = within_ms(ANSWER_MS, WorldNet::new(1, 0).dial(name, PORT)).await;
@@ -225,7 +225,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// All events by their ids.
+    /// Looks up every event by its id.
     async fn events(&mut self) -> Checked {
         let ids = self.stage.world.ledger.borrow().ids().to_vec();
         for ids in ids.chunks(BY_ID) {
@@ -242,7 +242,7 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    /// All partitions were read, so this server knows what its disk has lost, and gets it from others.
+    /// Waits until the server has repaired the corruption that reading all partitions has revealed.
     async fn until_repaired(&mut self) -> Checked {
         for _ in 0..REPAIRED_WITHIN_S {
             if self.is_whole().await.is_ok() {
@@ -253,7 +253,7 @@ impl<'a> Reader<'a> {
         Err(Violation::new("damage", "not-repaired", "the replica was not repaired".to_owned()))
     }
 
-    /// Whether the last read met nothing that only others have.
+    /// Checks that the server has nothing in quarantine, so its reads did not rely on other replicas.
     async fn is_whole(&mut self) -> Checked {
         let info = format!("{:?}", self.ask(Command::Info(vec!["segments".into()])).await?);
         let damaged = info.split("\\n").filter(|line| line.starts_with("damaged_"));

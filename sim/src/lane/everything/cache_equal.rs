@@ -16,7 +16,7 @@ use crate::violation::{Checked, require};
 use crate::workload::answer;
 use crate::workload::stage::Stage;
 
-/// The most streams that are read from each server. Those with the most events come first.
+/// Maximum number of streams read from each server. The longest streams are chosen.
 const STREAMS: usize = 8;
 
 /// A scan asks for more events than one entry of the cache holds.

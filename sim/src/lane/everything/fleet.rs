@@ -1,9 +1,11 @@
 //! The server machines, as clients and roles see them.
 //!
-//! Roles run inside the simulated world and cannot step it. They record here what they want, and the harness acts on it before
-//! the next step, as a service manager would. The harness in turn records which machines are up and free of faults.
+//! Roles run inside the simulation and cannot step it. They record their requests here, and the harness executes them
+//! before the next step, as a service manager would. The harness in turn records which machines are up and free of
+//! faults.
 //!
-//! A role that stops, wipes or adds servers first takes [`Fleet::turn`], so that two roles never take a majority away together.
+//! A role that stops, wipes or adds servers first takes [`Fleet::turn`], so that two roles never take down a majority
+//! together.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -20,7 +22,7 @@ use crate::spec::{KEY_RULE, RunSpec};
 use crate::workload::session::PORT;
 use crate::workload::stage::{now_ms, sleep_ms};
 
-/// How often a role checks whether the harness has done what it asked for.
+/// Interval at which a role polls for the harness to complete its request.
 const POLL_MS: u64 = 10;
 
 /// The cluster settings on a server's command line.
@@ -36,68 +38,69 @@ pub enum Launch {
     Join(usize),
 }
 
-/// What a machine is to the cluster.
+/// The membership status of a machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Standing {
-    /// It is not in use.
+    /// An unused machine.
     Spare,
-    /// It serves clients whenever it is up.
+    /// A member, which serves clients whenever it is up.
     Member,
-    /// It is joining, waits to replace a member, or is being removed. It may serve, but clients do not rely on it.
+    /// A node that is joining, waiting to replace a member, or being removed. It may serve, but clients do not rely on
+    /// it.
     Changing,
-    /// It runs on a disk that the cluster must refuse.
+    /// A server whose disk the cluster must reject.
     Impostor,
-    /// It is a member that is switched off for good.
+    /// A member that is permanently switched off.
     Dead,
 }
 
 /// How a server is stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Halt {
-    /// It shuts down cleanly.
+    /// A clean shutdown.
     Shutdown,
-    /// Its process is killed.
+    /// The process is killed.
     Kill,
 }
 
 /// A server machine.
 #[derive(Debug)]
 pub struct Machine {
-    /// Its host name.
+    /// The host name.
     pub name: String,
-    /// Its disk, clock and tasks.
+    /// The simulated disk, clock and tasks.
     pub host: SimHost,
-    /// The cluster settings of its next start.
+    /// Cluster settings for the next start.
     pub launch: Cell<Launch>,
-    /// Settings of its next start that only this machine has.
+    /// Machine-specific setting overrides for the next start.
     pub own_settings: RefCell<BTreeMap<String, String>>,
-    /// What it is to the cluster.
+    /// The membership status.
     pub standing: Cell<Standing>,
-    /// How its server has ended by itself, in order: an error, or a clean exit.
+    /// The result of each failed or unrequested server exit, in order.
     pub exits: RefCell<Vec<Result<(), String>>>,
-    /// How often its data directory was replaced.
+    /// Number of times that the data directory was replaced.
     pub disk_changes: Cell<u32>,
-    /// When its server last started on this disk without any record of users. It then has to read them from the log.
+    /// When the server last started on this disk without a users file, and so had to read the users from the log.
     pub bare_start_ms: Cell<u64>,
-    /// Whether its log has suffered bit rot.
+    /// Whether the log has suffered bit rot.
     pub has_rot: Cell<bool>,
     /// Whether the service manager keeps its server running.
     pub(super) is_wanted: Cell<bool>,
-    /// Whether it is not restarted after its next start.
+    /// Whether restarts are disabled after the next start.
     pub(super) starts_once: Cell<bool>,
     pub(super) halt: Cell<Option<Halt>>,
     pub(super) is_running: Cell<bool>,
     pub(super) is_serving: Arc<AtomicBool>,
-    /// The last time at which it was not serving.
+    /// The last time at which the server was not serving.
     pub(super) down_until_ms: Cell<u64>,
-    /// The end of its last pause or disk fault.
+    /// The end time of the last pause or disk fault.
     pub(super) faulty_until_ms: Cell<u64>,
 }
 
 /// All server machines of a run.
 #[derive(Debug)]
 pub struct Fleet {
-    /// The run.
+    /// The specification of the run.
     pub spec: Rc<RunSpec>,
     /// The machines, of which the first `settings.nodes` start the database.
     pub machines: Vec<Machine>,
@@ -113,23 +116,24 @@ pub struct Fleet {
 }
 
 impl Machine {
-    /// Whether its server accepts connections. A paused server counts as serving.
+    /// Returns whether the server accepts connections. A paused server counts as serving.
     pub fn is_serving(&self) -> bool {
         self.is_running.get() && self.host.is_up() && self.is_serving.load(Ordering::Relaxed)
     }
 
-    /// Since when it has been serving without a restart, a pause or a disk fault. `None` if it is not now.
+    /// Returns the time since which the server has run without a restart, pause or disk fault, or `None` if it is down
+    /// or faulty now.
     pub fn calm_since_ms(&self) -> Option<u64> {
         let since = self.down_until_ms.get().max(self.faulty_until_ms.get());
         (self.is_serving() && since <= now_ms()).then_some(since)
     }
 
-    /// Its client address.
+    /// Returns the address that clients connect to.
     pub fn address(&self) -> String {
         format!("{}:{PORT}", self.name)
     }
 
-    /// Replaces its disk by an empty one. Its server must be stopped.
+    /// Replaces the disk with an empty one. The server must be stopped.
     pub fn wipe(&self) {
         self.host.wipe();
         self.host.make_dir(DIR);
@@ -137,13 +141,13 @@ impl Machine {
         self.disk_changes.set(self.disk_changes.get() + 1);
     }
 
-    /// Has its server started, and restarted after every crash.
+    /// Asks the harness to start the server and to restart it after every crash.
     pub fn start(&self) {
         self.is_wanted.set(true);
         self.starts_once.set(false);
     }
 
-    /// Leaves its server down after the start that is due has ended.
+    /// Disables restarts after the pending start.
     pub fn forbid_restart(&self) {
         self.starts_once.set(true);
     }
@@ -167,7 +171,7 @@ impl Machine {
 }
 
 impl Fleet {
-    /// The machines of `spec`, on these hosts.
+    /// Creates the machines of `spec` on `hosts`.
     pub fn new(spec: Rc<RunSpec>, hosts: &[SimHost]) -> Self {
         let founders = usize::from(spec.settings.nodes);
         let machine = |(number, host): (usize, &SimHost)| Machine {
@@ -201,10 +205,10 @@ impl Fleet {
         fleet
     }
 
-    /// Machine `number`, wrapping around.
+    /// Returns machine `number`, modulo the machine count.
     ///
     /// # Panics
-    /// If the run has no machine.
+    /// Panics if the run has no machines.
     pub fn machine(&self, number: usize) -> &Machine {
         self.machines.get(number % self.machines.len().max(1)).expect("a run has a machine")
     }
@@ -215,7 +219,7 @@ impl Fleet {
         (0..self.machines.len()).filter(has_it).collect()
     }
 
-    /// The number of one of the members, wrapping around. It may be down.
+    /// Returns the machine number of member `choice`, modulo the member count. The member may be down.
     pub fn member(&self, choice: u64) -> usize {
         let members = self.with_standing(Standing::Member);
         let at = usize::try_from(choice % members.len().max(1) as u64).unwrap_or(0);
@@ -252,14 +256,15 @@ impl Fleet {
         self.cut_until_ms.borrow().get(&client).copied().unwrap_or(0)
     }
 
-    /// Since when all members have been calm and connected, without a membership change. `None` if they are not now.
+    /// Returns the time since which all members have been fault-free and connected, without a membership change, or
+    /// `None` if that does not hold now.
     ///
     /// Elections and redials take a few seconds more. Bit rot is not included; see [`Machine::has_rot`].
     pub fn calm_since_ms(&self) -> Option<u64> {
         Some(self.undisturbed_since_ms()?.max(self.settled_ms.get())).filter(|it| *it <= now_ms())
     }
 
-    /// The same, but membership changes do not count.
+    /// Like `calm_since_ms`, but ignores membership changes.
     pub fn undisturbed_since_ms(&self) -> Option<u64> {
         let mut since = self.parted_until_ms.borrow().values().copied().max().unwrap_or(0);
         for number in self.with_standing(Standing::Member) {
@@ -279,8 +284,8 @@ impl Fleet {
         wanted
     }
 
-    /// Gives a first node the files of the run's settings. In an upgraded database, it also gets a node key, by which a server
-    /// knows that an earlier one has used the directory.
+    /// Installs the run's configured files on a founding node. To simulate an upgraded database, also writes a node
+    /// key, which shows the server that the directory has been used before.
     pub(crate) fn put_files(&self, number: usize) {
         let (machine, key_path) = (self.machine(number), format!("{DIR}/node.key"));
         for (path, text) in &self.spec.settings.files {
@@ -293,7 +298,7 @@ impl Fleet {
         }
     }
 
-    /// Gives a machine the files of the run's settings that lie outside the data directory, as configuration management would.
+    /// Installs any missing configured files outside the data directory, as configuration management would.
     pub(super) fn put_missing_settings_files(&self, machine: usize) {
         let host = &self.machine(machine).host;
         for (path, text) in &self.spec.settings.files {
@@ -334,7 +339,7 @@ impl Fleet {
             }
         }
         if matches!(machine.launch.get(), Launch::Join(_)) {
-            settings.remove(KEY_RULE); // it must take the rule of the cluster
+            settings.remove(KEY_RULE); // a joining node must adopt the cluster's rule
         }
         settings.extend(machine.own_settings.borrow().clone());
         settings.iter().map(|(key, value)| format!("{key} = {value}\n")).collect()

@@ -11,13 +11,13 @@ use crate::violation::{Checked, Violation};
 use crate::workload::answer::subscription_id;
 use crate::workload::stage::{Stage, sleep_ms};
 
-/// How often it is looked, a tenth of a second apart.
+/// Maximum number of memory polls, 100 ms apart.
 const LOOKS: u32 = 50;
 
-/// One client follows everything there is, another one subscribes and leaves. Then the server says what it holds.
+/// Has one subscriber consume all events and another unsubscribe, then checks the server's buffer usage.
 ///
 /// # Errors
-/// If that is anything.
+/// Fails if the server still holds buffers for any client.
 pub(super) async fn look(stage: &Stage) -> Checked {
     let mut follower = subscribed(stage).await?;
     let mut left = {
@@ -67,7 +67,7 @@ async fn subscribed(stage: &Stage) -> Result<Reader<'_>, Violation> {
     Ok(client)
 }
 
-/// What the server says that it holds and should not.
+/// Returns the non-zero buffer counters in a `CLIENT LIST` or `INFO` reply.
 fn fields(value: &Value) -> Vec<String> {
     let text = value.bytes().unwrap_or_default();
     let text = String::from_utf8_lossy(&text).into_owned();

@@ -1,7 +1,8 @@
-//! The lane `everything`: real servers on simulated machines, with clients and [`roles`](crate::roles) over simulated TCP.
+//! The lane `everything`: real servers on simulated machines, with clients and [`roles`](crate::roles) over simulated
+//! TCP.
 //!
-//! A run has four phases: faults strike, everything heals and the clients finish, an audit reads all data back, and the
-//! servers shut down. [`fleet`] is what the clients and roles know of the machines, and how they stop and start servers.
+//! A run has four phases: faults are injected, all faults heal and the clients finish, an audit reads all data back,
+//! and the servers shut down. [`fleet`] lets clients and roles inspect the machines, and stop and start servers.
 
 mod audit;
 mod cache_equal;

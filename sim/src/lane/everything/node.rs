@@ -17,7 +17,7 @@ use crate::net::WorldNet;
 use crate::violation::Violation;
 use crate::workload::stage::Stage;
 
-/// How long a server that did not start waits for its next attempt.
+/// Minimum delay before restarting a server that has exited.
 const START_AGAIN_MS: u64 = 200;
 
 /// A machine with its server.
@@ -27,28 +27,28 @@ pub(super) struct Node {
     pub(super) number: usize,
     stage: Rc<Stage>,
     life: Rc<Life>,
-    /// When it may start again, if it is down.
+    /// The earliest restart time, if the server is down.
     up_at_ms: Option<u64>,
-    /// How a crash that waits for its moment ends it.
+    /// The kind and the downtime in milliseconds of the armed crash.
     pub(super) armed: (CrashKind, u64),
-    /// Its connections hang: the power went.
+    /// Whether the machine's connections hang because it lost power.
     hangs: bool,
-    /// It was stopped for the last time.
+    /// Whether the server has been stopped permanently.
     is_last: bool,
 }
 
-/// What the server's own host tells the harness.
+/// State shared between the server's task and the harness.
 #[derive(Default)]
 struct Life {
-    /// The settings of the start that is due.
+    /// The configuration for the pending start.
     config: RefCell<Option<Config>>,
     stop: RefCell<Shutdown>,
     ended: RefCell<Option<Result<(), String>>>,
-    /// It has begun since it was started.
+    /// Whether the host has booted since the last start request.
     has_booted: Cell<bool>,
 }
 
-/// What a process leaves behind: dropped with its host's software, behind the runtime.
+/// Drops the remaining tasks of a process when its turmoil host is dropped, after the runtime.
 struct Left(SimHost);
 
 impl Drop for Left {
@@ -78,7 +78,7 @@ fn configure(fleet: &Fleet, number: usize) -> Result<Config, Violation> {
 }
 
 impl Node {
-    /// Adds a machine to the world. If its server is wanted, it starts with the first step.
+    /// Adds a machine to the simulation. If its server should run, it starts in the first step.
     pub(super) fn add(
         sim: &mut Sim<'_>,
         stage: &Rc<Stage>,
@@ -105,7 +105,8 @@ impl Node {
                         let result = result.map_err(|error| error.to_string());
                         *life.ended.borrow_mut() = Some(result);
                     }
-                    // What it leaves behind goes when the harness says so: at once, or when the power is back.
+                    // Keep the remaining tasks and sockets until the harness drops them: immediately, or when power
+                    // returns.
                     std::future::pending::<turmoil::Result>().await
                 }
             }
@@ -132,12 +133,12 @@ impl Node {
         self.stage.fleet.machine(self.number)
     }
 
-    /// Whether its server runs, or is about to start.
+    /// Returns whether the server is running or about to start.
     pub(super) fn is_up(&self) -> bool {
         self.up_at_ms.is_none()
     }
 
-    /// The process dies, or the power goes.
+    /// Kills the process or cuts the power. The server stays down until `up_at_ms`.
     pub(super) fn crash(&mut self, sim: &mut Sim<'_>, kind: CrashKind, up_at_ms: u64) {
         if !self.is_up() {
             return;
@@ -168,18 +169,18 @@ impl Node {
         self.life.stop.borrow().cancel();
     }
 
-    /// The same for the last time: it does not start again, and what it leaves behind stays to be looked at.
+    /// Stops the server permanently, and keeps its remaining tasks and resources for inspection.
     pub(super) fn stop_for_good(&mut self) {
         self.is_last = true;
         self.stop(0);
     }
 
-    /// Whether its server has ended by itself, or was not running.
+    /// Returns whether the server has exited or was not running.
     pub(super) fn has_ended(&self) -> bool {
         self.life.ended.borrow().is_some() || !self.is_up()
     }
 
-    /// Notices what happened in the last step, does what the roles have asked for, and restarts the server when it is time.
+    /// Handles exits and crashes from the last step, executes the roles' requests, and restarts the server when due.
     /// Returns the error of a server that failed.
     pub(super) fn supervise(
         &mut self,
@@ -236,7 +237,7 @@ impl Node {
             return Some(failure).filter(|_| machine.standing.get() == Standing::Member);
         }
         if self.is_up() && self.life.has_booted.get() && !self.host.is_up() {
-            // A crash that waited for its moment has struck.
+            // An armed crash has triggered.
             let (kind, down_ms) = self.armed;
             match kind {
                 CrashKind::Kill => sim.crash(self.name.as_str()),
@@ -247,7 +248,7 @@ impl Node {
         None
     }
 
-    /// Starts at the next look, if it is down.
+    /// Ends the downtime, so that the next `supervise` call can restart the server.
     pub(super) fn hurry(&mut self) {
         if let Some(at) = &mut self.up_at_ms {
             *at = 0;

@@ -22,7 +22,7 @@ const EQUAL_WITHIN_S: u64 = 30;
 /// Starts a scrub wherever bits have flipped, and waits until all replicas of each bucket have the same intact log.
 ///
 /// # Errors
-/// If they do not in time.
+/// Fails if the replicas do not converge in time.
 pub(super) async fn compare(stage: &Stage) -> Checked {
     let (fleet, members) = (&stage.fleet, stage.fleet.with_standing(Standing::Member));
     for machine in members.iter().filter(|it| fleet.machine(**it).has_rot.get()) {

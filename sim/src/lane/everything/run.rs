@@ -1,5 +1,5 @@
-//! One run: the world goes on step by step, the nemesis strikes between the steps, and in the end everything is healthy
-//! and must show it.
+//! Drives one run: steps the simulation, injects faults between steps, then heals all faults and checks that the system
+//! recovers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -30,68 +30,68 @@ use crate::workload::judge::World;
 use crate::workload::session::Session;
 use crate::workload::stage::{Phase, Stage};
 
-/// What a server may take to be of service again once everything is healthy.
+/// Time allowed for a single server to become available after all faults have healed.
 const GRACE_MS: u64 = 4_000;
 
-/// The same for a cluster: dead links must be noticed, and leaders elected.
+/// Time allowed for a cluster to become available. It must detect dead links and elect leaders.
 const CLUSTER_GRACE_MS: u64 = 12_000;
 
-/// How long clients may need beyond their plans, once everything is healthy.
+/// Time allowed for clients to finish after all faults have healed.
 const QUIET_LIMIT_MS: u64 = 60_000;
 
-/// How much longer the roles may need.
+/// Additional time allowed for roles to finish.
 const ROLES_LIMIT_MS: u64 = 240_000;
 
-/// The same for each event that is there: a subscription, or a reply, may bring one per round trip. In a cluster the server
-/// may have to ask another one, which asks its followers.
+/// Additional time allowed per stored event, because a subscription or scan may deliver only one per round trip. In a
+/// cluster, the server may also forward the read to the leader, which contacts its followers.
 const PER_EVENT_MS: u64 = 100;
 const PER_PASSED_ON_EVENT_MS: u64 = 400;
 
 /// How long a server may take to stop.
 const STOP_LIMIT_MS: u64 = 10_000;
 
-/// Steps in which the last tasks of a stopped server may end.
+/// Number of steps allowed for the remaining tasks of a stopped server to finish.
 const STEPS_AFTER_STOP: u32 = 10;
 
-/// Trace lines of a host that are kept on request.
+/// Maximum number of trace lines kept per host when events are recorded.
 const HOST_LINES: usize = 1_000_000;
 
-/// What is not part of the run itself.
+/// Options that are not part of the run's specification.
 #[derive(Debug, Clone, Default)]
 pub struct Options {
-    /// Deliberate bugs switched on.
+    /// Names of the enabled deliberate bugs.
     pub mutants: BTreeSet<String>,
-    /// Whether every event is kept.
+    /// Whether to record every trace event.
     pub keeps_events: bool,
 }
 
-/// What a run did.
+/// Statistics of a run.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Report {
     /// Simulated time.
     pub simulated_ms: u64,
-    /// Starts of servers.
+    /// Number of server starts.
     pub boots: u64,
-    /// Acts of the nemesis.
+    /// Number of scheduled faults that were injected.
     pub acts: u64,
-    /// Answered appends.
+    /// Number of acknowledged appends.
     pub acks: u64,
-    /// Events brought by subscriptions.
+    /// Number of events delivered by subscriptions.
     pub pushes: u64,
-    /// Events durable in the end.
+    /// Number of durable events at the end.
     pub events: u64,
     /// Hits of coverage marks.
     pub marks: BTreeMap<Site, u64>,
-    /// Strikes of disk faults by class.
+    /// Number of disk faults that triggered, by class.
     pub faults: BTreeMap<&'static str, u64>,
-    /// What the roles have counted.
+    /// Counters reported by the roles.
     pub counts: BTreeMap<&'static str, u64>,
     /// The commands, subcommands and options that were sent.
     pub sent: BTreeSet<Form>,
 }
 
 impl Report {
-    /// The same as numbers by name.
+    /// Converts the report to named counters.
     pub fn tally(self) -> Tally {
         let counts = [
             ("simulated-ms", self.simulated_ms),
@@ -109,13 +109,13 @@ impl Report {
 /// How a run ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Outcome {
-    /// The broken promise and when it was noticed, in microseconds.
+    /// The violation and its detection time in microseconds.
     pub violation: Option<(Violation, u64)>,
-    /// What it did until then.
+    /// Statistics up to the end of the run or the violation.
     pub report: Report,
-    /// Equal for equal runs.
+    /// Hash of the trace, which is equal for identical runs.
     pub trace_hash: u128,
-    /// Every event, if asked for.
+    /// All trace events, if they were recorded.
     pub events: Vec<Event>,
 }
 
@@ -173,7 +173,7 @@ pub fn run(spec: &RunSpec, options: &Options) -> Outcome {
     let trace = stage.trace.borrow();
     let lines = |host: &SimHost| {
         let mut lines = host.trace_lines();
-        // With this the harness put an end to it all.
+        // Omit the final kill, which is only the harness's teardown.
         drop(lines.pop_if(|it| it.kind == "host.kill"));
         lines
     };
@@ -221,16 +221,16 @@ fn builder(spec: &RunSpec) -> turmoil::Builder {
     builder
 }
 
-/// A run under way.
+/// A run in progress.
 pub(super) struct Course<'a> {
     spec: &'a RunSpec,
     pub(super) stage: Rc<Stage>,
     clients: Vec<String>,
-    /// Everybody with an address.
+    /// Host names of all servers, clients and roles.
     names: Vec<String>,
     now_ms: u64,
     acts: u64,
-    /// Listens to the links if events are kept.
+    /// Records network messages if trace events are kept.
     tap: Option<(Tap, Names)>,
 }
 
@@ -266,12 +266,12 @@ impl Course<'_> {
             self.introduce(&sim, name, Actor::Client(number));
         }
         let result = self.phases(&mut sim, &mut nodes);
-        // What is dropped with the world does not happen any more.
+        // Kill all hosts first, so that dropping the simulation has no side effects.
         nodes.iter().map(|node| &node.host).chain(desks).for_each(SimHost::kill);
         result
     }
 
-    /// Tells the one who listens to links whose address this is.
+    /// Registers the address of `actor` with the network tap.
     pub(super) fn introduce(&mut self, sim: &Sim<'_>, name: &str, actor: Actor) {
         if let Some((_, names)) = &mut self.tap {
             names.insert(sim.lookup(name), actor);
@@ -286,7 +286,7 @@ impl Course<'_> {
         self.stop(sim, nodes)
     }
 
-    /// Things go wrong.
+    /// Runs the fault injection phase.
     fn faults(&mut self, sim: &mut Sim<'_>, nodes: &mut [Node], nemesis: &mut Nemesis) -> Checked {
         while self.now_ms < self.spec.settings.faults_ms {
             nemesis.look(sim, nodes, &self.stage, self.now_ms);
@@ -296,7 +296,7 @@ impl Course<'_> {
         Ok(())
     }
 
-    /// Everything is healthy: what clients still have to do must get done.
+    /// Heals all faults and waits for the clients to finish their remaining work.
     fn quiet(&mut self, sim: &mut Sim<'_>, nodes: &mut [Node], nemesis: &mut Nemesis) -> Checked {
         nemesis.relent(sim, nodes, &self.stage, self.now_ms);
         for node in nodes.iter_mut() {
@@ -313,7 +313,7 @@ impl Course<'_> {
         ));
         let roles_ms = if self.spec.roles.is_empty() { 0 } else { ROLES_LIMIT_MS };
         self.until_done(sim, nodes, QUIET_LIMIT_MS + roles_ms)?;
-        // A store that was full looks for space from time to time only.
+        // Wait out the grace period, because a full store only checks for free space periodically.
         while self.stage.phase.get() > Phase::Quiet(self.now_ms) {
             self.step(sim, nodes)?;
         }
@@ -329,7 +329,7 @@ impl Course<'_> {
         Ok(())
     }
 
-    /// The server is asked to stop: it must do so in time, and leave what the model knows.
+    /// Stops the servers, and checks that they exit in time and that the disks match the model.
     fn stop(&mut self, sim: &mut Sim<'_>, nodes: &mut [Node]) -> Checked {
         let until = self.now_ms + STOP_LIMIT_MS;
         nodes.iter_mut().for_each(Node::stop_for_good);
@@ -353,12 +353,12 @@ impl Course<'_> {
         ghost.advance(&world.disks, &ledger)?;
         ledger.places().try_for_each(|(id, place)| ghost.holds_place(id, place))?;
         if nodes.len() > 1 {
-            return Ok(()); // each seals when it has time
+            return Ok(()); // each replica seals its segments at its own pace
         }
         ghost.sealed_are_final(&world.host)
     }
 
-    /// One step of the world; true once all clients have ended.
+    /// Advances the simulation by one step. Returns true once all clients have finished.
     pub(super) fn step(
         &mut self,
         sim: &mut Sim<'_>,
@@ -387,7 +387,7 @@ impl Course<'_> {
         is_over.map_err(|error| Violation::new("harness", "step", error.to_string()))
     }
 
-    /// Goes on until all clients have ended, which may take them `limit_ms`, and more the more events there are.
+    /// Steps until all clients have finished. The time limit is `limit_ms` plus an allowance per stored event.
     pub(super) fn until_done(
         &mut self,
         sim: &mut Sim<'_>,

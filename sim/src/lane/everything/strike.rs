@@ -1,4 +1,4 @@
-//! Executes acts, and ends temporary faults when their time is up.
+//! Injects the scheduled faults, and ends temporary faults when they expire.
 
 use sierradb_io::sim::{CrashKind, Fault};
 use turmoil::Sim;
@@ -10,7 +10,7 @@ use crate::reader::compacted;
 use crate::trace::Actor;
 use crate::workload::stage::Stage;
 
-/// Something that ends by itself.
+/// An active temporary fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Ends {
     Pause(u8),
@@ -20,15 +20,15 @@ enum Ends {
     Fill(u8),
 }
 
-/// What is still to come, and what is to end.
+/// The fault injector, with its pending and active faults.
 #[derive(Debug)]
 pub(super) struct Nemesis {
-    /// By time, the next one last.
+    /// Pending faults in descending time order, so the next one is last.
     plan: Vec<Scheduled>,
     lasting: Vec<(u64, Ends)>,
     clients: Vec<String>,
     nodes: usize,
-    /// Acts carried out.
+    /// Number of faults injected so far.
     pub(super) struck: u64,
 }
 
@@ -39,7 +39,7 @@ impl Nemesis {
         Self { plan, lasting: Vec::new(), clients: clients.to_vec(), nodes, struck: 0 }
     }
 
-    /// Does what is due.
+    /// Ends expired faults and injects those that are due.
     pub(super) fn look(
         &mut self,
         sim: &mut Sim<'_>,
@@ -63,7 +63,7 @@ impl Nemesis {
         }
     }
 
-    /// Tells the roles until when an act disturbs its machine or link.
+    /// Records, for the roles, how long a fault affects its machine or link.
     fn record(&self, node: &Node, stage: &Stage, (now_ms, act): (u64, &Act)) {
         let (fleet, machine) = (&stage.fleet, node.machine());
         let extend = |until_ms: &mut u64| *until_ms = (now_ms + act.lasts_ms()).max(*until_ms);
@@ -88,7 +88,7 @@ impl Nemesis {
         }
     }
 
-    /// Ends everything that still lasts, and forgets what was still to come.
+    /// Ends all active faults and cancels the pending ones.
     pub(super) fn relent(&mut self, sim: &Sim<'_>, nodes: &[Node], stage: &Stage, now_ms: u64) {
         self.plan.clear();
         let (fleet, end) = (&stage.fleet, |until_ms: &mut u64| *until_ms = now_ms.min(*until_ms));
@@ -159,7 +159,7 @@ impl Nemesis {
         })
     }
 
-    /// Whether these are two nodes, and no link of theirs is cut or held.
+    /// Returns whether the nodes are distinct and the link between them is not already cut or held.
     fn may_part(&self, node: u8, peer: u8) -> bool {
         let place = |number: u8| usize::from(number) % self.nodes.max(1);
         let ends = |a: u8, b: u8| (place(a).min(place(b)), place(a).max(place(b)));
@@ -196,7 +196,7 @@ impl Nemesis {
         }
     }
 
-    /// Begins what lasts for a while.
+    /// Starts a temporary fault and schedules its end.
     fn begin(&mut self, sim: &Sim<'_>, node: &Node, stage: &Stage, (now_ms, act): (u64, &Act)) {
         let name = node.name.as_str();
         let ends = match act {
@@ -257,7 +257,7 @@ fn rot(node: &Node, stage: &Stage, back: u64, (byte, bit): (u64, u8)) {
     {
         offset %= len;
     }
-    // Among several nodes it excuses nothing: others have what this one lost.
+    // In a cluster, corruption does not justify errors, because other replicas still have the data.
     let is_flipped = node.host.flip_bit(path, offset, bit % 8);
     if is_flipped {
         node.machine().has_rot.set(true);

@@ -7,20 +7,20 @@ use turmoil::{Protocol, Segment, Sim};
 
 use crate::trace::{Actor, Trace};
 
-/// A message under way: its ends and its number on that connection.
+/// A message in flight: its sender, its receiver and its sequence number on the connection.
 type Message = (SocketAddr, SocketAddr, u64);
 
-/// Who has which address.
+/// Maps addresses to actors.
 pub(super) type Names = BTreeMap<IpAddr, Actor>;
 
-/// What is under way.
+/// Tracks the messages in flight.
 #[derive(Debug, Default)]
 pub(super) struct Tap {
     sent: BTreeMap<Message, (u64, u64)>,
 }
 
 impl Tap {
-    /// Looks at all links after a step that ended at `now_us`.
+    /// Inspects all links after the step that ended at `now_us`, and traces the messages that are no longer in flight.
     pub(super) fn listen(&mut self, sim: &Sim<'_>, names: &Names, trace: &mut Trace, now_us: u64) {
         let mut under_way = BTreeMap::new();
         sim.links(|links| {

@@ -8,7 +8,8 @@ use super::Book;
 use crate::oracle::quorum::{Logs, Stored};
 use crate::violation::{Checked, require};
 
-/// Some things happen only to a replica that has broken a promise, or to one whose disk has.
+/// Checks that the code paths that handle data loss are reached only when loss was injected, and that wiped or stale
+/// disks are rejected.
 pub(super) fn check_marks(
     marks: &BTreeMap<Site, u64>,
     counts: &BTreeMap<&'static str, u64>,
@@ -29,7 +30,8 @@ pub(super) fn check_marks(
     })
 }
 
-/// After some quiet seconds all disks must tell one history, and it must be the one that clients were told.
+/// Checks that, after the fault-free phase, all disks hold the same history and that it matches the clients'
+/// observations.
 pub(super) fn check_end(logs: &Logs<'_>, book: &Book) -> Checked {
     require(book.calm_acks > 0, "liveness", "no-append", || {
         "no append was acknowledged after the faults ended".to_owned()

@@ -12,17 +12,17 @@ use crate::lane::replica::Seat;
 use crate::oracle::quorum::frames_of;
 use crate::reader::segment_name;
 
-/// What is lost at once if a disk cannot read a sector. The header of a segment fills the first one.
+/// Number of bytes lost with an unreadable sector. A segment's header fills its first page.
 const PAGE_BYTES: u64 = 4 << 10;
 
-/// What the victim's disk loses while the machine is down.
+/// The data that the victim's disk loses while the machine is down.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Loss {
     /// Single bits.
     Bits,
     /// All files.
     Everything,
-    /// All that came after a copy was made: somebody puts that in its place.
+    /// Everything written since a snapshot, which is restored over the disk.
     Newer,
 }
 
@@ -35,10 +35,10 @@ impl Loss {
     }
 }
 
-/// The files of a machine, as they were once, and how often it had been started by then.
+/// A disk snapshot: the machine's boot count and its files.
 pub(super) type Copy = (u64, Vec<(PathBuf, Vec<u8>)>);
 
-/// The victim's disk loses something before a later start.
+/// Randomly injects data loss on the victim's disk before its node starts.
 pub(super) fn strike(
     seat: &Seat,
     victim: Option<(u8, Loss)>,
@@ -67,8 +67,8 @@ pub(super) fn strike(
     }
 }
 
-/// Whether the faults are over, and a bucket says that it is read-only for an error of a file that lost a page in this life
-/// of its node. Nothing else earns a restart, which would hide it: what was lost before is for the start to find.
+/// Returns whether the faults are over and a bucket is read-only because a file lost a page during the current boot. No
+/// other case gets a restart, which could hide a bug: startup must detect pages that were lost earlier.
 pub(super) fn needs_restart(seat: &Seat, node: &Node, book: &Book) -> bool {
     let own = usize::try_from(seat.link.local().0 - 1).unwrap_or(usize::MAX);
     let Some(machine) = seat.machines.get(own) else { return false };
@@ -80,8 +80,8 @@ pub(super) fn needs_restart(seat: &Seat, node: &Node, book: &Book) -> bool {
     seat.calm.is_cancelled() && lost.any(|(_, path)| is_blamed(path))
 }
 
-/// Once the faults are over, and if no disk has lost anything yet: a bit of the oldest entry flips, where hardly any client
-/// reads.
+/// Flips a bit in the oldest entry, which clients rarely read. Does so only after the faults end, and only if no disk
+/// has been corrupted yet.
 pub(super) fn rot_unread(seat: &Seat, book: &mut Book) {
     if !seat.calm.is_cancelled() || book.is_scarred || book.rotten.is_some() {
         return;
@@ -109,7 +109,7 @@ fn flip(machine: &SimHost, victim: usize, book: &RefCell<Book>, draw: &mut Prng)
     let used = bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0);
     let mut offset = draw.below(u64::try_from(used).unwrap_or(0) + 1);
     if is_page {
-        // Only a start can mend the header of a segment, and it does not read those of sealed ones as a rule.
+        // Spare the headers of sealed segments: only startup repairs headers, and it usually does not read these.
         let is_sealed = !open(path);
         offset = if is_sealed { offset.max(PAGE_BYTES) } else { offset };
         machine.inject(Fault::LatentSector { path: path.clone(), offset });
@@ -118,12 +118,13 @@ fn flip(machine: &SimHost, victim: usize, book: &RefCell<Book>, draw: &mut Prng)
     } else {
         machine.flip_bit(path, offset, 3);
     }
-    // Else a start believes what was read once, and does not look again.
+    // Remove the checkpoint, or startup would trust it and not rescan the segment.
     machine.remove_file(path.with_extension("ckp"));
     book.borrow_mut().rots(victim, machine);
 }
 
-/// Copies the disk, or puts the copy in its place. Nobody can refuse it who did not hear of the lives since: so all have.
+/// Takes a snapshot of the disk, or restores it. Restores only once all peers know the victim's latest boot, because
+/// otherwise they could not detect the rollback.
 fn go_back(machines: &[SimHost], victim: usize, book: &mut Book) {
     let Some(machine) = machines.get(victim) else { return };
     let Some(last) = started(machine, None).filter(|_| book.outsider.is_none()) else { return };
@@ -137,7 +138,7 @@ fn go_back(machines: &[SimHost], victim: usize, book: &mut Book) {
     };
     let mut others = machines.iter().enumerate().filter(|(number, _)| *number != victim);
     let is_known = others.all(|(_, other)| started(other, Some(victim)) == Some(last));
-    // Without a start since, nothing was written either: the copy is what there is.
+    // Without a boot since the snapshot, nothing was written, so restoring it would change nothing.
     if boots == last || !is_known {
         book.copy = Some((boots, copy));
         return;
@@ -148,7 +149,7 @@ fn go_back(machines: &[SimHost], victim: usize, book: &mut Book) {
     book.count("restored");
 }
 
-/// How often a machine was started in its cluster, by its own record or as it knows of another one.
+/// Reads a boot count from the cluster file of `machine`: its own, or that of the peer `of`.
 fn started(machine: &SimHost, of: Option<usize>) -> Option<u64> {
     let record = machine.durable_image(Path::new(DIR).join("cluster"))?;
     let record: toml::Table = std::str::from_utf8(&record).ok()?.parse().ok()?;

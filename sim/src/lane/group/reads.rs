@@ -7,14 +7,14 @@ use sierradb::{Direction, PartitionId, ReadRange};
 use super::{Book, Client};
 use crate::violation::{Checked, Violation, require};
 
-/// How often a node is asked for what it holds itself, until it must have it.
+/// Maximum number of attempts to read a complete partition from the local replica.
 const LOOKS_HERE: u32 = 60;
 
-/// Time between two of them.
+/// Delay between those attempts.
 const LOOK_PAUSE: Duration = Duration::from_millis(50);
 
 impl Client<'_> {
-    /// Reads what this node holds without asking the others: they would hide what it lacks.
+    /// Reads this node's replicas locally, because forwarding to other nodes would hide missing data.
     pub(super) async fn read_here(&self) -> Checked {
         let own = usize::try_from(self.seat.link.local().0 - 1).unwrap_or(usize::MAX);
         for number in 0..self.sizes.partitions {
@@ -37,7 +37,7 @@ impl Client<'_> {
         Ok(())
     }
 
-    /// The inner error says what this node cannot show by itself yet.
+    /// Reads a partition locally. The inner error says why the local replica is still incomplete.
     async fn read_alone(&self, partition: PartitionId) -> Result<Result<(), String>, Violation> {
         let (before, mut next) = (self.answered(partition), 0);
         loop {
@@ -66,14 +66,14 @@ impl Client<'_> {
         Ok(())
     }
 
-    /// Events of a partition that were answered by now.
+    /// Returns the highest acknowledged sequence of a partition plus one, or 0 if there is none.
     fn answered(&self, partition: PartitionId) -> u64 {
         let book = self.book.borrow();
         let of_it = book.acked.values().filter(|(it, _)| *it == partition.get());
         of_it.map(|(_, sequence)| sequence + 1).max().unwrap_or(0)
     }
 
-    /// Reads a partition from some point on.
+    /// Reads a random partition from a random sequence.
     pub(super) async fn read(&mut self) -> Checked {
         let number = self.draw.below(self.sizes.partitions.into());
         let partition = PartitionId::new(u16::try_from(number).unwrap_or(0));
@@ -96,7 +96,7 @@ impl Client<'_> {
         Ok(())
     }
 
-    /// Reads a partition to its end: all that was answered before must be there.
+    /// Reads a partition to its end, and checks that it includes all previously acknowledged events.
     async fn read_from(&self, partition: PartitionId, from: u64) -> Checked {
         let (before, number) = (self.answered(partition), partition.get());
         let mut next = from;
@@ -114,7 +114,7 @@ impl Client<'_> {
                 book.place((partition.get(), next), event.event_id.as_u128())?;
                 next += 1;
             }
-            // A disk may have lost what comes next: the next answer is of another node, or an error.
+            // A batch may stop at corrupt data. The next read is then served by another node, or fails.
             if !batch.has_more {
                 break;
             }

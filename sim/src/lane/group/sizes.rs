@@ -14,24 +14,24 @@ pub(super) struct Sizes {
     pub(super) partitions: u16,
     pub(super) segment_size_bytes: u64,
     pub(super) factor: u16,
-    /// The shortest and the longest.
+    /// Minimum and maximum payload size.
     pub(super) payload_bytes: (u64, u64),
     /// Streams that all clients write to.
     pub(super) streams: u64,
-    /// Clients of each node, and how long each waits between its requests, at most.
+    /// Number of clients per node, and their maximum pause between requests in milliseconds.
     pub(super) clients: (u64, u64),
-    /// A machine whose disk also loses what it held: some bits, or everything.
+    /// A machine whose disk loses durable data, and the kind of loss.
     pub(super) victim: Option<(u8, Loss)>,
-    /// Whether reads fail now and then where appends are planned, and clients look at the order of what they append.
+    /// Whether disk reads sometimes fail during append planning, while clients check the order of pipelined appends.
     pub(super) is_unreadable: bool,
-    /// Whether scrubs are quick, and left alone with finding rot: nobody reads everything in the end.
+    /// Whether a fast scrub must find the corruption on its own, because no client reads all data at the end.
     pub(super) is_scrubbed: bool,
     /// Whether clients also read streams, which fills the stream caches.
     pub(super) reads_streams: bool,
 }
 
 impl Sizes {
-    /// The storage of each node.
+    /// Returns the storage options of each node.
     pub(super) fn database(&self) -> DatabaseOptions {
         DatabaseOptions {
             partition_count: self.partitions,
@@ -43,7 +43,7 @@ impl Sizes {
         }
     }
 
-    /// Those of a seed.
+    /// Generates the sizes for a seed.
     pub(super) fn draw(seed: u64, nodes: u8) -> Self {
         let mut draw = Prng::new(seed ^ 0x6772_6f75_7000_0001);
         let buckets = draw.pick(&[1, 1, 2]).copied().unwrap_or(1);
@@ -67,7 +67,8 @@ impl Sizes {
             reads_streams: seed % 2 == 1,
         };
         if draw.chance(1, 4) {
-            // So few events fit into a segment that what is taken back often begins one. A slow disk begins two a second.
+            // With so few events per segment, rolled-back entries often start a segment. A slow disk can only start two
+            // segments per second.
             (sizes.segment_size_bytes, sizes.payload_bytes) = (64 << 10, (12_000, 15_500));
             sizes.clients = (2, 2_000);
             sizes.is_unreadable = sizes.victim.is_none() && draw.chance(1, 2);

@@ -8,14 +8,14 @@ use uuid::Uuid;
 use super::Client;
 use crate::violation::{Checked, require};
 
-/// Appends of a trail.
+/// Number of appends in a pipeline.
 const TRAIL: usize = 6;
 
-/// The longest pause between two of them. Another attempt is made after a tenth of a second.
+/// Maximum pause between two appends. It is below the retry delay of 100 ms.
 const PAUSE_MS: u64 = 80;
 
 impl Client<'_> {
-    /// Appends to one stream, one behind the other: what is stored of them is stored in that order.
+    /// Pipelines appends to one stream, and checks that the successful ones are stored in the order sent.
     pub(super) async fn append_trail(&mut self) -> Checked {
         self.is_calm = self.seat.calm.is_cancelled();
         let number = self.draw.below(self.sizes.streams);

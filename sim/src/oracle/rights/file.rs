@@ -7,7 +7,7 @@ use super::user::User;
 use crate::disks::DIR;
 use crate::spec::Settings;
 
-/// The most users in a file.
+/// Maximum number of users in a file.
 pub const MAX_USERS: usize = 1_000;
 
 /// The comment before a user that was copied from another node.
@@ -21,19 +21,19 @@ const LOST_DEFAULT: &str = "this server used to restrict clients without a login
 /// Users by name.
 pub type Table = BTreeMap<String, User>;
 
-/// What a client can do without a login, from open to closed.
+/// The access of a client without a login, ordered from most to least permissive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Anonymous {
-    /// Everything.
+    /// Full access.
     Unlimited,
-    /// Some commands or streams.
+    /// Access to some commands or streams.
     Limited,
-    /// Nothing.
+    /// No access.
     Refused,
 }
 
 impl Anonymous {
-    /// The access that these users allow.
+    /// Returns the anonymous access that `users` allow.
     pub fn of(users: &Table) -> Self {
         match users.get("default").filter(|user| user.is_open()) {
             Some(user) if user.is_unlimited() => Self::Unlimited,
@@ -83,7 +83,7 @@ impl Line {
         Self { text: user.line(name), user: Some((name.to_owned(), user)), is_copy: false }
     }
 
-    /// A line keeps its text unless it has a password in clear text.
+    /// Parses a line. Keeps its original text unless it contains a clear-text password.
     fn parse(text: &str) -> Result<Self, String> {
         let words: Vec<&str> = text.split_whitespace().collect();
         let (name, rules) = match words.as_slice() {
@@ -183,10 +183,10 @@ impl Setup {
         }
     }
 
-    /// The file as a server reads it at startup.
+    /// Parses the users file as a server does at startup.
     ///
     /// # Errors
-    /// A part of the error that the server must report.
+    /// Fails with a substring of the error that the server must report.
     pub fn read(&self, file: Option<&[u8]>) -> Result<Document, String> {
         match file {
             Some(bytes) => self.parse(bytes),
@@ -236,15 +236,17 @@ impl Setup {
         self.default_line(stored).is_some_and(|user| !user.is_open() || !user.is_unlimited())
     }
 
-    /// Whether a server that has read `before` would be open only because `after` has lost the line of `default`.
+    /// Returns whether going from `before` to `after` would open up the server only because the line for `default` is
+    /// missing.
     pub fn has_lost_default(&self, before: &Document, after: &Document) -> bool {
         self.is_restricted(before) && self.default_line(after).is_none() && self.password.is_none()
     }
 
-    /// The document after `change`, and the number of deleted users. The server has last read `known`, and finds `file`.
+    /// Returns the document after `change`, and the number of deleted users. `known` is the document that the server
+    /// last read, and `file` is the current content on disk.
     ///
     /// # Errors
-    /// A part of the error that the server must report.
+    /// Fails with a substring of the error that the server must report.
     pub fn apply(
         &self,
         known: &Document,

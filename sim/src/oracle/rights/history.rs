@@ -1,7 +1,7 @@
-//! Follows the users of each machine through changes, restarts and new disks.
+//! Tracks the users of each machine through changes, restarts and new disks.
 //!
-//! The model notices a restart when it is next asked about the machine. The administrator asks before it touches the users file, so
-//! the file is then still the one that the server read at startup.
+//! The model detects a restart when it is next queried about the machine. The administrator role queries it before
+//! touching the users file, so the file is then still the one that the server read at startup.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -20,13 +20,13 @@ const SKEW_MS: u64 = 20;
 pub(super) struct Model {
     setup: Rc<Setup>,
     pub(super) servers: Vec<Server>,
-    /// All users that any machine may have had, as lists. A new node can copy only these. `None` if they are unknown.
+    /// Every user list that any machine may have had, or `None` if unknown. A new node can copy only one of these.
     sources: Option<Vec<Vec<String>>>,
-    /// The users that a new node has from the file of the run: as they are, and with `default` closed.
+    /// The users that a new node gets from the run's users file, with and without `nopass` for `default`.
     own: Vec<Vec<String>>,
-    /// The access that the settings of the run allow.
+    /// The anonymous access that the run's initial settings allow.
     first_access: Anonymous,
-    /// An era, and the most open access on any of its machines. Users are only ever changed towards less access.
+    /// An era, and the most permissive anonymous access on any of its machines. Changes only ever reduce this access.
     floor: (usize, Anonymous),
 }
 
@@ -41,11 +41,11 @@ pub(super) struct Server {
     /// The users that the file may hold after a crash. `None` if they are unknown.
     durable: Option<Vec<Rc<Table>>>,
     spans: Vec<Span>,
-    /// The spans from this one on may be in effect now.
+    /// Index of the first span that may currently be in effect.
     current: usize,
 }
 
-/// Users that may have been in effect. `None` stands for any users.
+/// A period in which a user table may have been in effect. A table of `None` is unknown.
 #[derive(Debug)]
 struct Span {
     users: Option<Rc<Table>>,
@@ -67,23 +67,24 @@ pub struct Pending {
     boot: u64,
     before: (Document, Rc<Table>),
     writes: bool,
-    /// The next document and the number of deleted users, or a part of the error.
+    /// The predicted document and number of deleted users, or a substring of the predicted error.
     pub expected: Result<(Document, usize), String>,
 }
 
 /// How a change has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Ending {
-    /// The server has acknowledged it.
+    /// The server acknowledged the change.
     Acknowledged,
-    /// The server has refused it. After a disk error, the file may hold the change although the server does not apply it.
+    /// The server rejected the change. After a disk error, the file may hold the change although the server does not
+    /// apply it.
     Refused,
     /// No reply has arrived.
     Unknown,
 }
 
 impl Server {
-    /// The users of the last span that has any.
+    /// Returns the most recent known user table.
     pub(super) fn latest(&self) -> Option<Rc<Table>> {
         self.spans.iter().rev().find_map(|span| span.users.clone())
     }
@@ -178,7 +179,7 @@ impl Model {
         )
     }
 
-    /// Follows a restart. Returns whether the history ends in the machine's latest boot.
+    /// Reloads the users if the machine has restarted. Returns whether the history covers its latest boot.
     fn refresh(&mut self, stage: &Stage, number: usize) -> bool {
         let machine = stage.fleet.machine(number);
         let is_current = |model: &Self| {
@@ -196,7 +197,7 @@ impl Model {
         is_current(self)
     }
 
-    /// Raises the floor if the access of every machine in use is known.
+    /// Tightens `floor` if the anonymous access of every machine in use is known.
     fn raise_floor(&mut self, stage: &Stage) -> Option<()> {
         let mut lowest = Anonymous::Refused;
         for (number, machine) in stage.fleet.machines.iter().enumerate() {

@@ -19,9 +19,9 @@ pub struct Ticket {
     watch: Watch,
     user: String,
     request: Vec<Bytes>,
-    /// `None` if the request is invalid.
+    /// The required permissions, or `None` if the request is invalid.
     needs: Option<Vec<Need>>,
-    /// The server checks this one last, once it has found the group.
+    /// The permission required by the group's filter. The server checks it last, once it has found the group.
     group_need: Option<Need>,
 }
 
@@ -54,10 +54,11 @@ impl Rights {
         Ticket { watch, user: user.to_owned(), request: request.to_vec(), needs, group_need }
     }
 
-    /// Judges the reply, which is `QUEUED` for a queued request. For EXEC, `queued` has the tickets of the queued requests.
+    /// Checks a reply, which is `QUEUED` for a queued request. For `EXEC`, `queued` has the tickets of the queued
+    /// requests.
     ///
     /// # Errors
-    /// If the request was denied although it was allowed throughout, or the reverse.
+    /// Fails if the request was denied although it was allowed throughout, or the reverse.
     pub fn replied(
         &self,
         stage: &Stage,
@@ -115,10 +116,10 @@ impl Rights {
         )
     }
 
-    /// Judges the reply to a request on a connection that was made after `watch` and has not logged in.
+    /// Checks the reply to a request on a connection that was opened after `watch` and has not logged in.
     ///
     /// # Errors
-    /// If the request was served although a login was required, or the reverse.
+    /// Fails if the request was served although a login was required, or the reverse.
     pub fn replied_without_login(
         &self,
         stage: &Stage,
@@ -140,10 +141,10 @@ impl Rights {
         self.replied(stage, &ticket, &[], reply)
     }
 
-    /// Judges the reply to a login that was sent after `watch`. `name` is `None` for the short form of AUTH.
+    /// Checks the reply to a login that was sent after `watch`. `name` is `None` for the short form of `AUTH`.
     ///
     /// # Errors
-    /// If a right login was refused, or a wrong one accepted.
+    /// Fails if a valid login was rejected, or an invalid one accepted.
     pub fn logged_in(
         &self,
         stage: &Stage,
@@ -197,7 +198,7 @@ fn denial_in(reply: &Value) -> Option<&str> {
     }
 }
 
-/// The streams that a reply tells something about, unless the request has appended to them.
+/// Returns the streams that a reply discloses. Replies to appends are exempt.
 fn revealed<'a>(name: &str, reply: &'a Value) -> Vec<&'a [u8]> {
     let mut streams = Vec::new();
     match (name, reply) {

@@ -11,7 +11,7 @@
 pub struct Password {
     /// The clear text.
     pub text: &'static str,
-    /// Its SHA-256, or an Argon2id hash that is cheap to verify.
+    /// The password's SHA-256, or an Argon2id hash that is cheap to verify.
     pub hash: &'static str,
 }
 

@@ -2,12 +2,12 @@
 
 use std::fmt;
 
-/// What a request does with a stream.
+/// The kind of access that a request needs to a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Access {
-    /// It reads the stream.
+    /// Reading the stream.
     Read,
-    /// It appends to the stream.
+    /// Appending to the stream.
     Append,
 }
 
@@ -38,7 +38,8 @@ impl Pattern {
         self.glob.as_bytes().strip_prefix(head) == Some(b"*") && prefix.starts_with(head)
     }
 
-    /// Whether it evidently matches every stream that `other` matches.
+    /// Returns whether this pattern matches every stream that `other` matches. Only equal globs and prefix globs are
+    /// recognised.
     pub(super) fn spans(&self, other: &Self) -> bool {
         self.glob == other.glob || self.matches_all_from(other.glob.as_bytes())
     }

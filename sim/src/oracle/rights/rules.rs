@@ -7,19 +7,19 @@ use super::passwords::{self, TYPED_HASH};
 use super::pattern::Pattern;
 use super::user::User;
 
-/// The most rules in one request.
+/// Maximum number of rules in one request.
 pub const MAX_RULES: usize = 512;
 
-/// The longest rule.
+/// Maximum length of a rule.
 pub const MAX_RULE_BYTES: usize = 1_024;
 
-/// The most patterns of one user.
+/// Maximum number of patterns per user.
 pub const MAX_PATTERNS: usize = 256;
 
-/// The most passwords of one user.
+/// Maximum number of passwords per user.
 pub const MAX_PASSWORDS: usize = 8;
 
-/// The longest user name.
+/// Maximum length of a user name.
 pub const MAX_NAME_BYTES: usize = 128;
 
 const UNKNOWN: &str = "unknown rule";
@@ -155,8 +155,8 @@ impl User {
         }
     }
 
-    /// A pattern within a wider one is refused. The exception is a request that names the wider pattern too, as a line of
-    /// `ACL LIST` may, unless it first grants full access and then seems to restrict it.
+    /// Rejects a pattern that a wider one already covers. A request may list both, as `ACL LIST` output can, unless it
+    /// first grants full access and then appears to restrict it.
     fn check_adds_streams(&self, new: &Pattern, earlier: &[String], later: &[String]) -> Applied {
         let patterns = |rules: &[String]| -> Vec<Pattern> {
             rules.iter().filter_map(|rule| pattern_of(rule).ok()?).collect()

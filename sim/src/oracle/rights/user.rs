@@ -9,11 +9,11 @@ use super::pattern::{Access, Pattern, literal_head};
 /// One user. The default value is a new user, which is off and has no permissions.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct User {
-    /// Whether it may log in.
+    /// Whether the user may log in.
     pub is_on: bool,
-    /// Whether it accepts any password.
+    /// Whether any password is accepted.
     pub has_nopass: bool,
-    /// The hashes of its passwords.
+    /// The user's password hashes.
     pub hashes: Vec<String>,
     /// `auth.password`, which replaces the other passwords of `default`.
     pub(super) setting: Option<String>,
@@ -23,7 +23,7 @@ pub struct User {
 }
 
 impl User {
-    /// Whether it accepts a connection that has not logged in.
+    /// Returns whether the user is enabled and needs no password.
     pub fn is_open(&self) -> bool {
         self.is_on && self.has_nopass
     }
@@ -34,12 +34,12 @@ impl User {
         self.is_on && (self.has_nopass || is_setting || self.has_password(password))
     }
 
-    /// Whether one of its hashes is a hash of `password`.
+    /// Returns whether `password` matches one of the user's hashes.
     pub fn has_password(&self, password: &[u8]) -> bool {
         self.hashes.iter().any(|hash| passwords::verifies(hash, password))
     }
 
-    /// Whether it may run the command or subcommand `name`.
+    /// Returns whether the user may run the command or subcommand `name`.
     pub fn may_run(&self, name: &str) -> bool {
         ALWAYS_ALLOWED.contains(&name) || self.is_granted(name)
     }
@@ -57,22 +57,22 @@ impl User {
         self.command_rules.iter().rev().find(decides).is_some_and(|rule| rule.starts_with('+'))
     }
 
-    /// Whether it has `access` to `stream`.
+    /// Returns whether the user has `access` to `stream`.
     pub fn may(&self, access: Access, stream: &[u8]) -> bool {
         self.patterns.iter().any(|it| it.grants(access) && it.matches(stream))
     }
 
-    /// Whether it may read all streams that start with `prefix`, through one pattern.
+    /// Returns whether a single pattern lets the user read all streams that start with `prefix`.
     pub fn may_read_all_from(&self, prefix: &[u8]) -> bool {
         self.patterns.iter().any(|it| it.reads && it.matches_all_from(prefix))
     }
 
-    /// Whether it may append to all streams that start with `prefix`, through one pattern.
+    /// Returns whether a single pattern lets the user append to all streams that start with `prefix`.
     pub fn may_append_to_all_from(&self, prefix: &[u8]) -> bool {
         self.patterns.iter().any(|it| it.appends && it.matches_all_from(prefix))
     }
 
-    /// The entry `read_prefixes` of its reply to `HELLO`, which is absent if it may read all streams.
+    /// Returns the expected `read_prefixes` of the `HELLO` reply, or `None` if the user may read all streams.
     pub fn read_prefixes(&self) -> Option<BTreeSet<Vec<u8>>> {
         let heads = self.patterns.iter().filter(|it| it.reads).filter_map(|pattern| {
             let head = literal_head(pattern.glob.as_bytes());
@@ -81,7 +81,7 @@ impl User {
         (!self.may_read_all_from(b"")).then(|| heads.collect())
     }
 
-    /// Whether it may do everything.
+    /// Returns whether the user has all permissions.
     pub fn is_unlimited(&self) -> bool {
         let has_all = |access| self.patterns.iter().any(|it| it.grants(access) && it.glob == "*");
         has_all(Access::Read)
@@ -89,7 +89,7 @@ impl User {
             && categories::names().all(|name| self.is_granted(&name))
     }
 
-    /// Whether it evidently has every permission that `before` had.
+    /// Returns whether the user provably has every permission that `before` had.
     pub fn keeps(&self, before: &Self) -> bool {
         let keeps_pattern = |old: &Pattern| {
             let has = |access| self.patterns.iter().any(|it| it.grants(access) && it.spans(old));
@@ -100,7 +100,7 @@ impl User {
             && categories::names().all(|name| self.is_granted(&name) || !before.is_granted(&name))
     }
 
-    /// Whether it was disabled, or has lost a command or its access to one of `streams`.
+    /// Returns whether, compared with `before`, the user was disabled, or lost a command or access to one of `streams`.
     pub fn has_lost(&self, before: &Self, streams: &[&str]) -> bool {
         let has_lost_stream = |stream: &&str| {
             let has_lost =
@@ -132,14 +132,15 @@ impl User {
         }
     }
 
-    /// Its line in `ACL LIST` and in the users file.
+    /// Returns the user's line in `ACL LIST` and in the users file.
     pub fn line(&self, name: &str) -> String {
         let hashes: String = self.hashes.iter().map(|hash| format!(" #{hash}")).collect();
         let permissions = format!("{} {}", self.keys(), self.commands());
         format!("user {name} {}{hashes} {}", self.flags().join(" "), permissions.trim_start())
     }
 
-    /// Everything that `users_digest` covers: neither the passwords themselves nor the order of the rules.
+    /// Summarises everything that `users_digest` covers, which excludes the passwords themselves and the order of the
+    /// rules.
     pub fn summary(&self) -> String {
         let mut patterns = self.patterns.clone();
         patterns.sort();

@@ -23,20 +23,20 @@ use crate::lane::replica::{self, Insight, ReplicaSpec, Seat};
 use crate::oracle::members::{Members, machine_of};
 use crate::violation::{Checked, Violation, require};
 
-/// Time between two looks at the disks, and at what each node knows.
+/// Interval between polls of the disks and of each node's view.
 const LOOK: Duration = Duration::from_millis(100);
 
-/// A first server stores so many events alone, if nothing interrupts it.
+/// Number of events that a single founder stores before it forms a cluster, unless it is interrupted.
 const EVENTS_ALONE: u64 = 40;
 
-/// What all machines of a run share.
+/// State shared by all machines of a run.
 pub(super) struct Course {
     pub(super) story: Story,
     pub(super) book: RefCell<Book>,
     pub(super) operator: RefCell<Operator>,
-    /// What each node that runs has known last.
+    /// The latest view of each running node.
     pub(super) views: RefCell<BTreeMap<NodeId, View>>,
-    /// Nodes that some node has known.
+    /// All nodes that have ever appeared in a view.
     known: RefCell<BTreeSet<NodeId>>,
     /// When the disks were read last.
     looked_ms: Cell<u64>,
@@ -44,7 +44,7 @@ pub(super) struct Course {
     machines: RefCell<Vec<SimHost>>,
 }
 
-/// What was drawn for a seed.
+/// Describes the settings generated from a seed.
 pub fn settings(seed: u64) -> String {
     format!("{:?}", Story::draw(seed))
 }
@@ -94,7 +94,7 @@ impl Insight for Course {
     }
 }
 
-/// Takes a node's view away when its life ends, however that happens; but not when the run does.
+/// A guard that removes a node's view when the node stops or crashes, except at the end of the run.
 struct Seen<'a>(&'a Course, &'a Seat);
 
 impl Drop for Seen<'_> {
@@ -106,13 +106,13 @@ impl Drop for Seen<'_> {
 }
 
 impl Course {
-    /// Whether every bucket would outlast the loss of one disk now.
+    /// Returns whether every bucket would currently survive the loss of one disk.
     pub(super) fn is_redundant(&self, machines: &[SimHost]) -> bool {
         self.look(machines);
         self.book.borrow().members.as_ref().is_some_and(Members::is_redundant)
     }
 
-    /// Whether a node has been a member, and no node that runs knows it.
+    /// Returns whether `node` was once a member but is no longer in any running node's view.
     pub(super) fn is_forgotten(&self, node: NodeId) -> bool {
         let lacks = |view: &View| !view.states.contains_key(&node) && view.states.len() > 1;
         let views = self.views.borrow();
@@ -130,7 +130,7 @@ impl Course {
         }
     }
 
-    /// One life of a machine.
+    /// Runs one boot of a machine.
     async fn live(&self, seat: Seat) {
         let life = (self.story.spec.seed, self.lives.replace(self.lives.get() + 1));
         self.machines.replace(seat.machines.clone());
@@ -143,7 +143,7 @@ impl Course {
             std::future::pending().await
         };
         tokio::select! {
-            biased; // it never ends
+            biased; // `restart` never completes
             () = restart => {}
             () = self.serve(&seat, life) => {}
         }
@@ -172,7 +172,7 @@ impl Course {
         };
         let seen = Seen(self, seat);
         tokio::select! {
-            biased; // the end first
+            biased; // check for shutdown first
             () = seat.stop.cancelled() => {}
             () = node.removed() => self.note(self.check_removed(seat)),
             () = watch(seat, &node, sizes, book) => {}
@@ -185,7 +185,7 @@ impl Course {
         node.close().await;
     }
 
-    /// Starts the node of a machine, once it knows how.
+    /// Waits until the machine's startup mode is known, then starts its node.
     async fn start(&self, seat: &Seat, life: u64) -> Result<Node, StartError> {
         let (own, Story { sizes, founders, .. }) = (seat.link.local(), &self.story);
         let is_member =
@@ -206,7 +206,7 @@ impl Course {
         Node::start(seat.io.clone(), seat.link.clone(), options).await
     }
 
-    /// The command line of a machine; `None` while it has none.
+    /// Returns the startup mode of a machine, or `None` while it should not start.
     fn beginning(&self, own: NodeId, is_member: bool) -> Option<Beginning> {
         let (Story { sizes, founders, spec, .. }, operator) = (&self.story, self.operator.borrow());
         let fate = Some(&operator.fate).filter(|_| self.victim() == Some(own));
@@ -224,7 +224,7 @@ impl Course {
         welcome.cloned().map(Box::new).map(Beginning::Joining)
     }
 
-    /// What a server stores before it is a node.
+    /// Stores events in a standalone database before it becomes a cluster node.
     async fn serve_alone(&self, seat: &Seat) -> Result<(), StartError> {
         let options = self.story.sizes.database();
         let database = Database::open_with(seat.io.clone(), Path::new(DIR), options).await?;
@@ -264,7 +264,7 @@ impl Course {
         });
     }
 
-    /// Notes what a node knows, and has the disks read. Never ends.
+    /// Periodically records the node's view and checks the disks. Never returns.
     async fn observe(&self, seat: &Seat, node: &Node, followed: &[Cell<u64>]) {
         loop {
             let view = View::of(node, followed.iter().map(Cell::get).collect());
@@ -279,7 +279,7 @@ impl Course {
         }
     }
 
-    /// Follows a partition from its beginning as a subscription does, wherever its bucket goes.
+    /// Follows a partition from its beginning, as a subscription does, even if its bucket moves to other nodes.
     async fn follow(&self, seat: &Seat, node: &Node, number: u16, next: &Cell<u64>) -> Checked {
         let (partition, database) = (PartitionId::new(number), node.database());
         let Ok(watch) = database.watch(partition) else { return Ok(()) };
@@ -312,7 +312,7 @@ impl Course {
         }
     }
 
-    /// A node has learned that it is no member: then it votes nowhere.
+    /// Checks that a node that has learned of its removal is not a voter in any bucket.
     fn check_removed(&self, seat: &Seat) -> Checked {
         self.look(&seat.machines);
         let (book, own) = (self.book.borrow(), machine_of(seat.link.local().0.into()));

@@ -1,5 +1,6 @@
-//! The members lane (4): the nodes, clients and faults of lane 2, while an operator lets nodes join, drains and removes them, and replaces
-//! a disk that is lost. In the end every bucket must be where it should be, with all that was answered.
+//! The lane `members`: the nodes, clients and faults of the lane `replica`, while an operator adds, drains and removes
+//! nodes, and replaces a lost disk. At the end, every bucket must be on its assigned nodes and contain all acknowledged
+//! events.
 
 mod course;
 mod operator;

@@ -15,48 +15,48 @@ use crate::lane::group::DIR;
 use crate::lane::replica::Seat;
 use crate::violation::{Checked, require};
 
-/// Time between two looks at what is to be done.
+/// Interval between polls for due commands.
 const LOOK: Duration = Duration::from_millis(100);
 
-/// Whoever has begun with a wish and not come back by then is taken for dead.
+/// Time after which an unfinished command counts as abandoned and may be retried.
 const CLAIM_MS: u64 = 3_000;
 
-/// How long an old disk is back.
+/// How long a replaced disk stays reinstalled.
 const RETURN_MS: u64 = 3_000;
 
 /// The files of a machine.
 type Files = Vec<(PathBuf, Vec<u8>)>;
 
-/// What the operator has done so far.
+/// The operator's progress.
 #[derive(Default)]
 pub(super) struct Operator {
-    /// Until when somebody works on each wish; for ever if it is done.
+    /// The expiry time of the claim on each command; `u64::MAX` once the command is done.
     claims: BTreeMap<usize, u64>,
-    /// What was told to each machine, and to which wish.
+    /// For each joining node, the index of its join command and its admission reply.
     pub(super) welcomes: BTreeMap<NodeId, (usize, Welcome)>,
-    /// What the victim's empty disk was told.
+    /// The admission reply for the victim's replacement disk.
     pub(super) stand_in: Option<Welcome>,
     pub(super) fate: Fate,
 }
 
-/// How far the blow has come.
+/// The progress of the victim machine's failure.
 #[derive(Default)]
 pub(super) enum Fate {
-    /// It has not struck.
+    /// The failure has not happened yet.
     #[default]
     Spared,
     Dead,
-    /// The disk is empty, and waits; the old one is kept if it shall return.
+    /// The disk is wiped and awaits admission. Holds the old disk if it will be reinstalled.
     Emptied(Option<Files>),
-    /// The old disk is due at the next start.
+    /// The old disk will be reinstalled at the next start.
     Replaced(Files),
-    /// The old disk is in the machine until then; this is the new one.
+    /// The old disk is installed until the given time. Holds the new disk.
     Returned(u64, Files),
     Over,
 }
 
 impl Operator {
-    /// Whether nothing is left to do.
+    /// Returns whether all commands are done and no disk replacement is in progress.
     pub(super) fn is_done(&self, wishes: usize) -> bool {
         let done = self.claims.values().filter(|until| **until == u64::MAX).count();
         done == wishes && matches!(self.fate, Fate::Spared | Fate::Dead | Fate::Over)
@@ -69,7 +69,7 @@ pub(super) fn now_ms(seat: &Seat) -> u64 {
 }
 
 impl Course {
-    /// Works through one node, for as long as it lives.
+    /// Issues operator commands through `node` for as long as it runs.
     pub(super) async fn operate(&self, seat: &Seat, node: &Node) -> Checked {
         loop {
             seat.io.sleep(LOOK).await;
@@ -77,13 +77,13 @@ impl Course {
             let works = due.into_iter().map(|(number, wish)| self.fulfil(node, number, wish));
             futures_util::future::try_join_all(works).await?;
             if seat.calm.is_cancelled() && node.is_paused() {
-                node.resume_moves().await.unwrap_or_default(); // else next time
+                node.resume_moves().await.unwrap_or_default(); // retried in the next iteration
             }
             self.replace(node).await;
         }
     }
 
-    /// The wishes that are due: one after the other, but newcomers at once.
+    /// Claims the commands that are due. They run in order, except that joins do not wait.
     fn claim(&self, now_ms: u64) -> Vec<(usize, Wish)> {
         let claims = &mut self.operator.borrow_mut().claims;
         let (mut due, mut is_first) = (Vec::new(), true);
@@ -116,7 +116,7 @@ impl Course {
         Ok(())
     }
 
-    /// Gives the machine with its number what a newcomer was told.
+    /// Stores an admission reply for the machine with that node number, and checks that the number is unique.
     fn pass_on(&self, wish: usize, welcome: Welcome) -> Checked {
         let (node, welcomes) = (welcome.node(), &mut self.operator.borrow_mut().welcomes);
         let (first, _) = *welcomes.entry(node).or_insert((wish, welcome));
@@ -125,7 +125,7 @@ impl Course {
         })
     }
 
-    /// Lets an emptied disk take the place of the old one.
+    /// Admits the victim's wiped disk as the replacement for its old one.
     async fn replace(&self, node: &Node) {
         let is_due = matches!(self.operator.borrow().fate, Fate::Emptied(_));
         let Some(victim) = self.victim().filter(|victim| is_due && *victim != node.id()) else {
@@ -134,7 +134,7 @@ impl Course {
         let told = node.admit_as(victim, Uuid::from_u64_pair(0xd2, 0));
         match told {
             Ok(welcome) => self.operator.borrow_mut().stand_in = Some(welcome),
-            // It was removed meanwhile.
+            // The victim has been removed from the cluster in the meantime.
             Err(_) if self.is_forgotten(victim) => {
                 return self.operator.borrow_mut().fate = Fate::Dead;
             }
@@ -149,7 +149,7 @@ impl Course {
         self.story.blow.and_then(|(machine, ..)| u32::try_from(machine + 1).ok()).map(NodeId)
     }
 
-    /// The victim's node has started: an emptied disk has its place then.
+    /// Records that a node has started. For the victim, this completes the disk replacement.
     pub(super) fn started(&self, seat: &Seat) {
         let fate = &mut self.operator.borrow_mut().fate;
         if let (true, Fate::Emptied(old)) = (self.victim() == Some(seat.link.local()), &mut *fate) {
@@ -157,7 +157,7 @@ impl Course {
         }
     }
 
-    /// Whether the machine of `seat` must start anew for the blow to go on.
+    /// Returns whether the machine of `seat` must restart for the next stage of its failure.
     pub(super) fn is_restart_due(&self, seat: &Seat) -> bool {
         self.victim() == Some(seat.link.local())
             && match self.operator.borrow().fate {
@@ -173,7 +173,7 @@ impl Course {
         is_time && !seat.calm.is_cancelled() && self.is_redundant(&seat.machines)
     }
 
-    /// What happens to the machine of `seat` before it starts.
+    /// Applies the next stage of the failure to the machine of `seat`, before it starts.
     pub(super) fn strike(&self, seat: &Seat) {
         let Some((number, _, blow)) = self.story.blow else { return };
         let is_victim = self.victim() == Some(seat.link.local());
@@ -227,7 +227,7 @@ impl Course {
         }
     }
 
-    /// Puts another disk into a machine, and returns the one that it had.
+    /// Replaces a machine's disk with `files` and returns the old contents.
     fn swap(&self, (number, machine): (usize, &SimHost), files: &Files) -> Files {
         let image = |(path, _): (PathBuf, u64)| machine.current_image(&path).map(|it| (path, it));
         let before = machine.files().into_iter().filter_map(image).collect();

@@ -15,15 +15,15 @@ use crate::oracle::members::machine_of;
 use crate::oracle::quorum::Logs;
 use crate::violation::{Checked, Violation, require};
 
-/// What one node knows.
+/// One node's view of the cluster.
 #[derive(Debug, Clone)]
 pub(super) struct View {
     pub(super) states: BTreeMap<NodeId, NodeState>,
-    /// Where buckets should be by that.
+    /// The target nodes of each bucket.
     wish: Vec<Vec<NodeId>>,
-    /// What it says of buckets that move.
+    /// The bucket moves in progress.
     moves: Vec<(u16, Stage, u32)>,
-    /// The next sequence of each partition that its subscriptions want.
+    /// The next sequence that the node's subscriber expects in each partition.
     followed: Vec<u64>,
 }
 
@@ -37,7 +37,7 @@ impl View {
 }
 
 impl Course {
-    /// Returns the view that all nodes share, if nothing is left to do.
+    /// Checks that the cluster has converged, and returns the view that all nodes share.
     pub(super) fn require_rest(&self) -> Result<View, Violation> {
         let (views, operator) = (self.views.borrow(), self.operator.borrow());
         self.require_rest_of(&views)?;
@@ -58,7 +58,8 @@ impl Course {
             NodeState::Active => views.contains_key(node),
             NodeState::Draining => views.contains_key(node) || dead == Some(*node),
             NodeState::Gone => dead == Some(*node),
-            // Nobody is forgotten so soon that has never come. A late repetition of a wish may get a number for nobody.
+            // A node that never arrives does not expire within a run. A late retry of a join may allocate a node number
+            // that no machine uses.
             NodeState::Joining => dead == Some(*node) || node.0 > self.story.spec.nodes.into(),
             NodeState::Leaving => false,
         };
@@ -86,7 +87,8 @@ impl Course {
             .try_for_each(|(bucket, wish)| self.require_placed(bucket, wish, views))
     }
 
-    /// The disks of `wish` hold a bucket and say so, and those of other nodes that run hold nothing of it.
+    /// Checks that the nodes in `wish` hold the bucket with matching membership, and that no other running node holds
+    /// it.
     fn require_placed(
         &self,
         bucket: u16,
@@ -95,7 +97,7 @@ impl Course {
     ) -> Checked {
         let book = self.book.borrow();
         let Some(members) = &book.members else { return Ok(()) };
-        // An even number of nodes has an odd number of voters, unless it was asked for.
+        // With an even number of replicas, one is a learner, unless the configured replication factor is even.
         let is_even = wish.len().is_multiple_of(2) && self.story.sizes.factor % 2 == 1;
         let machine = |node: &NodeId| machine_of(node.0.into());
         views.keys().try_for_each(|node| {
@@ -119,7 +121,7 @@ impl Course {
         })
     }
 
-    /// The end of a run.
+    /// Runs the checks at the end of a run.
     pub(super) fn check_rest(&self, machines: &[SimHost]) -> Checked {
         self.look(machines);
         self.book.borrow().violation.clone().map_or(Ok(()), Err)?;

@@ -10,7 +10,7 @@ use crate::link::queue::Weather;
 use crate::nemesis::act::{Act, Moment, Scheduled};
 use crate::nemesis::replicas::{play, rotten_play};
 
-/// Moments at which a crash leaves something half done.
+/// Coverage marks at which a crash interrupts a membership change.
 const DELICATE: [&str; 5] = [
     "replica.change_noted",
     "replica.change_noted",
@@ -19,48 +19,48 @@ const DELICATE: [&str; 5] = [
     "replica.being_deleted",
 ];
 
-/// Where others take the share of a node that is away, they do so after this long.
+/// The delay before an absent node's replicas are reassigned, in runs that enable this.
 const SOON: Duration = Duration::from_secs(3);
 
-/// What an operator wants.
+/// An operator command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Wish {
-    /// One more node; which machine it becomes, the cluster decides.
+    /// Adds a node. The cluster assigns its number, which determines the machine.
     Join,
     Drain(NodeId),
     Keep(NodeId),
     Remove(NodeId),
-    /// Until the faults are over.
+    /// Pauses bucket moves until the faults are over.
     Pause,
 }
 
-/// What befalls one machine, once every bucket can bear it.
+/// A failure of one machine, injected once every bucket can tolerate it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Blow {
     /// The state file of a bucket is lost.
     Votes,
-    /// The whole disk is, and an operator replaces it.
+    /// The whole disk is lost, and an operator replaces it.
     Disk,
-    /// The same, and then somebody starts the old one once more.
+    /// Like `Disk`, but the machine is later started with the old disk again.
     DiskReturns,
-    /// It never starts again, and nobody does anything.
+    /// The machine never starts again, and no operator intervenes.
     Death,
 }
 
-/// A run.
+/// The scenario of one run.
 #[derive(Debug)]
 pub(super) struct Story {
     pub(super) spec: ReplicaSpec,
     pub(super) sizes: Sizes,
-    /// So many machines begin the cluster; a single one has been a server alone.
+    /// Number of machines that found the cluster. A single founder first runs as a standalone server.
     pub(super) founders: u16,
-    /// Each with its time, in order.
+    /// Operator commands with their times, in order.
     pub(super) wishes: Vec<(u64, Wish)>,
-    /// Machine, earliest time, and what.
+    /// The victim machine, the earliest time of its failure, and the kind of failure.
     pub(super) blow: Option<(usize, u64, Blow)>,
-    /// Zero for never.
+    /// The delay before an absent node is replaced. Zero disables replacement.
     pub(super) replace_after: Duration,
-    /// Nothing goes wrong.
+    /// Whether the run has no faults.
     pub(super) is_undisturbed: bool,
 }
 
@@ -147,7 +147,7 @@ impl Story {
             self.wishes.push((at_ms, Wish::Join));
             at_ms += if draw.chance(1, 2) { 0 } else { draw.below(2_500) };
         }
-        // A machine that dies needs one that is spare.
+        // A machine that dies needs a spare to replace it.
         let needed = self.sizes.factor + u16::from(matches!(self.blow, Some((.., Blow::Death))));
         for _ in 0..machines.saturating_sub(needed).min(2) {
             let node = NodeId(u32::try_from(draw.between(1, machines.into())).unwrap_or(1));
