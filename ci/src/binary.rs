@@ -1,5 +1,5 @@
-//! The product must not carry the simulator: cargo unifies features, so one careless default would put
-//! simulated disks and deliberate bugs into the server.
+//! Checks that the server contains no simulator code. Cargo unifies features, so one wrong default would put simulated
+//! disks and deliberate bugs into the server.
 
 use crate::error::Failure;
 use crate::shell;
@@ -8,8 +8,9 @@ use std::path::Path;
 /// Features of package `sierradb-io` that only simulators may have.
 const SIMULATED: [&str; 2] = ["sim", "mutants"];
 
-/// Asks cargo with which features the product would be built, in the two ways people do it. Takes a second, while
-/// [`run`] builds all and looks into it. The simulator must have what the product must not: else this finds nothing.
+/// Checks with `cargo tree` that neither usual way of building the server enables the simulator's features. This takes
+/// a second, whereas [`run`] builds and inspects the binaries. As a positive control, the simulator must have the
+/// features.
 pub(crate) fn check_features(root: &Path) -> Result<(), Failure> {
     let product: [&[&str]; 2] = [&[], &["--package", "sierradb-server"]];
     for way in product {
@@ -30,11 +31,11 @@ fn expect_features(root: &Path, way: &[&str], expected: &[&str]) -> Result<(), F
     }
 }
 
-/// What must not occur in the server: names of deliberate bugs, and the simulated disk's symbols.
+/// Strings that must not occur in the server binary: the names of deliberate bugs, and the simulated disk's symbols.
 const FORBIDDEN: [&str; 2] = ["mutant/", "SimDisk"];
 
-/// Builds the server in the two ways people do and looks into it. Then looks into a build that has both, so
-/// that a check which finds nothing anywhere fails.
+/// Builds the server in both usual ways and searches it for the forbidden strings. As a positive control, the
+/// simulator's binary must contain them.
 pub(crate) fn run(root: &Path) -> Result<(), Failure> {
     let ways: [&[&str]; 2] = [
         &["build", "--release", "--bin", "sierradb"],
@@ -68,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_found_wherever_they_stand() {
+    fn occurrences_are_counted_at_any_offset() {
         assert_eq!(occurrences(b"xSimDiskSimDisk", b"SimDisk"), 2);
         assert_eq!(occurrences(b"SimDis", b"SimDisk"), 0);
     }

@@ -4,7 +4,7 @@ use crate::error::Failure;
 use crate::shell;
 use std::path::Path;
 
-/// Checks them. What is known of faults is left out, aloud, where its database cannot be reached.
+/// Runs `cargo deny`. Skips the security advisories, with a message, if their database is unreachable.
 pub(crate) fn run(root: &Path) -> Result<(), Failure> {
     shell::output(root, "cargo", &["deny", "--version"])
         .map_err(|_| Failure::Missing { install: "cargo install cargo-deny --locked" })?;

@@ -8,16 +8,16 @@ use std::process::ExitStatus;
 /// Why a stage failed. Printed as the last line.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Failure {
-    /// A program could not be started or talked to.
+    /// A program could not be started, signalled or waited for.
     #[error("failed to run `{command}`: {source}")]
     Start { command: String, source: io::Error },
-    /// A program ran and did not like what it saw.
+    /// A program exited unsuccessfully.
     #[error("`{command}` failed with {status}")]
     Ended { command: String, status: ExitStatus },
     /// A program printed something unexpected.
     #[error("`{command}` printed unexpected output: {what}")]
     Output { command: String, what: String },
-    /// A tool is not there.
+    /// A required tool is not installed.
     #[error("a required tool is missing; install it with `{install}`")]
     Missing { install: &'static str },
     /// There is no fuzz target of this name.
@@ -29,7 +29,7 @@ pub(crate) enum Failure {
     /// A file could not be read or written.
     #[error("failed to access {}: {source}", path.display())]
     File { path: PathBuf, source: io::Error },
-    /// Rules of the source tree are broken; each was printed.
+    /// Tidy found violations, which have already been printed.
     #[error("tidy found {count} problems (listed above)")]
     Tidy { count: usize },
     /// The public API is not compatible with the released one; each change was printed.
@@ -37,7 +37,7 @@ pub(crate) enum Failure {
         "the public API is not compatible with the released crates ({count} listed above): keep the released items as they are, and add new ones instead"
     )]
     Api { count: usize },
-    /// A load broke off.
+    /// The load generator hit a connection error or an unexpected reply.
     #[error("failed to send requests to {addresses:?}: {source}")]
     Load { addresses: Vec<SocketAddr>, source: io::Error },
     /// A program of a benchmark's peer was not found, and could not be installed.
@@ -64,10 +64,10 @@ pub(crate) enum Failure {
     /// Dropping files from the page cache had no effect.
     #[error("cold loads read nothing from the disk; put {} on a file system that is not in memory", path.display())]
     NotCold { path: PathBuf },
-    /// Clients that should work do not; each was printed.
+    /// Some clients failed their checks, which have already been printed.
     #[error("{count} clients failed their checks (listed above)")]
     Clients { count: usize },
-    /// A night of searching found something; the report says what.
+    /// The nightly search found problems, which its report lists.
     #[error("the nightly search found problems; see its report")]
     Night,
     /// No LLVM tools of rustc's version were found, and they could not be installed.
@@ -78,15 +78,15 @@ pub(crate) enum Failure {
     /// The simulator reaches too few lines.
     #[error("the simulator reaches {reached} of {lines} lines, which is less than {floor} %")]
     Coverage { reached: usize, lines: usize, floor: usize },
-    /// Some ratio lies below its floor.
+    /// Some benchmark results missed their limits.
     #[error("{low} benchmark results missed their limit")]
     Floors { low: usize },
-    /// The product would be built with what is for simulators alone, or the simulator without it.
+    /// A simulator-only feature is enabled for the server, or disabled for the simulator.
     #[error(
         "`cargo tree {way}`: feature `{feature}` of sierradb-io is on for the product, or off for the simulator"
     )]
     Features { way: String, feature: &'static str },
-    /// The server binary holds, or lacks, what it must not.
+    /// The server binary contains simulator code, or the simulator binary lacks it.
     #[error("{} contains `{needle}` {count} times; expected {expected}", path.display())]
     Binary { path: PathBuf, needle: &'static str, count: usize, expected: &'static str },
 }

@@ -1,19 +1,19 @@
-//! libFuzzer on the targets of `fuzz/`, which `cargo test` only replays.
+//! Runs libFuzzer on the targets in `fuzz/`. `cargo test` only replays their corpora.
 
 use crate::error::Failure;
 use crate::shell;
 use std::path::Path;
 
-/// Everything built for fuzzing, and inputs that reached new code.
+/// The directory for fuzzing builds, and for inputs that reached new code.
 const TARGET_DIR: &str = "target/fuzz";
-/// cargo-fuzz sets `RUSTFLAGS`, which replaces the flags of `.cargo/config.toml`, and keeps what stands there. Fat link-time optimisation
-/// would take longer than most runs.
+/// cargo-fuzz appends to `RUSTFLAGS`, which overrides `.cargo/config.toml`, so our flag is repeated here. LTO is off
+/// because it would take longer than most runs.
 pub(crate) const ENVIRONMENT: [(&str, &str); 2] =
     [("RUSTFLAGS", "--cfg tokio_unstable"), ("CARGO_PROFILE_RELEASE_LTO", "off")];
-/// An input may take this many seconds and the process this much memory; more is a finding.
+/// The time limit per input and the memory limit of the process. Exceeding either is a failure.
 const LIMITS: [&str; 2] = ["-timeout=20", "-rss_limit_mb=2048"];
 
-/// How long to search, and where.
+/// The options of `cargo ci fuzz`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Options {
     /// Minutes to fuzz each target
@@ -38,7 +38,7 @@ pub(crate) fn run(root: &Path, options: &Options) -> Result<(), Failure> {
     })
 }
 
-/// Runs all targets, also after one has failed, and names those that have.
+/// Runs all targets, even after a failure, and reports the names of the failed ones.
 fn run_each<'a>(
     names: impl Iterator<Item = &'a String>,
     mut run_one: impl FnMut(&str) -> Result<(), Failure>,
@@ -53,19 +53,19 @@ fn run_each<'a>(
     if failed.is_empty() { Ok(()) } else { Err(Failure::Fuzz { names: failed.join(", ") }) }
 }
 
-/// All targets by name.
+/// Returns the names of all fuzz targets.
 pub(crate) fn targets(root: &Path) -> Result<Vec<String>, Failure> {
     let all = shell::output(root, "cargo", &["fuzz", "list", "--fuzz-dir", "fuzz"])
         .map_err(|_| Failure::Missing { install: "cargo install cargo-fuzz" })?;
     Ok(all.lines().map(ToOwned::to_owned).collect())
 }
 
-/// What `cargo` is told to search one target. New inputs go to a folder below `target/`; those worth keeping are put
-/// into `fuzz/corpus/` by hand.
+/// Returns the `cargo` arguments that fuzz one target. New inputs are written below `target/`; copy useful ones to
+/// `fuzz/corpus/` by hand.
 pub(crate) fn command(root: &Path, name: &str, seconds: u64) -> Result<Vec<String>, Failure> {
     let (found, kept) = (format!("{TARGET_DIR}/corpus/{name}"), format!("fuzz/corpus/{name}"));
     std::fs::create_dir_all(root.join(&found)).map_err(Failure::file(&found))?;
-    // The product has no unsafe code: sanitizers would look for what is not there, cost speed, and need a nightly compiler.
+    // Sanitizers are off: the product has no unsafe code, and they are slow and need a nightly compiler.
     let build = ["fuzz", "run", "--fuzz-dir", "fuzz", "--features", "libfuzzer"];
     let folder = ["--sanitizer", "none", "--target-dir", TARGET_DIR, name, &found, &kept, "--"];
     let time = format!("-max_total_time={seconds}");

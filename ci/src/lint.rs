@@ -1,10 +1,10 @@
-//! Everything a reviewer should not have to say: formatting, tidy, the product's features, clippy, and the public API.
+//! Runs the static checks: formatting, tidy, the server's features, clippy and the public API.
 
 use crate::error::Failure;
 use crate::{api, binary, shell, tidy};
 use std::path::Path;
 
-/// Warnings become errors here and not by RUSTFLAGS, which would drop `--cfg tokio_unstable`.
+/// The arguments for clippy. Warnings are denied here because setting `RUSTFLAGS` would drop `--cfg tokio_unstable`.
 pub(crate) const CLIPPY: [&str; 7] = [
     "clippy",
     "--workspace",
@@ -15,7 +15,7 @@ pub(crate) const CLIPPY: [&str; 7] = [
     "warnings",
 ];
 
-/// Runs the stages from cheap to dear and stops at the first that fails.
+/// Runs the checks, fastest first, and stops at the first failure.
 pub(crate) fn run(root: &Path) -> Result<(), Failure> {
     shell::step(root, "cargo", &["fmt", "--all", "--", "--check"])?;
     tidy::run(root)?;

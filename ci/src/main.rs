@@ -1,5 +1,5 @@
-//! The one tool that pipelines call: `cargo ci <stage>`. Every stage ends with exit code 0, or with 1 and
-//! the reason as its last line.
+//! `cargo ci <stage>`, the entry point for all CI jobs. A stage exits with 0, or prints the reason for its failure as
+//! the last line and exits with 1.
 #![expect(
     clippy::disallowed_methods,
     clippy::disallowed_types,

@@ -5,12 +5,12 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Instant;
 
-/// Runs `program` in `dir` and shows its output. Ends the stage if it does not succeed.
+/// Runs `program` in `dir` and shows its output. Fails if it exits unsuccessfully.
 pub(crate) fn step(dir: &Path, program: &str, arguments: &[&str]) -> Result<(), Failure> {
     step_in(dir, &[], program, arguments)
 }
 
-/// The same with these variables in the program's environment.
+/// Like `step`, with additional environment variables.
 pub(crate) fn step_in(
     dir: &Path,
     environment: &[(&str, &str)],
@@ -31,7 +31,7 @@ pub(crate) fn step_in(
     Ok(())
 }
 
-/// Runs a program with its arguments in `dir`; everything that it prints goes to the file `log`. How it ends is shown, no more.
+/// Runs a program in `dir` and writes its stdout and stderr to `log`. The exit status is printed but not checked.
 pub(crate) fn logged(
     dir: &Path,
     environment: &[(&str, &str)],
@@ -58,7 +58,7 @@ pub(crate) fn output(dir: &Path, program: &str, arguments: &[&str]) -> Result<St
     output_in(dir, &[], program, arguments)
 }
 
-/// The same with these variables in the program's environment.
+/// Like `output`, with additional environment variables.
 pub(crate) fn output_in(
     dir: &Path,
     environment: &[(&str, &str)],
@@ -93,9 +93,9 @@ fn line(program: &str, arguments: &[&str]) -> String {
     [&[program], arguments].concat().join(" ")
 }
 
-/// A command that no longer carries what `cargo run` put into our environment: a variable such as
-/// `CARGO_PKG_NAME` would make cargo rebuild crates that depend on it, and `RUSTFLAGS` would silently
-/// replace the flags of `.cargo/config.toml`.
+/// Builds a command without `RUSTFLAGS` and the variables that `cargo run` set for us. A variable such as
+/// `CARGO_PKG_NAME` would make cargo rebuild crates that depend on it, and `RUSTFLAGS` would silently replace the flags
+/// of `.cargo/config.toml`.
 pub(crate) fn plain(dir: &Path, program: &str, arguments: &[&str]) -> Command {
     let mut command = Command::new(program);
     command.current_dir(dir).args(arguments);

@@ -1,4 +1,4 @@
-//! The simulator in release, over more seeds than `cargo test` has time for.
+//! Runs a release build of the simulator on more seeds than `cargo test` has time for.
 
 use crate::error::Failure;
 use crate::shell;
@@ -7,7 +7,7 @@ use std::path::Path;
 /// The simulator's lanes, fastest first.
 const LANES: [&str; 4] = ["disk", "replica", "members", "everything"];
 
-/// Which seeds run; each runs twice and must give the same trace.
+/// The options of `cargo ci sim`. Each seed runs twice and must give the same trace.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Seeds {
     /// Range of seeds to run in each lane, such as `0..1000` or `0x51f0..0x5200`
@@ -15,7 +15,7 @@ pub(crate) struct Seeds {
     seeds: String,
 }
 
-/// Which deliberate bugs must be caught.
+/// The options of `cargo ci mutants`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Mutants {
     /// Test only this deliberate bug; can be repeated [default: all]
@@ -33,25 +33,26 @@ pub(crate) fn run(root: &Path, seeds: &Seeds) -> Result<(), Failure> {
         .try_for_each(|lane| cargo(root, &run_command(&["--seeds", &seeds.seeds, "--lane", lane])))
 }
 
-/// Every deliberate bug must be caught within its seeds: one that survives is a missing check.
+/// Checks that every deliberate bug is caught within its seed budget. A surviving bug indicates a missing check.
 pub(crate) fn mutants(root: &Path, mutants: &Mutants) -> Result<(), Failure> {
     let only = mutants.only.iter().flat_map(|name| ["--only", name.as_str()]);
     let write = mutants.write.then_some("--write");
     cargo(root, &mutant_command(&only.chain(write).collect::<Vec<_>>()))
 }
 
-/// What `cargo` is told for a campaign.
+/// Returns the `cargo` arguments for `sim run`.
 pub(crate) fn run_command(options: &[&str]) -> Vec<String> {
     command(&["run", "--release", "--package", "sim", "--", "run"], options)
 }
 
-/// What `cargo` is told to judge deliberate bugs. It builds into a folder of its own, since no other build may hold them.
+/// Returns the `cargo` arguments for `sim mutants`. A separate target directory keeps the deliberate bugs out of other
+/// builds.
 pub(crate) fn mutant_command(options: &[&str]) -> Vec<String> {
     let build = ["run", "--release", "--package", "sim", "--features", "mutants"];
     command(&[&build[..], &["--target-dir", "target/mutants", "--", "mutants"]].concat(), options)
 }
 
-/// One thread per core: a seed uses one.
+/// Joins the arguments and adds one job per core, because each seed runs on one thread.
 fn command(start: &[&str], options: &[&str]) -> Vec<String> {
     let jobs = std::thread::available_parallelism().map_or(1, usize::from).to_string();
     [start, &["--jobs", &jobs], options].concat().into_iter().map(ToOwned::to_owned).collect()

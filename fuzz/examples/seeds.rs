@@ -1,5 +1,5 @@
-//! Writes what a store and nodes make into the corpora of the targets that read it: `cargo run --package
-//! sierradb-fuzz --example seeds`. Needed when a format has changed.
+//! Writes real store files and cluster messages into the fuzz corpora. Run it after changing a format:
+//! `cargo run --package sierradb-fuzz --example seeds`.
 #![expect(
     clippy::disallowed_methods,
     clippy::unwrap_used,
@@ -17,11 +17,11 @@ use sierradb_io::sim::{SimHost, run};
 use sierradb_protocol::id::default_partition_key;
 use uuid::Uuid;
 
-/// Where the store is on the simulated machine.
+/// The data directory on the simulated machine.
 const DIR: &str = "/data";
-/// Events appended: more than a segment of the smallest size holds.
+/// The number of appends, which is enough to fill a segment of the minimum size.
 const EVENTS: u128 = 600;
-/// Bytes of a checkpoint file before its deltas.
+/// The offset of the first delta in a checkpoint file.
 const DELTAS_AT: usize = 8192;
 
 fn main() {
@@ -56,7 +56,7 @@ fn main() {
     }
 }
 
-/// Appends events 1, 2, … to three streams, most of them to the first; every tenth with a neighbour.
+/// Appends events with the ids 1, 2, … to three streams, mostly to `a`. Every tenth transaction has a second event.
 async fn fill(host: &SimHost) {
     let options = DatabaseOptions {
         partition_count: 2,
@@ -89,7 +89,7 @@ async fn fill(host: &SimHost) {
         }
         db.append_events(Transaction::new(key, key, events).unwrap()).await.unwrap();
     }
-    // Time to seal the first segment and to extend the checkpoint of the second.
+    // Give the store time to seal the first segment and extend the checkpoint of the second.
     io.clock().sleep_until(io.clock().now() + Duration::from_secs(120)).await;
     db.close().await;
 }

@@ -4,11 +4,12 @@ use bytes::Bytes;
 use sierradb_io::sim::run;
 use sierradb_server::codecs::check_rules;
 
-/// Takes the bytes as the arguments of `ACL SETUSER`.
+/// Interprets the input as the arguments of `ACL SETUSER`.
 ///
 /// # Panics
 ///
-/// If a rejected rule changes the user, an accepted rule does not have its effect, or the listed user is another one.
+/// Panics if a rejected rule changes the user, an accepted rule does not have its effect, or the `ACL LIST` line
+/// defines a different user.
 pub fn acl_rules(bytes: &[u8]) {
     let mut words = bytes.split(|byte| *byte == b' ');
     let name = words.next().unwrap_or_default();

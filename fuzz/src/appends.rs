@@ -1,4 +1,4 @@
-//! Appends of a script as submissions that the model knows.
+//! Executes the appends of a fuzz script and records them in the model.
 
 use futures_util::future::try_join_all;
 use sierradb_io::Prng;
@@ -14,7 +14,7 @@ use sim::workload::payload::payload;
 use crate::disk_ops::pick;
 use crate::script::{Append, Event, Expectation, Place};
 
-/// Appends at once, and events of one append; what follows them is ignored.
+/// The maximum number of concurrent appends, and of events per append. The excess is ignored.
 const MAX_TOGETHER: usize = 64;
 /// Wall time of the first event id, in milliseconds since 1970.
 const FIRST_ID_MS: u64 = 1_767_225_600_000;
@@ -26,7 +26,7 @@ pub(crate) struct Appends<'a> {
 }
 
 impl Appends<'_> {
-    /// New appends, all at once.
+    /// Submits new appends concurrently.
     pub(crate) async fn together(&self, appends: impl IntoIterator<Item = &Append>) -> Checked {
         let submit = |append: &Append| {
             let events = [append.first].into_iter().chain(append.more.iter().copied());
@@ -35,13 +35,13 @@ impl Appends<'_> {
         self.run(appends.into_iter().take(MAX_TOGETHER).map(submit).collect()).await
     }
 
-    /// New appends of one event each, all at once.
+    /// Submits between 1 and 64 single-event appends concurrently.
     pub(crate) async fn many(&self, count: u8, event: Event) -> Checked {
         let count = count % 64;
         self.run((0..=count).map(|nth| self.submit(nth, [event].into_iter())).collect()).await
     }
 
-    /// An append that was made before.
+    /// Retries an earlier append.
     pub(crate) async fn again(&self, nth: u8) -> Checked {
         match self.earlier(nth) {
             Some(op) => self.client.append(op).await,
@@ -49,7 +49,7 @@ impl Appends<'_> {
         }
     }
 
-    /// The event ids of an earlier append with other content.
+    /// Submits an append that reuses the event ids of an earlier one with different content.
     pub(crate) async fn conflict(&self, nth: u8) -> Checked {
         let Some(original) = self.earlier(nth) else { return Ok(()) };
         let op = {
@@ -63,7 +63,7 @@ impl Appends<'_> {
         self.client.append(op).await
     }
 
-    /// A stream that appends go to.
+    /// Returns the stream that `place` selects.
     pub(crate) fn stream(&self, place: Place) -> StreamKey {
         let home = self.home(place.home);
         (home.partition, pick(&home.streams, place.stream).cloned().unwrap_or_default())
@@ -81,7 +81,7 @@ impl Appends<'_> {
         pick(&self.world.places.homes, nth).expect("a run has at least one key")
     }
 
-    /// Notes an append as submitted; returns its number.
+    /// Records an append in the model's ledger and returns its id.
     fn submit(&self, home: u8, events: impl Iterator<Item = Event>) -> OpId {
         let home = self.home(home);
         let mut ledger = self.world.ledger.borrow_mut();
@@ -107,7 +107,7 @@ impl Appends<'_> {
     }
 }
 
-/// Every third id does not tell its partition, as those that clients choose.
+/// Returns a unique event id. Every third id has no embedded partition hash, like an id chosen by a client.
 fn event_id(home: &Home, op: u64, nth: u64) -> u128 {
     let unique = (op << 16) | nth;
     if unique.is_multiple_of(3) {

@@ -8,7 +8,7 @@ use sim::reader::{Image, LogReader};
 
 use crate::repro_load::run_small;
 
-/// The only file that there is.
+/// A disk image that contains a single segment file.
 struct OneFile<'a>(&'a [u8]);
 
 impl Image for OneFile<'_> {
@@ -21,8 +21,8 @@ impl Image for OneFile<'_> {
     }
 }
 
-/// Reads the bytes as the archive of a bundle. The hashes inside keep most changes out, so other bytes are taken for what
-/// a bundle holds: a segment of the log, and requests and notes with an empty line between them.
+/// Parses the input as a debug bundle. The bundle's hashes reject most mutations, so a rejected input is parsed as the
+/// bundle's contents instead: as a log segment, and as requests and notes separated by an empty line.
 pub fn bundle_load(bytes: &[u8]) {
     let record = match Bundle::read_tar(bytes) {
         Ok(bundle) => Record::of(&bundle),

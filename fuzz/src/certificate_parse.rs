@@ -1,12 +1,12 @@
-//! Certificates as a TLS peer sends them, and PEM files as people edit them.
+//! Fuzzes the parsing of certificates from TLS peers and from PEM files.
 
 use sierradb_net::parse_certificates;
 
-/// Reads the bytes as both. Line ends of Windows must not hide a certificate of a PEM file.
+/// Parses the input as a DER certificate and as a PEM file.
 ///
 /// # Panics
 ///
-/// If a parser panics, or the line ends matter.
+/// Panics if a parser panics, or if CRLF line endings change the result.
 pub fn certificate_parse(bytes: &[u8]) {
     let found = parse_certificates(bytes);
     if let Ok(text) = std::str::from_utf8(bytes)

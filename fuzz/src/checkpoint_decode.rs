@@ -2,11 +2,11 @@
 
 use sierradb::codecs::{RecalledEvents, recall_checkpoint};
 
-/// Gives the bytes to a start as a checkpoint file, and once more as the deltas of one whose checksums hold.
+/// Loads the input as a checkpoint file, and again as the deltas of a checkpoint with valid checksums.
 ///
 /// # Panics
 ///
-/// If an index comes of it that does not find its own events.
+/// Panics if the resulting index does not find all of its own events.
 pub fn checkpoint_decode(bytes: &[u8]) {
     let RecalledEvents { all, by_stream, by_partition } = recall_checkpoint(bytes);
     assert_eq!((by_stream, by_partition), (all, all), "events by stream and by partition");

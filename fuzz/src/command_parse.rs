@@ -3,14 +3,15 @@
 use bytes::Bytes;
 use sierradb_protocol::{AnyCommand, Condition, FilterError, Value, check_tags};
 
-/// Longest text of an error: some words cut to 128 bytes, each byte replaced by three at worst, and our own words.
+/// The maximum length of an error message. It covers the fixed text and a few quoted arguments, each truncated to 128
+/// bytes, which can expand threefold.
 const ERROR_MAX_BYTES: usize = 2048;
 
-/// Takes the lines of `bytes` as the words of one request.
+/// Parses the lines of the input as the arguments of one request.
 ///
 /// # Panics
 ///
-/// If a command is not read back as it was written, if it breaks a limit of filters, or if a refusal is longer than it may be.
+/// Panics if a command changes in a round trip or exceeds a filter limit, or if an error message is too long.
 pub fn command_parse(bytes: &[u8]) {
     let words: Vec<_> = bytes.split(|byte| *byte == b'\n').map(Bytes::copy_from_slice).collect();
     match AnyCommand::from_args(&words) {

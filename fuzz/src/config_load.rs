@@ -1,7 +1,7 @@
 //! Fuzzes the loading of a configuration from files, environment variables and flags.
 //!
-//! A line `$ NAME=value` is a variable of the environment, `> word word` are words of the command line, all others are
-//! the file: JSON if it begins with a brace, else TOML.
+//! A line `$ NAME=value` sets an environment variable, and `> arg arg` adds command-line arguments. All other lines
+//! form the configuration file, which is JSON if it begins with a brace and TOML otherwise.
 
 use std::path::PathBuf;
 
@@ -9,11 +9,11 @@ use clap::Parser;
 use sierradb_server::config::{Config, ConfigError, ConfigFile, Machine, Sources, check, load};
 use sierradb_server::flags::Flags;
 
-/// Takes the bytes as all that a server is configured by.
+/// Loads a server configuration from the input.
 ///
 /// # Panics
 ///
-/// If a configuration is accepted that no database can have, or that is another one when its values are given again.
+/// Panics if an invalid configuration is accepted, or if loading its displayed values gives a different configuration.
 pub fn config_load(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
     let Some(sources) = sources(&text) else { return };
@@ -25,7 +25,7 @@ pub fn config_load(bytes: &[u8]) {
     assert_eq!(again, Ok(in_force(&config)), "as shown, the values mean the same");
 }
 
-/// `None` if the command line is refused or does not serve.
+/// Splits the input into configuration sources. Returns `None` if the command line is invalid or has a subcommand.
 fn sources(text: &str) -> Option<Sources> {
     let (mut file, mut words, mut environment) = (String::new(), vec!["sierradb"], Vec::new());
     for line in text.lines() {
@@ -55,7 +55,7 @@ fn configure(sources: &Sources) -> Result<Config, ConfigError> {
     check(load(sources)?, &machine)
 }
 
-/// Every value in force as a variable.
+/// Returns every effective setting as an environment variable.
 fn environment(config: &Config) -> Vec<(String, String)> {
     let name = |key: &str| format!("SIERRA_{}", key.replace('.', "__").to_ascii_uppercase());
     let shown = config.shown.iter().map(|(key, value)| (name(key), value.clone()));
@@ -63,7 +63,7 @@ fn environment(config: &Config) -> Vec<(String, String)> {
     shown.chain(secret).collect()
 }
 
-/// What a server goes by, apart from where it comes from.
+/// Formats the effective settings without their sources, for comparison.
 fn in_force(config: &Config) -> String {
     let Config {
         dir,

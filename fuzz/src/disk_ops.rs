@@ -1,7 +1,8 @@
-//! Operations on the embedded store, with crashes, against the checkers of lane 1.
+//! Fuzzes operations and crashes on the embedded store, with the checkers of the simulator's `disk` lane.
 //!
-//! A script is a row of lives of one store on a simulated disk. After each the independent reader looks at what the
-//! device holds; after the last everything is read back and compared with the model. Equal bytes give equal runs.
+//! A script boots one store repeatedly on a simulated disk. After each shutdown or crash, the independent reader checks
+//! the durable data. At the end, all events are read back and compared with the model. The same input gives the same
+//! run.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -25,27 +26,27 @@ use sim::workload::judge::World;
 use crate::appends::Appends;
 use crate::script::{Crash, End, Loss, LossKind, Point, Reopen, Scan, Script, Shape, Step};
 
-/// Where the store is on the simulated machine.
+/// The data directory on the simulated machine.
 const DIR: &str = "/data";
-/// Files damaged between two lives; what follows them is ignored.
+/// The maximum number of files corrupted between two boots. The excess is ignored.
 const MAX_LOSSES: usize = 8;
-/// Bytes of a sector that can lose its write.
+/// The sector size, which is the unit of a lost write.
 const SECTOR_BYTES: u64 = 512;
-/// Lives that only read back: a crash armed for later may end the first.
+/// The number of attempts at the final read-back, which a crash that is still armed can interrupt.
 const LAST_LIVES: u32 = 3;
 
-/// Takes the bytes as a script and plays it.
+/// Decodes the input as a script and runs it.
 ///
 /// # Panics
 ///
-/// If the store breaks a promise.
+/// Panics if a checker finds a violation.
 pub fn disk_ops(bytes: &[u8]) {
     if let Ok(script) = Script::arbitrary_take_rest(Unstructured::new(bytes)) {
         play(&script);
     }
 }
 
-/// Plays a script to its end; returns the machine, which knows what happened.
+/// Runs a script to its end. Returns the simulated machine, which holds the trace and the coverage marks.
 fn play(script: &Script) -> SimHost {
     let spec = spec(script);
     run_with(spec.seed, spec.machine.clone(), |host| async move {
@@ -98,7 +99,7 @@ impl Run {
         recovery::opened(Some("the last lives ended by crashes that nobody ordered"))
     }
 
-    /// One life: from the start to the next [`Step::Reopen`], a crash or the last step.
+    /// Boots the store and runs steps until a [`Step::Reopen`], a crash or the end of the script.
     async fn live<'s>(&self, steps: &mut Iter<'s, Step>) -> Result<Option<&'s Reopen>, Violation> {
         let watch = Watch::default();
         let io = watch.listen(&self.world.host.boot());
@@ -172,11 +173,11 @@ impl Run {
                 self.arm(*crash);
                 Ok(())
             }
-            Step::Reopen(_) => Ok(()), // ends the life; see `live`
+            Step::Reopen(_) => Ok(()), // handled by `live`
         }
     }
 
-    /// Ends the life, if it still runs, and does to the disk what happens before the next one.
+    /// Stops the machine if it is still running, checks the disk, and injects the faults for the next boot.
     fn between(&self, reopen: Option<&Reopen>) -> Checked {
         let host = &self.world.host;
         match reopen.map_or(End::PowerLoss, |reopen| reopen.end) {
@@ -192,7 +193,7 @@ impl Run {
         Ok(())
     }
 
-    /// What must hold whenever the machine is off.
+    /// Checks the invariants that must hold whenever the machine is down.
     fn boundary(&self) -> Checked {
         let World { host, ledger, ghost, .. } = &self.world;
         ledger.borrow_mut().crashed(host.boots());
@@ -201,7 +202,8 @@ impl Run {
         ghost.sealed_are_final(host)
     }
 
-    /// Everything acknowledged or seen must be there. False if a crash came first.
+    /// Checks that every event that was acknowledged or read is still stored. Returns false if a crash interrupts the
+    /// check.
     async fn read_back(&self) -> Result<bool, Violation> {
         let watch = Watch::default();
         let io = watch.listen(&self.world.host.boot());
@@ -238,7 +240,7 @@ impl Run {
             |path: &PathBuf| path.extension().is_some_and(|ext| ext == "idx" || ext == "ckp");
         let files: Vec<_> = host.files().into_iter().filter(|(path, _)| is_derived(path)).collect();
         let Some((path, len)) = pick(&files, loss.file) else { return };
-        // Whether there was such a byte does not matter.
+        // It does not matter whether the fault changed the file.
         let _changed: bool = match loss.kind {
             LossKind::Removed => host.remove_file(path),
             LossKind::Cut(at) => host.truncate_file(path, u64::from(at) % len.saturating_add(1)),
@@ -251,12 +253,12 @@ impl Run {
     }
 }
 
-/// The nth of some, round and round.
+/// Returns the item at `nth` modulo the length, or `None` if there are no items.
 pub(crate) fn pick<T>(items: &[T], nth: u8) -> Option<&T> {
     items.get(usize::from(nth).checked_rem(items.len())?)
 }
 
-/// Machine and database of a script.
+/// Returns the machine and database settings for a script.
 fn spec(script: &Script) -> DiskSpec {
     let seed = u64::from(script.seed);
     let buckets = if script.shape.has_two_buckets { 2 } else { 1 };
@@ -274,7 +276,8 @@ fn spec(script: &Script) -> DiskSpec {
             capacity_bytes: 1 << 30,
             survival: Survival::Drawn,
             sectors: SectorWrites::Atomic,
-            // Without a cache each append reads from every segment: on a slow disk 64 of them take longer than clients wait.
+            // Without a cache, each append reads from every segment. With disk latency, 64 such appends would exceed
+            // the client timeout.
             latency: machine.latency.filter(|_| !is_cache_tiny),
             ..machine
         },
@@ -286,7 +289,7 @@ fn spec(script: &Script) -> DiskSpec {
 mod tests {
     use super::*;
 
-    /// Bytes of a script: enough for some dozen steps.
+    /// The input length in bytes, which is enough for a few dozen steps.
     const SCRIPT_LEN: usize = 1_500;
 
     fn script(seed: u64) -> Script {
@@ -296,14 +299,14 @@ mod tests {
     }
 
     #[test]
-    fn equal_bytes_give_equal_runs_and_others_differ() {
+    fn the_input_determines_the_trace() {
         let trace = |seed| play(&script(seed)).trace_hash();
         assert_eq!(trace(1), trace(1));
         assert_ne!(trace(1), trace(2));
     }
 
     #[test]
-    fn scripts_meet_what_crashes_and_full_segments_leave() {
+    fn random_scripts_reach_sealing_torn_tails_and_index_rebuilds() {
         let hosts: Vec<_> = (0..60).map(|seed| play(&script(seed))).collect();
         for mark in ["segment.sealed", "recovery.torn_tail_zeroed", "recovery.index_rebuilt"] {
             let hits: u64 = hosts.iter().map(|host| host.mark_hits(mark)).sum();

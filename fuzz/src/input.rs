@@ -7,10 +7,10 @@ use crate::{
     sealed_index_decode, user_notes, users_load,
 };
 
-/// A body with the name of its corpus.
+/// A fuzz target: the name of its corpus, and its function.
 pub type Target = (&'static str, fn(&[u8]));
 
-/// All bodies.
+/// All fuzz targets.
 pub const TARGETS: [Target; 21] = [
     ("acl_rules", acl_rules),
     ("bundle_load", bundle_load),
@@ -35,19 +35,20 @@ pub const TARGETS: [Target; 21] = [
     ("users_load", users_load),
 ];
 
-/// Makes inputs out of others, the same ones for the same seed.
+/// Derives inputs by mutating a corpus. The same seed gives the same inputs.
 #[derive(Debug, Clone)]
 pub struct Mutator {
     state: u64,
 }
 
 impl Mutator {
-    /// Inputs of this seed.
+    /// Creates a mutator from a random seed.
     pub fn new(seed: u64) -> Self {
         Self { state: seed }
     }
 
-    /// A few random changes to one of `seeds`, sometimes with the end of another; without seeds, random bytes.
+    /// Returns one of `seeds` with a few random mutations, sometimes spliced with the tail of another. Returns random
+    /// bytes if `seeds` is empty.
     pub fn input(&mut self, seeds: &[Vec<u8>]) -> Vec<u8> {
         let mut bytes = self.pick(seeds).cloned().unwrap_or_default();
         if self.below(4) == 0 {
@@ -91,7 +92,7 @@ impl Mutator {
         usize::try_from(self.next() % bound.max(1)).unwrap_or(0)
     }
 
-    /// One step of splitmix64: short, and good enough to scatter changes.
+    /// Returns the next SplitMix64 value. The generator is small, and random enough for mutations.
     fn next(&mut self) -> u64 {
         self.state = self.state.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.state;

@@ -2,11 +2,11 @@
 
 use sierradb::codecs::decode_manifest;
 
-/// Gives the bytes to a start as a manifest, and once more with a checksum line that holds.
+/// Decodes the input as a manifest, and again with a valid checksum line.
 ///
 /// # Panics
 ///
-/// If a manifest is accepted whose sizes no database can have.
+/// Panics if a manifest with invalid sizes is accepted.
 pub fn manifest_decode(bytes: &[u8]) {
     if let Some(sizes) = decode_manifest(bytes) {
         assert_eq!(sizes.validate().map_err(|error| error.to_string()), Ok(()), "{sizes:?}");

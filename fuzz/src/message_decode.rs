@@ -2,11 +2,11 @@
 
 use sierradb_cluster::codecs::{decode_replica_messages, decode_request};
 
-/// Reads the bytes as both; what is understood must be the same after another journey.
+/// Decodes the input as replica messages and as a request.
 ///
 /// # Panics
 ///
-/// If a codec panics, or something changes on its way.
+/// Panics if a codec panics, or if an accepted message changes in a round trip.
 pub fn message_decode(bytes: &[u8]) {
     decode_replica_messages(bytes);
     decode_request(bytes);

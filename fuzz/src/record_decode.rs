@@ -2,11 +2,12 @@
 
 use sierradb_cluster::codecs::{decode_record, decode_table, decode_welcome};
 
-/// Reads the bytes as each of the three, and as a record once more with a valid checksum line.
+/// Decodes the input as a cluster record, a node table and a welcome message, and again as a record with a valid
+/// checksum line.
 ///
 /// # Panics
 ///
-/// If what is accepted changes in a round trip, or if corruption of a record goes unnoticed.
+/// Panics if an accepted value changes in a round trip, or if corruption of a record goes undetected.
 pub fn record_decode(bytes: &[u8]) {
     decode_record(bytes);
     decode_table(bytes);

@@ -4,20 +4,20 @@ use sim::lane::everything::{self, Options};
 use sim::repro::Repro;
 use sim::spec::RunSpec;
 
-/// Longer runs would only make the search slower.
+/// The longest fault phase of a run that is executed. Longer runs would only slow fuzzing down.
 const MOST_FAULTS_MS: u64 = 1_000;
-/// The same for their requests and clients.
+/// The limits on the requests and clients of a run that is executed.
 const MOST_REQUESTS: usize = 20;
 const MOST_CLIENTS: usize = 4;
 
-/// Reads the bytes as a repro file and, if it is one and small, runs it. What it breaks is its own business.
+/// Parses the input as a repro file, and runs it if it is valid and small. Violations that the run finds are ignored.
 pub fn repro_load(bytes: &[u8]) {
     if let Ok(repro) = Repro::read(bytes) {
         run_small(&repro.run);
     }
 }
 
-/// Runs twice what does not take long.
+/// Executes a small run twice and checks that the traces match. Skips larger runs.
 pub(crate) fn run_small(run: &RunSpec) {
     let (_, requests) = run.size();
     let is_small = run.settings.faults_ms <= MOST_FAULTS_MS

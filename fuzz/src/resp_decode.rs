@@ -4,14 +4,15 @@ use bytes::Bytes;
 use sierradb_net::{Access, Decoder, ProtocolError};
 use sierradb_protocol::Word;
 
-/// Small, so that the search meets the limit.
+/// A small request size limit, so that the fuzzer reaches it.
 const MAX_REQUEST_BYTES: usize = 4096;
 
-/// Takes the first byte as a way to cut the others into pieces, and these as what a client sends.
+/// Decodes the input as bytes from a client. The first byte selects the chunk size and the authentication state.
 ///
 /// # Panics
 ///
-/// If the requests depend on how the bytes are cut, hold more than was sent, or go on after an error.
+/// Panics if the requests depend on the chunk size or hold more bytes than were sent, or if decoding continues after an
+/// error.
 pub fn resp_decode(bytes: &[u8]) {
     let Some((first, sent)) = bytes.split_first() else { return };
     let access = if first & 0x80 == 0 { Access::Granted } else { Access::BeforeAuth };

@@ -1,25 +1,24 @@
 //! Decodes a fuzz input into a script of operations on a store.
 //!
-//! Every value of every field means something, so that no input is wasted: numbers choose among what there is.
+//! Every value of every field is valid, so that no input is wasted: indexes wrap around the available choices.
 
 use arbitrary::{Arbitrary, Unstructured};
 
-/// Steps of one input; what follows them is ignored.
+/// The maximum number of steps. The rest of the input is ignored.
 const MAX_STEPS: usize = 100;
 
-/// A machine, a database and what becomes of them.
+/// The settings of a machine and a database, and the steps to run on them.
 #[derive(Debug, Clone)]
 pub(crate) struct Script {
-    /// Of the machine: its speed, its schedules, and what survives its crashes.
+    /// The machine's seed, which determines its latency, its scheduling and which writes survive a crash.
     pub(crate) seed: u16,
-    /// Sizes of the database.
     pub(crate) shape: Shape,
-    /// What happens, one after another.
     pub(crate) steps: Vec<Step>,
 }
 
 impl<'a> Arbitrary<'a> for Script {
-    /// As many steps as there are bytes for. A derived list would toss a coin before each and mostly end at once.
+    /// Decodes steps until the input runs out. The derived implementation would stop with a probability of one half
+    /// before each step.
     fn arbitrary(bytes: &mut Unstructured<'a>) -> arbitrary::Result<Self> {
         let (seed, shape, mut steps) = (bytes.arbitrary()?, bytes.arbitrary()?, Vec::new());
         while !bytes.is_empty() && steps.len() < MAX_STEPS {
@@ -29,130 +28,130 @@ impl<'a> Arbitrary<'a> for Script {
     }
 }
 
-/// Sizes of the database.
+/// The database options that a script varies.
 #[derive(Debug, Clone, Copy, Arbitrary)]
 pub(crate) struct Shape {
-    /// Two buckets instead of one.
+    /// Whether there are two buckets instead of one.
     pub(crate) has_two_buckets: bool,
-    /// Space is made ready as zeros instead of reserved.
+    /// Whether log space is preallocated by writing zeros instead of reserving it.
     pub(crate) is_zeroed: bool,
-    /// The block cache holds next to nothing.
+    /// Whether the block cache is so small that most reads miss it.
     pub(crate) is_cache_tiny: bool,
 }
 
-/// One thing that happens.
+/// One operation or fault in a script.
 #[derive(Debug, Clone, Arbitrary)]
 pub(crate) enum Step {
-    /// An append.
+    /// Submits one append.
     Append(Append),
-    /// Several appends at once.
+    /// Submits several appends concurrently.
     Together(Append, Vec<Append>),
-    /// So many appends of one event, all at once: they fill segments.
+    /// Submits up to 64 single-event appends concurrently, to fill segments.
     Many(u8, Event),
-    /// An append that was made before, once more.
+    /// Retries an earlier append.
     Again(u8),
-    /// The event ids of an earlier append, with other content.
+    /// Reuses the event ids of an earlier append with different content.
     Conflict(u8),
-    /// Read an event by its id.
+    /// Reads an event by its id.
     ReadEvent(u8),
-    /// Read a piece of a partition.
+    /// Reads a range of a partition.
     ReadPartition(Scan),
-    /// Read a piece of a stream.
+    /// Reads a range of a stream.
     ReadStream(Scan),
-    /// Ask where partition and stream end.
+    /// Reads the latest partition sequence and stream version.
     Ends(Place),
-    /// Nobody asks anything for so many tens of milliseconds: the store seals and writes checkpoints.
+    /// Idles for this many times 10 ms, so that the store can seal segments and write checkpoints.
     Wait(u8),
-    /// The machine crashes soon.
+    /// Arms a crash, which triggers later.
     CrashSoon(Crash),
-    /// The store ends here and is opened again.
+    /// Stops the store and reopens it.
     Reopen(Reopen),
 }
 
-/// A stream of a partition, by number.
+/// Selects a partition key and one of its streams.
 #[derive(Debug, Clone, Copy, Arbitrary)]
 pub(crate) struct Place {
-    /// Which partition key.
+    /// The index of the partition key.
     pub(crate) home: u8,
-    /// Which of its streams.
+    /// The index of the stream within the partition key.
     pub(crate) stream: u8,
 }
 
 /// A transaction: events of one partition key.
 #[derive(Debug, Clone, Arbitrary)]
 pub(crate) struct Append {
-    /// Which partition key.
+    /// The index of the partition key.
     pub(crate) home: u8,
-    /// Its first event.
+    /// The first event, which is separate so that the transaction is never empty.
     pub(crate) first: Event,
-    /// Its other events.
+    /// The remaining events.
     pub(crate) more: Vec<Event>,
 }
 
 /// An event to append.
 #[derive(Debug, Clone, Copy, Arbitrary)]
 pub(crate) struct Event {
-    /// Which stream of the partition key.
+    /// The index of the stream within the partition key.
     pub(crate) stream: u8,
-    /// What the stream is expected to be at.
+    /// The expected version of the stream.
     pub(crate) expected: Expectation,
-    /// How long the payload is; see [`Event::payload_len`].
+    /// Determines the payload length; see [`Event::payload_len`].
     pub(crate) len: u16,
 }
 
 impl Event {
-    /// One payload in four may be as long as a transaction may be, or a little longer; the others are short.
+    /// Returns the payload length. One payload in four ranges up to slightly above the transaction size limit, and the
+    /// others are short.
     pub(crate) fn payload_len(self) -> usize {
         let len = usize::from(self.len);
         if len.is_multiple_of(4) { len / 4 } else { len / 256 }
     }
 }
 
-/// What an event expects of its stream, as far as the model knows it.
+/// An expected version, relative to the stream's version in the model.
 #[derive(Debug, Clone, Copy, Arbitrary)]
 pub(crate) enum Expectation {
-    /// Anything.
+    /// Accepts any version.
     Any,
-    /// Where the stream is.
+    /// Expects the current version.
     Right,
-    /// At least one event.
+    /// Expects at least one event.
     Exists,
-    /// No event.
+    /// Expects an empty stream.
     Empty,
-    /// So many events more than there are.
+    /// Expects a version that is this much higher than the next one.
     Ahead(u8),
 }
 
-/// Which events to read.
+/// A range of events to read.
 #[derive(Debug, Clone, Copy, Arbitrary)]
 pub(crate) struct Scan {
-    /// Whose events.
+    /// The stream or partition to read.
     pub(crate) place: Place,
-    /// From this one on.
+    /// The first version or sequence to read.
     pub(crate) start: u8,
-    /// At most so many.
+    /// The maximum number of events.
     pub(crate) count: u8,
-    /// Newest first.
+    /// Whether to read the newest event first.
     pub(crate) is_backward: bool,
 }
 
-/// A crash to come.
+/// A scheduled crash.
 #[derive(Debug, Clone, Copy, Arbitrary)]
 pub(crate) struct Crash {
-    /// Where.
     pub(crate) point: Point,
-    /// The power goes; else the process is killed.
+    /// Whether the machine loses power. Otherwise only the process is killed.
     pub(crate) is_power_loss: bool,
 }
 
-/// Where a crash comes.
+/// The trigger of a crash.
 #[derive(Debug, Clone, Copy, Arbitrary)]
 pub(crate) enum Point {
-    /// After so many disk operations.
+    /// After this many disk operations.
     Operation(u8),
-    /// After so many syncs.
+    /// After this many syncs.
     Sync(u8),
-    /// In the middle of so manieth write of a log: a torn tail.
+    /// During the n-th sync of a segment with unsynced writes, which can tear the end of the log.
     Torn(u8),
     /// While a segment is rolled.
     Roll,
@@ -162,46 +161,44 @@ pub(crate) enum Point {
     Checkpoint,
 }
 
-/// How a life of the store ends and the next begins.
+/// A restart of the store, with the faults that accompany it.
 #[derive(Debug, Clone, Arbitrary)]
 pub(crate) struct Reopen {
-    /// How it ends.
     pub(crate) end: End,
-    /// What happens to index and checkpoint files meanwhile.
+    /// The corruption applied to index and checkpoint files while the store is down.
     pub(crate) losses: Vec<Loss>,
-    /// A crash of the next life, perhaps inside its start.
+    /// A crash armed for the next boot, which may trigger during recovery.
     pub(crate) crash: Option<Crash>,
 }
 
-/// How a life of the store ends.
+/// The way in which the store stops.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Arbitrary)]
 pub(crate) enum End {
-    /// An orderly close.
+    /// The store is closed cleanly.
     Close,
     /// The process is killed.
     Kill,
-    /// The power goes.
+    /// The machine loses power.
     PowerLoss,
 }
 
-/// Damage to a file that can be made again from the log.
+/// Corruption of a file that can be rebuilt from the log.
 #[derive(Debug, Clone, Copy, Arbitrary)]
 pub(crate) struct Loss {
-    /// Which file.
+    /// Selects one of the index and checkpoint files.
     pub(crate) file: u8,
-    /// What happens to it.
     pub(crate) kind: LossKind,
 }
 
-/// What happens to a file.
+/// The way in which a file is corrupted.
 #[derive(Debug, Clone, Copy, Arbitrary)]
 pub(crate) enum LossKind {
-    /// It is gone.
+    /// The file is deleted.
     Removed,
-    /// It ends earlier.
+    /// The file is truncated.
     Cut(u32),
     /// One bit flips.
     Flipped(u32, u8),
-    /// A sector is zeros.
+    /// One sector is overwritten with zeros.
     Zeroed(u16),
 }

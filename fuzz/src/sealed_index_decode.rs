@@ -9,28 +9,30 @@ use sierradb::codecs::{
 use sierradb_io::sim::{SimConfig, Yields, run_with};
 use uuid::Uuid;
 
-/// Bytes of a page.
+/// The size of an index page in bytes.
 const PAGE_LEN: usize = 4096;
-/// Bytes of its checksum.
+/// The size of the checksum at the start of each page.
 const CHECKSUM_LEN: usize = 4;
-/// Bytes of a sector that can lose its write.
+/// The sector size, which is the unit of a lost write.
 const SECTOR_LEN: usize = 512;
-/// Pages of a file made up; what follows them is ignored.
+/// The maximum number of pages in a forged file. The rest of the input is ignored.
 const MAX_PAGES: usize = 24;
-/// An index as the store wrote it, packed.
+/// A real index file, in the form that `pack_index` produces.
 const REAL: &[u8] = include_bytes!("../corpus/sealed_index_decode/real");
 /// Some events of [`REAL`], and one that is not there.
 const EVENTS: [u128; 7] = [1, 2, 3, 40, 150, 299, 9_999];
 /// Streams of [`REAL`], each in the partition that has it and in one that does not.
 const STREAMS: [(u16, &str); 6] = [(0, "a"), (1, "a"), (0, "b"), (1, "b"), (0, "e"), (1, "e")];
 
-/// Takes the first byte as a choice. 0: the others are damage to a real index. Else they are the pages of a file whose
-/// checksums hold, whatever it says: each page its length (two bytes) and that many bytes behind the checksum.
-/// With 2 that file is a run, with 3 a secondary index, else the index of one segment.
+/// Runs lookups on an index file that is built from the input. The first byte selects the mode.
+///
+/// With 0, the rest describes corruption of a real index. Otherwise it holds the pages of a forged file, which get
+/// valid checksums. Each page is a two-byte length and that many bytes of content. The file is a run (a merged index)
+/// with 2, a secondary index with 3, and otherwise the index of one segment.
 ///
 /// # Panics
 ///
-/// If a damaged index gives an answer that is neither a refusal nor the right one.
+/// Panics if a lookup in a corrupt index returns a wrong result instead of an error.
 pub fn sealed_index_decode(bytes: &[u8]) {
     match bytes.split_first() {
         None => {}
@@ -50,7 +52,7 @@ pub fn sealed_index_decode(bytes: &[u8]) {
     }
 }
 
-/// Packs an index file: no zeros behind what a page holds, no checksums.
+/// Converts an index file to a fuzz input by removing each page's checksum and trailing zeros.
 pub fn pack_index(file: &[u8]) -> Vec<u8> {
     let mut packed = vec![1];
     for page in file.chunks(PAGE_LEN) {
@@ -79,8 +81,9 @@ fn unpack(mut packed: &[u8]) -> Vec<u8> {
     file
 }
 
-/// Per eight bytes a page is damaged: which, how, where, and up to 32 bits that flip. Each page once: its checksum
-/// surely notices one such burst, but several may cancel each other out.
+/// Corrupts one page per eight bytes of `damage`, which give the page, the kind of corruption, the offset and up to 32
+/// bits to flip. Each page is corrupted only once: its checksum always detects one such burst, but several could cancel
+/// out.
 fn do_damage(file: &mut Vec<u8>, damage: &[u8]) {
     let original = file.clone();
     let pages = file.len() / PAGE_LEN;
@@ -111,7 +114,7 @@ fn do_damage(file: &mut Vec<u8>, damage: &[u8]) {
     }
 }
 
-/// Asks all files the same.
+/// Runs the same lookups on each file.
 fn ask<const N: usize>(files: [Vec<u8>; N]) -> [IndexAnswers; N] {
     let config = SimConfig { yields: Yields::Never, ..SimConfig::default() };
     run_with(1, config, |host| async move {
@@ -146,13 +149,13 @@ fn ask_as_secondary(pages: &[u8]) -> Option<usize> {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn the_secondary_index_of_the_corpus_gets_past_every_check() {
+    fn secondary_index_in_the_corpus_passes_validation() {
         let file = include_bytes!("../corpus/sealed_index_decode/secondary");
         assert!(super::ask_as_secondary(&file[1..]).unwrap() >= 4);
     }
 
     #[test]
-    fn the_run_of_the_corpus_gets_past_every_check() {
+    fn merged_index_in_the_corpus_passes_validation() {
         let run = include_bytes!("../corpus/sealed_index_decode/run");
         assert!(super::ask_as_run(&run[1..]).unwrap() > 30);
     }

@@ -7,7 +7,7 @@ use std::path::Path;
 use sierradb_io::sim::run;
 use sierradb_server::codecs::check_user_notes;
 
-/// The most notes of one input.
+/// The maximum number of notes per input.
 const MAX_NOTES: usize = 16;
 
 /// Stores the notes, and reads the users from them.
@@ -20,7 +20,7 @@ pub fn user_notes(bytes: &[u8]) {
         let mut pieces = note.splitn(2, |byte| *byte == b' ');
         Some((std::str::from_utf8(pieces.next()?).ok()?, pieces.next().unwrap_or_default()))
     });
-    // The log cannot hold other names.
+    // Event names in the log are 1 to 255 bytes long.
     let notes: Vec<_> = notes.filter(|(name, _)| (1..=255).contains(&name.len())).collect();
     run(0, |host| async move { check_user_notes(&host.boot(), Path::new("/data"), &notes).await });
 }

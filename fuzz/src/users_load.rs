@@ -7,12 +7,12 @@ use std::path::Path;
 use sierradb_io::sim::run;
 use sierradb_server::codecs::{UsersInput, check_users_file};
 
-/// Starts with the users that the bytes define, and makes their change.
+/// Loads the users that the input defines, and applies the input's change.
 ///
 /// # Panics
 ///
-/// If a byte order mark or CRLF changes the result, a change does more or less than it should, or losing the file opens
-/// the server.
+/// Panics if a byte order mark or CRLF changes the result, a change has the wrong effect, or losing the file disables
+/// authentication.
 pub fn users_load(bytes: &[u8]) {
     let mut parts = bytes.splitn(4, |byte| *byte == b'^');
     let file = parts.next().unwrap_or_default();

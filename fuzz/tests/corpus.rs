@@ -1,4 +1,4 @@
-//! Replays the corpora on stable, and inputs derived from each.
+//! Runs each fuzz target on its corpus and on mutations of it, without libFuzzer.
 
 use std::path::Path;
 
@@ -7,7 +7,7 @@ use sierradb_io::sim::search_size;
 
 /// Inputs that the long search derives from each corpus. The short search takes a tenth.
 const DERIVED_INPUTS: usize = 2000;
-/// The same of targets whose inputs are runs of the simulator.
+/// Replaces `DERIVED_INPUTS` for the targets in `RUNS`, where each input is a whole simulation.
 const DERIVED_RUNS: usize = 300;
 const RUNS: [&str; 3] = ["bundle_load", "disk_ops", "repro_load"];
 
@@ -22,7 +22,7 @@ fn corpus(name: &str) -> Vec<Vec<u8>> {
 }
 
 #[test]
-fn every_file_of_a_corpus_keeps_the_promises() {
+fn every_target_passes_on_its_corpus() {
     for (name, run) in TARGETS {
         let files = corpus(name);
         assert!(!files.is_empty(), "{name} has a corpus");
@@ -31,13 +31,13 @@ fn every_file_of_a_corpus_keeps_the_promises() {
 }
 
 #[test]
-fn inputs_derived_from_a_corpus_keep_the_promises() {
+fn every_target_passes_on_mutations_of_its_corpus() {
     for (name, run) in TARGETS {
         let files = corpus(name);
         let count = if RUNS.contains(&name) { DERIVED_RUNS } else { DERIVED_INPUTS };
         for seed in (0..).take(search_size(count / 10, count)) {
             let bytes = Mutator::new(seed).input(&files);
-            // The seed is enough to see it again.
+            // Catch the panic to report the seed, which reproduces the input.
             let outcome = std::panic::catch_unwind(|| run(&bytes));
             assert!(outcome.is_ok(), "{name}, seed {seed}: {}", bytes.escape_ascii());
         }
@@ -45,7 +45,7 @@ fn inputs_derived_from_a_corpus_keep_the_promises() {
 }
 
 #[test]
-fn derived_inputs_are_many_and_the_same_each_time() {
+fn mutated_inputs_are_varied_and_deterministic() {
     let files = corpus("command_parse");
     let inputs = |seeds: std::ops::Range<u64>| -> std::collections::BTreeSet<Vec<u8>> {
         seeds.map(|seed| Mutator::new(seed).input(&files)).collect()

@@ -1,19 +1,16 @@
-//! Monotonic time for timeouts and wall-clock time for timestamps, with no conversion between them.
-//!
-//! # Contract
-//! `now` never goes back within a boot. `wall` may jump and only stamps events; no decision compares it.
+//! Monotonic time for timeouts, and wall-clock time for timestamps.
 
 use std::ops::Add;
 use std::time::Duration;
 
 use crate::Fut;
 
-/// Nanoseconds since an arbitrary point of this boot.
+/// A monotonic instant, in nanoseconds since an arbitrary point in this boot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Mono(pub u64);
 
 impl Mono {
-    /// Time since `earlier`; zero if that lies ahead.
+    /// Returns the time since `earlier`, or zero if `earlier` is later than `self`.
     pub fn since(self, earlier: Self) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }
@@ -31,19 +28,23 @@ impl Add<Duration> for Mono {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct WallMs(pub u64);
 
-/// Clocks of one host.
+/// The monotonic clock and the wall clock of one host.
+///
+/// # Contract
+/// `now` never decreases within a boot. `wall` can jump, so it is meant for timestamps, and timeouts must not depend on
+/// it. Neither kind of time converts to the other.
 pub trait Clock: Send + Sync {
-    /// Monotonic time.
+    /// Returns the monotonic time.
     fn now(&self) -> Mono;
 
-    /// Wall time in milliseconds.
+    /// Returns the wall-clock time in milliseconds.
     fn wall(&self) -> WallMs;
 
-    /// Wall time in nanoseconds since 1970, as fine as the host has it.
+    /// Returns the wall-clock time in nanoseconds since 1970, at the host's resolution.
     fn wall_ns(&self) -> u64 {
         self.wall().0.saturating_mul(1_000_000)
     }
 
-    /// Ready once `now() >= deadline`.
+    /// Waits until `now() >= deadline`.
     fn sleep_until(&self, deadline: Mono) -> Fut<'_, ()>;
 }

@@ -1,14 +1,4 @@
-//! The file system traits, and their durability guarantees across a crash.
-//!
-//! # Contract
-//! * *Visibility.* A completed operation is seen by every later call on that host.
-//! * *Durability.* Bytes and length are durable once a `sync_data` **called after** the write completed returns
-//!   `Ok`; a name once `sync_dir` of its parent returns `Ok`; nothing else is. What was not durable survives a
-//!   crash whole, in part (per sector, per name) or not at all, in any order. `rename` replaces atomically.
-//! * *Cancellation.* A future dropped before its first poll had no effect; later its effect is unknown.
-//! * *Poisoning.* `Err` from `sync_data`, or [`DiskErrorKind::Io`] from a write, poisons the file: later writes
-//!   and syncs through any handle return [`DiskErrorKind::Poisoned`] until the process restarts; reads go on.
-//!   A sync is never retried.
+//! The file system traits and their errors. The `Disk` trait documents the durability contract.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -22,13 +12,13 @@ use crate::Fut;
 /// Future of a disk operation.
 pub type DiskFut<'a, T> = Fut<'a, Result<T, DiskError>>;
 
-/// A write that another thread may carry out and make durable, with what is done for it over there. None of that may wait
-/// for the disk or for another task. It is dropped before the write is ready.
+/// The callbacks of a combined write and sync, which may run on another thread. They must not wait for the disk or for
+/// another task. The value is dropped before the write's future completes.
 pub trait DurableWrite: Send {
-    /// Makes what is to be written. Called once, before anything is written.
+    /// Produces the buffers to write. Called once, before anything is written.
     fn make(&mut self) -> Vec<Bytes>;
 
-    /// All of it is durable. Not called after a failure.
+    /// Called once all buffers are durable. Not called after a failure.
     fn stored(&mut self) {}
 }
 
@@ -38,15 +28,32 @@ impl<Make: FnMut() -> Vec<Bytes> + Send> DurableWrite for Make {
     }
 }
 
-/// The directory tree.
+/// The file system of one machine.
+///
+/// # Contract
+/// These rules apply to `Disk` and to every `File` that it opens.
+///
+/// - **Visibility.** A completed operation is visible to every later call on the same machine. `rename` replaces its
+///   target atomically.
+/// - **Durability.** Bytes and the file length are durable once a `sync_data` that was *called after the write
+///   completed* returns `Ok`. A file name is durable once `sync_dir` on its parent returns `Ok`. Nothing else is
+///   durable. Other changes survive a crash fully, partly (per sector and per name) or not at all, in any order.
+/// - **Errors.** An error keeps its errno. After a failed write, the bytes in its range are undefined and all others
+///   are intact.
+/// - **Poisoning.** A failed `sync_data`, or a write that fails with [`DiskErrorKind::Io`], *poisons* the file. Later
+///   writes and syncs through any handle return [`DiskErrorKind::Poisoned`] until the process restarts. Reads still
+///   work. A failed sync is never retried.
+/// - **Cancellation.** A future that is dropped before its first poll has no effect, except that `begin_durable_write`
+///   may start when it is called. After the first poll, the effect of a dropped future is unknown. Buffers are owned,
+///   so dropping is memory-safe.
 pub trait Disk: Send + Sync {
     /// Opens or creates a file. A created name is durable after [`Disk::sync_dir`] of its parent.
     fn open<'a>(&'a self, path: &'a Path, options: OpenOptions) -> DiskFut<'a, Arc<dyn File>>;
 
-    /// Entries of `dir`, sorted by the bytes of their names.
+    /// Returns the entries of `dir`, sorted bytewise by name.
     fn list<'a>(&'a self, dir: &'a Path) -> DiskFut<'a, Vec<Entry>>;
 
-    /// Creates one directory; its parent must exist. `Exists` if the name is taken.
+    /// Creates one directory, whose parent must exist. Fails with `Exists` if the name is taken.
     fn create_dir<'a>(&'a self, dir: &'a Path) -> DiskFut<'a, ()>;
 
     /// Makes all names inside `dir` durable.
@@ -61,19 +68,20 @@ pub trait Disk: Send + Sync {
     /// Free and total bytes of the file system that holds `path`.
     fn space<'a>(&'a self, path: &'a Path) -> DiskFut<'a, Space>;
 
-    /// Takes the exclusive lock file at `path` (created if absent); `Locked` if another holder lives.
-    /// The lock ends with the drop of the handle or with its process.
+    /// Takes an exclusive lock on the file at `path`, which is created if it is missing. Fails with `Locked` if the
+    /// lock is held. The lock is released when it is dropped or its process ends.
     fn lock<'a>(&'a self, path: &'a Path) -> DiskFut<'a, DirLock>;
 
-    /// Holds the directory `dir`: `Locked` if somebody else does, whatever became of the files in it. While the handle
-    /// lives, every use of a name below `dir` fails once another directory has its place, see [`DiskError::is_stale`].
+    /// Locks the directory `dir` itself, so that deleting files in it does not affect the lock. Fails with `Locked` if
+    /// it is already held. If `dir` is moved or replaced while the lock is held, every operation on a path below it
+    /// fails; see [`DiskError::is_stale`].
     ///
-    /// Does nothing where only the holder can change names, as in a simulation.
+    /// The default does nothing, which suits disks that no other process can change, as in a simulation.
     fn hold_dir<'a>(&'a self, _dir: &'a Path) -> DiskFut<'a, DirLock> {
         Box::pin(async { Ok(DirLock::new(Box::new(()))) })
     }
 
-    /// The target of the symbolic link at `path`, as the link names it. `None` if `path` is no link or does not exist.
+    /// Returns the unresolved target of the symbolic link at `path`, or `None` if `path` is missing or not a link.
     fn read_link<'a>(&'a self, _path: &'a Path) -> DiskFut<'a, Option<PathBuf>> {
         Box::pin(async { Ok(None) })
     }
@@ -86,32 +94,36 @@ pub trait Disk: Send + Sync {
     }
 }
 
-/// An open file. Handles point at the file, not at its name: they outlive rename and remove.
+/// An open file. A handle refers to the file rather than its name, so it stays valid after a rename or removal.
+///
+/// The contract of `Disk` defines visibility, durability, poisoning and cancellation for these methods.
 #[expect(
     clippy::len_without_is_empty,
     reason = "an answer that waits for the disk; nobody asks whether a file is empty"
 )]
 pub trait File: Send + Sync {
-    /// Fills `buf` (its `len()` bytes) from `offset`; returns it truncated to what was read, and that count.
-    /// Short only at the end of the file.
+    /// Reads `buf.len()` bytes at `offset`. Returns the buffer, truncated to the bytes read, and their count. A read is
+    /// short only at the end of the file.
     fn read_at(&self, buf: BytesMut, offset: u64) -> Fut<'_, (BytesMut, Result<usize, DiskError>)>;
 
-    /// Reads only what needs no waiting (page cache). `Ok(None)` if the disk would have to be asked;
-    /// `Ok(Some(n))` with n < `buf.len()` only at the end of the file.
+    /// Reads from the page cache and never waits. Returns `Ok(None)` if the data would have to come from the device. A
+    /// read is short only at the end of the file.
     ///
     /// # Errors
-    /// As a read.
+    /// Fails in the same cases as `read_at`.
     fn try_read_at(&self, buf: &mut [u8], offset: u64) -> Result<Option<usize>, DiskError>;
 
-    /// Writes all of `bufs`, one after another, from `offset`. After an error the bytes of the range are unknown.
+    /// Writes all of `bufs` contiguously at `offset`. After an error, the bytes in that range are undefined and all
+    /// others are intact. An error of kind `Io` poisons the file.
     fn write_all_at(&self, bufs: Vec<Bytes>, offset: u64) -> DiskFut<'_, ()>;
 
-    /// Makes every write completed before the call, and the length, durable (fdatasync).
+    /// Makes the file length, and every write that completed before this call, durable (fdatasync). A failure poisons
+    /// the file and is never retried.
     fn sync_data(&self) -> DiskFut<'_, ()>;
 
-    /// Begins a [`File::write_all_at`] and a [`File::sync_data`] behind it, so that the caller can do something else
-    /// before it waits. Everything may begin at this call or when first polled. Dropped before it is ready, any of
-    /// it may be carried out or not; what is carried out is over before a [`DirLock`] of this disk is released.
+    /// Starts a [`File::write_all_at`] followed by a [`File::sync_data`], so that the caller can do other work before
+    /// awaiting them. They may start at this call or at the first poll. If the future is dropped early, any part of
+    /// them may still run, but it finishes before a [`DirLock`] of this disk is released.
     fn begin_durable_write(&self, write: Box<dyn DurableWrite>, offset: u64) -> DiskFut<'_, ()> {
         Box::pin(async move {
             let mut write = write;
@@ -131,57 +143,57 @@ pub trait File: Send + Sync {
     /// Length in bytes.
     fn len(&self) -> DiskFut<'_, u64>;
 
-    /// Cuts or extends (with zeros) to `len` bytes.
+    /// Truncates the file to `len` bytes, or extends it with zeros.
     fn set_len(&self, len: u64) -> DiskFut<'_, ()>;
 }
 
 /// How a file is opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OpenOptions {
-    /// Whether the name must exist, must not, or may.
+    /// Whether the file is opened, created, or either.
     pub mode: OpenMode,
     /// Whether writes are allowed.
     pub write: bool,
-    /// Reads would rather see the device than the page cache. That is advice: they may still show what a failed sync left in
-    /// memory alone, so nothing may rest on them.
+    /// Whether reads should bypass the page cache. This is only a hint: reads may still return data that a failed sync
+    /// left in memory only, so correctness must not depend on it.
     pub direct: bool,
 }
 
 impl OpenOptions {
-    /// An existing file, for reading.
+    /// Opens an existing file for reading.
     pub const READ: Self = Self { mode: OpenMode::Existing, write: false, direct: false };
-    /// An existing file, for reading and writing.
+    /// Opens an existing file for reading and writing.
     pub const WRITE: Self = Self { mode: OpenMode::Existing, write: true, direct: false };
-    /// A file that must not exist yet.
+    /// Creates a file that must not exist yet.
     pub const CREATE_NEW: Self = Self { mode: OpenMode::CreateNew, write: true, direct: false };
-    /// A file that may exist.
+    /// Opens a file for reading and writing, and creates it if it is missing.
     pub const OPEN_OR_CREATE: Self =
         Self { mode: OpenMode::OpenOrCreate, write: true, direct: false };
 }
 
-/// Whether the name must exist.
+/// Whether `open` requires an existing file or creates one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OpenMode {
-    /// `NotFound` if absent.
+    /// Fails with `NotFound` if the file is missing.
     Existing,
-    /// `Exists` if present.
+    /// Creates the file, and fails with `Exists` if it already exists.
     CreateNew,
-    /// Created if absent.
+    /// Creates the file if it is missing.
     OpenOrCreate,
 }
 
-/// One name in a directory.
+/// A directory entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
     /// File name without its directory.
     pub name: String,
-    /// What it is.
+    /// Whether the entry is a file or a directory.
     pub kind: EntryKind,
     /// Length in bytes; 0 for directories.
     pub len: u64,
 }
 
-/// What a directory entry is.
+/// The type of a directory entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum EntryKind {
     /// A regular file.
@@ -195,18 +207,18 @@ pub enum EntryKind {
 pub struct Space {
     /// Bytes an unprivileged process may still use.
     pub free_bytes: u64,
-    /// All bytes.
+    /// The total capacity in bytes.
     pub total_bytes: u64,
 }
 
-/// An exclusive lock, held until dropped.
+/// An exclusive lock, which is released when it is dropped or its process ends.
 pub struct DirLock {
     /// Released on drop.
     _held: Box<dyn Send + Sync>,
 }
 
 impl DirLock {
-    /// Wraps whatever an implementation releases on drop.
+    /// Wraps a guard that releases the lock when it is dropped.
     pub fn new(held: Box<dyn Send + Sync>) -> Self {
         Self { _held: held }
     }
@@ -218,49 +230,51 @@ impl fmt::Debug for DirLock {
     }
 }
 
-/// What failed, where, and the errno if the system gave one.
+/// A failed disk operation, with its path and its errno, if any.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{op} {path}{at}: {cause}", path = path.display(), at = display_offset(*offset), cause = display_cause(*op, *kind, *errno))]
 pub struct DiskError {
-    /// The operation tried.
+    /// The operation that failed.
     pub op: DiskOp,
-    /// On which file or directory.
+    /// The affected file or directory.
     pub path: PathBuf,
-    /// At which byte, where that makes sense.
+    /// The byte offset, for operations that have one.
     pub offset: Option<u64>,
-    /// Its class.
+    /// The category of the error.
     pub kind: DiskErrorKind,
     /// The system's error number.
     pub errno: Option<i32>,
 }
 
 impl DiskError {
-    /// Whether the device cannot read something: for the moment, or never again.
+    /// Returns whether a read failed with a device error, which may be transient or permanent.
     pub fn is_unreadable(&self) -> bool {
         self.op == DiskOp::Read && self.kind == DiskErrorKind::Io
     }
 
-    /// Whether the process, or the machine, may open no further file. Nothing was done, and it passes once others close
-    /// theirs.
+    /// Returns whether the process or the system is out of file descriptors. The operation had no effect, and can
+    /// succeed once other files are closed.
     pub fn lacks_handles(&self) -> bool {
         const ENFILE: i32 = 23;
         const EMFILE: i32 = 24;
         matches!(self.errno, Some(ENFILE | EMFILE))
     }
 
-    /// Whether another directory has the place of the one that was opened. Nothing was done.
+    /// Returns whether the locked directory was moved or replaced. The operation had no effect.
     pub fn is_stale(&self) -> bool {
         const ESTALE: i32 = 116;
         self.errno == Some(ESTALE)
     }
 
-    /// Whether a file would be longer than the system allows this process. Nothing was done, and it stays so.
+    /// Returns whether the file would exceed the process's file size limit. The operation had no effect, and retrying
+    /// does not help.
     pub fn exceeds_file_size(&self) -> bool {
         const EFBIG: i32 = 27;
         self.errno == Some(EFBIG)
     }
 
-    /// Whether the file system has no way to sync a directory, as some network and FUSE mounts. It stays so.
+    /// Returns whether the file system does not support syncing directories, like some network and FUSE mounts.
+    /// Retrying does not help.
     pub fn cannot_sync_directories(&self) -> bool {
         is_dir_sync_unsupported(self.op, self.errno)
     }
@@ -281,7 +295,7 @@ fn display_cause(op: DiskOp, kind: DiskErrorKind, errno: Option<i32>) -> String 
             "this file system cannot sync directories (os error {n}), so a power loss could lose new files; use a directory \
              on a local file system such as ext4 or XFS"
         ),
-        // "failed" helps nobody who passed a file for a directory; the system has words for it.
+        // Use the system's message, such as "Not a directory", because `Other` only prints "failed".
         (DiskErrorKind::Other, Some(n)) => std::io::Error::from_raw_os_error(n).to_string(),
         (_, Some(n)) => format!("{kind} (os error {n})"),
         (_, None) => kind.to_string(),
@@ -334,9 +348,9 @@ impl fmt::Display for DiskOp {
 /// Class of a disk error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DiskErrorKind {
-    /// No such name.
+    /// The file or directory does not exist.
     NotFound,
-    /// The name is taken.
+    /// The file or directory already exists.
     Exists,
     /// The file system, or the quota, is full.
     NoSpace,
@@ -372,7 +386,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_error_says_what_is_wrong_even_if_its_class_has_no_name() {
+    fn unclassified_errors_display_the_os_message() {
         let text = |kind, errno| {
             let path = PathBuf::from("d/LOCK");
             DiskError { op: DiskOp::Lock, path, offset: None, kind, errno }.to_string()

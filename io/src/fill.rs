@@ -1,9 +1,9 @@
 //! Fills a buffer with repeated reads, and interprets a read that returns no bytes.
 //!
-//! By its usual meaning that is the end of the file. But a read that may not wait brings nothing in the middle of a file,
-//! too, on Linux 5.9 and 5.10 (manual page of `preadv2`, section BUGS). So only the file's length tells its end.
+//! An empty read usually means the end of the file. On Linux 5.9 and 5.10, however, a non-blocking read can also return
+//! 0 in the middle of a file (see BUGS in `man preadv2`). Only the file's length reliably marks its end.
 
-/// Fills `buf` from `offset` on by calls of `read`, until one of them brings nothing. How many bytes came.
+/// Calls `read`, starting at `offset`, until `buf` is full or a call returns 0. Returns the number of bytes read.
 pub(crate) fn fill<E>(
     buf: &mut [u8],
     offset: u64,
@@ -19,12 +19,13 @@ pub(crate) fn fill<E>(
     Ok(done)
 }
 
-/// Whether `count` of `wanted` bytes at `offset` are all that a file of `len` bytes has there.
+/// Returns whether a read of `count` bytes at `offset` is complete: it got all `wanted` bytes, or reached the file
+/// length `len`.
 pub(crate) fn is_all((count, wanted): (usize, usize), offset: u64, len: u64) -> bool {
     count >= wanted || behind(offset, count) >= len
 }
 
-/// The offset behind `count` bytes at `offset`.
+/// Returns `offset + count`, saturating.
 pub(crate) fn behind(offset: u64, count: usize) -> u64 {
     offset.saturating_add(u64::try_from(count).unwrap_or(u64::MAX))
 }
@@ -36,7 +37,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_buffer_is_filled_piece_by_piece_until_a_call_brings_nothing() {
+    fn fill_reads_until_the_buffer_is_full_or_a_read_returns_zero() {
         let filled = |pieces: &[usize]| {
             let mut left = pieces.iter();
             let mut buf = [0; 8];
@@ -53,7 +54,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_more_is_the_end_only_where_the_file_ends() {
+    fn a_short_read_is_complete_only_at_the_end_of_the_file() {
         assert!(is_all((10, 10), 0, 100));
         assert!(!is_all((0, 10), 0, 100));
         assert!(!is_all((9, 10), 90, 100));

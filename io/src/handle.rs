@@ -11,7 +11,8 @@ use crate::{Clock, Disk, Entropy, Net, Probe, Site, Spawner};
 /// A boxed future that may be sent between threads.
 pub type Fut<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// The outside world: first argument of every constructor above this crate.
+/// A cheaply cloned handle to everything outside the process. Constructors in other crates take it as their first
+/// argument.
 #[derive(Clone)]
 pub struct Io {
     disk: Arc<dyn Disk>,
@@ -23,7 +24,7 @@ pub struct Io {
 }
 
 impl Io {
-    /// Puts a world together. Production passes no probe.
+    /// Creates a handle from the given implementations, without a probe, as in production.
     pub fn new(
         disk: Arc<dyn Disk>,
         net: Arc<dyn Net>,
@@ -34,69 +35,70 @@ impl Io {
         Self { disk, net, clock, entropy, spawner, probe: None }
     }
 
-    /// The same world watched and steered by `probe`; only the simulation does this.
+    /// Attaches `probe`, through which the simulator observes and perturbs the code.
     #[must_use]
     pub fn with_probe(mut self, probe: Arc<dyn Probe>) -> Self {
         self.probe = Some(probe);
         self
     }
 
-    /// The same world with another disk, for wrappers that count or slow.
+    /// Replaces the disk, for example with a wrapper that counts or delays operations.
     #[must_use]
     pub fn with_disk(mut self, disk: Arc<dyn Disk>) -> Self {
         self.disk = disk;
         self
     }
 
-    /// The same world with other sockets: those of a network that connects several simulated machines.
+    /// Replaces the network, for example with one that connects several simulated machines.
     #[must_use]
     pub fn with_net(mut self, net: Arc<dyn Net>) -> Self {
         self.net = net;
         self
     }
 
-    /// The same with another clock.
+    /// Replaces the clock.
     #[must_use]
     pub fn with_clock(mut self, clock: Arc<dyn Clock>) -> Self {
         self.clock = clock;
         self
     }
 
-    /// Files and directories.
+    /// Returns the file system.
     pub fn disk(&self) -> &dyn Disk {
         self.disk.as_ref()
     }
 
-    /// Client sockets.
+    /// Returns the network.
     pub fn net(&self) -> &dyn Net {
         self.net.as_ref()
     }
 
-    /// Monotonic and wall time.
+    /// Returns the monotonic and wall clocks.
     pub fn clock(&self) -> &dyn Clock {
         self.clock.as_ref()
     }
 
-    /// Keyed random streams.
+    /// Returns the source of randomness.
     pub fn entropy(&self) -> &dyn Entropy {
         self.entropy.as_ref()
     }
 
-    /// Tasks and dedicated threads.
+    /// Returns the spawner of tasks and dedicated threads.
     pub fn spawner(&self) -> &dyn Spawner {
         self.spawner.as_ref()
     }
 
-    /// Waits `duration` of this world's monotonic time.
+    /// Sleeps for `duration` on the monotonic clock.
     pub async fn sleep(&self, duration: Duration) {
         self.clock.sleep_until(self.clock.now() + duration).await;
     }
 
-    /// Runs `f` for at most `limit`; `None` if it did not finish. A dropped `f` has an unknown effect.
+    /// Runs `f` for at most `limit`. On timeout, returns `None` and drops `f`, whose effect is then unknown. A ready
+    /// result takes precedence over an expired deadline.
     pub async fn timeout<T>(&self, limit: Duration, f: impl Future<Output = T>) -> Option<T> {
         let deadline = self.clock.now() + limit;
         tokio::select! {
-            biased; // the work first: a result that is there is never thrown away for its deadline
+            biased; // prefer a ready result to an expired deadline
             done = f => Some(done),
             () = self.clock.sleep_until(deadline) => None,
         }
@@ -109,14 +111,15 @@ impl Io {
         }
     }
 
-    /// A place where races matter: the simulation may yield or wait here.
+    /// Marks a race-prone point, where the simulator may yield or sleep.
     pub async fn chaos(&self, site: Site) {
         if let Some(probe) = &self.probe {
             probe.chaos(site).await;
         }
     }
 
-    /// `usual` in production; the simulation may return odd values of at least `min`.
+    /// Returns a size or timeout. It is `usual` in production, while the simulator may choose an unusual value of at
+    /// least `min`.
     pub fn knob(&self, site: Site, usual: u64, min: u64) -> u64 {
         match &self.probe {
             Some(probe) => probe.knob(site, usual, min).max(min),
@@ -124,13 +127,14 @@ impl Io {
         }
     }
 
-    /// Whether a deliberate bug is switched on; use [`mutant!`](crate::mutant), which is constant in products.
+    /// Returns whether a deliberate bug is enabled. Prefer [`mutant!`](crate::mutant), which is a constant `false` in
+    /// production builds.
     #[cfg(feature = "mutants")]
     pub fn mutant(&self, name: &'static str) -> bool {
         self.probe.as_ref().is_some_and(|probe| probe.mutant(name))
     }
 
-    /// A fact for the trace and the checkers of the simulation.
+    /// Records an event for the simulator's trace and checkers.
     pub fn event(&self, kind: &'static str, fields: &[(&'static str, u64)]) {
         if let Some(probe) = &self.probe {
             probe.event(kind, fields);

@@ -5,7 +5,7 @@
 //!
 //! # Contents
 //! - `handle` defines [`Io`], which other crates take as the first argument of their constructors.
-//! - `disk`, `net`, `clock`, `prng` and `task` define the traits. Their module comments state the contracts that every
+//! - `disk`, `net`, `clock`, `prng` and `task` define the traits. Each trait documents the contract that every
 //!   implementation must meet. `link` does the same for messages between cluster nodes.
 //! - `probe` provides the hooks through which the simulator observes the code and enables deliberate bugs.
 //! - `replace` replaces a small file atomically, `fill` completes short reads, and `map` is a hash map with a deterministic

@@ -1,35 +1,38 @@
-//! Named bounds of this crate.
+//! The queue sizes, thread counts and timeouts of this crate.
 
 use std::time::Duration;
 
-/// Page-cache misses waiting for a reader thread; beyond it the reading task waits.
+/// The maximum number of reads queued for the reader threads. Further reads wait for room.
 pub const READ_QUEUE: usize = 256;
 
-/// Reader threads unless configured otherwise.
+/// The default number of reader threads.
 pub const READ_THREADS: usize = 8;
 
-/// Durable writes begun and waiting for a thread; beyond it whoever begins one carries it out on the spot.
+/// The maximum number of durable writes queued for the sync threads. Further writes run on the caller's thread.
 pub const SYNC_QUEUE: usize = 64;
 
-/// Threads that carry out durable writes begun by others: so many files are synced at a time.
+/// The number of threads for background durable writes, which limits how many of them sync concurrently.
 pub const SYNC_THREADS: usize = 8;
 
-/// How long the release of a directory's lock waits for writes that nobody waits for; then it is released behind them.
+/// How long dropping a directory lock waits for abandoned in-flight writes. After that, the drop returns and the lock
+/// is released when they finish.
 pub const LOCK_RELEASE_WAIT: Duration = Duration::from_secs(1);
 
-/// How long a log line is waited for when nobody takes it; further ones are lost at once until somebody does.
+/// How long a log write waits for a blocked output. After that, lines are dropped immediately until the output accepts
+/// data again.
 pub const LOG_PATIENCE: Duration = Duration::from_millis(100);
 
-/// Bytes that a pipe takes whole once it takes any (`PIPE_BUF`).
+/// The largest write that a pipe accepts atomically (`PIPE_BUF`).
 pub const LOG_PIECE_BYTES: usize = 4_096;
 
 /// Connections the kernel holds for a listener that has not yet accepted them; more are refused or retried.
 pub const LISTEN_BACKLOG: u32 = 1_024;
 
-/// Idle seconds after which a stream asks whether its peer is still there.
+/// The idle time after which a socket sends TCP keepalive probes.
 pub const KEEPALIVE_SECS: u32 = 300;
 
-/// Unsynced changes a simulated file keeps apart; beyond it the older half counts as written back by the kernel.
+/// The maximum number of unsynced changes tracked per simulated file. Beyond it, the older half counts as written back
+/// by the kernel.
 #[cfg(feature = "sim")]
 pub const SIM_PENDING_CHANGES: usize = 4_096;
 
@@ -41,6 +44,6 @@ pub const SIM_ACCEPT_QUEUE: usize = 128;
 #[cfg(feature = "sim")]
 pub const SIM_STREAM_BYTES: usize = 65_536;
 
-/// Simulated time after which [`sim::run`](crate::sim::run) takes its body for stuck.
+/// The simulated time after which [`sim::run`](crate::sim::run) considers its future stuck.
 #[cfg(feature = "sim")]
 pub const SIM_RUN_LIMIT: Duration = Duration::from_secs(24 * 3_600);

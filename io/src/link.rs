@@ -1,8 +1,4 @@
 //! The interface for sending frames between cluster nodes.
-//!
-//! # Contract
-//! FIFO without duplicates per (peer, class, epoch); nothing of an epoch arrives after its `Down`; `Down` loses an
-//! unknown suffix; identity is proven before `Up`; queues are bounded (`Full`).
 
 use std::net::SocketAddr;
 
@@ -10,123 +6,129 @@ use bytes::Bytes;
 
 use crate::Fut;
 
-/// A node of the cluster: node index + 1.
+/// The id of a cluster node, which is its index plus 1.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeId(pub u32);
 
-/// One life of a link; a reconnect begins another.
+/// Identifies one lifetime of a link. Each reconnection starts a new epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LinkEpoch(pub u64);
 
-/// What travels, and how it is queued.
+/// The traffic class of a frame. Each class has its own queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Class {
     /// Consensus messages: small, dropped when late.
     Raft,
-    /// Requests and their answers.
+    /// Requests and their replies.
     Rpc,
-    /// Segments and watched frames.
+    /// Large transfers, such as segments.
     Bulk,
 }
 
-/// What a link tells its owner.
+/// A connection change or an incoming frame.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LinkEvent {
-    /// The peer is there and has proven who it is.
+    /// A peer has connected, and its identity has been verified.
     Up {
-        /// Which peer.
+        /// The peer that connected.
         peer: NodeId,
-        /// From this epoch on.
+        /// The epoch of the new connection.
         epoch: LinkEpoch,
     },
-    /// The connection is gone, with an unknown suffix of what was sent.
+    /// A connection has closed. An unknown number of its last frames are lost.
     Down {
-        /// Which peer.
+        /// The peer that disconnected.
         peer: NodeId,
         /// The epoch that ended.
         epoch: LinkEpoch,
     },
-    /// One frame.
+    /// A frame has arrived.
     Frame {
-        /// Its sender.
+        /// The sender.
         peer: NodeId,
-        /// The epoch it was sent in.
+        /// The epoch in which the frame was sent.
         epoch: LinkEpoch,
-        /// Its class.
+        /// The traffic class.
         class: Class,
-        /// Its content.
+        /// The payload.
         body: Bytes,
     },
 }
 
-/// What the peer on a link has proven beside its number.
+/// The credential that a peer has authenticated with, in addition to its node id.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Proof {
-    /// It has the secret part of this key.
+    /// The peer holds the private key for this public key.
     Key(String),
-    /// Nothing: links of this kind have no keys.
+    /// The transport does not use keys.
     Nothing,
-    /// The link has ended, and nobody can tell any more.
+    /// The link has closed, so the peer's key is no longer known.
     Gone,
 }
 
 /// Why a frame was not queued.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum SendError {
-    /// No connection.
+    /// The peer is not connected.
     #[error("no connection to the peer")]
     Down,
-    /// The class' queue is full.
+    /// The send queue of the frame's class is full.
     #[error("the send queue for the peer is full")]
     Full,
-    /// Larger than a frame may be.
+    /// The frame exceeds the size limit.
     #[error("the frame is too large")]
     TooLarge,
 }
 
-/// Connections to all other nodes. Made by the server from its configuration and passed beside `Io`.
+/// The connections to all other nodes. The server builds the link from its settings and passes it alongside `Io`.
+///
+/// # Contract
+/// - Frames arrive in order and without duplicates for each peer, class and *epoch* (one lifetime of a link).
+/// - After `Down`, no frame of that epoch arrives, and an unknown number of its last frames are lost.
+/// - The peer's identity is verified before `Up`.
+/// - Queues are bounded, and `try_send` reports `Full`.
 pub trait ClusterLink: Send + Sync {
-    /// This node.
+    /// Returns the id of this node.
     fn local(&self) -> NodeId;
 
-    /// Names all other members. An empty address leaves the known one as it is.
+    /// Sets the ids and addresses of all other members. An empty address keeps the previously known one.
     fn set_peers(&self, peers: &[(NodeId, String)]);
 
     /// Queues a frame without waiting.
     ///
     /// # Errors
-    /// [`SendError`]; the frame was not queued.
+    /// Fails with a [`SendError`] if the frame was not queued.
     fn try_send(&self, peer: NodeId, class: Class, body: Bytes) -> Result<(), SendError>;
 
     /// Waits until the class' queue to `peer` has room.
     fn ready(&self, peer: NodeId, class: Class) -> Fut<'_, ()>;
 
-    /// The next event.
+    /// Waits for the next connection change or frame.
     fn recv(&self) -> Fut<'_, LinkEvent>;
 
-    /// Where other nodes connect to this one, if they need an address.
+    /// Returns the address on which this node accepts peers, if the transport has one.
     fn listens(&self) -> Option<SocketAddr> {
         None
     }
 
-    /// Where a peer that is connected can be reached, as [`set_peers`](Self::set_peers) takes it.
+    /// Returns the address of a connected peer, in the format of [`set_peers`](Self::set_peers).
     fn address_of(&self, _peer: NodeId) -> Option<String> {
         None
     }
 
-    /// What the peer of this epoch has proven.
+    /// Returns the credential that the peer authenticated with in this epoch.
     fn proof_of(&self, _peer: NodeId, _epoch: LinkEpoch) -> Proof {
         Proof::Nothing
     }
 
-    /// Whether this process only waits to become the node of its number. Then its connections replace none of another
-    /// process with that number.
+    /// Sets whether this process is still waiting to take over its node id. While it is, its connections do not replace
+    /// those of another process with the same id.
     fn set_waiting(&self, _is_waiting: bool) {}
 
-    /// Marks the peer of this epoch as trusted. While it stays alive, another process with its number gets no link, and is
-    /// sent `for_rivals` as frames of [`Class::Rpc`].
+    /// Marks the peer of this epoch as trusted. While it stays alive, another process with the same node id gets no
+    /// link, and is sent `for_rivals` as frames of [`Class::Rpc`].
     fn accept_peer(&self, _peer: NodeId, _epoch: LinkEpoch, _for_rivals: Vec<Bytes>) {}
 
-    /// Marks the peer of this epoch as refused, so that another process with its number may take over the link.
+    /// Marks the peer of this epoch as refused, so that another process with the same node id may take over the link.
     fn refuse_peer(&self, _peer: NodeId, _epoch: LinkEpoch) {}
 }

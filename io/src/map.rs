@@ -3,7 +3,7 @@
 use foldhash::quality::FixedState;
 use indexmap::IndexMap;
 
-/// Hash map with the order of insertion; use it where `std`'s map would bring an order nobody can repeat.
+/// A hash map that iterates in insertion order. Use it instead of `HashMap`, whose order is not reproducible.
 pub type Map<K, V> = IndexMap<K, V, FixedState>;
 
 /// An empty map whose hashes depend on `key`.

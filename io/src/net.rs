@@ -1,8 +1,4 @@
-//! Stream sockets.
-//!
-//! # Contract
-//! `connect` and streams have no deadline of their own and may stay half-open for ever, so every request and
-//! subscription has one. `Ok` from a write says nothing about delivery.
+//! The traits for TCP sockets, and their errors.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -14,12 +10,16 @@ use crate::Fut;
 /// Future of a network operation.
 pub type NetFut<'a, T> = Fut<'a, Result<T, NetError>>;
 
-/// Sockets.
+/// Opens TCP sockets and resolves host names.
+///
+/// # Contract
+/// `connect` and streams have no timeout of their own and can stay half-open forever, so every request and subscription
+/// must set one. A successful write does not imply delivery.
 pub trait Net: Send + Sync {
     /// Listens on `addr`; port 0 picks a free one.
     fn bind(&self, addr: SocketAddr) -> NetFut<'_, Box<dyn Listener>>;
 
-    /// As [`Net::bind`], but an IPv6 address never takes IPv4 connections.
+    /// Like [`Net::bind`], but an IPv6 address never accepts IPv4 connections.
     fn bind_one_family(&self, addr: SocketAddr) -> NetFut<'_, Box<dyn Listener>> {
         self.bind(addr)
     }
@@ -27,31 +27,31 @@ pub trait Net: Send + Sync {
     /// Connects to a host name or address.
     fn connect<'a>(&'a self, host: &'a str, port: u16) -> NetFut<'a, Box<dyn Stream>>;
 
-    /// Addresses of a host name, in the resolver's order; at least one.
+    /// Resolves a host name to at least one address, in the resolver's order.
     fn resolve<'a>(&'a self, host: &'a str, port: u16) -> NetFut<'a, Vec<SocketAddr>>;
 }
 
 /// A listening socket.
 pub trait Listener: Send + Sync {
-    /// The next connection.
+    /// Accepts the next connection, and returns it with the peer's address.
     fn accept(&self) -> NetFut<'_, (Box<dyn Stream>, SocketAddr)>;
 
-    /// Takes the next connection only to tell it why and hang up, with a descriptor that is kept for this. To be called when
-    /// there is no other: [`NetErrorKind::Exhausted`]. False if nobody could be told.
+    /// Accepts the next connection with a reserved file descriptor, sends it `why` and closes it. Call this after
+    /// [`NetErrorKind::Exhausted`]. Returns whether `why` was sent.
     fn turn_away(&self, _why: &'static [u8]) -> Fut<'_, bool> {
         Box::pin(std::future::ready(false))
     }
 
-    /// Where it listens, with the real port.
+    /// Returns the bound address, with the actual port if port 0 was requested.
     fn local_addr(&self) -> SocketAddr;
 }
 
-/// A connected socket.
+/// A connected socket. It has no timeout and can stay half-open forever. A successful write does not imply delivery.
 pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {
-    /// The other end.
+    /// Returns the remote address.
     fn peer_addr(&self) -> SocketAddr;
 
-    /// This end.
+    /// Returns the local address.
     fn local_addr(&self) -> SocketAddr;
 
     /// Switches Nagle's delay off (`true`) or on; best effort.
@@ -60,19 +60,19 @@ pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {
     /// Sends keep-alive probes after this many idle seconds; best effort.
     fn set_keepalive_secs(&self, secs: u32);
 
-    /// Takes no more writes while about this many bytes have not been sent yet; best effort.
+    /// Makes writes wait while about this many bytes are unsent; best effort.
     fn set_max_unsent_bytes(&self, _bytes: u32) {}
 }
 
-/// What failed on a socket.
+/// A failed network operation.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{op} {addr}: {kind}", addr = if addr.is_empty() { "socket" } else { addr })]
 pub struct NetError {
-    /// What was tried: `bind`, `accept`, `connect`, `resolve`.
+    /// The operation that failed: `bind`, `accept`, `connect` or `resolve`.
     pub op: &'static str,
-    /// With which address.
+    /// The address that the operation used.
     pub addr: String,
-    /// Its class.
+    /// The category of the error.
     pub kind: NetErrorKind,
     /// The system's error number.
     pub errno: Option<i32>,
@@ -85,17 +85,17 @@ pub enum NetErrorKind {
     AddressInUse,
     /// The address is not one of this machine, or not permitted.
     AddressUnavailable,
-    /// Nobody listens there.
+    /// The connection was refused, because nothing listens at the address.
     Refused,
     /// The connection was reset or is gone.
     Reset,
-    /// No answer in time.
+    /// The operation timed out.
     TimedOut,
     /// The name does not resolve.
     UnknownHost,
-    /// Out of descriptors or memory; may pass.
+    /// The system is out of file descriptors or memory, which may be temporary.
     Exhausted,
-    /// Anything else, in the system's words.
+    /// Any other error, with the system's message.
     Other(String),
 }
 

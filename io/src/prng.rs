@@ -1,40 +1,44 @@
-//! Randomness in keyed streams: the same root, component and key give the same sequence whatever others draw, so
-//! removing one draw moves no other.
+//! Random numbers in independent keyed streams, so that adding or removing a draw in one stream affects no other.
 
 use rand_core::{Rng, SeedableRng};
 use rand_xoshiro::Xoshiro256PlusPlus;
 
-/// Source of random streams.
+/// A source of random number streams and of secret bytes.
+///
+/// # Contract
+/// The same root seed, component and key give the same sequence, regardless of other draws. On a real machine, each
+/// process has a random root seed. Secrets and unguessable ids must come from `fill_secret`.
 pub trait Entropy: Send + Sync {
-    /// The stream of `component` number `key`. One stream per purpose.
+    /// Returns the generator for `component` and `key`. Use a separate stream for each purpose.
     fn stream(&self, component: &'static str, key: u64) -> Prng;
 
-    /// Bytes nobody may guess (ids, keys). On the machine: from the operating system.
+    /// Fills `buf` with unpredictable bytes, for ids and keys. In production, they come from the operating system.
     fn fill_secret(&self, buf: &mut [u8]);
 }
 
-/// One stream: xoshiro256++ (Blackman and Vigna). Fast and even; not for secrets.
+/// A xoshiro256++ generator (Blackman and Vigna). It is fast and uniform, but not suitable for secrets.
 #[derive(Debug, Clone)]
 pub struct Prng(Xoshiro256PlusPlus);
 
 impl Prng {
-    /// The stream of a 64-bit seed, spread by SplitMix64.
+    /// Creates a generator from a 64-bit seed, which is expanded with SplitMix64.
     pub fn new(seed: u64) -> Self {
         Self(Xoshiro256PlusPlus::seed_from_u64(seed))
     }
 
-    /// 64 even bits.
+    /// Returns 64 uniformly random bits.
     pub fn next_u64(&mut self) -> u64 {
         self.0.next_u64()
     }
 
-    /// An even number below `bound`; 0 if `bound` is 0. Bias below 2^-64·bound (Lemire's multiplication).
+    /// Returns a uniform number below `bound`, or 0 if `bound` is 0. Lemire's multiplication keeps the bias below
+    /// `bound / 2^64`.
     pub fn below(&mut self, bound: u64) -> u64 {
         let wide = u128::from(self.next_u64()) * u128::from(bound);
         u64::try_from(wide >> 64).unwrap_or(0)
     }
 
-    /// An even number in `low..=high`; `low` if the range is empty.
+    /// Returns a uniform number in `low..=high`, or `low` if the range is empty.
     pub fn between(&mut self, low: u64, high: u64) -> u64 {
         match high.checked_sub(low) {
             Some(u64::MAX) => self.next_u64(),
@@ -43,18 +47,18 @@ impl Prng {
         }
     }
 
-    /// True `numerator` times in `denominator`.
+    /// Returns true with probability `numerator / denominator`.
     pub fn chance(&mut self, numerator: u64, denominator: u64) -> bool {
         self.below(denominator) < numerator
     }
 
-    /// One of `items`; `None` if there are none.
+    /// Returns a random item, or `None` if `items` is empty.
     pub fn pick<'a, T>(&mut self, items: &'a [T]) -> Option<&'a T> {
         let len = u64::try_from(items.len()).unwrap_or(u64::MAX);
         items.get(usize::try_from(self.below(len)).unwrap_or(0))
     }
 
-    /// Fills `buf` with even bytes.
+    /// Fills `buf` with random bytes.
     pub fn fill(&mut self, buf: &mut [u8]) {
         self.0.fill_bytes(buf);
     }
@@ -72,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn bounds_hold_at_their_edges() {
+    fn draws_handle_empty_small_and_full_ranges() {
         let mut prng = Prng::new(1);
         assert_eq!(prng.below(0), 0);
         assert_eq!(prng.below(1), 0);

@@ -9,12 +9,12 @@ use crate::Fut;
 pub struct Site(&'static str);
 
 impl Site {
-    /// A place called `name`, as `recovery.torn_tail_zeroed`.
+    /// Creates a site with a name such as `recovery.torn_tail_zeroed`.
     pub const fn new(name: &'static str) -> Self {
         Self(name)
     }
 
-    /// The name given.
+    /// Returns the site's name.
     pub const fn name(self) -> &'static str {
         self.0
     }
@@ -34,7 +34,7 @@ macro_rules! site {
     };
 }
 
-/// A deliberate bug: `false` unless feature `mutants` is on and the probe enables it.
+/// Evaluates to whether a deliberate bug is enabled, which requires the feature `mutants` and a probe that selects it.
 ///
 /// `if mutant!(io, skip_sync) { … }`
 #[cfg(feature = "mutants")]
@@ -45,7 +45,8 @@ macro_rules! mutant {
     };
 }
 
-/// A deliberate bug: the constant `false` in every product build.
+/// Evaluates to whether a deliberate bug is enabled. Without the feature `mutants`, as in production, it is the
+/// constant `false`.
 #[cfg(not(feature = "mutants"))]
 #[macro_export]
 macro_rules! mutant {
@@ -55,8 +56,8 @@ macro_rules! mutant {
     }};
 }
 
-/// A deliberate bug as it was when something was made, for code that has no [`Io`](crate::Io) at hand. Make it with
-/// [`mutant_flag!`](crate::mutant_flag). Without feature `mutants` it has no size and is never on.
+/// Stores whether a deliberate bug is enabled, for code without access to an [`Io`](crate::Io). Create it with
+/// [`mutant_flag!`](crate::mutant_flag). Without the feature `mutants`, it is zero-sized and always off.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct MutantFlag {
     #[cfg(feature = "mutants")]
@@ -64,7 +65,7 @@ pub struct MutantFlag {
 }
 
 impl MutantFlag {
-    /// A flag that is on if `is_on`, in builds with feature `mutants`.
+    /// Creates a flag. `is_on` is ignored without the feature `mutants`.
     #[inline]
     pub const fn new(is_on: bool) -> Self {
         #[cfg(not(feature = "mutants"))]
@@ -85,7 +86,7 @@ impl MutantFlag {
     }
 }
 
-/// Whether a deliberate bug is on, to be kept: `trusts: mutant_flag!(io, no_body_crc)`.
+/// Captures whether a deliberate bug is enabled in a `MutantFlag`: `trusts: mutant_flag!(io, no_body_crc)`.
 #[macro_export]
 macro_rules! mutant_flag {
     ($io:expr, $name:ident) => {
@@ -93,20 +94,23 @@ macro_rules! mutant_flag {
     };
 }
 
-/// The simulation's ear and hand inside the product. Production has none.
+/// The hooks through which the simulator observes and perturbs the product.
+///
+/// A probe provides coverage marks, unusual values for sizes and timeouts (`Io::knob`), delays at race-prone points
+/// (`Io::chaos`), deliberate bugs and trace events. There is no probe in production.
 pub trait Probe: Send + Sync {
-    /// A rare branch was reached.
+    /// Records that a rare branch was reached.
     fn mark(&self, site: Site);
 
-    /// A seeded yield or delay.
+    /// May yield or sleep at a race-prone point, depending on the seed.
     fn chaos(&self, site: Site) -> Fut<'_, ()>;
 
-    /// A value for a tunable, at least `min`.
+    /// Returns the value of a size or timeout: `usual`, or an unusual value of at least `min`.
     fn knob(&self, site: Site, usual: u64, min: u64) -> u64;
 
     /// Whether the deliberate bug `name` (with its `mutant/` prefix) is on in this run.
     fn mutant(&self, name: &'static str) -> bool;
 
-    /// A fact for trace and checkers.
+    /// Records an event for the trace and the checkers.
     fn event(&self, kind: &'static str, fields: &[(&'static str, u64)]);
 }

@@ -5,15 +5,15 @@ use std::sync::Arc;
 
 use crate::Fut;
 
-/// Asks tasks to stop: cloned, cancelled once, awaited by many.
+/// A cloneable shutdown signal, which is cancelled once and awaited by many tasks.
 pub type Shutdown = tokio_util::sync::CancellationToken;
 
 /// Name of a task, for traces, counters and thread names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TaskName {
-    /// What it does, as `writer`.
+    /// The task's role, such as `writer`.
     pub role: &'static str,
-    /// Which one.
+    /// Distinguishes tasks with the same role.
     pub key: u64,
 }
 
@@ -24,33 +24,37 @@ impl fmt::Display for TaskName {
 }
 
 /// Starts tasks.
+///
+/// # Contract
+/// - Only a `dedicated` task may block its thread, except that a `syncing` task may block for a write and its sync.
+/// - A panic ends a server's process, ends only the task in an embedded store, and is a violation in the simulator.
+/// - `Task::cancel` drops a task at its next suspension point.
 pub trait Spawner: Send + Sync {
-    /// Runs `body` among the other tasks; it must never block its thread. A panic ends the process in production
-    /// and is a violation in simulation.
+    /// Runs `body` on the shared runtime. It must never block its thread.
     fn spawn(&self, name: TaskName, body: Fut<'static, ()>) -> Task;
 
-    /// Runs `body` on a thread of its own, which it may block. In the simulation an ordinary task.
+    /// Runs `body` on its own thread, which it may block. In the simulator, it is an ordinary task.
     fn dedicated(&self, name: TaskName, body: Fut<'static, ()>) -> Task;
 
-    /// Runs `body`, which blocks its thread for as long as one write and one sync take, and no longer. Where the disk
-    /// is fast and cores are few, it may run among the other tasks: then no append changes threads. Else as
+    /// Runs `body`, which blocks its thread for at most one write and one sync at a time. With a fast disk and few
+    /// cores, it may run on the shared runtime, so that appends need no thread switch. Otherwise this is the same as
     /// [`Spawner::dedicated`].
     fn syncing(&self, name: TaskName, body: Fut<'static, ()>) -> Task {
         self.dedicated(name, body)
     }
 
-    /// Whether tasks begun by [`Spawner::syncing`] run on one thread, with everything else.
+    /// Returns whether the tasks started by [`Spawner::syncing`] currently share one thread with all other tasks.
     fn syncs_share_thread(&self) -> bool {
         false
     }
 
-    /// Runs `body`, which computes for long while others wait, on another thread if everything shares one, the machine
-    /// has another and that is not busy; else where it is polled. Dropped before it is ready, it ends `body`.
+    /// Offloads the CPU-heavy `body` to a second thread, if all tasks share one thread and the second is available and
+    /// not busy. Otherwise `body` runs on the polling thread. Dropping the returned future cancels `body`.
     fn beside(&self, body: Fut<'static, ()>) -> Fut<'static, ()> {
         body
     }
 
-    /// The same for what cannot be interrupted: it is not left to the thread of all others because the second one is busy.
+    /// Like `beside`, for work that never yields. It waits for a busy second thread instead of blocking the shared one.
     fn apart(&self, body: Fut<'static, ()>) -> Fut<'static, ()> {
         self.beside(body)
     }
@@ -60,15 +64,15 @@ pub trait Spawner: Send + Sync {
 #[derive(Clone)]
 pub struct Task(Arc<dyn TaskControl>);
 
-/// What an implementation of [`Spawner`] provides for each task.
+/// The operations on a running task, which each [`Spawner`] implements.
 pub trait TaskControl: Send + Sync {
-    /// Drops the task at its next suspension.
+    /// Drops the task at its next suspension point.
     fn cancel(&self);
 
-    /// Whether it ended, by itself or by `cancel`.
+    /// Returns whether the task has ended, by itself or through `cancel`.
     fn is_finished(&self) -> bool;
 
-    /// Ready once it ended.
+    /// Waits until the task has ended.
     fn finished(&self) -> Fut<'_, ()>;
 }
 
@@ -78,17 +82,17 @@ impl Task {
         Self(control)
     }
 
-    /// Drops the task at its next suspension.
+    /// Drops the task at its next suspension point.
     pub fn cancel(&self) {
         self.0.cancel();
     }
 
-    /// Whether it ended, by itself or by `cancel`.
+    /// Returns whether the task has ended, by itself or through `cancel`.
     pub fn is_finished(&self) -> bool {
         self.0.is_finished()
     }
 
-    /// Ready once it ended.
+    /// Waits until the task has ended.
     pub async fn finished(&self) {
         self.0.finished().await;
     }

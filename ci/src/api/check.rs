@@ -9,13 +9,13 @@ use std::path::Path;
 /// The listing of the released API, from the root of the workspace.
 const RELEASED: &str = "ci/released-api.txt";
 
-/// The first line of that file.
+/// The first line of the listing.
 const HEADER: &str = "# The public API of the last release. `cargo ci api --release` writes this file; do not edit it.";
 
-/// Programs depend on these crates. Everything public in them is promised.
+/// The crates that applications depend on. Their whole public API is stable.
 const PROMISED: [&str; 2] = ["sierradb", "sierradb-client"];
 
-/// Of these crates, only the items that are reachable from the promised crates are promised.
+/// The crates whose items are stable only if they are reachable from a crate in `PROMISED`.
 const SUPPORTING: [&str; 2] = ["sierradb-protocol", "sierradb-io"];
 
 /// Options of `cargo ci api`.
@@ -75,7 +75,7 @@ pub(super) fn breaking_changes(
     changed.chain(required.map(|line| format!("new in a released trait: {line}"))).collect()
 }
 
-/// The path that a line is about, and the word that says which fact it states.
+/// Returns the item path of a listing line and the keyword after it, such as `fn` or `trait`.
 fn subject(line: &str) -> (&str, &str) {
     let (path, fact) = line.split_once(' ').unwrap_or((line, ""));
     (path, fact.split(|it: char| !it.is_alphabetic()).next().unwrap_or_default())

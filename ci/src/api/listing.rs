@@ -133,7 +133,7 @@ impl<'a> Lister<'a> {
             for id in each(inner, "impls").iter().chain(each(inner, "implementations")) {
                 let block = tagged(get(self.item(home, id), "inner")).1;
                 let implementor = block.pointer("/for/resolved_path/id");
-                // A type of ours lists its traits itself, if it is reachable.
+                // Implementations for our own types are listed under the type, if it is reachable.
                 if kind != "trait" || implementor.and_then(|id| self.resolve(home, id)).is_none() {
                     self.list_impl(home, &path, block);
                 }
@@ -141,7 +141,7 @@ impl<'a> Lister<'a> {
         }
     }
 
-    /// Adds the declaration of an item, which may stand in the `impl` block `block`.
+    /// Adds the declaration of an item. `block` is the enclosing `impl` block, if any.
     fn declare(&mut self, home: usize, path: &str, item: &'a Value, block: Option<&'a Value>) {
         let (kind, inner) = tagged(get(item, "inner"));
         self.add(home, path, |printer| {

@@ -47,7 +47,7 @@ impl Library {
         })
     }
 
-    /// Whether it is the package that `cargo tree` prints as `name v1.2.3`.
+    /// Returns whether this library is the package that `cargo tree` prints as `line` (`name v1.2.3`).
     fn is(&self, line: &str) -> bool {
         let mut words = line.split(' ');
         let (name, version) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());

@@ -22,22 +22,22 @@ pub(super) fn get<'a>(value: &'a Value, name: &str) -> &'a Value {
     value.get(name).unwrap_or(&Value::Null)
 }
 
-/// The elements of a field that is an array.
+/// Returns the elements of an array field.
 pub(super) fn each<'a>(value: &'a Value, name: &str) -> &'a [Value] {
     get(value, name).as_array().map_or(&[], Vec::as_slice)
 }
 
-/// A field that is a string.
+/// Returns the value of a string field.
 pub(super) fn text<'a>(value: &'a Value, name: &str) -> &'a str {
     get(value, name).as_str().unwrap_or_default()
 }
 
-/// A field that is a boolean.
+/// Returns the value of a boolean field.
 pub(super) fn is(value: &Value, name: &str) -> bool {
     get(value, name).as_bool().unwrap_or_default()
 }
 
-/// The name and the content of a value of an enum.
+/// Returns the variant name and the content of a serialized enum.
 pub(super) fn tagged(value: &Value) -> (&str, &Value) {
     let entry = value.as_object().and_then(|object| object.iter().next());
     entry.map_or((value.as_str().unwrap_or_default(), &Value::Null), |(tag, it)| (tag, it))
@@ -58,7 +58,7 @@ pub(super) fn short_name(definition: &[&str]) -> String {
     }
 }
 
-/// `parts` between `open` and `close`; nothing if there are no parts.
+/// Joins `parts` with commas between `open` and `close`. Returns an empty string if there are no parts.
 fn enclosed(open: &str, parts: &[String], close: &str) -> String {
     if parts.is_empty() { String::new() } else { format!("{open}{}{close}", parts.join(", ")) }
 }
@@ -117,7 +117,7 @@ impl<'a> Printer<'a> {
         }
     }
 
-    /// A type or a trait with its arguments.
+    /// Prints a type or trait with its generic arguments.
     pub(super) fn path(&mut self, path: &'a Value) -> String {
         let id = get(path, "id");
         self.mentioned.push(id);
@@ -142,7 +142,7 @@ impl<'a> Printer<'a> {
         name + &enclosed("<", &parts, ">")
     }
 
-    /// A type after `separator`; nothing if the type is null.
+    /// Prints `separator` and the type, or nothing if the type is null.
     pub(super) fn suffix(&mut self, separator: &str, ty: &'a Value) -> String {
         if ty.is_null() { String::new() } else { format!("{separator}{}", self.ty(ty)) }
     }
@@ -165,7 +165,7 @@ impl<'a> Printer<'a> {
         parts.join(" + ")
     }
 
-    /// Bounds after a colon; nothing if there are none.
+    /// Prints a colon and the bounds, or nothing if there are none.
     pub(super) fn bounded(&mut self, bounds: &'a [Value]) -> String {
         if bounds.is_empty() { String::new() } else { format!(": {}", self.bounds(bounds)) }
     }
@@ -175,7 +175,7 @@ impl<'a> Printer<'a> {
         let (generics, mut parts) = (get(item, "generics"), Vec::new());
         for parameter in each(generics, "params") {
             let (_, kind) = tagged(get(parameter, "kind"));
-            // An `impl Trait` argument is printed where it stands.
+            // An `impl Trait` argument is printed in the argument list instead.
             if !is(kind, "is_synthetic") {
                 let name = self.parameter(text(parameter, "name"));
                 let bounds = self.bounded(each(kind, "bounds"));

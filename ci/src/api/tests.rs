@@ -29,7 +29,7 @@ fn list(source: &str) -> BTreeSet<String> {
     listing::list(&[described.unwrap()], 1)
 }
 
-/// What the check reports after these replacements in the released source.
+/// Applies `edits` to the released source and returns the breaking changes that the check reports.
 fn report(edits: &[(&str, &str)]) -> Vec<String> {
     let edited = edits.iter().fold(RELEASED.to_owned(), |source, (old, new)| {
         assert!(source.contains(old), "{old}");
@@ -49,7 +49,7 @@ fn a_new_variant_of_an_exhaustive_enum_fails() {
 }
 
 #[test]
-fn every_other_breaking_change_is_named() {
+fn each_kind_of_breaking_change_is_reported() {
     let changes = [
         ("version: u64", "version: u64, at: u8", "changed: demo::Code::Wrong has exactly"),
         ("{ pub id: u64 }", "{ pub id: u64, pub more: u8 }", "changed: demo::Plain has exactly"),

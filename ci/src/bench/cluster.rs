@@ -17,27 +17,27 @@ use std::time::Duration;
 const NODES: u16 = 3;
 const ROUND_TIME: Duration = Duration::from_secs(3);
 const LATENCY_ROUNDS: usize = 3;
-/// How long idle nodes are watched.
+/// The period over which the CPU usage of idle nodes is measured.
 const IDLE: Duration = Duration::from_secs(10);
-/// What the cluster must reach of the rate of one node, with many clients.
+/// The minimum ratio of cluster throughput to single-node throughput, with many clients.
 const RATE_FLOOR: f64 = 0.35;
-/// Rounds for the rate, if nobody says how many. Single ones differ by a third, with what else the machine has to do: the
-/// median of three can still be a tenth off.
+/// The default number of throughput rounds. Background load makes rounds differ by a third, so a median of three can
+/// still be off by 10 %.
 const RATE_ROUNDS: usize = 9;
-/// An append of one client may take twice as long as on one node, and so much more.
+/// With one client, the cluster's append latency may be twice that of a single node, plus this margin.
 const LATENCY_MORE: Duration = Duration::from_millis(1);
-/// Per cent of a core that an idle node may use.
+/// The maximum CPU usage of an idle node, in percent of one core.
 const IDLE_MAX: f64 = 2.0;
 
-/// A load on both, in turns.
+/// The results of one workload, run alternately on the single node and on the cluster.
 struct Compared {
     alone: Vec<Measured>,
     cluster: Vec<Measured>,
 }
 
 impl Compared {
-    /// The lowest, the middle and the highest ratio of the two rates of a round. Both sides of a round meet the machine in
-    /// about the same state.
+    /// Returns the minimum, median and maximum per-round ratio of cluster to single-node throughput. The two
+    /// measurements of a round see about the same background load.
     fn ratios(&self) -> [f64; 3] {
         let rounds = self.alone.iter().zip(&self.cluster);
         let ratios = rounds.map(|(alone, cluster)| cluster.rate() / alone.rate().max(1e-9));
@@ -48,7 +48,7 @@ impl Compared {
     }
 }
 
-/// Starts both, measures, and returns the report and how many limits were missed.
+/// Starts and measures a cluster and a single node. Returns the report and the number of missed limits.
 pub(super) fn measure(bench: &Bench<'_>) -> Result<(String, usize), Failure> {
     let (binary, dir) = (&bench.ours()?.binary, &bench.dir);
     let measured = bench.options.round_time(ROUND_TIME);
@@ -108,7 +108,7 @@ fn compare(
             println!("{clients} clients x {pipeline}, {name}: {:.0}/s", result.rate());
             results.push(result);
         }
-        cluster.rotate_left(1); // a single client speaks to each node in turn
+        cluster.rotate_left(1); // so that a single client uses a different node in each round
     }
     Ok(compared)
 }
@@ -117,7 +117,7 @@ fn median_rate(rounds: &[Measured]) -> f64 {
     median(rounds, Measured::rate, f64::total_cmp)
 }
 
-/// Per cent of a core that a node uses while nobody asks anything, on average.
+/// Returns the average CPU usage of an idle node, in percent of one core.
 fn idle(nodes: &[Server]) -> Result<f64, Failure> {
     let used =
         || nodes.iter().map(|node| node.process.cpu_time()).sum::<Result<Duration, Failure>>();

@@ -29,7 +29,7 @@ enum Engine {
     Postgres(PathBuf),
 }
 
-/// The events of one row on one side. Its server runs only during a turn.
+/// The data directory of one server for one benchmark row. The server runs only while it is filled or measured.
 struct Database<'a> {
     engine: &'a Engine,
     dir: PathBuf,
@@ -125,7 +125,7 @@ impl Database<'_> {
         Ok(round)
     }
 
-    /// Startup reads files too, so they are dropped after it.
+    /// Evicts the database from the page cache once the server is idle, because startup reads files too.
     fn make_cold(&self, server: &Process) -> Result<(), Failure> {
         settle(&[server], IDLE_TIME)?;
         evict(&self.dir).map_err(Failure::file(&self.dir))

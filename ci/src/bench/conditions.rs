@@ -14,7 +14,7 @@ use super::sides::Bench;
 use super::streams::mix;
 use crate::error::Failure;
 
-/// Stands for a user's id in an encoded request, and is as long as one.
+/// The placeholder for a user id in an encoded request. It has the length of an id.
 const GAP: &str = "????????????????";
 const USUAL: Writer = Writer::Write { tags: 1 };
 
@@ -102,7 +102,7 @@ pub(super) fn measure(bench: &Bench<'_>, results: &mut Results) -> Result<(), Fa
     Ok(())
 }
 
-/// Returns the side with its name in the report.
+/// Starts the server for `writer`, and returns it with its name for the report.
 fn start(
     bench: &Bench<'_>,
     nth: usize,

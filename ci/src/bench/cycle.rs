@@ -11,7 +11,7 @@ use super::streams::{NAME_LEN, mix, name, template};
 
 const ZIPF_EXPONENT: f64 = 0.99;
 
-/// The cycles of one server, over all of its rounds.
+/// Generates the load and append requests for one server, and tracks stream versions across rounds.
 pub(super) struct Cycles {
     kind: Kind,
     load: Template<NAME_LEN>,

@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 
 /// Bytes per write: about one event with its frame.
 const WRITE_BYTES: usize = 400;
-/// The file is written once before, so that a sync has no space to account for.
+/// The size of the test file. It is filled beforehand, so that the timed syncs allocate no blocks.
 const FILE_BYTES: u64 = 16 * 1024 * 1024;
 
-/// Writes and syncs in turn for `duration` in the folder `dir`.
+/// Repeatedly writes and syncs a file in `dir` for `duration`, and returns the latencies.
 pub(crate) fn sync_latency(dir: &Path, duration: Duration) -> Result<Histogram, Failure> {
     let path = dir.join("fdatasync");
     let fail = || Failure::file(&path);

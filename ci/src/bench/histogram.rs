@@ -1,4 +1,4 @@
-//! Durations in buckets that are at most 1/32 wide, so a percentile is off by 3 % at most.
+//! A latency histogram. A bucket spans at most 1/32 of its value, so percentiles are accurate to about 3 %.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ const SUBS: u64 = 1 << SUB_BITS;
 /// Enough for durations up to 2^63 ns.
 const BUCKETS: usize = 60 * (1 << SUB_BITS);
 
-/// Counts of durations.
+/// A histogram of durations with logarithmic buckets.
 #[derive(Clone)]
 pub(crate) struct Histogram {
     counts: Vec<u64>,
@@ -27,7 +27,7 @@ impl Histogram {
         }
     }
 
-    /// Adds what another one counted.
+    /// Merges `other` into this histogram.
     pub(crate) fn add(&mut self, other: &Self) {
         self.total += other.total;
         for (count, more) in self.counts.iter_mut().zip(&other.counts) {
@@ -35,7 +35,8 @@ impl Histogram {
         }
     }
 
-    /// The upper end of the bucket that holds the given per mille of all durations; zero if there are none.
+    /// Returns the upper bound of the bucket that holds the quantile `per_mille / 1000`, or zero if the histogram is
+    /// empty.
     pub(crate) fn per_mille(&self, per_mille: u64) -> Duration {
         let wanted = (self.total * per_mille).div_ceil(1000).max(1);
         let mut seen = 0;
@@ -48,12 +49,12 @@ impl Histogram {
         Duration::ZERO
     }
 
-    /// Half of all durations were at most this.
+    /// Returns the median.
     pub(crate) fn p50(&self) -> Duration {
         self.per_mille(500)
     }
 
-    /// All but one in a hundred durations were at most this.
+    /// Returns the 99th percentile.
     pub(crate) fn p99(&self) -> Duration {
         self.per_mille(990)
     }
@@ -83,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bucket_holds_its_upper_end_and_ends_there() {
+    fn bucket_upper_bounds_are_inclusive_and_tight() {
         for nanos in (0..100).chain([1_000, 4_095, 4_096, 123_456_789, 1 << 40]) {
             let end = upper_end(bucket(nanos));
             assert!(end >= nanos && end - nanos <= nanos / 32, "{nanos} {end}");
@@ -93,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn percentiles_cut_where_they_say() {
+    fn percentiles_select_the_correct_rank() {
         let mut histogram = Histogram::new();
         assert_eq!(histogram.p50(), Duration::ZERO);
         (0..99).for_each(|_| histogram.record(Duration::from_nanos(10)));

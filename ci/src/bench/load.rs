@@ -9,14 +9,14 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-/// Bytes taken from a socket at once.
+/// The size of the socket read buffer.
 const READ_BYTES: usize = 256 * 1024;
-/// Socket events taken from the system at once.
+/// The maximum number of readiness events per poll.
 const EVENTS_MAX: usize = 1_024;
-/// A server that says nothing for so long is taken for dead.
+/// The run fails if the server sends nothing for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 
-/// How hard, and for how long.
+/// The concurrency and duration of a load.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Load {
     pub(crate) clients: usize,
@@ -25,27 +25,27 @@ pub(crate) struct Load {
     pub(crate) until: Until,
 }
 
-/// When a load ends.
+/// The condition that ends a load.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Until {
-    /// Counts for `measured` after an uncounted start.
+    /// Measures for `measured`, after an unmeasured warm-up.
     Time { warm_up: Duration, measured: Duration },
-    /// Sends so many requests.
+    /// Sends this many requests.
     Requests(u64),
-    /// The same, but counts only from the first reply on.
+    /// Sends this many requests, but starts measuring at the first reply.
     RequestsAfterFirst(u64),
 }
 
 impl Until {
-    /// Counts for `measured` after a short warm-up.
+    /// Measures for `measured`, after a short warm-up.
     pub(crate) fn after(measured: Duration) -> Self {
         Self::Time { warm_up: measured / 6, measured }
     }
 }
 
-/// Where the requests of a load come from.
+/// A generator of requests.
 pub(crate) trait Source {
-    /// The request that follows `sent` others, for the client with that number.
+    /// Returns the encoded request with the zero-based index `sent`, which `client` will send.
     fn request(&mut self, sent: u64, client: usize) -> &[u8];
 
     /// A second request that the client sends when it has the reply to the first. The two count as one request, and the
@@ -59,11 +59,11 @@ pub(crate) trait Source {
         None
     }
 
-    /// Sees what was read from a connection, cut anywhere.
+    /// Observes the bytes of each socket read. They need not end at a reply boundary.
     fn hear(&mut self, _bytes: &[u8]) {}
 }
 
-/// What a load saw.
+/// The reply counts and latencies measured during a load.
 pub(crate) struct Measured {
     pub(crate) replies: u64,
     /// All replies, including those outside the counted time.
@@ -80,8 +80,8 @@ impl Measured {
     }
 }
 
-/// Runs `load` against the servers at `addresses`, with the clients spread evenly over them. An error reply fails it:
-/// a server that refuses is not fast.
+/// Runs `load` against the servers at `addresses`, with the clients spread evenly over them. An error reply fails the
+/// run, so that rejected requests never count as throughput.
 pub(crate) fn run(
     addresses: &[SocketAddr],
     load: Load,
@@ -138,7 +138,7 @@ struct Progress {
     counting_from: Instant,
     ends: Option<Instant>,
     sent: u64,
-    /// Requests without a reply.
+    /// The number of requests in flight.
     under_way: usize,
     last_reply: Instant,
     measured: Measured,
@@ -208,7 +208,7 @@ impl Progress {
     }
 }
 
-/// One connection with at most one batch under way.
+/// A connection with at most one batch in flight.
 struct Client {
     number: usize,
     stream: TcpStream,
@@ -216,7 +216,7 @@ struct Client {
     written: usize,
     replies: Replies,
     waiting: usize,
-    /// What the replies to the batch must hold.
+    /// The number of events expected in the replies to the current batch.
     events_due: Option<usize>,
     sent_at: Instant,
     has_followed_up: bool,
@@ -266,7 +266,7 @@ impl Client {
         Ok(())
     }
 
-    /// Reads until nothing is left; how many replies that completed.
+    /// Drains the socket and returns the number of completed replies.
     fn receive(&mut self, buffer: &mut [u8], requests: &mut impl Source) -> io::Result<usize> {
         let mut complete = 0;
         loop {
@@ -281,7 +281,7 @@ impl Client {
             requests.hear(bytes);
             complete += self.replies.feed(bytes);
             if read < buffer.len() {
-                break; // drained: whatever comes now raises a new event
+                break; // the socket is drained, so new data raises a new event
             }
         }
         if let Some(text) = self.replies.first_error.take() {

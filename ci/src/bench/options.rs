@@ -6,7 +6,7 @@ use clap::ValueEnum;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// What to measure, and how thoroughly.
+/// The options of `cargo ci bench`.
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct Options {
     /// Run only these groups of rows, separated by commas [default: all]
@@ -74,7 +74,7 @@ impl Options {
         if self.group.is_empty() { Group::value_variants() } else { &self.group }
     }
 
-    /// The rows of `group` that `--only` leaves.
+    /// Returns the rows of `group` that match `--only`.
     pub(super) fn rows(&self, group: Group) -> Vec<&'static Row> {
         group.rows().into_iter().filter(|row| self.selects(row)).collect()
     }
@@ -100,12 +100,12 @@ impl Setting {
         text.split_once('=').map(|(key, value)| Self::new(key, value)).ok_or("expected KEY=VALUE")
     }
 
-    /// The key as SierraDB takes it from the environment.
+    /// Returns the name of the environment variable for this setting.
     pub(super) fn variable(&self) -> String {
         format!("SIERRA_{}", self.key.to_uppercase().replace('.', "__"))
     }
 
-    /// The settings as the end of a sentence, each after a comma.
+    /// Formats the settings for the report, each preceded by a comma.
     pub(super) fn list(settings: &[Self]) -> String {
         settings.iter().map(|it| format!(", `{}={}`", it.key, it.value)).collect()
     }

@@ -196,7 +196,7 @@ fn is_root() -> bool {
     rustix::process::geteuid().is_root()
 }
 
-/// A program that works on the database in `dir`.
+/// Builds a command for the database in `dir`. If we are root, it runs as `nobody`.
 fn unprivileged(program: &Path, dir: &Path) -> Command {
     let mut command = Command::new(program);
     command.env_clear().env("PGDATA", dir).current_dir("/");

@@ -1,4 +1,4 @@
-//! A server's process: what it uses, when it is idle, and how it ends.
+//! Measures the resource usage of a server process, waits until it is idle, and stops it.
 
 use crate::error::Failure;
 use rustix::process::{Pid, Signal, kill_process};
@@ -6,19 +6,19 @@ use std::process::{Child, Command};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// A server must have exited this long after it was told to.
+/// The time that a server has to exit after it is signalled.
 const STOP_MAX: Duration = Duration::from_secs(60);
 /// After appends, SierraDB prepares log space and builds indexes in the background. Much of that waits for the disk and
 /// does not show as CPU time, so the next turn waits this long in any case.
 const REST: Duration = Duration::from_secs(3);
 /// The longest wait for servers to become idle.
 const SETTLE_MAX: Duration = Duration::from_secs(60);
-/// A server is idle if it runs for less than one part in this many of the time.
+/// A server is idle if it uses less than `1 / IDLE_PARTS` of a core.
 const IDLE_PARTS: u32 = 20;
 /// Position of the user time in `/proc/<pid>/stat`, counted after the name. The system time follows it, and then the
 /// same two times for all children that have ended.
 const USER_TICKS_FIELD: usize = 11;
-/// The unit of these times, the same on all architectures of Linux.
+/// The length of a CPU time tick in `/proc`, which is the same on all Linux architectures.
 const MILLIS_PER_TICK: u64 = 10;
 
 /// A running process, which is killed when this is dropped.
@@ -26,7 +26,7 @@ pub(crate) struct Process {
     pub(super) child: Child,
 }
 
-/// How a server ends.
+/// The way in which a server is stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum End {
     /// SIGTERM, for a clean shutdown.
@@ -43,12 +43,12 @@ impl Process {
         Ok(Self { child })
     }
 
-    /// Bytes of memory in use now.
+    /// Returns the current resident set size.
     pub(super) fn resident_bytes(&self) -> Result<u64, Failure> {
         Ok(self.figure("status", "VmRSS")? * 1024)
     }
 
-    /// The most bytes of memory that were ever in use.
+    /// Returns the peak resident set size.
     pub(super) fn peak_resident_bytes(&self) -> Result<u64, Failure> {
         Ok(self.figure("status", "VmHWM")? * 1024)
     }
@@ -113,7 +113,7 @@ pub(super) fn rest(processes: &[&Process]) -> Result<(), Failure> {
     settle(processes, Duration::from_secs(1))
 }
 
-/// Waits until all have been idle for the time `watched`.
+/// Waits until all processes have been idle for the duration `watched`.
 pub(super) fn settle(processes: &[&Process], watched: Duration) -> Result<(), Failure> {
     let (begun, idle) = (Instant::now(), watched / IDLE_PARTS);
     while begun.elapsed() < SETTLE_MAX {

@@ -75,7 +75,7 @@ pub(super) fn title(binary: &Path) -> String {
     known.unwrap_or_else(|| binary.file_name().unwrap_or_default().to_string_lossy().into_owned())
 }
 
-/// The text is empty if the program cannot be run.
+/// Returns the output of `--version`, or an empty string if the program cannot be run.
 fn version_text(binary: &Path) -> String {
     let output = shell::plain(Path::new("."), &binary.to_string_lossy(), &["--version"]).output();
     output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default()
@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn valkey_does_not_pass_for_redis() {
+    fn valkey_is_not_mistaken_for_redis() {
         assert_eq!(REDIS.major_of("Redis server v=8.8.0 sha=46690297:0"), Some(8));
         assert_eq!(REDIS.major_of("Valkey server v=9.1.0 sha=30d80890:0"), None);
         assert_eq!(POSTGRES.major_of("postgres (PostgreSQL) 15.18 (Debian 15.18)\n"), Some(15));

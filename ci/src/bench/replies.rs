@@ -2,7 +2,7 @@
 
 use super::request::PAYLOAD_BYTES;
 
-/// Where a connection stands in the bytes it receives.
+/// The incremental parser state for the replies on one connection.
 #[derive(Default)]
 pub(crate) struct Replies {
     /// Values still missing in the current reply; 0 between replies.
@@ -19,7 +19,7 @@ pub(crate) struct Replies {
 }
 
 impl Replies {
-    /// Takes what was read and returns how many replies it completes.
+    /// Parses the next bytes and returns the number of replies that they complete.
     pub(crate) fn feed(&mut self, mut bytes: &[u8]) -> usize {
         let mut complete = 0;
         while !bytes.is_empty() {
@@ -41,7 +41,7 @@ impl Replies {
                 let line = std::mem::take(&mut self.line);
                 complete += usize::from(self.header(&line));
             } else if self.missing > 1 && matches!(line.first(), Some(b'+' | b':')) {
-                self.missing -= 1; // most lines of a long reply
+                self.missing -= 1; // fast path for simple values inside an aggregate
             } else {
                 complete += usize::from(self.header(line));
             }
@@ -49,7 +49,7 @@ impl Replies {
         complete
     }
 
-    /// Takes one whole line; true if it ends a reply.
+    /// Parses one complete line. Returns true if it ends a reply.
     fn header(&mut self, line: &[u8]) -> bool {
         let begins = self.missing == 0;
         self.missing = self.missing.max(1);
@@ -90,8 +90,8 @@ impl Replies {
     }
 }
 
-/// Where the line that `bytes` begin with ends. Most have a few bytes: eight at a time take less than a search made for
-/// long ones.
+/// Returns the offset after the first line feed. Most lines are short, so scanning eight bytes at a time is faster than
+/// a search optimized for long inputs.
 #[inline]
 fn line_end(bytes: &[u8]) -> Option<usize> {
     const ONES: u64 = u64::from_le_bytes([1; 8]);
@@ -111,7 +111,7 @@ fn line_end(bytes: &[u8]) -> Option<usize> {
     tail.iter().position(|byte| *byte == b'\n').map(|at| passed + at + 1)
 }
 
-/// The number of a header line; `None` for -1.
+/// Parses the length in a header line. Returns `None` for -1.
 #[inline]
 fn number(line: &[u8]) -> Option<usize> {
     let mut number = 0_usize;
@@ -134,7 +134,7 @@ mod tests {
     const REPLIES: &[u8] = b"+OK\r\n:12\r\n$-1\r\n$3\r\na\nb\r\n*2\r\n%1\r\n+k\r\n$0\r\n\r\n*0\r\n*0\r\n-ERR no\r\n_\r\n";
 
     #[test]
-    fn any_split_counts_the_same_replies() {
+    fn reply_count_is_independent_of_read_boundaries() {
         for chunk in 1..REPLIES.len() {
             let mut replies = Replies::default();
             let complete: usize = REPLIES.chunks(chunk).map(|bytes| replies.feed(bytes)).sum();
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn any_split_counts_the_same_payloads() {
+    fn payload_count_is_independent_of_read_boundaries() {
         let event =
             format!("*2\r\n$1\r\na\r\n${PAYLOAD_BYTES}\r\n{}\r\n", "x".repeat(PAYLOAD_BYTES));
         let reply = format!("*3\r\n{}", event.repeat(3));
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn half_a_reply_counts_nothing() {
+    fn an_incomplete_reply_is_not_counted() {
         let mut replies = Replies::default();
         assert_eq!(replies.feed(b"*2\r\n$3\r\nabc\r"), 0);
         assert_eq!(replies.feed(b"\n+x\r\n"), 1);

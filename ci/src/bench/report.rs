@@ -12,7 +12,7 @@ const BESIDE_RATE_MIN: f64 = 0.95;
 /// The most CPU time per append that a build may take, relative to another build.
 const BESIDE_APPEND_CPU_MAX: f64 = 1.05;
 
-/// The whole report, and how many limits were missed.
+/// Returns the report and the number of missed limits.
 pub(super) fn markdown(results: &Results, options: &Options) -> (String, usize) {
     let text = format!(
         "# Benchmark\n\n{}\n\nFigures are medians of alternating rounds. A turn takes {:?}, except for cold loads, replays, backlogs and PostgreSQL. Payloads have \
@@ -87,7 +87,7 @@ fn medians(page: &mut Page, compared: &Compared) {
     }
 }
 
-/// One line about the machine, so that numbers are never read without it.
+/// Describes the hardware and its load in one line, for the top of every report.
 pub(crate) fn machine() -> String {
     let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
     let info = read("/proc/cpuinfo");
@@ -100,14 +100,14 @@ pub(crate) fn machine() -> String {
     let load = read("/proc/loadavg");
     let load = load.split(' ').next().unwrap_or_default();
     let name = value("model name");
-    // Three processes share the cores here; much more than 3 means that others worked as well.
+    // The benchmark runs three processes, so a load average well above 3 means that other programs were busy too.
     format!(
         "Machine: {name}, {cores} cores, Linux {}, load average {load} at the end.",
         kernel.trim()
     )
 }
 
-/// A duration in the unit that reads best.
+/// Formats a duration in µs, ms or s, depending on its size.
 pub(crate) fn micros(duration: Duration) -> String {
     let micros = duration.as_secs_f64() * 1e6;
     match micros {
@@ -117,7 +117,7 @@ pub(crate) fn micros(duration: Duration) -> String {
     }
 }
 
-/// Bytes in MiB.
+/// Formats a byte count in MiB.
 pub(crate) fn mib(bytes: u64) -> String {
     let kib = u32::try_from(bytes / 1024).map_or(f64::from(u32::MAX), f64::from);
     format!("{:.1} MiB", kib / 1024.0)

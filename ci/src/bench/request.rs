@@ -1,4 +1,4 @@
-//! The requests of the benchmark, as SierraDB and Redis spell them.
+//! Encodes the benchmark's requests as SierraDB or Redis commands.
 
 /// Bytes of an event's payload.
 pub(crate) const PAYLOAD_BYTES: usize = 256;
@@ -8,14 +8,14 @@ pub(crate) const EVENT_NAME: &str = "Happened";
 /// The first part of the entry ids that carry a version. It is later than the time in any id that Redis generates.
 const VERSIONED_ID_MILLIS: u64 = 9_999_999_999_999;
 
-/// The two command sets.
+/// The command set that a server understands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
     SierraDb,
     Redis,
 }
 
-/// What a request asks for.
+/// A benchmark operation, independent of the command set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Question {
     /// Appends one event with that many bytes.
@@ -29,7 +29,7 @@ pub(crate) enum Question {
     Latest { count: u64 },
     /// Reads a whole stream of up to 100 events.
     Load,
-    /// The same, with only the three values per event that Redis returns too.
+    /// Like `Load`, but returns only the three values per event that Redis returns.
     LoadFields,
     /// Asks for the version or the length of a stream.
     Head,

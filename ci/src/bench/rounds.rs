@@ -1,4 +1,4 @@
-//! Lets servers take turns at a row, and reduces their rounds to medians.
+//! Runs a workload (a row) on each server in turn, for several rounds, and computes the medians.
 
 use super::load::Measured;
 use super::page::Mark;
@@ -11,7 +11,7 @@ use std::time::Duration;
 /// A turn ends when its server has been idle for this long.
 pub(super) const IDLE_TIME: Duration = Duration::from_millis(250);
 
-/// What the client saw in one turn.
+/// The client-side measurements of one turn.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Sample {
     /// Requests per second.
@@ -22,7 +22,7 @@ pub(super) struct Sample {
     pub(super) requests: u64,
 }
 
-/// One turn of one server.
+/// The result of one round on one server.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Round {
     pub(super) sample: Sample,
@@ -30,7 +30,7 @@ pub(super) struct Round {
     pub(super) cpu_micros: f64,
 }
 
-/// The rounds of one server at one row.
+/// The results of all rounds of one workload on one server.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Series {
     pub(super) name: String,
@@ -55,7 +55,7 @@ pub(super) struct Limited {
     pub(super) mark: Mark,
 }
 
-/// Everything that a run found out.
+/// The results of a benchmark run.
 #[derive(Default)]
 pub(super) struct Results {
     pub(super) compared: Vec<Compared>,
@@ -144,7 +144,7 @@ impl Compared {
     }
 }
 
-/// The middle one of the items' values.
+/// Returns the median of `value` over `items`.
 pub(super) fn median<T, V: Copy + Default>(
     items: &[T],
     value: impl Fn(&T) -> V,

@@ -1,4 +1,4 @@
-//! Starts SierraDB and Redis servers, and asks them single questions.
+//! Starts SierraDB and Redis servers, and sends individual requests to them.
 
 use super::process::{End, Process, figure};
 use super::request::{Kind, command};
@@ -11,13 +11,13 @@ use std::process::{Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// A server must be ready after so long, also with data to look through.
+/// The startup timeout, which allows for recovering existing data.
 pub(super) const START_MAX: Duration = Duration::from_secs(300);
-/// A single request fails after so long.
+/// The timeout for a single request.
 pub(super) const ANSWER_MAX: Duration = Duration::from_secs(60);
 /// The setting for the size of the stream cache.
 pub(super) const STREAM_CACHE_KEY: &str = "cache.stream_bytes";
-/// The system chooses one.
+/// Lets the operating system choose a free port.
 const ANY_PORT: u16 = 0;
 const READY: &str = "ready to receive connections on ";
 
@@ -25,7 +25,7 @@ const READY: &str = "ready to receive connections on ";
 pub(crate) struct Server {
     pub(crate) kind: Kind,
     pub(crate) address: SocketAddr,
-    /// From the start of the process until it answered.
+    /// The time from spawning the process until the server was ready.
     pub(crate) started_in: Duration,
     pub(super) process: Process,
 }
@@ -40,7 +40,7 @@ impl Server {
         }
     }
 
-    /// A SierraDB server with variables in its environment.
+    /// Starts a SierraDB server with the given environment variables.
     pub(crate) fn start_with(
         binary: &Path,
         dir: &Path,
@@ -50,13 +50,13 @@ impl Server {
         Starting::with(binary, dir, (ANY_PORT, &[]), variables)?.ready()
     }
 
-    /// A SierraDB server at a port of this machine that its clients know already.
+    /// Starts a SierraDB server on a fixed local port.
     pub(crate) fn start_at(binary: &Path, dir: &Path, port: u16) -> Result<Self, Failure> {
         std::fs::create_dir_all(dir).map_err(Failure::file(dir))?;
         Starting::with(binary, dir, (port, &[]), &[])?.ready()
     }
 
-    /// A number that the server tells in a section of INFO.
+    /// Returns a numeric field from a section of `INFO`.
     pub(crate) fn info_figure(&self, section: &str, name: &str) -> Result<u64, Failure> {
         figure("INFO", &self.ask(&["INFO", section])?, name)
     }
@@ -81,12 +81,12 @@ impl Server {
             .map_err(|error| Failure::Output { command: words.join(" "), what: error.to_string() })
     }
 
-    /// Ends the server and waits until it is gone.
+    /// Stops the server and waits for it to exit.
     pub(crate) fn stop(mut self, end: End) -> Result<(), Failure> {
         self.process.stop(end)
     }
 
-    /// Holds the server up for a while: its connections stay, and nobody answers.
+    /// Suspends the server for `time`. Its connections stay open but get no replies.
     pub(crate) fn pause(&self, time: Duration) -> Result<(), Failure> {
         self.process.signal(Signal::STOP)?;
         thread::sleep(time);
@@ -109,7 +109,7 @@ fn last_value(reader: &mut impl BufRead) -> std::io::Result<String> {
     }
 }
 
-/// Nodes of a cluster on this machine, each with its own folder in `dir`; ready for clients.
+/// Starts a local cluster with one folder in `dir` per node, and waits until all nodes are ready.
 pub(crate) fn start_cluster(binary: &Path, dir: &Path, count: u16) -> Result<Vec<Server>, Failure> {
     let addresses: Result<Vec<_>, _> = (0..count).map(|_| free_address()).collect();
     let addresses: Vec<String> =
@@ -122,7 +122,7 @@ pub(crate) fn start_cluster(binary: &Path, dir: &Path, count: u16) -> Result<Vec
         let mut more = vec!["--node-index", &index, "--node-count", &count];
         more.extend(["--cluster-address", address]);
         more.extend(addresses.iter().flat_map(|seed| ["--seed", seed]));
-        // The first start waits for all of them.
+        // Spawn all nodes before waiting, because the nodes of a new cluster wait for each other.
         starting.push(Starting::new(binary, &dir, &more)?);
     }
     starting.into_iter().map(Starting::ready).collect()
@@ -149,7 +149,7 @@ impl Starting {
         let mut command = Command::new(binary);
         let address = format!("127.0.0.1:{port}");
         command.arg("--dir").arg(dir).args(["--client-address", &address, "--log", "info"]);
-        // Settings of the caller must not reach the server.
+        // The server must not inherit the caller's `SIERRA_*` variables.
         for (name, _) in std::env::vars_os() {
             if name.as_encoded_bytes().starts_with(b"SIERRA_") {
                 command.env_remove(name);
@@ -160,12 +160,12 @@ impl Starting {
         let line = format!("{} --dir {}", binary.display(), dir.display());
         let since = Instant::now();
         let process = Process::spawn(&mut command)?;
-        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 0)); // until it tells
+        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 0)); // replaced in `ready`
         let server = Server { kind: Kind::SierraDb, address, started_in: Duration::ZERO, process };
         Ok(Self { server, since, line })
     }
 
-    /// Waits for it.
+    /// Waits until the server logs that it is ready, and takes its address from that line.
     fn ready(self) -> Result<Server, Failure> {
         let Self { mut server, since, line } = self;
         let Some(stdout) = server.process.child.stdout.take() else { return Err(no_output(&line)) };
@@ -186,7 +186,7 @@ impl Starting {
             seen.push_str(&text);
         };
         server.started_in = since.elapsed();
-        // Somebody must read on, or the server's log fills its pipe.
+        // Keep draining the server's log, or its pipe fills up.
         thread::spawn(move || std::io::copy(&mut lines, &mut std::io::sink()));
         Ok(server)
     }
@@ -202,7 +202,7 @@ fn start_redis(binary: &Path, dir: &Path) -> Result<Server, Failure> {
     let settings =
         ["--bind", "127.0.0.1", "--appendonly", "yes", "--appendfsync", "always", "--save", ""];
     let mut command = Command::new(binary);
-    // Rewriting its file in the middle of a round would be to its disadvantage.
+    // Disable AOF rewrites, which would unfairly slow Redis down during a round.
     command.args(["--auto-aof-rewrite-percentage", "0"]);
     command.args(["--port", &address.port().to_string()]).args(settings).arg("--dir").arg(dir);
     command.stdout(Stdio::null());
@@ -219,7 +219,7 @@ fn start_redis(binary: &Path, dir: &Path) -> Result<Server, Failure> {
     Err(no_output(&line))
 }
 
-/// True once PING is answered with PONG, so not while Redis loads its file.
+/// Returns whether `PING` gets `PONG`, which it does not while Redis is loading its data.
 fn answers(address: SocketAddr) -> bool {
     let Ok(mut stream) = TcpStream::connect(address) else { return false };
     let mut reply = [0; 5];

@@ -7,7 +7,7 @@ use super::server::Server;
 use crate::error::Failure;
 use std::path::{Path, PathBuf};
 
-/// What all measurements of a run share.
+/// The options and directories shared by all measurements of a run.
 pub(super) struct Bench<'a> {
     pub(super) root: &'a Path,
     pub(super) options: &'a Options,
@@ -58,7 +58,7 @@ impl Bench<'_> {
         Ok(sides)
     }
 
-    /// The same, followed by the other peers, which are Valkey by default.
+    /// Returns the servers of `pair`, followed by the other peers (Valkey by default).
     pub(super) fn all_sides(&self) -> Result<Vec<Side>, Failure> {
         let mut sides = self.pair()?;
         if self.options.beside.is_none() && !self.options.noise {
@@ -86,7 +86,7 @@ impl Bench<'_> {
 
 impl Side {
     fn sierradb(name: &str, binary: &Path) -> Result<Self, Failure> {
-        // The server runs in another folder than we do.
+        // The path must be absolute, because the server has a different working directory.
         let binary = std::fs::canonicalize(binary).map_err(Failure::file(binary))?;
         Ok(Self { name: name.to_owned(), kind: Kind::SierraDb, binary })
     }

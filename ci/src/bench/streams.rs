@@ -22,7 +22,7 @@ pub(super) enum Order {
     Spread,
 }
 
-/// The same question to the streams `0..count`.
+/// Generates the same request for the streams `0..count`.
 pub(super) struct Requests {
     template: Template<NAME_LEN>,
     count: u64,

@@ -18,7 +18,7 @@ const STREAMS: u64 = 20_000;
 const PARTITIONS: u64 = 32;
 /// Small segments, so that the workload seals them and merges their indexes.
 const SETTINGS: [(&str, &str); 1] = [("SIERRA_SEGMENT__SIZE_BYTES", "2097152")];
-/// Clients, and the length of their pipelines. The share of the requests that each pair sends is in 32nds.
+/// Each entry is a number of clients, their pipeline depth, and their share of the requests in 32nds.
 const SHAPES: [(usize, usize, u64); 3] = [(64, 16, 23), (64, 1, 8), (1, 1, 1)];
 /// A cluster gets one in this many of the requests.
 const CLUSTER_DIVISOR: u64 = 4;

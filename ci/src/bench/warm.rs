@@ -22,7 +22,7 @@ const STREAM_CACHE_BYTES: u64 = 512 * 1024 * 1024;
 /// Runs a row's client for the round with the given number.
 type Turn<'a> = Box<dyn FnMut(u64) -> Result<Sample, Failure> + 'a>;
 
-/// A server with its events.
+/// A running server that has been filled with events.
 struct Filled {
     name: String,
     server: Server,

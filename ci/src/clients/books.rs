@@ -1,13 +1,13 @@
 //! Checks that the example programs stored and printed each payment once, in order.
 
-/// A payment as the server has it.
+/// A payment as stored on the server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Payment {
     pub(super) id: String,
     pub(super) amount: u64,
 }
 
-/// What is wrong with a stream that should hold these payments and nothing else.
+/// Describes the first difference between the stored and the submitted payments, if any.
 pub(super) fn fault_of_stream(stored: &[Payment], made: &[Payment]) -> Option<String> {
     let is_same = |(one, other): (&Payment, &Payment)| one == other;
     if let Some(at) = stored.iter().zip(made).position(|pair| !is_same(pair)) {
@@ -18,8 +18,9 @@ pub(super) fn fault_of_stream(stored: &[Payment], made: &[Payment]) -> Option<St
         .then(|| format!("{} events are stored, expected {}", stored.len(), made.len()))
 }
 
-/// What is wrong with the balances of an account that a program printed. `runs` holds those of each life of the program;
-/// one that was killed may have printed what it had not stored yet, so the next may begin with that again.
+/// Describes the first error in the balances that a program printed for an account, if any. `runs` has one entry per
+/// start of the program. A killed program may have printed balances that it had not saved, so its next run may repeat
+/// them.
 pub(super) fn fault_of_balances(runs: &[Vec<u64>], payments: &[Payment]) -> Option<String> {
     let expected: Vec<u64> = payments
         .iter()
@@ -73,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn a_killed_program_may_repeat_what_it_had_not_stored_and_leave_out_nothing() {
+    fn a_restarted_program_may_repeat_balances_but_not_skip_any() {
         let made = payments(&[1, 2, 3]);
         for right in [[vec![1, 3], vec![6]], [vec![1, 3], vec![3, 6]], [vec![], vec![1, 3, 6]]] {
             assert_eq!(fault_of_balances(&right, &made), None);

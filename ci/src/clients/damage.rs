@@ -8,10 +8,10 @@ use crate::error::Failure;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-/// Found nowhere else in the log.
+/// The payload to corrupt. These bytes occur only once in the log.
 const PAYLOAD: &str = "these bytes will rot";
 
-/// The first event of the stream `damaged` is lost to rot.
+/// Starts a server in which the first event of the stream `damaged` is corrupt.
 pub(super) fn start(binary: &Path, dir: &Path) -> Result<Server, Failure> {
     let server = Server::start(Kind::SierraDb, binary, dir)?;
     for payload in [PAYLOAD, "these stay"] {

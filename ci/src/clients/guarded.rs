@@ -1,14 +1,14 @@
-//! A server that takes TLS only, with a user who may read nothing but orders.
+//! A test server that requires TLS, with a user who may only read `order-*` streams.
 
 use crate::bench::server::Server;
 use crate::error::Failure;
 use crate::shell;
 use std::path::{Path, PathBuf};
 
-/// Where its clients find the authority to trust.
+/// The file name of the CA certificate that clients must trust.
 const AUTHORITY: &str = "ca.crt";
 
-/// The server, and the file of its authority. Its user is `board`, with this password.
+/// Starts the server with the user `board` and `password`. Returns it with the path of its CA certificate.
 pub(super) fn start(
     binary: &Path,
     dir: &Path,

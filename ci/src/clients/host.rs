@@ -8,31 +8,31 @@ use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Longer than the time limit of any client that has one by default.
+/// The length of a pause, which exceeds the default timeout of every client that has one.
 const PAUSE: Duration = Duration::from_secs(6);
-/// Below the ports that the system gives to outgoing connections: while the server is away, one of those could be the
-/// very port that a client tries, and it would reach itself.
+/// Candidate ports, below the ephemeral range. Otherwise a client that reconnects while the server is down could get
+/// the server's port as its source port and connect to itself.
 const PORTS: std::ops::Range<u16> = 20_000..32_000;
 
-/// Something that a client must bear.
+/// A server fault that clients must tolerate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fault {
     /// All connections are closed.
     Cut,
-    /// SIGTERM, and a new start.
+    /// The server gets SIGTERM and is restarted.
     Stop,
-    /// SIGKILL, and a new start.
+    /// The server gets SIGKILL and is restarted.
     Kill,
-    /// Nobody answers for a while.
+    /// The server is suspended for `PAUSE`.
     Pause,
 }
 
-/// The server.
+/// A test server that keeps its port and data across restarts.
 pub(super) struct Host {
     binary: PathBuf,
     dir: PathBuf,
     pub(super) port: u16,
-    /// None only if it did not come back.
+    /// `None` only if a restart failed.
     server: Option<Server>,
 }
 
@@ -43,7 +43,7 @@ impl Host {
         Ok(Self { binary: binary.to_owned(), dir: dir.to_owned(), port, server })
     }
 
-    /// Has it happen; afterwards the server serves again.
+    /// Injects `fault`, and returns once the server is serving again.
     pub(super) fn strike(&mut self, fault: Fault) -> Result<(), Failure> {
         match (fault, &self.server) {
             (Fault::Cut, _) => {
@@ -64,13 +64,13 @@ impl Host {
         Ok(())
     }
 
-    /// What the server says, as JSON.
+    /// Sends a command to the server and returns the reply as JSON.
     pub(super) fn ask(&self, words: &[&str]) -> Result<serde_json::Value, Failure> {
         ask(&self.dir, self.port, words)
     }
 }
 
-/// What the server at a port of this machine says, as JSON.
+/// Sends a command to a local port with `redis-cli` and returns the reply as JSON.
 pub(super) fn ask(dir: &Path, port: u16, words: &[&str]) -> Result<serde_json::Value, Failure> {
     let port = port.to_string();
     let words = [&["-3", "--json", "-p", &port], words].concat();

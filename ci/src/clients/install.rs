@@ -7,7 +7,7 @@ use crate::shell;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// The folder of a kit, with everything in it; or why there is none.
+/// Installs the dependencies in `kit`. Returns their folder, or the reason why they are unavailable.
 pub(super) fn install(root: &Path, work: &Path, kit: Kit) -> Result<PathBuf, String> {
     let scripts = root.join("ci/clients");
     let folder = |name: &str| -> Result<PathBuf, String> {
@@ -35,7 +35,7 @@ pub(super) fn install(root: &Path, work: &Path, kit: Kit) -> Result<PathBuf, Str
             run(&kit, "sh", &["-c", &format!("cp {}/*.mjs .", text(&scripts))])?;
             Ok(kit)
         }
-        // All members at once, as tests build them: with other features everything would be compiled anew.
+        // Build the whole workspace, as the tests do. A different feature set would recompile everything.
         Kit::Examples => {
             let programs = PROGRAMS.iter().chain(EXAMPLES).filter(|it| it.kit == Kit::Examples);
             let names = programs.flat_map(|it| ["--example", it.file.trim_end_matches(".rs")]);
@@ -54,7 +54,7 @@ pub(super) fn install(root: &Path, work: &Path, kit: Kit) -> Result<PathBuf, Str
         Kit::Go => {
             let kit = folder("go")?;
             let source = text(&scripts.join("go/main.go"));
-            // Packages of the system, without the Go proxy.
+            // Use the system's Go packages instead of the module proxy.
             let variables = [
                 "GO111MODULE=off",
                 "GOPATH=/usr/share/gocode",
@@ -70,7 +70,7 @@ pub(super) fn install(root: &Path, work: &Path, kit: Kit) -> Result<PathBuf, Str
     }
 }
 
-/// The Python that tests use, if somebody names one; else one of its own with the newest redis-py.
+/// Uses the interpreter in `SIERRADB_TEST_PYTHON` if it is set, or else a virtual environment with the latest redis-py.
 fn install_python(
     work: &Path,
     folder: impl Fn(&str) -> Result<PathBuf, String>,
@@ -94,7 +94,7 @@ fn run(dir: &Path, program: &str, arguments: &[&str]) -> Result<(), String> {
     shell::step(dir, program, arguments).map_err(|failure| failure.to_string())
 }
 
-/// Builds a copy, outside of this workspace.
+/// Copies the Rust test client `name` into `kit` and builds it there, outside this workspace.
 fn install_rust(root: &Path, kit: &Path, name: &str) -> Result<PathBuf, String> {
     let (from, root) = (root.join("ci/clients").join(name), root.display());
     let from = from.display();

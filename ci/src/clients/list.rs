@@ -1,23 +1,23 @@
 //! The list of clients, with their dependencies and commands.
 
-/// One client.
+/// A client library or tool under test.
 pub(super) struct Client {
-    /// As the table calls it.
+    /// The name in the results table.
     pub(super) name: &'static str,
-    /// Where its package comes from.
+    /// The dependencies to install.
     pub(super) kit: Kit,
     /// Program and arguments; `{kit}` is the folder of its kit, `{scripts}` that of the scripts.
     pub(super) command: &'static [&'static str],
-    /// Tells the version.
+    /// The command that prints the client's version.
     pub(super) version: &'static [&'static str],
-    /// Also run before a merge: it needs nothing but what the tests need anyway.
+    /// Whether the client is also tested before a merge. Such clients need only the dependencies of the ordinary tests.
     pub(super) is_quick: bool,
 }
 
-/// What is installed for a client, each kind once.
+/// A set of client dependencies, which is installed once per run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Kit {
-    /// Programs of the system, of which the first is tried.
+    /// A program that must already be on `PATH`.
     System(&'static str),
     /// redis-py.
     Python,
@@ -53,7 +53,7 @@ pub(super) const STEPS: &[(&str, &str)] = &[
     ("damage", "corrupt data"),
 ];
 
-/// Clients that could not be tried, and why.
+/// The clients that cannot be tested, each with the reason.
 pub(super) const NOT_TRIED: [(&str, &str); 2] = [
     ("Jedis, Lettuce", "only available from Maven Central"),
     ("go-redis 9", "only available from the Go module proxy"),
@@ -76,7 +76,7 @@ const CLI: Kit = Kit::System("redis-cli");
 pub(super) const PY: &str = "{kit}/bin/python";
 pub(super) const PY_VERSION: &[&str] = &[PY, "-c", "import redis; print(redis.__version__)"];
 
-/// All clients that are tried.
+/// All tested clients.
 pub(super) const CLIENTS: &[Client] = &[
     quick(client(
         "redis-cli",

@@ -47,7 +47,7 @@ client.destroy();",
     },
 ];
 
-/// Checks each program that is wanted.
+/// Checks each program that `is_wanted` selects.
 pub(super) fn check(
     root: &Path,
     (work, kits): (&Path, &mut Kits),

@@ -1,10 +1,10 @@
 //! Tests clients in several languages against a real server and reports the results as a table.
 //!
-//! The scripts are in `ci/clients/`. Each prints a line per step, `ok <step>` or `failed <step> <why>`; what it needs is
-//! installed into `target/clients/`. A client whose language is not on this machine is listed as not tried.
+//! The scripts are in `ci/clients/`. Each prints one line per step, `ok <step>` or `failed <step> <why>`. Their
+//! dependencies are installed into `target/clients/`. A client whose language is not installed is listed as not tried.
 //!
-//! The programs of the page of clients run as they stand there, while connections, the server and they themselves are
-//! ended. Every event must be stored and counted once, in order.
+//! The documented example programs run unmodified while their connections, the server and the programs themselves are
+//! killed. Every event must be stored and counted once, in order.
 
 mod books;
 mod damage;

@@ -14,7 +14,7 @@ use std::path::Path;
 /// The port that the page shows.
 pub(super) const SHOWN_PORT: &str = "9090";
 
-/// One row for each program that is wanted.
+/// Tests each program that `is_wanted` selects, and returns one result row per program.
 pub(super) fn try_programs(
     root: &Path,
     (work, kits): (&Path, &mut Kits),
@@ -34,7 +34,7 @@ pub(super) fn try_programs(
         let kit = kits.entry(program.kit).or_insert_with(|| install(root, work, program.kit));
         match kit {
             Ok(kit) => running.push(start(root, program, (source, kit), host.port)?),
-            // Node.js may be missing; what every developer of the server has may not.
+            // Node.js is optional. The other dependencies are needed to develop the server anyway.
             Err(missing) if program.kit == Kit::Node => {
                 rows.push(Row::missing(program.file, missing));
             }
@@ -87,7 +87,7 @@ fn start(
     Running::start(program, command, dir)
 }
 
-/// What runs is an example of the client, so that must be what the page shows, below the comment at its top.
+/// Checks that the code on the page, after its first comment line, matches the client example that is actually run.
 fn demand_example(root: &Path, program: &Program, source: &str) -> Result<(), Failure> {
     let path = root.join("sierradb/client/examples").join(program.file);
     let example = std::fs::read_to_string(&path).map_err(Failure::file(&path))?;

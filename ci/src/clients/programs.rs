@@ -1,31 +1,31 @@
-//! The programs that the page of clients shows, as they stand there, and the examples of the guide.
+//! Lists the example programs of the clients page and the guide, and extracts their source from Markdown.
 
 use super::list::{Kit, PY_VERSION};
 use crate::error::Failure;
 
-/// One of them, by the name in the first line of its block.
+/// An example program, identified by the file name in the first line of its code block.
 pub(super) struct Program {
     pub(super) file: &'static str,
     pub(super) kit: Kit,
-    /// Of the list.
+    /// The command that prints the version of the program's client library.
     pub(super) version: &'static [&'static str],
     pub(super) role: Role,
 }
 
-/// What a program does.
+/// The behaviour that the test expects from a program.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Role {
-    /// It appends the payments that it reads from its input.
+    /// Appends the payments that it reads from stdin.
     Pays,
-    /// It follows all events and prints each new balance.
+    /// Follows all events and prints each new balance.
     Follows,
-    /// Both.
+    /// Combines `Pays` and `Follows`.
     PaysAndFollows,
-    /// It follows all events and prints how many of each name there are.
+    /// Follows all events and prints the count for each event name.
     Counts,
-    /// It appends a payment for each order.
+    /// Appends a payment for each order.
     Answers,
-    /// It ends by itself, well if what it did adds up.
+    /// Checks its own results, and exits successfully if they are correct.
     Decides,
 }
 
@@ -54,7 +54,7 @@ const fn follows(program: Program) -> Program {
 const OURS: &[&str] = &["{lock}", "sierradb-client"];
 const NODE_REDIS: &[&str] = &["{node}", "redis"];
 
-/// All of them: a block of the page without a row here is an error, and so is the reverse.
+/// The programs of the clients page. Every code block must have an entry here, and vice versa.
 pub(super) const PROGRAMS: &[Program] = &[
     pays(program("pay.py", Kit::Python, PY_VERSION)),
     follows(program("balances.py", Kit::Python, PY_VERSION)),
@@ -73,14 +73,14 @@ pub(super) const EXAMPLES: &[Program] = &[
     Program { role: Role::Decides, ..program("bank_account.rs", Kit::Examples, OURS) },
 ];
 
-/// What a page shows of a program: its file, and the text below.
+/// The file name and source of a program in a Markdown code block.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Shown<'page> {
     pub(super) file: &'page str,
     pub(super) source: &'page str,
 }
 
-/// All blocks in a language that a program can be written in. Each begins with a comment: `<file>: <what it does>`.
+/// Returns all Python, JavaScript and Rust code blocks. Each begins with the comment `<file>: <description>`.
 pub(super) fn blocks(page: &str) -> Vec<Shown<'_>> {
     let blocks = page.split("\n```").skip(1).step_by(2).filter_map(|block| block.split_once('\n'));
     let programs = blocks.filter(|(language, _)| {
@@ -107,7 +107,7 @@ pub(super) fn shown(page: &str) -> Result<Vec<Shown<'_>>, Failure> {
     Ok(shown)
 }
 
-/// The text of a program.
+/// Returns the source of the program `file`.
 pub(super) fn source<'page>(shown: &[Shown<'page>], file: &str) -> Result<&'page str, Failure> {
     let found = shown.iter().find(|shown| shown.file == file).map(|shown| shown.source);
     found.ok_or_else(|| unclear(format!("{file} does not exist")))
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn a_program_that_nobody_runs_is_an_error() {
+    fn an_untested_example_is_an_error() {
         assert!(shown("\n```js\n// other.mjs: does more\n```\n").is_err());
         assert!(shown("\n```rust,no_run\nfn main() {}\n```\n").is_err());
     }

@@ -6,18 +6,18 @@ use crate::error::Failure;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// The document with the table, between these two lines.
+/// The page that holds the results, between the markers `BEGIN` and `END`.
 pub(super) const PAGE: &str = "sierradb/docs/guide/clients.md";
 const BEGIN: &str = "<!-- clients -->";
 const END: &str = "<!-- end of clients -->";
 
-/// What one client did.
+/// The test results of one client.
 pub(super) struct Row {
     pub(super) name: &'static str,
     pub(super) version: String,
-    /// By step; with the reason if it failed.
+    /// The result of each step: `None` if it passed, or the reason why it failed.
     pub(super) steps: BTreeMap<String, Option<String>>,
-    /// Why it was not tried.
+    /// The reason why the client was skipped, if it was.
     pub(super) missing: Option<String>,
 }
 
@@ -31,7 +31,7 @@ impl Row {
         self.steps.values().any(Option::is_some)
     }
 
-    /// For the terminal.
+    /// Formats the results as one line for the terminal.
     pub(super) fn line(&self) -> String {
         if let Some(why) = &self.missing {
             return format!("{}: not tried, {why}", self.name);
@@ -65,7 +65,7 @@ impl Row {
     }
 }
 
-/// What clients can do, as Markdown.
+/// Formats the clients' results as a Markdown table.
 pub(super) fn clients(rows: &[Row]) -> String {
     let mut text = table("client", STEPS, rows);
     text.push_str("\nNot tried: ");
@@ -75,7 +75,7 @@ pub(super) fn clients(rows: &[Row]) -> String {
     text
 }
 
-/// What the programs of the page bore, as Markdown.
+/// Formats the example programs' results as a Markdown table.
 pub(super) fn programs(rows: &[Row]) -> String {
     table("program", ROUNDS, rows)
 }

@@ -13,10 +13,10 @@ use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-/// Of the server that asks for one.
+/// The password of the `locked` server.
 const PASSWORD: &str = "a secret";
 
-/// That of the user `board`.
+/// The password of the user `board`.
 const BOARD_PASSWORD: &str = "hush";
 
 /// Options of `cargo ci clients`.
@@ -36,21 +36,21 @@ pub(crate) struct Options {
     binary: Option<PathBuf>,
 }
 
-/// Kits that were asked for: their folders, or why there are none.
+/// The result of installing each kit so far: its folder, or the reason why it is unavailable.
 pub(super) type Kits = BTreeMap<Kit, Result<PathBuf, String>>;
 
-/// What the scripts talk to.
+/// The servers that the client scripts connect to.
 struct Servers {
     open: Host,
-    /// It wants a password.
+    /// A server that requires a password.
     locked: Server,
-    /// The first event of its stream `damaged` cannot be read.
+    /// A server in which the first event of the stream `damaged` is corrupt.
     damaged: Server,
-    /// With the file of its authority.
+    /// A server that requires TLS, and the path of its CA certificate.
     guarded: (Server, PathBuf),
 }
 
-/// Tries all clients; fails if one of them cannot do what it should.
+/// Tests the selected clients, and fails if any of their steps fails.
 pub(crate) fn try_all(root: &Path, options: &Options) -> Result<(), Failure> {
     let binary = match &options.binary {
         Some(binary) => binary.canonicalize().map_err(Failure::file(binary))?,
@@ -100,12 +100,12 @@ pub(crate) fn try_all(root: &Path, options: &Options) -> Result<(), Failure> {
     }
 }
 
-/// Where cargo builds.
+/// Returns cargo's target directory.
 pub(super) fn target(root: &Path) -> PathBuf {
     std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| root.join("target"), |dir| root.join(dir))
 }
 
-/// Has a client take all steps of its script. A script may ask for something to happen to the open server.
+/// Runs a client's test script. The script may request a restart of the `open` server.
 fn attempt(
     root: &Path,
     client: &Client,
@@ -145,7 +145,8 @@ fn attempt(
     Row { name: client.name, version, steps, missing: None }
 }
 
-/// Reads the outcomes of a script's steps. At a line `please <fault>` that happens, and the script is told so.
+/// Collects the results of a script's steps. On a line `please <fault>`, injects the fault and replies on the script's
+/// stdin.
 fn converse(mut child: Child, open: &mut Host) -> BTreeMap<String, Option<String>> {
     let mut steps = BTreeMap::new();
     let (input, output) = (child.stdin.take(), child.stdout.take());
@@ -160,7 +161,7 @@ fn converse(mut child: Child, open: &mut Host) -> BTreeMap<String, Option<String
                 let fault = if step == "stop" { Fault::Stop } else { Fault::Kill };
                 let outcome =
                     open.strike(fault).map_or_else(|it| it.to_string(), |()| "done".into());
-                // A script that does not listen has ended, and its steps are missed.
+                // The write fails only if the script has exited, in which case its remaining steps have no result.
                 writeln!(input, "{outcome}").ok();
             }
             _ => {}

@@ -9,12 +9,12 @@ use std::process::{Child, ChildStdin, Command, ExitStatus, Stdio};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 
-/// Of what a program prints in one life; it is stopped by its pipe behind that.
+/// The maximum number of bytes read from one run of a program. Its stdout pipe is closed after that.
 const OUTPUT_MAX: u64 = 1 << 20;
-/// Lines of errors that are shown.
+/// The number of stderr lines shown for a failure.
 const SHOWN_ERRORS: usize = 3;
 
-/// A program, its folder, and what it has printed in each of its lives; killed when dropped.
+/// A running program, with the output of each of its runs. It is killed on drop.
 pub(super) struct Running {
     pub(super) program: &'static Program,
     command: Vec<String>,
@@ -25,7 +25,7 @@ pub(super) struct Running {
 }
 
 impl Running {
-    /// Starts it in `dir`, where its files are.
+    /// Starts the program in `dir`, which holds its files.
     pub(super) fn start(
         program: &'static Program,
         command: Vec<String>,
@@ -37,7 +37,7 @@ impl Running {
         Ok(Self { program, command, dir, child, input, lives })
     }
 
-    /// Kills it, and starts it again.
+    /// Kills and restarts the program.
     pub(super) fn restart(&mut self) -> Result<(), Failure> {
         self.end();
         self.child = spawn(&self.command, &self.dir)?;
@@ -46,14 +46,14 @@ impl Running {
         Ok(())
     }
 
-    /// Writes to its input. What it no longer reads will be missed later.
+    /// Writes to the program's stdin. A failed write shows up later as missing payments.
     pub(super) fn give(&mut self, lines: &str) {
         if let Some(input) = &mut self.input {
             input.write_all(lines.as_bytes()).ok();
         }
     }
 
-    /// By account, the balances that it printed in each of its lives.
+    /// Returns the printed balances by account, with one list per run of the program.
     pub(super) fn balances(&self) -> BTreeMap<String, Vec<Vec<u64>>> {
         let mut found = BTreeMap::<_, Vec<Vec<u64>>>::new();
         for (life, lines) in self.lives.iter().enumerate() {
@@ -68,12 +68,12 @@ impl Running {
         found
     }
 
-    /// How it ended, if it did.
+    /// Returns the exit status if the program has exited.
     pub(super) fn ended(&mut self) -> Option<ExitStatus> {
         self.child.try_wait().ok().flatten()
     }
 
-    /// What it complained about last, and how it ended if it did.
+    /// Describes the program's exit status, if any, and its last lines on stderr.
     pub(super) fn complaint(&mut self) -> String {
         let errors = std::fs::read_to_string(self.dir.join(ERRORS)).unwrap_or_default();
         let lines: Vec<_> = errors.lines().rev().take(SHOWN_ERRORS).collect();
@@ -85,7 +85,7 @@ impl Running {
     }
 
     fn end(&mut self) {
-        // Fails only where it is gone already.
+        // These fail only if the process has already exited.
         self.child.kill().ok();
         self.child.wait().ok();
     }
@@ -114,7 +114,7 @@ fn spawn(command: &[String], dir: &Path) -> Result<Child, Failure> {
         .map_err(|source| Failure::Start { command: command.join(" "), source })
 }
 
-/// Gathers what it prints, from now on.
+/// Collects the child's stdout lines on a background thread.
 fn listen(child: &mut Child) -> Arc<Mutex<Vec<String>>> {
     let lines = Arc::<Mutex<Vec<String>>>::default();
     if let Some(output) = child.stdout.take() {

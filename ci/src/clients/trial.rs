@@ -1,8 +1,8 @@
 //! Runs all example programs against one server through disconnects, restarts and crashes.
 //!
-//! Half of them take payments, each for an account of its own, and half of them keep the balances of all accounts. A
-//! round gives each a bundle of payments, and in the middle of that something breaks. Then every payment must be stored
-//! once, in order, and every program must have counted each once, in order.
+//! Some programs append payments, each to its own account, and others track the balances of all accounts. Each round
+//! submits a batch of payments and injects a fault while they are processed. Afterwards, every payment must be stored
+//! once and counted once by each tracking program, in order.
 
 use super::books::{Payment, fault_of_balances, fault_of_stream};
 use super::host::{Fault, Host};
@@ -13,15 +13,15 @@ use std::collections::BTreeMap;
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// The stream that orders are placed in, and the one where the example of the guide asks for their payment.
+/// The stream of orders, and the stream to which the process manager example appends their payments.
 const ORDERS: &str = "orders";
 const ORDER_PAYMENTS: &str = "payment-orders";
-/// Where the example of an aggregate writes.
+/// The stream that the `bank_account` example appends to.
 const BANK_ACCOUNT: &str = "account-7";
-/// Orders of a round.
+/// The number of orders placed per round.
 const ORDERS_PLACED: usize = 10;
 
-/// What happens, by its column.
+/// The name and column heading of each round.
 pub(super) const ROUNDS: &[(&str, &str)] = &[
     ("work", "append and follow"),
     ("cut", "dropped connections"),
@@ -30,15 +30,15 @@ pub(super) const ROUNDS: &[(&str, &str)] = &[
     ("pause", "server pauses for 6 s"),
     ("again", "program crash, payments resent"),
 ];
-/// Payments of each program in a round: enough that it is not through when something happens.
+/// Payments per program and round. There are enough that the program is still busy when the fault is injected.
 const PAYMENTS: usize = 100;
-/// Between the first of them and what happens.
+/// The delay between submitting the payments and injecting the fault.
 const MOMENT: Duration = Duration::from_millis(50);
-/// How long after that all must be in order.
+/// The time that the programs have to catch up after a fault.
 const PATIENCE: Duration = Duration::from_secs(40);
 const GLANCE: Duration = Duration::from_millis(200);
 
-/// What each program did wrong in each round, if anything.
+/// The failure, if any, of each program in each round.
 pub(super) type Outcome = BTreeMap<&'static str, BTreeMap<String, Option<String>>>;
 
 /// One program, and the payments that it was given.
@@ -57,7 +57,7 @@ impl Member {
     }
 }
 
-/// Puts these programs to the test.
+/// Runs the programs through the rounds, and stops after the first round with a failure.
 pub(super) fn run(host: &mut Host, running: Vec<Running>) -> Result<Outcome, Failure> {
     let mut members: Vec<_> =
         running.into_iter().map(|running| Member { running, made: Vec::new() }).collect();
@@ -72,7 +72,7 @@ pub(super) fn run(host: &mut Host, running: Vec<Running>) -> Result<Outcome, Fai
         }
         println!("{round}: {} of {} programs failed", faults.len(), members.len());
         if !faults.is_empty() {
-            break; // what went wrong stays wrong
+            break; // later rounds would report the same failure
         }
     }
     Ok(outcome)
@@ -89,12 +89,12 @@ fn work(host: &mut Host, members: &mut [Member], round: &str) -> Result<(), Fail
         let lines: String = lines.collect();
         member.running.give(&lines);
     }
-    // What ends by itself begins anew in each round.
+    // Programs that exit by themselves are restarted in each round.
     for member in members.iter_mut().filter(|member| member.is_brief()) {
         if member.running.ended().is_some() {
             let before = host.ask(&["ESVER", BANK_ACCOUNT])?;
             member.running.restart()?;
-            // Something is to happen while it works, not before it has connected.
+            // Wait for the program's first append, so that the fault comes after it has connected.
             let begun = Instant::now();
             while host.ask(&["ESVER", BANK_ACCOUNT])? == before && begun.elapsed() < PATIENCE {
                 thread::sleep(MOMENT);
@@ -118,7 +118,7 @@ fn work(host: &mut Host, members: &mut [Member], round: &str) -> Result<(), Fail
     }
 }
 
-/// Waits until everything is in order, or says whose fault it is that it is not.
+/// Waits until all checks pass. After `PATIENCE`, returns the remaining failures by program.
 fn settle(host: &Host, members: &mut [Member]) -> Result<BTreeMap<&'static str, String>, Failure> {
     let begun = Instant::now();
     loop {
@@ -147,7 +147,7 @@ fn faults(host: &Host, members: &mut [Member]) -> Result<BTreeMap<&'static str, 
     }
     for member in members.iter().filter(|member| member.running.program.role.has_balances()) {
         let balances = member.running.balances();
-        // What was stored is what counts: a payment that another program lost is not the fault of this one.
+        // Compare with the stored payments, so that this program is not blamed for a payment that another one lost.
         let wrong = streams.iter().find_map(|(account, stored)| {
             let runs = balances.get(*account).map(Vec::as_slice).unwrap_or_default();
             fault_of_balances(runs, stored).map(|fault| format!("{account}: {fault}"))
@@ -160,7 +160,7 @@ fn faults(host: &Host, members: &mut [Member]) -> Result<BTreeMap<&'static str, 
         let fault = match member.running.program.role {
             Role::Pays | Role::Follows | Role::PaysAndFollows => None,
             Role::Counts => {
-                // One event is worth one.
+                // Treat each event as a payment of 1, so that the balance equals the count.
                 let all: usize = streams.values().map(Vec::len).sum();
                 let events = vec![Payment { id: String::new(), amount: 1 }; all];
                 let counts = member.running.balances();
@@ -188,7 +188,7 @@ fn faults(host: &Host, members: &mut [Member]) -> Result<BTreeMap<&'static str, 
     Ok(faults)
 }
 
-/// Before anything happens to the server: who places them is not on trial.
+/// Places a round's orders. This runs before the fault, because the client that places them is not under test.
 fn place_orders(host: &Host) -> Result<(), Failure> {
     let before = stored(host, ORDERS)?.len();
     (before + 1..=before + ORDERS_PLACED).try_for_each(|number| {
@@ -197,7 +197,7 @@ fn place_orders(host: &Host) -> Result<(), Failure> {
     })
 }
 
-/// The payments of an account, as the server has them.
+/// Reads the payments of an account from the server.
 fn stored(host: &Host, account: &str) -> Result<Vec<Payment>, Failure> {
     let page = host.ask(&["ESCAN", account, "-", "+", "COUNT", "100000"])?;
     let events = page.get("events").and_then(|events| events.as_array());
@@ -215,7 +215,7 @@ fn line(account: &str, payment: &Payment) -> String {
     format!("{} {account} {}\n", payment.id, payment.amount)
 }
 
-/// An id of its own for each payment.
+/// Returns a unique, deterministic event id for a payment.
 fn uuid(account: &str, number: usize) -> String {
     let place = PROGRAMS.iter().position(|program| program.file == account).unwrap_or_default();
     format!("{:08x}-0000-4000-8000-{number:012x}", place + 1)

@@ -3,7 +3,8 @@
 use std::path::Path;
 use std::process::Command;
 
-/// What `asked` of the list tells: a package of Node.js, a line of a lock file, or the output of a program.
+/// Returns a version from the source that `asked` names: a Node.js package, a `Cargo.lock` entry, or the output of a
+/// command.
 pub(super) fn version(asked: &[&str], kit: &Path, fill: &dyn Fn(&&str) -> String) -> String {
     let file = |name: String| std::fs::read_to_string(kit.join(name)).unwrap_or_default();
     let text = match asked {

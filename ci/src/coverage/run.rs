@@ -16,7 +16,7 @@ const LANES: [(&str, u64); 4] =
 /// The distance between the first seeds of two processes.
 const SEEDS_PER_PROCESS: usize = 1 << 20;
 
-/// How long to measure.
+/// The options of `cargo ci coverage`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Options {
     /// Minutes to simulate on every core, not counting the build

@@ -3,13 +3,13 @@
 const WIDTH: f64 = 560.0;
 const LABEL: f64 = 240.0;
 const STEP: f64 = 20.0;
-/// Space for the largest number behind its bar.
+/// The width reserved for the value label to the right of a bar.
 const NUMBER: f64 = 90.0;
 
-/// What a bar is about, and how long it is. Bars without a value are things that should have one.
+/// A bar's label and value. A missing value is drawn as a red "never".
 pub(crate) type Bar = (String, Option<u64>);
 
-/// One bar per line, on a scale of powers of ten: what is rare matters most here.
+/// Draws a horizontal bar chart. The scale is logarithmic, because rare events matter most.
 pub(crate) fn bars(bars: &[Bar]) -> String {
     let length = |value: u64| float(value).max(1.0).log10() + 0.3;
     let longest = bars.iter().filter_map(|(_, value)| *value).map(length).fold(1.0, f64::max);
@@ -40,7 +40,7 @@ pub(crate) fn bars(bars: &[Bar]) -> String {
     text + "</svg>\n"
 }
 
-/// A small curve: its name, and points whose x is on a scale of powers of ten.
+/// Draws a small titled line chart with a logarithmic x axis.
 pub(crate) fn curve(name: &str, points: &[(u64, u64)]) -> String {
     const HEIGHT: f64 = 90.0;
     let most =
@@ -72,7 +72,7 @@ fn float(number: u64) -> f64 {
     u32::try_from(number).map_or_else(|_| f64::from(u32::MAX) * float(number >> 32), f64::from)
 }
 
-/// Text that may stand inside of elements.
+/// Escapes text for use as the content of an HTML or SVG element.
 pub(crate) fn escape(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;")
 }

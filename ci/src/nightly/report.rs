@@ -2,7 +2,7 @@
 
 use super::results::{Failing, Night};
 
-/// The whole report.
+/// Renders the report as Markdown.
 pub(crate) fn markdown(night: &Night) -> String {
     let verdict =
         if night.is_clean() { "nothing needs attention" } else { "**something needs attention**" };

@@ -3,40 +3,40 @@
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-/// Everything that the report is made of.
+/// The results of one nightly search.
 #[derive(Debug, Default)]
 pub(crate) struct Night {
     pub(crate) commit: String,
-    /// Wall time of all of it.
+    /// The total duration of the search.
     pub(crate) minutes: u64,
     pub(crate) lanes: Vec<Lane>,
     pub(crate) bugs: Vec<Bug>,
     pub(crate) targets: Vec<Target>,
-    /// What earlier nights left, and whether it still fails.
+    /// The failures from earlier nights, each with whether it still fails.
     pub(crate) earlier: Vec<(Failing, bool)>,
 }
 
-/// A campaign of the simulator.
+/// The results of running many seeds in one simulator lane.
 #[derive(Debug, Default)]
 pub(crate) struct Lane {
     pub(crate) name: String,
     pub(crate) seeds: u64,
     pub(crate) counts: BTreeMap<String, u64>,
-    /// Seeds that reached each rare branch.
+    /// The number of seeds that reached each coverage mark.
     pub(crate) marks: BTreeMap<String, u64>,
-    /// Branches that should have been reached.
+    /// The required coverage marks that were not reached.
     pub(crate) missed: Vec<String>,
     pub(crate) failing: Vec<Failing>,
 }
 
-/// A seed that breaks a promise.
+/// A seed whose simulation failed a check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Failing {
     pub(crate) commit: String,
     pub(crate) lane: String,
     pub(crate) seed: String,
     pub(crate) what: String,
-    /// Repeats it.
+    /// The command that reproduces the failure.
     pub(crate) command: String,
 }
 
@@ -44,7 +44,7 @@ pub(crate) struct Failing {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Bug {
     pub(crate) name: String,
-    /// Seeds until it was noticed; `None` if it never was.
+    /// The number of seeds needed to catch the bug, or `None` if it was not caught.
     pub(crate) seeds: Option<u64>,
 }
 
@@ -53,14 +53,14 @@ pub(crate) struct Bug {
 pub(crate) struct Target {
     pub(crate) name: String,
     pub(crate) inputs: u64,
-    /// Inputs tried so far, and edges of the program reached by then.
+    /// Coverage over time, as pairs of inputs tried and edges covered.
     pub(crate) coverage: Vec<(u64, u64)>,
-    /// The file that holds what it found.
+    /// The path of the failing input, if the fuzzer found one.
     pub(crate) finding: Option<String>,
 }
 
 impl Night {
-    /// Whether nothing needs anybody's attention.
+    /// Returns whether the search found no problems.
     pub(crate) fn is_clean(&self) -> bool {
         self.lanes.iter().all(|lane| lane.failing.is_empty() && lane.missed.is_empty())
             && self.bugs.iter().all(|bug| bug.seeds.is_some())
@@ -70,7 +70,7 @@ impl Night {
 }
 
 impl Lane {
-    /// From the output of `sim run --json`; `None` if it did not get to its end.
+    /// Parses the output of `sim run --json`. Returns `None` if the run did not finish.
     pub(crate) fn read(output: &str, commit: &str) -> Option<Self> {
         let json = output.lines().find(|line| line.starts_with('{'))?;
         let json: Value = serde_json::from_str(json).ok()?;
@@ -80,7 +80,7 @@ impl Lane {
         let failing = json.get("failures")?.as_array()?.iter().filter_map(|failure| {
             let text = |name| failure.get(name).and_then(Value::as_str).map(ToOwned::to_owned);
             let (seed, signature) = (text("seed")?, text("signature")?);
-            // A kind of failure is shrunk once; its other seeds have a line with the seed itself.
+            // Only one seed per failure signature is shrunk to a repro file. The others are reproduced by seed.
             let is_its = |line: &&&str| {
                 line.contains(&format!("{seed} ")) || line.contains(&format!("{seed}.."))
             };
@@ -110,7 +110,7 @@ fn numbers(object: Option<&Value>) -> BTreeMap<String, u64> {
 }
 
 impl Bug {
-    /// From the output of `sim mutants`. Those that are known to be hard to see need nobody's attention.
+    /// Parses the output of `sim mutants`. Skips bugs that are reported as `HARD`, which are known to be hard to catch.
     pub(crate) fn read_all(output: &str) -> Vec<Self> {
         let bug = |line: &str| {
             let mut words = line.split_whitespace();
@@ -128,7 +128,7 @@ impl Bug {
 }
 
 impl Target {
-    /// From the log of libFuzzer.
+    /// Parses a libFuzzer log.
     pub(crate) fn read(name: &str, log: &str) -> Self {
         let mut target = Self { name: name.to_owned(), ..Self::default() };
         for line in log.lines() {
@@ -146,7 +146,7 @@ impl Target {
     }
 }
 
-/// `#4096 pulse cov: 12119 ft: …` is the state after 4096 inputs.
+/// Parses the input count and edge count from a line such as `#4096 pulse cov: 12119 ft: …`.
 fn coverage(line: &str) -> Option<(u64, u64)> {
     let inputs = line.strip_prefix('#')?.split_whitespace().next()?.parse().ok()?;
     let edges = line.split("cov: ").nth(1)?.split_whitespace().next()?.parse().ok()?;
@@ -158,7 +158,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_programs_print_is_understood() {
+    fn simulator_and_fuzzer_output_is_parsed() {
         let output = "FAIL     seed 0x5  acked/lost  event 7\n\
             REPRO: cargo run --package sim -- replay target/sim/ab.json   # seed 0x5 acked/lost\n\
             MISSED   segment.roll: no seed got there\n\

@@ -8,17 +8,17 @@ use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
-/// Shares of the time that is left when everything is built, in percent; the fuzz targets have the rest.
+/// Each lane's share of the time that remains after the builds, in percent. The fuzz targets get the rest.
 const LANES: [(&str, u32); 4] =
     [("everything", 40), ("disk", 16), ("replica", 12), ("members", 12)];
-/// A search ends by its own clock; a build or a shrinking under way may go on a little longer.
+/// The minimum time budget of a step. Earlier steps can overrun theirs while building or shrinking.
 const LEAST: Duration = Duration::from_secs(5);
-/// Each day has as many seeds of its own.
+/// The size of the seed range reserved for each day.
 const SEEDS_PER_DAY: u64 = 1 << 24;
-/// Seeds that fail, with the commit that they were found on.
+/// The file that lists failing seeds and the commits on which they were found.
 const FAILING: &str = "failing.json";
 
-/// How long to search, and where results go.
+/// The options of `cargo ci nightly`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Options {
     /// Total duration in hours, such as 8 or 0.5
@@ -77,17 +77,18 @@ pub(crate) fn run(root: &Path, options: &Options) -> Result<(), Failure> {
     if night.is_clean() { Ok(()) } else { Err(Failure::Night) }
 }
 
-/// Where a night works.
+/// The directories and commit of one nightly search.
 struct Search<'a> {
     root: &'a Path,
     out: PathBuf,
-    /// The same from the root of the sources, as commands in the report name it.
+    /// `out` relative to the workspace root, as it appears in the report's commands.
     place: PathBuf,
     commit: String,
 }
 
 impl Search<'_> {
-    /// Runs `cargo` with these arguments; what it prints goes to a log, which is returned. How it ends is told there.
+    /// Runs `cargo`, saves its output to a log and returns that output. The exit status is ignored, so callers must
+    /// parse the log.
     fn step(
         &self,
         name: &str,
@@ -101,7 +102,8 @@ impl Search<'_> {
         Ok(String::from_utf8_lossy(&bytes).into_owned())
     }
 
-    /// New seeds each day, each twice; failures become repro files and timelines.
+    /// Returns the `cargo` arguments that run today's seeds in a lane, each twice. Failures produce repro files and
+    /// timelines.
     fn lane(&self, name: &str, budget: Duration) -> Vec<String> {
         let days = SystemTime::UNIX_EPOCH.elapsed().map_or(0, |time| time.as_secs() / 86_400);
         let first = days * SEEDS_PER_DAY;
@@ -114,7 +116,7 @@ impl Search<'_> {
     }
 }
 
-/// Tries again what earlier nights found.
+/// Reruns the failures of earlier nights, and returns each with whether it still fails.
 fn earlier(search: &Search<'_>, path: &Path) -> Result<Vec<(Failing, bool)>, Failure> {
     let Ok(text) = std::fs::read_to_string(path) else { return Ok(Vec::new()) };
     let known: Vec<Value> = serde_json::from_str(&text).unwrap_or_default();
@@ -146,7 +148,7 @@ fn from_json(value: &Value) -> Option<Failing> {
     })
 }
 
-/// What fails now, for the next night.
+/// Serializes the current failures, for the next night to rerun.
 fn remember(night: &Night) -> String {
     let old =
         night.earlier.iter().filter(|(_, still_fails)| *still_fails).map(|(failing, _)| failing);

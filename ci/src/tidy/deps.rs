@@ -7,7 +7,7 @@ use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-/// The arrows of the picture. What can be reached along them is allowed, nothing else.
+/// The edges of the crate graph. A package may depend only on the packages that it reaches through them.
 const ARROWS: [(&str, &[&str]); 11] = [
     ("sierradb-fuzz", &["sim"]),
     ("sim", &["sierradb-server"]),
@@ -21,27 +21,27 @@ const ARROWS: [(&str, &[&str]); 11] = [
     ("sierradb-io", &[]),
     ("ci", &[]),
 ];
-/// Crates from outside that have one home.
+/// External crates, each with the only package that may depend on it.
 const HOMES: [(&str, &str); 3] =
     [("raft", "sierradb-cluster"), ("libp2p", "sierradb-net"), ("turmoil", "sim")];
 /// Members that a plain `cargo build` leaves out: cargo would unify the simulator's features into the product.
 const NOT_DEFAULT: [&str; 3] = ["sim", "sierradb-fuzz", "ci"];
-/// Crates that read clocks or chance past the io door, and the packages that must not pull them in.
+/// Crates that bypass `Io` for time or randomness. The packages in `DETERMINISTIC` must not pull them in.
 pub(crate) const HIDDEN_AMBIENT: [&str; 3] = ["futures-timer", "web-time", "fastrand"];
 const DETERMINISTIC: [&str; 3] = ["sierradb", "sierradb-cluster", "sierradb-server"];
 
-/// What cargo says about the workspace, as far as the rules need it.
+/// The workspace's dependency information, as reported by cargo.
 #[derive(Default)]
 pub(crate) struct Workspace {
     /// Package → (dependency, "normal" | "dev" | "build").
     pub(crate) packages: BTreeMap<String, Vec<(String, String)>>,
     pub(crate) default_members: BTreeSet<String>,
-    /// Package → every crate below it, without tests and without libp2p.
+    /// The transitive dependencies of each deterministic package, without dev-dependencies and libp2p.
     pub(crate) trees: BTreeMap<String, BTreeSet<String>>,
 }
 
 impl Workspace {
-    /// Asks `cargo metadata` and `cargo tree`.
+    /// Loads the information with `cargo metadata` and `cargo tree`.
     pub(crate) fn load(root: &Path) -> Result<Self, Failure> {
         let text =
             shell::output(root, "cargo", &["metadata", "--no-deps", "--format-version", "1"])?;

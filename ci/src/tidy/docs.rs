@@ -14,7 +14,7 @@ pub(crate) fn check(tree: &Tree, findings: &mut Vec<Finding>) {
     check_guarantees(tree, findings);
 }
 
-/// Relative links of one Markdown file, outside code.
+/// Checks the relative links of a Markdown file, ignoring code spans and blocks.
 fn check_links(tree: &Tree, path: &str, text: &str, findings: &mut Vec<Finding>) {
     let mut in_fence = false;
     for (number, line) in text.lines().enumerate() {
@@ -36,7 +36,8 @@ fn check_links(tree: &Tree, path: &str, text: &str, findings: &mut Vec<Finding>)
     }
 }
 
-/// `target` as seen from the file `from`, as a path from the root; `None` above the root.
+/// Resolves the link `target` in the file `from` to a path from the repository root. Returns `None` if it leaves the
+/// repository.
 fn resolve(from: &str, target: &str) -> Option<String> {
     let mut parts: Vec<&str> = from.split('/').collect();
     parts.pop();
@@ -50,7 +51,7 @@ fn resolve(from: &str, target: &str) -> Option<String> {
     Some(parts.join("/"))
 }
 
-/// Paths that the architecture page names: people begin there.
+/// Checks that the paths on the architecture page exist, because new contributors start there.
 fn check_places(tree: &Tree, findings: &mut Vec<Finding>) {
     let Some(text) = tree.text(ARCHITECTURE) else { return };
     let top = tree.top_level();
@@ -66,7 +67,7 @@ fn check_places(tree: &Tree, findings: &mut Vec<Finding>) {
     }
 }
 
-/// The table of guarantees: rows `| promise | \`file\` \`test\` … |`. A promise whose test is gone is none.
+/// Checks that each test named in the last column of the guarantees table exists in the file named before it.
 fn check_guarantees(tree: &Tree, findings: &mut Vec<Finding>) {
     let Some(text) = tree.text(GUARANTEES) else { return };
     let (mut inside, mut file) = (false, "");

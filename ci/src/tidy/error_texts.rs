@@ -17,26 +17,26 @@ const SOURCES: [&str; 5] = [
     "sierradb/protocol/src/refusal.rs",
     "sierradb/protocol/src/stream_id.rs",
 ];
-/// Whose literals are the codes before the texts.
+/// The file whose string literals are the error codes.
 const CODES: &str = "sierradb/protocol/src/error_code.rs";
-/// Where variants with a word of their own are made.
+/// The folder that is searched for variants constructed with `what: "literal"`.
 const MAKERS: &str = "sierradb/protocol/src/";
 /// The only section that may list texts from outside [`SOURCES`]: those that the server and the cluster format themselves.
 const OTHER_SOURCES: &str = "## Configuration and cluster administration";
-/// Never sent: the connection closes without a reply.
+/// An error text that is never sent, because the connection closes without a reply.
 const SILENT: &str = "received an HTTP request on the client port";
 const WHAT: &str = "{what}";
 
-/// A text as the code writes it.
+/// An error text found in the source.
 struct Text {
     place: String,
     line: usize,
     variant: String,
-    /// With placeholders in braces.
+    /// The format string, with placeholders in braces.
     format: String,
 }
 
-/// A text as the document shows it, without its code.
+/// An error text found on the page, without its error code.
 struct Shown<'a> {
     line: usize,
     text: &'a str,
@@ -62,7 +62,8 @@ pub(crate) fn check(tree: &Tree, findings: &mut Vec<Finding>) {
     }
 }
 
-/// The literals of all `#[error("…")]`. One without fixed words hands on the text of another error.
+/// Collects the literals of all `#[error("…")]` attributes. Skips literals that have only placeholders, because they
+/// forward another error's text.
 fn texts(tree: &Tree) -> Vec<Text> {
     let mut texts = Vec::new();
     for (place, source) in tree.sources().filter(|(path, _)| SOURCES.contains(path)) {
@@ -82,7 +83,7 @@ fn texts(tree: &Tree) -> Vec<Text> {
     texts
 }
 
-/// `Variant { what: "word", … }` outside tests: the text with that word.
+/// Finds each `Variant { what: "word", … }` outside tests, and returns the variant's text with that word filled in.
 fn instances(tree: &Tree, texts: &[Text]) -> Vec<Text> {
     let mut instances = Vec::new();
     for (place, source) in tree.sources().filter(|(path, _)| path.starts_with(MAKERS)) {
@@ -110,7 +111,7 @@ fn literal(source: &Source, index: usize) -> Option<String> {
     Some(inner.replace("\\\"", "\""))
 }
 
-/// The words of all error codes.
+/// Returns all error codes.
 fn codes(tree: &Tree) -> BTreeSet<String> {
     let sources = tree.sources().filter(|(path, _)| *path == CODES);
     let literals = |source: &Source| -> Vec<String> {
@@ -143,7 +144,7 @@ fn shown<'a>(document: &'a str, codes: &BTreeSet<String>) -> Vec<Shown<'a>> {
     shown
 }
 
-/// Whether `text` is what `format` may print.
+/// Returns whether the format string `format` can produce `text`.
 fn fits(format: &str, text: &str) -> bool {
     let pieces = pieces(format);
     let [first, middle @ .., last] = pieces.as_slice() else { return format == text };
@@ -157,7 +158,7 @@ fn fits(format: &str, text: &str) -> bool {
     true
 }
 
-/// What stands before, between and behind the placeholders.
+/// Splits a format string into the literal parts around its placeholders.
 fn pieces(format: &str) -> Vec<&str> {
     let mut pieces = Vec::new();
     for part in format.split('{') {
@@ -188,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn a_listed_text_is_found_with_the_word_that_the_code_puts_in() {
+    fn documented_text_must_contain_the_literal_passed_as_what() {
         assert!(found("`INVALIDARG bad event id '<v>': expected a UUID`").is_empty());
         let without = found("## Errors\n`-ERR bad key 'x': expected a UUID\\r\\n`");
         assert!(
@@ -199,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn a_listed_text_that_nobody_sends_is_reported_except_in_the_section_for_other_sources() {
+    fn stale_documented_text_is_reported_outside_the_exempt_section() {
         let good = "`INVALIDARG bad event id 'x': expected a UUID`\n";
         assert!(found(&format!("{OTHER_SOURCES}\n`ERR other`\n## Errors\n{good}")).is_empty());
         assert_eq!(found(&format!("`ERR old text`\n{OTHER_SOURCES}\n{good}")).len(), 1);
@@ -211,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn placeholders_stand_for_any_words_and_nothing_else_does() {
+    fn only_placeholders_match_arbitrary_text() {
         assert!(fits("a {x} b {}", "a 'q' b c"));
         assert!(fits("{x}{}", ""));
         assert!(fits("plain", "plain"));

@@ -2,16 +2,16 @@
 
 use std::fmt;
 
-/// A place that breaks a rule.
+/// A rule violation and its location.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Finding {
-    /// Path from the root; for dependencies the package.
+    /// The path from the repository root, or the package name for dependency rules.
     pub(crate) place: String,
-    /// 1-based, 0 where a finding is about the whole file.
+    /// The 1-based line number, or 0 if the finding concerns the whole file.
     pub(crate) line: usize,
     /// The name of the rule, for the fixture test and for grep.
     pub(crate) rule: &'static str,
-    /// What is wrong, and what to do instead.
+    /// A description of the problem and how to fix it.
     pub(crate) text: String,
 }
 

@@ -1,4 +1,5 @@
-//! The layers inside a crate: a module uses only those of its own layer and of the ones above it.
+//! Checks the layers inside a crate. A module may use only its own layer and the layers listed before it on the
+//! architecture page.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +8,7 @@ use super::layout::ARCHITECTURE;
 use super::tokens::Source;
 use super::tree::Tree;
 
-/// The line of the document before the fence with the layers: it names the folder.
+/// The text that introduces a list of layers on the architecture page. The folder and a code block follow it.
 const MARK: &str = "Layers of `";
 
 /// Modules by path below the folder, with the number of their layer.
@@ -56,7 +57,7 @@ fn is_test(module: &str) -> bool {
     module.split('/').any(is_name)
 }
 
-/// The layer of a module, or of the nearest one that holds it.
+/// Returns the layer of a module, or of its nearest listed ancestor.
 fn layer_of(layers: &Layers<'_>, module: &str) -> Option<usize> {
     let mut at = module;
     loop {
@@ -67,7 +68,8 @@ fn layer_of(layers: &Layers<'_>, module: &str) -> Option<usize> {
     }
 }
 
-/// Paths from the crate's root that the product code of `module` names, with their lines.
+/// Returns the `crate::` and `super::` paths in the non-test code of `module`, resolved from the crate root, with their
+/// line numbers.
 fn paths(module: &str, source: &Source) -> Vec<(usize, String)> {
     let mut found = Vec::new();
     for index in 0..source.tokens.len() {
@@ -95,7 +97,7 @@ fn paths(module: &str, source: &Source) -> Vec<(usize, String)> {
     found
 }
 
-/// Follows `::a::b` and `::{a, b::c}` from `at` on.
+/// Expands a path such as `::a::b` or `::{a, b::c}` that starts at token `at`, and adds the results to `found`.
 fn collect(source: &Source, mut at: usize, base: &[&str], found: &mut Vec<(usize, String)>) {
     let mut path: Vec<String> = base.iter().map(|&part| part.to_owned()).collect();
     while source.reads(at, &[":", ":"]) {

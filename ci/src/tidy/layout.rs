@@ -4,7 +4,7 @@ use super::finding::Finding;
 use super::tokens::Source;
 use super::tree::Tree;
 
-/// The document that lists what may lie at the top.
+/// The page that lists the allowed top-level files and folders.
 pub(crate) const ARCHITECTURE: &str = "sierradb/docs/internals/architecture.md";
 
 pub(crate) fn check(tree: &Tree, findings: &mut Vec<Finding>) {
@@ -39,7 +39,7 @@ fn check_top_level(tree: &Tree, findings: &mut Vec<Finding>) {
     }
 }
 
-/// Docs on public items, bans and casts are the business of rustc and clippy: every package must ask for them.
+/// Checks that every package enables the workspace lints, which cover missing docs, banned APIs and casts.
 fn check_lints_are_on(tree: &Tree, findings: &mut Vec<Finding>) {
     for (path, text) in tree.ending_with("/Cargo.toml") {
         let asks = text
@@ -54,7 +54,7 @@ fn check_lints_are_on(tree: &Tree, findings: &mut Vec<Finding>) {
     }
 }
 
-/// Docs, `mod` lines, re-exports; also `compile_error!` and what only a doctest sees.
+/// Checks that a file contains only docs, `mod` declarations, re-exports, `compile_error!` and `#[cfg(doctest)]` items.
 fn check_lists_only(path: &str, source: &Source, findings: &mut Vec<Finding>) {
     let mut index = 0;
     while index < source.tokens.len() {
@@ -73,7 +73,7 @@ fn check_lists_only(path: &str, source: &Source, findings: &mut Vec<Finding>) {
             index = if source.at(index) == "(" { source.close(index) + 1 } else { index };
         }
         let end = match source.at(index) {
-            // A list in braces ends before its semicolon.
+            // `item_end` would stop at the closing brace of a `use` list, so search for the semicolon.
             "use" => {
                 (index..source.tokens.len()).find(|end| source.at(*end) == ";").unwrap_or(index)
             }

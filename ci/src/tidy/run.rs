@@ -20,7 +20,7 @@ pub(crate) fn run(root: &Path) -> Result<(), Failure> {
     }
 }
 
-/// What all rules find, in order of place.
+/// Runs all rules and returns their findings, sorted by location.
 pub(crate) fn all(tree: &Tree, workspace: &Workspace) -> Vec<Finding> {
     let mut findings = Vec::new();
     layout::check(tree, &mut findings);

@@ -1,4 +1,4 @@
-//! One repository with exactly one violation of every rule, and one without any.
+//! Tests the tidy rules on in-memory repositories with and without violations.
 
 use super::deps::Workspace;
 use super::layout::ARCHITECTURE;
@@ -28,7 +28,7 @@ fn workspace(arrows: &[(&str, &str, &str)]) -> Workspace {
     workspace
 }
 
-/// (rule, path, text) of files that break exactly this rule.
+/// Returns `(rule, path, text)` for files that each violate exactly one rule.
 fn broken_files() -> Vec<(&'static str, &'static str, String)> {
     vec![
         ("logic-in-list", "io/src/lib.rs", "//! Doc.\npub mod a;\npub fn logic() {}\n".into()),
@@ -60,7 +60,7 @@ fn broken_files() -> Vec<(&'static str, &'static str, String)> {
 }
 
 #[test]
-fn each_broken_rule_is_reported_once_and_at_its_place() {
+fn each_violation_is_reported_once_with_its_location() {
     for (rule, path, text) in broken_files() {
         let tree = tree(&[("Cargo.toml", ""), (ARCHITECTURE, LISTED), (path, &text)]);
         let found = all(&tree, &workspace(&[]));
@@ -119,7 +119,7 @@ fn a_repository_that_keeps_the_rules_has_no_findings() {
 }
 
 #[test]
-fn the_simulator_may_reach_everything_below_it_but_nobody_reaches_it() {
+fn the_simulator_may_depend_on_the_product_but_not_the_reverse() {
     let down = workspace(&[("sim", "sierradb-io", "normal"), ("sim", "turmoil", "normal")]);
     assert_eq!(all(&tree(&[(ARCHITECTURE, LISTED)]), &down), []);
     for arrow in

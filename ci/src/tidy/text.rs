@@ -10,12 +10,12 @@ const RAFT_ROOM: [&str; 3] = [
     "sierradb/cluster/src/replication/log_storage",
     "sierradb/cluster/src/message/raft",
 ];
-/// Calls whose first argument is a bound.
+/// Functions whose first argument is a capacity.
 const BOUNDED_CALLS: [&str; 4] = ["channel", "sync_channel", "bounded", "duplex"];
-/// Types with a constructor whose first argument is a bound.
+/// Constructors whose first argument is a capacity.
 const BOUNDED_TYPES: [(&str, &str); 3] =
     [("Semaphore", "new"), ("BufReader", "with_capacity"), ("BufWriter", "with_capacity")];
-/// Marks of unfinished work; written apart, or this file would find itself.
+/// Markers of unfinished work. They are split so that this file does not match itself.
 const UNFINISHED: [&str; 2] = [concat!("TO", "DO"), concat!("FIX", "ME")];
 
 pub(crate) fn check(tree: &Tree, findings: &mut Vec<Finding>) {
@@ -32,7 +32,8 @@ pub(crate) fn check(tree: &Tree, findings: &mut Vec<Finding>) {
     }
 }
 
-/// Without `biased;` the arms start in random order, from a generator that no seed reaches.
+/// Requires `biased;` in every `select!`. Otherwise the branches are polled in a random order that the seed does not
+/// control.
 fn check_select(path: &str, source: &Source, findings: &mut Vec<Finding>) {
     for index in 0..source.tokens.len() {
         let is_macro = source.at(index) == "select" && source.at(index + 1) == "!";
@@ -66,7 +67,7 @@ fn check_raft(path: &str, source: &Source, findings: &mut Vec<Finding>) {
     if RAFT_ROOM.iter().any(|room| path.starts_with(room)) {
         return;
     }
-    let mut ours = 0; // up to here we are inside `path::{…}`
+    let mut ours = 0; // the last token of the enclosing `path::{…}`
     for index in 0..source.tokens.len() {
         if source.reads(index, &[":", ":", "{"]) {
             ours = ours.max(source.close(index + 2));
@@ -102,7 +103,7 @@ fn check_bounds(path: &str, source: &Source, findings: &mut Vec<Finding>) {
     }
 }
 
-/// Behind `::<…>` at `index`, or `index`.
+/// Returns the index after the turbofish at `index`, or `index` if there is none.
 fn behind_generics(source: &Source, index: usize) -> usize {
     if !source.reads(index, &[":", ":", "<"]) {
         return index;

@@ -1,16 +1,16 @@
-//! A Rust file as a flat list of tokens: rules look for short sequences, so comments and strings can
-//! neither hide nor fake one. Doc comments are left out.
+//! Turns a Rust file into a flat list of tokens, without doc comments. Rules match token sequences, so comments and
+//! strings cause neither false nor missed matches.
 
 use proc_macro2::{Delimiter, Group, Span, TokenStream, TokenTree};
 
 /// One token; delimiters are tokens of their own.
 pub(crate) struct Token {
     pub(crate) text: String,
-    /// First and last line, from 1; they differ in a string over several lines.
+    /// The 1-based line on which the token starts.
     pub(crate) line: usize,
     /// For an opening delimiter: the index of its closing one.
     pub(crate) close: Option<usize>,
-    /// Lies in an item under `#[cfg(test)]`.
+    /// Whether the token is inside a `#[cfg(test)]` item.
     pub(crate) in_test: bool,
 }
 
@@ -20,7 +20,7 @@ pub(crate) struct Source {
 }
 
 impl Source {
-    /// Splits `text`, or says why it is no Rust.
+    /// Tokenizes `text`, or returns the lexer's error message.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         let stream: TokenStream =
             text.parse().map_err(|error: proc_macro2::LexError| error.to_string())?;
@@ -30,12 +30,12 @@ impl Source {
         Ok(source)
     }
 
-    /// The text of token `index`, empty behind the end.
+    /// Returns the text of token `index`, or an empty string past the end.
     pub(crate) fn at(&self, index: usize) -> &str {
         self.tokens.get(index).map_or("", |token| token.text.as_str())
     }
 
-    /// True if the tokens from `index` on read like `words`.
+    /// Returns whether the tokens starting at `index` equal `words`.
     pub(crate) fn reads(&self, index: usize, words: &[&str]) -> bool {
         words.iter().enumerate().all(|(n, word)| self.at(index + n) == *word)
     }
@@ -49,7 +49,7 @@ impl Source {
         self.tokens.get(index).and_then(|token| token.close).unwrap_or(index)
     }
 
-    /// Behind the attribute at `index`, or `index` if there is none.
+    /// Returns the index after the attribute at `index`, or `index` if there is none.
     pub(crate) fn skip_attribute(&self, index: usize) -> usize {
         match (self.at(index), self.at(index + 1), self.at(index + 2)) {
             ("#", "[", _) => self.close(index + 1) + 1,
@@ -119,7 +119,7 @@ impl Source {
         }
     }
 
-    /// The last token of the item whose first attribute stands at `index`.
+    /// Returns the index of the last token of the item that starts, with its attributes, at `index`.
     pub(crate) fn item_end(&self, mut index: usize) -> usize {
         while self.skip_attribute(index) != index {
             index = self.skip_attribute(index);
@@ -146,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn items_under_cfg_test_are_told_apart() {
+    fn only_cfg_test_items_are_marked_as_test_code() {
         let text =
             "fn a() {}\n#[cfg(test)]\n#[derive(X)]\nmod tests {\n    fn b() {}\n}\nfn c() {}\n";
         let source = Source::parse(text).unwrap();

@@ -15,7 +15,7 @@ pub(crate) struct Tree {
 }
 
 impl Tree {
-    /// Reads the tree under `root`. Files that are no text keep an empty text: only their names matter.
+    /// Reads the files under `root`. Binary files get empty contents, because only their names are checked.
     pub(crate) fn load(root: &Path) -> Result<Self, Failure> {
         let names = shell::output(
             root,
@@ -64,7 +64,7 @@ impl Tree {
         self.files.get(path).map(String::as_str)
     }
 
-    /// True for a file, and for a folder that holds one.
+    /// Returns whether `path` is a file or a non-empty folder.
     pub(crate) fn has(&self, path: &str) -> bool {
         let path = path.trim_end_matches('/');
         let folder = format!("{path}/");

@@ -27,8 +27,8 @@ impl OsClock {
         Self { home }
     }
 
-    /// A timer on this thread's own runtime if it has one, else on the shared one: the caller's executor need not
-    /// know our timers.
+    /// Creates a timer on this thread's dedicated runtime if it has one, or else on the shared runtime. The caller's
+    /// executor therefore needs no timer support.
     fn timer(&self, remaining: Duration) -> Sleep {
         let deadline = Instant::now() + remaining;
         if is_dedicated() {
@@ -60,7 +60,8 @@ impl Clock for OsClock {
                     return;
                 }
                 let mut timer = pin!(self.timer(remaining));
-                // A task that moved to another thread may have outlived the timers of the one before.
+                // If the task has moved to another thread, the timer's runtime may be gone, so loop and create a new
+                // timer.
                 let made_at = own_runtime();
                 poll_fn(|context| match own_runtime() == made_at {
                     true => timer.as_mut().poll(context),
@@ -72,27 +73,27 @@ impl Clock for OsClock {
     }
 }
 
-/// The runtime of this thread, if its tasks use that one's timers.
+/// Returns the id of this thread's runtime if the thread is dedicated, and so has its own timers.
 fn own_runtime() -> Option<runtime::Id> {
     is_dedicated().then(|| Handle::current().id())
 }
 
-/// Zero before 1970, saturated in 2554.
+/// Converts a time to nanoseconds, clamped to the years 1970 to 2554.
 fn nanoseconds(time: Timespec) -> u64 {
     let seconds = u64::try_from(time.tv_sec).unwrap_or(0);
     seconds.saturating_mul(1_000_000_000).saturating_add(u64::try_from(time.tv_nsec).unwrap_or(0))
 }
 
-/// The operating system's randomness: one root per process, and streams that depend on it.
+/// Randomness from the operating system. Each process draws a root seed, from which its streams are derived.
 pub struct OsEntropy {
     root: u64,
 }
 
 impl OsEntropy {
-    /// With a root nobody knows.
+    /// Draws a random root seed.
     ///
     /// # Panics
-    /// If the operating system gives no random bytes.
+    /// Panics if the operating system provides no random bytes.
     pub fn new() -> Self {
         let mut root = [0; 8];
         fill_from_system(&mut root);
@@ -162,7 +163,7 @@ mod tests {
 
     #[test]
     fn secrets_fill_every_byte() {
-        let (mut first, mut second) = ([0; 300], [0; 300]); // more than one getrandom promises at once
+        let (mut first, mut second) = ([0; 300], [0; 300]); // getrandom may stop after 256 bytes
         OsEntropy::new().fill_secret(&mut first);
         OsEntropy::new().fill_secret(&mut second);
         assert_ne!(first, second);
@@ -170,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn wall_time_is_the_same_in_both_units_and_now_never_goes_back() {
+    fn wall_ms_matches_wall_ns_and_now_is_monotonic() {
         let clock = clock();
         let (ms, ns) = (clock.wall().0, clock.wall_ns());
         assert!(ns / 1_000_000 >= ms && ns / 1_000_000 - ms < 1_000, "{ms} ms against {ns} ns");

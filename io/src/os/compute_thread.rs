@@ -1,8 +1,8 @@
 //! A second thread for CPU-bound work, used when all other tasks share one thread.
 //!
-//! What it costs: two changes of threads for each piece of work. So it is for pieces that take several times as long,
-//! while others wait for the shared thread. A piece that finds the second thread busy enough stays where it is: then
-//! both threads work. One that nobody else on its thread could interrupt waits for the second thread instead.
+//! Each job costs two thread switches, so this pays off for jobs that take several times as long while other tasks wait
+//! for the shared thread. If the second thread's queue is full, a job runs on the caller's thread, so that both threads
+//! work. A job that never yields waits for the second thread instead.
 
 use std::future::Future;
 use std::panic::resume_unwind;
@@ -16,19 +16,19 @@ use tokio::task::{JoinError, JoinHandle};
 
 use crate::Fut;
 
-/// Pieces of work the second thread has at a time: one under way, one that follows without a wait.
+/// The number of jobs that the second thread accepts at once: one running, and one queued so that it does not idle.
 const WORK_MAX: usize = 2;
 
 /// The second thread, started when first needed.
 #[derive(Debug, Default)]
 pub(super) struct Beside {
-    /// `None` if the machine gave no thread.
+    /// `None` if the thread could not be spawned.
     runtime: OnceLock<Option<Runtime>>,
     under_way: Arc<AtomicUsize>,
 }
 
 impl Beside {
-    /// Runs `body` on the second thread, or where it is polled.
+    /// Runs `body` on the second thread if it has a free slot, or else on the polling thread.
     pub(super) fn run(&self, body: Fut<'static, ()>) -> Fut<'static, ()> {
         let Some(place) = Place::take(&self.under_way) else { return body };
         self.run_there(Box::pin(async move {
@@ -37,7 +37,7 @@ impl Beside {
         }))
     }
 
-    /// Runs `body` on the second thread, whatever that has to do.
+    /// Runs `body` on the second thread, however busy it is.
     pub(super) fn run_there(&self, body: Fut<'static, ()>) -> Fut<'static, ()> {
         match self.runtime.get_or_init(second_thread) {
             Some(runtime) => Box::pin(Handed(runtime.spawn(body))),
@@ -58,7 +58,7 @@ fn second_thread() -> Option<Runtime> {
     Builder::new_multi_thread().worker_threads(1).thread_name("scans").enable_time().build().ok()
 }
 
-/// One of the places on the second thread.
+/// A job slot on the second thread, released on drop.
 struct Place(Arc<AtomicUsize>);
 
 impl Place {
@@ -76,7 +76,7 @@ impl Drop for Place {
     }
 }
 
-/// Ready when the work handed over has ended; panics as that did. Dropped earlier, it ends the work.
+/// Waits for a job on the second thread and propagates its panic. Dropping this aborts the job.
 struct Handed(JoinHandle<()>);
 
 impl Future for Handed {
@@ -114,7 +114,7 @@ mod tests {
         std::thread::current().name().map(str::to_owned)
     }
 
-    /// Runs one piece of work and tells the thread it ran on.
+    /// Runs one job and returns the name of the thread that ran it.
     async fn thread_of_work(beside: &Beside) -> Option<String> {
         let name = Arc::new(Mutex::new(None));
         let told = Arc::clone(&name);
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn work_runs_on_the_second_thread_until_that_has_enough() {
+    fn jobs_run_on_the_second_thread_unless_its_slots_are_full() {
         let beside = Beside::default();
         assert_eq!(block_on(thread_of_work(&beside)), Some("scans".to_owned()));
         let (go, wait) = sync_channel::<()>(0);
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn a_panic_reaches_whoever_waits_and_frees_its_place() {
+    fn a_panic_propagates_to_the_caller_and_frees_the_slot() {
         let beside = Beside::default();
         for _ in 0..=WORK_MAX {
             let panics = || block_on(beside.run(Box::pin(async { panic!("no event") })));
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn work_nobody_waits_for_any_more_ends() {
+    fn dropping_the_future_aborts_the_job() {
         let beside = Beside::default();
         for _ in 0..=WORK_MAX {
             drop(beside.run(Box::pin(std::future::pending())));

@@ -1,4 +1,4 @@
-//! The directory tree: names, renames, locks and free space.
+//! Implements `Disk` on the real file system.
 
 use std::fs;
 use std::io;
@@ -21,7 +21,8 @@ use crate::{
     OpenOptions, Space, limits,
 };
 
-/// What is made here holds events and keys: it is for its owner alone, whatever the umask. What exists keeps its mode.
+/// New files and directories hold events and keys, so only their owner may access them, whatever the umask. Existing
+/// ones keep their mode.
 const FILE_MODE: u32 = 0o600;
 const DIR_MODE: u32 = 0o700;
 
@@ -35,24 +36,24 @@ pub struct OsDisk {
 }
 
 impl OsDisk {
-    /// With [`limits::READ_THREADS`] reader threads at most.
+    /// Creates a disk with at most [`limits::READ_THREADS`] reader threads.
     pub fn new() -> Self {
         Self::with_read_threads(limits::READ_THREADS)
     }
 
-    /// With at most `threads` (at least 1) threads for reads that have to wait.
+    /// Creates a disk that uses up to `threads` threads (at least 1) for blocking reads.
     pub fn with_read_threads(threads: usize) -> Self {
         let helpers = Arc::new(Helpers::new(threads));
         Self { poison: Arc::default(), helpers, held_dirs: Arc::default() }
     }
 
-    /// As if a sync of this file had failed.
+    /// Poisons the file, as a failed sync would.
     #[cfg(test)]
     pub(super) fn poison_for_tests(&self, id: FileId) {
         self.poison.insert(id);
     }
 
-    /// Runs what only looks at `path`: here where the thread may wait, else on a reader.
+    /// Runs a read-only operation on `path`: inline if this thread may block, or else on a reader thread.
     async fn look<T: Send + 'static>(
         &self,
         (op, path): (DiskOp, &Path),
@@ -63,7 +64,7 @@ impl OsDisk {
         if task::may_block() { work() } else { self.helpers.readers.run(work).await }
     }
 
-    /// Runs what changes names at `path`.
+    /// Runs an operation that modifies `path`. Panics if this thread must not block.
     fn change(
         &self,
         (op, path): (DiskOp, &Path),
@@ -167,9 +168,9 @@ impl Disk for OsDisk {
     }
 }
 
-/// A lock. Whoever takes it next finds no durable write that was begun here still under way.
+/// A lock guard. The lock is released only after this disk's in-flight durable writes have finished.
 struct Held {
-    /// Taken when dropped.
+    /// The locked file. It is `None` only during `drop`.
     file: Option<fs::File>,
     writes: Arc<WritesUnderWay>,
     _hold: Option<DirHold>,
@@ -191,7 +192,7 @@ fn assert_may_block(op: DiskOp, path: &Path) {
     );
 }
 
-/// An opened file, and whether this call made it.
+/// An open file, and whether opening it created it.
 struct Found {
     file: Opened,
     is_new: bool,
@@ -231,13 +232,13 @@ fn open_file(path: &Path, options: OpenOptions) -> io::Result<(fs::File, bool)> 
             if !is_kind(&made, io::ErrorKind::AlreadyExists) {
                 return made.map(|file| (file, true));
             }
-            // Made by someone else in between: open theirs.
+            // Another process created the file in the meantime, so retry opening it.
         },
     }
 }
 
-/// Gives what root made at `path` to whom its directory belongs: a tool run by root must not keep the server, which is
-/// somebody else, from its own data.
+/// When running as root, changes the owner of the new `path` to the owner of its directory. Otherwise a tool run by
+/// root would lock the server's user out of its own data.
 fn hand_over(
     path: &Path,
     give: impl FnOnce(Option<u32>, Option<u32>) -> io::Result<()>,
@@ -251,7 +252,7 @@ fn hand_over(
         return Ok(());
     }
     match give(Some(parent.uid()), Some(parent.gid())) {
-        // A mapped user, or a file system without owners: then there is nobody to give it to.
+        // The owner cannot be changed if root is a mapped user or the file system has no owners.
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
         given => given,
     }
@@ -270,7 +271,7 @@ fn list(dir: &Path) -> io::Result<Vec<Entry>> {
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue, // removed meanwhile
             Err(error) => return Err(error),
         };
-        // None of our names has other characters; one that does still shows up.
+        // Our own names are valid UTF-8. Other names are still listed, with replacement characters.
         let name = entry.file_name().to_string_lossy().into_owned();
         let (kind, len) =
             if metadata.is_dir() { (EntryKind::Dir, 0) } else { (EntryKind::File, metadata.len()) };
@@ -301,7 +302,7 @@ fn space(path: &Path) -> Result<Space, DiskError> {
     })
 }
 
-/// The lock belongs to the open file, so it ends with the handle, or with the process however that ends.
+/// Locks `path` with `flock`. The lock is released when the file is closed, even if the process crashes.
 fn lock(path: &Path) -> io::Result<fs::File> {
     let file = match open_file(path, OpenOptions::OPEN_OR_CREATE) {
         Ok((file, _)) => file,

@@ -7,7 +7,7 @@ use rustix::io::Errno;
 
 use crate::{DiskError, DiskErrorKind, DiskOp};
 
-/// The error of `op` on `path`, classified by its number.
+/// Converts an OS error from `op` on `path`, and classifies it by its errno.
 pub(super) fn disk_error(
     op: DiskOp,
     path: &Path,
@@ -20,7 +20,7 @@ pub(super) fn disk_error(
     DiskError { op, path: path.to_owned(), offset, kind, errno }
 }
 
-/// The error of `op` on `path` with a number of our own choice.
+/// Builds the error for an operation that this crate rejects itself, with the given kind and errno.
 pub(super) fn refused(op: DiskOp, path: &Path, kind: DiskErrorKind, errno: Errno) -> DiskError {
     DiskError { op, path: path.to_owned(), offset: None, kind, errno: Some(errno.raw_os_error()) }
 }
@@ -29,7 +29,7 @@ fn classify(op: DiskOp, errno: Errno) -> DiskErrorKind {
     match errno {
         Errno::NOENT => DiskErrorKind::NotFound,
         Errno::EXIST => DiskErrorKind::Exists,
-        // A file may not grow that far: like a full disk, nothing is wrong with what is stored.
+        // Treat `EFBIG` like a full disk, because the stored data is intact.
         Errno::NOSPC | Errno::DQUOT | Errno::FBIG => DiskErrorKind::NoSpace,
         Errno::ROFS | Errno::ACCESS | Errno::PERM => DiskErrorKind::ReadOnly,
         Errno::WOULDBLOCK if op == DiskOp::Lock => DiskErrorKind::Locked,
@@ -38,7 +38,7 @@ fn classify(op: DiskOp, errno: Errno) -> DiskErrorKind {
     }
 }
 
-/// Numbers by which the block layer and file systems say that the medium, or its path, failed.
+/// Returns whether `errno` reports a failure of the storage medium or of the connection to it.
 fn is_device_failure(errno: Errno) -> bool {
     #[cfg(target_os = "linux")]
     if matches!(errno, Errno::UCLEAN | Errno::REMOTEIO | Errno::NODATA | Errno::NOLINK) {
@@ -62,14 +62,14 @@ mod tests {
     }
 
     #[test]
-    fn full_disks_quotas_and_size_limits_are_no_space() {
+    fn full_disk_quota_and_size_limit_errnos_map_to_no_space() {
         for errno in [Errno::NOSPC, Errno::DQUOT, Errno::FBIG] {
             assert_eq!(kind(DiskOp::Write, errno), DiskErrorKind::NoSpace, "{errno}");
         }
     }
 
     #[test]
-    fn device_failures_are_io_and_odd_numbers_are_other() {
+    fn device_errnos_map_to_io_and_unknown_errnos_to_other() {
         for errno in [Errno::IO, Errno::NXIO, Errno::UCLEAN, Errno::NODATA] {
             assert_eq!(kind(DiskOp::Read, errno), DiskErrorKind::Io, "{errno}");
         }

@@ -18,19 +18,19 @@ use super::task;
 use crate::fill::{behind, fill, is_all};
 use crate::{DiskError, DiskErrorKind, DiskFut, DiskOp, DurableWrite, File, Fut};
 
-/// Slices handed to one `pwritev`; a longer list takes several calls. Kept on the stack.
+/// The maximum number of slices per `pwritev` call. The array of slices lives on the stack.
 const SLICES_PER_CALL: usize = 64;
 
-/// A call that takes all it may ends at a multiple of this: a block that is written in parts is read first, unless it is
-/// still in memory.
+/// Large writes are split at multiples of this size, because the kernel must read an uncached block before partially
+/// overwriting it.
 const BLOCK_BYTES: u64 = 4 << 10;
 
-/// Bytes handed to one call at most. Linux caches what one call wrote as one piece of up to some megabytes, and every
-/// later small write and sync in it walks over the whole piece: on space prepared by calls of 1 MiB they took twice
-/// the processor time.
+/// The maximum size of one write call. Linux caches each call's data as one folio of up to several megabytes, and every
+/// later small write and sync walks the whole folio. In space preallocated with 1 MiB calls, they took twice the CPU
+/// time.
 const BYTES_PER_CALL: usize = 64 << 10;
 
-/// Pages of memory have at most so many bytes.
+/// An upper bound on the memory page size.
 const LARGEST_PAGE_BYTES: u64 = 64 << 10;
 
 /// Ranges longer than this are zeroed by the file system, which then need not transfer them. Shorter ones are
@@ -39,27 +39,27 @@ const ZERO_BY_WRITING: u64 = 1 << 20;
 
 static ZEROS: [u8; BYTES_PER_CALL] = [0; BYTES_PER_CALL];
 
-/// A file of the machine.
+/// Implements `File` for a real file.
 pub(super) struct OsFile {
     inner: Arc<Inner>,
     helpers: Arc<Helpers>,
 }
 
-/// What readers need, shared with the reader threads.
+/// The file's state, shared with the reader and sync threads.
 struct Inner {
     file: fs::File,
     path: PathBuf,
     id: FileId,
     can_write: bool,
     is_direct: bool,
-    /// The file system knows no reads that refuse to wait.
+    /// Whether non-blocking reads (`RWF_NOWAIT`) are unsupported for this file.
     always_waits: AtomicBool,
-    /// Shared by the syncs in progress, each until its failure is recorded.
+    /// Each running sync holds a read lock until it has succeeded or poisoned the file.
     syncs: RwLock<()>,
     poison: Arc<PoisonSet>,
 }
 
-/// An opened file and what is known about it.
+/// An open file with its path, identity and open options.
 pub(super) struct Opened {
     pub(super) file: fs::File,
     pub(super) path: PathBuf,
@@ -146,7 +146,7 @@ impl File for OsFile {
     }
 
     fn len(&self) -> DiskFut<'_, u64> {
-        // Answered from the inode in memory: needs no thread that may wait.
+        // The inode is in memory, so this does not block and can run on any thread.
         Box::pin(async move {
             let metadata = self.inner.file.metadata();
             metadata.map(|found| found.len()).map_err(|e| self.inner.error(DiskOp::Len, None, &e))
@@ -161,14 +161,14 @@ impl File for OsFile {
 }
 
 impl Inner {
-    /// Fills `buf` and truncates it to what there was.
+    /// Reads into `buf` and truncates it to the bytes read.
     fn read_into(&self, buf: &mut BytesMut, offset: u64) -> Result<usize, DiskError> {
         let read = self.read(buf, offset);
         buf.truncate(*read.as_ref().unwrap_or(&0));
         read
     }
 
-    /// Fills `buf`; less only at the end of the file.
+    /// Fills `buf` and returns the byte count, which is short only at the end of the file.
     fn read(&self, buf: &mut [u8], offset: u64) -> Result<usize, DiskError> {
         if self.is_direct {
             self.forget_cached(offset, wide(buf.len()));
@@ -185,14 +185,14 @@ impl Inner {
             if self.has_all((done, buf.len()), offset)? {
                 return Ok(done);
             }
-            // The file may have grown meanwhile; but what is there must come in the end.
+            // Retry, because the file may have just grown. Two empty reads in a row before its end are an I/O error.
             if std::mem::replace(&mut is_stuck, count == 0) && is_stuck {
                 return Err(self.error(DiskOp::Read, Some(at), &Errno::IO.into()));
             }
         }
     }
 
-    /// Whether `count` of `wanted` bytes at `offset` are all that the file has there.
+    /// Returns whether a read of `count` bytes at `offset` got all `wanted` bytes or reached the end of the file.
     fn has_all(&self, (count, wanted): (usize, usize), offset: u64) -> Result<bool, DiskError> {
         if count >= wanted {
             return Ok(true);
@@ -201,9 +201,9 @@ impl Inner {
         Ok(is_all((count, wanted), offset, found.len()))
     }
 
-    /// Asks the kernel to drop clean pages, so that the next read sees the device: after a failed sync it may have marked
-    /// pages clean that never arrived there. This is advice. Pages that are written to, or in use, stay, and so do those
-    /// that the range covers in part.
+    /// Asks the kernel to drop clean pages, so that the next read comes from the device. After a failed sync, pages can
+    /// be marked clean without having been written. This is only a hint: dirty pages, pages in use and partly covered
+    /// pages stay cached.
     fn forget_cached(&self, offset: u64, len: u64) {
         let end = offset.saturating_add(len).checked_next_multiple_of(LARGEST_PAGE_BYTES);
         let offset = offset - offset % LARGEST_PAGE_BYTES;
@@ -224,7 +224,7 @@ impl Inner {
         self.read_cached_by(buf, offset, read_nowait)
     }
 
-    /// The same by calls of `read`.
+    /// Implements `read_cached` with the given non-blocking `read`, which tests can replace.
     fn read_cached_by(
         &self,
         buf: &mut [u8],
@@ -243,7 +243,7 @@ impl Inner {
         }
     }
 
-    /// Runs a change of the file, unless it is poisoned; a failure of the device poisons it.
+    /// Runs an operation that modifies the file, unless the file is poisoned. A device error poisons it.
     fn change(
         &self,
         op: DiskOp,
@@ -273,7 +273,7 @@ impl Inner {
         Ok(())
     }
 
-    /// One attempt. Whatever goes wrong, an interruption too, leaves open what the device holds.
+    /// Syncs the file without retrying. After any error, even `EINTR`, the contents of the device are unknown.
     fn sync(&self) -> Result<(), DiskError> {
         self.sync_by(sync_file)
     }
@@ -331,16 +331,16 @@ fn sync_file(file: &fs::File) -> Result<(), Errno> {
     rustix::fs::fdatasync(file)
 }
 
-/// A plain fsync stops at the drive's own cache there.
+/// On macOS, a plain fsync does not flush the drive's cache.
 #[cfg(target_vendor = "apple")]
 fn sync_file(file: &fs::File) -> Result<(), Errno> {
     rustix::fs::fcntl_fullfsync(file)
 }
 
-/// Writes all of `bufs` one after another, whatever the kernel takes per call.
+/// Writes all of `bufs` contiguously, and continues after short writes.
 fn write_slices(file: &fs::File, bufs: &[Bytes], mut offset: u64) -> io::Result<()> {
     let mut rest = bufs;
-    let mut skip = 0; // bytes of the first one already written
+    let mut skip = 0; // bytes of the first buffer that are already written
     loop {
         while let Some((first, tail)) = rest.split_first()
             && first.len() <= skip
@@ -370,19 +370,19 @@ fn write_slices(file: &fs::File, bufs: &[Bytes], mut offset: u64) -> io::Result<
     }
 }
 
-/// Bytes handed to one call at most if it writes from `offset` on.
+/// Returns the maximum size of a write call at `offset`, such that it ends on a block boundary.
 fn bytes_for_call(offset: u64) -> usize {
     BYTES_PER_CALL - usize::try_from(offset % BLOCK_BYTES).unwrap_or_default()
 }
 
-/// One system call that made progress.
+/// Makes one write call and returns its byte count. A count of 0 is an error.
 fn write_some(file: &fs::File, slices: &[IoSlice<'_>], offset: u64) -> io::Result<usize> {
     let count = match slices {
         [only] => retry_on_intr(|| rustix::io::pwrite(file, only, offset))?,
         many => retry_on_intr(|| rustix::io::pwritev(file, many, offset))?,
     };
     if count == 0 {
-        return Err(Errno::IO.into()); // no progress and no reason: the file cannot be trusted
+        return Err(Errno::IO.into()); // treat a write without progress as a device failure
     }
     Ok(count)
 }
@@ -408,7 +408,7 @@ fn zero(file: &fs::File, offset: u64, len: u64) -> io::Result<()> {
     write_zeros(file, offset, len)
 }
 
-/// Reserves blocks for the first `len` bytes, by writing where the file system cannot promise.
+/// Reserves blocks for the first `len` bytes. Writes zeros if the file system does not support `fallocate`.
 fn allocate(file: &fs::File, len: u64) -> io::Result<()> {
     if len == 0 {
         return Ok(());
@@ -427,7 +427,7 @@ fn fallocate(file: &fs::File, mode: FallocateFlags, offset: u64, len: u64) -> Re
     retry_on_intr(|| rustix::fs::fallocate(file, mode, offset, len))
 }
 
-/// Memory sizes as file sizes.
+/// Converts a buffer length to `u64`.
 fn wide(len: usize) -> u64 {
     u64::try_from(len).unwrap_or(u64::MAX)
 }

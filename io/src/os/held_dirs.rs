@@ -13,7 +13,7 @@ use super::errno::{disk_error, refused};
 use super::poison::FileId;
 use crate::{DiskError, DiskErrorKind, DiskOp};
 
-/// A few at most: one for each open database.
+/// The locked directories. There are only a few: one per open database.
 #[derive(Debug, Default)]
 pub(super) struct HeldDirs(Mutex<Vec<Arc<HeldDir>>>);
 
@@ -23,21 +23,21 @@ struct HeldDir {
     id: FileId,
 }
 
-/// Ends the watch over a directory when dropped.
+/// A guard that removes its directory from `HeldDirs` on drop.
 pub(super) struct DirHold {
     all: Arc<HeldDirs>,
     held: Arc<HeldDir>,
 }
 
 impl HeldDirs {
-    /// Holds the directory at `path`, with a lock of its own: one on a file in it ends with the file.
+    /// Locks the directory at `path` itself, because a lock file inside it could be deleted.
     pub(super) fn hold(self: &Arc<Self>, path: &Path) -> Result<(File, DirHold), DiskError> {
         let failed = |cause: io::Error| disk_error(DiskOp::Lock, path, None, &cause);
         let opened = File::open(path).map_err(failed)?;
         let id = id_of(&opened.metadata().map_err(failed)?);
         let locked =
             rustix::io::retry_on_intr(|| flock(&opened, FlockOperation::NonBlockingLockExclusive));
-        // Some file systems of networks lock no directories.
+        // Ignore other errors, because some network file systems cannot lock directories.
         if let Err(errno @ Errno::WOULDBLOCK) = locked {
             return Err(failed(errno.into()));
         }
@@ -46,9 +46,10 @@ impl HeldDirs {
         Ok((opened, DirHold { all: self.clone(), held }))
     }
 
+    /// Checks that the locked directory that contains `path`, if any, is still in place.
+    ///
     /// # Errors
-    /// `ESTALE` if `path` lies in a held directory whose place another one has by now, or none. The same if that
-    /// happened to a held one further down: somebody replaced what is in it.
+    /// Fails with `ESTALE` if that directory, or a locked directory below it, was moved, removed or replaced.
     pub(super) fn check(&self, op: DiskOp, path: &Path) -> Result<(), DiskError> {
         let held: Vec<_> = {
             let all = self.all();
@@ -73,7 +74,7 @@ impl HeldDir {
     fn is_there(&self) -> bool {
         match fs::metadata(&self.path) {
             Ok(metadata) => id_of(&metadata) == self.id,
-            Err(error) => error.kind() != io::ErrorKind::NotFound, // else whoever asks meets the same error
+            Err(error) => error.kind() != io::ErrorKind::NotFound, // the caller's operation reports other errors
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Helper threads that run blocking disk operations for async tasks.
 //!
-//! A bounded queue and up to `max_threads` helpers, started one by one as work piles up. A full queue makes the asking
-//! task wait, never its thread.
+//! A pool has a bounded queue and up to `max_threads` threads, which start on demand. A full queue suspends the calling
+//! task, but never blocks its thread.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -17,17 +17,17 @@ use crate::limits;
 
 type Job = Box<dyn FnOnce() + Send>;
 
-/// The helpers of one disk; they end when it is dropped.
+/// The thread pools of one disk. Their threads exit when it is dropped.
 pub(super) struct Helpers {
-    /// For reads that the page cache could not answer.
+    /// The pool for reads that miss the page cache.
     pub(super) readers: Pool,
-    /// For durable writes begun by threads that go on meanwhile.
+    /// The pool for durable writes that run in the background.
     pub(super) syncers: Pool,
-    /// Those of them that are not over.
+    /// The durable writes in flight.
     pub(super) writes: Arc<WritesUnderWay>,
 }
 
-/// Counts writes that nobody may be waiting for any more.
+/// Counts in-flight durable writes, including those whose futures were dropped.
 #[derive(Debug, Default)]
 pub(super) struct WritesUnderWay {
     now: Mutex<UnderWay>,
@@ -37,11 +37,11 @@ pub(super) struct WritesUnderWay {
 #[derive(Debug, Default)]
 struct UnderWay {
     count: usize,
-    /// Released when there is none.
+    /// The locks to release when `count` reaches zero.
     locks: Vec<LockedFile>,
 }
 
-/// One of them; over when dropped.
+/// A guard that counts one write as in flight until it is dropped.
 pub(super) struct WriteUnderWay(Arc<WritesUnderWay>);
 
 impl WritesUnderWay {
@@ -55,7 +55,8 @@ impl WritesUnderWay {
         self.now().count
     }
 
-    /// Releases `lock` when there is none. Waits for that, but not for long: a disk may hang for ever.
+    /// Releases `lock` once no write is in flight. A disk can hang forever, so after `LOCK_RELEASE_WAIT` this returns
+    /// and leaves the release to the last write.
     pub(super) fn release_behind(&self, lock: File) {
         let lock = LockedFile(lock);
         let is_any = |now: &mut UnderWay| now.count > 0;
@@ -103,7 +104,7 @@ impl Helpers {
     }
 }
 
-/// Helpers for one kind of work.
+/// A thread pool for one kind of blocking work.
 pub(super) struct Pool {
     shared: Arc<Shared>,
     name: &'static str,
@@ -111,13 +112,13 @@ pub(super) struct Pool {
 }
 
 struct Shared {
-    /// Free places in the queue.
+    /// The free slots in the queue.
     room: Semaphore,
     queue: Mutex<Queue>,
     wake: Condvar,
 }
 
-/// Invariants: `idle <= threads <= max_threads`; with the free places, jobs make up the length of the queue.
+/// Invariants: `idle <= threads <= max_threads`, and the jobs and free slots add up to the queue's capacity.
 #[derive(Default)]
 struct Queue {
     jobs: VecDeque<Job>,
@@ -136,7 +137,7 @@ impl Pool {
         Self { shared: Arc::new(shared), name, max_threads: max_threads.max(1) }
     }
 
-    /// Runs `work` on a helper. If the caller is dropped first, work not yet begun is not done.
+    /// Runs `work` on a pool thread. If the future is dropped before `work` starts, it is skipped.
     pub(super) async fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
@@ -145,12 +146,13 @@ impl Pool {
         self.begin(place, work).await.expect("a helper answers unless its work panics")
     }
 
-    /// A place for [`Pool::begin`]; `None` if too much waits already.
+    /// Reserves a queue slot for [`Pool::begin`], or returns `None` if the queue is full.
     pub(super) fn try_place(&self) -> Option<SemaphorePermit<'_>> {
         self.shared.room.try_acquire().ok()
     }
 
-    /// Has `work` begun on a helper. If the answer is dropped before, work is not done; if `work` panics, none comes.
+    /// Queues `work` and returns a receiver for its result. The work is skipped if the receiver is dropped before it
+    /// starts. If it panics, the channel closes without a result.
     pub(super) fn begin<T: Send + 'static>(
         &self,
         place: SemaphorePermit<'_>,
@@ -159,7 +161,7 @@ impl Pool {
         place.forget(); // given back by the helper that takes the job
         let (reply, answer) = oneshot::channel();
         self.push(Box::new(move || {
-            // Whoever dropped the question does not want the answer.
+            // Skip the work if the caller has dropped the receiver.
             if !reply.is_closed() {
                 drop(reply.send(work()));
             }
@@ -171,12 +173,12 @@ impl Pool {
         let mut queue = self.shared.queue();
         queue.jobs.push_back(job);
         if queue.jobs.len() <= queue.idle {
-            drop(queue); // whoever wakes wants it at once
+            drop(queue); // unlock first, because the woken thread needs the lock
             self.shared.wake.notify_one();
             return;
         }
         if queue.threads == self.max_threads {
-            return; // all are busy and look here before they sleep
+            return; // all threads are busy, and check the queue before they sleep
         }
         let index = queue.threads;
         queue.threads += 1;
@@ -195,7 +197,8 @@ impl Pool {
             let alone = queue.threads == 0;
             drop(queue);
             if alone {
-                // No thread to be had at all: slow for the others of this one, but right.
+                // No thread could be spawned, so run the jobs here. That delays this thread's other tasks, but is
+                // correct.
                 while self.shared.run_next() {}
             }
         }
@@ -219,7 +222,7 @@ impl Shared {
         let job = self.queue().jobs.pop_front();
         let Some(job) = job else { return false };
         self.room.add_permits(1);
-        // Who asked learns of a panic, since no answer comes. The others keep their helper.
+        // Catch panics to keep the thread alive. The caller notices one because its channel closes.
         drop(catch_unwind(AssertUnwindSafe(job)));
         true
     }
@@ -260,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn more_work_than_places_is_all_done() {
+    fn all_jobs_complete_when_they_outnumber_the_queue_slots() {
         let pool = Arc::new(pool(3));
         let total = runtime().block_on(async {
             let mut tasks = JoinSet::new();
@@ -288,7 +291,7 @@ mod tests {
                 let pool = Arc::clone(&pool);
                 tasks.spawn(async move { pool.run(|| ()).await });
             }
-            // This thread still turns: it is the one that ends the jam.
+            // This thread must not be blocked, because it has to release the first job.
             while pool.shared.room.available_permits() > 0 {
                 tokio::task::yield_now().await;
             }
@@ -298,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn a_panic_ends_its_own_question_alone() {
+    fn a_panicking_job_does_not_affect_later_jobs() {
         let pool = pool(1);
         let place = || pool.try_place().unwrap();
         runtime().block_on(async {
@@ -309,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn dropped_questions_are_not_answered() {
+    fn a_queued_job_is_skipped_if_its_future_is_dropped() {
         let pool = pool(1);
         let (release, blocked) = mpsc::sync_channel::<()>(1);
         let (ran, has_run) = mpsc::sync_channel::<&str>(4);

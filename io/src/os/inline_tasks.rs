@@ -1,9 +1,9 @@
 //! Runs tasks that fsync on the shared thread while the disk is fast, and on their own threads while it is slow.
 //!
-//! On few cores a fast sync is shorter than handing it to another thread and back. So the task may block the runtime's
-//! only thread for the time of one; it has longer work begun elsewhere ([`crate::File::begin_durable_write`]). A disk that becomes
-//! slow would stall connections that want nothing from it: then each task takes its future to a thread of its own, and
-//! comes back when the disk has been fast for a while.
+//! With few cores, a fast sync takes less time than handing it to another thread and back. Such a task may therefore
+//! block the runtime's only thread for one sync, and offloads longer work with [`crate::File::begin_durable_write`]. A
+//! slow disk would stall connections that do not need it, so each task then moves to its own thread until the disk has
+//! been fast for a while. The disk's speed is judged by the duration of each poll of these tasks, called a *turn*.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -15,44 +15,44 @@ use std::time::{Duration, Instant};
 use crate::os::task::{Home, spawn_thread, while_dedicated};
 use crate::{Fut, TaskName};
 
-/// A turn that takes longer than this is slow: a thread of its own would cost a small part of it.
+/// A poll of at least this duration counts as slow. A thread switch would add little to it.
 const SLOW_TURN: Duration = Duration::from_millis(2);
 
-/// Time in slow turns that is borne: as one of this length, or as many of them close together.
+/// The disk counts as slow once slow polls have accumulated this much time, in one poll or in many close together.
 const BORNE: Duration = Duration::from_millis(250);
 
-/// Of the time that passes, this part is taken off what slow turns took. So they are borne for good as long as they
-/// take less than that of the time: a machine that gives its processors to others now and then is no slow disk.
+/// The accumulated slow time decays by `1 / FORGIVEN` of the elapsed time. Slow polls below that share are tolerated
+/// indefinitely, so that occasional preemption is not mistaken for a slow disk.
 const FORGIVEN: u32 = 4;
 
-/// A slow disk counts as fast again after so many turns in a row that are not slow: some seconds of load.
+/// A slow disk counts as fast again after this many consecutive fast polls, which is a few seconds under load.
 const CALM_TURNS: u32 = 10_000;
 
-/// How fast the disk is, by the turns of all tasks that use it.
+/// Tracks whether the disk is slow, from the poll durations of all syncing tasks.
 #[derive(Debug, Default)]
 pub(super) struct Pace {
     is_slow: AtomicBool,
     turns: Mutex<Turns>,
 }
 
-/// What is remembered of past turns.
+/// A summary of recent poll durations.
 #[derive(Debug, Default)]
 struct Turns {
-    /// Time in slow turns, less what is forgiven.
+    /// The time spent in slow polls, after decay.
     lost: Duration,
-    /// End of the last turn.
+    /// The time at which the last poll ended.
     ended: Option<Instant>,
-    /// While the disk counts as slow: turns that are still to be fast.
+    /// The number of fast polls still needed before a slow disk counts as fast again.
     to_come: u32,
 }
 
 impl Pace {
     /// Whether the disk counts as slow.
     pub(super) fn is_slow(&self) -> bool {
-        self.is_slow.load(Ordering::Relaxed) // it guards nothing; a task that sees it late moves one turn later
+        self.is_slow.load(Ordering::Relaxed) // a stale value only delays a move by one poll
     }
 
-    /// Notes a turn; true if the disk counts as slow now.
+    /// Records a poll of duration `turn`, and returns whether the disk now counts as slow.
     fn is_slow_after(&self, begun: Instant, turn: Duration) -> bool {
         let was_slow = self.is_slow();
         let mut turns = self.turns.lock().unwrap_or_else(PoisonError::into_inner);
@@ -78,7 +78,7 @@ impl Pace {
 }
 
 impl Turns {
-    /// Adds one, at whose end so much time has `passed` since the one before.
+    /// Records a poll that ended `passed` after the previous one, and returns whether the disk counts as slow.
     fn are_slow_with(&mut self, passed: Duration, turn: Duration) -> bool {
         let is_slow = turn >= SLOW_TURN;
         if self.to_come > 0 {
@@ -97,24 +97,24 @@ impl Turns {
     }
 }
 
-/// A task that syncs, while it is polled by a shared runtime.
+/// A syncing task that currently runs on the shared runtime.
 pub(super) struct Nearby {
     pub(super) name: TaskName,
-    /// `None` once it ended or moved.
+    /// The task's future, or `None` once it has finished or moved to its own thread.
     pub(super) body: Option<Fut<'static, ()>>,
     pub(super) pace: Arc<Pace>,
-    /// Where it is at home.
+    /// The shared runtime.
     pub(super) home: Arc<Home>,
 }
 
 impl Nearby {
-    /// Starts it, or goes on with it, among the other tasks.
+    /// Starts or resumes the task on the shared runtime.
     pub(super) fn start(self) {
         let home = Arc::clone(&self.home);
         home.handle().spawn(self);
     }
 
-    /// Goes on with it on a thread of its own, until the disk is fast again.
+    /// Moves the task to its own thread until the disk is fast again.
     fn move_out(&mut self) {
         let Some(body) = self.body.take() else { return };
         let (name, pace, home) = (self.name, Arc::clone(&self.pace), Arc::clone(&self.home));
@@ -143,14 +143,15 @@ impl Future for Nearby {
                 return Poll::Pending;
             }
         }
-        // Also if it was another task that found the disk slow: this one's next turn would be no faster. The first
-        // poll over there registers a new waker, so no wake-up is lost.
+        // Move even if another task detected the slow disk, because this task's next poll would be just as slow. The
+        // first poll on the new thread registers a new waker, so no wake-up is lost.
         self.move_out();
         Poll::Ready(())
     }
 }
 
-/// The same task on a thread of its own. Ready with its future if that is to go home, with `None` once it ended.
+/// A syncing task that currently runs on its own thread. Resolves to the task's future when that should return to the
+/// shared runtime, or to `None` when it has finished.
 struct Away {
     body: Option<Fut<'static, ()>>,
     pace: Arc<Pace>,
@@ -168,7 +169,7 @@ impl Future for Away {
         if self.pace.is_slow_after(begun, begun.elapsed()) {
             return Poll::Pending;
         }
-        Poll::Ready(self.body.take()) // it is polled over there, which registers a new waker
+        Poll::Ready(self.body.take()) // the next poll on the shared runtime registers a new waker
     }
 }
 
@@ -180,7 +181,7 @@ mod tests {
 
     const FAST: Duration = Duration::from_micros(200);
 
-    /// Whether the disk counts as slow after turns, one straight after the other.
+    /// Returns whether the disk counts as slow after back-to-back polls of the given durations.
     fn slow_after(turns: &[Duration]) -> bool {
         let pace = Pace::default();
         let mut begun = Instant::now();
@@ -194,9 +195,9 @@ mod tests {
     }
 
     #[test]
-    fn slow_turns_are_borne_while_they_take_little_of_the_time() {
+    fn occasional_slow_polls_do_not_mark_the_disk_as_slow() {
         let slow = 2 * SLOW_TURN;
-        let rest = 3 * slow; // they take a quarter of the time
+        let rest = 3 * slow; // slow polls take a quarter of the time
         let turns = |rest: Duration| [slow, rest / 8].repeat(1_000);
         let seldom = |rest: Duration| {
             turns(rest)
@@ -211,13 +212,13 @@ mod tests {
     }
 
     #[test]
-    fn one_long_stall_is_enough() {
+    fn one_long_stall_marks_the_disk_as_slow() {
         assert!(slow_after(&[2 * BORNE, FAST, FAST]), "not fast again so soon");
         assert!(!slow_after(&[BORNE / 2, FAST]));
     }
 
     #[test]
-    fn a_slow_disk_is_fast_again_after_many_turns_in_a_row() {
+    fn a_slow_disk_counts_as_fast_after_many_consecutive_fast_polls() {
         let calm = usize::try_from(CALM_TURNS).unwrap();
         let turns = |fast: usize| [vec![2 * BORNE], vec![FAST; fast]].concat();
         assert!(slow_after(&turns(calm - 1)));
@@ -229,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn a_task_comes_back_when_the_disk_is_fast_again() {
+    fn a_task_returns_to_the_shared_thread_when_the_disk_is_fast_again() {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let options = OsOptions { syncs: Syncs::AmongTasks, ..OsOptions::default() };
         let io = Io::os_on(runtime.handle().clone(), options);
@@ -241,7 +242,7 @@ mod tests {
         let body = Box::pin(async move {
             std::thread::sleep(2 * BORNE);
             tokio::task::yield_now().await;
-            // A machine that is busy makes turns slow, and each begins the count again.
+            // Allow many extra polls: a busy machine makes some of them slow, and each of those restarts the count.
             let turns = async {
                 for _ in 0..100 * calm {
                     tokio::task::yield_now().await;
@@ -249,12 +250,12 @@ mod tests {
                     let is_home = thread == home;
                     tell.send(thread).unwrap();
                     if is_home {
-                        std::thread::sleep(BORNE / 5); // the thread over there has ended by then
+                        std::thread::sleep(BORNE / 5); // let the task's previous thread exit
                         return tokio::task::yield_now().await;
                     }
                 }
             };
-            // This timer is made over there, and looked at once more after the task came back.
+            // This timer is created on the task's own thread, and polled again after the task has moved back.
             clock.timeout(Duration::from_secs(3600), turns).await;
         });
         runtime.block_on(async {
@@ -266,7 +267,7 @@ mod tests {
         assert!(threads.len() >= calm, "{} turns are no proof of a fast disk", threads.len());
     }
 
-    /// Runs two tasks one after the other, each with `turns` turns that take `turn`; the threads of all turns.
+    /// Runs two tasks in sequence, each with `turns` polls of duration `turn`. Returns the thread name for each poll.
     fn threads_of_turns(turns: usize, turn: Duration) -> Vec<Option<String>> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let options = OsOptions { syncs: Syncs::AmongTasks, ..OsOptions::default() };
@@ -293,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn fast_tasks_stay_and_slow_ones_go_on_on_threads_of_their_own() {
+    fn tasks_move_to_their_own_threads_only_if_the_disk_is_slow() {
         let here = std::thread::current().name().map(str::to_owned);
         assert_eq!(threads_of_turns(20, Duration::ZERO), vec![here.clone(); 40]);
         let slow = threads_of_turns(3, BORNE.mul_f32(0.7));

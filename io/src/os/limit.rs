@@ -2,11 +2,11 @@
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// What systems accept that say "no limit" and mean another.
+/// The fallback limit for systems that report an unlimited hard limit but reject it as the soft limit.
 const OFTEN_ACCEPTED: u64 = 10_240;
 
-/// Allows this process as many open files and connections as its user may allow it, and returns that number; [`u64::MAX`]
-/// without a limit. What shells and service managers give at first is often far less, for the sake of old programs.
+/// Raises the soft limit on open files to the hard limit. Returns the resulting limit, or [`u64::MAX`] if there is
+/// none. Shells and service managers often set a far lower soft limit, for compatibility with old programs.
 pub fn raise_open_files_limit() -> u64 {
     let limit = getrlimit(Resource::Nofile);
     for wanted in [limit.maximum, Some(OFTEN_ACCEPTED)] {

@@ -1,7 +1,8 @@
 //! Writes log lines to standard output, which may be a closed or stalled pipe, or a file on a full disk.
 //!
-//! Nobody who logs may be held up or ended by that. A line that cannot be written is lost, and the first one that can be
-//! written again follows a line that says how many were. Only the first lost line is waited for.
+//! None of these may stall or crash the caller. A line that cannot be written is dropped, and once the output works
+//! again, a warning reports the number of dropped lines. Only the first of a series of dropped lines waits for the
+//! output.
 
 use std::fmt;
 use std::io::{self, Write};
@@ -13,21 +14,21 @@ use rustix::io::Errno;
 
 use crate::limits::{LOG_PATIENCE, LOG_PIECE_BYTES};
 
-/// Takes log lines, each in one write, and never fails. Clones share what they know.
+/// A log writer that never fails. Each `write` call must pass one whole line. Clones share their state.
 #[derive(Clone, Debug)]
 pub struct LogOutput(Arc<Mutex<Output>>);
 
 struct Output {
-    /// `None` if the process was started without one.
+    /// `None` if the process was started without a standard output.
     file: Option<OwnedFd>,
     /// Lines lost since the last one that was written.
     lost: u64,
-    /// The last line ended somewhere in the middle.
+    /// Whether the last line was only partly written.
     is_torn: bool,
 }
 
 impl LogOutput {
-    /// Standard output of this process.
+    /// Creates a writer to the standard output of this process.
     pub fn stdout() -> Self {
         Self::to(io::stdout().as_fd().try_clone_to_owned().ok())
     }
@@ -76,7 +77,7 @@ impl Output {
         let file = self.file.as_ref().ok_or(Errno::BADF)?;
         while !bytes.is_empty() {
             wait_for_room(file, self.lost == 0)?;
-            // What is ready takes a piece of this size without a wait.
+            // A writable pipe accepts this many bytes without blocking.
             let piece = bytes.get(..LOG_PIECE_BYTES).unwrap_or(bytes);
             let written = match rustix::io::write(file, piece) {
                 Ok(0) => return Err(Errno::IO),
@@ -91,7 +92,7 @@ impl Output {
     }
 }
 
-/// What a line has in front of its level: a time and a blank, or nothing.
+/// Returns the timestamp at the start of `line` with its trailing space, or an empty string.
 fn time_of(line: &[u8]) -> &str {
     let is_time = line.first().is_some_and(u8::is_ascii_digit);
     let end = line.iter().position(|byte| *byte == b' ').filter(|_| is_time);
@@ -103,7 +104,7 @@ fn wait_for_room(file: &OwnedFd, is_patient: bool) -> Result<(), Errno> {
     let patience = Timespec::try_from(patience).map_err(|_too_long| Errno::INVAL)?;
     match poll(&mut [PollFd::new(file, PollFlags::OUT)], Some(&patience)) {
         Ok(0) => Err(Errno::AGAIN),
-        Ok(_) | Err(Errno::INTR) => Ok(()), // an error is told by the write
+        Ok(_) | Err(Errno::INTR) => Ok(()), // the following write reports any error
         Err(error) => Err(error),
     }
 }
@@ -122,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pipe_that_nobody_reads_holds_up_one_line_and_then_tells_what_is_missing() {
+    fn a_stalled_pipe_delays_one_line_and_dropped_lines_are_reported() {
         let (mut reader, mut log) = piped();
         let begun = Instant::now();
         let line = [b'x'; 1023].as_slice();
@@ -145,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_is_ended_by_a_reader_that_has_gone_or_a_disk_that_is_full() {
+    fn a_closed_pipe_or_full_disk_drops_lines_without_an_error() {
         let (reader, mut gone) = piped();
         drop(reader);
         let full = File::options().write(true).open("/dev/full").unwrap();

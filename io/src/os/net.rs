@@ -39,7 +39,7 @@ impl OsNet {
         })
     }
 
-    /// Polls `future` where sockets find their reactor.
+    /// Polls `future` in the context of the shared runtime, so that its sockets register with that reactor.
     fn at_home<'a, T: 'a>(&self, future: impl Future<Output = T> + Send + 'a) -> Fut<'a, T> {
         at(self.home.handle(), future)
     }
@@ -88,7 +88,7 @@ async fn resolve(host: &str, port: u16) -> Result<Vec<SocketAddr>, NetError> {
     if found.is_empty() { Err(unknown(None)) } else { Ok(found) }
 }
 
-/// A restarted server takes its port back at once: connections of its last life may still be closing.
+/// Binds with `SO_REUSEADDR`, so that a restarted server gets its port while old connections are still closing.
 fn listen(addr: SocketAddr, is_ipv6_only: bool) -> io::Result<(TcpListener, SocketAddr)> {
     let socket = if addr.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
     socket.set_reuseaddr(true)?;
@@ -105,11 +105,11 @@ struct OsListener {
     listener: TcpListener,
     local: SocketAddr,
     home: Handle,
-    /// Given up for the time in which a connection is turned away.
+    /// A reserved file descriptor, which `turn_away` closes temporarily so that it can accept a connection.
     spare: Mutex<Option<File>>,
 }
 
-/// A descriptor.
+/// Reserves a file descriptor by opening `/dev/null`.
 fn spare() -> Option<File> {
     File::open("/dev/null").ok()
 }
@@ -124,7 +124,7 @@ impl Listener for OsListener {
                         let stream: Box<dyn Stream> = Box::new(stream);
                         return Ok((stream, peer));
                     }
-                    // Given up by its client while it waited for us.
+                    // The client reset the connection before it was accepted.
                     Err(error) if is_gone(&error) => {}
                     Err(error) => return Err(net_error("accept", &self.local, &error)),
                 }
@@ -136,7 +136,7 @@ impl Listener for OsListener {
         at(&self.home, async move {
             let lock = || self.spare.lock().unwrap_or_else(PoisonError::into_inner);
             let had_spare = lock().take().is_some();
-            // Whoever is not there any more need not be told.
+            // Poll only once: if the client has already left, there is no connection to reject.
             let accepted =
                 std::future::poll_fn(|context| match self.listener.poll_accept(context) {
                     Poll::Ready(accepted) => Poll::Ready(accepted.ok()),
@@ -182,7 +182,7 @@ impl Stream for OsStream {
     }
 
     fn set_nodelay(&self, on: bool) {
-        self.stream.set_nodelay(on).unwrap_or(()); // a slower socket is no error
+        self.stream.set_nodelay(on).unwrap_or(()); // best effort: a failure only adds latency
     }
 
     fn set_keepalive_secs(&self, secs: u32) {
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn both_ends_talk_without_a_runtime_of_the_caller() {
+    fn sockets_work_without_a_caller_provided_runtime() {
         let net = net();
         super::super::wait(async {
             let listener = net.bind("127.0.0.1:0".parse().unwrap()).await.unwrap();
@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_say_what_failed_and_where() {
+    fn errors_include_the_operation_and_the_address() {
         let net = net();
         super::super::wait(async {
             let listener = net.bind("127.0.0.1:0".parse().unwrap()).await.unwrap();
@@ -340,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn new_streams_send_at_once_and_probe_when_idle() {
+    fn new_streams_enable_nodelay_and_keepalive() {
         let net = net();
         super::super::wait(async {
             let listener = net.bind("127.0.0.1:0".parse().unwrap()).await.unwrap();

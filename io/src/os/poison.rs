@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// A file by device and inode, so that every handle and every name meets the same verdict.
+/// A file's device and inode, so that poisoning applies to all of its handles and names.
 pub(super) type FileId = (u64, u64);
 
 /// The poisoned files of one [`OsDisk`](super::OsDisk).
@@ -26,7 +26,7 @@ impl PoisonSet {
         self.count.store(files.len(), Ordering::Release);
     }
 
-    /// A newly created file got this inode, so the poisoned one no longer exists.
+    /// Clears the poison of an inode that a newly created file has reused.
     pub(super) fn forget(&self, id: FileId) {
         if self.contains(id) {
             let mut files = self.files();

@@ -23,24 +23,24 @@ thread_local! {
     static DEDICATED: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Whether the calling thread is one that may block: a dedicated task's, a reader, or the helper of [`wait`].
+/// Returns whether the calling thread may block: it belongs to a dedicated task, a helper pool or [`wait`].
 pub fn is_dedicated() -> bool {
     DEDICATED.with(Cell::get)
 }
 
-/// Whether a system call may wait here: on a dedicated thread, or where no runtime could be stalled.
+/// Returns whether blocking is allowed here, which it is on a dedicated thread and outside any runtime.
 pub(super) fn may_block() -> bool {
     is_dedicated() || Handle::try_current().is_err()
 }
 
-/// Lets this thread block; called once by each thread made for it.
+/// Allows this thread to block. Each dedicated thread calls this once.
 pub(super) fn mark_dedicated() {
     DEDICATED.with(|dedicated| dedicated.set(true));
 }
 
 /// Lets this thread block while `work` runs.
 pub(super) fn while_dedicated<T>(work: impl FnOnce() -> T) -> T {
-    /// Takes the permission back, also if `work` panics.
+    /// Restores the previous flag on drop, even if `work` panics.
     struct Before(bool);
     impl Drop for Before {
         fn drop(&mut self) {
@@ -51,14 +51,13 @@ pub(super) fn while_dedicated<T>(work: impl FnOnce() -> T) -> T {
     work()
 }
 
-/// Runs `future` on a helper thread of its own, which may block on the disk, and parks the caller until it is done.
+/// Runs `future` on a new helper thread, which may block on the disk, and blocks the caller until it completes.
 ///
-/// The door from ordinary code into this crate's futures, and the way for tests to run them. It may be called on a
-/// runtime's thread, too; that thread is blocked meanwhile, so `future` must not need a task of that same thread.
-/// Inside, this crate's timers and sockets work.
+/// Synchronous code and tests use this to run this crate's futures, including its timers and sockets. It may be called
+/// on a runtime's thread, but blocks that thread, so `future` must not depend on a task that runs there.
 ///
 /// # Panics
-/// If `future` panics, or if the machine gives no thread.
+/// Panics if `future` panics, or if the thread cannot be spawned.
 pub fn wait<T: Send>(future: impl Future<Output = T> + Send) -> T {
     let run = || {
         mark_dedicated();
@@ -81,8 +80,8 @@ fn timers_only() -> Runtime {
         .expect("a runtime without sockets asks the machine for nothing")
 }
 
-/// Where shared tasks run: a runtime given by the owner of the process, or one thread of our own, made when first
-/// needed.
+/// The runtime for shared tasks: either one that the application provides, or our own single-worker runtime, which is
+/// created on first use.
 #[derive(Debug, Default)]
 pub(super) struct Home {
     given: Option<Handle>,
@@ -131,33 +130,32 @@ pub(super) fn spawn_thread(name: TaskName, body: Fut<'static, ()>) {
         .expect("the machine gives a thread: without it this part of the process cannot run");
 }
 
-/// What a panic inside a task does.
+/// The effect of a panic inside a task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OnPanic {
-    /// The process aborts: a server restarts rather than limp on with a part missing.
+    /// The process aborts, so that a server restarts instead of running without the task.
     EndProcess,
-    /// The task alone ends: an embedded store stops one bucket and leaves its host running.
+    /// Only the task ends, so that an embedded store stops one bucket and the application keeps running.
     EndTask,
 }
 
 /// Where tasks that write and sync run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Syncs {
-    /// On threads of their own: nothing else ever waits for the disk.
+    /// On dedicated threads, so that their syncs never block other tasks.
     #[default]
     OnThreads,
-    /// Among the other tasks of a runtime with one thread, as long as the disk is fast: a sequential append costs
-    /// two changes of threads less. When turns become slow, each such task moves to a thread of its own until the disk
-    /// is fast again.
+    /// On the thread of a single-worker runtime while the disk is fast, which saves two thread switches per sequential
+    /// append. While the disk is slow, each such task moves to its own thread.
     AmongTasks,
 }
 
-/// Tasks of the machine.
+/// Implements `Spawner` with tokio tasks and operating system threads.
 #[derive(Debug)]
 pub struct OsSpawner {
     home: Arc<Home>,
     on_panic: OnPanic,
-    /// Set where tasks that sync share the runtime's thread.
+    /// The disk speed tracker, which is present only with `Syncs::AmongTasks`.
     nearby: Option<Arc<Pace>>,
     beside: Beside,
 }
@@ -213,7 +211,7 @@ impl Spawner for OsSpawner {
 }
 
 impl OsSpawner {
-    /// `body`, ended by the word to stop, and the handle that says it.
+    /// Makes `body` cancellable. Returns the wrapped future and the handle that cancels it.
     fn stoppable(&self, name: TaskName, body: Fut<'static, ()>) -> (Fut<'static, ()>, Task) {
         let done = CancellationToken::new();
         let stop = CancellationToken::new();
@@ -221,7 +219,7 @@ impl OsSpawner {
         let stopped = stop.clone();
         let body = Box::pin(async move {
             tokio::select! {
-                biased; // the body first: if it ends by itself, nobody needs to stop it
+                biased; // prefer normal completion to cancellation
                 () = guarded => {}
                 () = stopped.cancelled() => {}
             }
@@ -230,7 +228,7 @@ impl OsSpawner {
     }
 }
 
-/// How a task is told to stop.
+/// The mechanism that cancels a task.
 enum Cancel {
     Abort(AbortHandle),
     Stop(CancellationToken),
@@ -258,12 +256,12 @@ impl TaskControl for Control {
     }
 }
 
-/// A task's body, watched: its end is announced, after everything it owned is gone, and its panic is obeyed.
+/// Wraps a task's future to apply the panic policy, and to signal completion after the future has been dropped.
 struct Guarded {
     body: Fut<'static, ()>,
     name: TaskName,
     on_panic: OnPanic,
-    /// Fields drop in this order: whoever sees the task finished finds its locks released.
+    /// Declared last, so that the task's locks are released before it is reported as finished.
     _done: DropGuard,
 }
 
@@ -283,7 +281,7 @@ impl Future for Guarded {
 }
 
 fn end_process(name: TaskName) -> ! {
-    // The panic hook has already said what went wrong; a closed stderr must not keep us from ending.
+    // The panic hook has already printed the cause. Abort even if stderr is closed.
     drop(writeln!(std::io::stderr(), "fatal: task {name} panicked (this is a bug); aborting"));
     std::process::abort()
 }

@@ -10,10 +10,10 @@ use super::net::OsNet;
 use super::task::{Home, OnPanic, OsSpawner, Syncs};
 use crate::{Io, limits};
 
-/// Sizes of the machine's side.
+/// The thread settings of the production `Io`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OsOptions {
-    /// Threads for reads the page cache could not answer; at least 1.
+    /// The number of threads for reads that miss the page cache; at least 1.
     pub read_threads: usize,
     /// Where writers run. [`Syncs::AmongTasks`] is for a runtime with one thread.
     pub syncs: Syncs,
@@ -26,21 +26,21 @@ impl Default for OsOptions {
 }
 
 impl Io {
-    /// The machine, for an embedded store: shared tasks run on one thread of its own, named `drivers` and started
-    /// when first needed, so its user needs no runtime. A panicking task ends alone.
+    /// Creates the production `Io` for an embedded store. Shared tasks run on one internal thread, named `drivers` and
+    /// started on first use, so the caller needs no runtime. A panic ends only its task.
     ///
-    /// That thread ends when the last clone and the last task holding one are gone.
+    /// The thread exits when all clones, including those held by tasks, have been dropped.
     pub fn os() -> Self {
         Self::os_with(OsOptions::default())
     }
 
-    /// As [`Io::os`], with sizes.
+    /// Like [`Io::os`], with the given thread settings.
     pub fn os_with(options: OsOptions) -> Self {
         Self::machine(Arc::default(), options, OnPanic::EndTask)
     }
 
-    /// The machine, for a process with a runtime: shared tasks, timers and sockets belong to `runtime`, which must
-    /// have both enabled. A panicking task ends the process.
+    /// Creates the production `Io` on an existing runtime, which runs the shared tasks and must have timers and I/O
+    /// enabled. A panic in a task aborts the process.
     pub fn os_on(runtime: Handle, options: OsOptions) -> Self {
         Self::machine(Arc::new(Home::given(runtime)), options, OnPanic::EndProcess)
     }

@@ -1,7 +1,8 @@
-//! Clocks of one host over the runtime's (paused) time.
+//! The simulated clocks of one host, based on tokio's paused time.
 //!
-//! One world time `t`; per host `now = base(boot) + t·(1 + drift)` and
-//! `wall = epoch + offset + jumps + t·(1 + drift)`. Timers tick in whole milliseconds of the runtime.
+//! All hosts share one simulated time `t`, also called world time. On each host,
+//! `now = base(boot) + t·(1 + drift)` and `wall = epoch + offset + jumps + t·(1 + drift)`.
+//! Timers have the runtime's resolution of one millisecond.
 #![expect(
     clippy::disallowed_types,
     clippy::disallowed_methods,
@@ -20,23 +21,24 @@ use crate::{Clock, Fut, Mono, WallMs};
 
 const MILLION: i128 = 1_000_000;
 
-/// World time, and how this host reads it.
+/// The simulated time, together with this host's drift and wall-clock offset.
 #[derive(Debug)]
 pub(crate) struct WorldClock(Mutex<State>);
 
 #[derive(Debug)]
 struct State {
-    /// World time at `origin`.
+    /// The simulated time at `origin`.
     anchor_ns: u64,
-    /// The runtime's instant that belongs to `anchor_ns`; taken at the first look within a runtime.
+    /// The runtime's instant that corresponds to `anchor_ns`. It is set by the first read inside a runtime.
     origin: Option<Instant>,
-    /// World time last seen; what is answered outside any runtime, where instants are the real ones.
+    /// The last simulated time that was read. It is returned outside a runtime, where tokio's clock is the real one.
     seen_ns: u64,
-    /// Whether each boot has a runtime of its own, and whether that is over: its instants mean nothing then.
+    /// Whether each boot has its own runtime. If so, `is_stopped` is set between boots, when that runtime's instants
+    /// are meaningless.
     has_runtimes: bool,
     is_stopped: bool,
     drift_ppm: i128,
-    /// Local time at which the present drift began, and the world time it belongs to.
+    /// The host's local time and the simulated time at which the current drift took effect.
     local_base_ns: i128,
     world_base_ns: i128,
     wall_base_ns: i128,
@@ -62,12 +64,12 @@ impl WorldClock {
         }))
     }
 
-    /// World time in nanoseconds since the world began.
+    /// Returns the nanoseconds since the start of the simulation.
     pub(crate) fn world_ns(&self) -> u64 {
         self.lock().world_ns()
     }
 
-    /// Says what world time it is now, as after a boot in a new runtime whose clock began elsewhere.
+    /// Sets the simulated time, for a boot in a new runtime whose clock has a different origin.
     pub(crate) fn set_world(&self, time: Duration) {
         let mut state = self.lock();
         state.anchor_ns = nanos(time).max(state.seen_ns);
@@ -76,13 +78,13 @@ impl WorldClock {
         (state.has_runtimes, state.is_stopped) = (true, false);
     }
 
-    /// The boot is over: if it had a runtime of its own, world time stands still until the next one.
+    /// Stops the simulated time until the next boot, if each boot has its own runtime.
     pub(crate) fn boot_ended(&self) {
         let mut state = self.lock();
         state.is_stopped = state.has_runtimes;
     }
 
-    /// Time on this host's oscillator since the world began.
+    /// Returns the time since the start of the simulation, as measured by this host's drifting clock.
     fn local_ns(&self) -> u64 {
         let mut state = self.lock();
         let world = state.world_ns();
@@ -117,7 +119,7 @@ impl WorldClock {
         state.frozen_until_ns = world.saturating_add(nanos(duration));
     }
 
-    /// How much world time passes until this host has counted `local` more nanoseconds.
+    /// Converts a duration on this host's drifting clock to simulated time.
     fn world_for_local(&self, local_ns: u64) -> Duration {
         let rate = MILLION + self.lock().drift_ppm;
         Duration::from_nanos(clamp((i128::from(local_ns) * MILLION).div_ceil_positive(rate)))
@@ -165,7 +167,7 @@ fn clamp(value: i128) -> u64 {
     u64::try_from(value.max(0)).unwrap_or(u64::MAX)
 }
 
-/// Waits `duration` of world time, rounded up to the runtime's millisecond.
+/// Sleeps for `duration` of simulated time, rounded up to a whole millisecond.
 pub(crate) async fn world_sleep(duration: Duration) {
     tokio::time::sleep(duration).await;
 }
@@ -173,13 +175,13 @@ pub(crate) async fn world_sleep(duration: Duration) {
 /// Clocks of one boot.
 pub(crate) struct SimClock {
     host: Arc<HostShared>,
-    /// What `now` said when this boot began, less the local time then.
+    /// The value of `now` at the start of this boot.
     base_ns: u64,
     booted_ns: u64,
 }
 
 impl SimClock {
-    /// Clocks that begin at `base_ns`, an arbitrary number per boot.
+    /// Creates a clock whose monotonic time starts at `base_ns`, an arbitrary value for each boot.
     pub(crate) fn new(host: Arc<HostShared>, base_ns: u64) -> Self {
         let booted_ns = host.clock.local_ns();
         Self { host, base_ns, booted_ns }

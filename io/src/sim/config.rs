@@ -1,5 +1,4 @@
-//! How one simulated host behaves. Plain data, fixed before the run; integers only, so that every machine decides
-//! alike.
+//! The configuration of a simulated host. It uses no floats, so that runs are identical on all platforms.
 
 use std::collections::BTreeSet;
 
@@ -7,59 +6,60 @@ use super::fault::FaultRates;
 use super::num::mix;
 use crate::Prng;
 
-/// Everything that is not drawn while the host runs.
+/// The settings of a simulated host, which are fixed before the run.
 #[derive(Debug, Clone)]
 pub struct SimConfig {
-    /// Number of this host in its world; part of every key, so that hosts of one seed differ.
+    /// The host's number in the simulation. It is mixed into all random draws, so that hosts with the same seed differ.
     pub host: u64,
-    /// Unit of survival in bytes: 512 or 4096.
+    /// The sector size, 512 or 4096 bytes. Unsynced sectors survive a power loss independently of each other.
     pub sector_bytes: u32,
-    /// What a power loss may do to a sector that was being written.
+    /// Whether a power loss can tear a sector that has unsynced writes.
     pub sectors: SectorWrites,
-    /// What allocated but never written space holds after a power loss.
+    /// The contents of allocated but unwritten space after a power loss.
     pub unwritten: UnwrittenSpace,
-    /// How names and lengths reach the disk.
+    /// Whether changes of file names and lengths reach the disk in order.
     pub metadata: Metadata,
-    /// How much of the unsynced rest survives a power loss.
+    /// The share of unsynced data that survives a power loss.
     pub survival: Survival,
     /// Size of the disk in bytes.
     pub capacity_bytes: u64,
-    /// Free bytes that a full disk needs before it accepts again (hysteresis).
+    /// The free bytes that a full disk needs before it accepts writes again (hysteresis).
     pub full_until_free_bytes: u64,
-    /// Time an operation takes; `None` completes without timers.
+    /// The latency of disk operations. With `None`, they take no simulated time.
     pub latency: Option<Latency>,
-    /// How often operations and polls of tasks step back for others.
+    /// How often disk operations and task polls yield to other tasks.
     pub yields: Yields,
-    /// How many of 1,000 `try_read_at` find a page evicted.
+    /// The share of `try_read_at` calls that miss the page cache, in thousandths.
     pub cache_miss_permille: u32,
-    /// Faults by chance.
+    /// The probabilities of random disk faults.
     pub rates: FaultRates,
-    /// What becomes of the tasks of a dead boot.
+    /// Whether a crash drops the host's tasks immediately.
     pub dead_tasks: DeadTasks,
-    /// One poll in this many of a dedicated task stalls for 1 to 50 ms; 0 never.
+    /// One in this many polls of a dedicated task stalls for 1 to 50 ms. 0 disables the stalls.
     pub dedicated_stall_one_in: u32,
     /// Whether tasks that sync share a thread, as on a machine with few cores.
     pub syncs_share_thread: bool,
-    /// Yields and delays at chaos sites.
+    /// Whether `Io::chaos` injects yields and delays.
     pub chaos: Seeded,
-    /// Odd values at knob sites.
+    /// Whether `Io::knob` returns unusual values.
     pub knobs: Seeded,
-    /// Knob sites that always have their least value.
+    /// The sites at which `Io::knob` always returns the minimum.
     pub least_knobs: &'static [&'static str],
     /// Deliberate bugs switched on, without their `mutant/` prefix.
     pub mutants: BTreeSet<String>,
-    /// What goes into the trace hash.
+    /// The level of detail of the trace and its hash.
     pub trace: TraceLevel,
     /// How many of the last trace lines are kept as text; 0 keeps none.
     pub trace_lines: usize,
     /// The host's clocks.
     pub clock: ClockConfig,
-    /// Largest piece a stream of the in-memory network moves at once; 0 means whatever fits.
+    /// The maximum bytes per read or write on the in-memory network, or 0 for no limit.
     pub net_chunk_bytes: u32,
 }
 
 impl Default for SimConfig {
-    /// A healthy machine: no latency, no faults, seeded yields, survival drawn at each power loss.
+    /// Returns a healthy machine without latency or faults. The seed determines its yields and how much data survives
+    /// each power loss.
     fn default() -> Self {
         Self {
             host: 0,
@@ -90,8 +90,8 @@ impl Default for SimConfig {
 }
 
 impl SimConfig {
-    /// A machine of some kind, drawn from `seed`: sector size, metadata mode, latency, yields, chaos, clock. Healthy;
-    /// [`FaultRates::drawn`] adds faults.
+    /// Derives a random configuration from `seed`: sector size, metadata mode, latency, yields, chaos and clock. It has
+    /// no faults; [`FaultRates::drawn`] adds those.
     pub fn swarm(seed: u64) -> Self {
         let mut draw = Prng::new(mix(seed, 0x5157));
         Self {
@@ -120,16 +120,16 @@ impl SimConfig {
     }
 }
 
-/// What a power loss may do to a sector that was being written.
+/// The effect of a power loss on a sector that has unsynced writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SectorWrites {
-    /// It holds one of its versions, whole.
+    /// The sector holds one complete version of its contents.
     Atomic,
-    /// One in eight holds garbage.
+    /// One in eight of the sectors that reach the device holds garbage.
     Torn,
 }
 
-/// What allocated but never written space holds after a power loss.
+/// The contents of allocated but unwritten space after a power loss.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum UnwrittenSpace {
     /// Zeros, as ext4 and xfs promise.
@@ -138,48 +138,50 @@ pub enum UnwrittenSpace {
     Garbage,
 }
 
-/// How names and lengths reach the disk.
+/// The order in which changes of file names and lengths reach the disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Metadata {
     /// A prefix of all pending changes survives a power loss.
     Journal,
-    /// Each change survives by its own draw.
+    /// Each change survives a power loss independently of the others.
     Loose,
 }
 
-/// How much of the unsynced rest survives a power loss.
+/// The share of unsynced data that survives a power loss.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Survival {
-    /// Per power loss one of 0, 300, 700, 950 and 1,000 permille.
+    /// The share is 0, 30, 70, 95 or 100 %, chosen at random for each power loss.
     Drawn,
-    /// Always this many of 1,000 sectors.
+    /// The share is fixed, in thousandths.
     Permille(u32),
 }
 
-/// Time an operation takes. Simulated timers tick in milliseconds; what is below is drawn up or down.
+/// The latency of a disk operation. Timers have millisecond resolution, so fractions are rounded up or down at random.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Latency {
-    /// Each operation.
+    /// The fixed latency of every operation.
     pub base_us: u64,
-    /// In addition for each MiB moved.
+    /// The additional latency per MiB transferred.
     pub per_mib_us: u64,
-    /// In addition this much times the cube of an even number in 0..1: mostly little, rarely all.
+    /// The maximum additional tail latency. It is scaled by the cube of a uniform number in `0..1`, so it is usually
+    /// small.
     pub tail_us: u64,
 }
 
-/// How often operations and polls step back for others. The runtime's queue alone shows one interleaving per seed.
+/// How often disk operations and task polls yield to other tasks. This adds interleavings that the runtime's queue
+/// alone would not produce.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Yields {
-    /// Per seed one of never, 2, 4 and 16.
+    /// The seed chooses between never and one time in 2, 4 or 16.
     Drawn,
-    /// Never.
+    /// No yields are injected.
     Never,
-    /// One in this many.
+    /// One in this many operations and polls yields.
     OneIn(u32),
 }
 
 impl Yields {
-    /// One in how many; 0 never.
+    /// Returns `n` such that one poll in `n` yields, or 0 if none does.
     pub(crate) fn one_in(self, seed: u64) -> u32 {
         match self {
             Self::Never => 0,
@@ -191,46 +193,47 @@ impl Yields {
     }
 }
 
-/// What becomes of the tasks of a dead boot. Either way they are never polled again.
+/// The handling of a host's tasks after a crash. In both cases they are never polled again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DeadTasks {
-    /// Dropped at once (lane 1).
+    /// The tasks are dropped immediately, as in the `disk` lane.
     Abort,
-    /// Kept until their runtime goes: dropping them early would close sockets, which a power loss does not.
+    /// The tasks are kept until their runtime is dropped. Dropping them earlier would close sockets, which a power loss
+    /// does not do.
     Hold,
 }
 
-/// Whether a source of disorder is on.
+/// Whether chaos points or knobs are active.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Seeded {
-    /// Production behaviour.
+    /// No site is active, as in production.
     Off,
-    /// A seeded quarter of the sites is active.
+    /// A quarter of the sites, chosen by the seed, is active.
     On,
 }
 
-/// What goes into the trace hash.
+/// The level of detail of the trace and its hash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TraceLevel {
     /// Events, crashes and boots.
     Events,
-    /// The same and every disk operation.
+    /// Events, crashes, boots and every disk operation.
     Disk,
 }
 
-/// Clocks of a host.
+/// The drift, offset and start time of a host's clocks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ClockConfig {
-    /// How much faster than the world its clocks run, in millionths; within ±500.
+    /// The drift relative to simulated time, in parts per million, within ±500. Positive values run fast.
     pub drift_ppm: i32,
-    /// How far its wall clock is off, in milliseconds.
+    /// The offset of the wall clock in milliseconds.
     pub offset_ms: i64,
-    /// Wall time at the start of the world, in milliseconds since 1970.
+    /// The wall-clock time at the start of the simulation, in milliseconds since 1970.
     pub epoch_ms: u64,
 }
 
 impl Default for ClockConfig {
-    /// Exact, 2026-01-01T00:00:00Z.
+    /// Returns a clock without drift or offset that starts at 2026-01-01T00:00:00Z.
     fn default() -> Self {
         Self { drift_ppm: 0, offset_ms: 0, epoch_ms: 1_767_225_600_000 }
     }

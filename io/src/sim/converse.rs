@@ -9,22 +9,23 @@ use bytes::{BufMut, Bytes, BytesMut};
 use crate::{Class, ClusterLink, Fut, Io, LinkEpoch, LinkEvent, NodeId, SendError};
 
 const CLASSES: [Class; 3] = [Class::Raft, Class::Rpc, Class::Bulk];
-/// Told to each peer in each class and round: more than queues hold.
+/// The number of frames sent to each peer per class and round. It exceeds the capacity of the queues.
 const FRAMES: u64 = 3_000;
-/// Longer than links live on which nothing is heard.
+/// The length of the idle phase, which exceeds the dead-link timeout.
 const QUIET: Duration = Duration::from_secs(4);
-/// Between the words of those who go on talking meanwhile.
+/// The interval between the frames of the two nodes that keep sending during the idle phase.
 const CHAT_INTERVAL: Duration = Duration::from_millis(50);
-/// Nothing takes so long.
+/// The timeout for any expected event.
 const PATIENCE: Duration = Duration::from_secs(20);
-/// With nothing heard for so long, all has been said: a second connection, which takes the place of the first, comes sooner.
+/// The test ends after this long without events. A duplicate connection that replaces the first one arrives sooner.
 const FAREWELL: Duration = Duration::from_secs(2);
 
-/// One node's part in a conversation of `nodes` nodes, numbered from 1. All talk to all, twice; in between the last node
-/// ends its links and begins new ones. `begin` makes links of one life, the first or the second.
+/// Runs one node's part of the conformance test for `nodes` nodes, numbered from 1. All nodes exchange frames in two
+/// rounds, between which the last node drops its link and creates a new one. `begin(1)` creates the first link, and
+/// `begin(2)` its replacement.
 ///
 /// # Errors
-/// What broke the contract.
+/// Fails with a description of the contract violation.
 pub async fn converse(
     io: &Io,
     nodes: u32,
@@ -36,7 +37,7 @@ pub async fn converse(
     talk.keep_quiet().await?;
     let last = NodeId(nodes);
     if own == last {
-        io.sleep(FAREWELL).await; // the others are quiet yet
+        io.sleep(FAREWELL).await; // let the other nodes finish their idle phase
         drop(talk);
         talk = Talk::new(io, begin(2).await, nodes);
     } else {
@@ -52,19 +53,19 @@ pub async fn converse(
     }
 }
 
-/// What a frame says. All of one link and class are numbered, from its beginning as its sender saw it.
+/// The contents of a test frame. The sender numbers its frames per class, from 0 in each of its epochs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Word {
     epoch: u64,
     number: u64,
-    /// All frames of this round were sent before.
+    /// The last round whose frames in this class have all been sent, counting this frame.
     told: u64,
-    /// The sender has heard all that is told in this round.
+    /// The last round for which the sender has received all of the recipient's frames.
     heard: u64,
 }
 
 impl Word {
-    /// With a tail of some length, so that frames differ in size.
+    /// Encodes the frame with padding of varying length, so that frames differ in size.
     fn encode(self) -> Bytes {
         let tail = usize::try_from(self.number * 37 % 1_500).unwrap_or(0);
         let mut out = BytesMut::with_capacity(32 + tail);
@@ -84,36 +85,36 @@ impl Word {
     }
 }
 
-/// What travels to and from a peer in one class.
+/// The send and receive state for one peer and class.
 #[derive(Debug, Clone, Copy, Default)]
 struct Lane {
     /// Number of the next frame.
     next: u64,
     /// Frames that are still to be sent in this round.
     left: u64,
-    /// The last frame that came on this link.
+    /// The last frame received in the current epoch.
     last: Option<Word>,
     told: u64,
 }
 
-/// Another node.
+/// The progress of the exchange with one other node.
 #[derive(Default)]
 struct Peer {
     epoch: Option<LinkEpoch>,
     lanes: BTreeMap<Class, Lane>,
-    /// The last round of which it has heard everything.
+    /// The last round that the peer has acknowledged receiving completely.
     heard: u64,
-    /// The last round of which it was told, on this link, that everything was heard here.
+    /// The last round that we have acknowledged to the peer in the current epoch.
     confirmed: u64,
 }
 
 impl Peer {
-    /// The last round of which everything has come.
+    /// Returns the last round that was received completely in all classes.
     fn all_told(&self) -> u64 {
         self.lanes.values().map(|lane| lane.told).min().unwrap_or(0)
     }
 
-    /// Everything is to be sent, from the first frame on.
+    /// Restarts the round, so that all of its frames are sent to this peer.
     fn begin(&mut self) {
         for lane in self.lanes.values_mut() {
             lane.left = FRAMES;
@@ -137,7 +138,7 @@ impl<'a> Talk<'a> {
         Self { io, peers: others.map(peer).collect(), link, round: 1 }
     }
 
-    /// Tells everybody everything, until all have heard all.
+    /// Exchanges this round's frames with every peer, until both sides have acknowledged them.
     async fn exchange(&mut self) -> Result<(), String> {
         let round = self.round;
         self.peers.values_mut().for_each(Peer::begin);
@@ -153,7 +154,8 @@ impl<'a> Talk<'a> {
         }
     }
 
-    /// Hears what comes next, or waits for room in the queue that is `full`; `false` if that takes longer than `patience`.
+    /// Handles the next link event, or waits for room in the queue `full`. Returns false if neither happens within
+    /// `patience`.
     async fn hear_next(
         &mut self,
         full: Option<(NodeId, Class)>,
@@ -166,7 +168,7 @@ impl<'a> Talk<'a> {
             }
         };
         let event = tokio::select! {
-            biased; // what came counts first
+            biased; // handle incoming events first
             event = self.io.timeout(patience, self.link.recv()) => event,
             () = room => return Ok(true),
         };
@@ -175,7 +177,7 @@ impl<'a> Talk<'a> {
         Ok(is_heard)
     }
 
-    /// Sends what there is room for; returns a queue that is full.
+    /// Sends as many pending frames as the queues accept. Returns one of the full queues, if any.
     fn send_all(&mut self) -> Option<(NodeId, Class)> {
         let mut full = None;
         for (node, peer) in &mut self.peers {
@@ -192,7 +194,7 @@ impl<'a> Talk<'a> {
                             full = Some((*node, class));
                             break;
                         }
-                        Err(_) => break, // not connected: once it is, everything is sent anew
+                        Err(_) => break, // not connected; the round is resent after `Up`
                     }
                 }
             }
@@ -237,7 +239,7 @@ impl<'a> Talk<'a> {
         Ok(())
     }
 
-    /// While the first two nodes go on talking, the others are silent: all links stay up.
+    /// Checks that all links stay up while only nodes 1 and 2 exchange frames.
     async fn keep_quiet(&mut self) -> Result<(), String> {
         let clock = self.io.clock();
         let end = clock.now() + QUIET;
@@ -262,7 +264,7 @@ impl<'a> Talk<'a> {
         Ok(())
     }
 
-    /// Waits until `node` is gone.
+    /// Waits until the link to `node` is down.
     async fn lose(&mut self, node: NodeId) -> Result<(), String> {
         while self.peers.get(&node).is_some_and(|peer| peer.epoch.is_some()) {
             let event = self.io.timeout(PATIENCE, self.link.recv()).await;

@@ -8,45 +8,45 @@ use super::inode::{Inode, SectorFate, Survivors};
 use super::names::Tree;
 use super::num::{below, mix};
 
-/// How a boot ends.
+/// The kind of a simulated crash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CrashKind {
-    /// The process dies; everything it wrote stays, in the page cache too.
+    /// The process is killed. All of its writes survive, including those in the page cache.
     Kill,
-    /// The machine loses power; what was not synced is at the mercy of the draws.
+    /// The machine loses power. Unsynced changes survive or are lost at random.
     Power,
 }
 
-/// When a boot ends by itself.
+/// The trigger of a scheduled crash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CrashPoint {
-    /// At the n-th completion of a disk operation from now, 1 being the next. Whether that operation took effect is
-    /// drawn; its caller never hears.
+    /// When the n-th disk operation from now completes, counting from 1. It is random whether the operation takes
+    /// effect, and it never returns to its caller.
     Completion(u64),
-    /// The same for the n-th `sync_data` alone.
+    /// Like `Completion`, but counts only `sync_data` calls.
     Sync(u64),
-    /// While the n-th `sync_data` from now is under way, counting those alone that have data for two or more sectors of
-    /// a file whose name ends so: what a torn write needs. The sync takes no effect.
+    /// During the n-th `sync_data` that can tear a write: one that covers at least two sectors of a file whose name has
+    /// the given suffix. The sync has no effect.
     Unsynced(&'static str, u64),
-    /// At this world time: noticed by the next disk operation, or by whoever waits in
+    /// At this simulated time. The crash is triggered by the next disk operation, or by a task that waits in
     /// [`SimHost::crashed`](super::SimHost::crashed) or [`SimHost::until_crash`](super::SimHost::until_crash).
     Time(Duration),
     /// At the n-th hit of this mark from now, 1 being the next.
     Mark(&'static str, u64),
-    /// Some disk operations after a mark of any name. Marks fall into eight groups by their names, so that frequent ones do not
-    /// hide the others.
+    /// A number of disk operations after any coverage mark of a group. Marks are hashed by name into eight groups, so
+    /// that frequent marks do not crowd out rare ones.
     AfterMark {
         /// The group whose marks count, modulo eight.
         group: u8,
-        /// Which of their hits, 1 being the next.
+        /// The hit of those marks that starts the countdown, counting from 1.
         nth: u64,
-        /// At which completion after it, 1 being the next.
+        /// The disk operation after that hit whose completion triggers the crash, counting from 1.
         operation: u64,
     },
 }
 
 impl CrashPoint {
-    /// How many torn syncs of the file at `path` it still waits for.
+    /// Returns the remaining sync count if this is an `Unsynced` point that matches `path`.
     pub(super) fn syncs_left(&mut self, path: &Path) -> Option<&mut u64> {
         match self {
             Self::Unsynced(suffix, left) => path.to_str()?.ends_with(*suffix).then_some(left),
@@ -59,14 +59,14 @@ impl CrashPoint {
     }
 }
 
-/// A crash point that waits for its moment.
+/// A scheduled crash that has not triggered yet.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ArmedCrash {
     pub(crate) point: CrashPoint,
     pub(crate) kind: CrashKind,
 }
 
-/// Decides by draws keyed with the crash, the file and the sector.
+/// Chooses which sectors survive a power loss, with random draws keyed by crash, file and sector.
 struct PowerDraws<'a> {
     key: u64,
     permille: u64,
@@ -74,7 +74,7 @@ struct PowerDraws<'a> {
     lengths: &'a Lengths,
 }
 
-/// Which changes of names and lengths survive.
+/// Chooses which changes of file names and lengths survive a power loss.
 #[derive(Debug)]
 struct Lengths {
     key: u64,
@@ -114,7 +114,7 @@ impl Survivors for PowerDraws<'_> {
     }
 }
 
-/// Half the time the newest version, else any but the old content.
+/// Picks the surviving version of a sector: the newest half of the time, and otherwise any unsynced version.
 fn pick_version(draw: u64, versions: usize) -> usize {
     if draw & 1 == 0 {
         return versions;
@@ -123,9 +123,9 @@ fn pick_version(draw: u64, versions: usize) -> usize {
     super::num::to_usize(any) + 1
 }
 
-/// Decides for a failed sync: half of its sectors got there.
+/// Chooses the outcome of a failed sync: each sector reaches the device with a probability of one half.
 pub(crate) struct HalfLands {
-    /// Key of the operation.
+    /// The random seed of the sync operation.
     pub(crate) key: u64,
 }
 
@@ -139,7 +139,7 @@ impl Survivors for HalfLands {
     }
 }
 
-/// Takes the power away from all files and names.
+/// Applies a power loss to all files and directory entries.
 pub(crate) fn lose_power(tree: &mut Tree, config: &SimConfig, key: u64) {
     let permille = match config.survival {
         Survival::Permille(permille) => u64::from(permille.min(1_000)),
@@ -179,8 +179,8 @@ fn journal_cut(tree: &Tree, permille: u64, key: u64) -> u64 {
     pending.get(super::num::to_usize(kept)).copied().unwrap_or(u64::MAX)
 }
 
-/// Up to four sectors of allocated but unwritten space hold what somebody wrote there before; one of them is the
-/// first, where a log would go on.
+/// Fills up to four sectors of allocated but unwritten space with garbage. It starts with the first such sector, where
+/// a log would continue.
 fn soil_unwritten(file: &mut Inode, sector_bytes: u32, key: u64) {
     let sectors = file.unwritten_sectors(sector_bytes);
     for number in 0..below(key, 5) {

@@ -22,7 +22,7 @@ impl SimDisk {
         Self { door }
     }
 
-    /// Runs an operation on names; drawn and injected errors are its first answer.
+    /// Runs a path-based operation, unless a random or injected fault fails it first.
     async fn names<T>(
         &self,
         op: DiskOp,
@@ -33,7 +33,7 @@ impl SimDisk {
         let errored = |errno| disk_error(op, path, None, errno);
         let work = |state: &mut DiskState, plan: &Plan| {
             match plan.fault.as_ref().and_then(OpFault::errno) {
-                // Only a creation needs space.
+                // Opening an existing file needs no space.
                 Some(Errno::NOSPC) if op == DiskOp::Open && state.tree.find(path).is_ok() => {}
                 Some(errno) => return Err(errored(errno)),
                 None => {}
@@ -116,7 +116,7 @@ impl Disk for SimDisk {
     }
 }
 
-/// A lock that ends with its drop.
+/// A guard that releases a simulated file lock on drop.
 struct HeldLock {
     door: Door,
     node: NodeId,

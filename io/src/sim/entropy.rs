@@ -7,7 +7,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::num::mix;
 use crate::{Entropy, Prng};
 
-/// Randomness of one boot.
+/// The deterministic source of randomness for one boot of a host.
 #[derive(Debug)]
 pub struct SimEntropy {
     root: u64,
@@ -15,13 +15,13 @@ pub struct SimEntropy {
 }
 
 impl SimEntropy {
-    /// The source of `host`'s life number `boot` in the world of `seed`.
+    /// Creates the source for the given simulation seed, host number and boot number.
     pub fn new(seed: u64, host: u64, boot: u64) -> Self {
         Self { root: mix(mix(seed, host), boot), secrets: AtomicU64::new(0) }
     }
 }
 
-/// The seed of one stream below `root`.
+/// Derives the seed of one stream from `root`.
 pub(crate) fn stream_seed(root: u64, component: &str, key: u64) -> u64 {
     mix(xxh3_64_with_seed(component.as_bytes(), root), key)
 }
@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stream_does_not_care_what_others_draw() {
+    fn a_stream_is_independent_of_draws_from_other_streams() {
         let quiet = SimEntropy::new(7, 1, 1).stream("writer", 3).next_u64();
         let busy = SimEntropy::new(7, 1, 1);
         busy.stream("reader", 3).next_u64();
@@ -53,7 +53,7 @@ mod tests {
     }
 
     #[test]
-    fn no_secret_comes_twice() {
+    fn consecutive_secrets_differ() {
         let entropy = SimEntropy::new(7, 1, 1);
         let (mut first, mut second) = ([0; 16], [0; 16]);
         entropy.fill_secret(&mut first);

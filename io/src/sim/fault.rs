@@ -8,67 +8,67 @@ use rustix::io::Errno;
 use super::num::mix;
 use crate::{DiskOp, Prng};
 
-/// Something that goes wrong on a disk.
+/// A disk fault that a test can inject.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Fault {
-    /// An operation to come fails or misbehaves.
+    /// A future operation fails or misbehaves.
     On {
-        /// Which kind of operation.
+        /// The kind of operation to affect.
         op: DiskOp,
-        /// On which files.
+        /// The files to affect.
         target: Target,
-        /// How many such operations pass first; 0 strikes the next.
+        /// The number of matching operations to skip first. With 0, the next one is affected.
         after: u64,
-        /// What happens to it.
+        /// The effect on the operation.
         fault: OpFault,
     },
-    /// Bits of one durable sector flip, for good.
+    /// Bits of one durable sector flip permanently.
     BitRot {
-        /// File.
+        /// The file to corrupt.
         path: PathBuf,
-        /// A byte of the sector.
+        /// Any offset within the sector.
         offset: u64,
-        /// How many bits, 1 to 8.
+        /// The number of bits to flip, from 1 to 8.
         bits: u32,
     },
-    /// Reads of the page of 4 KiB around `offset` fail with EIO until they are written again.
+    /// Reads of the 4 KiB page that contains `offset` fail with EIO until the page is rewritten.
     LatentSector {
-        /// File.
+        /// The affected file.
         path: PathBuf,
-        /// A byte of the sector.
+        /// Any offset within the page.
         offset: u64,
     },
-    /// Something else fills the disk: at most `free_bytes` are left until [`Fault::Free`].
+    /// Another program fills the disk, leaving at most `free_bytes` until [`Fault::Free`].
     Fill {
-        /// What is left.
+        /// The remaining free space.
         free_bytes: u64,
     },
-    /// The filling is gone, and with it the memory of having been full.
+    /// Undoes `Fill`, and resets the hysteresis of a full disk.
     Free,
     /// No operation completes for this long.
     Stall(Duration),
     /// Operations take `factor` times as long (at least that many milliseconds) for a while.
     Slow {
-        /// How much slower.
+        /// The latency multiplier.
         factor: u32,
-        /// For how long.
+        /// The duration of the slowdown.
         duration: Duration,
     },
 }
 
-/// Which files a fault strikes.
+/// The files that a fault applies to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Target {
-    /// All.
+    /// All files.
     Any,
     /// The file opened (or named by the operation) as this path.
     Path(PathBuf),
-    /// All whose path ends so, as `.seg`.
+    /// All files whose path has this suffix, such as `.seg`.
     Suffix(String),
 }
 
 impl Target {
-    /// Whether `path` is meant.
+    /// Returns whether the target includes `path`.
     pub fn matches(&self, path: &Path) -> bool {
         match self {
             Self::Any => true,
@@ -80,37 +80,38 @@ impl Target {
     }
 }
 
-/// What happens to one operation. A fault that makes no sense for its operation does nothing.
+/// The effect of a fault on one operation. A fault that does not apply to the kind of operation is ignored.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum OpFault {
-    /// EIO. A write is applied in part and poisons the file; a failed sync marks its pages clean, poisons the file,
-    /// and the next sync would say `Ok`.
+    /// The operation fails with EIO. A write is partly applied and poisons the file. A sync poisons the file and marks
+    /// its pages clean, so a later sync would return `Ok` without writing them.
     Eio,
-    /// This error number, as 24 (EMFILE) or 13 (EACCES) of an open; nothing is applied.
+    /// The operation fails with this errno, such as 24 (EMFILE) or 13 (EACCES) for an open. A write may be partly
+    /// applied.
     Errno(i32),
-    /// No space, though there was some; a write may be applied in part.
+    /// The operation fails with ENOSPC although space is free. A write may be partly applied.
     NoSpace,
     /// A write is acknowledged and synced and never reaches the device.
     Phantom,
-    /// A write reaches another place of the device; the place meant keeps its old bytes.
+    /// A write goes to the wrong location on the device, and the intended location keeps its old bytes.
     Misdirected {
-        /// The file struck; the written one if `None`.
+        /// The file that receives the data, or `None` for the file being written.
         path: Option<PathBuf>,
-        /// Where in it.
+        /// The offset that receives the data.
         offset: u64,
     },
-    /// A sync says `Ok` and does nothing; what it should have written waits for the next one.
+    /// A sync returns `Ok` without writing anything, and leaves its changes to the next sync.
     LyingFlush,
-    /// A read finds that its first sector is unreadable from now on.
+    /// The first sector of a read becomes unreadable, for this read and later ones.
     LatentSector,
-    /// One to eight bits of a durable sector in the range rot.
+    /// Between 1 and 8 bits flip in a durable sector within the range of a read.
     BitRot,
     /// The operation takes this much longer.
     Stall(Duration),
 }
 
 impl OpFault {
-    /// Its class, for counters.
+    /// Returns the name under which this fault is counted.
     pub(crate) fn class(&self) -> &'static str {
         match self {
             Self::Eio => "eio",
@@ -125,7 +126,7 @@ impl OpFault {
         }
     }
 
-    /// The error number it makes an operation fail with, if it does.
+    /// Returns the errno that the operation fails with, or `None` for other kinds of fault.
     pub(crate) fn errno(&self) -> Option<Errno> {
         match self {
             Self::Eio => Some(Errno::IO),
@@ -141,7 +142,7 @@ impl OpFault {
     }
 }
 
-/// A fault that waits for its operation.
+/// An injected fault whose operation has not happened yet.
 #[derive(Debug, Clone)]
 pub(crate) struct ArmedFault {
     pub(crate) op: DiskOp,
@@ -150,22 +151,22 @@ pub(crate) struct ArmedFault {
     pub(crate) fault: OpFault,
 }
 
-/// How many of a million operations suffer each fault by chance.
+/// The probability of each random fault, per million operations.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct FaultRates {
     /// Syncs that fail.
     pub sync_eio: u32,
     /// Reads that find an unreadable sector.
     pub read_latent: u32,
-    /// Writes that fail in part.
+    /// Writes that fail with EIO after being partly applied.
     pub write_eio: u32,
-    /// Reads before which bits of their range rot.
+    /// Reads that encounter bit rot in their range.
     pub bit_rot: u32,
-    /// Writes that land elsewhere in their file.
+    /// Writes that go to the wrong offset in their file.
     pub misdirected: u32,
-    /// Writes that never land.
+    /// Writes that succeed but never reach the device.
     pub phantom: u32,
-    /// Syncs that lie.
+    /// Syncs that return `Ok` without writing anything.
     pub lying_flush: u32,
     /// Writes, allocations, creations and renames that find no space.
     pub no_space: u32,
@@ -175,12 +176,12 @@ pub struct FaultRates {
     pub list_error: u32,
     /// Renames that fail with EIO.
     pub rename_error: u32,
-    /// Operations that stand still for 0.2 to 5 s.
+    /// Operations that stall for 0.2 to 5 s.
     pub stall: u32,
 }
 
 impl FaultRates {
-    /// Each class but lying flushes on with probability one half, at a drawn rate of up to 2 %.
+    /// Enables each fault except `lying_flush` with a probability of one half, at a random rate of up to 2 %.
     pub fn drawn(seed: u64) -> Self {
         let draw = |class: u64| {
             let mut prng = Prng::new(mix(mix(seed, 0x0066_6c74), class));
@@ -208,7 +209,7 @@ impl FaultRates {
         *self == Self::default()
     }
 
-    /// The fault that strikes operation `op`, if one does. Each class has its own draw.
+    /// Returns the random fault for an operation, if any. Each kind of fault is drawn independently.
     pub(crate) fn strike(&self, op: DiskOp, key: u64) -> Option<OpFault> {
         let hit = |class: u64, rate: u32| {
             rate > 0 && super::num::below(mix(key, 0x100 + class), 1_000_000) < u64::from(rate)

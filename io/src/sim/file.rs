@@ -17,7 +17,7 @@ use super::state::{DiskState, disk_error, rot_sector};
 use crate::fill::{fill, is_all};
 use crate::{DiskError, DiskErrorKind, DiskFut, DiskOp, File, Fut, OpenMode, OpenOptions};
 
-/// A handle. It points at the file, whatever its name becomes, and dies with its boot.
+/// A handle to a simulated file. It stays valid across renames, but not across a crash.
 pub(crate) struct SimFile {
     door: Door,
     node: NodeId,
@@ -38,7 +38,7 @@ impl SimFile {
         disk_error(op, &self.path, offset, errno)
     }
 
-    /// Refuses changes of a file whose write or sync failed, and through a handle that may not.
+    /// Fails if the file is poisoned or the handle is read-only.
     fn may_change(&self, state: &mut DiskState, op: DiskOp) -> Result<(), DiskError> {
         self.not_poisoned(state, op)?;
         let writable = self.options.write || self.options.mode != OpenMode::Existing;
@@ -53,7 +53,7 @@ impl SimFile {
         Ok(())
     }
 
-    /// Fails a change with EIO (which poisons) or another error.
+    /// Builds the error for a failed modification, and poisons the file if it is EIO.
     fn fail(
         &self,
         state: &mut DiskState,
@@ -69,7 +69,7 @@ impl SimFile {
         self.error(op, offset, errno)
     }
 
-    /// One change of the file other than a write of bytes.
+    /// Runs an `allocate`, `zero_range` or `set_len` operation.
     async fn change(
         &self,
         op: DiskOp,
@@ -93,7 +93,8 @@ impl SimFile {
         self.door.perform(self.subject(op, 0), work).await
     }
 
-    /// Where a write may be cut: an unreadable page is written as a whole.
+    /// Returns the granularity at which a write may be split. It is a page if the file has unreadable pages, which must
+    /// be rewritten whole.
     fn unit_bytes(&self) -> u32 {
         let state = self.door.host.disk();
         let has_bad = state.tree.file(self.node).is_some_and(Inode::has_unreadable);
@@ -104,7 +105,7 @@ impl SimFile {
         state.tree.file(self.node).is_some_and(|file| file.needs_unreadable(&range))
     }
 
-    /// Whether the disk has room for the file to reach `end`.
+    /// Fails if the disk has no room to extend the file to `end`.
     fn grow(&self, state: &mut DiskState, end: u64) -> Result<(), Errno> {
         let reserved = state.tree.file(self.node).map_or(0, Inode::reserved_bytes);
         if end > reserved { state.room(end - reserved) } else { Ok(()) }
@@ -212,8 +213,8 @@ impl SimFile {
     }
 }
 
-/// What a read that may not wait comes to where the cache lacks something: the kernel says so, or it brings a part and then
-/// nothing, as at the end of a file.
+/// Simulates a cache miss in a non-blocking read. The kernel either reports the miss, or returns part of the data and
+/// then 0, as at the end of a file.
 fn missed(file: &Inode, buf: &mut [u8], offset: u64, draw: u64) -> Option<usize> {
     let there = file.len().saturating_sub(offset).min(bytes_of(buf));
     if there == 0 || draw & 1 == 0 {
@@ -229,8 +230,8 @@ fn missed(file: &Inode, buf: &mut [u8], offset: u64, draw: u64) -> Option<usize>
     is_all((count, buf.len()), offset, file.len()).then_some(count)
 }
 
-/// The largest number of bytes up to `part` that ends at a sector of the file, or 0: what a kernel copies in one go is
-/// a page, so no write is cut inside a sector.
+/// Rounds the length `part` of a write at `offset` down, possibly to 0, so that it ends on a sector boundary. The
+/// kernel copies whole pages, so it never splits a write inside a sector.
 fn whole_sectors(offset: u64, part: u64, sector_bytes: u32) -> u64 {
     let end = offset + part;
     (end - end % u64::from(sector_bytes.max(1))).saturating_sub(offset)
@@ -282,7 +283,7 @@ impl File for SimFile {
         }
         let there = file.len().saturating_sub(offset).min(len);
         if file.first_bad(offset, there).is_some() {
-            return Ok(None); // asking the device will tell
+            return Ok(None); // the caller falls back to `read_at`, which reports the error
         }
         Ok(Some(file.read(offset, buf)))
     }
@@ -300,7 +301,7 @@ impl File for SimFile {
                 Early::All => data.len(),
             };
             if part > 0 {
-                // What a crash, or the drop of this future, leaves behind.
+                // Apply a prefix now, so that a crash or a dropped future leaves a partial write.
                 let first = data.slice(..part);
                 let work =
                     |state: &mut DiskState, plan: &Plan| self.write(state, plan, &first, offset);

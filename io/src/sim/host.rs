@@ -25,7 +25,7 @@ use super::task::{Gate, SimSpawner, TaskTable};
 use super::untrue::UntrueDisk;
 use crate::{Io, Prng, TaskName};
 
-/// What all boots of a host share. At most one of the locks is held at a time.
+/// The state of a host that persists across boots. At most one of its locks is held at a time.
 pub(crate) struct HostShared {
     pub(crate) seed: u64,
     pub(crate) root: u64,
@@ -39,7 +39,7 @@ pub(crate) struct HostShared {
     died: Notify,
 }
 
-/// How often the host booted, and what holds its running tasks.
+/// The host's boot count, the gate for the running boot's tasks, and the panics so far.
 #[derive(Debug, Default)]
 struct Power {
     boots: u64,
@@ -64,7 +64,7 @@ impl HostShared {
         self.disk().is_running(boot)
     }
 
-    /// Crashes if the moment of an armed crash has come.
+    /// Triggers a crash that is scheduled for a time, if that time has been reached.
     pub(crate) fn crash_if_time(&self) {
         let Some((at, kind)) = self.disk().crash_time() else { return };
         if Duration::from_nanos(self.clock.world_ns()) >= at {
@@ -72,7 +72,7 @@ impl HostShared {
         }
     }
 
-    /// Crashes if an armed crash waited for this hit of the mark.
+    /// Counts a hit of the mark `name`, and triggers a crash that is scheduled for it.
     pub(crate) fn crash_if_marked(&self, name: &str) {
         let due = self.disk().crash_due_at_mark(name);
         if let Some(kind) = due {
@@ -95,7 +95,7 @@ impl HostShared {
         }
     }
 
-    /// Ends everything of a boot whose disk is frozen already.
+    /// Stops the clock, tasks and listeners of a boot whose disk has already crashed.
     pub(crate) fn boot_ended(&self, kind: CrashKind) {
         let name = match kind {
             CrashKind::Kill => "host.kill",
@@ -117,7 +117,7 @@ impl HostShared {
         self.died.notify_waiters();
     }
 
-    /// Remembers that a task panicked: a violation.
+    /// Records a task's panic, which fails the run.
     pub(crate) fn note_panic(&self, name: TaskName, payload: &(dyn Any + Send)) {
         let text = payload
             .downcast_ref::<&str>()
@@ -141,9 +141,10 @@ impl std::fmt::Debug for SimHost {
     }
 }
 
-/// Lives of the machine.
+/// Booting, pausing and crashing.
 impl SimHost {
-    /// A machine that is off, with an empty disk. `seed` is the world's; [`SimConfig::host`] tells hosts apart.
+    /// Creates a powered-off machine with an empty disk. All hosts of a simulation share `seed`, and differ in
+    /// [`SimConfig::host`].
     pub fn new(seed: u64, config: SimConfig) -> Self {
         let config = Arc::new(config);
         let root = mix(seed, config.host);
@@ -162,8 +163,8 @@ impl SimHost {
         Self { shared: Arc::new(shared) }
     }
 
-    /// Starts a boot and hands out its world. A boot that still runs is killed first. Handles, locks and tasks of
-    /// earlier boots are dead: their operations stay pending for ever.
+    /// Boots the machine and returns the `Io` for this boot. A running boot is killed first. The handles, locks and
+    /// tasks of earlier boots are invalid, and their operations stay pending forever.
     pub fn boot(&self) -> Io {
         self.kill();
         let gate = Arc::new(Gate::open());
@@ -190,18 +191,18 @@ impl SimHost {
         .with_probe(Arc::new(SimProbe::new(host(), boot)))
     }
 
-    /// The same, at a given world time and in a runtime whose clock knows nothing of earlier boots.
+    /// Like `boot`, but first sets the simulated time. Use this if each boot has its own runtime, and so its own clock.
     pub fn boot_at(&self, world: Duration) -> Io {
         self.shared.clock.set_world(world);
         self.boot()
     }
 
-    /// Cuts the power: the boot ends, and of what was not synced survives what the draws say.
+    /// Cuts the power. The boot ends, and unsynced changes survive or are lost at random.
     pub fn power_loss(&self) {
         self.shared.crash(CrashKind::Power);
     }
 
-    /// Kills the process: the boot ends, every completed operation stays.
+    /// Kills the process. The boot ends, and every completed operation stays visible.
     pub fn kill(&self) {
         self.shared.crash(CrashKind::Kill);
     }
@@ -212,17 +213,17 @@ impl SimHost {
         self.shared.disk().arm(ArmedCrash { point, kind });
     }
 
-    /// The configuration that it was created with.
+    /// Returns the host's configuration.
     pub fn config(&self) -> &SimConfig {
         &self.shared.config
     }
 
-    /// Whether a boot runs.
+    /// Returns whether the machine is running.
     pub fn is_up(&self) -> bool {
         self.shared.disk().running().is_some()
     }
 
-    /// Ready once the running boot is over; at once if none runs.
+    /// Waits until the current boot ends. Returns immediately if the machine is down.
     pub async fn crashed(&self) {
         let boot = self.shared.disk().running();
         loop {
@@ -237,7 +238,7 @@ impl SimHost {
                 Some((at, _)) => {
                     let now = Duration::from_nanos(self.shared.clock.world_ns());
                     tokio::select! {
-                        biased; // a death that is there needs no timer
+                        biased; // skip the timer if the host has already crashed
                         () = died => {}
                         () = world_sleep(at.saturating_sub(now)) => {}
                     }
@@ -246,31 +247,31 @@ impl SimHost {
         }
     }
 
-    /// Runs `body` until it ends or the boot does; `None` if the boot ended first. What the body learnt at the very
-    /// moment of the crash is not told: nobody outside heard it.
+    /// Runs `body` until it completes, or returns `None` if the machine crashes first. A result that coincides with the
+    /// crash is discarded, because no client could have received it.
     pub async fn until_crash<T>(&self, body: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
-            biased; // a dead process answers nobody
+            biased; // a crash takes precedence over a result
             () = self.crashed() => None,
             done = body => self.is_up().then_some(done),
         }
     }
 
-    /// Drops what is left of the tasks of a dead boot, in the order of their start. For hosts whose boots have runtimes of
-    /// their own ([`DeadTasks::Hold`]); to be called on the host, before its runtime is dropped or right after.
+    /// Drops the remaining tasks of a crashed boot, in the order in which they started. This is for hosts with one
+    /// runtime per boot ([`DeadTasks::Hold`]). Call it on the host, before or right after its runtime is dropped.
     pub fn drop_tasks(&self) {
         let bodies = self.shared.tasks().take_bodies();
         drop(bodies);
     }
 
-    /// Holds all polls of the running boot's tasks.
+    /// Suspends all tasks of the running boot.
     pub fn pause(&self) {
         if let Some(gate) = &lock(&self.shared.power).gate {
             gate.pause();
         }
     }
 
-    /// Lets them go on.
+    /// Resumes the tasks that `pause` suspended.
     pub fn resume(&self) {
         let gate = lock(&self.shared.power).gate.clone();
         if let Some(gate) = gate {
@@ -278,7 +279,7 @@ impl SimHost {
         }
     }
 
-    /// Number of the last boot, from 1; 0 before the first.
+    /// Returns the number of boots so far.
     pub fn boots(&self) -> u64 {
         lock(&self.shared.power).boots
     }
@@ -288,7 +289,7 @@ impl SimHost {
         lock(&self.shared.power).panics.clone()
     }
 
-    /// Ready once a task has panicked.
+    /// Waits until a task has panicked.
     pub async fn panicked(&self) {
         loop {
             let told = self.shared.died.notified();
@@ -300,15 +301,15 @@ impl SimHost {
     }
 }
 
-/// What happens to the machine.
+/// Fault injection.
 impl SimHost {
-    /// Takes a fault in: at once, or at the operation it names.
+    /// Injects a fault. It takes effect immediately, or at the operation that it specifies.
     pub fn inject(&self, fault: Fault) {
         let now_ns = self.shared.clock.world_ns();
         self.shared.disk().inject(fault, now_ns);
     }
 
-    /// Ends everything that waits to go wrong or still does: armed faults and crashes, a full, slow or stalled disk.
+    /// Cancels all scheduled faults and crashes, and returns a full, slow or stalled disk to normal.
     pub fn heal(&self) {
         self.shared.disk().heal();
     }
@@ -318,7 +319,7 @@ impl SimHost {
         self.shared.clock.jump(by_ms);
     }
 
-    /// Makes both clocks run faster than the world from now on, by millionths; within ±500.
+    /// Sets the drift of both clocks, in parts per million within ±500. Positive values run fast.
     pub fn clock_drift(&self, ppm: i32) {
         self.shared.clock.set_drift(ppm);
     }
@@ -344,28 +345,28 @@ impl SimHost {
         self.shared.disk().tree = theirs;
     }
 
-    /// World time.
+    /// Returns the time since the start of the simulation.
     pub fn world_time(&self) -> Duration {
         Duration::from_nanos(self.shared.clock.world_ns())
     }
 
-    /// Sockets of this machine, for clients that outlive its boots.
+    /// Returns this machine's in-memory network, for clients that outlive its boots.
     pub fn net(&self) -> MemNet {
         MemNet::new(Arc::clone(&self.shared.sockets))
     }
 }
 
-/// What is on the disk, for tests and oracles. Damage done here is not drawn.
+/// Direct access to the disk, for tests and checkers. These changes involve no randomness.
 impl SimHost {
-    /// Bytes of a file as the device holds them; `None` if the device knows no such name.
+    /// Returns the durable contents of a file, or `None` if its name is not durable.
     pub fn durable_image(&self, path: impl AsRef<Path>) -> Option<Vec<u8>> {
         let disk = self.shared.disk();
         let node = disk.tree.find_durable(path.as_ref()).ok()?;
         Some(disk.tree.file(node)?.durable().to_vec())
     }
 
-    /// Copies the device's bytes of the range that starts at `offset` into `buf`; zeros beyond the end. Returns the
-    /// file's durable length, `None` if the device knows no such name.
+    /// Reads durable bytes at `offset` into `buf`, with zeros past the end. Returns the file's durable length, or
+    /// `None` if its name is not durable.
     pub fn read_durable(&self, path: impl AsRef<Path>, offset: u64, buf: &mut [u8]) -> Option<u64> {
         let disk = self.shared.disk();
         let node = disk.tree.find_durable(path.as_ref()).ok()?;
@@ -374,7 +375,7 @@ impl SimHost {
         Some(image.len())
     }
 
-    /// As [`read_durable`](Self::read_durable), of the bytes and the length that processes see.
+    /// Like [`read_durable`](Self::read_durable), but reads the contents and length that processes see.
     pub fn read_current(&self, path: impl AsRef<Path>, offset: u64, buf: &mut [u8]) -> Option<u64> {
         let disk = self.shared.disk();
         let node = disk.tree.find(path.as_ref()).ok()?;
@@ -383,7 +384,7 @@ impl SimHost {
         Some(image.len())
     }
 
-    /// Bytes of a file as processes see them.
+    /// Returns the contents of a file as processes see them, including unsynced changes.
     pub fn current_image(&self, path: impl AsRef<Path>) -> Option<Vec<u8>> {
         let disk = self.shared.disk();
         let node = disk.tree.find(path.as_ref()).ok()?;
@@ -404,7 +405,7 @@ impl SimHost {
         })
     }
 
-    /// Cuts a file, or extends it with zeros, durably; false if there is none.
+    /// Durably truncates a file or extends it with zeros. Returns false if it does not exist.
     pub fn truncate_file(&self, path: impl AsRef<Path>, len: u64) -> bool {
         self.change(path.as_ref(), |file| {
             file.cut(len);
@@ -412,7 +413,8 @@ impl SimHost {
         })
     }
 
-    /// Writes into a file, durably, below what is still unsynced; false if there is none or the range ends beyond it.
+    /// Overwrites durable bytes of a file. Unsynced writes stay visible on top of them. Returns false if the file does
+    /// not exist or the range exceeds its durable length.
     pub fn overwrite(&self, path: impl AsRef<Path>, offset: u64, bytes: &[u8]) -> bool {
         let len = super::num::bytes_of(bytes);
         self.change(path.as_ref(), |file| {
@@ -429,7 +431,7 @@ impl SimHost {
         self.shared.disk().durable_file(path).is_some_and(with)
     }
 
-    /// Removes a file, or an empty directory, durably; false if there is none.
+    /// Durably removes a file or an empty directory. Returns whether it was removed.
     pub fn remove_file(&self, path: impl AsRef<Path>) -> bool {
         let mut disk = self.shared.disk();
         let seq = disk.next_seq();
@@ -439,19 +441,19 @@ impl SimHost {
         removed
     }
 
-    /// Makes a directory and those above it, durably; those that exist stay.
+    /// Durably creates a directory and its missing ancestors.
     pub fn make_dir(&self, path: impl AsRef<Path>) {
         let mut disk = self.shared.disk();
         let dirs: Vec<&Path> = path.as_ref().ancestors().collect();
         for dir in dirs.into_iter().rev() {
             let seq = disk.next_seq();
-            // Most of them exist already.
+            // Ignore errors, because most ancestors already exist.
             disk.tree.create_dir(seq, dir).unwrap_or_default();
         }
         disk.tree.settle_above(path.as_ref());
     }
 
-    /// Puts a file there, durably, with the directories above it; replaces the content of one that has this name.
+    /// Durably creates or overwrites a file, and creates its missing parent directories.
     pub fn put_file(&self, path: impl AsRef<Path>, bytes: &[u8]) {
         let path = path.as_ref();
         self.make_dir(path.parent().unwrap_or(Path::new("/")));

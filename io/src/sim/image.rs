@@ -7,12 +7,12 @@ use std::sync::Arc;
 
 use super::num::{to_u64, to_usize};
 
-/// Bytes of a page.
+/// The page size in bytes.
 pub(crate) const PAGE: usize = 4096;
-/// The same, for file positions.
+/// The page size as a `u64`, for file offsets.
 pub(crate) const PAGE_BYTES: u64 = 4096;
 
-/// One page; shared until somebody writes to it.
+/// A copy-on-write page.
 pub(crate) type Page = Arc<[u8; PAGE]>;
 
 /// Content and length of a file at one moment.
@@ -28,7 +28,7 @@ impl Image {
         self.len
     }
 
-    /// Cuts, or extends with zeros.
+    /// Truncates the image, or extends it with zeros.
     pub(crate) fn set_len(&mut self, len: u64) {
         if len < self.len {
             self.zero(len, self.len - len);
@@ -89,7 +89,7 @@ impl Image {
         }
     }
 
-    /// Makes a range read as zeros. Costs by the pages there are, not by the length of the range.
+    /// Zeroes a range. The cost depends on the number of stored pages, not on the length of the range.
     pub(crate) fn zero(&mut self, offset: u64, len: u64) {
         let end = offset.saturating_add(len);
         let whole = offset.div_ceil(PAGE_BYTES)..end / PAGE_BYTES;
@@ -119,12 +119,12 @@ impl Image {
         self.pages.range(offset / PAGE_BYTES..last).map(|(number, _)| *number)
     }
 
-    /// A page, unless it is all zero and never written.
+    /// Returns a stored page, or `None` for a hole, which reads as zeros.
     pub(crate) fn page(&self, number: u64) -> Option<&Page> {
         self.pages.get(&number)
     }
 
-    /// Puts a page in place; `None` makes it zero.
+    /// Replaces a page. `None` turns it into a hole.
     pub(crate) fn put_page(&mut self, number: u64, page: Option<Page>) {
         match page {
             Some(page) => self.pages.insert(number, page),
@@ -132,7 +132,7 @@ impl Image {
         };
     }
 
-    /// The whole content.
+    /// Copies the contents into a vector.
     pub(crate) fn to_vec(&self) -> Vec<u8> {
         let mut bytes = vec![0; to_usize(self.len)];
         self.read(0, &mut bytes);
@@ -145,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sixteen_mebibytes_of_zeros_cost_no_page() {
+    fn zeros_allocate_no_pages() {
         let mut image = Image::default();
         image.set_len(16 << 20);
         image.zero(0, 16 << 20);
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_keeps_its_bytes() {
+    fn a_snapshot_is_unaffected_by_later_writes() {
         let mut image = Image::default();
         image.set_len(10_000);
         image.write(4_000, &[7; 200]);
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_beyond_a_shrink_are_gone_when_it_grows_again() {
+    fn truncated_bytes_read_as_zeros_after_the_image_grows_again() {
         let mut image = Image::default();
         image.set_len(9_000);
         image.write(0, &[1; 9_000]);
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn zeroing_inside_one_page_leaves_its_neighbours() {
+    fn zeroing_part_of_a_page_preserves_the_other_bytes() {
         let mut image = Image::default();
         image.set_len(4_096);
         image.write(0, &[1; 4_096]);

@@ -1,8 +1,8 @@
 //! A simulated file: its page cache contents, its durable contents, and the unsynced changes between them.
 //!
-//! `current` is the page cache's view; `durable` is what the device holds; `pending` are the changes that no sync
-//! has settled, in order. Invariant: `durable` with all of `pending` applied is `current`, except on the pages in
-//! `lost`, where the cache shows what the device never got.
+//! `current` is the page cache, `durable` is the device, and `pending` lists the unsynced changes in order.
+//! Invariant: applying `pending` to `durable` gives `current`, except on the pages in `lost`, where the cache has data
+//! that the device lacks.
 
 mod damage;
 
@@ -16,22 +16,22 @@ use super::image::{Image, PAGE, PAGE_BYTES};
 use super::num::{mix, to_u64, to_usize};
 use crate::limits::SIM_PENDING_CHANGES;
 
-/// A file.
+/// The cached and durable state of a simulated file.
 #[derive(Debug, Default)]
 pub(crate) struct Inode {
-    /// Names this file in draws: a hash of the path it was created at and how often that path was.
+    /// The seed for this file's random draws: a hash of its original path and of how often that path has been created.
     pub(crate) key: u64,
-    /// Operations so far.
+    /// The number of operations on this file so far.
     pub(crate) ordinal: u64,
     /// Open handles of the running boot.
     pub(crate) handles: u32,
-    /// A write or sync of the running boot failed.
+    /// Whether a write or sync has failed in the running boot.
     pub(crate) poisoned: bool,
     current: Image,
     durable: Image,
     pending: VecDeque<Change>,
     lost: BTreeSet<u64>,
-    /// Those of the lost pages whose sync failed.
+    /// The pages in `lost` that a failed sync did not write.
     unsynced: BTreeSet<u64>,
     bad: BTreeSet<u64>,
     reserved_bytes: u64,
@@ -43,7 +43,7 @@ pub(crate) struct Inode {
 struct Change {
     seq: u64,
     what: What,
-    /// The length after it, if it changed the length.
+    /// The new file length, if this change alters it.
     len: Option<u64>,
     reach: Reach,
 }
@@ -55,29 +55,29 @@ enum What {
     Length,
 }
 
-/// How far a write gets.
+/// Whether a write can become durable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Reach {
-    /// To the device, with the next sync.
+    /// The write reaches the device with the next sync.
     Device,
-    /// To the cache only; the device acknowledges it and forgets it.
+    /// The write stays in the page cache, because the device acknowledges it without storing it.
     Cache,
 }
 
-/// What becomes of one sector that has unsynced versions.
+/// The contents of a sector with unsynced changes after a power loss or failed sync.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SectorFate {
-    /// The first n of its changes are there; 0 is the old content.
+    /// The first n changes reached the device. With 0, the sector has its old contents.
     Version(usize),
-    /// Bytes nobody wrote, from this seed.
+    /// The sector holds random bytes, generated from this seed.
     Garbage(u64),
 }
 
-/// Decides what survives.
+/// Chooses which unsynced changes reach the device in a power loss or failed sync.
 pub(crate) trait Survivors {
-    /// The fate of sector `number` of the file, which has `versions` unsynced versions.
+    /// Chooses the contents of sector `number`, which has `versions` unsynced versions.
     fn sector(&mut self, number: u64, versions: usize) -> SectorFate;
-    /// Whether the change of length number `seq` survives.
+    /// Returns whether the length change with sequence number `seq` survives.
     fn length(&mut self, seq: u64) -> bool;
 }
 
@@ -95,7 +95,7 @@ impl Change {
         self.reach == Reach::Device && own.start < part.end && part.start < own.end
     }
 
-    /// Writes this change's bytes of `start..start + out.len()` over `out`.
+    /// Applies this change to `out`, which holds the file's bytes from offset `start`.
     fn overlay(&self, start: u64, out: &mut [u8]) {
         let own = self.range();
         let end = start + to_u64(out.len());
@@ -116,7 +116,7 @@ impl Change {
     }
 }
 
-/// What the page cache does.
+/// Page cache operations.
 impl Inode {
     /// An empty file.
     pub(crate) fn new(key: u64) -> Self {
@@ -128,7 +128,7 @@ impl Inode {
         self.current.len()
     }
 
-    /// Bytes of disk it holds.
+    /// Returns the disk space that the file occupies.
     pub(crate) fn reserved_bytes(&self) -> u64 {
         self.reserved_bytes
     }
@@ -138,17 +138,17 @@ impl Inode {
         &self.current
     }
 
-    /// Content of the device, synced or not lost.
+    /// Returns the contents that have reached the device.
     pub(crate) fn durable(&self) -> &Image {
         &self.durable
     }
 
-    /// Whether every change is durable and the cache shows what the device holds.
+    /// Returns whether all changes are durable and the cache matches the device.
     pub(crate) fn is_clean(&self) -> bool {
         self.pending.is_empty() && self.lost.is_empty()
     }
 
-    /// Copies what is there from `offset`; returns how much.
+    /// Reads from the page cache at `offset`, and returns the number of bytes read.
     pub(crate) fn read(&self, offset: u64, buf: &mut [u8]) -> usize {
         let there = to_usize(self.current.len().saturating_sub(offset)).min(buf.len());
         if let Some(buf) = buf.get_mut(..there) {
@@ -214,19 +214,19 @@ impl Inode {
     fn push(&mut self, change: Change) {
         self.pending.push_back(change);
         if self.pending.len() > SIM_PENDING_CHANGES {
-            // A kernel writes old pages back by itself; nobody may rely on it, and memory stays bounded.
+            // Simulate the kernel's background writeback, which bounds our memory use. Callers must not rely on it.
             let middle = self.pending.get(SIM_PENDING_CHANGES / 2).map_or(0, |change| change.seq);
             self.settle(middle);
         }
     }
 
-    /// Shows what the device holds, with what is still on its way to it, on the pages of a range that lost changes.
+    /// Evicts the `lost` pages in a range, so that reads see the device's contents with the pending changes applied.
     pub(crate) fn evict(&mut self, offset: u64, len: u64) {
         self.evict_unless(offset, len, |_| false);
     }
 
-    /// The same for a reader who would rather not see the cache. A kernel takes that for advice: what a failed sync left
-    /// behind stays in half of the cases, else in a part of them.
+    /// Like `evict`, but for a direct read, which is only a hint to the kernel. Half of the time, all pages left by a
+    /// failed sync stay cached, and otherwise a quarter of them do.
     pub(crate) fn advise_against(&mut self, offset: u64, len: u64, draw: u64) {
         self.evict_unless(offset, len, |page| draw & 1 == 0 || mix(draw, page).is_multiple_of(4));
     }
@@ -260,7 +260,7 @@ impl Inode {
     }
 }
 
-/// What the device does.
+/// Syncs and crashes.
 impl Inode {
     /// Makes all changes before `seq` durable.
     pub(crate) fn settle(&mut self, seq: u64) {
@@ -278,8 +278,8 @@ impl Inode {
         }
     }
 
-    /// A sync failed: what `survivors` choose of the changes before `seq` is durable, the rest is marked clean and
-    /// stays visible until evicted. The next sync would find nothing to do.
+    /// Simulates a failed sync. `survivors` chooses which changes before `seq` become durable. The others are marked
+    /// clean, so they stay visible until eviction but no later sync writes them.
     pub(crate) fn fail_sync(&mut self, seq: u64, sector_bytes: u32, survivors: &mut dyn Survivors) {
         let touched = self.touched(seq);
         self.tear(seq, sector_bytes, survivors);
@@ -292,7 +292,7 @@ impl Inode {
                 length = Some((change.seq, len));
             }
         }
-        // The length belongs to the journal, which tries again; only data pages are forgotten.
+        // The file system's journal retries the length change. Only data pages are lost.
         if let Some((seq, len)) = length.filter(|(_, len)| *len != self.durable.len()) {
             let what = match self.durable.len().checked_sub(len) {
                 Some(cut) => What::Zero { offset: len, len: cut },
@@ -302,7 +302,7 @@ impl Inode {
         }
     }
 
-    /// Power is gone: `survivors` choose what the device got of the pending changes; the cache is empty.
+    /// Simulates a power loss: `survivors` chooses which pending changes reach the device, and the cache is discarded.
     pub(crate) fn lose_power(&mut self, sector_bytes: u32, survivors: &mut dyn Survivors) {
         self.end_process();
         if self.is_clean() && self.current.len() == self.durable.len() {
@@ -320,7 +320,7 @@ impl Inode {
         self.reserved_bytes = self.durable.len();
     }
 
-    /// The process is gone, with its handles; the cache stays.
+    /// Closes all handles and clears the poison when the process exits. The page cache is kept.
     pub(crate) fn end_process(&mut self) {
         self.handles = 0;
         self.poisoned = false;
@@ -331,7 +331,7 @@ impl Inode {
         self.pending.iter().filter(|change| change.len.is_some()).map(|change| change.seq)
     }
 
-    /// Whether pending writes bring bytes other than zero to more than one sector: such a file can be torn.
+    /// Returns whether pending writes put non-zero bytes into more than one sector, so that a power loss can tear them.
     pub(crate) fn spans_sectors(&self, sector_bytes: u32) -> bool {
         let mut written = self.pending.iter().filter_map(|change| match &change.what {
             What::Write { offset, data } => {
@@ -361,7 +361,7 @@ impl Inode {
         touched
     }
 
-    /// Puts into the durable image what `survivors` choose of the changes before `seq`.
+    /// Applies the parts of the changes before `seq` that `survivors` chooses to the durable image.
     fn tear(&mut self, seq: u64, sector_bytes: u32, survivors: &mut dyn Survivors) {
         let mut len = self.durable.len();
         for change in self.pending.iter().take_while(|change| change.seq < seq) {
@@ -390,7 +390,7 @@ impl Inode {
         self.durable.set_len(len);
     }
 
-    /// The cache shows what the device does not hold.
+    /// Marks the pages of `range` as differing between the cache and the device.
     fn lose(&mut self, range: Range<u64>) {
         self.lost.extend(range.start / PAGE_BYTES..range.end.div_ceil(PAGE_BYTES));
     }

@@ -8,13 +8,13 @@ use rustix::io::Errno;
 use super::inode::Inode;
 use super::num::mix;
 
-/// Number of a file or directory; never used twice on one disk.
+/// The id of a file or directory. Ids are never reused on a disk.
 pub(crate) type NodeId = u64;
 
 /// The root directory.
 pub(crate) const ROOT: NodeId = 0;
 
-/// A directory.
+/// The visible and the durable entries of a directory.
 #[derive(Debug, Default)]
 pub(crate) struct Dir {
     pub(crate) current: BTreeMap<String, NodeId>,
@@ -27,10 +27,10 @@ pub(crate) enum Node {
     Dir(Dir),
 }
 
-/// A name: in which directory, and how it is called there.
+/// A parent directory and the name of an entry in it.
 type Name = (NodeId, String);
 
-/// A change of names that no sync has settled.
+/// An unsynced create, remove or rename.
 #[derive(Debug)]
 struct NameChange {
     seq: u64,
@@ -51,7 +51,7 @@ pub(crate) struct Tree {
     nodes: BTreeMap<NodeId, Node>,
     next: NodeId,
     journal: Vec<NameChange>,
-    /// How often each path was created, so that a new file draws anew.
+    /// How often each path has been created, so that a recreated file gets different random draws.
     births: BTreeMap<u64, u64>,
 }
 
@@ -97,12 +97,12 @@ impl Tree {
         }
     }
 
-    /// Follows `path` through the names that processes see.
+    /// Resolves `path` through the visible directory entries.
     pub(crate) fn find(&self, path: &Path) -> Result<NodeId, Errno> {
         self.walk(path, |dir| &dir.current)
     }
 
-    /// Follows `path` through the names the device holds.
+    /// Resolves `path` through the durable directory entries.
     pub(crate) fn find_durable(&self, path: &Path) -> Result<NodeId, Errno> {
         self.walk(path, |dir| &dir.durable)
     }
@@ -133,7 +133,7 @@ impl Tree {
         Ok(trail.last().copied().unwrap_or(ROOT))
     }
 
-    /// The directory that holds or would hold `path`, and the last name of `path`.
+    /// Returns the parent directory of `path` and its last component, which need not exist.
     pub(crate) fn parent(&self, path: &Path) -> Result<Name, Errno> {
         let name = path.file_name().ok_or(Errno::EXIST)?.to_str().ok_or(Errno::ILSEQ)?;
         let dir = self.find(path.parent().unwrap_or(Path::new("/")))?;
@@ -145,7 +145,7 @@ impl Tree {
         self.dir(name.0)?.current.get(&name.1).copied()
     }
 
-    /// Creates an empty file with a free name.
+    /// Creates an empty file. Fails if `path` exists.
     pub(crate) fn create_file(&mut self, seq: u64, path: &Path) -> Result<NodeId, Errno> {
         let name = self.free_name(path)?;
         let hash = xxhash_rust::xxh3::xxh3_64(path.as_os_str().as_encoded_bytes());
@@ -155,7 +155,7 @@ impl Tree {
         Ok(self.adopt(seq, name, Node::File(Box::new(file))))
     }
 
-    /// Creates an empty directory with a free name.
+    /// Creates an empty directory. Fails if `path` exists.
     pub(crate) fn create_dir(&mut self, seq: u64, path: &Path) -> Result<(), Errno> {
         let name = self.free_name(path)?;
         self.adopt(seq, name, Node::Dir(Dir::default()));
@@ -189,7 +189,7 @@ impl Tree {
         Ok(())
     }
 
-    /// Renames, replacing a file (or an empty directory by a directory).
+    /// Renames an entry. A file may replace a file, and a directory may replace an empty directory.
     pub(crate) fn rename(&mut self, seq: u64, from: &Path, to: &Path) -> Result<(), Errno> {
         let from_name = self.parent(from)?;
         let to_name = self.parent(to)?;
@@ -227,7 +227,7 @@ impl Tree {
         self.journal.push(change);
     }
 
-    /// Makes durable all changes before `seq` in directory `dir`, with those they build on.
+    /// Makes the changes before `seq` in `dir` durable, along with the earlier changes that they depend on.
     pub(crate) fn settle(&mut self, seq: u64, dir: NodeId) {
         let mut wanted: Vec<Name> = Vec::new();
         let mut chosen = vec![false; self.journal.len()];
@@ -254,7 +254,8 @@ impl Tree {
         self.journal.iter().map(|change| change.seq)
     }
 
-    /// Power is gone: the changes that survive are durable, and what the device holds is what there is.
+    /// Simulates a power loss: applies the surviving changes to the durable entries, and resets the visible entries to
+    /// those.
     pub(crate) fn lose_power(&mut self, mut survives: impl FnMut(u64) -> bool) {
         for change in std::mem::take(&mut self.journal) {
             if survives(change.seq) {
@@ -272,8 +273,8 @@ impl Tree {
         }
     }
 
-    /// A node has one name: where the change that brought it to its former name was lost, an even older name is
-    /// still there.
+    /// Removes a node's durable names before `change` gives it a new one. If an earlier rename was lost, the node would
+    /// otherwise end up with two names.
     fn forget_durable_names(&mut self, change: &NameChange) {
         if change.linked.is_none() {
             return;
@@ -285,12 +286,12 @@ impl Tree {
         }
     }
 
-    /// The process is gone: files that have no name on the device nor in the cache go too.
+    /// Frees the unlinked files that only the exited process's handles kept alive.
     pub(crate) fn end_process(&mut self) {
         self.collect();
     }
 
-    /// Forgets nodes that nothing leads to: no name, no open handle, no pending change.
+    /// Frees the nodes that have no name, open handle or pending change.
     pub(crate) fn collect(&mut self) {
         let mut reached =
             self.reach(|dir| dir.current.values().chain(dir.durable.values()).copied().collect());
@@ -327,7 +328,7 @@ impl Tree {
         held.sum()
     }
 
-    /// Makes the names on the way to `path` durable.
+    /// Syncs every ancestor directory of `path`.
     pub(crate) fn settle_above(&mut self, path: &Path) {
         for above in path.ancestors().skip(1) {
             if let Ok(dir) = self.find(above) {

@@ -1,7 +1,7 @@
-//! Streams in memory: a machine's sockets without a network, for tests of a server.
+//! In-memory sockets of one machine, for tests of a server.
 //!
-//! All names mean this machine; ports tell listeners apart. Delivery is immediate and never fails; cuts, delays and
-//! other machines belong to package `sim`.
+//! Every host name resolves to this machine, and listeners are identified by port. Delivery is immediate and never
+//! fails. Network partitions, delays and other machines belong to the `sim` package.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -35,7 +35,7 @@ struct State {
     streams: u64,
 }
 
-/// Ports picked for listeners on port 0 and for clients.
+/// The first ephemeral port, for clients and for listeners that bind port 0.
 const FIRST_FREE_PORT: u16 = 49_152;
 
 impl Sockets {
@@ -48,7 +48,7 @@ impl Sockets {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Forgets all listeners, as the death of their process does.
+    /// Closes all listeners, as when their process exits.
     pub(crate) fn close(&self) {
         let closed = std::mem::take(&mut self.state().listeners);
         drop(closed);
@@ -142,7 +142,7 @@ impl Net for MemNet {
     }
 }
 
-/// A listening socket in memory; closed by its drop or the death of its process.
+/// An in-memory listener, which closes when it is dropped or its process exits.
 struct MemListener {
     sockets: Arc<Sockets>,
     local: SocketAddr,

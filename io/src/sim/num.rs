@@ -1,16 +1,16 @@
 //! Numeric conversions that avoid `as`.
 
-/// A length or index in memory. Simulated files are far smaller than memory on every target we build for.
+/// Converts a file length or offset to `usize`. Simulated files fit in memory on all supported targets.
 pub(crate) fn to_usize(value: u64) -> usize {
     usize::try_from(value).unwrap_or(usize::MAX)
 }
 
-/// A memory length as a file length.
+/// Converts a buffer length to `u64`.
 pub(crate) fn to_u64(value: usize) -> u64 {
     u64::try_from(value).unwrap_or(u64::MAX)
 }
 
-/// A seed out of a seed and a number: one round of a 64-bit finalizer (SplitMix64's constants).
+/// Derives a new seed from `seed` and `number`, with SplitMix64's finalizer.
 pub(crate) const fn mix(seed: u64, number: u64) -> u64 {
     let mut z = seed
         .rotate_left(25)
@@ -22,12 +22,12 @@ pub(crate) const fn mix(seed: u64, number: u64) -> u64 {
     z ^ (z >> 31)
 }
 
-/// A number below `bound` out of one hash; 0 if `bound` is 0.
+/// Maps a hash to a number below `bound`, or to 0 if `bound` is 0.
 pub(crate) fn below(hash: u64, bound: u64) -> u64 {
     u64::try_from((u128::from(hash) * u128::from(bound)) >> 64).unwrap_or(0)
 }
 
-/// Length of a slice as a number of bytes on disk.
+/// Returns the length of a slice as a `u64`.
 pub(crate) fn bytes_of(data: &[u8]) -> u64 {
     to_u64(data.len())
 }

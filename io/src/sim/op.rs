@@ -17,44 +17,45 @@ use super::probe::trace_kind;
 use super::state::DiskState;
 use crate::{DiskError, DiskOp};
 
-/// What one boot needs to reach its host.
+/// A handle through which one boot runs disk operations on its host.
 #[derive(Clone)]
 pub(crate) struct Door {
     pub(crate) host: Arc<HostShared>,
     pub(crate) boot: u64,
 }
 
-/// What an operation is about.
+/// The kind, target and size of a disk operation.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Subject<'a> {
     pub(crate) op: DiskOp,
-    /// The open file, or none for operations on names.
+    /// The open file, or `None` for a path-based operation.
     pub(crate) node: Option<NodeId>,
     pub(crate) path: &'a Path,
-    /// Bytes moved.
+    /// The number of bytes read or written.
     pub(crate) bytes: u64,
 }
 
-/// What was decided when an operation began.
+/// The latency, fault and crash that were chosen for an operation when it started.
 #[derive(Debug)]
 pub(crate) struct Plan {
     pub(crate) op: DiskOp,
-    /// Key of all further draws of this operation.
+    /// The seed for this operation's remaining random choices.
     pub(crate) key: u64,
-    /// Changes before this number were there when the operation began.
+    /// Changes with a lower sequence number were made before the operation started.
     pub(crate) seq: u64,
     pub(crate) fault: Option<OpFault>,
     wait: Duration,
     yields: u32,
-    /// The boot ends before this operation has any effect.
+    /// A crash that ends the boot before this operation has any effect.
     crash: Option<CrashKind>,
 }
 
-/// How much of a waiting operation happens before it waits; seen only if it is dropped or its host crashes.
+/// The part of an operation that is applied before its latency elapses. This matters only if it is dropped or its host
+/// crashes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Early {
     Nothing,
-    /// This many of 1,000 bytes.
+    /// This share of the bytes, in thousandths.
     Part(u64),
     All,
 }
@@ -81,7 +82,7 @@ impl Plan {
         self.yields > 0 || self.wait > Duration::ZERO
     }
 
-    /// How much happens before the wait.
+    /// Chooses how much of the operation is applied before its latency elapses.
     pub(crate) fn early(&self) -> Early {
         if !self.waits() || self.fault.is_some() {
             return Early::Nothing;
@@ -104,7 +105,7 @@ impl Plan {
 }
 
 impl Door {
-    /// Runs one operation: `apply` happens at its completion, or before its wait by a draw.
+    /// Runs one operation. `apply` is called at its completion or, at random, before its latency elapses.
     pub(crate) async fn perform<T>(
         &self,
         subject: Subject<'_>,
@@ -120,7 +121,7 @@ impl Door {
         self.complete(&plan, apply).await
     }
 
-    /// Draws what becomes of an operation.
+    /// Starts an operation and chooses its plan. Never returns if the boot has ended.
     pub(crate) async fn begin(&self, subject: Subject<'_>) -> Plan {
         let world_ns =
             if self.host.disk().looks_at_time() { self.host.clock.world_ns() } else { 0 };
@@ -146,7 +147,7 @@ impl Door {
         }
     }
 
-    /// Completes an operation, or crashes the host at this very point, or stays pending with its dead boot.
+    /// Completes an operation. Never returns if this triggers a scheduled crash, or if the boot has already ended.
     pub(crate) async fn complete<T>(
         &self,
         plan: &Plan,
@@ -188,7 +189,7 @@ impl Door {
 }
 
 impl Door {
-    /// Adds a completed operation to the trace, if those are wanted there.
+    /// Adds a completed operation to the trace, if the trace level includes disk operations.
     fn trace(&self, plan: &Plan, error: Option<&DiskError>) {
         if self.host.probe.wants_disk_ops() {
             let errno = error.map_or(0, |error| error.errno.unwrap_or(-1));
@@ -200,8 +201,8 @@ impl Door {
     }
 }
 
-/// Operations whose effect may precede their answer. A sync is durable at its completion, and an open hands out a
-/// handle.
+/// Returns whether `op` may take effect before it completes. That excludes a sync, which is durable only on completion,
+/// and an open, which creates a handle.
 fn moves_early(op: DiskOp) -> bool {
     match op {
         DiskOp::CreateDir
@@ -222,14 +223,14 @@ fn moves_early(op: DiskOp) -> bool {
     }
 }
 
-/// What the draws of an operation need besides the operation.
+/// The disk-wide conditions that affect an operation's latency.
 pub(crate) struct Pace {
     pub(crate) yield_one_in: u32,
     pub(crate) slow_factor: u32,
     pub(crate) stalled: Duration,
 }
 
-/// Waiting time of an operation, and how often it steps back.
+/// Returns the latency of an operation and the number of times that it yields.
 pub(crate) fn pace(config: &SimConfig, key: u64, bytes: u64, pace: &Pace) -> (Duration, u32) {
     let one_in = u64::from(pace.yield_one_in);
     let mut yields = u32::from(one_in > 1 && below(mix(key, 0x7969), one_in) == 0);
@@ -239,7 +240,7 @@ pub(crate) fn pace(config: &SimConfig, key: u64, bytes: u64, pace: &Pace) -> (Du
         let micros = latency.base_us
             + (latency.per_mib_us.saturating_mul(bytes) >> 20)
             + (latency.tail_us.saturating_mul(tail * tail * tail) >> 30);
-        // The runtime's timers tick in milliseconds: less than one is one by chance, or a step back.
+        // Timers have millisecond resolution, so round the remainder at random, and yield at least once.
         let rest = u64::from(below(mix(key, 0x6d73), 1_000) < micros % 1_000);
         wait += Duration::from_millis(micros / 1_000 + rest);
         yields = yields.max(1);

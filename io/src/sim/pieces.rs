@@ -1,4 +1,4 @@
-//! A simulated connection: it moves its bytes in small pieces, as networks do.
+//! A stream wrapper that splits reads and writes into small chunks, as networks do.
 
 use std::io;
 use std::net::SocketAddr;
@@ -10,11 +10,11 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use super::num::to_usize;
 use crate::{Prng, Stream};
 
-/// Moves at most a drawn number of bytes at once.
+/// A stream that transfers a random, limited number of bytes per read or write.
 #[derive(Debug)]
 pub struct Pieces<S> {
     inner: S,
-    /// Largest piece; 0 means whatever fits.
+    /// The maximum chunk size, or 0 for no limit.
     chunk_bytes: u64,
     writes_whole: bool,
     draw: Prng,
@@ -23,7 +23,8 @@ pub struct Pieces<S> {
 }
 
 impl<S> Pieces<S> {
-    /// Pieces of up to `chunk_bytes`, or whatever fits if that is 0, between the ends `local` and `peer`.
+    /// Wraps `inner`, a connection between `local` and `peer`. Chunks have up to `chunk_bytes` bytes, where 0 means no
+    /// limit.
     pub fn new(
         inner: S,
         chunk_bytes: u32,
@@ -34,14 +35,14 @@ impl<S> Pieces<S> {
         Self { inner, chunk_bytes, writes_whole: false, draw, local, peer }
     }
 
-    /// Cuts only what is read, for networks where each write costs.
+    /// Splits only reads, for simulated networks in which each write is expensive.
     #[must_use]
     pub fn writing_whole(mut self) -> Self {
         self.writes_whole = true;
         self
     }
 
-    /// How much of `len` bytes moves now.
+    /// Chooses how many of `len` bytes the next read or write transfers.
     fn piece(&mut self, len: usize) -> usize {
         if self.chunk_bytes == 0 || len == 0 {
             return len;

@@ -16,17 +16,17 @@ use crate::{DiskOp, Fut, Prng, Probe, Site};
 /// One line of a trace.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TraceLine {
-    /// Its number, from 1.
+    /// The event's position in the trace, counting from 1.
     pub id: u64,
-    /// World time in microseconds.
+    /// The simulated time in microseconds.
     pub time_us: u64,
-    /// What happened, as `disk.sync`.
+    /// The kind of event, such as `disk.sync`.
     pub kind: &'static str,
-    /// Its numbers as text, as `p=11 seq=212`.
+    /// The formatted fields, such as `p=11 seq=212`.
     pub fields: String,
 }
 
-/// What one host tells, over all its boots.
+/// The coverage marks and trace of one host, over all its boots.
 #[derive(Debug)]
 pub(crate) struct HostProbe {
     disk_ops: bool,
@@ -82,7 +82,7 @@ impl HostProbe {
         self.state().lines.iter().cloned().collect()
     }
 
-    /// Adds one event to the hash, and keeps its line if asked to.
+    /// Adds an event to the trace hash, and keeps its text if `trace_lines` is set.
     pub(crate) fn record(&self, time_us: u64, kind: &'static str, fields: &[(&'static str, u64)]) {
         let mut state = self.state();
         state.events += 1;
@@ -108,7 +108,7 @@ impl HostProbe {
         state.lines.push_back(line);
     }
 
-    /// Whether disk operations belong into the trace.
+    /// Returns whether the trace includes disk operations.
     pub(crate) fn wants_disk_ops(&self) -> bool {
         self.disk_ops
     }
@@ -117,7 +117,7 @@ impl HostProbe {
         *self.state().marks.entry(site).or_default() += 1;
     }
 
-    /// The draw of this hit of a site.
+    /// Counts a hit of `site` and returns a random value for that hit.
     fn draw(&self, root: u64, site: Site) -> u64 {
         let mut state = self.state();
         let hits = state.hits.entry(site).or_default();
@@ -126,7 +126,7 @@ impl HostProbe {
     }
 }
 
-/// What a completed operation is called in a trace.
+/// Returns the name of the trace event for a disk operation.
 pub(crate) fn trace_kind(op: DiskOp) -> &'static str {
     match op {
         DiskOp::Open => "disk.open",
@@ -147,7 +147,7 @@ pub(crate) fn trace_kind(op: DiskOp) -> &'static str {
     }
 }
 
-/// The probe of one boot. A dead boot is not heard.
+/// The probe of one boot. It ignores marks and events after the boot has ended.
 pub(crate) struct SimProbe {
     host: Arc<HostShared>,
     boot: u64,
@@ -158,7 +158,7 @@ impl SimProbe {
         Self { host, boot }
     }
 
-    /// A seeded quarter of all sites.
+    /// Returns whether `site` is among the quarter of all sites that the seed activates.
     fn is_active(&self, salt: u64, site: Site) -> bool {
         below(mix(mix(self.host.root, salt), xxh3_64(site.name().as_bytes())), 4) == 0
     }

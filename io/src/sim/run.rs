@@ -9,10 +9,10 @@ use super::config::SimConfig;
 use super::host::SimHost;
 use crate::limits::SIM_RUN_LIMIT;
 
-/// Runs `body` on a healthy machine of this seed; see [`run_with`].
+/// Runs `body` on a fault-free machine with the given seed.
 ///
 /// # Panics
-/// As [`run_with`].
+/// Panics in the same cases as [`run_with`].
 pub fn run<T, F>(seed: u64, body: impl FnOnce(SimHost) -> F) -> T
 where
     F: Future<Output = T>,
@@ -20,12 +20,12 @@ where
     run_with(seed, SimConfig::default(), body)
 }
 
-/// Runs `body` on a machine of this seed, on a single-threaded runtime whose clock jumps to the next timer whenever
-/// all tasks wait.
+/// Runs `body` on a machine with the given seed and configuration. The runtime is single-threaded, and its clock jumps
+/// to the next timer whenever all tasks are idle.
 ///
 /// # Panics
-/// If a task of the machine panics, or the body does, or nothing happens any more before the body has ended
-/// ([`SIM_RUN_LIMIT`] of simulated time passes).
+/// Panics if `body` or one of the machine's tasks panics, or if `body` does not finish within [`SIM_RUN_LIMIT`] of
+/// simulated time.
 pub fn run_with<T, F>(seed: u64, config: SimConfig, body: impl FnOnce(SimHost) -> F) -> T
 where
     F: Future<Output = T>,
@@ -38,7 +38,7 @@ where
     let runtime = builder.build().expect("a runtime without I/O needs nothing of the system");
     let outcome = runtime.block_on(async {
         tokio::select! {
-            biased; // a panic explains why the body waits
+            biased; // report a panic first, because it may be why the body is stuck
             () = host.panicked() => Err(host.panics().join("; ")),
             done = body(host.clone()) => Ok(done),
             () = world_sleep(SIM_RUN_LIMIT) => Err("the test body is blocked forever".to_owned()),

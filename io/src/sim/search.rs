@@ -3,10 +3,11 @@
 //! A plain `cargo test` tries few seeds, inputs and kills, so that it ends quickly. With `SIERRADB_TEST_SEARCH=long`, which
 //! `.ci/run` sets, the same tests search for longer.
 
-/// Returns `long` if the environment asks for long searches, and `short` otherwise.
+/// Returns `long` if `SIERRADB_TEST_SEARCH` is `long`, and `short` otherwise.
 ///
 /// # Panics
-/// If the variable is set to anything but `short` or `long`, so that a typing mistake cannot shorten the gate.
+/// Panics if the variable is set to anything but `short` or `long`, so that a typo cannot silently shorten the tests in
+/// CI.
 #[expect(clippy::disallowed_methods, reason = "only tests call this, to choose how much they try")]
 pub fn search_size<T>(short: T, long: T) -> T {
     let size = std::env::var_os("SIERRADB_TEST_SEARCH").unwrap_or_else(|| "short".into());

@@ -16,12 +16,12 @@ use super::num::{below, mix};
 use super::op::{Pace, Plan, Subject, pace};
 use crate::{DiskError, DiskErrorKind, DiskOp, Entry, EntryKind, OpenMode, OpenOptions};
 
-/// Everything on a disk, and what waits to happen to it.
+/// The contents of a simulated disk, with its scheduled faults and crashes.
 #[derive(Debug)]
 pub(crate) struct DiskState {
     pub(crate) config: Arc<SimConfig>,
     pub(crate) tree: Tree,
-    /// The running boot.
+    /// The number of the running boot, or `None` while the machine is down.
     boot: Option<u64>,
     key: u64,
     seq: u64,
@@ -41,7 +41,7 @@ pub(crate) struct DiskState {
 }
 
 impl DiskState {
-    /// An empty disk; `key` is the root of all its draws.
+    /// Creates an empty disk whose random choices all derive from `key`.
     pub(crate) fn new(config: Arc<SimConfig>, key: u64) -> Self {
         let yields: Yields = config.yields;
         Self {
@@ -83,12 +83,12 @@ impl DiskState {
         self.completions
     }
 
-    /// How often each class of fault struck.
+    /// Returns how often each kind of fault has occurred.
     pub(crate) fn struck(&self) -> &BTreeMap<&'static str, u64> {
         &self.struck
     }
 
-    /// The number of the next change.
+    /// Allocates the sequence number for the next change.
     pub(crate) fn next_seq(&mut self) -> u64 {
         self.seq += 1;
         self.seq
@@ -102,12 +102,12 @@ impl DiskState {
         self.tree.file_mut(node).ok_or_else(|| error(Errno::BADF))
     }
 
-    /// Whether operations need to know the time.
+    /// Returns whether a stall or slowdown was injected, so that operations need the current time.
     pub(crate) fn looks_at_time(&self) -> bool {
         self.stalled_until_ns > 0 || self.slow_until_ns > 0
     }
 
-    /// Decides what becomes of an operation; `None` if its boot is over.
+    /// Chooses the latency, fault and crash for an operation. Returns `None` if its boot has ended.
     pub(crate) fn begin(&mut self, boot: u64, subject: Subject<'_>, now_ns: u64) -> Option<Plan> {
         if !self.is_running(boot) {
             return None;
@@ -158,7 +158,7 @@ impl DiskState {
         fault
     }
 
-    /// Takes `fault` in; those on the disk itself happen now.
+    /// Injects `fault`. `Fault::On` waits for its operation, and all others take effect immediately.
     pub(crate) fn inject(&mut self, fault: Fault, now_ns: u64) {
         let until = |duration: Duration| {
             now_ns + u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX / 2)
@@ -201,7 +201,7 @@ impl DiskState {
         *self.struck.entry(class).or_default() += 1;
     }
 
-    /// The file that processes, or after a crash the device, know by this path.
+    /// Finds the file at `path` through the visible directory entries, or else through the durable ones.
     pub(crate) fn durable_file(&mut self, path: &Path) -> Option<&mut Inode> {
         let node = self.tree.find(path).or_else(|_| self.tree.find_durable(path)).ok()?;
         self.tree.file_mut(node)
@@ -215,7 +215,7 @@ impl DiskState {
         }
     }
 
-    /// Whether there is room for `more` bytes. A disk that was full stays so until enough is free.
+    /// Fails with ENOSPC unless `more` bytes fit. A full disk stays full until `full_until_free_bytes` are free.
     pub(crate) fn room(&mut self, more: u64) -> Result<(), Errno> {
         if self.config.capacity_bytes >= UNLIMITED && self.filled_bytes == 0 && !self.full {
             return Ok(());
@@ -241,7 +241,7 @@ impl DiskState {
         self.armed_crashes.push(armed);
     }
 
-    /// Counts a completion; the crash that is due at it.
+    /// Counts a completed operation, and returns the crash that it triggers, if any.
     pub(crate) fn crash_due_at(&mut self, op: DiskOp) -> Option<CrashKind> {
         self.completions += 1;
         self.crash_due(|point| match point {
@@ -255,7 +255,7 @@ impl DiskState {
         })
     }
 
-    /// Counts a sync that begins, if a write can be torn in it; the crash that is due before it completes.
+    /// Counts a starting sync if it can tear a write. Returns the crash that interrupts it, if any.
     fn crash_due_in(&mut self, subject: Subject<'_>) -> Option<CrashKind> {
         let mut points = self.armed_crashes.iter_mut().map(|armed| &mut armed.point);
         if subject.op != DiskOp::Sync || !points.any(|it| it.syncs_left(subject.path).is_some()) {
@@ -268,7 +268,7 @@ impl DiskState {
         self.crash_due(|point| point.syncs_left(subject.path))
     }
 
-    /// Counts the hit of a mark; the crash that is due at it.
+    /// Counts a hit of a mark, and returns the crash that it triggers, if any.
     pub(crate) fn crash_due_at_mark(&mut self, name: &str) -> Option<CrashKind> {
         for ArmedCrash { point, .. } in &mut self.armed_crashes {
             if let CrashPoint::AfterMark { group, nth, operation } = point
@@ -307,7 +307,7 @@ impl DiskState {
         due
     }
 
-    /// Forgets faults and crashes that wait for their moment, and ends what slows the disk or fills it.
+    /// Cancels all scheduled faults and crashes, and returns a full, slow or stalled disk to normal.
     pub(crate) fn heal(&mut self) {
         self.armed_crashes.clear();
         self.faults.clear();
@@ -315,7 +315,7 @@ impl DiskState {
         (self.stalled_until_ns, self.slow_until_ns) = (0, 0);
     }
 
-    /// The next crash at a time, if one is armed.
+    /// Returns the earliest crash that is scheduled for a time.
     pub(crate) fn crash_time(&self) -> Option<(Duration, CrashKind)> {
         let times = self.armed_crashes.iter().filter_map(|armed| match armed.point {
             CrashPoint::Time(at) => Some((at, armed.kind)),
@@ -328,7 +328,7 @@ impl DiskState {
         times.min_by_key(|(at, _)| *at)
     }
 
-    /// Ends the boot; crash points of it are forgotten.
+    /// Applies a crash to the disk, releases all locks and cancels the other scheduled crashes.
     pub(crate) fn crash(&mut self, kind: CrashKind) {
         self.boot = None;
         self.locks.clear();
@@ -349,12 +349,12 @@ impl DiskState {
         }
     }
 
-    /// Takes the lock of a file; false if somebody holds it.
+    /// Locks a file. Returns false if it is already locked.
     pub(crate) fn take_lock(&mut self, node: NodeId) -> bool {
         self.locks.insert(node)
     }
 
-    /// Gives the lock of a file back.
+    /// Unlocks a file.
     pub(crate) fn give_lock(&mut self, node: NodeId) {
         self.locks.remove(&node);
     }
@@ -387,10 +387,10 @@ impl DiskState {
     }
 }
 
-/// Capacities from here on are not counted.
+/// A disk with at least this capacity is treated as unlimited, which skips space accounting.
 const UNLIMITED: u64 = 1 << 40;
 
-/// Flips drawn bits of the sector at `offset`.
+/// Flips up to `bits` random bits in the sector at `offset`.
 pub(crate) fn rot_sector(file: &mut Inode, offset: u64, len: u64, (key, bits): (u64, u32)) {
     let len = len.min(file.durable().len().saturating_sub(offset));
     for number in 0..u64::from(bits.clamp(1, 8)) {
@@ -400,7 +400,7 @@ pub(crate) fn rot_sector(file: &mut Inode, offset: u64, len: u64, (key, bits): (
     }
 }
 
-/// An error with the class that belongs to its number.
+/// Builds a disk error whose kind is derived from `errno`.
 pub(crate) fn disk_error(op: DiskOp, path: &Path, offset: Option<u64>, errno: Errno) -> DiskError {
     let kind = match errno {
         Errno::NOENT => DiskErrorKind::NotFound,
@@ -416,14 +416,14 @@ pub(crate) fn disk_error(op: DiskOp, path: &Path, offset: Option<u64>, errno: Er
 }
 
 impl DiskState {
-    /// A handle of the running boot is closed.
+    /// Closes one handle to a file.
     pub(crate) fn release(&mut self, node: NodeId) {
         if let Some(file) = self.tree.file_mut(node) {
             file.handles = file.handles.saturating_sub(1);
         }
     }
 
-    /// Bytes in memory that differ between cache and device; for tests of bounds.
+    /// Returns the number of open file handles.
     pub(crate) fn open_handles(&self) -> u64 {
         self.tree.files().map(|file| u64::from(file.handles)).fold(0, u64::saturating_add)
     }

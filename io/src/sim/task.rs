@@ -1,5 +1,5 @@
-//! Tasks of one boot: a gate that holds polls while the host is paused or dead, seeded yields, stalls of dedicated
-//! tasks, and counters by name.
+//! The simulated spawner. It suspends tasks while their host is paused or down, injects seeded yields and stalls, and
+//! counts tasks by role.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -24,17 +24,17 @@ thread_local! {
     static POLLED: Cell<(u64, Duration)> = const { Cell::new((0, Duration::ZERO)) };
 }
 
-/// The host whose task this thread polled last, and the time of the world then: for logs.
+/// Returns the host number and the simulated time of this thread's latest task poll, for labelling log lines.
 pub fn last_polled() -> (u64, Duration) {
     POLLED.get()
 }
 
-/// How many tasks of one role there are and were.
+/// The task counts for one role.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct TaskCount {
-    /// Not ended yet.
+    /// The number of tasks that have not finished.
     pub live: u64,
-    /// Started since the host was made.
+    /// The number of tasks started since the host was created.
     pub started: u64,
 }
 
@@ -43,12 +43,12 @@ pub struct TaskCount {
 pub(crate) struct TaskTable {
     counts: BTreeMap<&'static str, TaskCount>,
     live: BTreeMap<u64, AbortHandle>,
-    /// What tasks of hosts with runtimes of their own consist of: see [`TaskTable::take_bodies`].
+    /// The tasks' futures, if the host has one runtime per boot; see [`TaskTable::take_bodies`].
     bodies: BTreeMap<u64, Body>,
     next: u64,
 }
 
-/// What a task consists of, until it has ended.
+/// A shared slot that holds a task's future until it finishes.
 #[derive(Clone)]
 struct Body(Arc<Mutex<Option<Fut<'static, ()>>>>);
 
@@ -69,8 +69,8 @@ impl TaskTable {
         self.counts.clone()
     }
 
-    /// All tasks that have not ended, in the order of their start. A runtime drops its tasks in an order that differs from
-    /// run to run, and what they drop may send messages: so they are dropped before it.
+    /// Takes the futures of all unfinished tasks, in the order in which they started. The caller drops them, because a
+    /// runtime would do so in a nondeterministic order and their destructors may send messages.
     pub(crate) fn take_bodies(&mut self) -> Vec<Fut<'static, ()>> {
         std::mem::take(&mut self.bodies).values().filter_map(|body| body.slot().take()).collect()
     }
@@ -89,7 +89,7 @@ enum Phase {
     Dead,
 }
 
-/// Holds the polls of one boot's tasks.
+/// Prevents the tasks of one boot from being polled while the host is paused or down.
 #[derive(Debug)]
 pub(crate) struct Gate(Mutex<(Phase, Vec<Waker>)>);
 
@@ -135,7 +135,7 @@ impl Gate {
         self.state().0 == Phase::Dead
     }
 
-    /// Whether a task may be polled now; if the host is paused, it is woken later.
+    /// Returns whether a task may be polled now. If the host is paused, the task is woken when it resumes.
     fn admits(&self, cx: &Context<'_>) -> bool {
         let mut state = self.state();
         match state.0 {
@@ -240,7 +240,7 @@ impl TaskControl for Control {
     }
 }
 
-/// A task behind its gate.
+/// Wraps a task's future to apply the host's `Gate`, and to inject yields and stalls.
 struct Gated {
     gate: Arc<Gate>,
     body: Body,
@@ -248,12 +248,12 @@ struct Gated {
     yield_one_in: u32,
     stall_one_in: u32,
     stall: Option<Fut<'static, ()>>,
-    /// Last, so that the body is gone when the end is told.
+    /// Declared last, so that the future is dropped before the task is reported as finished.
     end: End,
 }
 
 impl Gated {
-    /// Whether this poll goes to others instead.
+    /// Returns whether this poll is skipped because of an injected stall or yield.
     fn steps_back(&mut self, cx: &mut Context<'_>) -> bool {
         if self.stall.is_none()
             && self.stall_one_in > 1
@@ -287,7 +287,7 @@ impl Future for Gated {
         POLLED.set((host.config.host, Duration::from_nanos(host.clock.world_ns())));
         let polled = catch_unwind(AssertUnwindSafe(|| match self.body.slot().as_mut() {
             Some(body) => body.as_mut().poll(cx),
-            None => Poll::Pending, // taken away: the host is about to go
+            None => Poll::Pending, // `take_bodies` has removed the future after a crash
         }));
         match polled {
             Ok(Poll::Pending) => Poll::Pending,
@@ -304,7 +304,7 @@ impl Future for Gated {
     }
 }
 
-/// Tells that a task ended, however it did.
+/// A guard that marks a task as finished on drop, whether it completed, panicked or was cancelled.
 struct End {
     host: Arc<HostShared>,
     gate: Arc<Gate>,
@@ -315,7 +315,8 @@ struct End {
 
 impl Drop for End {
     fn drop(&mut self) {
-        // What a dead boot leaves is dropped in the order of its start.
+        // After a crash, leave the future for `take_bodies`, so that tasks are dropped in the order in which they
+        // started.
         let is_dead = self.gate.is_dead();
         let left = {
             let mut tasks = self.host.tasks();

@@ -1,7 +1,7 @@
 //! Deliberate bugs in write and sync: a disk that violates its durability guarantees.
 //!
-//! Each is a mistake that a program, a file system or a device makes. A log must not know of them, so they act here, on
-//! files that are named `.seg`.
+//! Each models a mistake in a program, a file system or a device. They are implemented here to keep them out of the
+//! log's code, and affect only `.seg` files.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -13,24 +13,24 @@ use crate::{
     DirLock, Disk, DiskError, DiskErrorKind, DiskFut, Entry, File, Fut, OpenOptions, Space,
 };
 
-/// What is wrong with a disk.
+/// A deliberate durability bug.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Bug {
-    /// No sync is made.
+    /// Every sync is skipped.
     NoSync,
-    /// One in a thousand is left out.
+    /// About one sync in a thousand is skipped.
     SkipsSome,
-    /// A sync is over before it begins: the next write, or sync, brings it.
+    /// A sync returns immediately, and is only performed by the next write or sync.
     Late,
     /// A sync begins before the data is written.
     Early,
-    /// A failed sync is called done.
+    /// A failed sync reports success.
     HidesFailure,
-    /// A write that found no space is called done.
+    /// A write that fails for lack of space reports success.
     HidesLack,
 }
 
-/// The names by which they are switched on.
+/// The name that enables each bug in `SimConfig::mutants`.
 const BUGS: [(&str, Bug); 6] = [
     ("skip_sync", Bug::NoSync),
     ("sync_skipped_rarely", Bug::SkipsSome),
@@ -40,19 +40,19 @@ const BUGS: [(&str, Bug); 6] = [
     ("full_as_success", Bug::HidesLack),
 ];
 
-/// Names of all deliberate bugs of disks.
+/// Returns the names of all deliberate disk bugs.
 pub fn disk_bugs() -> impl Iterator<Item = &'static str> {
     BUGS.iter().map(|(name, _)| *name)
 }
 
-/// A disk with one of these bugs.
+/// A disk wrapper that applies one deliberate bug.
 pub(crate) struct UntrueDisk {
     disk: Arc<dyn Disk>,
     bug: Bug,
 }
 
 impl UntrueDisk {
-    /// `disk`, with the first of `mutants` that is a bug of disks.
+    /// Wraps `disk` with the first disk bug in `mutants`, or returns it unchanged if there is none.
     pub(crate) fn wrap<'a>(
         disk: Arc<dyn Disk>,
         mutants: impl IntoIterator<Item = &'a String>,
@@ -111,9 +111,9 @@ impl Disk for UntrueDisk {
 struct UntrueFile {
     file: Arc<dyn File>,
     bug: Bug,
-    /// [`Bug::Late`]: one was answered and not made.
+    /// Whether [`Bug::Late`] has acknowledged a sync that it has not yet performed.
     owes_sync: AtomicBool,
-    /// Where the last write began.
+    /// The offset of the last write.
     written_at: AtomicU64,
 }
 
@@ -185,7 +185,7 @@ mod tests {
     use super::super::{SimConfig, Survival, run_with};
     use super::*;
 
-    /// Whether a synced write is there after a loss of power, on a disk with this bug.
+    /// Returns whether a synced write survives a power loss on a disk with the bug `name`.
     fn survives(name: &str) -> bool {
         let mutants = BTreeSet::from([name.to_owned()]);
         let config = SimConfig { mutants, survival: Survival::Permille(0), ..SimConfig::default() };
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sync_that_is_late_early_or_left_out_saves_nothing() {
+    fn a_late_early_or_skipped_sync_loses_data_in_a_power_loss() {
         assert!(survives("no bug of a disk"));
         for bug in ["skip_sync", "ack_before_sync", "sync_begun_early"] {
             assert!(!survives(bug), "{bug}");

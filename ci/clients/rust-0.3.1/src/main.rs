@@ -1,4 +1,4 @@
-//! What programs written for SierraDB 0.3.1 do, with the crate that they do it with.
+//! Checks that a program which uses `sierradb-client` 0.3.1 works with the current server.
 
 use sierradb_client::{AsyncTypedCommands, EAppendOptions, SierraMessage};
 use sierradb_protocol::ExpectedVersion;

@@ -1,4 +1,4 @@
-//! redis-rs, blocking and async, and sierradb-client on top of it. The argument says which.
+//! Tests the server with blocking redis-rs, async redis-rs or `sierradb-client`. The first argument selects the client.
 
 use std::fmt::Display;
 use std::time::Duration;
@@ -31,7 +31,7 @@ fn require(is_right: bool, what: impl Display) -> Outcome {
     if is_right { Ok(()) } else { Err(what.to_string().into()) }
 }
 
-/// The value behind a key: in a map, or in the flat array that RESP2 makes of it.
+/// Returns the value of a key in a RESP3 map, or in its RESP2 form, a flat array.
 fn field(value: &Value, name: &str) -> Value {
     let is_it = |key: &Value| String::from_redis_value_ref(key).is_ok_and(|key| key == name);
     let found = match value {
@@ -122,7 +122,7 @@ async fn asynchronous(stream: &str) -> Outcome {
     report("subscribe", outcome);
     kill_all(&client).await?;
     let later = loop {
-        // The connection manager connects again; the request that noticed is lost.
+        // The connection manager reconnects, but the request that hit the closed connection fails.
         match append(stream, "Later").query_async::<Value>(&mut connection).await {
             Err(error) if error.is_io_error() || error.is_connection_dropped() => {}
             outcome => break outcome,
@@ -135,7 +135,7 @@ async fn asynchronous(stream: &str) -> Outcome {
         let lasting = append(stream, fault).arg("EVENT_ID").arg(id).clone();
         let begun = std::time::Instant::now();
         let outcome = loop {
-            // What is under way is lost with its connection, so it is sent until there is an answer, with one id.
+            // An in-flight request is lost with its connection, so retry with the same event id until a reply arrives.
             match lasting.query_async::<Value>(&mut connection).await {
                 Err(_) if begun.elapsed().as_secs() < 20 => {}
                 outcome => break outcome,
@@ -146,7 +146,7 @@ async fn asynchronous(stream: &str) -> Outcome {
     Ok(())
 }
 
-/// Returns once the server has gone through `stop` or `kill`, and is there again.
+/// Asks the test runner to `stop` or `kill` the server, and waits until the server has restarted.
 async fn have_server(fault: &str) -> Outcome {
     println!("please {fault}");
     let answer = tokio::task::spawn_blocking(|| std::io::stdin().lines().next()).await?;
@@ -162,7 +162,7 @@ async fn kill_all(client: &redis::Client) -> Outcome {
     Ok(())
 }
 
-/// By TLS, as a user who may read only `order-*`.
+/// Connects over TLS as a user who may only read `order-*`, and checks that the permissions are enforced.
 async fn only_orders() -> Outcome {
     let options = ClientOptions::new(&setting("SIERRADB_BOARD_URL"));
     require(options.clone().connect().await.is_err(), "an unknown authority is trusted")?;
@@ -216,7 +216,7 @@ async fn ours(stream: &str) -> Outcome {
     Ok(())
 }
 
-/// Appends and follows while the server ends and begins: nothing may be missing, doubled or in another order.
+/// Appends and subscribes across a server restart. Fails if an event is lost, duplicated or reordered.
 async fn outlast(client: &SierraClient, subscription: &mut Subscription, (stream, fault): (&str, &str)) -> Outcome {
     const COUNT: usize = 500;
     let before = client.read_stream(stream, 0).await?.len();

@@ -1,11 +1,11 @@
-//! `cargo ci bench --grown`: checks whether a database of many streams stays fast as it grows.
+//! `cargo ci bench --grown`: checks whether a database with many streams stays fast as it grows.
 //!
-//! A young and a grown server run side by side, and beside them peers (Redis and its like) that hold the events of the
-//! grown one. All are filled after one plan and measured in turns, reads first. Appends come in fixed numbers, and the
-//! young database is built anew before it outgrows its size. Built, not copied: a server that was just started has none
-//! of the streams in memory that the grown one has.
+//! A small ("young") and a large ("grown") database run side by side, along with peers such as Redis that hold the same
+//! events as the grown one. All are filled from the same plan and measured alternately, reads first. Each round appends
+//! a fixed number of events, and the young database is rebuilt before it exceeds its size. Copying it would be unfair:
+//! unlike the grown server, a freshly started one has no streams in memory.
 //!
-//! The page cache is left as it is: what fits into the machine's memory is not read from the disk.
+//! The page cache is not dropped, so data that fits in memory is not read from the disk.
 
 mod options;
 mod plan;

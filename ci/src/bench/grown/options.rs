@@ -4,7 +4,7 @@ use crate::bench::options::Setting;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// How far the database grows, and beside whom.
+/// The database size, peers and directory of a `--grown` run.
 #[derive(Debug, Clone, clap::Args)]
 #[command(next_help_heading = "With --grown")]
 pub(crate) struct Growth {
@@ -22,7 +22,7 @@ pub(crate) struct Growth {
     pub(super) keep: Option<PathBuf>,
 }
 
-/// The sizes of a run.
+/// The database sizes of a `--grown` run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Scale {
     /// 60 and 500 segments of 2 MiB, random streams out of a million
@@ -32,7 +32,7 @@ pub(crate) enum Scale {
 }
 
 impl Scale {
-    /// What a round of reads counts, if nobody says how long.
+    /// Returns the default duration of a round of reads.
     pub(crate) fn round_time(self) -> Duration {
         match self {
             Self::Small => Duration::from_secs(2),
@@ -40,7 +40,7 @@ impl Scale {
         }
     }
 
-    /// For so long a server must be quiet before the next one has its turn.
+    /// Returns how long a server must be idle before the next server is measured.
     pub(super) fn quiet_time(self) -> Duration {
         match self {
             Self::Small => Duration::from_millis(100),
@@ -48,7 +48,7 @@ impl Scale {
         }
     }
 
-    /// Names that random appends choose from.
+    /// Returns the number of streams that random appends choose from.
     pub(super) fn random_streams(self) -> u64 {
         match self {
             Self::Small => 1_000_000,

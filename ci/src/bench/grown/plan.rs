@@ -1,15 +1,16 @@
-//! Which stream each event of a fill goes to. Every set of streams has the same share of a fill of any size.
+//! Assigns events to streams while a database is filled. Each set of streams gets a fixed share of the events, whatever
+//! the database size.
 
 use crate::bench::streams::mix;
 
 /// Requests in a pipeline of appends.
 pub(super) const PIPELINE: usize = 16;
-/// Events after which the order of the sets repeats; the shares below are of these.
+/// The number of events after which the pattern of sets repeats. The shares below are in events per cycle.
 const CYCLE: u64 = 48;
 const ADJACENT_SHARE: u64 = 10;
 const SCATTERED_SHARE: u64 = 10;
 const HUNDRED_SHARE: u64 = 4;
-/// Fills are multiples of this, which leaves no stream incomplete.
+/// The event count is rounded up to a multiple of this, so that every stream is complete.
 const STEP: u64 = CYCLE * 100 / HUNDRED_SHARE;
 /// A fill has this many events with the rare name, and as many with the rare tag, if it is large enough.
 const RARE_EVENTS: u64 = 1_000;
@@ -18,7 +19,7 @@ const RARE_EVENTS: u64 = 1_000;
 const _: () = assert!(CYCLE.is_multiple_of(PIPELINE as u64));
 const _: () = assert!(ADJACENT_SHARE <= PIPELINE as u64);
 
-/// The events of one database.
+/// The plan for filling one database: its number of events, and the stream of each.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Plan {
     pub(super) events: u64,
@@ -34,7 +35,7 @@ pub(super) enum Set {
     Scattered,
     /// A hundred events, one in each hundredth of the fill.
     Hundred,
-    /// As many as chance gives them; measured appends go here too.
+    /// A random number of events. The measured appends also go to these streams.
     Random,
 }
 
@@ -45,7 +46,7 @@ pub(super) enum Rare {
     Tag,
 }
 
-/// A stream of a set, counted from 0.
+/// A stream, identified by its set and its zero-based number in that set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Stream {
     pub(super) set: Set,
@@ -53,7 +54,7 @@ pub(super) struct Stream {
 }
 
 impl Plan {
-    /// A fill of at least so many events.
+    /// Creates a plan with at least `events` events.
     pub(super) fn new(events: u64, random_streams: u64) -> Self {
         Self { events: events.max(1).next_multiple_of(STEP), random_streams }
     }
@@ -67,7 +68,7 @@ impl Plan {
         }
     }
 
-    /// The stream of the event that follows `sent` others.
+    /// Returns the stream of the event with the zero-based index `sent`.
     pub(super) fn stream(self, sent: u64) -> Stream {
         let (cycle, place) = (sent / CYCLE, sent % CYCLE);
         let Some(place) = place.checked_sub(ADJACENT_SHARE) else {
@@ -87,7 +88,8 @@ impl Plan {
         RARE_EVENTS.min(self.events / 2)
     }
 
-    /// Whether the event that follows `sent` others is rare. Rare events are spread evenly, so they share no blocks.
+    /// Returns the rare property of the event with index `sent`, if any. Rare events are spread evenly, so they share
+    /// no blocks.
     pub(super) fn rare(self, sent: u64) -> Option<Rare> {
         let step = self.events / self.rare_count();
         match sent % step {
@@ -97,12 +99,12 @@ impl Plan {
         }
     }
 
-    /// Some stream of a set, the same for the same `draw`.
+    /// Returns a pseudorandom stream of `set`, determined by `draw`.
     pub(super) fn any(self, set: Set, draw: u64) -> Stream {
         Stream { set, number: mix(draw) % self.stream_count(set) }
     }
 
-    /// Each pass visits all streams of the set once, and begins somewhere else.
+    /// Returns the stream of the set's `nth` event. Each pass visits every stream once, from a pseudorandom start.
     fn in_passes(self, set: Set, nth: u64) -> Stream {
         let count = self.stream_count(set);
         Stream { set, number: (nth + mix(nth / count) % count) % count }
@@ -110,7 +112,7 @@ impl Plan {
 }
 
 impl Set {
-    /// Events in each of its streams, if all have the same.
+    /// Returns the number of events per stream, or `None` if it varies.
     pub(super) fn events(self) -> Option<usize> {
         match self {
             Self::Adjacent | Self::Scattered => Some(10),
@@ -121,7 +123,8 @@ impl Set {
 }
 
 impl Stream {
-    /// As `rand-0000042`. All names have one length, so one takes the place of another in an encoded request.
+    /// Returns a name such as `rand-0000042`. All names have the same length, so they can be replaced in place in an
+    /// encoded request.
     pub(super) fn name(self) -> [u8; 12] {
         let mut name = *match self.set {
             Set::Adjacent => b"adja-0000000",
@@ -144,7 +147,7 @@ mod tests {
     use super::*;
     use std::collections::BTreeMap;
 
-    /// For each stream of a set that a load can ask for, where its events are in the fill.
+    /// Returns, for each stream of `set`, the indexes of its events in the plan.
     fn places(plan: Plan, set: Set) -> Vec<Vec<u64>> {
         let mut places = BTreeMap::<Stream, Vec<u64>>::new();
         (0..plan.events).for_each(|sent| places.entry(plan.stream(sent)).or_default().push(sent));
@@ -152,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn scattered_streams_have_one_event_in_each_part_of_the_fill() {
+    fn scattered_streams_are_spread_evenly_over_the_log() {
         for plan in [0, 5_000, 12_000].map(|events| Plan::new(events, 1_000)) {
             for set in [Set::Scattered, Set::Hundred] {
                 let events = set.events().unwrap() as u64;
@@ -168,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fill_has_as_many_rare_events_as_it_says() {
+    fn rare_count_matches_the_planned_rare_events() {
         for plan in [0, 5_000, 12_000].map(|events| Plan::new(events, 1_000)) {
             for kind in [Rare::Name, Rare::Tag] {
                 let found = (0..plan.events).filter(|sent| plan.rare(*sent) == Some(kind));

@@ -14,7 +14,7 @@ const START_SECONDS: Mark = Mark::AtMost(1.0);
 const SEARCHED_SHARE: Mark = Mark::AtMost(0.05);
 const INDEX_BYTES_PER_EVENT: Mark = Mark::AtMost(2.0);
 
-/// Everything a run found out.
+/// The results of a `--grown` run.
 pub(super) struct Results {
     pub(super) scale: Scale,
     pub(super) method: String,
@@ -23,12 +23,12 @@ pub(super) struct Results {
     pub(super) compared: Vec<Compared>,
     pub(super) footprint: Footprint,
     pub(super) searches: Searches,
-    /// From a start of the grown server to its first answer.
+    /// The grown server's time from startup to its first reply, after a clean shutdown.
     pub(super) after_stop: Duration,
     pub(super) after_kill: Duration,
 }
 
-/// A server right after its fill.
+/// The measurements taken right after a server was filled.
 #[derive(Clone)]
 pub(super) struct Filled {
     pub(super) name: String,
@@ -38,7 +38,7 @@ pub(super) struct Filled {
     pub(super) log: Option<Log>,
 }
 
-/// Of all buckets together.
+/// The size of the log, summed over all buckets.
 #[derive(Clone, Copy)]
 pub(super) struct Log {
     pub(super) segments: u64,
@@ -51,19 +51,19 @@ pub(super) struct Compared {
     pub(super) rounds: Vec<Vec<Round>>,
 }
 
-/// One turn of one server.
+/// The result of one round on one server.
 #[derive(Clone, Copy)]
 pub(super) struct Round {
     pub(super) figure: f64,
-    /// Per request.
+    /// The server's CPU time per request.
     pub(super) processor_micros: f64,
 }
 
-/// What the grown server took: of the disk during its fill, of memory until the end of all rows.
+/// The grown server's disk writes while it was filled, and its memory use over the whole run.
 pub(super) struct Footprint {
-    /// Handed to calls of `write`. Replies go by `send`, which the system does not count there.
+    /// Bytes passed to `write` calls. This excludes replies, which use `send`.
     pub(super) written_bytes: u64,
-    /// Whole pages, again after each sync.
+    /// Bytes of pages dirtied. A page counts in full, and again if it is modified after a sync.
     pub(super) dirtied_bytes: u64,
     pub(super) log_bytes: u64,
     pub(super) resident_bytes: u64,
@@ -82,11 +82,11 @@ pub(super) struct Searches {
     pub(super) rare_events: u64,
     /// The bytes that the server read to return the events with the rare name.
     pub(super) name_bytes: u64,
-    /// The same for the rare tag.
+    /// The bytes that the server read to return the events with the rare tag.
     pub(super) tag_bytes: u64,
 }
 
-/// The whole report, and how many marks were missed.
+/// Returns the report and the number of missed limits.
 pub(super) fn markdown(results: &Results) -> (String, usize) {
     let text =
         format!("# A grown database vs. a young one\n\n{}\n\n{}\n", machine(), results.method);
@@ -160,7 +160,7 @@ impl Page {
             );
             self.line(&name, [cell, mib(bytes)]);
         }
-        // Missing files must not pass for small ones.
+        // Missing index files give NaN, which fails the size limit.
         let each =
             if index_bytes == 0 { f64::NAN } else { index_bytes as f64 / sealed_events as f64 };
         let cell = format!("{each:.2}{}", self.judge(each, limit(INDEX_BYTES_PER_EVENT)));
@@ -206,7 +206,7 @@ impl Page {
     }
 }
 
-/// The figure of a round with its unit.
+/// Formats the result of a round with its unit.
 pub(super) fn figure(work: Work, value: f64) -> String {
     match work {
         Work::AppendAlone => format!("p50 {value:.0} µs"),
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn latencies_are_judged_by_their_difference() {
+    fn latency_limit_applies_to_the_difference_not_the_ratio() {
         let page = judged(Work::AppendAlone, Scale::Small, [100.0, 131.0, 140.0]);
         assert_eq!(page.text, "| r | +31 µs (≤ 30, missed) | -9 µs |\n");
     }

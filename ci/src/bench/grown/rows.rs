@@ -4,11 +4,11 @@ use super::options::Scale;
 use super::plan::Set;
 use crate::bench::page::Mark;
 
-/// What a grown database must keep of the rate of a young one.
+/// The minimum ratio of the grown database's throughput to the young one's.
 const YOUNG_FLOOR: f64 = 0.8;
-/// So much longer may it take for an append of one client.
+/// The maximum increase in single-client append latency from the young to the grown database.
 const LATENCY_MORE_MICROS: f64 = 30.0;
-/// Of the rate of a peer.
+/// The minimum ratio of the grown database's read throughput to a peer's.
 const PEER_LOAD_FLOOR: f64 = 0.8;
 const PEER_APPEND_FLOOR: f64 = 1.5;
 
@@ -22,19 +22,19 @@ pub(super) const ROWS: [Row; 6] = [
     Row { name: "append, 64 clients x pipeline 16", work: Work::AppendMany },
 ];
 
-/// One line of the table.
+/// A named workload, shown as one row of the report.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Row {
     pub(super) name: &'static str,
     pub(super) work: Work,
 }
 
-/// What the clients of a row do.
+/// The kind of requests that a workload sends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Work {
     Load(Set),
     LookUp,
-    /// Its figure is the p50 in µs; that of the others is their rate.
+    /// Appends from one client. The result is the p50 latency in µs, while the other workloads report throughput.
     AppendAlone,
     AppendMany,
 }

@@ -18,27 +18,29 @@ use std::time::{Duration, Instant};
 
 const ROUNDS: usize = 3;
 const SMALL_SEGMENT_BYTES: u64 = 2 * 1024 * 1024;
-/// Of the young and the grown database.
+/// The number of segments in the young and the grown database, at the small scale.
 const SMALL_SEGMENTS: [u64; 2] = [60, 500];
 const FULL_EVENTS: [u64; 2] = [2_400_000, 20_000_000];
-/// Enough to learn how many bytes of log an event takes.
+/// The number of events appended to measure the log bytes per event.
 const PROBE_EVENTS: u64 = 24_000;
 const APPEND_CLIENTS: usize = 64;
 const READ_CLIENTS: usize = 16;
-/// Appends in a round of one client.
+/// The number of appends per round with one client.
 const ALONE_EVENTS: u64 = 3_000;
-/// Appends in a round of many clients, in per cent of the young database.
+/// The number of appends per round with many clients, in percent of the young database's events.
 const MANY_PER_CENT: u64 = 25;
-/// The young database is built anew before a round if it has gained more than this.
+/// The young database is rebuilt before a round if it has grown by more than this.
 const YOUNG_GAIN_MAX_PER_CENT: u64 = 5;
 /// Appends right before a kill, so that there is something to recover.
 const KILL_EVENTS: u64 = 20_000;
-/// Of the free memory, for all peers together. Beyond it they refuse, and the run fails before the machine does.
+/// The share of free memory that all peers together may use. Beyond it they reject writes, so the run fails before the
+/// machine runs out of memory.
 const PEERS_MEMORY_PER_CENT: u64 = 80;
-/// A peer sets a whole node aside for each stream. With its usual 4 KiB the full scale would take 23 GB, with this about 10.
+/// A peer's `stream-node-max-bytes` at the full scale. It preallocates one node per stream, which takes 23 GB with the
+/// default of 4 KiB and about 10 GB with this value.
 const FULL_PEER_NODE_BYTES: u64 = 1_024;
 
-/// What was asked for.
+/// The configuration of a `--grown` run.
 pub(crate) struct Run<'a> {
     bench: &'a Bench<'a>,
     growth: &'a Growth,
@@ -47,13 +49,13 @@ pub(crate) struct Run<'a> {
     round_time: Duration,
 }
 
-/// A server with its events.
+/// A running server that has been filled with events.
 struct Side {
     server: Server,
     plan: Plan,
     ids: Vec<EventId>,
     filled: Filled,
-    /// Events since the fill.
+    /// The number of events appended since the server was filled.
     gained: u64,
 }
 
@@ -65,11 +67,11 @@ impl<'a> Run<'a> {
         Ok(Self { bench, growth, ours: bench.ours()?, rounds, round_time })
     }
 
-    /// Fills, measures, and returns the report and how many marks were missed.
+    /// Fills and measures the databases. Returns the report and the number of missed limits.
     pub(crate) fn measure(&self) -> Result<(String, usize), Failure> {
         let grown_dir = self.grown_dir()?;
         let [young_plan, plan] = self.plans()?;
-        // Peers first: their files, which nobody reads, must not push ours out of the page cache.
+        // Fill the peers first, so that their files, which are never read, do not evict ours from the page cache.
         let mut peers = self.peers(plan)?;
         let mut grown = self.fill("grown", self.start(&grown_dir)?, plan)?;
         let written_bytes = grown.server.process.figure("io", "wchar")?;
@@ -142,15 +144,16 @@ impl<'a> Run<'a> {
 
     fn grown_dir(&self) -> Result<PathBuf, Failure> {
         let dir = self.growth.keep.clone().unwrap_or_else(|| self.bench.dir.join("grown"));
-        // Fails if it exists: it may be somebody's database.
+        // Fail if the directory exists, because it may hold a real database.
         std::fs::create_dir(&dir).map_err(Failure::file(&dir))?;
         std::fs::canonicalize(&dir).map_err(Failure::file(&dir))
     }
 
-    /// Of the young and the grown database. To scatter events over a fill, its length must be known before it begins.
+    /// Returns the plans for the young and the grown database. Scattering events evenly requires their total number in
+    /// advance.
     fn plans(&self) -> Result<[Plan; 2], Failure> {
         let plan = |events| Plan::new(events, self.growth.scale.random_streams());
-        // At either scale: a setting that the server refuses shows before the peers are filled.
+        // Probe at both scales, so that an invalid setting fails before the peers are filled.
         let probe = self.fill_anew("probe", plan(PROBE_EVENTS))?.filled;
         let bytes = probe.log.map_or(0, |log| log.bytes).max(1);
         Ok(match self.growth.scale {
@@ -220,7 +223,7 @@ impl<'a> Run<'a> {
         Ok(Side { server, plan, ids: fill.ids, filled, gained: 0 })
     }
 
-    /// One turn of one server. What it leaves to do in the background counts for its processor time.
+    /// Measures one round on one server. The CPU time includes the background work that the requests cause.
     fn round(
         &self,
         side: &mut Side,
@@ -257,7 +260,7 @@ impl<'a> Run<'a> {
         Ok(Round { figure, processor_micros })
     }
 
-    /// The next server, and the time from its start until it had loaded a stream.
+    /// Restarts the server. Returns it with the time from startup until it served its first stream load.
     fn restart(
         &self,
         server: Server,

@@ -1,4 +1,5 @@
-//! Requests to more streams than could be encoded ahead: one is encoded, and gets another name each time.
+//! Request generators for `--grown`. There are too many streams to encode all requests in advance, so the stream name
+//! is patched into a template.
 
 use super::plan::{Plan, Rare, Set};
 use crate::bench::load::Source;
@@ -7,11 +8,11 @@ use crate::bench::request::{
 };
 use crate::bench::streams::mix;
 
-/// More than any stream has: a load is of the whole stream, and an event too many shows.
+/// Loads a whole stream. The count exceeds the length of every stream, so that a surplus event is detected.
 const LOAD: Question = Question::Scan { count: 1_000 };
-/// What stands before the id in the reply to an append.
+/// The bytes that precede the event id in an append reply.
 const BEFORE_ID: &[u8] = b"+event_id\r\n+";
-/// One id in so many is remembered: some in every page of the log, and 140 MB of them at the full scale.
+/// Every n-th event id is kept for lookups. That covers every page of the log, and takes 140 MB at the full scale.
 const ID_STEP: u64 = 5;
 pub(super) const RARE_NAME: &str = "Refunded";
 pub(super) const RARE_TAG: &str = "customer:7";
@@ -19,14 +20,14 @@ pub(super) const RARE_TAG: &str = "customer:7";
 /// An event's id as text.
 pub(super) type EventId = [u8; 36];
 
-/// The appends of a plan.
+/// Generates the appends that fill a database according to a `Plan`.
 pub(super) struct Fill {
     template: Template<12>,
     /// The writes with the rare name and the rare tag. Peers get ordinary events instead.
     rare: Option<[Template<12>; 2]>,
     plan: Plan,
     ids_seen: u64,
-    /// Made by the server, as most ids are. Peers tell none.
+    /// A sample of the event ids, which the server generated, as is typical. Empty for peers.
     pub(super) ids: Vec<EventId>,
 }
 
@@ -56,7 +57,7 @@ impl Source for Fill {
         template.with(&self.plan.stream(sent).name())
     }
 
-    /// An id that the end of a read cuts in two is passed over: a sample does not miss it.
+    /// Samples event ids from the replies. Skipping an id that is split across two reads is harmless.
     fn hear(&mut self, bytes: &[u8]) {
         let windows = bytes.windows(BEFORE_ID.len() + size_of::<EventId>());
         for id in windows.filter_map(|window| window.strip_prefix(BEFORE_ID)?.first_chunk()) {
@@ -115,7 +116,7 @@ impl Source for LookUps<'_> {
         let index = mix(mix(self.seed) ^ sent).checked_rem(self.ids.len() as u64);
         match index.and_then(|index| self.ids.get(usize::try_from(index).ok()?)) {
             Some(id) => self.template.with(id),
-            None => &self.template.bytes, // no ids: the server refuses the gap, which fails the run
+            None => &self.template.bytes, // no ids: the server rejects the placeholder, failing the run
         }
     }
 
@@ -129,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_takes_the_place_of_the_last_one() {
+    fn template_replaces_the_previous_stream_name() {
         for kind in [Kind::SierraDb, Kind::Redis] {
             let mut fill = Fill::new(kind, Plan::new(10_000, 1));
             assert_eq!(fill.request(48 * 102 + 1, 0), encode(kind, APPEND, "adja-0000102"));
@@ -138,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn only_whole_ids_are_looked_up() {
+    fn ids_split_across_reads_are_not_sampled() {
         let id = "01929f2d-5040-71a2-bb95-4a1b2c3d4e5f";
         let reply = format!("*2\r\n+event_id\r\n+{id}\r\n");
         let mut fill = Fill::new(Kind::SierraDb, Plan::new(1, 1));
@@ -150,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn rounds_do_not_find_their_streams_warmed_by_the_one_before() {
+    fn consecutive_rounds_use_different_streams() {
         let [first, second] = [1, 2].map(|seed| {
             let mut appends = ToStreams::appends(Kind::SierraDb, Plan::new(1, 1_000_000), seed);
             Vec::from_iter((0..100).map(|sent| appends.request(sent, 0).to_vec()))

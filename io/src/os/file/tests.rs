@@ -1,4 +1,5 @@
-//! What only the machine can show; what both worlds share is in `sim/tests/integration/conformance`.
+//! Tests specific to real files. Behaviour shared with the simulated disk is tested in
+//! `sim/tests/integration/conformance`.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -32,7 +33,7 @@ async fn content_of(file: &dyn File) -> Vec<u8> {
 }
 
 #[test]
-fn many_slices_arrive_in_order_whatever_one_call_takes() {
+fn more_slices_than_one_pwritev_accepts_are_written_in_order() {
     let (_dir, _disk, file) = fresh();
     let bufs: Vec<Bytes> = (0..SLICES_PER_CALL * 3 + 5)
         .map(|n| Bytes::from(vec![u8::try_from(n).unwrap(); n % 7]))
@@ -76,7 +77,7 @@ async fn a_shared_task_reads_through_the_reader_threads() {
 }
 
 #[test]
-fn what_was_just_written_is_read_without_waiting_where_the_file_system_can() {
+fn try_read_at_returns_cached_data_if_the_file_system_supports_it() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("f");
     let file = fs::OpenOptions::new().read(true).write(true).create_new(true).open(&path).unwrap();
@@ -88,20 +89,20 @@ fn what_was_just_written_is_read_without_waiting_where_the_file_system_can() {
         Some(count) => assert_eq!((count, buf), (20_000, vec![7; 20_000])),
         None => assert!(file.inner.always_waits.load(Ordering::Relaxed), "it lies in the cache"),
     }
-    // Where such reads are unknown, nobody asks again.
+    // Once non-blocking reads are known to be unsupported, they are not attempted again.
     file.inner.always_waits.store(true, Ordering::Relaxed);
     assert_eq!(file.try_read_at(&mut [0; 4], 0), Ok(None));
 }
 
 #[test]
-fn nothing_before_the_end_of_a_file_means_that_the_disk_must_be_asked() {
+fn an_empty_read_before_the_end_of_the_file_is_a_cache_miss() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("f");
     fs::write(&path, [7; 100]).unwrap();
     let file = fs::File::open(&path).unwrap();
     let opened = Opened { file, path, id: (0, 0), can_write: false, is_direct: false };
     let file = OsFile::new(opened, Arc::default(), Arc::new(Helpers::new(1)));
-    // As Linux 5.9 and 5.10 answer at times: the first calls bring something, and then none does.
+    // Imitate Linux 5.9 and 5.10: the first reads return data, and the next returns 0 before the end of the file.
     let read = |offset, wanted, calls| {
         let calls = std::cell::Cell::new(calls);
         let found = file.inner.read_cached_by(&mut vec![0; wanted], offset, |_, rest, at| {
@@ -158,7 +159,7 @@ fn allocating_reserves_blocks_and_never_shrinks() {
 }
 
 #[test]
-fn a_read_only_handle_refuses_writes_by_itself() {
+fn a_read_only_handle_rejects_writes() {
     let (dir, disk, _file) = fresh();
     let reader = wait(disk.open(&dir.path().join("f"), OpenOptions::READ)).unwrap();
     let error = wait(reader.write_all_at(vec![Bytes::from_static(b"x")], 0)).unwrap_err();
@@ -168,7 +169,7 @@ fn a_read_only_handle_refuses_writes_by_itself() {
 
 #[cfg(target_os = "linux")]
 #[test]
-fn a_full_device_keeps_its_number_and_poisons_nothing() {
+fn a_full_device_reports_enospc_and_does_not_poison_the_file() {
     let disk = OsDisk::new();
     let full = open(&disk, "/dev/full", OpenOptions::WRITE);
     for _ in 0..2 {
@@ -181,7 +182,7 @@ fn a_full_device_keeps_its_number_and_poisons_nothing() {
 
 #[cfg(target_os = "linux")]
 #[test]
-fn a_failed_sync_closes_the_file_to_writes_through_every_handle() {
+fn a_failed_sync_poisons_every_handle_of_the_file() {
     let disk = OsDisk::new();
     // This device refuses to sync.
     let (one, other) = (
@@ -206,7 +207,7 @@ fn a_failed_sync_closes_the_file_to_writes_through_every_handle() {
 
 #[cfg(target_os = "linux")]
 #[test]
-fn a_device_failure_in_a_write_poisons() {
+fn eio_in_a_write_poisons_the_file() {
     let disk = OsDisk::new();
     // Nothing is mapped at address zero: the kernel answers EIO.
     let memory = open(&disk, "/proc/self/mem", OpenOptions::WRITE);
@@ -242,7 +243,7 @@ fn a_new_file_on_a_poisoned_files_inode_is_healthy() {
 }
 
 #[test]
-fn buffers_longer_than_a_call_are_written_whole_and_in_order() {
+fn buffers_split_across_system_calls_are_written_in_order() {
     let (_dir, _disk, file) = fresh();
     let lens = [1, BYTES_PER_CALL - 1, BYTES_PER_CALL, 0, 3 * BYTES_PER_CALL + 7, 100];
     let buf = |(number, len): (u8, usize)| {
@@ -254,7 +255,7 @@ fn buffers_longer_than_a_call_are_written_whole_and_in_order() {
 }
 
 #[tokio::test]
-async fn a_durable_write_may_be_begun_where_a_write_would_stall_others() {
+async fn begin_durable_write_is_allowed_on_a_shared_runtime_thread() {
     let (_dir, _disk, file) = fresh();
     let bufs = || Box::new(|| vec![Bytes::from_static(b"be"), Bytes::from_static(b"gun")]);
     let begun = [file.begin_durable_write(bufs(), 0), file.begin_durable_write(bufs(), 5)];
@@ -264,7 +265,7 @@ async fn a_durable_write_may_be_begun_where_a_write_would_stall_others() {
     assert_eq!(content_of(file.as_ref()).await, b"begunbegun");
 }
 
-/// Notes whether it was told that it is durable.
+/// A write that records whether `stored` was called.
 struct Noted(Arc<AtomicBool>);
 
 impl DurableWrite for Noted {
@@ -278,8 +279,8 @@ impl DurableWrite for Noted {
 }
 
 #[test]
-fn a_write_whose_sync_fails_is_not_told_that_it_is_durable() {
-    // Takes every write, and refuses to sync.
+fn stored_is_not_called_if_the_sync_fails() {
+    // `/dev/null` accepts every write, but fails to sync.
     let null = fs::OpenOptions::new().write(true).open("/dev/null").unwrap();
     let sound = tempfile::tempfile().unwrap();
     for (file, expected) in [(sound, true), (null, false)] {
@@ -314,7 +315,7 @@ fn a_sync_fails_if_an_overlapping_sync_gets_the_error() {
 
 /// Fills the sync threads and their queue with work that waits for the lock.
 fn jam(helpers: &Helpers, lock: &Arc<std::sync::Mutex<()>>) -> Vec<impl Sized + use<>> {
-    let mut waiting = Vec::new(); // without them the jobs would be skipped
+    let mut waiting = Vec::new(); // jobs whose receivers are dropped would be skipped
     while waiting.len() < limits::SYNC_THREADS + limits::SYNC_QUEUE {
         let lock = Arc::clone(lock);
         match helpers.syncers.try_place() {
@@ -326,7 +327,7 @@ fn jam(helpers: &Helpers, lock: &Arc<std::sync::Mutex<()>>) -> Vec<impl Sized + 
 }
 
 #[test]
-fn with_too_many_writes_waiting_the_next_is_done_on_the_spot() {
+fn a_durable_write_runs_inline_if_the_sync_queue_is_full() {
     let lock = Arc::default();
     let held = std::sync::Mutex::lock(&lock).unwrap();
     let helpers = Arc::new(Helpers::new(1));
@@ -349,25 +350,25 @@ fn with_too_many_writes_waiting_the_next_is_done_on_the_spot() {
     assert_eq!(writes.count(), 0);
     poison.insert((1, 1));
     assert_eq!(write().unwrap_err().kind, DiskErrorKind::Poisoned);
-    drop(held); // before the helpers: their threads end
+    drop(held); // unblock the helper threads so that they can exit
 }
 
 #[tokio::test]
 #[should_panic(expected = "would stall a shared runtime thread")]
-async fn writing_from_a_shared_runtime_thread_is_a_bug() {
+async fn writing_from_a_shared_runtime_thread_panics() {
     let (_dir, _disk, file) = fresh();
     drop(file.write_all_at(vec![Bytes::from_static(b"x")], 0).await);
 }
 
 #[tokio::test]
 #[should_panic(expected = "would stall a shared runtime thread")]
-async fn syncing_from_a_shared_runtime_thread_is_a_bug() {
+async fn syncing_from_a_shared_runtime_thread_panics() {
     let (_dir, _disk, file) = fresh();
     drop(file.sync_data().await);
 }
 
 #[test]
-fn a_call_ends_between_two_blocks() {
+fn large_writes_are_split_at_block_boundaries() {
     for offset in [0, 1, 4_095, 4_096, u64::MAX - 4_095] {
         let bytes = wide(bytes_for_call(offset));
         assert_eq!((offset % BLOCK_BYTES + bytes) % BLOCK_BYTES, 0, "from {offset}");

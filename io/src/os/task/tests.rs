@@ -1,4 +1,4 @@
-//! Threads, tasks and their ends.
+//! Tests of spawning, cancellation and panics on real threads.
 
 use std::sync::Mutex;
 use std::sync::mpsc;
@@ -11,7 +11,7 @@ use crate::os::OsOptions;
 
 const NAME: TaskName = TaskName { role: "test", key: 7 };
 
-/// Says when it is dropped.
+/// Sets its flag when it is dropped.
 struct Dropped(Arc<Mutex<bool>>);
 
 impl Drop for Dropped {
@@ -21,7 +21,7 @@ impl Drop for Dropped {
 }
 
 #[tokio::test]
-async fn waiting_works_inside_a_runtime() {
+async fn wait_can_be_called_inside_a_runtime() {
     let outer = String::from("borrowed");
     let got = wait(async {
         assert!(is_dedicated());
@@ -33,7 +33,7 @@ async fn waiting_works_inside_a_runtime() {
 }
 
 #[test]
-fn waiting_passes_a_panic_on() {
+fn wait_propagates_a_panic() {
     let caught = catch_unwind(|| wait(async { panic!("inside") }));
     assert_eq!(caught.unwrap_err().downcast_ref::<&str>(), Some(&"inside"));
 }
@@ -55,7 +55,7 @@ fn dedicated_tasks_have_a_named_thread_they_may_block() {
 }
 
 #[test]
-fn a_blocked_dedicated_thread_stalls_nobody_else() {
+fn a_blocked_dedicated_thread_does_not_stall_shared_tasks() {
     let io = Io::os();
     let (unblock, blocked) = mpsc::sync_channel::<()>(1);
     let stuck = io.spawner().dedicated(NAME, Box::pin(async move { blocked.recv().unwrap() }));
@@ -98,7 +98,7 @@ fn cancelled_tasks_are_dropped_before_they_count_as_finished() {
 }
 
 #[test]
-fn embedded_a_panic_ends_its_task_alone() {
+fn in_an_embedded_store_a_panic_ends_only_its_task() {
     let io = Io::os();
     for dedicated in [false, true] {
         let body = Box::pin(async { panic!("one task's end") });
@@ -131,10 +131,10 @@ fn in_a_server_a_panic_ends_the_process() {
 }
 
 #[tokio::test]
-async fn the_last_handle_may_be_dropped_anywhere() {
+async fn the_last_io_handle_may_be_dropped_inside_a_runtime() {
     let io = Io::os();
     let inside = io.clone();
     let task = io.spawner().spawn(NAME, Box::pin(async move { drop(inside) }));
-    drop(io); // inside a runtime, and the task may drop the very last one on its own thread
+    drop(io); // the last clone is dropped here or in the task, inside a runtime either way
     wait(task.finished());
 }

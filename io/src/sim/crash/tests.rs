@@ -26,7 +26,7 @@ async fn write(file: &Arc<dyn File>, byte: u8, offset: u64, len: usize) {
     file.write_all_at(vec![Bytes::from(vec![byte; len])], offset).await.unwrap();
 }
 
-/// What a power loss leaves of a log of eight sectors of zeros after `work`, for many seeds.
+/// Runs `work` on a file of 4 KiB of zeros and cuts the power, for many seeds. Returns the distinct surviving contents.
 fn leftovers<F: Future<Output = ()>>(
     config: &SimConfig,
     work: impl Fn(Arc<dyn File>) -> F,
@@ -44,7 +44,7 @@ fn leftovers<F: Future<Output = ()>>(
 }
 
 #[test]
-fn each_sector_has_its_own_fate_and_any_of_its_versions() {
+fn each_sector_independently_keeps_any_of_its_versions() {
     let found = leftovers(&config(500), |file| async move {
         write(&file, 1, 0, 4_096).await;
         write(&file, 2, 256, 3_584).await;
@@ -64,14 +64,14 @@ fn each_sector_has_its_own_fate_and_any_of_its_versions() {
 }
 
 #[test]
-fn a_sector_of_four_kibibytes_is_one() {
+fn a_4_kib_sector_survives_or_is_lost_as_a_whole() {
     let config = SimConfig { sector_bytes: 4_096, ..config(500) };
     let found = leftovers(&config, |file| async move { write(&file, 1, 0, 4_096).await });
     assert_eq!(found, BTreeSet::from([vec![0; 4_096], vec![1; 4_096]]));
 }
 
 #[test]
-fn survival_of_none_and_of_all_are_exact() {
+fn survival_rates_of_0_and_100_percent_are_exact() {
     let work = |file: Arc<dyn File>| async move {
         write(&file, 1, 0, 4_096).await;
         file.set_len(5_000).await.unwrap();
@@ -83,7 +83,7 @@ fn survival_of_none_and_of_all_are_exact() {
 }
 
 #[test]
-fn a_torn_sector_may_hold_garbage_where_the_host_says_so() {
+fn a_sector_may_hold_garbage_if_torn_writes_are_enabled() {
     let config = SimConfig { sectors: SectorWrites::Torn, ..config(700) };
     let found = leftovers(&config, |file| async move { write(&file, 1, 0, 4_096).await });
     let is_garbage = |sector: &[u8]| sector != [0; 512] && sector != [1; 512];
@@ -91,11 +91,11 @@ fn a_torn_sector_may_hold_garbage_where_the_host_says_so() {
 }
 
 #[test]
-fn a_length_survives_apart_from_its_data() {
+fn a_file_length_can_survive_without_its_data() {
     let found = leftovers(&config(500), |file| async move { write(&file, 1, 4_096, 512).await });
     let kinds: BTreeSet<(usize, u8)> =
         found.iter().map(|image| (image.len(), image.last().copied().unwrap())).collect();
-    // Length and data, length over zeros, and neither; data without its length is out of sight.
+    // Both length and data survive, or only the length, or neither. Data beyond a lost length is invisible.
     assert_eq!(kinds, BTreeSet::from([(4_608, 1), (4_608, 0), (4_096, 0)]));
 }
 
@@ -120,7 +120,7 @@ fn data_beyond_a_lost_length_never_comes_back() {
 }
 
 #[test]
-fn a_shrink_may_be_undone() {
+fn a_power_loss_may_undo_a_truncation() {
     let found = leftovers(&config(500), |file| async move {
         write(&file, 1, 0, 4_096).await;
         file.sync_data().await.unwrap();
@@ -132,7 +132,7 @@ fn a_shrink_may_be_undone() {
 }
 
 #[test]
-fn allocated_space_reads_zeros_or_garbage_as_the_host_says() {
+fn unwritten_space_holds_zeros_or_garbage_as_configured() {
     let work = |file: Arc<dyn File>| async move {
         file.allocate(64 << 10).await.unwrap();
         write(&file, 1, 4_096, 100).await;
@@ -153,7 +153,7 @@ fn allocated_space_reads_zeros_or_garbage_as_the_host_says() {
 }
 
 #[test]
-fn a_sync_takes_what_was_there_when_it_was_called() {
+fn a_sync_covers_only_writes_that_completed_before_the_call() {
     let latency = Some(Latency { base_us: 10_000, per_mib_us: 0, tail_us: 0 });
     run_with(1, SimConfig { latency, ..config(0) }, |host| async move {
         host.put_file(LOG, &[0; 4_096]);
@@ -172,7 +172,7 @@ fn a_sync_takes_what_was_there_when_it_was_called() {
 }
 
 #[test]
-fn a_crash_inside_a_sync_tears_its_set() {
+fn a_power_loss_during_a_sync_tears_its_writes() {
     let latency = Some(Latency { base_us: 10_000, per_mib_us: 0, tail_us: 0 });
     let images: BTreeSet<Vec<u8>> = (0..30)
         .map(|seed| {
@@ -191,7 +191,7 @@ fn a_crash_inside_a_sync_tears_its_set() {
 }
 
 #[test]
-fn a_dropped_write_is_applied_whole_in_part_or_not() {
+fn a_dropped_write_is_applied_fully_partly_or_not_at_all() {
     let latency = Some(Latency { base_us: 10_000, per_mib_us: 0, tail_us: 0 });
     let applied = |seed| {
         run_with(seed, SimConfig { latency, ..config(0) }, |host| async move {
@@ -223,7 +223,8 @@ fn a_never_polled_write_has_no_effect() {
     });
 }
 
-/// The names that are left after creating a, b, c in this order, over many seeds.
+/// Creates `a`, `b` and `c` in this order and cuts the power, for many seeds. Returns the distinct sets of surviving
+/// names.
 fn names_left(metadata: Metadata) -> BTreeSet<Vec<String>> {
     let one = |seed| {
         let config = SimConfig { metadata, ..config(500) };
@@ -241,7 +242,7 @@ fn names_left(metadata: Metadata) -> BTreeSet<Vec<String>> {
 }
 
 #[test]
-fn a_journal_keeps_a_prefix_of_names_and_a_loose_disk_any_of_them() {
+fn new_files_survive_in_creation_order_only_with_a_journal() {
     let list = |text: &str| text.chars().map(|name| format!("/{name}")).collect::<Vec<_>>();
     let prefixes = ["", "a", "ab", "abc"].map(list);
     assert_eq!(names_left(Metadata::Journal), BTreeSet::from(prefixes));
@@ -270,7 +271,7 @@ fn a_rename_may_survive_while_the_data_under_it_does_not() {
 }
 
 #[test]
-fn sixteen_mebibytes_ahead_cost_nothing() {
+fn preallocating_16_mib_repeatedly_is_cheap() {
     run_with(1, config(500), |host| async move {
         host.put_file(LOG, b"");
         for round in 0..100 {
@@ -286,7 +287,7 @@ fn sixteen_mebibytes_ahead_cost_nothing() {
 }
 
 #[test]
-fn a_file_nobody_syncs_stays_bounded() {
+fn unsynced_changes_beyond_the_limit_are_written_back() {
     run_with(1, config(0), |host| async move {
         host.put_file(LOG, &[0; 4_096]);
         let file = open(&host).await;

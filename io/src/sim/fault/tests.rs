@@ -63,7 +63,7 @@ fn a_failed_sync_loses_pages_that_the_cache_still_shows() {
         let durable = host.durable_image(LOG).unwrap();
         let landed = durable.chunks(512).filter(|sector| *sector == [2; 512]).count();
         assert!((1..16).contains(&landed), "{landed} of 16 sectors landed");
-        // The next process would be told that all is well.
+        // After a restart, a sync succeeds without writing the lost pages.
         host.kill();
         let io_again = host.boot();
         let again = open(&io_again, OpenOptions::WRITE).await;
@@ -75,7 +75,7 @@ fn a_failed_sync_loses_pages_that_the_cache_still_shows() {
 }
 
 #[test]
-fn a_direct_read_may_show_what_a_failed_sync_left_in_the_cache_alone() {
+fn a_direct_read_may_return_unwritten_data_after_a_failed_sync() {
     with_log(config(), |host, _, _| async move {
         let (mut cached, mut durable) = (0, 0);
         for round in 2..40 {
@@ -91,7 +91,7 @@ fn a_direct_read_may_show_what_a_failed_sync_left_in_the_cache_alone() {
             let on_device = host.durable_image(LOG).unwrap();
             cached += u32::from(found == [round; 8_192]);
             durable += u32::from(found == on_device);
-            // Another sync finds nothing to do. What is written again is durable.
+            // Syncing again writes nothing. The data becomes durable only if it is rewritten.
             file.sync_data().await.unwrap();
             assert_eq!(host.durable_image(LOG).unwrap(), on_device);
             file.write_all_at(vec![Bytes::from(found.clone())], 0).await.unwrap();
@@ -104,7 +104,7 @@ fn a_direct_read_may_show_what_a_failed_sync_left_in_the_cache_alone() {
 }
 
 #[test]
-fn a_length_outlives_a_failed_sync_in_the_journal() {
+fn a_length_change_stays_pending_after_a_failed_sync() {
     with_log(config(), |host, _, file| async move {
         write(&file, 2, 8_192..9_000).await.unwrap();
         host.inject(on(DiskOp::Sync, 0, OpFault::Eio));
@@ -143,7 +143,7 @@ fn a_failed_sync_poisons_every_handle_until_the_process_restarts() {
 }
 
 #[test]
-fn a_failed_write_is_applied_in_part_and_poisons() {
+fn a_failed_write_is_partly_applied_and_poisons_the_file() {
     with_log(config(), |host, _, file| async move {
         host.inject(on(DiskOp::Write, 1, OpFault::Eio));
         write(&file, 2, 0..10).await.unwrap();
@@ -194,7 +194,7 @@ fn a_read_can_discover_a_latent_sector() {
 }
 
 #[test]
-fn rot_is_durable_and_small() {
+fn bit_rot_permanently_flips_a_few_bits_in_one_sector() {
     with_log(config(), |host, io, file| async move {
         host.inject(Fault::BitRot { path: LOG.into(), offset: 2_000, bits: 3 });
         host.power_loss();
@@ -208,7 +208,7 @@ fn rot_is_durable_and_small() {
 }
 
 #[test]
-fn rot_met_by_a_read_is_seen_by_it() {
+fn a_read_that_triggers_bit_rot_returns_corrupt_data() {
     with_log(config(), |host, _, file| async move {
         host.inject(on(DiskOp::Read, 0, OpFault::BitRot));
         assert_ne!(read(&file, 0, 8_192).await.unwrap(), [1; 8_192]);
@@ -216,7 +216,7 @@ fn rot_met_by_a_read_is_seen_by_it() {
 }
 
 #[test]
-fn a_phantom_write_is_acknowledged_synced_and_gone() {
+fn a_phantom_write_succeeds_but_never_reaches_the_device() {
     with_log(config(), |host, io, file| async move {
         host.inject(on(DiskOp::Write, 0, OpFault::Phantom));
         write(&file, 2, 0..4_096).await.unwrap();
@@ -234,7 +234,7 @@ fn a_phantom_write_is_acknowledged_synced_and_gone() {
 }
 
 #[test]
-fn a_misdirected_write_strikes_another_place_and_leaves_its_own() {
+fn a_misdirected_write_changes_only_the_wrong_location() {
     with_log(config(), |host, _, file| async move {
         host.put_file("/victim", &[9; 4_096]);
         let path = Some("/victim".into());
@@ -250,7 +250,7 @@ fn a_misdirected_write_strikes_another_place_and_leaves_its_own() {
 }
 
 #[test]
-fn a_lying_flush_keeps_its_set_for_the_next_real_one() {
+fn a_lying_flush_leaves_its_writes_to_the_next_sync() {
     with_log(config(), |host, _, file| async move {
         host.inject(on(DiskOp::Sync, 0, OpFault::LyingFlush));
         write(&file, 2, 0..8_192).await.unwrap();
@@ -262,7 +262,7 @@ fn a_lying_flush_keeps_its_set_for_the_next_real_one() {
 }
 
 #[test]
-fn a_full_disk_refuses_growth_may_strike_inside_a_write_and_stays_full_for_a_while() {
+fn a_full_disk_rejects_growth_until_enough_space_is_free() {
     let config = SimConfig { capacity_bytes: 20_000, full_until_free_bytes: 10_000, ..config() };
     with_log(config, |host, io, file| async move {
         let space = io.disk().space(Path::new("/")).await.unwrap();
@@ -292,7 +292,7 @@ fn a_full_disk_refuses_growth_may_strike_inside_a_write_and_stays_full_for_a_whi
 }
 
 #[test]
-fn operations_stall_and_slow_down() {
+fn stall_and_slow_faults_delay_operations() {
     with_log(config(), |host, io, file| async move {
         host.inject(on(DiskOp::Sync, 0, OpFault::Stall(Duration::from_millis(300))));
         let start = io.clock().now();
@@ -310,7 +310,7 @@ fn operations_stall_and_slow_down() {
 }
 
 #[test]
-fn names_fail_with_the_number_they_were_given() {
+fn open_list_and_rename_fail_with_the_injected_errno() {
     with_log(config(), |host, io, _| async move {
         for errno in [5, 24, 13] {
             host.inject(on(DiskOp::Open, 0, OpFault::Errno(errno)));
@@ -329,7 +329,7 @@ fn names_fail_with_the_number_they_were_given() {
 }
 
 #[test]
-fn a_target_is_one_path_a_suffix_or_all() {
+fn a_target_matches_one_path_a_suffix_or_any_file() {
     let path = Path::new("/data/b0/7.seg");
     assert!(Target::Any.matches(path));
     assert!(Target::Suffix(".seg".into()).matches(path));
@@ -339,7 +339,7 @@ fn a_target_is_one_path_a_suffix_or_all() {
 }
 
 #[test]
-fn faults_by_chance_strike_about_as_often_as_told_and_always_alike() {
+fn random_faults_follow_their_rates_and_are_deterministic() {
     let struck = |seed| {
         let rates = FaultRates {
             sync_eio: 100_000,
@@ -371,7 +371,7 @@ fn faults_by_chance_strike_about_as_often_as_told_and_always_alike() {
 }
 
 #[test]
-fn drawn_rates_leave_half_of_the_classes_out_and_never_lie() {
+fn drawn_rates_enable_half_of_the_faults_but_never_lying_flushes() {
     let mut on = 0;
     for seed in 0..100 {
         let rates = FaultRates::drawn(seed);

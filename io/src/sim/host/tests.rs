@@ -40,7 +40,7 @@ async fn read_all(io: &Io, path: &str) -> Vec<u8> {
 }
 
 #[test]
-fn synced_bytes_survive_a_power_loss_and_unsynced_ones_need_luck() {
+fn a_power_loss_keeps_synced_bytes_and_may_lose_unsynced_ones() {
     run_with(1, config(0), |host| async move {
         let file = create(&host.boot()).await;
         write(&file, b"synced", 0).await;
@@ -52,7 +52,7 @@ fn synced_bytes_survive_a_power_loss_and_unsynced_ones_need_luck() {
 }
 
 #[test]
-fn a_kill_keeps_what_was_written() {
+fn unsynced_writes_survive_a_kill() {
     run_with(1, config(0), |host| async move {
         let file = create(&host.boot()).await;
         write(&file, b"never synced", 0).await;
@@ -64,7 +64,7 @@ fn a_kill_keeps_what_was_written() {
 }
 
 #[test]
-fn an_operation_of_a_dead_boot_stays_pending() {
+fn operations_on_a_handle_from_before_a_crash_never_complete() {
     run(1, |host| async move {
         let file = create(&host.boot()).await;
         host.kill();
@@ -77,7 +77,7 @@ fn an_operation_of_a_dead_boot_stays_pending() {
 }
 
 #[test]
-fn tasks_of_a_dead_boot_are_never_polled_again() {
+fn tasks_are_never_polled_after_a_crash() {
     for dead_tasks in [DeadTasks::Abort, DeadTasks::Hold] {
         let config = SimConfig { dead_tasks, ..SimConfig::default() };
         let polls = Arc::new(AtomicU64::new(0));
@@ -107,7 +107,7 @@ fn tasks_of_a_dead_boot_are_never_polled_again() {
 }
 
 #[test]
-fn a_pause_holds_tasks_and_a_resume_lets_them_go_on() {
+fn pause_suspends_tasks_until_resume() {
     run(3, |host| async move {
         let io = host.boot();
         host.pause();
@@ -120,7 +120,7 @@ fn a_pause_holds_tasks_and_a_resume_lets_them_go_on() {
 }
 
 #[test]
-fn a_lock_ends_with_its_process() {
+fn a_lock_is_released_when_its_process_is_killed() {
     run(1, |host| async move {
         let io = host.boot();
         let path = Path::new("/LOCK");
@@ -135,7 +135,7 @@ fn a_lock_ends_with_its_process() {
 }
 
 #[test]
-fn every_completion_can_be_the_last() {
+fn a_crash_can_be_scheduled_at_every_disk_operation() {
     let work = |io: Io| async move {
         let file = create(&io).await;
         write(&file, b"12345678", 0).await;
@@ -160,7 +160,7 @@ fn every_completion_can_be_the_last() {
 }
 
 #[test]
-fn a_sync_that_may_be_torn_can_be_the_last() {
+fn a_crash_can_be_scheduled_during_a_multi_sector_sync() {
     let lives = |bytes: &'static [u8], at: u64| async move {
         let config = SimConfig { survival: Survival::Permille(0), ..SimConfig::default() };
         let host = SimHost::new(1, config);
@@ -186,7 +186,7 @@ fn a_sync_that_may_be_torn_can_be_the_last() {
 }
 
 #[test]
-fn a_time_a_sync_and_a_mark_can_be_the_last() {
+fn a_crash_can_be_scheduled_at_a_time_a_sync_or_a_mark() {
     run(1, |host| async move {
         let io = host.boot();
         host.crash_at(CrashPoint::Time(Duration::from_secs(3)), CrashKind::Kill);
@@ -296,7 +296,7 @@ fn a_panicking_task_fails_its_run() {
 
 #[test]
 #[should_panic(expected = "blocked forever")]
-fn a_body_that_waits_for_nothing_fails_its_run() {
+fn a_future_that_never_completes_fails_its_run() {
     run(1, |_| std::future::pending::<()>());
 }
 
@@ -324,7 +324,7 @@ fn clocks_drift_jump_and_freeze() {
 }
 
 #[test]
-fn a_knob_keeps_its_least_value_and_a_mutant_its_name() {
+fn knobs_respect_their_minimum_and_mutants_are_enabled_by_name() {
     let mutants = std::collections::BTreeSet::from(["skip_sync".to_owned()]);
     let config = SimConfig { knobs: crate::sim::Seeded::On, mutants, ..SimConfig::default() };
     let mut odd = 0;
@@ -388,7 +388,7 @@ fn sockets_in_memory_carry_bytes_and_close_with_their_process() {
 }
 
 #[test]
-fn a_dedicated_task_stalls_where_the_host_says_so() {
+fn a_dedicated_task_stalls_only_if_configured() {
     let took = |stall_one_in| {
         let config = SimConfig { dedicated_stall_one_in: stall_one_in, ..SimConfig::default() };
         run_with(1, config, |host| async move {
@@ -407,7 +407,7 @@ fn a_dedicated_task_stalls_where_the_host_says_so() {
 }
 
 #[test]
-fn a_hand_on_the_disk_leaves_what_is_unsynced_alone() {
+fn overwriting_durable_bytes_preserves_unsynced_writes() {
     run_with(1, config(0), |host| async move {
         let io = host.boot();
         let file = create(&io).await;

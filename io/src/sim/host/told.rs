@@ -7,29 +7,29 @@ use super::super::task::TaskCount;
 use super::SimHost;
 use crate::Site;
 
-/// What the machine told.
+/// Trace and statistics.
 impl SimHost {
-    /// Hits of all marks, over all boots.
+    /// Returns the hit count of each coverage mark, over all boots.
     pub fn marks(&self) -> BTreeMap<Site, u64> {
         self.shared.probe.marks()
     }
 
-    /// Hits of one mark.
+    /// Returns the hit count of one coverage mark.
     pub fn mark_hits(&self, name: &'static str) -> u64 {
         self.marks().get(&Site::new(name)).copied().unwrap_or(0)
     }
 
-    /// xxh3-128 of all events so far. Equal for equal seeds, configurations and bodies.
+    /// Returns the xxh3-128 hash of all trace events so far. The same seed, configuration and test give the same hash.
     pub fn trace_hash(&self) -> u128 {
         self.shared.probe.trace_hash()
     }
 
-    /// Events so far.
+    /// Returns the number of trace events so far.
     pub fn event_count(&self) -> u64 {
         self.shared.probe.event_count()
     }
 
-    /// The last lines, as many as [`SimConfig::trace_lines`](crate::sim::SimConfig::trace_lines) keeps.
+    /// Returns the most recent trace lines, up to [`SimConfig::trace_lines`](crate::sim::SimConfig::trace_lines).
     pub fn trace_lines(&self) -> Vec<TraceLine> {
         self.shared.probe.lines()
     }
@@ -39,22 +39,22 @@ impl SimHost {
         self.shared.probe.record(self.shared.clock.world_ns() / 1_000, kind, fields);
     }
 
-    /// Tasks by role.
+    /// Returns the task counts for each role.
     pub fn task_counts(&self) -> BTreeMap<&'static str, TaskCount> {
         self.shared.tasks().counts()
     }
 
-    /// Disk operations completed, over all boots.
+    /// Returns the number of completed disk operations, over all boots.
     pub fn completions(&self) -> u64 {
         self.shared.disk().completions()
     }
 
-    /// Files open in the running boot.
+    /// Returns the number of open file handles in the running boot.
     pub fn open_handles(&self) -> u64 {
         self.shared.disk().open_handles()
     }
 
-    /// How often each class of fault struck.
+    /// Returns how often each kind of fault has occurred.
     pub fn faults_struck(&self) -> BTreeMap<&'static str, u64> {
         self.shared.disk().struck().clone()
     }

@@ -6,14 +6,13 @@ use super::super::image::{Image, PAGE, PAGE_BYTES};
 use super::super::num::{to_u64, to_usize};
 use super::Inode;
 
-/// Unit of unreadable places: a kernel reads whole pages, so one bad sector takes its page with it.
+/// The size of an unreadable region. The kernel reads whole pages, so one bad sector makes its page unreadable.
 const BAD_BYTES: u64 = PAGE_BYTES;
-/// How many unwritten sectors are looked at for garbage, per file.
+/// The maximum number of unwritten sectors per file that are candidates for garbage.
 const MAX_UNWRITTEN: usize = 256;
 
-/// Damage.
 impl Inode {
-    /// Flips one bit of the device's copy; seen once the cache drops the page.
+    /// Flips one bit on the device. The change becomes visible when the page is evicted.
     pub(crate) fn flip_bit(&mut self, offset: u64, bit: u8) -> bool {
         if offset >= self.durable.len() {
             return false;
@@ -25,7 +24,7 @@ impl Inode {
         true
     }
 
-    /// Writes to the device behind the cache's back, as a misdirected write of another place does.
+    /// Writes to the device without updating the cache, as a misdirected write does.
     pub(crate) fn strike(&mut self, offset: u64, data: &[u8]) {
         let there = to_usize(self.durable.len().saturating_sub(offset)).min(data.len());
         if let Some(data) = data.get(..there) {
@@ -34,7 +33,7 @@ impl Inode {
         }
     }
 
-    /// Makes the page around `offset` unreadable until all of it is written again. What it held is gone.
+    /// Destroys the contents of the page at `offset`, and makes it unreadable until it is fully rewritten.
     pub(crate) fn spoil(&mut self, offset: u64) {
         let page = offset / BAD_BYTES;
         self.strike(page * BAD_BYTES, &[0x5a; PAGE]);
@@ -45,7 +44,7 @@ impl Inode {
         !self.bad.is_empty()
     }
 
-    /// Where the first unreadable byte of a range is.
+    /// Returns the offset of the first unreadable byte in a range.
     pub(crate) fn first_bad(&self, offset: u64, len: u64) -> Option<u64> {
         if self.bad.is_empty() || len == 0 {
             return None;
@@ -54,7 +53,7 @@ impl Inode {
         first.map(|place| offset.max(place * BAD_BYTES))
     }
 
-    /// Whether a write to `range` covers only a part of an unreadable page: that has to be read first.
+    /// Returns whether a write to `range` partly covers an unreadable page, which the kernel would have to read first.
     pub(crate) fn needs_unreadable(&self, range: &Range<u64>) -> bool {
         let edges = [range.start, range.end.saturating_sub(1)];
         !range.is_empty()
@@ -65,7 +64,7 @@ impl Inode {
             })
     }
 
-    /// Rewriting all of a bad place makes the device give it another one.
+    /// Makes the bad pages that `range` fully covers readable again, as a device does by remapping them.
     pub(super) fn heal(&mut self, range: Range<u64>) {
         if !self.bad.is_empty() {
             self.bad.retain(|place| {
@@ -75,7 +74,7 @@ impl Inode {
         }
     }
 
-    /// Ranges that were allocated and hold no written page on the device.
+    /// Returns the numbers of the sectors in pages that were allocated but never written to the device.
     pub(crate) fn unwritten_sectors(&self, sector_bytes: u32) -> Vec<u64> {
         let size = u64::from(sector_bytes);
         let mut found = Vec::new();
@@ -101,7 +100,7 @@ impl Inode {
         self.evict(offset, u64::from(sector_bytes));
     }
 
-    /// A file that holds `bytes`, durable and visible; for images brought from elsewhere.
+    /// Replaces both the cached and the durable contents with `bytes`.
     pub(crate) fn replace(&mut self, bytes: &[u8]) {
         let mut image = Image::default();
         image.set_len(to_u64(bytes.len()));
@@ -114,7 +113,7 @@ impl Inode {
         self.unsynced.clear();
     }
 
-    /// Cuts or extends the file on the device and in the cache, as a hand with another tool would.
+    /// Truncates or extends the file on the device and in the cache, as an external tool would.
     pub(crate) fn cut(&mut self, len: u64) {
         let mut bytes = self.durable.to_vec();
         bytes.resize(to_usize(len), 0);

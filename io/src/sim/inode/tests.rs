@@ -35,7 +35,7 @@ fn is_zero_beyond(image: &Image) -> bool {
 
 proptest! {
     #[test]
-    fn the_device_catches_up_with_the_cache_and_nothing_lies_beyond_the_end(
+    fn device_and_cache_converge_and_bytes_past_the_end_stay_zero(
         steps in vec(step(), 1..40),
     ) {
         let mut file = Inode::new(1);
