@@ -234,6 +234,9 @@ pub const JOIN_PATIENCE: Duration = Duration::from_secs(10 * 60);
 /// Timeout for a change of the node table.
 pub const AMEND_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// A drain or removal waits this long for an arriving node to become active, and is then refused.
+pub const ARRIVAL_WAIT: Duration = Duration::from_secs(5);
+
 /// Polling interval while waiting for a change of the node table.
 pub const AMEND_AGAIN: Duration = Duration::from_millis(20);
 

@@ -15,7 +15,8 @@ use super::plan::repeated;
 use super::table::{AmendError, Amendment, NodeState, Row, Table};
 use super::welcome::Welcome;
 use crate::limits::{
-    AMEND_AGAIN, AMEND_TIMEOUT, CALL_TIMEOUT, JOIN_PATIENCE, LEADER_WAIT, RECONCILE_LOOK,
+    AMEND_AGAIN, AMEND_TIMEOUT, ARRIVAL_WAIT, CALL_TIMEOUT, JOIN_PATIENCE, LEADER_WAIT,
+    RECONCILE_LOOK,
 };
 use crate::message::rpc::Content;
 use crate::node::{Node, Shared};
@@ -127,8 +128,23 @@ impl Node {
         self.shared.amend(Amendment::Pause(false)).await.map(drop)
     }
 
+    /// Sets the state of a node. A new or returning node serves clients shortly before the table lists it as active, so this
+    /// waits for such a node instead of reporting too few nodes.
     async fn set(&self, node: NodeId, state: NodeState) -> Result<(), AmendError> {
-        self.shared.amend(Amendment::Set { node: node.0, state }).await.map(drop)
+        let (shared, clock) = (&self.shared, self.shared.io.clock());
+        let is_up = |row: &Row| shared.peers().get(&row.node()).is_some_and(|peer| peer.is_up);
+        let is_arriving = |row: &Row| {
+            row.state == NodeState::Joining || (row.state == NodeState::Gone && is_up(row))
+        };
+        let deadline = clock.now() + ARRIVAL_WAIT;
+        loop {
+            let may_wait =
+                clock.now() < deadline && shared.layout().table.rows.iter().any(is_arriving);
+            match shared.amend(Amendment::Set { node: node.0, state }).await {
+                Err(AmendError::TooFew { .. }) if may_wait => shared.io.sleep(RECONCILE_LOOK).await,
+                outcome => return outcome.map(drop),
+            }
+        }
     }
 }
 
