@@ -56,7 +56,7 @@ fn run_each<'a>(
 /// Returns the names of all fuzz targets.
 pub(crate) fn targets(root: &Path) -> Result<Vec<String>, Failure> {
     let all = shell::output(root, "cargo", &["fuzz", "list", "--fuzz-dir", "fuzz"])
-        .map_err(|_| Failure::Missing { install: "cargo install cargo-fuzz" })?;
+        .map_err(|_| Failure::Missing { install: "cargo install --locked cargo-fuzz" })?;
     Ok(all.lines().map(ToOwned::to_owned).collect())
 }
 
