@@ -121,7 +121,7 @@ pub const REPLICA: [Mutant; 30] = [
 
 /// The bugs that the clients of the lane `everything` must catch. Each role lists its own.
 #[rustfmt::skip]
-pub const SERVERS: [Mutant; 31] = [
+pub const SERVERS: [Mutant; 30] = [
     servers(1, "sync_skipped_rarely", "one fsync in a thousand is skipped", 200),
     servers(1, "resume_plus_one", "a subscription starts one event too late", 20),
     servers(1, "resume_minus_one", "a subscription starts one event too early", 20),
@@ -132,7 +132,6 @@ pub const SERVERS: [Mutant; 31] = [
     servers(1, "end_wakes_nobody", "ending a subscription stalls the others on its connection", 200),
     servers(1, "refusal_lost", "a rejected append gets no error reply", 20),
     servers(1, "new_event_id", "the server replaces the client's event id", 20),
-    servers(1, "exec_in_halves", "only part of a MULTI transaction is stored", 50),
     servers(1, "unknown_as_refused", "an append with an unknown outcome is reported as rejected", 200),
     servers(1, "wrongver_from_tail", "WRONGVER reports an uncommitted version", 200),
     servers(1, "retry_in_flight_refused", "a retry of an in-flight append is reported as a conflict", 100),

@@ -268,6 +268,3 @@ fn value(frame: BytesFrame) -> Option<Value> {
         _ => return None,
     })
 }
-
-#[cfg(test)]
-mod tests;

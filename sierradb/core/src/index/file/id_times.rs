@@ -14,7 +14,7 @@ const MAX_INTERVALS: usize = 8;
 
 /// Inclusive intervals of milliseconds, sorted and disjoint.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct IdTimes(SmallVec<[(u64, u64); MAX_INTERVALS + 1]>);
+pub(crate) struct IdTimes(pub(super) SmallVec<[(u64, u64); MAX_INTERVALS + 1]>);
 
 impl IdTimes {
     /// Returns intervals that cover all times, for use when the ids are unknown.
@@ -52,11 +52,6 @@ impl IdTimes {
         }
         let mut end = || take(bytes).map(u64::from_le_bytes);
         (0..count).map(|_| end().zip(end())).collect::<Option<_>>().map(Self)
-    }
-
-    /// Drops the last interval. Used only by a deliberate bug.
-    pub(crate) fn forget_latest(&mut self) {
-        self.0.pop();
     }
 
     fn has(&self, time: u64) -> bool {

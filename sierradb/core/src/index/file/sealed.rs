@@ -93,7 +93,7 @@ impl SealedIndex {
         let mut index = Self::open_on(io.disk(), path, expect, cache).await?;
         index.pages.bugs = Bugs::of(io);
         if mutant!(io, id_time_too_narrow) {
-            index.footer.id_times.forget_latest();
+            index.footer.id_times.0.pop();
         }
         Ok(index)
     }

@@ -23,6 +23,8 @@ mod import;
 mod ping;
 mod server_info;
 mod settle;
+#[cfg(test)]
+mod tests;
 mod time;
 mod verdict;
 

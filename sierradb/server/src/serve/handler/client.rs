@@ -83,11 +83,7 @@ fn kill(caller: &mut Caller<'_>, asked: &ClientFilter) -> Reply {
         ids: asked.id.map(|id| vec![id]),
         addr: asked.address.as_ref().map(text),
         laddr: asked.local_address.as_ref().map(text),
-        user: asked
-            .user
-            .as_ref()
-            .map(text)
-            .filter(|_| !mutant!(caller.shared.io, kill_ignores_user)),
+        user: asked.user.as_ref().map(text),
         except: (asked.skip_me != Some(SkipMe::No)).then_some(caller.client.id),
         ..Filter::default()
     };

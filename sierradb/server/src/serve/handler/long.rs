@@ -70,3 +70,46 @@ pub(super) fn finish(meter: Meter, reply: Reply) -> Reply {
         other => other,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::task::{Context, Poll, Waker};
+
+    use sierradb_net::limits::OWN_OUTPUT_BYTES;
+
+    use super::*;
+
+    /// A read whose reply is the given number of zero bytes.
+    struct Zeros(usize);
+
+    impl LongRead for Zeros {
+        async fn read(&self, meter: &mut Meter) -> Reply {
+            Reply::Encoded(BytesMut::zeroed(if meter.allows(self.0) { self.0 } else { 0 }))
+        }
+    }
+
+    fn poll(future: &mut Fut<'static, Reply>) -> Poll<Reply> {
+        future.as_mut().poll(&mut Context::from_waker(Waker::noop()))
+    }
+
+    #[test]
+    fn long_reply_is_postponed_until_memory_is_available() {
+        let budget = OutputBudget::new(4 << 20);
+        let read =
+            |bytes| -> Fut<'static, Reply> { Box::pin(measured(budget.clone(), Zeros(bytes))) };
+        let Poll::Ready(Reply::Long(first)) = poll(&mut read(1 << 20)) else { panic!("no reply") };
+        assert_eq!(first.bytes.len(), 1 << 20);
+        assert!(matches!(poll(&mut read(OWN_OUTPUT_BYTES)), Poll::Ready(Reply::Encoded(_))));
+        let mut waits = [0; 2].map(|_| {
+            let Poll::Ready(Reply::Postponed(again)) = poll(&mut read(3 << 19)) else {
+                panic!("there was memory for it")
+            };
+            again.0
+        });
+        let Poll::Ready(Reply::Long(second)) = poll(&mut waits[0]) else { panic!("its turn") };
+        assert!(poll(&mut waits[1]).is_pending());
+        drop((first, second));
+        assert!(matches!(poll(&mut waits[1]), Poll::Ready(Reply::Long(_))));
+        assert_eq!(budget.used_bytes(), 0);
+    }
+}

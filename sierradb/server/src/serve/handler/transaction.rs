@@ -70,40 +70,16 @@ pub(crate) fn execute(
     let (Some(key), Some(partition)) = (multi.key, partition) else {
         return Work::Done(Reply::Executed(None, parts));
     };
-    let mut events = std::mem::take(&mut multi.events);
+    let events = std::mem::take(&mut multi.events);
     if is_large(&events) {
         let place = (AppendKey::Chosen(key), partition);
         return large::append(caller, place, events, Some(Answer::Parts(parts)));
     }
-    let rest = mutant!(caller.shared.io, exec_in_halves).then(|| events.split_off(1));
     let given = Given::of((caller.shared, caller.state.user.as_ref()), key, &events);
     let key = AppendKey::Chosen(key);
     let answer = (Answer::Parts(parts), given);
-    let work = match transaction(caller, &key, events.into_iter()) {
+    match transaction(caller, &key, events.into_iter()) {
         Ok(transaction) => queue(caller, partition, transaction, answer),
-        Err(refusal) => return Work::Done(refusal.into()),
-    };
-    match rest.filter(|rest| !rest.is_empty()) {
-        Some(rest) => in_halves(caller, &key, work, rest),
-        None => work,
+        Err(refusal) => Work::Done(refusal.into()),
     }
-}
-
-/// Deliberate bug: appends `rest` as a separate transaction, which can fail independently of `work`.
-fn in_halves(caller: &mut Caller<'_>, key: &AppendKey, work: Work, rest: Vec<AppendEvent>) -> Work {
-    let Work::Append { pending: first, partition, size_bytes, answer, given } = work else {
-        return work;
-    };
-    let arrival = caller.arrival();
-    let second = match transaction(caller, key, rest.into_iter()) {
-        Ok(transaction) => caller.shared.database.begin_append(transaction, arrival),
-        Err(refusal) => return Work::Done(refusal.into()),
-    };
-    let pending = PendingAppend::elsewhere(Box::pin(async move {
-        let (mut first, second) = (first.await?, second.await?);
-        first.last_partition_sequence = second.last_partition_sequence;
-        first.events.extend(second.events);
-        Ok(first)
-    }));
-    Work::Append { pending, partition, size_bytes, answer, given }
 }

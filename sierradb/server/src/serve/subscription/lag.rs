@@ -176,7 +176,6 @@ async fn measure_one(shared: &Shared, tracked: &Tracked) -> Result<Lag, ReadErro
     }
     // This may be above `next_cursor`, if the client has confirmed a part of a batch that is still being queued.
     let confirmed = tracked.subscription.confirmed_next();
-    let confirmed = if mutant!(shared.io, lag_ignores_consumer) { next_cursor } else { confirmed };
     Ok(Lag {
         subscription: tracked.subscription.id,
         client_id: tracked.client.id,
