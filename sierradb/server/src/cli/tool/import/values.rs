@@ -150,10 +150,12 @@ impl Open {
                 b'}' | b']' if self.depth <= 1 => return Some(end),
                 b'}' | b']' => self.depth -= 1,
                 b'\n' => {
-                    if end >= self.next_try && !may_go_on(text.get(..end).unwrap_or_default()) {
-                        return Some(end - 1);
+                    if end >= self.next_try {
+                        if !may_go_on(text.get(..end).unwrap_or_default()) {
+                            return Some(end - 1);
+                        }
+                        self.next_try = end * 2;
                     }
-                    self.next_try = self.next_try.max(end * 2);
                     *line += 1;
                 }
                 _ => {}
@@ -216,7 +218,7 @@ mod tests {
     #[test]
     fn a_missing_brace_or_quote_does_not_consume_the_rest_of_the_file() {
         let rest = "{\"stream_id\":\"s\"}\n".repeat(1_000);
-        for broken in [r#"{"a":{"b":1}"#, r#"{"a":"b}"#] {
+        for broken in [r#"{"a":{"b":1}"#, r#"{"a":"b}"#, "{\n\"a\":1,\n\"b\":2,\n\"c\":3"] {
             let mut values = Values::new();
             values.text.extend_from_slice(format!("{broken}\n{rest}").as_bytes());
             let first = values.next(false).unwrap().unwrap();
