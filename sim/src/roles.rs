@@ -28,6 +28,7 @@ use sierradb_io::Prng;
 use xxhash_rust::xxh3::xxh3_64;
 
 pub use self::link::{Link, words};
+pub use self::monitor::run_script;
 pub use self::seat::{Halted, Seat};
 use crate::mutants::Mutant;
 use crate::spec::RunSpec;

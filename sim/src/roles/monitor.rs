@@ -2,8 +2,8 @@
 //! where a fault has caused them, and nowhere else.
 //!
 //! One actor [polls](watch) the servers of the run during the faults, and [inspects](inspection) them exactly at the end.
-//! Other clients keep most counters of those servers from being predictable, so a second actor runs a server of its own in a
-//! [sandbox], where it knows every figure. It also checks the [validation] of drawn settings.
+//! A second actor runs a private server in a [sandbox], where it can predict the exact effects of disk faults, restarts and
+//! scrubs. Reports that do not depend on faults are tested by the scripts in `sim/tests/scripts`.
 
 mod compare;
 mod figures;
@@ -12,15 +12,14 @@ mod http;
 mod inspection;
 mod layout;
 mod sandbox;
-mod settings;
 mod tools;
-mod validation;
 mod watch;
 
 use serde::{Deserialize, Serialize};
 use sierradb_io::Prng;
 
 use self::compare::pick;
+pub use self::sandbox::run_script;
 use self::sandbox::{ACTIONS, Action, Sandbox};
 use self::watch::Watch;
 use super::{Script, Seat, Timed, table, words};
@@ -31,10 +30,8 @@ use crate::violation::Checked;
 #[rustfmt::skip]
 pub(super) const BUGS: &[Mutant] = &[
     server("streams_counted_per_segment", "DBSIZE counts a stream once for each segment that has its events", 40),
-    server("lag_ignores_consumer", "the consumer lag leaves out events that were sent but not confirmed", 30),
     server("dead_leader_counts", "a node that cannot reach a leader still reports it, and is ready", 200),
     server("wait_ignores_down_node", "`cluster wait` succeeds although a node is down", 80),
-    server("kill_ignores_user", "CLIENT KILL ignores the filter USER", 250),
     server("scrub_forgets_position", "a periodic scrub starts again from the first segment after a restart", 250),
     server("request_log_drops_errors", "the request log leaves out requests that were rejected", 30),
     server("accept_ignored", "a scrape is answered in OpenMetrics whatever the client accepts", 20),
@@ -48,16 +45,11 @@ pub enum Step {
     Poll(u64),
     /// Inspects all servers of the run at its end, and again after stopping this many.
     Inspect(u64, u64),
-    /// Loads some configurations.
-    Validate(u64),
     /// Starts the sandbox.
     StartSandbox(u64),
     /// Does something in the sandbox.
     Sandbox(Action, u64),
 }
-
-/// The number of configurations that one step loads.
-const CONFIGURATIONS: u64 = 32;
 
 pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
     let extra = &mut spec.settings.extra;
@@ -78,7 +70,7 @@ pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
         ACTIONS.iter().filter(|(action, _)| *action == Action::Append || draw.chance(2, 3));
     let actions: Vec<Action> =
         enabled.flat_map(|(action, weight)| vec![*action; *weight]).collect();
-    let mut steps = vec![Step::Validate(draw.next_u64()), Step::StartSandbox(draw.next_u64())];
+    let mut steps = vec![Step::StartSandbox(draw.next_u64())];
     steps.extend(
         (0..draw.between(15, 50)).map(|_| Step::Sandbox(pick(draw, &actions), draw.next_u64())),
     );
@@ -93,10 +85,6 @@ pub(super) async fn play(seat: &Seat, script: &[Timed<Step>]) -> Checked {
         match (step, &mut sandbox) {
             (Step::Poll(seed), _) => watch.poll(seat, &mut Prng::new(*seed)).await?,
             (Step::Inspect(seed, stops), _) => return inspection::run(seat, *seed, *stops).await,
-            (Step::Validate(seed), _) => {
-                let mut draw = Prng::new(*seed);
-                (0..CONFIGURATIONS).try_for_each(|_| validation::check(&mut draw))?;
-            }
             (Step::StartSandbox(seed), _) => {
                 sandbox = Some(Sandbox::start(&seat.host, *seed).await?)
             }

@@ -10,6 +10,8 @@ mod full;
 mod mutants;
 mod recover;
 mod replica;
+mod reports;
 mod seeds;
+mod settings;
 mod small_disks;
 mod start;

@@ -47,13 +47,8 @@ pub(super) fn json_of(value: &Value) -> Json {
             };
             Json::Object(entries.iter().map(entry).collect())
         }
-        Value::Error { code, text } => error(&format!("{code} {text}")),
+        Value::Error { code, text } => json!({ "error": format!("{code} {text}") }),
     }
-}
-
-/// An error reply with this code and text.
-pub(super) fn error(line: &str) -> Json {
-    json!({ "error": line })
 }
 
 /// The code of an error reply.
@@ -91,9 +86,4 @@ pub(super) fn extend(object: &mut Json, more: Json) {
 /// One of the choices, of which there must be at least one.
 pub(super) fn pick<T: Clone>(draw: &mut Prng, choices: &[T]) -> T {
     draw.pick(choices).cloned().expect("a choice has items")
-}
-
-/// Whether `name` matches a glob whose only special character is a final `*`.
-pub(super) fn matches_prefix_glob(glob: &str, name: &str) -> bool {
-    glob.strip_suffix('*').map_or(glob == name, |prefix| name.starts_with(prefix))
 }

@@ -10,7 +10,7 @@ use crate::violation::{Checked, Violation};
 const METRICS_PAGE: &str = include_str!("../../../../sierradb/docs/reference/metrics.md");
 
 /// The sections of `INFO all`, in order.
-pub(super) const SECTIONS: [&str; 19] = [
+const SECTIONS: [&str; 19] = [
     "server",
     "clients",
     "memory",
@@ -163,13 +163,6 @@ impl Figures {
         parsed.ok_or_else(|| violation("figure/missing", format!("{name} is {:?}", self.get(name))))
     }
 
-    /// A number of seconds that must be present, in microseconds.
-    pub(super) fn micros(&self, name: &str) -> Result<u64, Violation> {
-        let seconds = self.get(name).and_then(|value| value.parse::<f64>().ok());
-        let parsed = seconds.and_then(|seconds| format!("{:.0}", seconds * 1e6).parse().ok());
-        parsed.ok_or_else(|| violation("figure/missing", format!("{name} is {:?}", self.get(name))))
-    }
-
     /// The values whose names start with `prefix`, by the rest of their names.
     pub(super) fn below(&self, prefix: &str) -> BTreeMap<&str, &str> {
         let from = self.values.range(prefix.to_owned()..);
@@ -253,7 +246,7 @@ fn code_of(name: &str) -> String {
 }
 
 /// A quotient with three decimals, as `INFO` shows it.
-pub(super) fn ratio(part: u64, whole: u64) -> String {
+fn ratio(part: u64, whole: u64) -> String {
     let thousandths = part * 1_000 / whole.max(1);
     format!("{}.{:03}", thousandths / 1_000, thousandths % 1_000)
 }

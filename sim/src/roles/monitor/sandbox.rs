@@ -1,19 +1,16 @@
 //! A single-node server that only this role uses, on a machine with in-memory sockets and a [manual clock](clock).
 //!
-//! Nothing happens there unless a step causes it, so the [model](model) knows every counter, duration and log line exactly.
-//! After about every other step, [`verify`] compares all of `INFO` and `/metrics` with the model and with the disk.
+//! Nothing happens there unless a step causes it, so every duration and journal line is predictable. After about every
+//! other step, [`verify`] compares `INFO` and `/metrics` with the disk and with the injected faults.
 
-mod catalog;
 mod clients;
 mod clock;
 mod connection;
-mod diagnostics;
 mod health;
 mod journal;
 mod lifecycle;
-mod model;
+mod script;
 mod scrub;
-mod subscriptions;
 mod traffic;
 mod verify;
 
@@ -21,14 +18,14 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use sierradb_io::sim::SimHost;
-use sierradb_io::{Io, Listener, Prng};
+use sierradb_io::{Io, Prng};
 use sierradb_server::Server;
 
 use self::clock::{ManualClock, SECOND};
 use self::connection::Connection;
 use self::journal::RequestLog;
 use self::lifecycle::Setup;
-use self::model::Process;
+pub use self::script::run_script;
 use super::compare::{ensure, pick};
 use super::holdings::Holdings;
 use crate::violation::Checked;
@@ -54,23 +51,10 @@ pub enum Action {
     BlockingRead,
     BadRequest,
     Flood,
-    Identify,
-    ListClients,
-    KillClients,
-    MuteReplies,
+    Administer,
     Crowd,
-    Deny,
-    Subscribe,
-    Acknowledge,
-    StalledConsumer,
+    FailLogin,
     Wait,
-    Tune,
-    QuerySlowLog,
-    QueryLatency,
-    QueryConfig,
-    QueryServer,
-    QueryCatalog,
-    QueryCluster,
     RequestHttp,
     RunTools,
     FillDisk,
@@ -84,13 +68,11 @@ pub enum Action {
 
 /// The actions, each with its weight.
 #[rustfmt::skip]
-pub(super) const ACTIONS: [(Action, usize); 34] = {
+pub(super) const ACTIONS: [(Action, usize); 21] = {
     use Action::*;
     [
         (Append, 8), (FillSegment, 3), (SlowAppend, 5), (Read, 4), (Transaction, 2), (BlockingRead, 2), (BadRequest, 2),
-        (Flood, 1), (Identify, 4), (ListClients, 3), (KillClients, 3), (MuteReplies, 1), (Crowd, 1), (Deny, 2),
-        (Subscribe, 5), (Acknowledge, 4), (StalledConsumer, 1), (Wait, 5), (Tune, 5), (QuerySlowLog, 3), (QueryLatency, 3),
-        (QueryConfig, 1), (QueryServer, 2), (QueryCatalog, 2), (QueryCluster, 1), (RequestHttp, 2), (RunTools, 1),
+        (Flood, 1), (Administer, 2), (Crowd, 1), (FailLogin, 1), (Wait, 5), (RequestHttp, 2), (RunTools, 1),
         (FillDisk, 1), (FailDisk, 1), (StallDisk, 1), (Scrub, 2), (PeriodicScrub, 1), (Restart, 1), (Conflict, 1),
     ]
 };
@@ -101,8 +83,6 @@ pub(super) struct Sandbox {
     io: Io,
     setup: Setup,
     server: Option<Server>,
-    /// The port on which the server's traces arrive.
-    collector: Option<Box<dyn Listener>>,
     process: Process,
     connections: BTreeMap<u64, Connection>,
     holdings: Holdings,
@@ -111,10 +91,31 @@ pub(super) struct Sandbox {
     events: Vec<serde_json::Value>,
     /// The `run_id`, `database_id` and `peer_id` of the running process.
     identity: [String; 3],
-    /// How often the connections were read.
-    round: u64,
     /// The requests that were sent, until the role records them.
     pub(super) sent: Vec<String>,
+}
+
+/// The model of one server process. A restart resets it.
+#[derive(Debug, Default)]
+struct Process {
+    started_us: u64,
+    started_wall_us: u64,
+    /// The number of accepted connections, which is also the id of the latest one.
+    accepted: u64,
+    /// The connections that were refused since the last sample.
+    refused: u64,
+    /// The ids of the connections that tools made.
+    tool_ids: Vec<u64>,
+    /// The monotonic and the wall clock when the server last sampled itself, which it does once a second.
+    sampled_us: (u64, u64),
+    /// The number of stored appends. Each one needs its own fsync, because they never overlap.
+    appends: u64,
+    /// The number of buckets that refuse appends.
+    refusing: u64,
+    /// The bucket, segment and offset of the corrupt frame that the server has found.
+    damaged: Option<(u16, u64, u64)>,
+    scrub_passes: u64,
+    scrub_bytes: u64,
 }
 
 /// Lets all tasks run until they wait, which they do before the simulated time advances.
@@ -147,23 +148,10 @@ impl Sandbox {
             Action::BlockingRead => self.blocking_read(draw).await,
             Action::BadRequest => self.bad_request(draw).await,
             Action::Flood => self.flood(draw).await,
-            Action::Identify => self.identify(draw).await,
-            Action::ListClients => self.list_clients(draw).await,
-            Action::KillClients => self.kill_clients(draw).await,
-            Action::MuteReplies => self.mute_replies(draw).await,
+            Action::Administer => self.administer().await,
             Action::Crowd => self.crowd(draw).await,
-            Action::Deny => self.deny(draw).await,
-            Action::Subscribe => self.subscribe(draw).await,
-            Action::Acknowledge => self.acknowledge(draw).await,
-            Action::StalledConsumer => self.stalled_consumer(draw).await,
+            Action::FailLogin => self.fail_login().await,
             Action::Wait => self.wait(draw).await,
-            Action::Tune => self.tune(draw).await,
-            Action::QuerySlowLog => self.query_slow_log(draw).await,
-            Action::QueryLatency => self.query_latency(draw).await,
-            Action::QueryConfig => self.query_config(draw).await,
-            Action::QueryServer => self.query_server(draw).await,
-            Action::QueryCatalog => self.query_catalog(draw).await,
-            Action::QueryCluster => self.query_cluster(draw).await,
             Action::RequestHttp => self.request_http(draw).await,
             Action::RunTools => self.run_tools(draw).await,
             Action::FillDisk => self.fill_disk(draw).await,
@@ -196,7 +184,6 @@ impl Sandbox {
     /// Runs the final checks and stops the server.
     pub(super) async fn end(mut self, draw: &mut Prng) -> Checked {
         self.verify(draw).await?;
-        self.query_slow_log(draw).await?;
         self.stop(true).await
     }
 }

@@ -12,10 +12,7 @@ use super::connection::take_arrived;
 use super::lifecycle::{MIN_FREE_BYTES, SEGMENT_BYTES};
 use super::traffic::{Append, any_stream};
 use super::{CONTROL, PORT, Sandbox, settle};
-use crate::roles::monitor::compare::{
-    ensure, error_code, field, number, pick, same, text, violation,
-};
-use crate::roles::monitor::figures::Figures;
+use crate::roles::monitor::compare::{ensure, error_code, field, number, pick, same, violation};
 use crate::roles::monitor::http::{self, HTTP_PORT, Message};
 use crate::roles::monitor::tools::{self, Exit, FAILED};
 use crate::violation::{Checked, Violation};
@@ -31,6 +28,12 @@ const STALL_MS: u64 = 500;
 const EXPIRY_US: u64 = 250 * MILLI;
 
 impl Sandbox {
+    /// Injects `fault` into the next operation `op` on a segment file.
+    pub(super) fn fault_next(&self, op: DiskOp, fault: OpFault) {
+        let target = Target::Suffix(".seg".to_owned());
+        self.host.inject(Fault::On { op, target, after: 0, fault });
+    }
+
     /// Sends an HTTP request, which must be answered without any time passing.
     pub(super) async fn http(&self, request: &str, headers: &str) -> Result<Message, Violation> {
         let exchange = http::exchange(self.dial(HTTP_PORT).await?, request, headers);
@@ -73,27 +76,20 @@ impl Sandbox {
         same("http/response", "the status for a long head", response.status(), status)
     }
 
-    /// Runs a tool that makes one connection. Its requests are not modelled, so the counters are reset afterwards.
+    /// Runs a tool that makes one connection. The check of the request log skips its requests.
     async fn tool(&mut self, line: &str, http_address: Option<&str>) -> Result<Exit, Violation> {
-        if self.process.tuning.slower_than_us == 0 {
-            self.process.tuning.slower_than_us = 1;
-            self.expect(CONTROL, "CONFIG SET slowlog-log-slower-than 1", json!("OK")).await?;
-        }
         self.make_room().await;
         let line = format!("{line} --server 127.0.0.1:{PORT}");
         let exit = within_ms(1_000, Box::pin(tools::run(&self.io, &line, http_address))).await;
         self.process.accepted += 1;
         self.process.tool_ids.push(self.process.accepted);
-        let [_, denied_commands, _] = &mut self.process.denied;
-        *denied_commands += u64::from(line.contains("mute"));
         settle().await;
-        self.reset_counters().await?;
         exit.ok_or_else(|| violation("tool/hangs", format!("`{line}` does not end")))
     }
 
     /// Checks `/readyz` and all forms of `ping` against the number of buckets that refuse appends.
     async fn check_readiness(&mut self) -> Checked {
-        let info = Figures::of_info(text(&self.ask(CONTROL, "INFO persistence").await?))?;
+        let info = self.info("persistence").await?;
         let cause = info.get("persistence.append_refusing_cause").unwrap_or_default();
         let (status, code, message) = match self.process.refusing {
             0 => ("200", 0, String::new()),
@@ -193,7 +189,9 @@ impl Sandbox {
             })?;
         }
         self.verify(draw).await?;
-        self.query_cluster(draw).await?;
+        let status = self.ask(CONTROL, "ECLUSTER STATUS").await?;
+        let found = ["ready", "without_leader", "quarantined"].map(|name| field(&status, name));
+        same("cluster/status", "the status", json!(found), json!([buckets.is_empty(), 0, 0]))?;
         self.check_readiness().await?;
         Ok(last)
     }
@@ -206,7 +204,7 @@ impl Sandbox {
             self.host.inject(Fault::Fill { free_bytes });
             self.advance(SECOND).await?;
             self.refused_append(draw, stream, &["MISCONF"]).await?;
-            let info = Figures::of_info(text(&self.ask(CONTROL, "INFO segments").await?))?;
+            let info = self.info("segments").await?;
             info.expect_between(
                 "segments.disk_free_bytes",
                 free_bytes - SEGMENT_BYTES / 2,
@@ -231,9 +229,7 @@ impl Sandbox {
     /// buffer slot gets `TRYAGAIN`.
     pub(super) async fn stall_disk(&mut self, draw: &mut Prng) -> Checked {
         let (other, stream) = (self.any_connection(draw).await?, any_stream(draw));
-        let (target, fault) =
-            (Target::Suffix(".seg".to_owned()), OpFault::Stall(Duration::from_millis(STALL_MS)));
-        self.host.inject(Fault::On { op: DiskOp::Sync, target, after: 0, fault });
+        self.fault_next(DiskOp::Sync, OpFault::Stall(Duration::from_millis(STALL_MS)));
         let first = Append::unconditional(draw, stream);
         let in_flight = self.send_append(CONTROL, &first).await?;
         for _ in 0..20 {
@@ -266,8 +262,7 @@ impl Sandbox {
     pub(super) async fn fail_disk(&mut self, draw: &mut Prng) -> Checked {
         let stream = any_stream(draw);
         let bucket = self.partition_of(stream) % u64::from(self.setup.buckets());
-        let target = Target::Suffix(".seg".to_owned());
-        self.host.inject(Fault::On { op: DiskOp::Sync, target, after: 0, fault: OpFault::Eio });
+        self.fault_next(DiskOp::Sync, OpFault::Eio);
         self.refused_append(draw, stream, &["TIMEOUT", "WRITEERR"]).await?;
         self.refused_append(draw, stream, &["WRITEERR"]).await?;
         let last = self.check_refusing(draw, &[bucket]).await?;

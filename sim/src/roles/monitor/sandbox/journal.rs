@@ -1,25 +1,13 @@
-//! Moves the clock, and checks what the server records meanwhile: the request log, the ring `events` (both described in
-//! section 9.4 of `wire.md`), and the spans that it sends to a trace collector.
+//! Moves the clock, and checks what the server records meanwhile: the request log and the ring `events`.
 
-use std::collections::BTreeSet;
-
-use futures_util::FutureExt;
 use serde_json::{Value as Json, json};
-use tokio::io::AsyncWriteExt;
 
+use super::Sandbox;
 use super::clock::{MILLI, SECOND};
-use super::connection::take_arrived;
 use super::lifecycle::REQUEST_LOG_BYTES;
-use super::model::SlowEntry;
-use super::{Sandbox, settle};
 use crate::disks::DIR;
-use crate::roles::monitor::compare::{
-    ensure, extend, field, items, number, same, same_json, text, violation,
-};
-use crate::roles::monitor::http::Message;
+use crate::roles::monitor::compare::{ensure, extend, field, number, same, same_json, text};
 use crate::violation::{Checked, Violation};
-
-pub(super) const COLLECTOR_PORT: u16 = 4318;
 
 /// The server writes the lines of its journal within this time.
 const WRITE_DELAY_US: u64 = 10 * MILLI;
@@ -34,7 +22,7 @@ pub(super) struct RequestLog {
 }
 
 impl Sandbox {
-    /// The time until the server next samples itself and exports its spans.
+    /// The time until the server next samples itself.
     pub(super) fn until_sample_us(&self) -> u64 {
         self.process.sampled_us.0 + SECOND - self.clock.now_us()
     }
@@ -46,20 +34,14 @@ impl Sandbox {
         if is_sampled {
             self.sample();
         }
-        self.pump().await?;
-        if is_sampled { self.collect_spans().await } else { Ok(()) }
+        self.pump().await
     }
 
     fn sample(&mut self) {
         let now = (self.clock.now_us(), self.clock.wall_us());
         let process = &mut self.process;
         let before = std::mem::replace(&mut process.sampled_us, now);
-        let counters = &mut process.counters;
-        let requests = counters.requests
-            - std::mem::replace(&mut counters.sampled_requests, counters.requests);
-        process.requests_per_second = requests * 1_000 / (now.0 / MILLI - before.0 / MILLI);
-        let refused =
-            process.rejected - std::mem::replace(&mut process.sampled_rejected, process.rejected);
+        let refused = std::mem::take(&mut process.refused);
         let passed_ms = (now.0 - before.0) / MILLI;
         if passed_ms >= 1_500 {
             self.expect_event("stall", json!({ "late_ms": passed_ms - 1_000 }));
@@ -148,96 +130,8 @@ impl Sandbox {
         let lines = self.ring("events")?;
         Ok(lines.iter().map(|it| parse(it)).filter(|line| field(line, "event") == kind).collect())
     }
-
-    /// Acts as the collector. Each entry that the slow log has got and kept since the last export must arrive as a span.
-    async fn collect_spans(&mut self) -> Checked {
-        let process = &mut self.process;
-        let new = process.slow.iter().rev().filter(|entry| entry.id >= process.next_span_id);
-        let expected: Vec<Json> = new.map(span).collect();
-        process.next_span_id = process.next_slow_id;
-        let accepted = self.collector.as_ref().and_then(|it| it.accept().now_or_never()?.ok());
-        same("traces/sent", "an export", accepted.is_some(), !expected.is_empty())?;
-        let Some((mut stream, _)) = accepted else { return Ok(()) };
-        let mut bytes = Vec::new();
-        let request = loop {
-            let before = bytes.len();
-            take_arrived(&mut stream, &mut bytes);
-            match Message::parse(&bytes, false) {
-                Some(request) => break request,
-                None if bytes.len() == before => {
-                    return Err(violation("traces/request", "an export is incomplete"));
-                }
-                None => settle().await,
-            }
-        };
-        // The server must not repeat spans that the collector has refused.
-        let status =
-            if self.round.is_multiple_of(3) { "503 Service Unavailable" } else { "200 OK" };
-        let response = format!("HTTP/1.1 {status}\r\ncontent-length: 0\r\n\r\n");
-        stream.write_all(response.as_bytes()).await.unwrap_or_default();
-        settle().await;
-        let head = (request.first_line.as_str(), request.header("content-type"));
-        same(
-            "traces/request",
-            "an export",
-            head,
-            ("POST /v1/traces HTTP/1.1", "application/json"),
-        )?;
-        self.check_export(parse(&request.body), expected)
-    }
-
-    fn check_export(&self, mut body: Json, spans: Vec<Json>) -> Checked {
-        let found = body.pointer_mut("/resourceSpans/0/scopeSpans/0/spans");
-        let mut ids = BTreeSet::new();
-        for span in found.and_then(Json::as_array_mut).into_iter().flatten() {
-            for (name, digits) in [("traceId", 32), ("spanId", 16)] {
-                let id = span.as_object_mut().and_then(|it| it.remove(name)).unwrap_or_default();
-                let is_new = text(&id).len() == digits && ids.insert(id.to_string());
-                ensure(is_new, "traces/id", || format!("a span has the {name} {id}"))?;
-            }
-        }
-        let [_, _, peer_id] = &self.identity;
-        let resource = attributes(&[
-            ("service.name", "sierradb"),
-            ("service.version", env!("CARGO_PKG_VERSION")),
-            ("service.instance.id", peer_id),
-        ]);
-        let scope = json!({ "scope": { "name": "sierradb.slowlog" }, "spans": spans });
-        let expected = json!([{ "resource": { "attributes": resource }, "scopeSpans": [scope] }]);
-        same_json(
-            "traces/spans",
-            "an export",
-            &json!(items(field(&body, "resourceSpans"))),
-            &expected,
-        )
-    }
 }
 
 fn parse(line: &str) -> Json {
     serde_json::from_str(line).unwrap_or_else(|_| json!(line))
-}
-
-/// The span of an entry of the slow log, without its random ids.
-fn span(entry: &SlowEntry) -> Json {
-    json!({
-        "name": entry.command,
-        "kind": 2,
-        "startTimeUnixNano": ((entry.ended_wall_us - entry.micros) * 1_000).to_string(),
-        "endTimeUnixNano": (entry.ended_wall_us * 1_000).to_string(),
-        "status": { "code": if entry.error.is_empty() { 0 } else { 2 } },
-        "attributes": attributes(&[
-            ("db.system.name", "sierradb"),
-            ("db.operation.name", &entry.command),
-            ("db.response.status_code", &entry.error),
-            ("error.type", &entry.error),
-            ("client.address", "127.0.0.1"),
-            ("sierradb.client.name", &entry.client_name),
-            ("sierradb.stream.id", entry.stream.as_deref().unwrap_or_default()),
-        ]),
-    })
-}
-
-fn attributes(all: &[(&str, &str)]) -> Json {
-    let present = all.iter().filter(|(_, value)| !value.is_empty());
-    present.map(|(key, value)| json!({ "key": key, "value": { "stringValue": value } })).collect()
 }

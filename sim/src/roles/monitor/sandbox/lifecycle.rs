@@ -1,33 +1,29 @@
 //! Starts and stops the sandbox server, and checks the startup errors that `wire.md` lists.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde_json::json;
-use sierradb_io::sim::{Fault, OpFault, SimConfig, SimHost, Target};
+use sierradb_io::sim::{OpFault, SimConfig, SimHost};
 use sierradb_io::{DiskOp, Prng};
 use sierradb_server::Server;
 use sierradb_server::config::{self, Config, Machine, Sources};
 
 use super::clock::ManualClock;
-use super::journal::{COLLECTOR_PORT, RequestLog};
-use super::model::Process;
-use super::{CONTROL, PORT, Sandbox, settle};
+use super::journal::RequestLog;
+use super::{CONTROL, PORT, Process, Sandbox, settle};
 use crate::disks::DIR;
 use crate::roles::monitor::compare::{ensure, field, pick, same, text, violation};
-use crate::roles::monitor::figures::Figures;
 use crate::roles::monitor::holdings::Holdings;
 use crate::roles::monitor::http::HTTP_PORT;
-use crate::roles::monitor::settings::{self, Values};
 use crate::violation::{Checked, Violation};
 
 pub(super) const MIN_FREE_BYTES: u64 = 1 << 20;
 pub(super) const SEGMENT_BYTES: u64 = 128 << 10;
 pub(super) const REQUEST_LOG_BYTES: u64 = 1 << 20;
-pub(super) const PROCESS_ID: u32 = 4_711;
 
-/// What `/proc` says about the process, and what that means in bytes.
+/// The memory usage of the process in `/proc`.
 const STATUS: &str = "Name:\tsierradb\nVmHWM:\t  7000 kB\nVmRSS:\t  5000 kB\nRssAnon:\t  3000 kB\n";
-pub(super) const MEMORY_BYTES: [u64; 3] = [3_000 << 10, 5_000 << 10, 7_000 << 10];
 
 /// The process has used 1.5 s of user time and 0.07 s of system time.
 const STAT: &str = "4711 (sierra) db) S 1 2 3 4 5 6 7 8 9 10 150 7 0 0 20";
@@ -37,32 +33,46 @@ const USERS: &str = "user second on nopass ~* &* +@all\n\
                      user reader on nopass ~s0 +@all -dbsize\n\
                      user mute on nopass -@all";
 
+/// The values of settings, by name.
+type Values = BTreeMap<&'static str, String>;
+
 /// The settings of the sandbox server.
 #[derive(Debug)]
 pub(super) struct Setup {
     chosen: Values,
-    sources: Sources,
-    /// The settings in effect, with their defaults.
-    pub(super) effective: Values,
     /// The limit of open files, and how many are in use after recovery.
     open_files: (u64, u64),
     /// `network.max_clients`, as lowered to fit the open files.
     pub(super) max_clients: u64,
 }
 
-fn machine() -> Machine {
-    Machine { cores: 4, process_id: PROCESS_ID, ..Machine::default() }
+/// Returns the configuration with the `chosen` settings, and with those that every sandbox has.
+fn sources(chosen: &Values) -> Sources {
+    let text = format!(
+        "dir = '{DIR}'
+        auth.users = {USERS:?}
+        segment.size_bytes = {SEGMENT_BYTES}
+        storage.min_free_bytes = {MIN_FREE_BYTES}
+        debug.op_log_bytes = {REQUEST_LOG_BYTES}
+        network.client_address = '127.0.0.1:{PORT}'
+        http.address = '127.0.0.1:{HTTP_PORT}'"
+    );
+    let file = Some(config::ConfigFile { name: "monitor.toml".to_owned(), text });
+    let flags = chosen.iter().map(|(name, value)| ("--flag", *name, value.clone())).collect();
+    Sources { file, flags, ..Sources::default() }
 }
 
 impl Setup {
+    /// Returns a setup with these settings, whose limit of open files does not restrict its clients.
+    pub(super) fn fixed(chosen: Values) -> Self {
+        Self { chosen, open_files: (400, 0), max_clients: u64::MAX }
+    }
+
     fn draw(draw: &mut Prng) -> Self {
         let (buckets, max_clients) = (pick(draw, &[1, 1, 2, 4]), draw.between(5, 8));
         let numbers = [
             ("bucket.count", buckets),
             ("partition.count", buckets * draw.between(1, 3)),
-            ("segment.size_bytes", SEGMENT_BYTES),
-            ("storage.min_free_bytes", MIN_FREE_BYTES),
-            ("debug.op_log_bytes", REQUEST_LOG_BYTES),
             ("network.max_clients", max_clients),
             ("network.default_protocol", draw.between(2, 3)),
             ("memory.limit_bytes", draw.between(64, 3_000) << 20),
@@ -71,23 +81,14 @@ impl Setup {
             ("scrub.interval_hours", pick(draw, &[0, 10, 10])),
             ("scrub.bytes_per_second", draw.between(1, 4) << 20),
         ];
-        let texts = [
-            ("dir", DIR.to_owned()),
-            ("auth.users", USERS.to_owned()),
-            ("segment.preallocate", pick(draw, &["zero", "reserve"]).to_owned()),
-            ("network.client_address", format!("127.0.0.1:{PORT}")),
-            ("http.address", format!("127.0.0.1:{HTTP_PORT}")),
-            ("traces.address", format!("127.0.0.1:{COLLECTOR_PORT}")),
-        ];
-        let numbers = numbers.map(|(name, number)| (name, number.to_string()));
-        let chosen: Values = numbers.into_iter().chain(texts).collect();
+
+        let mut chosen = Values::from(numbers.map(|(name, number)| (name, number.to_string())));
+        chosen.insert("segment.preallocate", pick(draw, &["zero", "reserve"]).to_owned());
         // The server reserves an eighth of the limit for new data files, and at least 16 and two for each bucket.
         let (limit, in_use) = (pick(draw, &[40, 400]), draw.between(1, 9));
         let reserved = (limit / 8).max(16 + 2 * buckets);
         let left = draw.between(4, 9).min(limit - reserved - in_use);
         Self {
-            sources: settings::scatter(draw, &chosen),
-            effective: settings::effective(&chosen, &machine()),
             chosen,
             open_files: (limit, limit - reserved - left),
             max_clients: max_clients.min(left),
@@ -96,7 +97,7 @@ impl Setup {
 
     /// A numeric setting.
     pub(super) fn number(&self, name: &str) -> u64 {
-        settings::number(&self.effective, name)
+        self.chosen.get(name).and_then(|value| value.parse().ok()).unwrap_or(0)
     }
 
     pub(super) fn buckets(&self) -> u16 {
@@ -107,12 +108,9 @@ impl Setup {
         self.number("scrub.interval_hours") > 0
     }
 
-    pub(super) fn file_name(&self) -> &str {
-        self.sources.file.as_ref().map_or("", |file| &file.name)
-    }
-
     fn config(&self, sources: &Sources) -> Result<Config, Violation> {
-        let config = config::load(sources).and_then(|loaded| config::check(loaded, &machine()));
+        let machine = Machine { cores: 4, process_id: 4_711, ..Machine::default() };
+        let config = config::load(sources).and_then(|loaded| config::check(loaded, &machine));
         let mut config = config.map_err(|error| violation("settings/refused", error.0))?;
         config.leave_open_files_to_data(self.open_files.0);
         Ok(config)
@@ -134,7 +132,10 @@ impl Sandbox {
             mutants: like.config().mutants.clone(),
             ..SimConfig::default()
         };
-        let (host, setup) = (SimHost::new(seed, config), Setup::draw(&mut draw));
+        Self::start_on(SimHost::new(seed, config), Setup::draw(&mut draw)).await
+    }
+
+    pub(super) async fn start_on(host: SimHost, setup: Setup) -> Result<Self, Violation> {
         host.make_dir(DIR);
         host.put_file("/proc/self/status", STATUS.as_bytes());
         host.put_file("/proc/self/stat", STAT.as_bytes());
@@ -146,13 +147,11 @@ impl Sandbox {
             holdings: Holdings::new(DIR, 0..setup.buckets()),
             setup,
             server: None,
-            collector: None,
             process: Process::default(),
             connections: Default::default(),
             requests: RequestLog::default(),
             events: Vec::new(),
             identity: Default::default(),
-            round: 0,
             sent: Vec::new(),
         };
         sandbox.boot().await?;
@@ -173,8 +172,7 @@ impl Sandbox {
     /// Starts the server and opens the control connection.
     pub(super) async fn boot(&mut self) -> Checked {
         self.io = self.host.boot().with_clock(self.clock.clone());
-        self.collector = self.io.net().bind(([127, 0, 0, 1], COLLECTOR_PORT).into()).await.ok();
-        let server = self.try_start(&self.setup.sources, self.clock.clone()).await?;
+        let server = self.try_start(&sources(&self.setup.chosen), self.clock.clone()).await?;
         self.server = Some(server.map_err(|error| violation("sandbox/start", error))?);
         let (started_us, started_wall_us) = (self.clock.now_us(), self.clock.wall_us());
         let sampled_us = (started_us, started_wall_us);
@@ -182,8 +180,7 @@ impl Sandbox {
         self.connect().await?;
         self.holdings.refresh(&self.host);
         let hello = self.ask(CONTROL, "HELLO 3").await?;
-        self.connection(CONTROL).shown.resp = 3;
-        let info = Figures::of_info(text(&self.ask(CONTROL, "INFO server").await?))?;
+        let info = self.info("server").await?;
         let run_id = info.get("server.run_id").unwrap_or_default();
         let now = [run_id, text(field(&hello, "database_id")), text(field(&hello, "peer_id"))];
         let [old_run, old_ids @ ..] = std::mem::replace(&mut self.identity, now.map(str::to_owned));
@@ -251,14 +248,13 @@ impl Sandbox {
         };
         let mut chosen = self.setup.chosen.clone();
         chosen.extend(changes);
-        let mut sources = settings::scatter(draw, &chosen);
+        let mut sources = sources(&chosen);
         if kind >= 3 {
             self.stop(true).await?;
             self.io = self.host.boot();
         }
         if kind == 4 {
-            let (target, fault) = (Target::Suffix(".seg".to_owned()), OpFault::Errno(24));
-            self.host.inject(Fault::On { op: DiskOp::Open, target, after: 0, fault });
+            self.fault_next(DiskOp::Open, OpFault::Errno(24));
         } else if kind == 5 {
             let file = config::ConfigFile { name: "empty.toml".to_owned(), text: " \n".to_owned() };
             let flags = vec![("--dir", "dir", DIR.to_owned())];

@@ -119,11 +119,7 @@ impl Sandbox {
         let expected =
             self.process.damaged.map(|(bucket, segment, offset)| [bucket.into(), segment, offset]);
         same("journal/damage", "the list of new findings", found, Vec::from_iter(expected))?;
-        // A scrape reads the next event of each subscription, which may be the corrupt one.
-        if self.connections.values().all(|it| it.subscribed() == 0) {
-            self.verify(draw).await?;
-        }
-        Ok(())
+        self.verify(draw).await
     }
 
     /// Follows the first segments of a periodic pass, with a restart in between.

@@ -1,9 +1,9 @@
-//! Appends, reads and invalid requests, which give the counters and the request log something to record.
+//! Appends, reads and invalid requests, which give the request log something to record.
 
 use std::time::Duration;
 
 use serde_json::{Value as Json, json};
-use sierradb_io::sim::{Fault, OpFault, Target};
+use sierradb_io::sim::OpFault;
 use sierradb_io::{DiskOp, Prng};
 use sierradb_protocol::id::default_partition_key;
 use uuid::Uuid;
@@ -30,8 +30,6 @@ pub(super) struct Append {
     /// Its fields `key` and `events` in the request log.
     key: Option<String>,
     events: Vec<Json>,
-    /// What it counts towards `append_buffer_bytes`.
-    bytes: u64,
 }
 
 pub(super) fn any_stream(draw: &mut Prng) -> &'static str {
@@ -66,8 +64,6 @@ impl Append {
         line.extend(id.iter().map(|id| format!(" EVENT_ID {id}")));
         line.extend(timestamp_ms.map(|millis| format!(" TIMESTAMP {millis}")));
         self.line.push_str(&line);
-        self.bytes +=
-            (stream.len() + "Happened".len() + payload.len() + metadata.len() + 128) as u64;
         self.events.push(json!({
             "id": id, "stream": stream, "name": "Happened", "expected": expected, "timestamp_ms": timestamp_ms,
             "payload_len": payload.len(), "payload_xxh3": format!("{:016x}", xxh3_64(payload.as_bytes())),
@@ -125,7 +121,6 @@ impl Sandbox {
     ) -> Result<Pending, Violation> {
         let mut pending = self.send(id, &append.line).await?;
         let partition = self.partition_of(append.stream);
-        pending.stream = Some(append.stream.to_owned());
         pending.logged =
             json!({ "partition": partition, "key": append.key, "events": append.events });
         Ok(pending)
@@ -181,41 +176,26 @@ impl Sandbox {
         self.verify_index().await
     }
 
-    /// Lets a drawn time pass while an append waits for its fsync. The times are close to the limits of the slow log.
+    /// Lets a drawn time pass while an append waits for its fsync.
     pub(super) async fn slow_append(&mut self, draw: &mut Prng) -> Checked {
         let (id, stream) = (self.any_connection(draw).await?, any_stream(draw));
-        let (target, fault) = (Target::Suffix(".seg".to_owned()), OpFault::Stall(STALL));
-        self.host.inject(Fault::On { op: DiskOp::Sync, target, after: 0, fault });
+        self.fault_next(DiskOp::Sync, OpFault::Stall(STALL));
         let append = self.draw_append(draw, stream, 200);
         let pending = self.send_append(id, &append).await?;
         self.pump().await?;
         if self.connection(id).replies.is_empty() {
-            (self.process.appends_in_flight, self.process.append_bytes) = (1, append.bytes);
-            if draw.chance(1, 3) {
-                self.verify(draw).await?;
-            }
-            (self.process.appends_in_flight, self.process.append_bytes) = (0, 0);
-            let (short, long) = (draw.below(40 * MILLI), draw.below(3 * SECOND));
-            self.advance(pick(draw, &[7, 32, 4_999, 5_000, 9_999, 10_000, short, short, long]))
-                .await?;
+            let longest = pick(draw, &[40, 40 * MILLI, 3 * SECOND]);
+            self.advance(draw.below(longest)).await?;
         }
         self.acknowledged(pending, &append, false).await
     }
 
-    /// Queues an append, checks the figures meanwhile, and executes or discards it.
+    /// Queues an append, and executes or discards it.
     pub(super) async fn transaction(&mut self, draw: &mut Prng) -> Checked {
         let (id, stream) = (self.any_connection(draw).await?, any_stream(draw));
         let append = self.draw_append(draw, stream, 200);
         self.expect(id, "MULTI", json!("OK")).await?;
-        self.connection(id).shown.queued = Some(0);
-        self.list_clients(draw).await?;
         self.expect(id, &append.line, json!("QUEUED")).await?;
-        self.connection(id).shown.queued = Some(1);
-        self.process.append_bytes = append.bytes;
-        self.list_clients(draw).await?;
-        self.verify(draw).await?;
-        self.process.append_bytes = 0;
-        self.connection(id).shown.queued = None;
         if draw.chance(1, 3) {
             return self.expect(id, "DISCARD", json!("OK")).await;
         }
@@ -223,16 +203,15 @@ impl Sandbox {
         let partition = self.partition_of(stream);
         pending.logged =
             json!({ "partition": partition, "key": key_of(stream), "events": append.events });
-        self.process.counters.count(append.line.split(' ').next(), Some(0), None);
         self.acknowledged(pending, &append, false).await
     }
 
-    /// Reads a position, an event or a range, or estimates the size of a stream.
+    /// Reads a position, an event or a range.
     pub(super) async fn read(&mut self, draw: &mut Prng) -> Checked {
         let (id, stream) = (self.resp3_connection(draw).await?, any_stream(draw));
         let (partition, events) = (self.partition_of(stream), self.holdings.stream(stream));
         let (first, last, count) = (draw.below(3), draw.between(3, 9), draw.between(1, 3));
-        let (line, mut logged, expected) = match (draw.below(6), events.last()) {
+        let (line, mut logged, expected) = match (draw.below(5), events.last()) {
             (0, newest) => {
                 let position = json!(newest.map(|it| it.version));
                 let logged = json!({ "stream": stream, "key": null, "position": position });
@@ -259,18 +238,9 @@ impl Sandbox {
                     format!("ESCAN {stream} {first} {last} COUNT {count} PARTITION_KEY {key}");
                 (line, json!({ "stream": stream, "key": key, "range": [first, last, count] }), None)
             }
-            (4, _) => {
+            _ => {
                 let line = format!("EPSCAN {partition} {first} {last} COUNT {count}");
                 (line, json!({ "range": [first, last, count] }), None)
-            }
-            _ => {
-                let (option, samples) =
-                    pick(draw, &[("", 5), (" SAMPLES 0", usize::MAX), (" SAMPLES 2", 2)]);
-                (
-                    format!("MEMORY USAGE {stream}{option}"),
-                    json!({}),
-                    Some(estimate(&events, samples)),
-                )
             }
         };
         let mut pending = self.send(id, &line).await?;
@@ -281,8 +251,7 @@ impl Sandbox {
         if line.contains("SCAN") {
             extend(&mut logged, json!({ "reply_len": len }));
         }
-        (pending.stream, pending.logged) =
-            (line.starts_with("ES").then(|| stream.to_owned()), logged);
+        pending.logged = logged;
         self.record(pending, &reply);
         expected.map_or(Ok(()), |expected| same_json("reply/read", &line, &reply, &expected))
     }
@@ -294,14 +263,12 @@ impl Sandbox {
         let mut pending =
             self.send(id, &format!("EREAD STREAMS {stream} FROM {next} BLOCK 0")).await?;
         self.pump().await?;
-        self.process.blocked = 1;
         self.advance(draw.below(40 * SECOND)).await?;
         self.verify(draw).await?;
-        self.process.blocked = 0;
         if draw.chance(1, 3) {
             self.expect(CONTROL, &format!("CLIENT KILL ID {id}"), json!(1)).await?;
             self.log_request(pending, json!({ "outcome": "unanswered" }));
-            return self.check_closed(&[id]).await;
+            return self.check_closed(id).await;
         }
         let append = self.draw_append(draw, stream, 200);
         self.store(CONTROL, &append, false).await?;
@@ -319,25 +286,17 @@ impl Sandbox {
     /// Sends a request that is rejected before it runs, or one that runs and fails.
     pub(super) async fn bad_request(&mut self, draw: &mut Prng) -> Checked {
         let id = self.any_connection(draw).await?;
-        let (line, code, is_rejected) = pick(
-            draw,
-            &[
-                ("NOSUCHCOMMAND", "ERR", true),
-                ("ECHO", "ERR", true),
-                ("EGET not-an-id", "INVALIDARG", true),
-                ("CLIENT SETNAME a\tb", "ERR", true),
-                ("EPSEQ 999", "INVALIDARG", false),
-                ("DISCARD", "ERR", false),
-                ("EUNSUB 550e8400-e29b-41d4-a716-446655440000", "NOTFOUND", false),
-            ],
-        );
-        let before = self.connection(id).shown.command.clone();
-        let mut pending = self.send(id, line).await?;
-        pending.is_rejected = is_rejected;
-        if is_rejected {
-            self.connection(id).shown.command = before;
-        }
-        same("reply/error", line, error_code(&self.finish(pending).await?), Some(code))
+        let requests = [
+            ("NOSUCHCOMMAND", "ERR"),
+            ("ECHO", "ERR"),
+            ("EGET not-an-id", "INVALIDARG"),
+            ("CLIENT SETNAME a\tb", "ERR"),
+            ("EPSEQ 999", "INVALIDARG"),
+            ("DISCARD", "ERR"),
+            ("EUNSUB 550e8400-e29b-41d4-a716-446655440000", "NOTFOUND"),
+        ];
+        let (line, code) = pick(draw, &requests);
+        self.expect_error(id, line, code).await
     }
 
     /// Sends appends that fail and have long lines in the request log, sometimes until both of its halves are reused.
@@ -359,12 +318,4 @@ impl Sandbox {
         }
         Ok(())
     }
-}
-
-/// The reply to `MEMORY USAGE`: the number of events times the average size of the latest ones.
-fn estimate(events: &[&Seen], samples: usize) -> Json {
-    let size =
-        |it: &&Seen| 136 + it.stream.len() + it.name.len() + it.metadata.len() + it.payload.len();
-    let total: usize = events.iter().rev().take(samples).map(size).sum();
-    json!(total.checked_div(events.len().min(samples)).map(|average| average * events.len()))
 }
