@@ -9,6 +9,8 @@
 
 mod backup;
 mod commands;
+mod console;
+mod files;
 mod find;
 mod forget;
 mod groups;
@@ -17,6 +19,8 @@ mod members;
 mod monitor;
 mod offline;
 mod order;
+mod reply;
+mod scratch;
 mod seat;
 mod service;
 mod sharing;
@@ -32,7 +36,7 @@ pub use self::monitor::run_script;
 pub use self::seat::{Halted, Seat};
 use crate::mutants::Mutant;
 use crate::spec::RunSpec;
-use crate::violation::Checked;
+use crate::violation::{Checked, Violation};
 
 /// A step and the time before which it does not start.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,6 +50,37 @@ pub struct Timed<T> {
 
 /// The steps of one actor, in order.
 pub type Script<T> = Vec<Timed<T>>;
+
+/// A step that consists of an action and the seed from which its details are drawn.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Seeded<A> {
+    action: A,
+    seed: u64,
+}
+
+/// Turns actions and their start times into a script, by drawing a seed for each.
+fn seeded<A>(draw: &mut Prng, timed: Vec<(u64, A)>) -> Script<Seeded<A>> {
+    let step = |(at_ms, action)| Timed { at_ms, step: Seeded { action, seed: draw.next_u64() } };
+    timed.into_iter().map(step).collect()
+}
+
+/// Converts a number to an index or a length.
+fn narrow(number: u64) -> usize {
+    usize::try_from(number).unwrap_or(usize::MAX)
+}
+
+/// Draws one of `items`, which must not be empty.
+fn pick<T: Clone>(draw: &mut Prng, items: &[T]) -> T {
+    draw.pick(items).cloned().expect("a choice has items")
+}
+
+impl Violation {
+    /// Adds the request or step that caused the violation to its detail.
+    fn during(self, context: impl std::fmt::Display) -> Self {
+        Self { detail: format!("{context}: {}", self.detail), ..self }
+    }
+}
 
 /// Declares the roles from one list.
 macro_rules! roles {

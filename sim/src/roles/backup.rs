@@ -13,7 +13,6 @@ mod console;
 mod corrupt;
 mod embedded;
 mod erasures;
-mod files;
 mod machine;
 mod mistakes;
 mod operator;
@@ -29,7 +28,7 @@ use sierradb_io::Prng;
 use self::corrupt::Change;
 use self::machine::Mishap;
 use self::operator::Operator;
-use super::{Script, Seat, Timed};
+use super::{Script, Seat, Seeded, Timed, seeded};
 use crate::mutants::{Mutant, server};
 use crate::spec::RunSpec;
 use crate::violation::Checked;
@@ -53,18 +52,12 @@ pub(super) const BUGS: &[Mutant] = &[
 /// Steps that would begin this long after the faults have ended are skipped, so that a slow machine does not prolong the run.
 const OVERTIME_MS: u64 = 8_000;
 
-/// One step of this role.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Step {
-    action: Action,
-    /// The source of all its details.
-    seed: u64,
-}
+pub(super) type Step = Seeded<Action>;
 
+/// The actions of this role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-enum Action {
+pub enum Action {
     /// Runs `sierradb backup`.
     BackUp(Mishap),
     /// Runs `sierradb backup --check`.
@@ -101,8 +94,7 @@ pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
         timed.push((draw.between(faults_ms / 4, faults_ms * 3 / 4), Action::Refound));
     }
     timed.sort_by_key(|(at_ms, _)| *at_ms);
-    let step = |(at_ms, action)| Timed { at_ms, step: Step { action, seed: draw.next_u64() } };
-    vec![timed.into_iter().map(step).collect()]
+    vec![seeded(draw, timed)]
 }
 
 /// Draws rounds that each begin with a backup. Each run uses a random subset of the mishaps and the changes.

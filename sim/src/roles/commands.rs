@@ -7,7 +7,7 @@
 //!
 //! The model uses the parser and the error texts of the protocol crate, but no code of the server.
 
-mod appends;
+pub(super) mod appends;
 mod client;
 mod encoding;
 mod filtered;
@@ -29,7 +29,7 @@ use serde::{Deserialize, Serialize};
 use sierradb_io::Prng;
 
 use self::client::Client;
-use super::{Script, Seat, Timed};
+use super::{Script, Seat, Timed, narrow, pick};
 use crate::mutants::{Mutant, server, servers};
 use crate::spec::RunSpec;
 use crate::violation::Checked;
@@ -157,14 +157,4 @@ pub(super) async fn play(seat: &Seat, script: &[Timed<Step>]) -> Checked {
         }
     }
     client.hang_up()
-}
-
-/// One of `items`, which must not be empty.
-fn pick<T: Clone>(draw: &mut Prng, items: &[T]) -> T {
-    draw.pick(items).cloned().expect("a choice has items")
-}
-
-/// A number for an index or a length.
-fn size(number: u64) -> usize {
-    usize::try_from(number).unwrap_or(usize::MAX)
 }

@@ -15,9 +15,9 @@ use sierradb_io::sim::SimHost;
 
 use self::vocabulary::Vocabulary;
 use self::writer::Writer;
-use super::{Role, RoleKind, Script, Seat, Timed};
+use super::{Role, RoleKind, Script, Seat, Seeded, Timed, pick, seeded};
 use crate::disks::DIR;
-use crate::lane::everything::fleet::{Halt, Standing};
+use crate::lane::everything::fleet::Halt;
 use crate::mutants::{Mutant, server, servers};
 use crate::spec::{KEY_RULE, RunSpec};
 use crate::violation::{Checked, Violation};
@@ -45,18 +45,12 @@ const STEPS: (u64, u64) = (14, 14);
 /// The number of reads through a member after the faults.
 const CALM_READS: usize = 3;
 
-/// One step of this role.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Step {
-    action: Action,
-    /// The source of all its details.
-    seed: u64,
-}
+pub(super) type Step = Seeded<Action>;
 
+/// The actions of this role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-enum Action {
+pub enum Action {
     /// Sends pipelines of writes through several connections at once. It runs beside the other steps.
     Race,
     /// Reads pages with a filter.
@@ -84,8 +78,7 @@ pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
     timed.sort_by_key(|(at_ms, _)| *at_ms);
     timed.push((faults_ms, Action::Settle));
     timed.extend(draw.chance(1, 3).then_some((faults_ms, Action::LoseIndexes)));
-    let step = |(at_ms, action)| Timed { at_ms, step: Step { action, seed: draw.next_u64() } };
-    vec![timed.into_iter().map(step).collect()]
+    vec![seeded(draw, timed)]
 }
 
 pub(super) async fn play(seat: &Seat, script: &[Timed<Step>]) -> Checked {
@@ -118,7 +111,7 @@ pub(super) async fn play(seat: &Seat, script: &[Timed<Step>]) -> Checked {
         let machines = match step.action {
             Action::Settle if !is_alone => {
                 seat.until_calm().await;
-                seat.fleet().with_standing(Standing::Member)
+                seat.members()
             }
             Action::LoseIndexes if !std::mem::replace(&mut is_alone, true) => {
                 seat.alone().await;
@@ -166,9 +159,4 @@ fn lose_indexes(host: &SimHost, may_corrupt: bool, draw: &mut Prng) {
             _ => {}
         }
     }
-}
-
-/// One of `items`, which must not be empty.
-fn pick<T: Clone>(draw: &mut Prng, items: &[T]) -> T {
-    draw.pick(items).cloned().expect("a choice has items")
 }

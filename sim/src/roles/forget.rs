@@ -3,7 +3,7 @@
 //! Its streams share partitions, segments and tags with those of all other clients. The [`writer`], the [`operator`] and the
 //! [`reader`] run side by side, each as a [`client`] that picks its own nodes. The operator also sets retention [`rules`], and
 //! searches the [`files`] of all members for erased content. The [`finale`] requires that all background work ends.
-//! [`corrupt`] applies a rule to corrupt events on a [`scratch`] server, and [`full`] one to a full disk. [`grace`] gives one
+//! [`corrupt`] applies a rule to corrupt events on a scratch server, and [`full`] one to a full disk. [`grace`] gives one
 //! node a wrong setting.
 
 mod client;
@@ -16,14 +16,13 @@ mod inquiry;
 mod operator;
 mod reader;
 mod rules;
-mod scratch;
 mod writer;
 
 use serde::{Deserialize, Serialize};
 use sierradb_io::Prng;
 
 use self::client::{Application, Client};
-use super::{Role, RoleKind, Script, Seat, Timed};
+use super::{Role, RoleKind, Script, Seat, Seeded, Timed, pick, seeded};
 use crate::config::Trouble;
 use crate::mutants::{Mutant, server, servers};
 use crate::nemesis::act::{Act, Failing, Moment, REMOVAL_MARKS, Scheduled};
@@ -70,18 +69,12 @@ const STEPS: u64 = 14;
 
 const DAY_MS: u64 = 86_400_000;
 
-/// One step of this role.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Step {
-    action: Action,
-    /// The source of all its details.
-    seed: u64,
-}
+pub(super) type Step = Seeded<Action>;
 
+/// The actions of this role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-enum Action {
+pub enum Action {
     /// Appends small transactions, repeats earlier ones, or claims a tag.
     Write,
     /// Appends so much to one stream that a segment fills up.
@@ -140,8 +133,7 @@ pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
         delay_moves(spec);
     }
     add_faults(draw, spec, removals.contains(&Action::Retain));
-    let step = |(at_ms, action)| Timed { at_ms, step: Step { action, seed: draw.next_u64() } };
-    let mut script: Script<Step> = timed.into_iter().map(step).collect();
+    let mut script: Script<Step> = seeded(draw, timed);
     for action in [Action::Corrupt, Action::ShortenGrace, Action::FullDisk] {
         if draw.chance(1, 3) {
             let at_ms = draw.below(faults_ms / 2 + 1);
@@ -253,9 +245,4 @@ impl Client<'_> {
             action => Box::pin(self.remove_and_read(action, draw)).await,
         }
     }
-}
-
-/// One of `items`, which must not be empty.
-fn pick<T: Clone>(draw: &mut Prng, items: &[T]) -> T {
-    draw.pick(items).cloned().expect("a choice has items")
 }

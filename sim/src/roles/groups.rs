@@ -14,7 +14,7 @@ use sierradb_io::Prng;
 
 use self::client::Client;
 use self::group::Group;
-use super::{Script, Seat, Timed};
+use super::{Script, Seat, Seeded, Timed, pick, seeded};
 use crate::lane::everything::fleet::Standing;
 use crate::mutants::{Mutant, servers};
 use crate::nemesis::act::{Act, Parted, Scheduled};
@@ -40,18 +40,12 @@ const STEPS: u64 = 16;
 /// A pause after which the other nodes have elected new leaders, and the old leases have expired.
 const PAUSE_MS: u64 = 5_000;
 
-/// One step of this role.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Step {
-    action: Action,
-    /// The source of all its details.
-    seed: u64,
-}
+pub(super) type Step = Seeded<Action>;
 
+/// The actions of this role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-enum Action {
+pub enum Action {
     /// This client takes a batch, or inspects the group if it is the operator. The clients run side by side.
     Client(u8),
     /// A further worker takes a batch through this machine, and never finishes it.
@@ -102,8 +96,7 @@ fn script(draw: &mut Prng, faults_ms: u64, mut timed: Vec<(u64, Action)>) -> Scr
     for (action, one_in) in [(Action::Drain, 1), (Action::RetryAll, 2), (Action::Recreate, 4)] {
         timed.extend(draw.chance(1, one_in).then_some((faults_ms, action)));
     }
-    let step = |(at_ms, action)| Timed { at_ms, step: Step { action, seed: draw.next_u64() } };
-    timed.into_iter().map(step).collect()
+    seeded(draw, timed)
 }
 
 pub(super) async fn play(seat: &Seat, script: &[Timed<Step>]) -> Checked {
@@ -145,9 +138,4 @@ pub(super) async fn play(seat: &Seat, script: &[Timed<Step>]) -> Checked {
         }
     }
     Ok(())
-}
-
-/// One of `items`, which must not be empty.
-fn pick<T: Clone>(draw: &mut Prng, items: &[T]) -> T {
-    draw.pick(items).cloned().expect("a choice has items")
 }

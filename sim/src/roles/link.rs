@@ -90,6 +90,11 @@ impl Link {
     pub async fn ask(&mut self, request: Vec<Bytes>) -> Option<Value> {
         self.send(&[request]).await;
         let ms = if self.stage.is_quiet() { CALM_PATIENCE_MS } else { PATIENCE_MS };
+        self.reply(ms).await
+    }
+
+    /// Returns the next value. If none arrives within `ms`, the link is closed.
+    pub async fn reply(&mut self, ms: u64) -> Option<Value> {
         let reply = self.next(ms).await;
         if reply.is_none() {
             self.close();
@@ -97,7 +102,13 @@ impl Link {
         reply
     }
 
-    /// The same for a request that is given as [`words`].
+    /// Sends a request that is given as [`words`], and waits at most `ms` for its reply.
+    pub async fn ask_within(&mut self, line: &str, ms: u64) -> Option<Value> {
+        self.send(&[words(line)]).await;
+        self.reply(ms).await
+    }
+
+    /// Calls [`Link::ask`] with the [`words`] of `line`.
     pub async fn ask_line(&mut self, line: &str) -> Option<Value> {
         self.ask(words(line)).await
     }

@@ -19,7 +19,7 @@ use sierradb_io::Prng;
 
 pub(super) use self::era::{Memory, rebuild};
 use self::operator::Operator;
-use super::{Script, Seat, Timed};
+use super::{Script, Seat, Timed, pick};
 use crate::mutants::{Mutant, server};
 use crate::spec::RunSpec;
 use crate::violation::Checked;
@@ -118,7 +118,7 @@ pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
         }
     }
     let (faults_ms, mut script, mut at_ms) = (settings.faults_ms, Vec::new(), draw.below(3_000));
-    let factor = draw.pick(&[3, 3, 3, 3, 3, 1, 2, 5]).copied().unwrap_or(3);
+    let factor = pick(draw, &[3, 3, 3, 3, 3, 1, 2, 5]);
     let at_once = if draw.chance(1, 2) { joiners.max(1) } else { 1 };
     for _ in 0..joiners / at_once {
         script.push(Timed { at_ms, step: Step::Join { via: small(draw), count: at_once, factor } });
@@ -164,7 +164,7 @@ fn disturbance(draw: &mut Prng, kinds: u64, favourite: u8) -> Option<Step> {
 
 pub(super) async fn play(seat: &Seat, script: &[Timed<Step>]) -> Checked {
     let mut operator = Operator::new(seat);
-    if operator.replaces_soon() && operator.is_cluster() {
+    if operator.seat.replaces_soon() && operator.is_cluster() {
         operator.begin_changes().await?; // the cluster may change by itself
     }
     for Timed { at_ms, step } in script {

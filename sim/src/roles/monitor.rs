@@ -97,11 +97,7 @@ pub(super) async fn play(seat: &Seat, script: &[Timed<Step>]) -> Checked {
                 for line in sandbox.sent.drain(..) {
                     table::record(&mut seat.stage.sent.borrow_mut(), &words(&line));
                 }
-                result.map_err(|mut violation| {
-                    violation.detail =
-                        format!("in the sandbox step {action:?}: {}", violation.detail);
-                    violation
-                })?;
+                result.map_err(|it| it.during(format!("in the sandbox step {action:?}")))?;
             }
             (Step::Sandbox(..), None) => {}
         }

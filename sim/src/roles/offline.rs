@@ -31,8 +31,6 @@ mod repair;
 mod salvage;
 mod verify;
 
-use std::collections::BTreeSet;
-
 use serde::{Deserialize, Serialize};
 use sierradb_io::Prng;
 
@@ -40,7 +38,7 @@ use self::bench::Bench;
 use self::directory::{Directory, narrow, wide};
 use self::formats::Log;
 use self::node::{Node, Record};
-use super::{Script, Seat, Timed};
+use super::{Script, Seat, Timed, pick};
 use crate::config::Trouble;
 use crate::disks::DIR;
 use crate::lane::everything::fleet::{Halt, Standing};
@@ -114,7 +112,7 @@ pub(super) async fn play(seat: &Seat, script: &[Timed<Step>]) -> Checked {
         seat.does(format_args!("{step:?}"));
         match *step {
             Step::KeepCopies => {
-                let members = seat.fleet().with_standing(Standing::Member).into_iter();
+                let members = seat.members().into_iter();
                 let copies = members.filter_map(|machine| copy(seat, machine));
                 older = copies.take(MAX_OLDER_COPIES).map(|node| node.directory).collect();
             }
@@ -154,28 +152,13 @@ fn on_bench<T: Send>(
     seed: u64,
     work: impl AsyncFnOnce(&mut Bench) -> Result<T, Violation> + Send,
 ) -> Result<T, Violation> {
-    let finished = bench::run(seed, &enabled_bugs(seat), work);
+    let finished = bench::run(seed, &seat.host.config().mutants, work);
     for (name, count) in finished.counts {
         (0..count).for_each(|_| seat.stage.count(name));
     }
     let hash = u64::try_from(finished.trace_hash >> 64).unwrap_or(0);
     seat.note("op.offline", &[("hash", hash)]);
     finished.result
-}
-
-/// Returns the deliberate bugs of this run, as the role's own machine knows them.
-#[cfg(feature = "mutants")]
-fn enabled_bugs(seat: &Seat) -> BTreeSet<String> {
-    let io = seat.boot(&seat.host);
-    let names = crate::mutants::all().map(|bug| bug.name);
-    let enabled = names.filter(|name| io.mutant(name)).map(str::to_owned).collect();
-    seat.shut_down(&seat.host);
-    enabled
-}
-
-#[cfg(not(feature = "mutants"))]
-fn enabled_bugs(_seat: &Seat) -> BTreeSet<String> {
-    BTreeSet::new()
 }
 
 /// Copies the data directory of a machine, if it has a database that is not too large.
@@ -190,9 +173,9 @@ fn copy(seat: &Seat, machine: usize) -> Option<Node> {
 
 /// Returns a random subset of the members in random order. It is empty only if there are none.
 fn some_members(seat: &Seat, draw: &mut Prng) -> Vec<usize> {
-    let mut members = seat.fleet().with_standing(Standing::Member);
+    let mut members = seat.members();
     members.sort_by_cached_key(|_| draw.next_u64());
-    members.truncate(narrow(draw.pick(&[1, 2, 2, 3, 3]).copied().unwrap_or(1)));
+    members.truncate(narrow(pick(draw, &[1, 2, 2, 3, 3])));
     members
 }
 

@@ -14,7 +14,7 @@ use sierradb_io::Prng;
 
 use self::reader::Reader;
 use self::writer::Writer;
-use super::{RoleKind, Script, Seat, Timed};
+use super::{RoleKind, Script, Seat, Seeded, Timed, pick, seeded};
 use crate::mutants::{Mutant, server, servers};
 use crate::nemesis::act::{Act, Scheduled};
 use crate::spec::RunSpec;
@@ -36,18 +36,12 @@ pub(super) const BUGS: &[Mutant] = &[
 /// The number of chains of appends, and of the reader's steps, while faults strike.
 const STEPS: (u64, u64) = (10, 16);
 
-/// One step of this role.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Step {
-    action: Action,
-    /// The source of all its details.
-    seed: u64,
-}
+pub(super) type Step = Seeded<Action>;
 
+/// The actions of this role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-enum Action {
+pub enum Action {
     /// Appends to one bucket after the other through one node. It runs beside the other steps.
     Chain,
     /// Polls for new events, from just before the newest ones.
@@ -69,7 +63,7 @@ pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
     // The wall clocks alone give the right order unless they disagree.
     for _ in 0..draw.below(4) {
         let node = u8::try_from(draw.below(spec.machines().into())).unwrap_or(0);
-        let size_ms = draw.pick(&[20, 900, 3_000, 30_000]).copied().unwrap_or(0);
+        let size_ms = pick(draw, &[20, 900, 3_000, 30_000]);
         let act =
             Act::ClockJump { node, by_ms: if draw.chance(1, 2) { size_ms } else { -size_ms } };
         spec.nemesis.push(Scheduled { at_ms: draw.below(faults_ms), act });
@@ -85,8 +79,7 @@ pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
     for (action, one_in) in [(Action::Settle, 1), (Action::Idle, 3), (Action::Outage, 4)] {
         timed.extend(draw.chance(1, one_in).then_some((faults_ms, action)));
     }
-    let step = |(at_ms, action)| Timed { at_ms, step: Step { action, seed: draw.next_u64() } };
-    let script: Script<Step> = timed.into_iter().map(step).collect();
+    let script: Script<Step> = seeded(draw, timed);
     // A node that holds every bucket learns the clocks from its logs. There, further jumps would only hide a missing lease.
     if spec.settings.nodes > 3 {
         jump_before_chains(draw, spec, &script);

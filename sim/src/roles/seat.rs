@@ -4,8 +4,8 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use sierradb_io::Io;
 use sierradb_io::sim::SimHost;
+use sierradb_io::{Io, Prng};
 use sierradb_protocol::{ErrorCode, Value};
 use tokio::sync::MutexGuard;
 
@@ -120,12 +120,60 @@ impl Seat {
 
     /// Since when the servers have been free of faults, if the faults have ended and every request must succeed now.
     pub fn healthy_since_ms(&self) -> Option<u64> {
-        // A replica with a corrupt log does not vote.
-        let may_lack_majority =
-            self.stage.world.trouble == Trouble::Rot && self.fleet().factor.get() < 3;
         self.fleet()
             .calm_since_ms()
-            .filter(|_| self.stage.is_quiet() && self.is_calm() && !may_lack_majority)
+            .filter(|_| self.stage.is_quiet() && self.is_calm() && !self.may_lack_majority())
+    }
+
+    /// Returns whether a bucket may stay without a leader, because a replica with a corrupt log does not vote.
+    pub(super) fn may_lack_majority(&self) -> bool {
+        self.stage.world.trouble == Trouble::Rot && self.fleet().factor.get() < 3
+    }
+
+    /// Returns whether `error` blames a node for not confirming a feature, and such a node may exist. A node that has died
+    /// or abandoned its join stays in the cluster table.
+    pub(super) fn may_be_unconfirmed(&self, error: &str) -> bool {
+        error.contains("did not confirm") && self.fleet().has_changed()
+    }
+
+    /// Returns whether a fault explains the error of a read.
+    pub(super) fn excuses_read(
+        &self,
+        code: ErrorCode,
+        text: &str,
+        was_healthy: bool,
+    ) -> Result<bool, Violation> {
+        match code {
+            ErrorCode::ReadErr => self.stage.world.read_failed(None, text).map(|()| true),
+            ErrorCode::TryAgain if self.may_be_unconfirmed(text) => Ok(true),
+            _ => Ok(matches!(code, ErrorCode::TryAgain | ErrorCode::ClusterDown) && !was_healthy),
+        }
+    }
+
+    /// Returns whether the cluster replaces a node that is down for a few seconds.
+    pub(super) fn replaces_soon(&self) -> bool {
+        self.spec().settings.extra.contains_key("cluster.replace_after_ms")
+    }
+
+    /// Returns whether a machine runs a single-node server.
+    pub(super) fn is_single(&self, machine: usize) -> bool {
+        self.fleet().machine(machine).launch.get() == Launch::Single
+    }
+
+    /// Returns the machines that are members of the cluster.
+    pub(super) fn members(&self) -> Vec<usize> {
+        self.fleet().with_standing(Standing::Member)
+    }
+
+    /// Returns the number of events that clients have seen in each partition.
+    pub(super) fn floors(&self) -> Vec<u64> {
+        let world = &self.stage.world;
+        (0..world.partitions).map(|it| world.ledger.borrow().sequence_floor(it)).collect()
+    }
+
+    /// Connects to a random member with all permissions.
+    pub(super) async fn connect_any(&self, draw: &mut Prng) -> Option<Link> {
+        self.connect(self.fleet().member(draw.next_u64())).await
     }
 
     /// Waits until the faults have ended and the cluster [is calm](Seat::is_calm). Other roles may disturb it again.

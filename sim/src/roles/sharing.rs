@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use sierradb_io::Prng;
 
 pub(super) use self::operator::begin_era;
-use super::{Script, Seat, Timed};
+use super::{Script, Seat, Seeded, Timed, narrow, pick, seeded};
 use crate::config::Trouble;
 use crate::disks::DIR;
 use crate::mutants::{Mutant, server, servers};
@@ -40,18 +40,12 @@ const ROUNDS: u64 = 16;
 /// The name of a node's users file.
 const FILE: &str = "users.acl";
 
-/// One step of this role.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Step {
-    action: Action,
-    /// The source of all its details.
-    seed: u64,
-}
+pub(super) type Step = Seeded<Action>;
 
+/// The actions of this role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-enum Action {
+pub enum Action {
     /// Gives the nodes of an upgraded database different users, and sends `ACL SHARE`.
     Share,
     /// An administrator changes a user through a member, wrapping around. The administrators run side by side.
@@ -71,7 +65,7 @@ pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
     let mut timed = vec![(draw.below(faults_ms / 4 + 1), Action::Share)];
     for _ in 0..draw.between(ROUNDS / 2, ROUNDS) {
         let (at_ms, first) = (draw.below(faults_ms), draw.below(60));
-        let user = usize::try_from(draw.below(4)).unwrap_or(0);
+        let user = narrow(draw.below(4));
         for admin in 0..ADMINS {
             let change = Action::Change { admin, member: first + u64::from(admin), user };
             timed.extend(draw.chance(3, 4).then_some((at_ms, change)));
@@ -83,8 +77,7 @@ pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
     }
     timed.sort_by_key(|(at_ms, _)| *at_ms);
     timed.push((faults_ms, Action::Audit));
-    let step = |(at_ms, action)| Timed { at_ms, step: Step { action, seed: draw.next_u64() } };
-    vec![timed.into_iter().map(step).collect()]
+    vec![seeded(draw, timed)]
 }
 
 /// Closes the first nodes by their users file. All other nodes, and a restored one, must learn that from the log.
@@ -104,7 +97,7 @@ fn require_login(settings: &mut Settings) {
 fn aimed_fault(draw: &mut Prng, settings: &Settings, member: u64) -> Act {
     let node = u8::try_from(member % u64::from(settings.nodes)).unwrap_or(0);
     if settings.trouble == Trouble::Errors {
-        let how = draw.pick(&[Failing::Write, Failing::Sync]).copied().unwrap_or(Failing::Write);
+        let how = pick(draw, &[Failing::Write, Failing::Sync]);
         return Act::Fail { node, how, suffix: format!("{FILE}.tmp"), after: draw.below(2) };
     }
     let point = Moment::Operation(draw.between(1, 24));

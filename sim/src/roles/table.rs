@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use crate::roles::narrow;
 use bytes::Bytes;
 use sierradb_io::Prng;
 use sierradb_protocol::command::table::{COMMANDS, find};
@@ -148,7 +149,7 @@ fn draw_fields(draw: &mut Prng) -> Vec<Bytes> {
     let count = draw.between(1, most);
     let (mut unused, mut arguments) = (FIELD_NAMES.to_vec(), vec![Bytes::from(count.to_string())]);
     for _ in 0..count {
-        let at = usize::try_from(draw.below(unused.len() as u64)).unwrap_or(0);
+        let at = narrow(draw.below(unused.len() as u64));
         arguments.push(Bytes::from_static(unused.swap_remove(at).as_bytes()));
     }
     arguments

@@ -17,7 +17,6 @@ mod admin;
 mod connection;
 mod denials;
 mod edits;
-mod groups;
 mod inspect;
 mod limited;
 mod logins;
@@ -35,7 +34,7 @@ use self::admin::Admin;
 use self::connection::{Attempt, Stop};
 use self::logins::Visitor;
 use self::stranger::Stranger;
-use super::{Script, Seat, Timed};
+use super::{Script, Seat, Timed, pick};
 use crate::config::Trouble;
 use crate::mutants::{Mutant, server};
 use crate::nemesis::act::{Act, Failing, Moment, Scheduled};
@@ -239,8 +238,4 @@ async fn administer(admin: &Admin<'_>, kind: Kind, draw: &mut Prng, machine: usi
         Kind::Audit => inspect::audit(admin, draw).await,
         Kind::Login | Kind::Probe => Ok(()),
     }
-}
-
-fn pick<T: Copy>(draw: &mut Prng, items: &[T]) -> T {
-    *draw.pick(items).expect("a choice has items")
 }

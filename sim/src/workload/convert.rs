@@ -105,7 +105,7 @@ pub(super) fn kind(failure: &Failure) -> u64 {
     }
 }
 
-pub(super) fn seen(record: &EventRecord) -> Seen {
+pub(crate) fn seen(record: &EventRecord) -> Seen {
     Seen {
         id: record.event_id.as_u128(),
         partition: record.partition_id.get(),

@@ -13,7 +13,7 @@
 pub mod answer;
 pub mod ask;
 pub mod client;
-mod convert;
+pub(crate) mod convert;
 pub mod draw;
 pub mod follower;
 pub mod generate;

@@ -4,11 +4,12 @@ use std::cell::RefCell;
 use std::time::Duration;
 
 use sierradb::DatabaseOptions;
-use sierradb_cluster::{Beginning, Node, NodeOptions};
+use sierradb_cluster::Node;
 use sierradb_io::NodeId;
 use sim::lane::replica::{ReplicaSpec, Seat, run};
-use sim::link::queue::Weather;
 use sim::nemesis::act::{Act, Parted, Scheduled};
+
+use crate::fixtures::{node_options, spec};
 
 const NODES: u8 = 3;
 const BUCKETS: u16 = 7;
@@ -24,9 +25,7 @@ async fn watch(seat: Seat, leads: &RefCell<Leads>) {
         bucket_count: BUCKETS,
         ..DatabaseOptions::default()
     };
-    let beginning =
-        Beginning::Together { nodes: NODES.into(), factor: NODES.into(), cluster: 1 << 64 };
-    let options = NodeOptions::new("/data".into(), database, beginning);
+    let options = node_options(&seat, database);
     let node = Node::start(seat.io.clone(), seat.link.clone(), options).await.expect("it starts");
     loop {
         if node.id() != VICTIM {
@@ -49,14 +48,9 @@ async fn watch(seat: Seat, leads: &RefCell<Leads>) {
 fn leads_of_a_life(nemesis: &[(u64, Act)], seconds: u64) -> Leads {
     let scheduled = |(at_ms, act): &(u64, Act)| Scheduled { at_ms: *at_ms, act: act.clone() };
     let quiet_ms = 10_000;
-    let spec = ReplicaSpec {
-        nodes: NODES,
-        faults_ms: seconds * 1_000 - quiet_ms,
-        quiet_ms,
-        weather: Weather::default(),
-        nemesis: nemesis.iter().map(scheduled).collect(),
-        ..ReplicaSpec::draw(1)
-    };
+    let (faults_ms, nemesis) =
+        (seconds * 1_000 - quiet_ms, nemesis.iter().map(scheduled).collect());
+    let spec = ReplicaSpec { nodes: NODES, faults_ms, quiet_ms, nemesis, ..spec(1) };
     let leads = RefCell::default();
     let outcome = run(&spec, &(), |seat| watch(seat, &leads), |_| Ok(()));
     assert_eq!(outcome.result, Ok(()));

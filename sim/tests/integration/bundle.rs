@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use serde_json::{Value, json};
-use sierradb::{Database, DatabaseOptions, ExpectedVersion, NewEvent, StreamId, Transaction};
+use sierradb::{Database, DatabaseOptions, Transaction};
 use sierradb_io::sim::{SimHost, run};
 use sierradb_protocol::id::default_partition_key;
 use sierradb_server::bundle::{BundleArgs, BundleData, Redaction, run_debug_bundle};
@@ -11,33 +11,20 @@ use sim::bundle::load::Bundle;
 use sim::bundle::record::Op;
 use uuid::Uuid;
 
+use crate::fixtures::{new_event, small};
+
 const DIR: &str = "/data";
 const OUT: &str = "/report.tar.zst";
 const APPENDS: u128 = 30;
 
 /// Appends to a store, each append as a server would write it down.
 async fn fill(host: &SimHost) -> Vec<Value> {
-    let options = DatabaseOptions {
-        partition_count: 2,
-        bucket_count: 1,
-        segment_size_bytes: 64 << 10,
-        min_free_bytes: 0,
-        ..DatabaseOptions::default()
-    };
+    let options = DatabaseOptions { partition_count: 2, segment_size_bytes: 64 << 10, ..small(1) };
     let store = Database::open_with(host.boot(), Path::new(DIR), options).await.expect("it opens");
     let mut ops = Vec::new();
     for number in 1..=APPENDS {
-        let stream = StreamId::new("orders").expect("it is short");
         let key = default_partition_key(b"orders");
-        let event = NewEvent {
-            event_id: Uuid::from_u128(number),
-            stream_id: stream,
-            stream_version: ExpectedVersion::Any,
-            event_name: "Happened".into(),
-            timestamp: 1_729_247_400_000_000_000,
-            metadata: vec![],
-            payload: vec![7; 4_000],
-        };
+        let event = new_event(Uuid::from_u128(number), "orders", 4_000);
         let append = Transaction::new(key, key, vec![event]).expect("it is small");
         let result = store.append_events(append).await.expect("the disk is healthy");
         ops.push(json!({

@@ -3,17 +3,14 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use sierradb::{
-    AppendError, AppendResult, Arrival, DatabaseOptions, ExpectedVersion, NewEvent, PartitionId,
-    ReadRange, StreamId, Transaction,
-};
-use sierradb_cluster::{Beginning, Node, NodeOptions};
+use sierradb::{AppendError, AppendResult, Arrival, PartitionId, ReadRange, Transaction};
+use sierradb_cluster::Node;
 use sierradb_io::sim::Fault;
 use sierradb_io::{Io, NodeId};
-use sim::lane::replica::{ReplicaSpec, Seat, run};
-use sim::link::queue::Weather;
-use sim::violation::{Violation, require};
+use sim::lane::replica::{ReplicaSpec, Seat};
 use uuid::Uuid;
+
+use crate::fixtures::{new_event, options, run_to, spec};
 
 pub(crate) const PARTITION: PartitionId = PartitionId::new(0);
 const EVENTS: u64 = 200;
@@ -21,33 +18,12 @@ const EVENTS: u64 = 200;
 /// Reading everything takes no longer once the node knows that its disk is full.
 const SOON: Duration = Duration::from_millis(500);
 
-pub(crate) fn options(seat: &Seat, min_free_bytes: u64) -> NodeOptions {
-    let database = DatabaseOptions {
-        partition_count: 1,
-        bucket_count: 1,
-        segment_size_bytes: 256 << 10,
-        min_free_bytes,
-        ..DatabaseOptions::default()
-    };
-    let nodes = u16::try_from(seat.nodes.len()).expect("there are few");
-    let beginning = Beginning::Together { nodes, factor: 3, cluster: 1 << 64 };
-    NodeOptions::new("/data".into(), database, beginning)
-}
-
 pub(crate) async fn append(
     node: &Node,
     io: &Io,
     (number, len): (u64, usize),
 ) -> Result<AppendResult, AppendError> {
-    let event = NewEvent {
-        event_id: Uuid::from_u64_pair(1, number + 1),
-        stream_id: StreamId::new("orders").expect("a valid id"),
-        stream_version: ExpectedVersion::Any,
-        event_name: "Placed".to_owned(),
-        timestamp: 1,
-        payload: vec![7; len],
-        metadata: Vec::new(),
-    };
+    let event = new_event(Uuid::from_u64_pair(1, number + 1), "orders", len);
     let key = Uuid::from_u128(1);
     let transaction = Transaction::new(key, key, vec![event]).expect("a valid transaction");
     let arrival = Arrival { now: io.clock().now(), wall_ns: io.clock().wall_ns() };
@@ -69,7 +45,7 @@ async fn count(node: &Node, io: &Io) -> (u64, Duration) {
 }
 
 /// The first node's disk is full; the second one appends, and the first is asked for all of it.
-async fn course(seat: Seat, appended: &Cell<u64>, done: &Cell<bool>) {
+async fn course(seat: Seat, appended: &Cell<u64>, done: &Cell<u64>) {
     let (io, own) = (seat.io.clone(), seat.link.local().0);
     let node =
         Node::start(io.clone(), seat.link.clone(), options(&seat, 0)).await.expect("it starts");
@@ -111,12 +87,12 @@ async fn course(seat: Seat, appended: &Cell<u64>, done: &Cell<bool>) {
     while !node.database().is_level(PARTITION) || count(&node, &io).await.0 < EVENTS {
         io.sleep(Duration::from_millis(10)).await;
     }
-    done.set(true);
+    done.set(1);
     seat.stop.cancelled().await;
 }
 
 /// The first node leads, its disk is nearly full, and the last one hears nobody. The second one appends.
-async fn succession(seat: Seat, stage: &Cell<u8>) {
+async fn succession(seat: Seat, stage: &Cell<u64>) {
     let (io, own) = (seat.io.clone(), seat.link.local().0);
     let node = Node::start(io.clone(), seat.link.clone(), options(&seat, 1 << 20)).await;
     let node = node.expect("it starts");
@@ -143,41 +119,17 @@ async fn succession(seat: Seat, stage: &Cell<u8>) {
     seat.stop.cancelled().await;
 }
 
-pub(crate) fn spec(seed: u64) -> ReplicaSpec {
-    ReplicaSpec {
-        nodes: 3,
-        faults_ms: 1_000,
-        quiet_ms: 20_000,
-        weather: Weather::default(),
-        nemesis: Vec::new(),
-        ..ReplicaSpec::draw(seed)
-    }
-}
-
 #[test]
 fn a_leader_without_space_asks_a_node_that_is_there() {
     for seed in 0..5 {
-        let (spec, stage) = (ReplicaSpec { faults_ms: 15_000, ..spec(seed) }, Cell::new(0));
-        let check = || require(stage.get() == 2, "liveness", "not-done", || format!("{stage:?}"));
-        let outcome = run(&spec, &(), |seat| succession(seat, &stage), |_| check());
-        assert_eq!(outcome.result, Ok::<(), Violation>(()), "seed {seed}");
+        run_to(&ReplicaSpec { faults_ms: 15_000, ..spec(seed) }, 2, succession);
     }
 }
 
 #[test]
 fn a_node_whose_disk_is_full_reads_from_others_and_ends_when_told() {
     for seed in 0..5 {
-        let (appended, done) = (Cell::new(0), Cell::new(false));
-        let outcome = run(
-            &spec(seed),
-            &(),
-            |seat| course(seat, &appended, &done),
-            |_| {
-                require(done.get(), "liveness", "not-done", || {
-                    format!("{} events were appended", appended.get())
-                })
-            },
-        );
-        assert_eq!(outcome.result, Ok::<(), Violation>(()), "seed {seed}");
+        let appended = Cell::new(0);
+        run_to(&spec(seed), 1, async |seat, done| course(seat, &appended, done).await);
     }
 }

@@ -6,6 +6,7 @@ mod balance;
 mod bundle;
 mod conformance;
 mod everything;
+mod fixtures;
 mod full;
 mod mutants;
 mod recover;

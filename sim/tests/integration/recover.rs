@@ -7,17 +7,15 @@ use std::time::Duration;
 
 use sierradb::backup::Fork;
 use sierradb::replica::{Members, Membership};
-use sierradb::{
-    Database, DatabaseOptions, ExpectedVersion, NewEvent, PartitionId, ReadRange, StreamId,
-    Transaction,
-};
+use sierradb::{Database, DatabaseOptions, PartitionId, ReadRange, Transaction};
 use sierradb_cluster::{Beginning, Integrity, Node, NodeOptions, Recovery};
 use sierradb_io::Io;
 use sierradb_io::sim::{CrashKind, CrashPoint, SimHost};
 use sim::lane::replica::{ReplicaSpec, Seat, run};
-use sim::link::queue::Weather;
 use sim::nemesis::act::{Act, Parted, Scheduled};
 use uuid::Uuid;
+
+use crate::fixtures::{new_event, small, spec};
 
 const BUCKETS: u16 = 2;
 
@@ -28,25 +26,11 @@ type Events = BTreeMap<(u16, u64), Uuid>;
 type Files = Vec<(PathBuf, Vec<u8>)>;
 
 fn options() -> DatabaseOptions {
-    DatabaseOptions {
-        partition_count: BUCKETS,
-        bucket_count: BUCKETS,
-        segment_size_bytes: 64 << 10,
-        min_free_bytes: 0,
-        ..DatabaseOptions::default()
-    }
+    DatabaseOptions { segment_size_bytes: 64 << 10, ..small(BUCKETS) }
 }
 
 fn event(event_id: Uuid, partition: u16) -> Transaction {
-    let event = NewEvent {
-        event_id,
-        stream_id: StreamId::new(event_id.to_string()).expect("a valid id"),
-        stream_version: ExpectedVersion::Any,
-        event_name: "Placed".to_owned(),
-        timestamp: 1,
-        payload: vec![7; 2_000],
-        metadata: Vec::new(),
-    };
+    let event = new_event(event_id, &event_id.to_string(), 2_000);
     Transaction::new(event_id, PartitionId::new(partition), [event]).expect("a valid transaction")
 }
 
@@ -70,14 +54,8 @@ fn cluster(seed: u64) -> (Events, Vec<Files>) {
         at_ms: 4_000,
         act: Act::Part { node: 0, peer, how: Parted::Both, for_ms: 9_000 },
     };
-    let spec = ReplicaSpec {
-        nodes: 5,
-        faults_ms: 8_000,
-        quiet_ms: 0,
-        weather: Weather::default(),
-        nemesis: (1..5).map(part).collect(),
-        ..ReplicaSpec::draw(seed)
-    };
+    let nemesis = (1..5).map(part).collect();
+    let spec = ReplicaSpec { nodes: 5, faults_ms: 8_000, quiet_ms: 0, nemesis, ..spec(seed) };
     let (answered, mut disks) = (RefCell::default(), Vec::new());
     let files = |machine: &SimHost| -> Files {
         let image = |(path, _): (PathBuf, u64)| machine.durable_image(&path).map(|it| (path, it));

@@ -74,6 +74,16 @@ fn failures(campaign: &Campaign, summary: &Summary) -> Vec<String> {
     summary.failures.iter().map(|it| format!("{}\n{}", it.violation, line(it))).collect()
 }
 
+/// Runs a lane, which must break no promise. Returns the summary if at least `long` seeds have run.
+fn search(lane: Lane, long: u64) -> Option<Summary> {
+    let (first_seed, next_seed) = seeds(long);
+    let campaign = Campaign::of(lane, first_seed, next_seed);
+    let summary = run(&campaign, &|| true);
+    let lines = failures(&campaign, &summary);
+    assert!(lines.is_empty(), "{}", lines.join("\n"));
+    (next_seed - first_seed >= long).then_some(summary)
+}
+
 #[test]
 fn fixed_bugs_stay_fixed() {
     let of_disks = FIXED.map(|(seed, bug)| (Lane::Disk, seed, bug));
@@ -88,12 +98,7 @@ fn fixed_bugs_stay_fixed() {
 
 #[test]
 fn crashes_and_faults_break_no_promise() {
-    let (first_seed, next_seed) = seeds(SEEDS);
-    let campaign = Campaign::of(Lane::Disk, first_seed, next_seed);
-    let summary = run(&campaign, &|| true);
-    let lines = failures(&campaign, &summary);
-    assert!(lines.is_empty(), "{}", lines.join("\n"));
-    if next_seed - first_seed >= SEEDS {
+    if let Some(summary) = search(Lane::Disk, SEEDS) {
         assert!(summary.count("torn") > 100, "too few torn tails to mean anything: {summary:?}");
         assert!(summary.count("acks") > 2_000, "too few appends to mean anything: {summary:?}");
     }
@@ -101,12 +106,7 @@ fn crashes_and_faults_break_no_promise() {
 
 #[test]
 fn servers_and_clients_keep_every_promise_under_faults() {
-    let (first_seed, next_seed) = seeds(EVERYTHING_SEEDS);
-    let campaign = Campaign::of(Lane::Everything, first_seed, next_seed);
-    let summary = run(&campaign, &|| true);
-    let lines = failures(&campaign, &summary);
-    assert!(lines.is_empty(), "{}", lines.join("\n"));
-    if next_seed - first_seed >= EVERYTHING_SEEDS {
+    if let Some(summary) = search(Lane::Everything, EVERYTHING_SEEDS) {
         let least = [
             ("boots", 150),
             ("acks", 3_000),
@@ -139,12 +139,7 @@ fn assert_every_form_is_sent(summary: &Summary) {
 
 #[test]
 fn replicas_lose_and_reorder_nothing_under_faults() {
-    let (first_seed, next_seed) = seeds(REPLICA_SEEDS);
-    let campaign = Campaign::of(Lane::Replica, first_seed, next_seed);
-    let summary = run(&campaign, &|| true);
-    let lines = failures(&campaign, &summary);
-    assert!(lines.is_empty(), "{}", lines.join("\n"));
-    if next_seed - first_seed >= REPLICA_SEEDS {
+    if let Some(summary) = search(Lane::Replica, REPLICA_SEEDS) {
         assert!(summary.count("boots") > 50, "too few crashes to mean anything: {summary:?}");
         assert!(summary.count("acks") > 2_000, "too few appends to mean anything: {summary:?}");
     }
@@ -152,12 +147,7 @@ fn replicas_lose_and_reorder_nothing_under_faults() {
 
 #[test]
 fn clusters_that_change_lose_nothing_and_come_to_rest() {
-    let (first_seed, next_seed) = seeds(MEMBERS_SEEDS);
-    let campaign = Campaign::of(Lane::Members, first_seed, next_seed);
-    let summary = run(&campaign, &|| true);
-    let lines = failures(&campaign, &summary);
-    assert!(lines.is_empty(), "{}", lines.join("\n"));
-    if next_seed - first_seed >= MEMBERS_SEEDS {
+    if let Some(summary) = search(Lane::Members, MEMBERS_SEEDS) {
         assert!(summary.count("changes") > 100, "too few changes to mean anything: {summary:?}");
         assert!(summary.count("acks") > 1_000, "too few appends to mean anything: {summary:?}");
     }

@@ -9,10 +9,10 @@ use sierradb::{AppendError, Arrival, ExpectedVersion, Feature};
 use sierradb_cluster::Node;
 use sierradb_io::sim::{Fault, search_size};
 use sierradb_io::{Io, NodeId};
-use sim::lane::replica::{ReplicaSpec, Seat, run};
-use sim::violation::{Violation, require};
+use sim::lane::replica::{ReplicaSpec, Seat};
 
-use crate::full::{PARTITION, append, options, spec};
+use crate::fixtures::{options, run_to, spec};
+use crate::full::{PARTITION, append};
 
 const RESERVE_BYTES: u64 = 1 << 20;
 const DISK_BYTES: u64 = 2 << 20;
@@ -69,7 +69,7 @@ async fn until_caught_up(node: &Node, io: &Io) {
     }
 }
 
-async fn one_small_disk(seat: Seat, stage: &Cell<u8>) {
+async fn one_small_disk(seat: Seat, stage: &Cell<u64>) {
     let (node, io) = (start(&seat, 1).await, &seat.io);
     if seat.link.local().0 == 2 {
         assert_eq!(fill(&node, io).await, EVENTS, "two nodes have room");
@@ -87,7 +87,7 @@ async fn one_small_disk(seat: Seat, stage: &Cell<u8>) {
     seat.stop.cancelled().await;
 }
 
-async fn no_majority_with_room(seat: Seat, small: u32, stage: &Cell<u8>) {
+async fn no_majority_with_room(seat: Seat, small: u32, stage: &Cell<u64>) {
     let (node, io) = (start(&seat, small).await, &seat.io);
     if seat.link.local().0 == 3 {
         let stored = fill(&node, io).await;
@@ -104,15 +104,11 @@ async fn no_majority_with_room(seat: Seat, small: u32, stage: &Cell<u8>) {
     seat.stop.cancelled().await;
 }
 
-const DONE: u8 = 3;
+const DONE: u64 = 3;
 
-fn check(scenario: impl AsyncFn(Seat, &Cell<u8>)) {
+fn check(scenario: impl AsyncFn(Seat, &Cell<u64>)) {
     for seed in 0..search_size(1, 5) {
-        let (spec, stage) = (ReplicaSpec { quiet_ms: 60_000, ..spec(seed) }, Cell::new(0));
-        let is_done =
-            || require(stage.get() == DONE, "liveness", "not-done", || format!("{stage:?}"));
-        let outcome = run(&spec, &(), |seat| scenario(seat, &stage), |_| is_done());
-        assert_eq!(outcome.result, Ok::<(), Violation>(()), "seed {seed}");
+        run_to(&ReplicaSpec { quiet_ms: 60_000, ..spec(seed) }, DONE, &scenario);
     }
 }
 

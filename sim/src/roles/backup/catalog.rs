@@ -1,6 +1,6 @@
 //! An independent parser of a mirror's catalog.
 
-use super::files::{Fields, View, decode, numbers};
+use crate::roles::files::{Fields, View, decode, numbers};
 
 pub(super) const MAIN: &str = "backup";
 pub(super) const SPARE: &str = "backup.spare";

@@ -9,10 +9,10 @@ use sierradb_server::tool::{BackupArgs, ServerArgs, parse_time, run_backup_on};
 use super::catalog::{Catalog, MAIN, segments};
 use super::console::{Capture, Output, describes};
 use super::erasures;
-use super::files::{Contents, View};
 use super::machine::{self, Conditions, Mishap};
 use super::operator::{Operator, Survey};
 use super::reference::{Corrupt, HEADER_LEN};
+use crate::roles::files::{Contents, View};
 use crate::violation::Checked;
 
 pub(super) fn check_args(mirror: &View) -> BackupArgs {

@@ -1,7 +1,7 @@
 //! Captures the output of a tool, and checks its progress reports and warnings.
 
 use std::io::Write;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use indicatif::{HumanBytes, HumanCount, HumanDuration};
@@ -10,7 +10,8 @@ use sierradb_io::{Io, Mono};
 use sierradb_server::tool::{Console, parse_time};
 
 use super::catalog::{Catalog, MAIN, Snapshot};
-use super::files::View;
+use crate::roles::console::Printed;
+use crate::roles::files::View;
 use crate::violation::{Checked, Violation, require};
 
 /// A report of a tool.
@@ -38,34 +39,31 @@ pub(super) struct Capture {
     io: Io,
     began: Mono,
     mirror: View,
-    output: Mutex<Output>,
+    out: Printed,
+    err: Printed,
+    reports: Mutex<Vec<Observed>>,
 }
-
-/// The stdout or stderr of a [`Capture`].
-struct Stream<'a>(&'a Capture, fn(&mut Output) -> &mut String);
 
 impl Capture {
     pub(super) fn new(io: &Io, mirror: &View) -> Self {
         let (began, mirror) = (io.clock().now(), mirror.durable());
-        Self { io: io.clone(), began, mirror, output: Mutex::default() }
+        let (out, err, reports) = Default::default();
+        Self { io: io.clone(), began, mirror, out, err, reports }
     }
 
     pub(super) fn finish(self, code: Option<u8>) -> Output {
-        Output { code, ..std::mem::take(&mut *self.output()) }
-    }
-
-    fn output(&self) -> MutexGuard<'_, Output> {
-        self.output.lock().unwrap_or_else(PoisonError::into_inner)
+        let reports = self.reports.into_inner().unwrap_or_else(PoisonError::into_inner);
+        Output { code, out: self.out.into_text(), err: self.err.into_text(), reports }
     }
 }
 
 impl Console for Capture {
     fn out(&self) -> Box<dyn Write + '_> {
-        Box::new(Stream(self, |output| &mut output.out))
+        Box::new(&self.out)
     }
 
     fn err(&self) -> Box<dyn Write + '_> {
-        Box::new(Stream(self, |output| &mut output.err))
+        Box::new(&self.err)
     }
 
     fn observe(&self, report: &Report) {
@@ -73,18 +71,8 @@ impl Console for Capture {
         let catalog =
             matches!(report, Report::Copying(_)).then(|| Catalog::read(&self.mirror, MAIN));
         let saved_events = catalog.flatten().map_or(0, |catalog| catalog.copied_events());
-        self.output().reports.push(Observed { at, report: report.clone(), saved_events });
-    }
-}
-
-impl Write for Stream<'_> {
-    fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
-        (self.1)(&mut self.0.output()).push_str(&String::from_utf8_lossy(bytes));
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> std::io::Result<()> {
-        Ok(())
+        let mut reports = self.reports.lock().unwrap_or_else(PoisonError::into_inner);
+        reports.push(Observed { at, report: report.clone(), saved_events });
     }
 }
 

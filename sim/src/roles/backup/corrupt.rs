@@ -6,13 +6,14 @@ use serde::{Deserialize, Serialize};
 use sierradb_io::Prng;
 
 use super::catalog::{Catalog, MAIN, MAX_SNAPSHOTS, SPARE, Snapshot, segments};
-use super::files::{View, encode, joined};
 use super::reference::{FRAME_HEADER_LEN, HEADER_LEN, Reference};
+use crate::roles::files::{View, encode, joined};
+use crate::roles::narrow;
 
 /// A change to a mirror.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(super) enum Change {
+pub enum Change {
     /// One bit of a segment flips.
     Flip,
     /// A range of a segment is overwritten with zeros or random bytes.
@@ -72,7 +73,7 @@ impl Change {
             (Self::Overwrite, Some((path, offset))) => {
                 let left = len_of(mirror, &path).saturating_sub(offset);
                 let len = draw.pick(&[2, 64, 512, 4_096, 20_000]).map_or(2, |len| left.min(*len));
-                let mut bytes = vec![0; usize::try_from(len).unwrap_or(0)];
+                let mut bytes = vec![0; narrow(len)];
                 if draw.chance(1, 2) {
                     draw.fill(&mut bytes);
                 }

@@ -7,10 +7,10 @@ use sierradb::Database;
 use sierradb::backup::{BackupError, Pace, back_up, check, restore};
 use sierradb_io::{Io, Prng};
 
-use super::files::{decode, encode};
 use super::machine;
 use super::operator::Operator;
 use super::restore::options_of;
+use crate::roles::files::{decode, encode};
 use crate::violation::{Checked, Violation, require};
 
 impl Operator<'_> {

@@ -1,12 +1,12 @@
 //! Checks that mirrors and restored directories have lost the erased content, and no other.
 
 use super::catalog::{Position, Snapshot, segments};
-use super::files::View;
 use super::reference::Reference;
 use crate::oracle::notes::required_flags;
 use crate::oracle::removals::Removals;
 use crate::oracle::{erased, mandates};
 use crate::reader::LogReader;
+use crate::roles::files::View;
 use crate::violation::{Checked, Violation, require};
 use crate::workload::stage::Stage;
 
@@ -29,10 +29,7 @@ pub(super) fn check(
     }
     let mut redacted = Vec::new();
     for (bucket, _) in segments(ends).filter(|(_, segment)| *segment == 1) {
-        let (files, mut reader) = (dir.bucket(bucket), LogReader::new(bucket));
-        while let Ok(frame) = reader.next_frame(&files) {
-            redacted.extend(frame.events.iter().filter(|it| it.is_erased).map(|it| it.id));
-        }
+        redacted.extend(dir.events(bucket).filter(|it| it.is_erased).map(|it| it.id));
     }
     // A release without these flags would serve the filler as content.
     let flags = required_flags(&dir.host, &dir.dir);

@@ -8,8 +8,8 @@ use sierradb_io::sim::{CrashKind, CrashPoint, Fault, OpFault, SimHost, Target};
 use sierradb_io::{DiskOp, Fut, Io, Prng, Probe, Site};
 
 use super::console::{Capture, Output};
-use super::files::View;
 use crate::roles::Seat;
+use crate::roles::files::View;
 use crate::violation::Violation;
 use crate::workload::stage::within_ms;
 
@@ -19,7 +19,7 @@ const LIMIT_MS: u64 = 100_000;
 /// A fault on the operator's machine while a tool runs.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(super) enum Mishap {
+pub enum Mishap {
     #[default]
     None,
     PowerLoss,

@@ -1,14 +1,14 @@
 //! Runs the tools on directories that they must refuse without changing them, and runs several tools on one mirror.
 
 use sierradb_io::{Io, Prng};
-use sierradb_server::tool::{RestoreArgs, run_backup_on, run_restore_on};
+use sierradb_server::tool::{run_backup_on, run_restore_on};
 
 use super::catalog::{Catalog, MAIN, MAX_SNAPSHOTS, Position};
 use super::check::check_args;
 use super::console::Capture;
-use super::files::{View, encode, joined};
 use super::machine::{self, Conditions};
 use super::operator::{Operator, Start};
+use crate::roles::files::{View, encode, joined};
 use crate::violation::Checked;
 use crate::workload::stage::sleep_ms;
 
@@ -108,8 +108,7 @@ impl Operator<'_> {
         let is_restore =
             matches!(mistake, Mistake::Locked | Mistake::Occupied) && draw.chance(1, 2);
         let (backup, contents) = (self.backup_args(&dir, draw), dir.contents());
-        let (target, lock) = (self.mirror.dir.clone(), dir.dir.join("LOCK"));
-        let restore = RestoreArgs { target, dir: dir.dir.clone(), until: None, accept_hole: false };
+        let (restore, lock) = (self.restore_args(&dir, None), dir.dir.join("LOCK"));
         let tool = async |io: &Io, console: &Capture| {
             let _lock =
                 if mistake == Mistake::Locked { io.disk().lock(&lock).await.ok() } else { None };

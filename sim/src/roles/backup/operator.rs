@@ -3,15 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use sierradb_io::Prng;
-use sierradb_server::tool::{BackupArgs, ServerArgs};
+use sierradb_server::tool::{BackupArgs, RestoreArgs, ServerArgs};
 
 use super::catalog::{Catalog, Catalogs};
 use super::console::Output;
 use super::corrupt::Change;
-use super::files::View;
 use super::reference::{Corrupt, Reference};
 use crate::config::Trouble;
-use crate::roles::Seat;
+use crate::roles::files::View;
+use crate::roles::{Seat, pick};
 use crate::violation::{Checked, require};
 use crate::workload::stage::now_ms;
 
@@ -180,12 +180,18 @@ impl<'a> Operator<'a> {
         Ok(())
     }
 
+    /// Returns the arguments for restoring the mirror into `dir` without accepting holes.
+    pub(super) fn restore_args(&self, dir: &View, until: Option<u64>) -> RestoreArgs {
+        let (target, dir) = (self.mirror.dir.clone(), dir.dir.clone());
+        RestoreArgs { target, dir, until, accept_hole: false }
+    }
+
     /// The arguments of a backup through some member.
     pub(super) fn backup_args(&self, target: &View, draw: &mut Prng) -> BackupArgs {
         let address = self.seat.fleet().machine(draw_member(self.seat, draw)).address();
         let (user, password) = self.seat.stage.login.clone().unzip();
         let server = ServerArgs { server: Some(address), user, password, ..ServerArgs::default() };
-        let rate = draw.pick(&[0, 1, 1, 2, 32]).copied().unwrap_or(0);
+        let rate = pick(draw, &[0, 1, 1, 2, 32]);
         BackupArgs { target: target.dir.clone(), rate, check: false, server }
     }
 

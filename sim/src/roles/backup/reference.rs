@@ -7,9 +7,10 @@
 use std::collections::BTreeMap;
 
 use super::catalog::{Catalog, Position, segments};
-use super::files::{View, range};
 use crate::history::Seen;
 use crate::reader::{Image, LogReader, compacted, events_at, segment_name};
+use crate::roles::files::{View, range};
+use crate::roles::narrow;
 use crate::violation::{Checked, Violation, require};
 
 pub(super) const HEADER_LEN: u64 = 4_096;
@@ -103,8 +104,7 @@ impl Log {
         let frames =
             self.frames.iter().filter(|it| it.at.segment == number && it.at.start >= offset);
         for frame in frames.filter(|it| it.events.iter().any(Seen::is_removable)) {
-            let (known, start) =
-                (self.bytes_of(frame), usize::try_from(frame.at.start - offset).unwrap_or(0));
+            let (known, start) = (self.bytes_of(frame), narrow(frame.at.start - offset));
             if let Some(found) = bytes.get_mut(start..start + known.len())
                 && found != known
                 && range(found, 0, FRAME_HEADER_LEN) == range(known, 0, FRAME_HEADER_LEN)

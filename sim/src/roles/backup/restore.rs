@@ -13,7 +13,6 @@ use super::check::require_no_backup;
 use super::console::{Capture, Output, describes};
 use super::corrupt::{FOREIGN, add_foreign_entries};
 use super::erasures;
-use super::files::{View, decode, numbers};
 use super::machine::{self, Conditions, Mishap, Run};
 use super::operator::{Operator, Survey};
 use super::reference::Reference;
@@ -21,6 +20,7 @@ use super::salvage;
 use crate::disks::DIR;
 use crate::oracle::notes::required_flags;
 use crate::reader::{noted, segment_name};
+use crate::roles::files::{View, decode, numbers};
 use crate::violation::{Checked, Violation, require};
 
 const STAGING: &str = "restore.partial";
@@ -44,12 +44,8 @@ impl Operator<'_> {
         let snapshots = survey.catalogs.finished().map_or(&[][..], |it| &it.snapshots);
         let recent = snapshots.get(snapshots.len().saturating_sub(5)..).unwrap_or_default();
         let until = draw.pick(recent).map(|it| it.time_ms + 1 - draw.below(3));
-        let args = RestoreArgs {
-            target: self.mirror.dir.clone(),
-            dir: target.dir.clone(),
-            until: until.filter(|_| draw.chance(3, 5)),
-            accept_hole: draw.chance(if survey.corrupt.is_empty() { 1 } else { 3 }, 4),
-        };
+        let mut args = self.restore_args(&target, until.filter(|_| draw.chance(3, 5)));
+        args.accept_hole = draw.chance(if survey.corrupt.is_empty() { 1 } else { 3 }, 4);
         // A database cannot be built where no directory can be synced.
         let mishap = if mishap == Mishap::NoDirectorySync { Mishap::Kill } else { mishap };
         let foreign = target.contents();
@@ -76,12 +72,7 @@ impl Operator<'_> {
             return Ok(());
         }
         let target = self.new_directory("restored");
-        let args = RestoreArgs {
-            target: self.mirror.dir.clone(),
-            dir: target.dir.clone(),
-            until,
-            accept_hole: false,
-        };
+        let args = self.restore_args(&target, until);
         self.restore_until_done(&args, &target, (Mishap::None, draw)).await?;
         target.remove_files();
         Ok(())
@@ -93,13 +84,8 @@ impl Operator<'_> {
         let Some(catalog) = survey.catalogs.finished().filter(|it| self.is_current(it)) else {
             return Ok(());
         };
-        let (target, mirror) = (self.new_directory("restored"), self.mirror.dir.clone());
-        let args = RestoreArgs {
-            target: mirror,
-            dir: target.dir.clone(),
-            until: None,
-            accept_hole: false,
-        };
+        let target = self.new_directory("restored");
+        let args = self.restore_args(&target, None);
         if !self.restore_until_done(&args, &target, (Mishap::None, draw)).await? {
             return Ok(());
         }

@@ -9,12 +9,12 @@ use indicatif::HumanCount;
 use sierradb::repair::LOST_EVENT_NAME;
 
 use super::console::Output;
-use super::files::{View, range};
 use super::reference::{FRAME_HEADER_LEN, Frame, Log, Reference};
 use super::restore::Job;
 use crate::history::Seen;
 use crate::oracle::notes::{Flags, needed_flags};
-use crate::reader::LogReader;
+use crate::roles::files::{View, range};
+use crate::roles::narrow;
 use crate::violation::{Violation, require};
 
 /// A flipped bit is corrected in frames whose body has at most this size.
@@ -35,8 +35,7 @@ pub(super) struct Loss {
 impl Loss {
     /// The figures of a restore that has lost nothing.
     pub(super) fn none(job: &Job<'_>, reference: &Reference) -> Self {
-        let mut next_sequences =
-            vec![0; usize::try_from(job.catalog.number("partition_count")).unwrap_or(0)];
+        let mut next_sequences = vec![0; narrow(job.catalog.number("partition_count"))];
         for seen in reference.events(&job.snapshot.events) {
             next_sequences.get_mut(usize::from(seen.partition)).into_iter().for_each(|it| *it += 1);
         }
@@ -106,9 +105,7 @@ pub(super) fn check(
     let mut notes = Vec::new();
     let context = || format!("{:?} with {:?}", job.snapshot, job.survey.corrupt);
     for ((bucket, log), events) in (0..).zip(&reference.logs).zip(&job.snapshot.events) {
-        let (files, mut reader) = (target.bucket(bucket), LogReader::new(bucket));
-        let frames = std::iter::from_fn(|| reader.next_frame(&files).ok());
-        for seen in frames.flat_map(|frame| frame.events) {
+        for seen in target.events(bucket) {
             let (original, is_placeholder) =
                 (originals.get(&place(&seen)), seen.name == LOST_EVENT_NAME);
             let next = loss.next_sequences.get_mut(usize::from(seen.partition));

@@ -6,11 +6,11 @@ use sierradb_io::Prng;
 use sierradb_protocol::reply::{Fields, ReplyError};
 use sierradb_protocol::{ErrorCode, Value};
 
-use super::files::View;
 use super::operator::{Operator, Start, draw_member};
 use super::reference::{Frame, HEADER_LEN, Log};
 use super::snapshot;
-use crate::roles::{Link, Seat};
+use crate::roles::files::View;
+use crate::roles::{Link, Seat, narrow};
 use crate::violation::{Checked, Violation, require};
 use crate::workload::stage::{now_ms, sleep_ms};
 
@@ -138,9 +138,7 @@ impl Operator<'_> {
         for (bucket, log) in logs.iter().enumerate() {
             // The second frame begins a segment, and is asked for at the end of the previous one.
             let rolled = log.frames.iter().rposition(|it| it.at.start == HEADER_LEN).unwrap_or(0);
-            for nth in
-                [usize::try_from(draw.below(log.frames.len().max(1) as u64)).unwrap_or(0), rolled]
-            {
+            for nth in [narrow(draw.below(log.frames.len().max(1) as u64)), rolled] {
                 let Some(frame) = log.frames.get(nth) else { continue };
                 let previous = nth.checked_sub(1).and_then(|it| log.frames.get(it));
                 let (segment, offset) =
@@ -190,7 +188,7 @@ fn has_frames(reply: &Value, (log, mirror): (&Log, &View), first: &Frame) -> boo
     let Ok([segment, Value::Bulk(bytes)]) = reply.items() else { return false };
     let bytes = &mut bytes.to_vec();
     log.ignore_redactions(mirror, (first.at.segment, first.at.start), bytes);
-    let start = usize::try_from(first.at.start).unwrap_or(0);
+    let start = narrow(first.at.start);
     let known = log.segment(first.at.segment).get(start..).unwrap_or_default();
     let end = (first.at.segment, first.at.start + bytes.len() as u64);
     let is_whole = log.frames.iter().any(|it| (it.at.segment, it.at.end) == end);

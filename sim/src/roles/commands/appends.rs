@@ -119,7 +119,9 @@ pub(super) fn key_of(write: &EWrite) -> Result<Uuid, Refusal> {
     }
 }
 
-fn checked_streams(conditions: &[Condition]) -> impl Iterator<Item = &StreamId> {
+pub(in crate::roles) fn checked_streams(
+    conditions: &[Condition],
+) -> impl Iterator<Item = &StreamId> {
     conditions.iter().filter_map(|it| match it {
         Condition::Stream { stream_id, .. } => Some(stream_id),
         Condition::Absent { .. } => None,

@@ -17,9 +17,9 @@ use super::replies::{Dialect, Reply, ensure, shown};
 use super::session::Session;
 use super::values::Samples;
 use crate::config::Trouble;
-use crate::lane::everything::fleet::Launch;
 use crate::oracle::removals::Floors;
 use crate::oracle::rights::Ticket;
+use crate::roles::seat::SETTLE_MS;
 use crate::roles::{Link, Role, Seat, table, words};
 use crate::violation::{Checked, Violation};
 use crate::workload::judge::World;
@@ -27,9 +27,6 @@ use crate::workload::stage::{now_ms, sleep_ms};
 
 /// How long a reply may take while faults strike, and while the cluster is calm.
 const PATIENCE_MS: (u64, u64) = (3_000, 15_000);
-
-/// How long a cluster needs after its last fault.
-const SETTLE_MS: u64 = 6_000;
 
 /// A request whose reply has not been judged yet.
 #[derive(Debug)]
@@ -80,7 +77,7 @@ impl<'a> Client<'a> {
             world: &seat.stage.world,
             samples: Samples::new(seat),
             link: None,
-            session: Session::new(Dialect::Unasked),
+            session: Session::default(),
             pending: VecDeque::new(),
             output: Vec::new(),
             retries: Vec::new(),
@@ -107,7 +104,7 @@ impl<'a> Client<'a> {
         }
         self.settings = self.seat.spec().server_settings();
         self.settings.extend(fleet.machine(machine).own_settings.borrow().clone());
-        self.session = Session::new(self.default_dialect());
+        self.session = Session { dialect: self.default_dialect(), ..Session::default() };
         self.connections += 1;
         let limited = draw.pick(&stage.rights.logins(machine)).cloned();
         let limited = limited.filter(|_| draw.chance(1, 3));
@@ -270,10 +267,8 @@ impl<'a> Client<'a> {
         let unasked = || Violation::new("commands", "unasked", shown(value));
         let mut pending = self.pending.pop_front().ok_or_else(unasked)?;
         let reply = Reply { value, dialect: self.session.dialect };
-        let is_done = self.judge(&mut pending, reply).map_err(|violation| Violation {
-            detail: format!("{}: {}", shown(&pending.request), violation.detail),
-            ..violation
-        })?;
+        let judged = self.judge(&mut pending, reply);
+        let is_done = judged.map_err(|it| it.during(shown(&pending.request)))?;
         if !is_done {
             self.pending.push_front(pending);
         }
@@ -283,7 +278,7 @@ impl<'a> Client<'a> {
     /// Drops the connection. The outcome of its appends in flight is unknown.
     pub(super) fn hang_up(&mut self) -> Checked {
         (self.link, self.output) = (None, Vec::new());
-        self.session = Session::new(Dialect::Unasked);
+        self.session = Session::default();
         std::mem::take(&mut self.pending).into_iter().try_for_each(|it| self.abandon(it.append))
     }
 
@@ -299,11 +294,8 @@ impl<'a> Client<'a> {
     /// Whether the faults had ended and the cluster had settled at `ms`, and nothing has disturbed it since.
     pub(super) fn is_calm_since(&self, ms: u64) -> bool {
         let since = self.seat.fleet().calm_since_ms();
-        // A replica with a corrupt log does not vote, so a bucket with two copies may stay without a leader.
-        let may_lack_majority =
-            self.world.trouble == Trouble::Rot && self.seat.fleet().factor.get() < 3;
         ms >= self.seat.spec().settings.faults_ms
-            && !may_lack_majority
+            && !self.seat.may_lack_majority()
             && self.era == self.seat.stage.era()
             && self.seat.is_calm()
             && since.is_some_and(|since| since + SETTLE_MS <= ms)
@@ -325,8 +317,7 @@ impl<'a> Client<'a> {
     }
 
     pub(super) fn is_single_server(&self) -> bool {
-        let launch = |link: &Link| self.seat.fleet().machine(link.machine).launch.get();
-        self.link.as_ref().map(launch) == Some(Launch::Single)
+        self.link.as_ref().is_some_and(|link| self.seat.is_single(link.machine))
     }
 
     /// The states of the log that the reply to `pending` may show.

@@ -88,7 +88,7 @@ pub(super) fn garbage(draw: &mut Prng, limit: u64) -> (Vec<u8>, Option<Value>) {
 
 /// Makes a mistake in a request: an argument is missing, repeated, superfluous or invalid.
 pub(super) fn garble(draw: &mut Prng, request: &mut Vec<Bytes>) {
-    let at = super::size(draw.below(request.len() as u64));
+    let at = super::narrow(draw.below(request.len() as u64));
     let long = "x".repeat(256);
     let words = ["", "-1", "x", "GET", "COUNT", "a\r\n+OK", "18446744073709551616", "\0", &long];
     let word = Bytes::from(pick(draw, &words).to_owned());

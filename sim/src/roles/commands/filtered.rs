@@ -5,7 +5,7 @@ use sierradb_protocol::{Cursor, PartitionId, Value};
 
 use super::client::{Client, Pending};
 use super::log::{self, Bounds, Source, Starts, data_bytes};
-use super::replies::{Reply, ensure, map, position_map, positions};
+use super::replies::{Reply, ensure};
 use crate::history::Seen;
 use crate::oracle::filter::{Span, Wanted};
 use crate::violation::{Checked, Violation};
@@ -27,9 +27,6 @@ impl Client<'_> {
         command: &EReadFiltered,
         reply: Reply<'_>,
     ) -> Checked {
-        if self.is_excused(pending, reply)? {
-            return Ok(());
-        }
         let (starts, key) = match &command.sources {
             FilteredSources::Key { key, from } => {
                 let partition = PartitionId::of_key(key.uuid(), self.world.partitions).get();
@@ -46,18 +43,8 @@ impl Client<'_> {
         let (wanted, bounds) =
             (Wanted { filter: command.filter.clone(), key }, self.bounds(pending)?);
         let (events, field) = reply.matches(self.world, &wanted)?;
-        let next: Vec<_> =
-            reply.read("next", |it| positions(it).ok_or(()))?.into_iter().map(|it| it.1).collect();
-        let (ahead, has_more) = (
-            reply.field("ahead").and_then(positions).unwrap_or_default(),
-            reply.read("has_more", Value::boolean)?,
-        );
-        let named: Vec<_> = starts.iter().map(|it| it.0.name()).zip(next.iter().copied()).collect();
-        let mut fields = vec![("events", field), ("next", position_map(&named))];
-        fields.extend((!ahead.is_empty()).then(|| ("ahead", position_map(&ahead))));
-        fields.push(("has_more", Value::Boolean(has_more)));
-        fields.extend(reply.trimmed_entry());
-        reply.is("page", map(fields))?;
+        let has_more = reply.read("has_more", Value::boolean)?;
+        let (next, ahead) = reply.pulled(&starts, field, Some(has_more))?;
         self.check_ahead(&starts, &ahead, &bounds)?;
         let found = Found {
             events,
@@ -81,11 +68,6 @@ impl Client<'_> {
         command: &EAllFiltered,
         reply: Reply<'_>,
     ) -> Checked {
-        if (command.is_ordered && self.is_unordered(pending, reply))
-            || self.is_excused(pending, reply)?
-        {
-            return Ok(());
-        }
         let (wanted, bounds) =
             (Wanted { filter: command.filter.clone(), key: None }, self.bounds(pending)?);
         let Some(starts) = self.cursor_starts(&command.all.cursor, &bounds, reply)? else {

@@ -44,13 +44,25 @@ impl Client<'_> {
         ensure(is_right, "group", || shown(value))
     }
 
+    /// Returns whether a fault explains this error of a command that writes a note.
+    pub(super) fn may_fail_to_write(&self, pending: &Pending, code: ErrorCode, text: &str) -> bool {
+        let is_calm = self.is_calm_since(pending.sent_ms);
+        match code {
+            ErrorCode::TryAgain => self.seat.may_be_unconfirmed(text),
+            ErrorCode::Timeout => !is_calm,
+            ErrorCode::MisConf | ErrorCode::WriteErr => {
+                !is_calm && self.world.trouble != Trouble::Crashes
+            }
+            _ => false,
+        }
+    }
+
     fn may_refuse(
         &self,
         pending: &Pending,
         command: &EGroup,
         (code, text): (ErrorCode, &str),
     ) -> bool {
-        let is_calm = self.is_calm_since(pending.sent_ms);
         match code {
             ErrorCode::NotFound => {
                 !matches!(command, EGroup::Create(_) | EGroup::Delete(_) | EGroup::List)
@@ -63,15 +75,7 @@ impl Client<'_> {
                     | EGroup::Parked(_)
                     | EGroup::Read(_)
             ),
-            // A node that has died, or has abandoned its join, stays in the table.
-            ErrorCode::TryAgain => {
-                text.contains("did not confirm") && self.seat.fleet().has_changed()
-            }
-            ErrorCode::Timeout => !is_calm,
-            ErrorCode::MisConf | ErrorCode::WriteErr => {
-                !is_calm && self.world.trouble != Trouble::Crashes
-            }
-            _ => false,
+            _ => self.may_fail_to_write(pending, code, text),
         }
     }
 }

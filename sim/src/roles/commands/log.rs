@@ -9,9 +9,11 @@ use sierradb_protocol::limits::POSITION_MAX;
 use sierradb_protocol::{NoSuchPartition, PartitionId, StreamId};
 use uuid::Uuid;
 
-use super::size;
+use super::narrow;
 use crate::history::Seen;
+use crate::oracle::ghost::Ghost;
 use crate::oracle::removals::Floors;
+use crate::oracle::trimmed::Read;
 use crate::workload::judge::World;
 
 /// Nanoseconds in a millisecond.
@@ -49,6 +51,11 @@ pub(super) struct Bounds {
 }
 
 impl Bounds {
+    /// Returns the checker for a read of a partition that has removals.
+    pub(super) fn read<'a>(&'a self, ghost: &'a Ghost, source: &Source) -> Read<'a> {
+        Read { ghost, floors: &self.removals, partition: source.partition, stream: None }
+    }
+
     /// The least and the greatest number of events that `source` may have had.
     pub(super) fn of(&self, world: &World, source: &Source) -> (u64, u64) {
         (source.end(world, &self.floors), source.end(world, &self.ceilings))
@@ -79,7 +86,7 @@ impl Source {
     /// Its durable event at `position`.
     pub(super) fn at(&self, world: &World, position: u64) -> Option<Seen> {
         let ghost = world.ghost.borrow();
-        let id = ghost.ids_of(self.partition, self.stream.as_ref()).get(size(position))?;
+        let id = ghost.ids_of(self.partition, self.stream.as_ref()).get(narrow(position))?;
         ghost.events().get(id).cloned()
     }
 

@@ -7,11 +7,8 @@ use sierradb_protocol::{Cursor, CursorFault, ErrorCode, Refusal, Value};
 
 use super::client::{Client, Pending};
 use super::log::{self, Bounds, Source, Starts, data_bytes};
-use super::replies::{
-    Reply, bulk, ensure, map, number_after, position_map, positions, shown, simple, uuid,
-};
+use super::replies::{Reply, bulk, ensure, map, number_after, shown, simple, uuid};
 use crate::history::Seen;
-use crate::oracle::trimmed::Read;
 use crate::violation::{Checked, Violation};
 use crate::workload::stage::now_ms;
 
@@ -69,12 +66,7 @@ impl Client<'_> {
             let is_right = if source.has_removals(self.world) {
                 let first = start.unwrap_or(found.first().copied().unwrap_or(*next));
                 let ghost = &self.world.ghost.borrow();
-                let read = Read {
-                    ghost,
-                    floors: &bounds.removals,
-                    partition: source.partition,
-                    stream: None,
-                };
+                let read = bounds.read(ghost, source);
                 passed += read.check_span(
                     first..*next,
                     events.iter().filter(|it| it.partition == source.partition),
@@ -146,13 +138,7 @@ impl Client<'_> {
             },
         };
         let ((events, field), bounds) = (reply.events(self.world)?, self.bounds(pending)?);
-        let next: Vec<_> =
-            reply.read("next", |it| positions(it).ok_or(()))?.into_iter().map(|it| it.1).collect();
-        let ahead = reply.field("ahead").and_then(positions).unwrap_or_default();
-        let named: Vec<_> = starts.iter().map(|it| it.0.name()).zip(next.iter().copied()).collect();
-        let fields = [("events", field), ("next", position_map(&named))];
-        let extra = (!ahead.is_empty()).then(|| ("ahead", position_map(&ahead)));
-        reply.is("page", map(fields.into_iter().chain(extra).chain(reply.trimmed_entry())))?;
+        let (next, ahead) = reply.pulled(&starts, field, None)?;
         let has_all = self.check_progress(&starts, &next, (&events, reply.trimmed()), &bounds)?;
         let is_full = self.is_full(
             &starts,
@@ -236,16 +222,9 @@ impl Client<'_> {
         let next =
             cursor.positions(id, self.world.partitions).map_err(|_| reply.malformed())?.to_vec();
         let sealed = Cursor::sealed(cursor.turn, next.clone(), id).to_string();
-        reply.is(
-            "page",
-            map([
-                ("cursor", simple(&sealed)),
-                ("has_more", Value::Boolean(has_more)),
-                items(self, &next),
-            ]
-            .into_iter()
-            .chain(reply.trimmed_entry())),
-        )?;
+        let head = [("cursor", simple(&sealed)), ("has_more", Value::Boolean(has_more))];
+        let fields = head.into_iter().chain([items(self, &next)]).chain(reply.trimmed_entry());
+        reply.is("page", map(fields))?;
         let turn = cursor.turn;
         self.samples.cursors = vec![cursor];
         Ok((Cursor { turn, next }, has_more))
@@ -281,23 +260,8 @@ impl Client<'_> {
     /// Whether a fault explains the refusal of an ordered read, which needs every disk, and every node for its first use.
     pub(super) fn is_unordered(&self, pending: &Pending, reply: Reply<'_>) -> bool {
         let Value::Error { code: ErrorCode::TryAgain, text } = reply.value else { return false };
-        // A node that has died, or has abandoned its join, stays in the table.
-        (text.contains("did not confirm") && self.seat.fleet().has_changed())
+        self.seat.may_be_unconfirmed(text)
             || (text.contains("order is not final") && !self.is_calm_since(pending.sent_ms))
-    }
-
-    /// An ordered page follows the rules of `EALL`.
-    pub(super) fn judge_ordered(
-        &mut self,
-        pending: &Pending,
-        command: &EAll,
-        reply: Reply<'_>,
-    ) -> Checked {
-        if self.is_unordered(pending, reply) || self.is_excused(pending, reply)? {
-            return Ok(());
-        }
-        let (events, next) = self.judge_all(pending, command, reply)?;
-        self.world.ordered_page(&events, &next)
     }
 
     pub(super) fn judge_streams(

@@ -10,7 +10,7 @@ use super::replies::{Reply, bulk, check_event, ensure, event_row, map, number, s
 use crate::history::Seen;
 use crate::oracle::filter::Wanted;
 use crate::oracle::times::Searched;
-use crate::oracle::trimmed::{Read, Scanned};
+use crate::oracle::trimmed::Scanned;
 use crate::violation::{Checked, Violation};
 
 /// What a scan asks for.
@@ -106,9 +106,6 @@ impl Client<'_> {
         command: &EScanFields,
         reply: Reply<'_>,
     ) -> Checked {
-        if self.is_excused(pending, reply)? {
-            return Ok(());
-        }
         let bounds = self.bounds(pending)?;
         let source =
             Source::stream(self.world, &command.scan.stream_id, command.scan.partition_key);
@@ -198,8 +195,7 @@ impl Client<'_> {
             let ascending: Vec<_> =
                 if is_reversed { events.iter().rev().cloned().collect() } else { events.clone() };
             let ghost = &self.world.ghost.borrow();
-            Read { ghost, floors: &bounds.removals, partition: source.partition, stream: None }
-                .check_scan(&scanned, &ascending)?;
+            bounds.read(ghost, source).check_scan(&scanned, &ascending)?;
             events.len() as u64 <= scan.count
                 && (!events.is_empty() || !has_more || scan.count == 0)
         } else {

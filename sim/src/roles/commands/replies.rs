@@ -5,17 +5,22 @@ use sierradb_protocol::reply::{Fields, TaggedEvent};
 use sierradb_protocol::{ErrorCode, EventField, FieldList, Refusal, Value};
 use uuid::Uuid;
 
-use super::log::MS;
+use super::log::{MS, Starts};
 use crate::history::Seen;
 use crate::oracle::filter::Wanted;
+pub(super) use crate::roles::reply::bulk;
 use crate::violation::{Checked, Violation, require};
 use crate::workload::answer;
 use crate::workload::judge::World;
 
+/// The names of sources, each with a position.
+type Positions = Vec<(Bytes, u64)>;
+
 /// The protocol of a connection.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) enum Dialect {
     /// RESP2 without a `HELLO 2`.
+    #[default]
     Unasked,
     Resp2,
     Resp3,
@@ -67,6 +72,23 @@ impl<'a> Reply<'a> {
     /// The entry `trimmed`, which must be absent instead of 0.
     pub(super) fn trimmed_entry(self) -> Option<(&'static str, Value)> {
         (self.trimmed() > 0).then(|| ("trimmed", number(self.trimmed())))
+    }
+
+    /// Checks the form of a reply to `EREAD`. Returns its next positions, and the sources that it reports as ahead.
+    pub(super) fn pulled(
+        self,
+        starts: &Starts,
+        events: Value,
+        has_more: Option<bool>,
+    ) -> Result<(Vec<u64>, Positions), Violation> {
+        let next = self.read("next", |it| positions(it).ok_or(()))?.into_iter().map(|it| it.1);
+        let ahead = self.field("ahead").and_then(positions).unwrap_or_default();
+        let named: Vec<_> = starts.iter().map(|it| it.0.name()).zip(next.clone()).collect();
+        let mut fields = vec![("events", events), ("next", position_map(&named))];
+        fields.extend((!ahead.is_empty()).then(|| ("ahead", position_map(&ahead))));
+        fields.extend(has_more.map(|it| ("has_more", Value::Boolean(it))));
+        fields.extend(self.trimmed_entry());
+        self.is("page", map(fields)).map(|()| (next.collect(), ahead))
     }
 
     pub(super) fn malformed(self) -> Violation {
@@ -177,10 +199,6 @@ pub(super) fn map<'k>(entries: impl IntoIterator<Item = (&'k str, Value)>) -> Va
 
 pub(super) fn simple(text: &str) -> Value {
     Value::Simple(text.to_owned())
-}
-
-pub(super) fn bulk(bytes: impl AsRef<[u8]>) -> Value {
-    Value::Bulk(Bytes::copy_from_slice(bytes.as_ref()))
 }
 
 pub(super) fn number(number: u64) -> Value {

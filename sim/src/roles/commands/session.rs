@@ -17,7 +17,7 @@ use crate::violation::{Checked, Violation};
 const QUEUED_COMMAND_BYTES: usize = 128;
 
 /// The state of a connection after the requests whose replies have been judged.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Session {
     pub(super) dialect: Dialect,
     /// The ends of the log at the last change of protocol. Earlier events may be framed in the old protocol.
@@ -44,20 +44,6 @@ pub(super) struct Transaction {
 }
 
 impl Session {
-    pub(super) fn new(dialect: Dialect) -> Self {
-        Self {
-            dialect,
-            switched_at: Ends::new(),
-            user: None,
-            id: None,
-            name: Bytes::new(),
-            library: Default::default(),
-            transaction: None,
-            subscriptions: Vec::new(),
-            is_closing: false,
-        }
-    }
-
     pub(super) fn is_subscriber(&self) -> bool {
         match self.dialect {
             Dialect::Resp2 => !self.subscriptions.is_empty(),
@@ -121,6 +107,7 @@ impl Client<'_> {
         if self.session.transaction.is_some() && !runs_at_once {
             return self.queue(pending, &command, reply).map(|()| true);
         }
+        let is_read = matches!(name, Some("ESCAN" | "EALL" | "EREAD" | "EPSUB"));
         match &command {
             AnyCommand::Base(
                 command @ (Command::Subscribe(_)
@@ -129,11 +116,16 @@ impl Client<'_> {
                 | Command::PUnsubscribe(_)),
             ) => return self.judge_channels(pending, command, reply),
             AnyCommand::Base(command) => self.run(pending, command, reply)?,
+            AnyCommand::EAllOrdered(_) if self.is_unordered(pending, reply) => {}
+            AnyCommand::EAllFiltered(it) if it.is_ordered && self.is_unordered(pending, reply) => {}
+            _ if is_read && self.is_excused(pending, reply)? => {}
             AnyCommand::EScanFields(it) => self.judge_rows(pending, it, reply)?,
-            AnyCommand::EAllOrdered(it) => self.judge_ordered(pending, &it.all, reply)?,
+            AnyCommand::EAllOrdered(it) => {
+                let (events, next) = self.judge_all(pending, &it.all, reply)?;
+                self.world.ordered_page(&events, &next)?
+            }
             AnyCommand::EAllFiltered(it) => self.judge_search_all(pending, it, reply)?,
             AnyCommand::EReadFiltered(it) => self.judge_search(pending, it, reply)?,
-            AnyCommand::EPSubFiltered(_) if self.is_excused(pending, reply)? => {}
             AnyCommand::EPSubFiltered(it) => {
                 let command = Command::EPSub(it.subscription.clone());
                 self.judge_subscribe(pending, (&command, it.filter.clone()), reply)?

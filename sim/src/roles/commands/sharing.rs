@@ -14,20 +14,12 @@ impl Client<'_> {
         let is_right = match reply.value {
             Value::Simple(text) => text == "OK",
             _ if self.is_excused(pending, reply)? => true,
-            Value::Error { code, text } => match code {
-                // A node that has died, or has abandoned its join, stays in the table.
-                ErrorCode::TryAgain => {
-                    text.contains("did not confirm") && self.seat.fleet().has_changed()
-                }
-                ErrorCode::Timeout => !is_calm,
-                ErrorCode::MisConf | ErrorCode::WriteErr => may_fail,
-                ErrorCode::Err => {
-                    let is_disturbed =
-                        text.ends_with("is shutting down") || text.ends_with("the users; retry");
-                    (is_disturbed && !is_calm) || (text.contains('/') && may_fail)
-                }
-                _ => false,
-            },
+            Value::Error { code: ErrorCode::Err, text } => {
+                let is_disturbed =
+                    text.ends_with("is shutting down") || text.ends_with("the users; retry");
+                (is_disturbed && !is_calm) || (text.contains('/') && may_fail)
+            }
+            Value::Error { code, text } => self.may_fail_to_write(pending, *code, text),
             _ => false,
         };
         ensure(is_right, "share", || shown(reply.value))

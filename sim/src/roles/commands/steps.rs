@@ -12,7 +12,7 @@ use super::appends::{Append, events_of, key_of};
 use super::client::Client;
 use super::log::{self, MS};
 use super::replies::{Dialect, Reply};
-use super::{Kind, encoding, pick, size};
+use super::{Kind, encoding, narrow, pick};
 use crate::oracle::conditions;
 use crate::roles::table::{self, Entry};
 use crate::roles::words;
@@ -334,7 +334,7 @@ impl Client<'_> {
             .any(|(op, _)| self.world.ledger.borrow().op(*op).submission.events.len() == 1);
         let changes = (draw.below(32) & draw.below(32)).max(is_whole.into());
         let changed = |bit: u64, bytes: &Bytes| {
-            Bytes::from([bytes.to_vec(), b"+".repeat(size(changes >> bit & 1))].concat())
+            Bytes::from([bytes.to_vec(), b"+".repeat(narrow(changes >> bit & 1))].concat())
         };
         let text = |value: &dyn ToString| Bytes::from(value.to_string());
         let key = Uuid::from_u128(seen.partition_key ^ u128::from(changes >> 3 & 1));
@@ -391,8 +391,7 @@ impl Client<'_> {
         let [key, stream] = [0; 2].map(|_| u32::try_from(draw.below(16)).unwrap_or(0));
         let (place, home) =
             (self.world.places.stream_at(key, stream), self.world.places.home_at(key));
-        let Some(mut other) = self.seat.connect(self.seat.fleet().member(draw.next_u64())).await
-        else {
+        let Some(mut other) = self.seat.connect_any(draw).await else {
             return Ok(());
         };
         self.flush().await?;
@@ -517,7 +516,7 @@ impl Client<'_> {
                 let Ok(Command::EMAppend(small)) = Command::from_args(&request) else {
                     return Ok(());
                 };
-                let fitting = size(limit) + 1
+                let fitting = narrow(limit) + 1
                     - small.events.iter().map(AppendEvent::size_bytes).sum::<usize>();
                 request.pop();
                 request.push(

@@ -9,7 +9,7 @@ use sierradb_protocol::{Cursor, PartitionId};
 use uuid::Uuid;
 
 use super::log::{self, MS, Source};
-use super::{pick, size};
+use super::{narrow, pick};
 use crate::history::Seen;
 use crate::roles::Seat;
 use crate::roles::table::{Entry, Values};
@@ -382,7 +382,7 @@ impl Values for Samples<'_> {
             (ArgumentKind::UnixTime, _) | (_, "timestamp") => self.timestamp(draw).to_string(),
             (_, "payload") => {
                 let len = pick(draw, &[0, 1, 10, 40, 40, 300, 300, 5_000]);
-                return payload(draw.next_u64(), 0, size(len));
+                return payload(draw.next_u64(), 0, narrow(len));
             }
             (ArgumentKind::Integer, name) => self.number(draw, name).to_string(),
             (_, name) => match self.event_value(draw, entry, name) {

@@ -2,12 +2,13 @@
 
 use sierradb_io::Prng;
 use sierradb_protocol::id::default_partition_key;
-use sierradb_protocol::reply::{Fields, FoundEvents, TaggedBatch};
+use sierradb_protocol::reply::{FoundEvents, TaggedBatch};
 use sierradb_protocol::{PartitionId, Value};
 use uuid::Uuid;
 
 use super::pick;
 use super::vocabulary::Vocabulary;
+use crate::roles::reply::{field, info_value};
 use crate::spec::RunSpec;
 use crate::violation::{Checked, require};
 
@@ -22,18 +23,17 @@ pub(super) fn default_key(spec: &RunSpec, name: &str) -> Uuid {
 pub(super) async fn probe(words: &Vocabulary<'_>, machine: usize, draw: &mut Prng) -> Checked {
     let (seat, world) = (words.seat, &words.seat.stage.world);
     let Some(mut link) = seat.connect(machine).await else { return Ok(()) };
-    let Some(Value::Bulk(info)) = link.ask_line("INFO server").await else { return Ok(()) };
+    let Some(info @ Value::Bulk(_)) = link.ask_line("INFO server").await else { return Ok(()) };
     let rule = if seat.spec().has_brace_keys() { "braces" } else { "whole-name" };
-    let info = String::from_utf8_lossy(&info);
-    let found = info.lines().find_map(|line| line.strip_prefix("key_rule:"));
-    require(found == Some(rule), "keys", "rule", || {
+    let found = info_value::<String>(&info, "key_rule:");
+    require(found.as_deref() == Some(rule), "keys", "rule", || {
         format!("n{} has the key rule {found:?}, not {rule}", machine + 1)
     })?;
     for name in &words.topic(draw).streams {
         let key = default_key(seat.spec(), name);
         let stream = (PartitionId::of_key(key, world.partitions).get(), name.clone());
         let (floor, since_ms) =
-            (world.ledger.borrow().version_floor(&stream), words.calm_since_ms());
+            (world.ledger.borrow().version_floor(&stream), words.seat.healthy_since_ms());
         let last = floor.saturating_sub(1);
         let lines = [
             format!("ESVER {name}"),
@@ -63,10 +63,7 @@ fn shown_len(reply: &Value) -> u64 {
     let events = TaggedBatch::read(reply).map(|it| it.events);
     let version = match events.or_else(|_| FoundEvents::read(reply).map(|it| it.events)) {
         Ok(events) => events.first().map(|it| it.stream_version),
-        Err(_) => {
-            let field = Fields::of(reply).and_then(|it| it.get("stream_version"));
-            field.unwrap_or(reply).number().ok()
-        }
+        Err(_) => field(reply, "stream_version").number().or(reply.number()).ok(),
     };
     version.map_or(0, |it| it + 1)
 }

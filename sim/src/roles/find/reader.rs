@@ -112,7 +112,7 @@ pub(super) async fn read(words: &Vocabulary<'_>, machine: usize, draw: &mut Prng
     for _ in 0..MOST.0 {
         let floors: Vec<u64> = spans.iter().map(|it| words.floor(it.partition)).collect();
         let ((command, count), since_ms) =
-            (request(&form, &wanted, (&spans, turn), draw), words.calm_since_ms());
+            (request(&form, &wanted, (&spans, turn), draw), words.seat.healthy_since_ms());
         let Some(reply) = link.ask(command.to_args()).await else { return Ok(()) };
         if let Value::Error { code, text } = &reply {
             return words.excuse(since_ms, *code, text);
@@ -166,7 +166,7 @@ pub(super) async fn read(words: &Vocabulary<'_>, machine: usize, draw: &mut Prng
 
 /// Subscribes for a while. In a healthy cluster, it must get the matches that clients had seen.
 pub(super) async fn follow(words: &Vocabulary<'_>, machine: usize, draw: &mut Prng) -> Checked {
-    let (world, since_ms) = (&words.seat.stage.world, words.calm_since_ms());
+    let (world, since_ms) = (&words.seat.stage.world, words.seat.healthy_since_ms());
     let Some(mut link) = words.seat.connect(machine).await else { return Ok(()) };
     let wanted = Wanted { filter: words.filter(draw), key: None };
     let mut spans = starts(words, 0..world.partitions, draw);

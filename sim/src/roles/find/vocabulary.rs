@@ -124,30 +124,14 @@ impl<'a> Vocabulary<'a> {
         self.seat.stage.world.ledger.borrow().sequence_floor(partition)
     }
 
-    /// Since when the servers have been free of faults, if every request must succeed now.
-    pub(super) fn calm_since_ms(&self) -> Option<u64> {
-        self.seat.healthy_since_ms()
-    }
-
-    /// Whether there has been no fault since [`Self::calm_since_ms`] returned `since_ms`.
+    /// Whether there has been no fault since [`Seat::healthy_since_ms`] returned `since_ms`.
     pub(super) fn has_stayed_calm(&self, since_ms: Option<u64>) -> bool {
-        since_ms.is_some() && self.calm_since_ms() == since_ms
+        since_ms.is_some() && self.seat.healthy_since_ms() == since_ms
     }
 
     /// Requires that a fault explains the error of a read.
     pub(super) fn excuse(&self, since_ms: Option<u64>, code: ErrorCode, text: &str) -> Checked {
-        let stage = &self.seat.stage;
-        let is_explained = match code {
-            ErrorCode::ReadErr => return stage.world.read_failed(None, text),
-            // A node that has died, or has abandoned its join, stays in the table.
-            ErrorCode::TryAgain
-                if text.contains("did not confirm") && stage.fleet.has_changed() =>
-            {
-                true
-            }
-            ErrorCode::TryAgain | ErrorCode::ClusterDown => !self.has_stayed_calm(since_ms),
-            _ => false,
-        };
+        let is_explained = self.seat.excuses_read(code, text, self.has_stayed_calm(since_ms))?;
         require(is_explained, "filter", "refused", || format!("{code} {text}"))
     }
 }

@@ -15,9 +15,9 @@ use uuid::Uuid;
 use super::pick;
 use super::vocabulary::{EARLY_MS, NAMES, TAGS, Topic, Vocabulary, stream_id};
 use crate::history::{Failure, Submission};
-use crate::lane::everything::fleet::Launch;
 use crate::oracle::conditions::{self, Conditional};
 use crate::oracle::ledger::Fate;
+use crate::roles::commands::appends::checked_streams;
 use crate::violation::{Checked, Violation, require};
 use crate::workload::answer;
 use crate::workload::judge::Attempt;
@@ -86,11 +86,11 @@ impl<'a> Writer<'a> {
 
     async fn send(&self, prize: Prize<'_>, mut draw: Prng) -> Checked {
         let (seat, world, draw) = (self.words.seat, &self.words.seat.stage.world, &mut draw);
-        let since_ms = self.words.calm_since_ms();
-        let Some(mut link) = seat.connect(seat.fleet().member(draw.next_u64())).await else {
+        let since_ms = self.words.seat.healthy_since_ms();
+        let Some(mut link) = seat.connect_any(draw).await else {
             return Ok(());
         };
-        let is_single = seat.fleet().machine(link.machine).launch.get() == Launch::Single;
+        let is_single = seat.is_single(link.machine);
         sleep_ms(pick(draw, &[0, 0, 1, 10])).await;
         let mut pipeline = Vec::new();
         for _ in (0..draw.between(1, 4)).take_while(|_| link.is_open()) {
@@ -122,15 +122,8 @@ impl<'a> Writer<'a> {
                     Some(Value::Error { code, text }) => self.judge_error(&sent, *code, text),
                     Some(reply) => self.judge_stored(&sent, (reply, is_single), &mut sequences),
                 };
-            judged.map_err(|violation| Violation {
-                detail: format!(
-                    "{} (n{}, {:.900})",
-                    violation.detail,
-                    link.machine + 1,
-                    format!("{:?}", request(&sent))
-                ),
-                ..violation
-            })?;
+            let context = || format!("to n{}, {:?}", link.machine + 1, request(&sent));
+            judged.map_err(|it| it.during(format!("{:.900}", context())))?;
         }
         Ok(())
     }
@@ -183,12 +176,9 @@ impl<'a> Writer<'a> {
             let id = |draw: &mut Prng| Uuid::from_u64_pair(draw.next_u64(), self.next());
             events.iter_mut().for_each(|it| it.event.event_id = Some(id(draw)));
         }
-        let checked = conditions.iter().filter_map(|it| match it {
-            Condition::Stream { stream_id, .. } => Some(stream_id),
-            Condition::Absent { .. } => None,
-        });
-        let mut named = events.iter().map(|it| &it.event.stream_id).chain(checked);
-        let needs_key = !named.all(|it| self.words.follows(topic, it.as_str()));
+        let checked = checked_streams(&conditions);
+        let written = events.iter().map(|it| &it.event.stream_id);
+        let needs_key = !written.chain(checked).all(|it| self.words.follows(topic, it.as_str()));
         let key = (needs_key || draw.chance(1, 4)).then(|| self.words.key(topic, draw));
         let write = self.register(EWrite::new(write_id, key, conditions, events), topic.key, false);
         self.writes.borrow_mut().push(write.clone());

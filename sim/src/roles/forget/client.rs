@@ -144,7 +144,7 @@ impl<'a> Client<'a> {
     /// Keeps its connection or makes one to any member. Returns whether it has one.
     pub(super) async fn connect(&mut self, draw: &mut Prng) -> bool {
         if !self.is_connected() || draw.chance(1, 3) {
-            self.link = self.seat.connect(self.seat.fleet().member(draw.next_u64())).await;
+            self.link = self.seat.connect_any(draw).await;
         }
         self.app.follow_era();
         self.is_connected()
@@ -163,9 +163,7 @@ impl<'a> Client<'a> {
     /// The next reply. If none arrives in time, the connection is closed.
     pub(super) async fn next(&mut self) -> Option<Value> {
         let patience_ms = if self.seat.stage.is_quiet() { PATIENCE_MS.1 } else { PATIENCE_MS.0 };
-        let reply = self.link.as_mut()?.next(patience_ms).await;
-        self.link.take_if(|_| reply.is_none());
-        reply
+        self.link.as_mut()?.reply(patience_ms).await
     }
 
     /// The next reply, unless it is an error that a fault can cause. The finale requires that such errors end.

@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 
 use sierradb_io::Prng;
 use sierradb_io::sim::SimHost;
-use sierradb_protocol::reply::Fields;
 
 use super::pick;
-use super::scratch::{PATIENCE_MS, POLL_MS, Scratch, broken};
 use crate::disks::DIR;
+use crate::roles::reply::{field, info_value};
+use crate::roles::scratch::{PATIENCE_MS, POLL_MS, Scratch, broken};
 use crate::violation::{Checked, Violation, require};
 use crate::workload::answer::unreadable;
 use crate::workload::stage::{now_ms, sleep_ms};
@@ -75,8 +75,7 @@ impl Bench {
         self.server.host.overwrite(&path, offset, MARKER);
         for stream in STREAMS {
             let reply = self.server.ask(&format!("ESCAN {stream} - + {KEY}")).await?;
-            let events = Fields::of(&reply).and_then(|it| Ok(it.get("events")?.items()?.len()));
-            let visible = events.map_err(unreadable(&reply))? as u64;
+            let visible = field(&reply, "events").items().map_err(unreadable(&reply))?.len() as u64;
             let wanted = self.lens.get(stream).zip(expected.get(stream)).map(|(len, it)| len - it);
             require(wanted == Some(visible), "retention", "corrupt-trimmed", || {
                 format!(
@@ -121,8 +120,6 @@ impl Bench {
 
     async fn trimmed(&mut self) -> Result<u64, Violation> {
         let reply = self.server.ask("INFO persistence").await?;
-        let mut lines = reply.text().map_err(unreadable(&reply))?.lines();
-        let count = lines.find_map(|it| it.strip_prefix("trimmed_events:")?.parse().ok());
-        count.ok_or_else(|| broken("INFO lacks trimmed_events"))
+        info_value(&reply, "trimmed_events:").ok_or_else(|| broken("INFO lacks trimmed_events"))
     }
 }

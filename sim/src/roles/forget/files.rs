@@ -12,6 +12,7 @@ use crate::oracle::quorum::Durable;
 use crate::oracle::retention::content_bytes;
 use crate::reader::{Image, LogReader, compacted, segment_name};
 use crate::roles::Seat;
+use crate::roles::files::View;
 use crate::violation::{Checked, require};
 use crate::workload::stage::now_ms;
 
@@ -48,11 +49,8 @@ impl Files {
         self.operations.clear();
         self.new_logs.clear();
         for (number, machine) in seat.fleet().machines.iter().enumerate() {
-            let is_absent = |bucket: &u16| {
-                Durable::new(&machine.host, DIR, *bucket)
-                    .read(&segment_name(1), 0, &mut [])
-                    .is_none()
-            };
+            let files = View::new(&machine.host, DIR).durable();
+            let is_absent = |bucket: &u16| !files.bucket(*bucket).has(segment_name(1));
             self.new_logs.extend(
                 (0..seat.stage.world.buckets)
                     .filter(is_absent)
@@ -85,21 +83,16 @@ impl Files {
 
     /// Reads the log after each compaction of its first segments, before a trim that it has wrongly applied can become final.
     pub(super) fn check_compactions(&mut self, seat: &Seat, bucket: u16) -> Checked {
-        for number in seat.fleet().with_standing(Standing::Member) {
-            let image = Durable::new(&seat.fleet().machine(number).host, DIR, bucket);
+        for number in seat.members() {
+            let files = View::new(&seat.fleet().machine(number).host, DIR).durable();
             let is_new = |segment| {
                 let mut head = [0; 32];
-                image.read(&segment_name(segment), 0, &mut head);
+                files.bucket(bucket).read(&segment_name(segment), 0, &mut head);
                 head.starts_with(compacted::MAGIC) && self.compacted.insert((number, segment, head))
             };
             if (1..3).any(is_new) {
-                let mut reader = LogReader::new(bucket);
-                let events =
-                    std::iter::from_fn(|| reader.next_frame(&image).ok()).flat_map(|it| it.events);
-                mandates::check_redacted(
-                    &seat.stage,
-                    events.filter(|it| it.is_erased).map(|it| it.id),
-                )?;
+                let redacted = files.events(bucket).filter(|it| it.is_erased);
+                mandates::check_redacted(&seat.stage, redacted.map(|it| it.id))?;
             }
         }
         Ok(())
@@ -115,7 +108,7 @@ impl Files {
 
     fn search(&mut self, seat: &Seat, code: &str) -> Checked {
         self.searched_ms = now_ms();
-        for number in seat.fleet().with_standing(Standing::Member) {
+        for number in seat.members() {
             let host = &seat.fleet().machine(number).host;
             if self.operations.insert(number, host.completions()) != Some(host.completions()) {
                 let names = self.names.entry(number).or_default();

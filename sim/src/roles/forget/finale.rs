@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use sierradb_io::Prng;
 use sierradb_protocol::Value;
 use sierradb_protocol::command::RetentionRule;
-use sierradb_protocol::reply::Fields;
 
 use super::client::Client;
 use super::{DAY_MS, Step, rules};
@@ -17,6 +16,7 @@ use crate::oracle::quorum::Durable;
 use crate::oracle::removals::State;
 use crate::oracle::retention::content_bytes;
 use crate::reader::{LogReader, compacted};
+use crate::roles::reply::field;
 use crate::violation::{Checked, Violation, require};
 use crate::workload::stage::{now_ms, sleep_ms};
 
@@ -181,9 +181,7 @@ impl Client<'_> {
             return Ok(pending == 0);
         }
         let Some(nodes) = self.ask("ECLUSTER NODES").await? else { return Ok(false) };
-        let is_down = |row: &&Value| {
-            Fields::of(row).and_then(|it| it.get("status")?.text()).is_ok_and(|it| it != "up")
-        };
+        let is_down = |row: &&Value| field(row, "status").text().is_ok_and(|it| it != "up");
         Ok(pending <= nodes.items().unwrap_or_default().iter().filter(is_down).count() as u64)
     }
 }

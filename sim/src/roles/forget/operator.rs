@@ -15,6 +15,8 @@ use crate::oracle::mandates::Mandate;
 use crate::oracle::removals::{Floors, State};
 use crate::oracle::retention::content_bytes;
 use crate::reader::segment_name;
+use crate::roles::files::View;
+use crate::roles::narrow;
 use crate::violation::{Checked, Violation, require};
 use crate::workload::answer::unreadable;
 use crate::workload::stage::{now_ms, sleep_ms};
@@ -93,13 +95,9 @@ impl Client<'_> {
         self.erase(std::slice::from_ref(first), None, draw).await?;
 
         self.trim(large, end).await?;
-        let (dir, until_ms) = (
-            format!("{DIR}/buckets/{:05}", large.partition % self.world.buckets),
-            now_ms() + COMPACTION_WAIT_MS,
-        );
-        let has_draft = |segment| {
-            host.read_current(format!("{dir}/{}.tmp", segment_name(segment)), 0, &mut []).is_some()
-        };
+        let files = View::new(host, DIR).bucket(large.partition % self.world.buckets);
+        let has_draft = |segment| files.has(format!("{}.tmp", segment_name(segment)));
+        let until_ms = now_ms() + COMPACTION_WAIT_MS;
         while now_ms() < until_ms
             && self.seat.spec().grace_ms() < COMPACTION_WAIT_MS / 2
             && !(1..3).any(has_draft)
@@ -188,7 +186,7 @@ impl Client<'_> {
             return self.world.read_failed(None, &self.last_error).map(|()| None);
         }
         let mut covered = stream.map_or_else(|| targets.to_vec(), |it| it.stored(self.world));
-        let count = usize::try_from(erased + skipped).unwrap_or(usize::MAX);
+        let count = narrow(erased + skipped);
         let is_counted = (targets.len()..=covered.len()).contains(&count);
         covered.truncate(count);
         let short =

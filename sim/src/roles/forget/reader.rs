@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use sierradb_io::Prng;
 use sierradb_protocol::reply::{
-    Fields, FoundEvents, FoundPage, StreamInfo, TaggedEvent, TrimmedFrame, read_first_version,
+    FoundEvents, FoundPage, StreamInfo, TaggedEvent, TrimmedFrame, read_first_version,
     read_position, read_trimmed,
 };
 use sierradb_protocol::{Cursor, Value};
@@ -12,9 +12,9 @@ use uuid::Uuid;
 use super::client::{Client, Stream, require_reply};
 use super::pick;
 use crate::history::Seen;
-use crate::lane::everything::fleet::Launch;
 use crate::oracle::removals::{Floors, Window};
 use crate::oracle::trimmed::{Read, Scanned};
+use crate::roles::reply::field;
 use crate::roles::words;
 use crate::violation::{Checked, Violation, require};
 use crate::workload::answer::{self, unreadable};
@@ -170,10 +170,7 @@ impl Client<'_> {
                 Form::Tagged => self.judge_tagged(query, &reply),
                 Form::Get | Form::Info | Form::Seek => self.judge_lookup(query, &reply),
             };
-            judged.map_err(|it| Violation {
-                detail: format!("{}: {}", query.line(), it.detail),
-                ..it
-            })?;
+            judged.map_err(|it| it.during(query.line()))?;
             self.seat.stage.count("forget: reads");
         }
         Ok(())
@@ -306,7 +303,7 @@ impl Client<'_> {
     async fn follow(&mut self, stream: &Stream) -> Checked {
         let Some(mut link) = self.link.take() else { return Ok(()) };
         // A subscription on a node of a cluster may lag behind the notes.
-        let is_single = self.seat.fleet().machine(link.machine).launch.get() == Launch::Single;
+        let is_single = self.seat.is_single(link.machine);
         let floors = &if is_single { self.world.acknowledged_removals() } else { Floors::new() };
         let line =
             format!("ESUB {} PARTITION_KEY {} FROM 0 WINDOW 8 PUSH event", stream.name, stream.key);
@@ -352,8 +349,6 @@ fn rows(stored: &[Seen], reply: &Value) -> Option<(Vec<Seen>, bool)> {
             && tags.items().ok()?.iter().flat_map(Value::bytes).eq(event.tags.clone());
         is_equal.then_some(event)
     };
-    let fields = Fields::of(reply).ok()?;
-    let events =
-        fields.get("events").ok()?.items().ok()?.iter().map(event).collect::<Option<_>>()?;
-    Some((events, fields.get("has_more").ok()?.boolean().ok()?))
+    let events = field(reply, "events").items().ok()?.iter().map(event).collect::<Option<_>>()?;
+    Some((events, field(reply, "has_more").boolean().ok()?))
 }

@@ -76,7 +76,7 @@ impl<'a> Client<'a> {
     /// Connects to any member, unless it has a connection.
     pub(super) async fn connect(&mut self, draw: &mut Prng) {
         if !self.is_connected() {
-            self.link = self.seat.connect(self.seat.fleet().member(draw.next_u64())).await;
+            self.link = self.seat.connect_any(draw).await;
         }
     }
 

@@ -18,7 +18,7 @@ impl Client<'_> {
     /// Works until the events that clients have seen are done or parked. With `retries`, none may stay parked.
     pub(super) async fn drain(&mut self, retries: bool, draw: &mut Prng) -> Checked {
         self.seat.until_calm().await;
-        let (ends, mut progress_ms, mut batches) = (self.floors(), now_ms(), 0);
+        let (ends, mut progress_ms, mut batches) = (self.seat.floors(), now_ms(), 0);
         let mut places = Vec::new();
         loop {
             if !self.seat.is_calm() {
@@ -44,9 +44,7 @@ impl Client<'_> {
                     self.seat.stage.count("groups: drained");
                     return Ok(());
                 }
-            } else if self.last_error.contains("did not confirm") && self.seat.fleet().has_changed()
-            {
-                // A node that has died, or has abandoned its join, stays in the table and enables no feature.
+            } else if self.seat.may_be_unconfirmed(&self.last_error) {
                 return Ok(());
             }
             // A read may only pass events that are unwanted or parked.

@@ -45,7 +45,7 @@ impl Client<'_> {
 
     /// Returns the position of each partition.
     pub(super) async fn info(&mut self) -> Result<Option<Vec<u64>>, Violation> {
-        let (world, floors) = (&self.seat.stage.world, self.floors());
+        let (world, floors) = (&self.seat.stage.world, self.seat.floors());
         let Some(reply) = self.ask("INFO", "").await? else { return Ok(None) };
         let info = GroupInfo::read(&reply).map_err(unreadable(&reply))?;
         world.advance()?;
@@ -59,12 +59,6 @@ impl Client<'_> {
             && (info.lease_ms, info.max_tries.is_some()) == (model.lease_ms, model.has_tries);
         require(is_right, "group", "info", || format!("{info:?}; clients had seen {floors:?}"))?;
         Ok(Some(info.partitions.iter().map(|it| it.next).collect()))
-    }
-
-    /// The number of events that clients have seen in each partition.
-    pub(super) fn floors(&self) -> Vec<u64> {
-        let world = &self.seat.stage.world;
-        (0..world.partitions).map(|it| world.ledger.borrow().sequence_floor(it)).collect()
     }
 
     /// Retries all streams, or one without its first `skipped` waiting versions.
@@ -99,7 +93,7 @@ impl Client<'_> {
 
     /// Waits for one of the first events that are not done.
     async fn wait_for_any(&mut self, draw: &mut Prng) -> Checked {
-        let floors = self.floors();
+        let floors = self.seat.floors();
         let pending: Vec<(u16, u64)> = {
             let (ghost, model) = (self.seat.stage.world.ghost.borrow(), self.group.model.borrow());
             let of_partition = |(partition, floor): (u16, u64)| {

@@ -7,7 +7,6 @@ use sierradb_protocol::{ErrorCode, EventField, FieldList, Value};
 use super::client::{Client, unexpected};
 use super::pick;
 use crate::history::Seen;
-use crate::lane::everything::fleet::Launch;
 use crate::oracle::group::Batch;
 use crate::violation::{Checked, Violation, require};
 use crate::workload::answer;
@@ -116,7 +115,7 @@ impl Client<'_> {
         for _ in 0..2 {
             self.connect(draw).await;
             let Some(link) = self.link.as_ref().filter(|_| self.is_connected()) else { continue };
-            let is_single = self.seat.fleet().machine(link.machine).launch.get() == Launch::Single;
+            let is_single = self.seat.is_single(link.machine);
             let (sent_ms, ends) = (now_ms(), subcommand != "ACK" || next == batch.next);
             let may_succeed = self.group.model.borrow_mut().finishing(batch, next, ends);
             let Some(reply) = self.ask(subcommand, &arguments).await? else { continue };

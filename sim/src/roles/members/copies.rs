@@ -9,7 +9,7 @@ use sierradb_protocol::reply::read_position;
 use uuid::Uuid;
 
 use super::operator::{Operator, RETRY_MS};
-use super::{Verb, joins, view};
+use super::{Verb, joins};
 use crate::config::Trouble;
 use crate::disks::DIR;
 use crate::lane::everything::fleet::{Halt, Machine, Standing};
@@ -186,12 +186,7 @@ async fn append_unrecorded(operator: &Operator<'_>, machine: usize, key: u32) ->
 
 async fn wait_for_leaders(operator: &Operator<'_>, machine: usize) -> Checked {
     let began_ms = now_ms();
-    while operator
-        .ask(machine, "ECLUSTER STATUS")
-        .await
-        .and_then(|it| view::number(&it, "without_leader"))
-        != Some(0)
-    {
+    while operator.status(machine, "without_leader").await != Some(0) {
         operator.pause(began_ms, "new leaders").await?;
     }
     sleep_ms(1_000).await;

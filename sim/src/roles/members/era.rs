@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use sierradb_protocol::reply::{Fields, FoundPage};
+use sierradb_protocol::reply::FoundPage;
 use sierradb_protocol::{ErrorCode, Value};
 use tokio::sync::MutexGuard;
 use uuid::Uuid;
@@ -10,6 +10,7 @@ use uuid::Uuid;
 use super::joins;
 use super::operator::Operator;
 use crate::lane::everything::fleet::Standing;
+use crate::roles::reply::field;
 use crate::roles::{Link, Seat, words};
 use crate::violation::{Checked, Violation, require};
 use crate::workload::answer::seen;
@@ -33,7 +34,8 @@ impl Memory {
     pub(in crate::roles) async fn of(seat: &Seat) -> Self {
         let mut memory = Self::default();
         let Some(mut link) = seat.connect(seat.fleet().member(0)).await else { return memory };
-        memory.database_id = link.ask_line("HELLO 3").await.and_then(|it| database_id(&it));
+        memory.database_id =
+            link.ask_line("HELLO 3").await.and_then(|it| field(&it, "database_id").uuid().ok());
         let (mut cursor, mut positions) = ("0".to_owned(), Positions::new());
         for count in PAGES {
             let reply = link.ask_line(&format!("EALL {cursor} COUNT {count}")).await;
@@ -45,10 +47,6 @@ impl Memory {
         }
         memory
     }
-}
-
-fn database_id(hello: &Value) -> Option<Uuid> {
-    Fields::of(hello).ok()?.get("database_id").ok()?.uuid().ok()
 }
 
 /// Lets spare machines join the first node of the new database, and waits until the cluster has settled.
@@ -64,7 +62,7 @@ pub(in crate::roles) async fn rebuild(
     joins::add(&mut operator, 0, &spares).await?;
     operator.settle().await?;
     let kept = seat.stage.eras.borrow().get(era - 1).cloned().unwrap_or_default();
-    for machine in seat.fleet().with_standing(Standing::Member) {
+    for machine in seat.members() {
         let began_ms = now_ms();
         while check_old_client(seat, machine, &memory, &kept).await?.is_none() {
             operator.pause(began_ms, "replies to an old client").await?;

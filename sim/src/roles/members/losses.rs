@@ -132,7 +132,7 @@ pub(super) async fn machine(operator: &mut Operator<'_>, node: u8, via: u8) -> C
     operator.dead = Some(victim);
     fleet.machine(victim).standing.set(Standing::Dead);
     operator.seat.stage.count("machines lost");
-    if operator.replaces_soon() {
+    if operator.seat.replaces_soon() {
         return Ok(());
     }
     let began_ms = now_ms();

@@ -5,12 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use sierradb_protocol::{ErrorCode, Value};
 use tokio::sync::MutexGuard;
 
-use super::{Verb, copies, settle, view};
+use super::{Verb, copies, settle};
 use crate::disks::DIR;
-use crate::lane::everything::fleet::{Launch, Standing};
+use crate::lane::everything::fleet::Standing;
 use crate::oracle::quorum::Durable;
 use crate::reader::first_voters;
 use crate::roles::Seat;
+use crate::roles::reply;
 use crate::violation::{Checked, Violation};
 use crate::workload::stage::{now_ms, sleep_ms, within_ms};
 
@@ -122,13 +123,7 @@ impl<'a> Operator<'a> {
 
     /// Whether the server is a cluster node, and not a single-node server.
     pub(super) fn is_cluster(&self) -> bool {
-        let fleet = self.seat.fleet();
-        fleet.machine(fleet.member(0)).launch.get() != Launch::Single
-    }
-
-    /// Whether a node that is away for a few seconds is replaced automatically.
-    pub(super) fn replaces_soon(&self) -> bool {
-        self.seat.spec().settings.extra.contains_key("cluster.replace_after_ms")
+        !self.seat.is_single(self.seat.fleet().member(0))
     }
 
     /// How many of so many active nodes vote in a bucket, by the rule in `members.md`.
@@ -153,7 +148,7 @@ impl<'a> Operator<'a> {
         // Other roles stop servers too.
         let spec = self.seat.spec();
         let is_undisturbed =
-            spec.nemesis.is_empty() && spec.roles.len() == 1 && !self.replaces_soon();
+            spec.nemesis.is_empty() && spec.roles.len() == 1 && !self.seat.replaces_soon();
         let undisturbed = is_undisturbed.then(|| fleet.factor.get().into());
         disks.members(|members| {
             members.unsound = members.unsound.or(rotten);
@@ -196,15 +191,16 @@ impl<'a> Operator<'a> {
             if let Some(number) = self.numbers.get(&machine) {
                 return Ok(*number);
             }
-            match self
-                .ask(machine, "ECLUSTER STATUS")
-                .await
-                .and_then(|it| view::number(&it, "node_id"))
-            {
+            match self.status(machine, "node_id").await {
                 Some(number) => drop(self.numbers.insert(machine, number)),
                 None => self.pause(began_ms, format_args!("n{} to serve", machine + 1)).await?,
             }
         }
+    }
+
+    /// Returns a numeric field of a machine's `ECLUSTER STATUS`.
+    pub(super) async fn status(&self, machine: usize, name: &str) -> Option<usize> {
+        reply::number(&self.ask(machine, "ECLUSTER STATUS").await?, name)
     }
 
     /// Sends one request on a new connection.

@@ -8,6 +8,7 @@ use super::{Order, Verb, view};
 use crate::disks::Device;
 use crate::lane::everything::fleet::Standing;
 use crate::oracle::members::machine_of;
+use crate::roles::reply;
 use crate::violation::{Checked, Violation, require};
 use crate::workload::stage::{now_ms, sleep_ms};
 
@@ -118,7 +119,7 @@ fn record(
 async fn is_safe(operator: &Operator<'_>, machine: usize, verb: Verb, via: u8) -> Option<bool> {
     let fleet = operator.seat.fleet();
     let is_certain = operator.wishes.values().all(|wish| wish.in_doubt.is_none());
-    if !is_certain || operator.replaces_soon() {
+    if !is_certain || operator.seat.replaces_soon() {
         return None;
     }
     let is_kept = |it: &usize| operator.wishes.get(it).is_none_or(|wish| wish.verb == Verb::Keep);
@@ -225,7 +226,7 @@ pub(super) async fn transfer(
     if !is_steady(operator, began_ms) || holders(operator)? != before || reply.is_none() {
         return Ok(());
     }
-    let leader = leaders.get(usize::from(bucket)).and_then(|row| view::number(row, "leader"));
+    let leader = leaders.get(usize::from(bucket)).and_then(|row| reply::number(row, "leader"));
     let is_voter = |[voters, _]: &[Vec<u64>; 2]| voters.iter().any(|id| machine_of(*id) == node);
     let is_voter = before.get(usize::from(bucket)).is_none_or(is_voter);
     let is_right = if is_ok { leader == Some(node) } else { !(is_voter && was_settled) };

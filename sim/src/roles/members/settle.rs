@@ -7,6 +7,7 @@ use super::{Verb, joins, orders, view};
 use crate::disks::{DIR, Device};
 use crate::lane::everything::fleet::Standing;
 use crate::oracle::members::machine_of;
+use crate::roles::reply;
 use crate::violation::{Checked, Violation, require};
 use crate::workload::stage::{now_ms, sleep_ms};
 
@@ -190,12 +191,12 @@ async fn compare_view(
     let moves = view::rows(&mut link, "MOVES").await.ok_or_else(silent)?;
     let status = link.ask_line("ECLUSTER STATUS").await.ok_or_else(silent)?;
     let is_at_rest = buckets.iter().map(shown).eq(holders.iter().cloned())
-        && moves.iter().all(|row| view::text(row, "step") == "learning")
+        && moves.iter().all(|row| reply::text(reply::field(row, "step")) == "learning")
         && moves.len() == holders.iter().filter(|[_, learners]| !learners.is_empty()).count()
         && view::is_set(&status, "ready")
         && !view::is_set(&status, "paused")
-        && view::number(&status, "without_leader") == Some(0)
-        && view::number(&status, "quarantined") == Some(0);
+        && reply::number(&status, "without_leader") == Some(0)
+        && reply::number(&status, "quarantined") == Some(0);
     require(is_at_rest, "members", "no-rest", || {
         format!(
             "the disks have {holders:?}; n{} shows {buckets:?}, {moves:?}, {status:?}",

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use sierradb_protocol::Value;
-use sierradb_protocol::reply::Fields;
 
 use crate::roles::Link;
+use crate::roles::reply::{field, items, number, text};
 
 /// A row of `ECLUSTER NODES`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -16,25 +16,14 @@ pub(super) struct NodeRow {
     pub(super) state: String,
 }
 
-/// A text field, or an empty text.
-pub(super) fn text(row: &Value, name: &'static str) -> String {
-    let field = || Some(Fields::of(row).ok()?.get(name).ok()?.text().ok()?.to_owned());
-    field().unwrap_or_default()
-}
-
-/// A numeric field that is not null.
-pub(super) fn number(row: &Value, name: &'static str) -> Option<usize> {
-    Fields::of(row).ok()?.get(name).ok()?.number().ok()
-}
-
 /// Whether a field is true.
 pub(super) fn is_set(row: &Value, name: &'static str) -> bool {
-    Fields::of(row).is_ok_and(|fields| fields.get(name) == Ok(&Value::Boolean(true)))
+    *field(row, name) == Value::Boolean(true)
 }
 
 /// The node numbers in a field that lists replicas, sorted.
 pub(super) fn replicas(row: &Value, name: &'static str) -> Vec<usize> {
-    let items = Fields::of(row).and_then(|fields| fields.get(name)?.items()).unwrap_or_default();
+    let items = items(field(row, name));
     let mut nodes: Vec<usize> = items.iter().filter_map(|it| number(it, "node_id")).collect();
     nodes.sort_unstable();
     nodes
@@ -51,8 +40,11 @@ pub(super) async fn rows(link: &mut Link, subcommand: &str) -> Option<Vec<Value>
 /// The nodes by number, as the node of `link` sees them.
 pub(super) async fn nodes(link: &mut Link) -> Option<BTreeMap<usize, NodeRow>> {
     let node = |row: &Value| {
-        let (address, status) = (text(row, "client_address"), text(row, "status"));
-        Some((number(row, "node_id")?, NodeRow { address, status, state: text(row, "state") }))
+        let (address, status) = (text(field(row, "client_address")), text(field(row, "status")));
+        Some((
+            number(row, "node_id")?,
+            NodeRow { address, status, state: text(field(row, "state")) },
+        ))
     };
     rows(link, "NODES").await?.iter().map(node).collect()
 }

@@ -3,9 +3,9 @@
 use std::fmt::Debug;
 
 use serde_json::{Value as Json, json};
-use sierradb_io::Prng;
 use sierradb_protocol::Value;
 
+pub(super) use crate::roles::pick;
 use crate::violation::{Checked, Violation, require};
 
 /// The name of this role's checker.
@@ -83,7 +83,9 @@ pub(super) fn extend(object: &mut Json, more: Json) {
     }
 }
 
-/// One of the choices, of which there must be at least one.
-pub(super) fn pick<T: Clone>(draw: &mut Prng, choices: &[T]) -> T {
-    draw.pick(choices).cloned().expect("a choice has items")
+/// Checks the fields of `found` that `expected` has.
+pub(super) fn same_fields(code: &str, found: &Json, expected: &Json) -> Checked {
+    let mut fields = expected.as_object().into_iter().flatten();
+    let has_all = fields.all(|(name, value)| field(found, name) == value);
+    ensure(has_all, code, || format!("expected {expected} in {found}"))
 }

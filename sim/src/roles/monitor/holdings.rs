@@ -7,7 +7,8 @@ use sierradb_io::sim::SimHost;
 
 use super::figures::Figures;
 use crate::history::Seen;
-use crate::reader::{Image, LogReader, segment_name};
+use crate::reader::{LogReader, segment_name};
+use crate::roles::files::View;
 use crate::violation::Checked;
 
 /// The size of a segment header.
@@ -53,14 +54,6 @@ pub(super) struct Holdings {
     trailing_bytes: BTreeMap<u16, u64>,
 }
 
-struct Visible<'a>(&'a SimHost, &'a Path);
-
-impl Image for Visible<'_> {
-    fn read(&self, file: &str, offset: u64, buf: &mut [u8]) -> Option<u64> {
-        self.0.read_current(self.1.join(file), offset, buf)
-    }
-}
-
 impl Holdings {
     /// Prepares to read these buckets of the data directory `dir`.
     pub(super) fn new(dir: &str, buckets: impl IntoIterator<Item = u16>) -> Self {
@@ -75,7 +68,7 @@ impl Holdings {
         let files: BTreeMap<PathBuf, u64> = host.files().into_iter().collect();
         self.runs.clear();
         for (bucket, (dir, reader)) in &mut self.readers {
-            while let Ok(frame) = reader.next_frame(&Visible(host, dir)) {
+            while let Ok(frame) = reader.next_frame(&View::new(host, &*dir)) {
                 let (bucket, number) = (*bucket, frame.segment);
                 let segment = self.segments.entry((bucket, number)).or_insert_with(|| {
                     let path = dir.join(segment_name(number));

@@ -12,13 +12,14 @@ use super::compare::{ensure, field, items, number, pick, same, same_json, text, 
 use super::figures::Figures;
 use super::holdings::Holdings;
 use super::layout::{Bucket, Layout, Member};
-use super::tools::{Exit, FAILED};
+use super::tools::{Exit, FAILED, Readiness};
 use super::{http, watch};
 use crate::disks::DIR;
-use crate::lane::everything::fleet::{Halt, Standing};
+use crate::lane::everything::fleet::Halt;
 use crate::oracle::notes::required_flags;
 use crate::reader::segment_name;
-use crate::roles::{Link, Seat};
+use crate::roles::files::View;
+use crate::roles::{Link, Seat, narrow};
 use crate::violation::{Checked, Violation};
 use crate::workload::stage::{now_ms, sleep_ms};
 
@@ -45,6 +46,10 @@ async fn ask(link: &mut Link, line: &str) -> Result<Json, Violation> {
     watch::ask(link, line).await?.ok_or_else(|| silent(line))
 }
 
+async fn expect(link: &mut Link, code: &str, line: &str, expected: Json) -> Checked {
+    same_json(code, line, &ask(link, line).await?, &expected)
+}
+
 /// Inspects the servers, and then again after stopping up to `stops` of them.
 pub(super) async fn run(seat: &Seat, seed: u64, stops: u64) -> Checked {
     seat.does("waits for its turn to inspect the servers");
@@ -58,11 +63,7 @@ pub(super) async fn run(seat: &Seat, seed: u64, stops: u64) -> Checked {
     seat.stage.count("inspections");
     let mut running: Vec<usize> = inspection.machines.values().copied().collect();
     // Stopped nodes could be replaced in a cluster whose members change.
-    if running.len() < 2
-        || stops == 0
-        || fleet.has_changed()
-        || seat.spec().settings.extra.contains_key("cluster.replace_after_ms")
-    {
+    if running.len() < 2 || stops == 0 || fleet.has_changed() || seat.replaces_soon() {
         return Ok(());
     }
     for _ in 0..stops.min(running.len() as u64 - 1) {
@@ -113,11 +114,7 @@ impl Inspection<'_> {
     async fn inspect(&mut self) -> Result<Layout, Violation> {
         let fleet = self.seat.fleet();
         let (mut links, mut buckets, mut is_cluster) = (BTreeMap::new(), Vec::new(), false);
-        for machine in fleet
-            .with_standing(Standing::Member)
-            .into_iter()
-            .filter(|it| !self.stopped.contains(it))
-        {
+        for machine in self.seat.members().into_iter().filter(|it| !self.stopped.contains(it)) {
             let mut link = self.connect(machine).await?;
             let status = ask(&mut link, "ECLUSTER STATUS").await?;
             is_cluster |= field(&status, "cluster_id") != "0000000000000000";
@@ -165,12 +162,7 @@ impl Inspection<'_> {
             .filter(|it| it.holders().any(|it| it == node))
             .map(|it| it.id)
             .collect();
-        let has_log = |bucket: &u16| {
-            server
-                .host
-                .read_current(format!("{DIR}/buckets/{bucket:05}/{}", segment_name(1)), 0, &mut [])
-                .is_some()
-        };
+        let has_log = |it: &u16| View::new(&server.host, DIR).bucket(*it).has(segment_name(1));
         let buckets = self.seat.spec().settings.buckets;
         same(
             "cluster/holders",
@@ -231,12 +223,7 @@ impl Inspection<'_> {
             holdings.check(&info, true)?;
             holdings.check_index(&info)?;
             // A node without a majority still counts its own streams.
-            same_json(
-                "reply/dbsize",
-                "DBSIZE",
-                &ask(link, "DBSIZE").await?,
-                &json!(holdings.streams()),
-            )?;
+            expect(link, "reply/dbsize", "DBSIZE", json!(holdings.streams())).await?;
         }
         Ok((info, metrics))
     }
@@ -256,12 +243,7 @@ impl Inspection<'_> {
         layout.check_status(node, [&status, &nodes, &moves])?;
         layout.check_figures(node, &nodes, info, metrics)?;
         metrics.expect("sierradb_buckets_moving", items(&moves).len())?;
-        same_json(
-            "cluster/leaders",
-            "ECLUSTER LEADERS",
-            &ask(link, "ECLUSTER LEADERS").await?,
-            &layout.leaders(),
-        )?;
+        expect(link, "cluster/leaders", "ECLUSTER LEADERS", layout.leaders()).await?;
         if !fleet.has_changed() {
             let factor = u64::from(fleet.factor.get());
             let found = (number(&status, "factor"), number(&status, "voters"), items(&nodes).len());
@@ -281,15 +263,10 @@ impl Inspection<'_> {
             }
         }
         let partition = self.draw.below(layout.partitions.into());
-        let at = usize::try_from(partition).unwrap_or(0) % layout.buckets.len().max(1);
+        let at = narrow(partition) % layout.buckets.len().max(1);
         let Some(bucket) = layout.buckets.get(at) else { return Ok(()) };
         let place = json!({ "partition": partition, "bucket": bucket.id, "leader": bucket.leader, "replicas": bucket.voters });
-        same_json(
-            "cluster/where",
-            "ECLUSTER WHERE",
-            &ask(link, &format!("ECLUSTER WHERE {partition}")).await?,
-            &place,
-        )?;
+        expect(link, "cluster/where", &format!("ECLUSTER WHERE {partition}"), place).await?;
         if !self.stopped.is_empty() {
             return Ok(());
         }
@@ -303,23 +280,12 @@ impl Inspection<'_> {
     /// Checks `/readyz`, `ping`, `cluster status` and `cluster can-stop` through one node.
     async fn check_tools(&mut self, layout: &Layout, is_cluster: bool) -> Checked {
         let ((_, machine), lost) = (self.any_running(layout), layout.lost());
-        let (status, code, message) = match layout.cause() {
-            None => ("200", 0, String::new()),
-            Some(cause) if lost.len() < layout.buckets.len() => {
-                ("200", 0, format!("some appends are refused: {cause}"))
-            }
-            Some(cause) => ("503", FAILED, format!("appends are refused: {cause}")),
-        };
+        let expected =
+            Readiness::of(lost.len(), layout.buckets.len(), &layout.cause().unwrap_or_default());
         let response =
             watch::get(self.seat, machine, "/readyz", "").await.ok_or_else(|| silent("/readyz"))?;
-        let body = if message.is_empty() { "ready" } else { &message };
-        same(
-            "http/response",
-            "/readyz",
-            (response.status(), response.body.trim_end()),
-            (status, body),
-        )?;
-        self.tool(machine, "ping").await?.expect(code, &message)?;
+        expected.check(&response)?;
+        self.tool(machine, "ping").await?.expect(expected.code, &expected.message)?;
 
         let outage = if lost.is_empty() { String::new() } else { layout.no_majority(&lost) };
         let exit = self.tool(machine, "cluster status").await?;

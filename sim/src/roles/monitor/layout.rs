@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value as Json, json};
 
-use super::compare::{ensure, field, items, number, same, same_json, text};
+use super::compare::{ensure, field, items, number, same, same_fields, same_json, text};
 use super::figures::Figures;
 use super::holdings::Holdings;
 use crate::violation::Checked;
@@ -166,56 +166,29 @@ impl Layout {
         for node in items(nodes) {
             let id = number(node, "node_id");
             let Some(member) = self.members.get(&id) else { continue };
-            let names = ["client_address", "status", "reason", "waiting", "leaders", "replicas"];
-            let status = if member.is_up { "up" } else { "down" };
-            let expected = json!([
-                member.address,
-                status,
-                "",
-                false,
-                self.led_by(id).count(),
-                self.voted_in(id)
-            ]);
-            same_json(
-                "cluster/nodes",
-                &format!("node {id}"),
-                &json!(names.map(|name| field(node, name))),
-                &expected,
-            )?;
+            let expected = json!({
+                "client_address": member.address, "status": if member.is_up { "up" } else { "down" },
+                "reason": "", "waiting": false, "leaders": self.led_by(id).count(), "replicas": self.voted_in(id),
+            });
+            same_fields("cluster/nodes", node, &expected)?;
         }
         Ok(())
     }
 
     /// Checks node `own`'s reply to `ECLUSTER STATUS`, given its replies to `ECLUSTER NODES` and `ECLUSTER MOVES`.
     pub(super) fn check_status(&self, own: u64, [status, nodes, moves]: [&Json; 3]) -> Checked {
-        let names = [
-            "node_id",
-            "nodes_up",
-            "nodes_total",
-            "buckets",
-            "without_leader",
-            "quarantined",
-            "ready",
-            "voters",
-            "moving",
-        ];
-        let expected = json!([
-            own,
-            self.members.values().filter(|it| it.is_up).count(),
-            items(nodes).len(),
-            self.buckets.len(),
-            self.lost().len(),
-            0,
-            self.lost().is_empty(),
-            self.buckets.iter().map(|it| it.voters.len()).min(),
-            items(moves).len(),
-        ]);
-        same_json(
-            "cluster/status",
-            &format!("{names:?}"),
-            &json!(names.map(|name| field(status, name))),
-            &expected,
-        )?;
+        let expected = json!({
+            "node_id": own,
+            "nodes_up": self.members.values().filter(|it| it.is_up).count(),
+            "nodes_total": items(nodes).len(),
+            "buckets": self.buckets.len(),
+            "without_leader": self.lost().len(),
+            "quarantined": 0,
+            "ready": self.lost().is_empty(),
+            "voters": self.buckets.iter().map(|it| it.voters.len()).min(),
+            "moving": items(moves).len(),
+        });
+        same_fields("cluster/status", status, &expected)?;
         let id = text(field(status, "cluster_id"));
         ensure(id.len() == 16 && id != "0000000000000000", "cluster/status", || {
             format!("the cluster has the id {id}")

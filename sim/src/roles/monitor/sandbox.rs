@@ -111,7 +111,7 @@ struct Process {
     /// The number of stored appends. Each one needs its own fsync, because they never overlap.
     appends: u64,
     /// The number of buckets that refuse appends.
-    refusing: u64,
+    refusing: usize,
     /// The bucket, segment and offset of the corrupt frame that the server has found.
     damaged: Option<(u16, u64, u64)>,
     scrub_passes: u64,

@@ -1,13 +1,14 @@
 //! Runs the real `ping` and `cluster` tools from their command lines, and captures what they print.
 
 use std::io::Write;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use clap::Parser;
 use sierradb_io::Io;
 use sierradb_server::tool::{ClusterArgs, Console, PingArgs, run_cluster_on, run_ping_on};
 
-use super::compare::ensure;
+use super::compare::{ensure, same};
+use super::http::Message;
+use crate::roles::console::Printed;
 use crate::violation::Checked;
 
 /// The exit code of a tool that failed.
@@ -51,37 +52,17 @@ impl Exit {
 /// The stdout and stderr of one run.
 #[derive(Default)]
 struct Buffers {
-    out: Mutex<String>,
-    err: Mutex<String>,
-}
-
-/// One of the [`Buffers`], locked for writing.
-struct Stream<'a>(MutexGuard<'a, String>);
-
-impl<'a> Stream<'a> {
-    fn of(buffer: &'a Mutex<String>) -> Self {
-        Self(buffer.lock().unwrap_or_else(PoisonError::into_inner))
-    }
-}
-
-impl Write for Stream<'_> {
-    fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
-        self.0.push_str(&String::from_utf8_lossy(bytes));
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> std::io::Result<()> {
-        Ok(())
-    }
+    out: Printed,
+    err: Printed,
 }
 
 impl Console for Buffers {
     fn out(&self) -> Box<dyn Write + '_> {
-        Box::new(Stream::of(&self.out))
+        Box::new(&self.out)
     }
 
     fn err(&self) -> Box<dyn Write + '_> {
-        Box::new(Stream::of(&self.err))
+        Box::new(&self.err)
     }
 }
 
@@ -97,6 +78,31 @@ pub(super) async fn run(io: &Io, line: &str, http_address: Option<&str>) -> Exit
         }
         Tool::Cluster(args) => run_cluster_on(io, &args, &console).await,
     };
-    let [out, err] = [&console.out, &console.err].map(|it| std::mem::take(&mut *Stream::of(it).0));
+    let [out, err] = [console.out, console.err].map(Printed::into_text);
     Exit { line: line.to_owned(), code: code.expect("a vector accepts all output"), out, err }
+}
+
+/// The exit code and the message that `ping` must give. The response of `/readyz` follows from them.
+pub(super) struct Readiness {
+    pub(super) code: u8,
+    pub(super) message: String,
+}
+
+impl Readiness {
+    /// Predicts the readiness of a server on which `refusing` of its `buckets` refuse appends.
+    pub(super) fn of(refusing: usize, buckets: usize, cause: &str) -> Self {
+        let (code, message) = match refusing {
+            0 => (0, String::new()),
+            some if some < buckets => (0, format!("some appends are refused: {cause}")),
+            _ => (FAILED, format!("appends are refused: {cause}")),
+        };
+        Self { code, message }
+    }
+
+    pub(super) fn check(&self, response: &Message) -> Checked {
+        let status = if self.code == 0 { "200" } else { "503" };
+        let body = if self.message.is_empty() { "ready" } else { &self.message };
+        let found = (response.status(), response.body.trim_end(), response.header("allow"));
+        same("http/response", "/readyz", found, (status, body, ""))
+    }
 }

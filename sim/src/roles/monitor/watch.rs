@@ -11,7 +11,7 @@ use super::figures::Figures;
 use super::http::{self, HTTP_PORT, Message};
 use super::tools::{self, Exit, FAILED};
 use crate::config::Trouble;
-use crate::lane::everything::fleet::{Launch, Standing};
+use crate::lane::everything::fleet::Standing;
 use crate::net::WorldNet;
 use crate::roles::{Link, Seat};
 use crate::violation::{Checked, Violation};
@@ -87,8 +87,7 @@ impl Watch {
         let Some(reply) = ask(&mut link, "INFO all").await? else { return Ok(()) };
         let info = Figures::of_info(text(&reply))?;
         info.check_info()?;
-        let is_single =
-            fleet.machine(machine).launch.get() == Launch::Single && !fleet.has_changed();
+        let is_single = seat.is_single(machine) && !fleet.has_changed();
         world.advance()?;
         // The ledger learns a generated event id only from the reply, but the disks have the event before that.
         let stored: u64 = world.ghost.borrow().progress().sequences().values().sum();

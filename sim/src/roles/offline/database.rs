@@ -18,6 +18,7 @@ use super::removed;
 use crate::history::Seen;
 use crate::oracle::notes::{needed_flags, required_flags};
 use crate::violation::{Checked, Violation, require};
+use crate::workload::convert;
 
 /// The payloads, metadata and tags of this role's events contain this text. A redacted export must not.
 pub(super) const SECRET: &str = "top secret!";
@@ -215,19 +216,5 @@ async fn require_hidden(database: &Database, log: &Log) -> Checked {
 
 /// Returns an event as the independent reader would.
 pub(super) fn seen(event: EventRecord) -> Seen {
-    Seen {
-        id: event.event_id.as_u128(),
-        partition: event.partition_id.get(),
-        sequence: event.partition_sequence,
-        version: event.stream_version,
-        partition_key: event.partition_key.as_u128(),
-        transaction_id: None,
-        is_erased: event.is_erased(),
-        tags: event.tags().map(bytes::Bytes::copy_from_slice).collect(),
-        timestamp_ns: event.timestamp_ns,
-        stream: event.stream_id,
-        name: event.event_name,
-        metadata: event.metadata,
-        payload: event.payload,
-    }
+    Seen { transaction_id: None, ..convert::seen(&event) }
 }

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use sierradb_io::sim::{Fault, SimHost};
 
 use crate::reader::{Image, compacted};
+pub(super) use crate::roles::narrow;
 
 pub(super) const PAGE: u64 = 4_096;
 
@@ -174,8 +175,4 @@ pub(super) fn used_len(bytes: &[u8]) -> u64 {
 
 pub(super) fn wide(len: usize) -> u64 {
     len as u64
-}
-
-pub(super) fn narrow(len: u64) -> usize {
-    usize::try_from(len).unwrap_or(usize::MAX)
 }

@@ -1,8 +1,5 @@
 //! Reads the files of a [`Directory`] by the tables in `storage.md`, without any code of the store.
 
-use std::collections::BTreeMap;
-
-use bytes::Bytes;
 use uuid::Uuid;
 
 use super::directory::{
@@ -10,6 +7,7 @@ use super::directory::{
 };
 use crate::history::Seen;
 use crate::reader::LogReader;
+use crate::roles::files::decode;
 
 pub(super) const FRAME_HEADER: u64 = 64;
 
@@ -121,7 +119,7 @@ impl Log {
 }
 
 /// The fixed sizes in a manifest.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Sizes {
     pub(super) partitions: u16,
     pub(super) buckets: u16,
@@ -139,25 +137,12 @@ impl Sizes {
 }
 
 pub(super) fn manifest_value<T: std::str::FromStr>(directory: &Directory, key: &str) -> Option<T> {
-    lines(directory.bytes("manifest"))?.get(key)?.parse().ok()
-}
-
-/// Returns the values of a text file by key, or `None` if its checksum is wrong.
-pub(super) fn lines(bytes: &[u8]) -> Option<BTreeMap<&str, &str>> {
-    let (body, _) = std::str::from_utf8(bytes).ok()?.rsplit_once("crc32c = ")?;
-    let pairs = body.lines().filter_map(|line| line.split_once('='));
-    let values = pairs.map(|(key, value)| (key.trim(), value.trim()));
-    (with_checksum(body) == bytes).then(|| values.collect())
-}
-
-/// Returns a text file with these lines.
-pub(super) fn with_checksum(body: &str) -> Bytes {
-    format!("{body}crc32c = {:08x}\n", crc32c::crc32c(body.as_bytes())).into()
+    decode(directory.bytes("manifest"))?.get(key)?.parse().ok()
 }
 
 /// Returns the segment and offset that the file `ends` records for a bucket.
 pub(super) fn recorded_end(directory: &Directory, bucket: u16) -> Option<(u64, u64)> {
-    let values = lines(directory.bytes("ends"))?;
+    let values = decode(directory.bytes("ends"))?;
     let mut numbers = values.get(format!("bucket.{bucket}").as_str())?.split(' ');
     Some((numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?))
 }

@@ -11,7 +11,8 @@ use super::check::{ensure, fails, same, succeeds};
 use super::corrupt::corrupt_at;
 use super::database;
 use super::directory::{Directory, bucket_file, segment_file, wide};
-use super::formats::{Log, Sizes, State, flip, forge_header, lines, manifest_value};
+use super::formats::{Log, Sizes, State, flip, forge_header, manifest_value};
+use crate::roles::files::decode;
 use crate::violation::Checked;
 
 /// A rebuild takes about this many disk operations after it has read the directory.
@@ -21,7 +22,7 @@ pub(super) async fn drill(bench: &mut Bench, original: &Directory, logs: &[Log])
     let mut copy = original.clone();
     let at = bench.draw.below(wide(copy.bytes("manifest").len()));
     bench.actions.extend(corrupt_at(&mut bench.draw, &mut copy, "manifest", at));
-    if lines(copy.bytes("manifest")).is_some() {
+    if decode(copy.bytes("manifest")).is_some() {
         return Ok(());
     }
     if bench.draw.chance(1, 4) {
@@ -50,7 +51,7 @@ pub(super) async fn drill(bench: &mut Bench, original: &Directory, logs: &[Log])
         bench.host.until_crash(rebuild_manifest(&bench.io, dir(), &plan)).await;
         bench.power_cycle();
     }
-    if lines(bench.snapshot().bytes("manifest")).is_none() {
+    if decode(bench.snapshot().bytes("manifest")).is_none() {
         succeeds("manifest/rebuild", rebuild_manifest(&bench.io, dir(), &plan).await)?;
         bench.power_cycle();
     }

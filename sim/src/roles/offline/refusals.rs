@@ -13,7 +13,8 @@ use super::bench::{Bench, dir};
 use super::check::{ensure, fails, same, succeeds};
 use super::database::{self, open};
 use super::directory::{Directory, bucket_file};
-use super::formats::{Sizes, lines, recorded_end, with_checksum};
+use super::formats::{Sizes, recorded_end};
+use crate::roles::files::{decode, encode};
 use crate::violation::Checked;
 
 pub(super) async fn drill(bench: &mut Bench, original: &Directory) -> Checked {
@@ -128,13 +129,11 @@ async fn other_manifest(bench: &mut Bench, original: &Directory, sizes: Sizes) -
     ];
     let Some((key, value, refusal)) = bench.draw.pick(&cases).copied() else { return Ok(()) };
     bench.actions.push(format!("set {key} in the manifest to {value:?}"));
-    let mut values = lines(original.bytes("manifest")).unwrap_or_default();
+    let mut values = decode(original.bytes("manifest")).unwrap_or_default();
     values.remove(key);
-    values.extend(value.map(|value| (key, value)));
-    let body: Vec<String> =
-        values.iter().map(|(key, value)| format!("{key} = {value}\n")).collect();
+    values.extend(value.map(|value| (key.to_owned(), value.to_owned())));
     let mut copy = original.clone();
-    copy.files.insert("manifest".to_owned(), with_checksum(&body.concat()));
+    copy.files.insert("manifest".to_owned(), encode(&values).into());
     bench.load(&copy);
     let opened = open(bench, sizes).await;
     let Some(text) = refusal else {

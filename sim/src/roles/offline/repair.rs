@@ -26,6 +26,7 @@ use crate::violation::{Checked, Violation};
 const MAX_REPAIRS: usize = 12;
 
 /// An operator who repairs one bucket, and the losses that were accepted so far.
+#[derive(Debug, Default)]
 pub(super) struct Operator {
     bucket: u16,
     sizes: Sizes,
@@ -39,16 +40,7 @@ pub(super) struct Operator {
 
 impl Operator {
     pub(super) fn new(bucket: u16, sizes: Sizes, cuts_tail: bool) -> Self {
-        let (cut, holes) = (None, Vec::new());
-        Self {
-            bucket,
-            sizes,
-            cuts_tail,
-            cut,
-            holes,
-            has_started_server: false,
-            is_interrupted: false,
-        }
+        Self { bucket, sizes, cuts_tail, ..Self::default() }
     }
 
     /// Repeats `sierradb repair` until it finds nothing. Returns whether it did.

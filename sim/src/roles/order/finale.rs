@@ -46,7 +46,7 @@ fn cannot_enable(reader: &Reader<'_>) -> bool {
 pub(super) async fn settle(reader: &mut Reader<'_>, draw: &mut Prng) -> Checked {
     let seat = reader.seat;
     seat.until_calm().await;
-    for machine in seat.fleet().with_standing(Standing::Member) {
+    for machine in seat.members() {
         // Other roles may disturb the cluster again.
         let Some(since_ms) = reader.calm_since_ms() else { break };
         let is_served = insist(reader, machine, draw).await?;
@@ -106,7 +106,7 @@ pub(super) async fn stop_one(reader: &mut Reader<'_>, draw: &mut Prng) -> Checke
         && fleet.with_standing(Standing::Dead).is_empty()
         && fleet.machines.iter().all(|it| !it.has_rot.get());
     // A stopped node must not be replaced.
-    let stays = !seat.spec().settings.extra.contains_key("cluster.replace_after_ms");
+    let stays = !seat.replaces_soon();
     if !is_redundant || !stays || !reader.is_enabled() {
         return Ok(());
     }

@@ -5,6 +5,7 @@ use uuid::Uuid;
 
 use crate::history::Seen;
 use crate::oracle::notes;
+use crate::roles::reply::info_value;
 use crate::roles::{Link, Seat};
 use crate::violation::{Checked, require};
 
@@ -70,12 +71,8 @@ async fn read(link: &mut Link, note: &Seen) -> Checked {
 /// No count may exceed that of the clients' durable events. The role `monitor` checks the exact figures of idle servers.
 async fn count(seat: &Seat, link: &mut Link) -> Checked {
     let size = link.ask_line("DBSIZE").await.and_then(|reply| reply.number::<u64>().ok());
-    let info = link.ask_line("INFO all").await.and_then(|reply| reply.bytes().ok());
-    let info = String::from_utf8_lossy(info.as_deref().unwrap_or_default());
-    let field = |prefix: &str| {
-        let value = info.lines().find_map(|line| line.strip_prefix(prefix))?;
-        value.split(',').next()?.parse::<u64>().ok()
-    };
+    let info = link.ask_line("INFO all").await;
+    let field = |prefix| info_value::<u64>(info.as_ref()?, prefix);
     if !link.is_open() {
         return Ok(()); // a new era may have begun
     }

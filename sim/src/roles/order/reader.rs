@@ -4,11 +4,10 @@ use sierradb_io::Prng;
 use sierradb_protocol::reply::FoundPage;
 use sierradb_protocol::{Cursor, ErrorCode, Value};
 
-use crate::config::Trouble;
 use crate::disks::DIR;
 use crate::history::Seen;
 use crate::oracle::{notes, order};
-use crate::roles::{Link, Seat, words};
+use crate::roles::{Link, Seat, pick};
 use crate::violation::{Checked, Violation, require};
 use crate::workload::answer;
 use crate::workload::stage::{now_ms, sleep_ms};
@@ -64,7 +63,7 @@ impl<'a> Reader<'a> {
 
     /// A cursor just before the newest events that clients have seen.
     pub(super) fn near_end(&self, draw: &mut Prng) -> Cursor {
-        let next = self.floors().into_iter().map(|floor| floor.saturating_sub(draw.below(2)));
+        let next = self.seat.floors().into_iter().map(|floor| floor.saturating_sub(draw.below(2)));
         Cursor { turn: 0, next: next.collect() }
     }
 
@@ -109,19 +108,13 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    fn floors(&self) -> Vec<u64> {
-        let world = &self.seat.stage.world;
-        let ledger = world.ledger.borrow();
-        (0..world.partitions).map(|partition| ledger.sequence_floor(partition)).collect()
-    }
-
     /// Since when the servers have been free of faults, if every request must succeed now.
     pub(super) fn calm_since_ms(&self) -> Option<u64> {
         let (seat, fleet) = (self.seat, self.seat.fleet());
         let is_slow = seat.spec().settings.latency_max_ms > 50 && !seat.stage.is_quiet();
-        // A replica with a corrupt log does not vote.
-        let may_lack_majority = seat.stage.world.trouble == Trouble::Rot && fleet.factor.get() < 3;
-        fleet.calm_since_ms().filter(|_| seat.is_calm() && !is_slow && !may_lack_majority)
+        fleet
+            .calm_since_ms()
+            .filter(|_| seat.is_calm() && !is_slow && !self.seat.may_lack_majority())
     }
 
     /// Reads one page of any size. Returns `None` if there is no reply, or an error that a fault explains.
@@ -133,24 +126,20 @@ impl<'a> Reader<'a> {
         let Some(mut link) = self.link.take().filter(Link::is_open) else { return Ok(None) };
         let host = &self.seat.fleet().machine(link.machine).host;
         let sent = Sent {
-            floors: self.floors(),
+            floors: self.seat.floors(),
             calm_since_ms: self.calm_since_ms(),
             is_enabled: self.is_enabled() && notes::required_flags(host, DIR).contains("order"),
         };
-        let count = draw.pick(&[1, 2, 7, 40, 300]).copied().unwrap_or(1);
+        let count = pick(draw, &[1, 2, 7, 40, 300]);
         let (request, sent_ms) = (format!("EALL {cursor} ORDERED COUNT {count}"), now_ms());
-        link.send(&[words(&request)]).await;
-        let Some(reply) = link.next(PATIENCE_MS).await else { return Ok(None) };
+        let Some(reply) = link.ask_within(&request, PATIENCE_MS).await else { return Ok(None) };
         let machine = link.machine;
         self.link = Some(link);
         let judged = match &reply {
             Value::Error { code, text } => self.judge_error(&sent, *code, text).map(|()| None),
             page => self.judge_page(&sent, (cursor, count), page).map(Some),
         };
-        judged.map_err(|violation| Violation {
-            detail: format!("{request} to n{} at {sent_ms} ms: {}", machine + 1, violation.detail),
-            ..violation
-        })
+        judged.map_err(|it| it.during(format!("{request} to n{} at {sent_ms} ms", machine + 1)))
     }
 
     fn judge_error(&self, sent: &Sent, code: ErrorCode, text: &str) -> Checked {
@@ -159,13 +148,7 @@ impl<'a> Reader<'a> {
         let is_unconfirmed = text.contains("did not confirm");
         require(!(is_unconfirmed && sent.is_enabled), "notes", "enabled-again", detail)?;
         let has_stayed_calm = sent.calm_since_ms.is_some_and(|it| self.calm_since_ms() == Some(it));
-        let is_explained = match code {
-            ErrorCode::ReadErr => return stage.world.read_failed(None, text),
-            // A node that has died, or has abandoned its join, stays in the table.
-            ErrorCode::TryAgain if is_unconfirmed && stage.fleet.has_changed() => true,
-            ErrorCode::TryAgain | ErrorCode::ClusterDown => !has_stayed_calm,
-            _ => false,
-        };
+        let is_explained = self.seat.excuses_read(code, text, has_stayed_calm)?;
         require(is_explained, "order", "refused", detail)
     }
 

@@ -7,7 +7,6 @@ use sierradb_protocol::Value;
 use sierradb_protocol::reply::Appended;
 
 use crate::config::Trouble;
-use crate::lane::everything::fleet::Launch;
 use crate::oracle::times;
 use crate::roles::{Link, Seat};
 use crate::violation::{Checked, Violation, require};
@@ -67,11 +66,10 @@ impl<'a> Writer<'a> {
         if let Some(link) = self.link.take().filter(|it| it.is_open() && draw.chance(1, 2)) {
             return Some(link);
         }
-        let (fleet, machine) = (self.seat.fleet(), self.seat.fleet().member(draw.next_u64()));
-        let link = self.seat.connect(machine).await?;
+        let link = self.seat.connect_any(draw).await?;
         // A disk error can keep a startup from reading the end of a log.
-        let remembers = fleet.machine(machine).launch.get() == Launch::Single
-            && self.seat.stage.world.trouble != Trouble::Errors;
+        let remembers =
+            self.seat.is_single(link.machine) && self.seat.stage.world.trouble != Trouble::Errors;
         if !remembers {
             self.cause_ns = 0;
         }

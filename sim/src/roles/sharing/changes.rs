@@ -5,9 +5,8 @@ use sierradb_protocol::{ErrorCode, Value};
 
 use super::watch;
 use crate::config::Trouble;
-use crate::lane::everything::fleet::Launch;
 use crate::oracle::sharing::{Change, Effect, GRANT, Grants, USERS, Via, View, stored};
-use crate::roles::{Link, Seat, words};
+use crate::roles::{Link, Seat};
 use crate::violation::{Checked, Violation, require};
 use crate::workload::stage::now_ms;
 
@@ -99,7 +98,7 @@ pub(super) async fn send(
         }
     }
     seat.stage.count("sharing: changes");
-    if seat.fleet().machine(machine).launch.get() != Launch::Single {
+    if !seat.is_single(machine) {
         check_log(seat, now_ms())?;
     }
     Ok(Some(link))
@@ -108,18 +107,15 @@ pub(super) async fn send(
 /// Sends a request that changes users.
 pub(super) async fn request(seat: &Seat, link: &mut Link, line: &str) -> Result<Ending, Violation> {
     let (healthy_ms, sent_ms) = (watch::healthy_since_ms(seat), now_ms());
-    link.send(&[words(line)]).await;
-    let reply = link.next(if seat.stage.is_quiet() { CALM_PATIENCE_MS } else { PATIENCE_MS }).await;
+    let patience_ms = if seat.stage.is_quiet() { CALM_PATIENCE_MS } else { PATIENCE_MS };
+    let reply = link.ask_within(line, patience_ms).await;
     let is_healthy = healthy_ms.is_some() && healthy_ms == watch::healthy_since_ms(seat);
     let is_calm = seat.fleet().machine(link.machine).calm_since_ms().is_some_and(|it| it < sent_ms);
     let may_fail = matches!(seat.stage.world.trouble, Trouble::Errors | Trouble::Full);
     let ending = match &reply {
         Some(Value::Simple(text)) if text == "OK" => Some(Ending::Acknowledged),
         Some(Value::Integer(0 | 1)) if line.contains("DELUSER") => Some(Ending::Acknowledged),
-        // A node that has died, or has abandoned its join, stays in the table.
-        Some(Value::Error { code: ErrorCode::TryAgain, text })
-            if text.contains("did not confirm") && seat.fleet().has_changed() =>
-        {
+        Some(Value::Error { code: ErrorCode::TryAgain, text }) if seat.may_be_unconfirmed(text) => {
             Some(Ending::Unknown)
         }
         None if !seat.stage.is_quiet() => Some(Ending::Unknown),
@@ -147,9 +143,6 @@ pub(super) async fn request(seat: &Seat, link: &mut Link, line: &str) -> Result<
         },
         Some(_) => None,
     };
-    if reply.is_none() {
-        link.close();
-    }
     ending.ok_or_else(|| {
         let detail = format!("{line} to n{} at {sent_ms} ms got {reply:?}", link.machine + 1);
         Violation::new("sharing", "refused", detail)

@@ -8,9 +8,10 @@ use super::changes::{self, Ending, Kind};
 use super::operator::{LOCAL, Upgrade};
 use super::{FILE, read_file, watch};
 use crate::disks::DIR;
-use crate::lane::everything::fleet::{Halt, Launch, Standing};
+use crate::lane::everything::fleet::{Halt, Standing};
 use crate::oracle::sharing::{USERS, View, stored};
 use crate::roles::Seat;
+use crate::roles::reply::info_value;
 use crate::violation::{Checked, Violation, require};
 use crate::workload::stage::{now_ms, sleep_ms};
 
@@ -24,7 +25,7 @@ pub(super) async fn run(seat: &Seat, upgrade: Option<Upgrade>, draw: &mut Prng) 
     if !seat.stage.sharing.borrow().has_begun() || seat.healthy_since_ms().is_none() {
         return Ok(());
     }
-    let members = seat.fleet().with_standing(Standing::Member);
+    let members = seat.members();
     let race = members.iter().map(|it| changes::send(seat, *it, (USERS[0], Kind::Grant)));
     // A cluster that has lost a node before it began to share refuses all changes.
     if try_join_all(race).await?.iter().any(Option::is_none) {
@@ -106,7 +107,7 @@ async fn compare(seat: &Seat, members: &[usize]) -> Result<Vec<String>, Violatio
         (stored::users(&stream), stream.len())
     };
     // A new single-node server shares nothing before its first event.
-    let is_single = seat.fleet().machine(seat.fleet().member(0)).launch.get() == Launch::Single;
+    let is_single = seat.is_single(seat.fleet().member(0));
     if !is_single || seat.stage.acks.get() > 0 {
         changes::check_log(seat, now_ms())?;
     }
@@ -127,12 +128,8 @@ async fn compare(seat: &Seat, members: &[usize]) -> Result<Vec<String>, Violatio
         })?;
         let mut link = seat.connect(machine).await.ok_or_else(|| silent(machine))?;
         let info = link.ask_line("INFO server").await.ok_or_else(|| silent(machine))?;
-        let shown = info
-            .text()
-            .unwrap_or_default()
-            .lines()
-            .find_map(|it| it.strip_prefix("users_version:"));
-        require(shown == Some(&version.to_string()), "sharing", "version", || {
+        let shown = info_value(&info, "users_version:");
+        require(shown == Some(version), "sharing", "version", || {
             format!(
                 "n{} shows users_version {shown:?}, but the log has {version} notes",
                 machine + 1
@@ -171,9 +168,7 @@ fn check_locals(seat: &Seat, upgrade: &Upgrade, lines: &[String]) -> Checked {
 async fn lose_file(seat: &Seat, machine: usize) -> Checked {
     let (_turn, own) = (seat.fleet().turn().await, seat.fleet().machine(machine));
     // A closed server refuses to start without its file, and a stopped node must not be replaced.
-    if seat.stage.login.is_some()
-        || seat.spec().settings.extra.contains_key("cluster.replace_after_ms")
-    {
+    if seat.stage.login.is_some() || seat.replaces_soon() {
         return Ok(());
     }
     own.stop(Halt::Shutdown).await;

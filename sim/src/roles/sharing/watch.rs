@@ -8,6 +8,7 @@ use super::changes::via;
 use crate::config::Trouble;
 use crate::lane::everything::fleet::{Launch, Standing};
 use crate::oracle::sharing::{Change, View};
+use crate::roles::reply::text;
 use crate::roles::{Seat, words};
 use crate::violation::{Checked, Violation, require};
 use crate::workload::stage::{now_ms, sleep_ms};
@@ -86,8 +87,7 @@ pub(super) async fn look(seat: &Seat, machine: usize) -> Result<Option<Vec<Strin
             format!("{} replies {replies:?}", own.name),
         ));
     };
-    let lines: Vec<String> =
-        lines.iter().filter_map(|it| Some(it.text().ok()?.to_owned())).collect();
+    let lines: Vec<String> = lines.iter().map(text).collect();
     let healthy_ms = healthy_ms
         .filter(|_| healthy_ms == healthy_since_ms(seat) && own.standing.get() == Standing::Member);
     let keeps_copy = !matches!(seat.stage.world.trouble, Trouble::Errors | Trouble::Full);

@@ -9,15 +9,15 @@ use bytes::Bytes;
 use sierradb_io::Prng;
 use sierradb_protocol::{ErrorCode, Value};
 
-use super::connection::{Abandoned, Attempt, Connection, Stop, ok};
+use super::connection::{Abandoned, Attempt, Connection, Stop};
 use super::setup::{JOINER, LIMITED_DEFAULT, ROOT};
 use super::{inspect, rules};
 use crate::config::Trouble;
 use crate::disks::DIR;
-use crate::lane::everything::fleet::Standing;
 use crate::oracle::rights::file::{Anonymous, Change, Document, Setup, Table};
 use crate::oracle::rights::passwords::PASSWORDS;
 use crate::oracle::rights::{Ending, Pending};
+use crate::roles::reply::ok;
 use crate::roles::{Seat, words};
 use crate::violation::{Checked, Violation, require};
 use crate::workload::stage::now_ms;
@@ -136,7 +136,7 @@ impl<'a> Admin<'a> {
     /// Restricts `default` on every member where it is unlimited, in the same way throughout a run.
     pub(super) async fn close_all(&self) -> Attempt {
         let rules = if self.seat.spec().seed.is_multiple_of(3) { LIMITED_DEFAULT } else { "off" };
-        for machine in self.seat.fleet().with_standing(Standing::Member) {
+        for machine in self.seat.members() {
             let mut visit = self.visit(machine).await?;
             if Anonymous::of(&*self.users(&visit)?) == Anonymous::Unlimited {
                 self.change(&mut visit, &rules::set("default", rules)).await?;

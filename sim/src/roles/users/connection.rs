@@ -1,4 +1,4 @@
-//! A connection of the administrator or of a limited user, and helpers for its replies.
+//! A connection of the administrator or of a limited user.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -6,6 +6,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use sierradb_protocol::Value;
 
+use crate::roles::reply::number;
 use crate::roles::{Link, Seat, words};
 use crate::violation::Violation;
 
@@ -35,7 +36,7 @@ pub(super) type Attempt<T = ()> = Result<T, Stop>;
 pub(super) struct ClientId {
     pub(super) machine: usize,
     pub(super) boot: u64,
-    pub(super) id: i64,
+    pub(super) id: usize,
 }
 
 /// Connections that were dropped with requests in flight. A server may still receive those requests.
@@ -63,8 +64,8 @@ impl Connection {
         let (boot, watch) = (host.boots(), stage.rights.watch(stage, machine));
         let mut link = seat.dial(machine).await.ok_or(Stop::Interrupted)?;
         let auth = login.map(|(user, password)| format!(" AUTH {user} {password}"));
-        link.send(&[words(&format!("HELLO 3{}", auth.unwrap_or_default()))]).await;
-        let reply = link.next(PATIENCE_MS).await.ok_or(Stop::Interrupted)?;
+        let hello = format!("HELLO 3{}", auth.unwrap_or_default());
+        let reply = link.ask_within(&hello, PATIENCE_MS).await.ok_or(Stop::Interrupted)?;
         if let Some((user, password)) = login {
             stage.rights.logged_in(stage, watch, (Some(user), password), &reply)?;
         }
@@ -131,36 +132,4 @@ impl Drop for Connection {
 pub(super) fn is_undisturbed(seat: &Seat, machine: usize, since_ms: u64) -> bool {
     let calm_ms = seat.fleet().machine(machine).calm_since_ms();
     calm_ms.is_some_and(|it| it.max(seat.fleet().cut_until_ms(seat.number)) < since_ms)
-}
-
-pub(super) fn ok() -> Value {
-    Value::Simple("OK".to_owned())
-}
-
-pub(super) fn bulk(text: impl Into<String>) -> Value {
-    Value::Bulk(text.into().into())
-}
-
-/// The text of a string, or of an error without its code. It is empty for other values.
-pub(super) fn text(value: &Value) -> String {
-    match value {
-        Value::Simple(text) | Value::Error { text, .. } => text.clone(),
-        Value::Bulk(bytes) => String::from_utf8_lossy(bytes).into_owned(),
-        _ => String::new(),
-    }
-}
-
-/// The items of an array.
-pub(super) fn items(value: &Value) -> &[Value] {
-    if let Value::Array(items) = value { items } else { &[] }
-}
-
-/// The value of a key in a map, or null.
-pub(super) fn field<'a>(map: &'a Value, key: &str) -> &'a Value {
-    let Value::Map(entries) = map else { return &Value::Null };
-    entries.iter().find(|(own, _)| text(own) == key).map_or(&Value::Null, |(_, value)| value)
-}
-
-pub(super) fn number(map: &Value, key: &str) -> Option<i64> {
-    if let Value::Integer(number) = field(map, key) { Some(*number) } else { None }
 }

@@ -8,11 +8,12 @@ use sierradb_io::Prng;
 use sierradb_protocol::Value;
 
 use super::admin::Admin;
-use super::connection::{Attempt, Connection, field, items, number, ok, text};
+use super::connection::{Attempt, Connection};
 use super::limited::{ask_judged, stored_event};
 use super::pick;
 use crate::nemesis::act::Act;
 use crate::oracle::removals::REMOVABLE;
+use crate::roles::reply::{field, info_value, items, number, ok, text};
 use crate::roles::words;
 use crate::violation::{Checked, require};
 use crate::workload::stage::now_ms;
@@ -69,9 +70,9 @@ async fn snapshot(visit: &mut Connection) -> Attempt<Snapshot> {
     let [earlier, info, log] = visit.ask_all(["ACL LOG 200", "INFO stats", "ACL LOG 200"]).await?;
     let logged = |log: &Value, reason: &str| -> i64 {
         let entries = items(log).iter().filter(|entry| text(field(entry, "reason")) == reason);
-        entries.filter_map(|entry| number(entry, "count")).sum()
+        entries.flat_map(|entry| field(entry, "count").number::<i64>()).sum()
     };
-    let counted = |name| text(&info).lines().find_map(|line| line.strip_prefix(name)?.parse().ok());
+    let counted = |name| info_value(&info, name);
     let is_still =
         COUNTERS.iter().all(|(reason, _)| logged(&earlier, reason) == logged(&log, reason));
     let unlogged =
@@ -138,7 +139,7 @@ async fn cause(
 fn check_counts(before: &Snapshot, after: &Snapshot, caused: &[Key]) -> Checked {
     let counts = |log: &Value, more: &[Key]| {
         let logged = own_entries(log).map(|it| (key_of(it), number(it, "count").unwrap_or(0)));
-        let mut counts: BTreeMap<Key, i64> = BTreeMap::new();
+        let mut counts: BTreeMap<Key, usize> = BTreeMap::new();
         for (key, count) in logged.chain(more.iter().map(|key| (key.clone(), 1))) {
             *counts.entry(key).or_default() += count;
         }
@@ -162,7 +163,7 @@ fn check_counts(before: &Snapshot, after: &Snapshot, caused: &[Key]) -> Checked 
 }
 
 /// Each key has one entry, which keeps its id and creation time. The entry of the latest denial comes first.
-fn check_entries(before: &Value, after: &Value, caused: &[Key], client: i64) -> Checked {
+fn check_entries(before: &Value, after: &Value, caused: &[Key], client: usize) -> Checked {
     let mut order: Vec<Key> = Vec::new();
     for key in caused.iter().rev().cloned().chain(own_entries(before).map(key_of)) {
         if !order.contains(&key) {

@@ -12,7 +12,7 @@ use super::{inspect, pick};
 use crate::nemesis::act::Act;
 use crate::oracle::rights::file::{COPY_COMMENT, Change, MAX_USERS, Setup};
 use crate::oracle::rights::passwords::PASSWORDS;
-use crate::roles::Seat;
+use crate::roles::{Seat, narrow};
 use crate::workload::stage::{now_ms, sleep_ms, within_ms};
 
 /// A server that stays down for this long cannot start before its file is restored.
@@ -75,7 +75,7 @@ fn edit_line(draw: &mut Prng, setup: &Setup, lines: &mut Vec<String>) {
             format!("{} {name} {rules} {more}", pick(draw, &["user", "USER", " user"]))
         }
     };
-    let at = usize::try_from(draw.below(lines.len() as u64 + 1)).unwrap_or(0);
+    let at = narrow(draw.below(lines.len() as u64 + 1));
     lines.insert(at, line);
 }
 

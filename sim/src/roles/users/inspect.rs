@@ -6,16 +6,16 @@ use sierradb_protocol::command::AnyCommand;
 use sierradb_protocol::{ErrorCode, ParseError, Quoted, Value};
 
 use super::admin::Admin;
-use super::connection::{Attempt, Connection, bulk, field, items, number, ok, text};
+use super::connection::{Attempt, Connection};
 use super::rules::{self, OWN_USER, USERS};
 use super::setup::VIEWER;
 use super::{edits, pick, requests};
-use crate::lane::everything::fleet::Standing;
 use crate::oracle::rights::categories::{self, CATEGORIES, EMPTY_CATEGORIES};
 use crate::oracle::rights::file::{Anonymous, Change, Table, list};
 use crate::oracle::rights::needs::{Need, name_of, needs};
 use crate::oracle::rights::passwords::without_salts;
 use crate::oracle::rights::user::User;
+use crate::roles::reply::{bulk, field, items, ok, text};
 use crate::roles::words;
 use crate::violation::{Checked, require};
 use crate::workload::stage::sleep_ms;
@@ -76,7 +76,7 @@ fn unsalted(value: Value) -> Value {
     }
 }
 
-fn texts(all: impl IntoIterator<Item = impl Into<String>>) -> Value {
+fn texts(all: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Value {
     Value::Array(all.into_iter().map(bulk).collect())
 }
 
@@ -158,7 +158,7 @@ pub(super) async fn look_up(admin: &Admin<'_>, draw: &mut Prng, machine: usize) 
 pub(super) async fn audit(admin: &Admin<'_>, draw: &mut Prng) -> Attempt {
     admin.seat.alone().await;
     let mut visits = Vec::new();
-    for machine in admin.seat.fleet().with_standing(Standing::Member) {
+    for machine in admin.seat.members() {
         let mut visit = admin.visit(machine).await?;
         compare(admin, &mut visit, draw).await?;
         visits.push(visit);
@@ -210,9 +210,10 @@ fn check_row(row: &Value, users: &Table, rows: &[(&Value, std::rc::Rc<Table>)]) 
     let summary = |users: &Table| -> Vec<String> {
         users.iter().map(|(name, user)| format!("{name} {}", user.summary())).collect()
     };
-    let (digest, own) = (number(row, "users_digest"), summary(users));
+    let (digest, own) = (field(row, "users_digest").number::<i64>().ok(), summary(users));
     rows.iter().try_for_each(|(other_row, other)| {
-        let is_right = (digest == number(other_row, "users_digest")) == (own == summary(other));
+        let is_right =
+            (digest == field(other_row, "users_digest").number().ok()) == (own == summary(other));
         require(digest.is_some() && is_right, "rights", "digest", || {
             format!("{row:?} has {:?}; {other_row:?} has {:?}", list(users), list(other))
         })

@@ -6,15 +6,17 @@ use sierradb_protocol::{ErrorCode, Value};
 use uuid::Uuid;
 
 use super::admin::Admin;
-use super::connection::{Attempt, Connection, Stop, field, ok, text};
+use super::connection::{Attempt, Connection, Stop};
 use super::pick;
-use super::requests::{self, STREAMS};
+use super::requests::{self, PREFIXES, STREAMS};
 use super::rules::{self, USERS};
 use super::setup::VIEWER;
 use crate::oracle::rights::Access;
 use crate::oracle::rights::file::Change;
+use crate::oracle::rights::needs::GROUP_OF_PREFIX;
 use crate::oracle::rights::needs::needs;
 use crate::oracle::rights::user::User;
+use crate::roles::reply::{field, items, ok, text};
 use crate::roles::{Seat, words};
 use crate::violation::require;
 
@@ -48,16 +50,17 @@ pub(super) async fn run(admin: &Admin<'_>, draw: &mut Prng, machine: usize) -> A
     if name != VIEWER && !admin.users(&visit)?.get(name).is_some_and(can_log_in) {
         admin.change(&mut visit, &Change::Set(name.to_owned(), rules::definition(draw))).await?;
     }
-    let mut connection = admin.log_in(&visit, name).await?;
+    let connection = admin.log_in(&visit, name).await?;
     let user = user_of(admin, &connection)?;
-    run_transaction(admin, draw, &mut connection, &user).await?;
-    send_drawn(admin, draw, &mut connection).await?;
-    get_events(admin, draw, &mut connection, &user).await?;
-    reuse_event_id(admin, draw, &mut connection, &user).await?;
-    seek(admin, draw, &mut visit, (&mut connection, &user)).await?;
-    append(admin, draw, &mut connection).await?;
+    let mut session = Session { admin, visit, connection, user };
+    session.run_transaction(draw).await?;
+    send_drawn(admin, draw, &mut session.connection).await?;
+    session.get_events(draw).await?;
+    session.reuse_event_id(draw).await?;
+    session.seek(draw).await?;
+    session.append(draw).await?;
     if admin.seat.spec().has_groups() {
-        super::groups::run(admin, draw, &mut visit, (&mut connection, &user)).await?;
+        session.use_group(draw).await?;
     }
     Ok(())
 }
@@ -101,101 +104,132 @@ pub(super) async fn send_drawn(
     ask_judged(admin, connection, &drawn).await.map(drop)
 }
 
-/// A denied request must abort its transaction, and EXEC and DISCARD must end the transaction even if they are denied.
-async fn run_transaction(
-    admin: &Admin<'_>,
-    draw: &mut Prng,
-    connection: &mut Connection,
-    user: &User,
-) -> Attempt {
-    let stream = pick(draw, &STREAMS);
-    let is_append = !user.may(Access::Append, stream.as_bytes()) && draw.chance(1, 2);
-    let queued = if is_append { format!("EAPPEND {stream} Denied") } else { "ECHO x".to_owned() };
-    let lines = ["MULTI", &queued, pick(draw, &["EXEC", "EXEC", "DISCARD"]), "HELLO"];
-    let replies = ask_judged(admin, connection, &lines.map(words)).await?;
-    let [multi, queued, end, hello] = replies.as_slice() else { return Ok(()) };
-    let is_spoiled = *multi == ok() && matches!(queued, Value::Error { .. });
-    let is_right =
-        matches!(hello, Value::Map(_)) && !(is_spoiled && matches!(end, Value::Array(_)));
-    Ok(require(is_right, "rights", "transaction", || format!("{lines:?} got {replies:?}"))?)
+/// The connection of a limited user, and the administrator's connection to the same server.
+struct Session<'a> {
+    admin: &'a Admin<'a>,
+    visit: Connection,
+    connection: Connection,
+    user: User,
 }
 
-/// EGET must find a stored event exactly if the user may read it.
-async fn get_events(
-    admin: &Admin<'_>,
-    draw: &mut Prng,
-    connection: &mut Connection,
-    user: &User,
-) -> Attempt {
-    let events: Vec<Stored> = (0..3).filter_map(|_| stored_event(admin.seat, draw)).collect();
-    let requests: Vec<_> = events.iter().map(|it| words(&format!("EGET {}", it.id))).collect();
-    for (event, reply) in events.iter().zip(ask_judged(admin, connection, &requests).await?) {
-        let is_right = match (&reply, user.may(Access::Read, event.stream.as_bytes())) {
-            (Value::Error { .. }, _) => true,
-            (Value::Null, true) => admin.seat.stage.world.may_be_trimmed(event.id.as_u128())?,
-            (found, true) => text(field(found, "event_id")) == event.id.to_string(),
-            (found, false) => *found == Value::Null,
-        };
-        require(is_right, "rights", "found", || {
-            let found = field(&reply, "stream_id");
-            format!(
-                "{} got {found:?} for an event of {}",
-                user.line(&connection.user),
-                event.stream
-            )
-        })?;
+impl Session<'_> {
+    /// A denied request must abort its transaction, and EXEC and DISCARD must end the transaction even if they are denied.
+    async fn run_transaction(&mut self, draw: &mut Prng) -> Attempt {
+        let Self { admin, connection, user, .. } = self;
+        let stream = pick(draw, &STREAMS);
+        let is_append = !user.may(Access::Append, stream.as_bytes()) && draw.chance(1, 2);
+        let queued =
+            if is_append { format!("EAPPEND {stream} Denied") } else { "ECHO x".to_owned() };
+        let lines = ["MULTI", &queued, pick(draw, &["EXEC", "EXEC", "DISCARD"]), "HELLO"];
+        let replies = ask_judged(admin, connection, &lines.map(words)).await?;
+        let [multi, queued, end, hello] = replies.as_slice() else { return Ok(()) };
+        let is_spoiled = *multi == ok() && matches!(queued, Value::Error { .. });
+        let is_right =
+            matches!(hello, Value::Map(_)) && !(is_spoiled && matches!(end, Value::Array(_)));
+        Ok(require(is_right, "rights", "transaction", || format!("{lines:?} got {replies:?}"))?)
     }
-    Ok(())
-}
 
-/// DUPEVENT must not describe an event that the user may not read. The id is in use, so the append cannot be stored.
-async fn reuse_event_id(
-    admin: &Admin<'_>,
-    draw: &mut Prng,
-    connection: &mut Connection,
-    user: &User,
-) -> Attempt {
-    let Some(Stored { id, stream, partition_key }) = stored_event(admin.seat, draw) else {
-        return Ok(());
-    };
-    let line = format!("EAPPEND {stream} Duplicate EVENT_ID {id} PARTITION_KEY {partition_key}");
-    let replies = ask_judged(admin, connection, &[words(&line)]).await?;
-    let [Value::Error { code: ErrorCode::DupEvent, text }] = replies.as_slice() else {
-        return Ok(());
-    };
-    let may_tell = user.may(Access::Read, stream.as_bytes());
-    Ok(require(may_tell || text.ends_with("a different event"), "rights", "revealed", || {
-        format!("{} was told: {text}", user.line(&connection.user))
-    })?)
-}
+    /// EGET must find a stored event exactly if the user may read it.
+    async fn get_events(&mut self, draw: &mut Prng) -> Attempt {
+        let Self { admin, connection, user, .. } = self;
+        let events: Vec<Stored> = (0..3).filter_map(|_| stored_event(admin.seat, draw)).collect();
+        let requests: Vec<_> = events.iter().map(|it| words(&format!("EGET {}", it.id))).collect();
+        for (event, reply) in events.iter().zip(ask_judged(admin, connection, &requests).await?) {
+            let is_right = match (&reply, user.may(Access::Read, event.stream.as_bytes())) {
+                (Value::Error { .. }, _) => true,
+                (Value::Null, true) => admin.seat.stage.world.may_be_trimmed(event.id.as_u128())?,
+                (found, true) => text(field(found, "event_id")) == event.id.to_string(),
+                (found, false) => *found == Value::Null,
+            };
+            require(is_right, "rights", "found", || {
+                let found = field(&reply, "stream_id");
+                format!(
+                    "{} got {found:?} for an event of {}",
+                    user.line(&connection.user),
+                    event.stream
+                )
+            })?;
+        }
+        Ok(())
+    }
 
-/// EPSEEK must not find an event that the user may not read. The administrator looks up the event.
-async fn seek(
-    admin: &Admin<'_>,
-    draw: &mut Prng,
-    visit: &mut Connection,
-    (connection, user): (&mut Connection, &User),
-) -> Attempt {
-    let Some(Stored { partition_key, .. }) = stored_event(admin.seat, draw) else { return Ok(()) };
-    let request = words(&format!("EPSEEK {partition_key} TIME 0"));
-    let replies = ask_judged(admin, connection, &[request]).await?;
-    let [Value::Integer(sequence)] = replies.as_slice() else { return Ok(()) };
-    let page = visit.ask(&format!("EPSCAN {partition_key} {sequence} {sequence}")).await?;
-    let Value::Array(events) = field(&page, "events") else { return Ok(()) };
-    let Some(stream) = events.first().map(|it| text(field(it, "stream_id"))) else { return Ok(()) };
-    admin.seat.stage.count("users: seeks checked");
-    Ok(require(user.may(Access::Read, stream.as_bytes()), "rights", "revealed", || {
-        format!("EPSEEK found an event of {stream} for {}", user.line(&connection.user))
-    })?)
-}
+    /// DUPEVENT must not describe an event that the user may not read. The id is in use, so the append cannot be stored.
+    async fn reuse_event_id(&mut self, draw: &mut Prng) -> Attempt {
+        let Self { admin, connection, user, .. } = self;
+        let Some(Stored { id, stream, partition_key }) = stored_event(admin.seat, draw) else {
+            return Ok(());
+        };
+        let line =
+            format!("EAPPEND {stream} Duplicate EVENT_ID {id} PARTITION_KEY {partition_key}");
+        let replies = ask_judged(admin, connection, &[words(&line)]).await?;
+        let [Value::Error { code: ErrorCode::DupEvent, text }] = replies.as_slice() else {
+            return Ok(());
+        };
+        let may_tell = user.may(Access::Read, stream.as_bytes());
+        Ok(require(may_tell || text.ends_with("a different event"), "rights", "revealed", || {
+            format!("{} was told: {text}", user.line(&connection.user))
+        })?)
+    }
 
-/// Appends to a stream of the run. The ledger checks that a denied append is never stored.
-async fn append(admin: &Admin<'_>, draw: &mut Prng, connection: &mut Connection) -> Attempt {
-    let stage = &admin.seat.stage;
-    let (key, nth) = (pick(draw, &[0, 0, 1, 2, 5]), pick(draw, &[0, 1, 2]));
-    let request = words(&format!("EAPPEND {} Event", stage.world.places.stream_at(key, nth).1));
-    let ticket = stage.rights.sent(stage, connection.client.machine, &connection.user, &request);
-    let reply =
-        admin.seat.append(&mut connection.link, key, nth).await?.ok_or(Stop::Interrupted)?;
-    Ok(stage.rights.replied(stage, &ticket, &[], &reply)?)
+    /// EPSEEK must not find an event that the user may not read. The administrator looks up the event.
+    async fn seek(&mut self, draw: &mut Prng) -> Attempt {
+        let Self { admin, visit, connection, user } = self;
+        let Some(Stored { partition_key, .. }) = stored_event(admin.seat, draw) else {
+            return Ok(());
+        };
+        let request = words(&format!("EPSEEK {partition_key} TIME 0"));
+        let replies = ask_judged(admin, connection, &[request]).await?;
+        let [Value::Integer(sequence)] = replies.as_slice() else { return Ok(()) };
+        let page = visit.ask(&format!("EPSCAN {partition_key} {sequence} {sequence}")).await?;
+        let Value::Array(events) = field(&page, "events") else { return Ok(()) };
+        let Some(stream) = events.first().map(|it| text(field(it, "stream_id"))) else {
+            return Ok(());
+        };
+        admin.seat.stage.count("users: seeks checked");
+        Ok(require(user.may(Access::Read, stream.as_bytes()), "rights", "revealed", || {
+            format!("EPSEEK found an event of {stream} for {}", user.line(&connection.user))
+        })?)
+    }
+
+    /// Appends to a stream of the run. The ledger checks that a denied append is never stored.
+    async fn append(&mut self, draw: &mut Prng) -> Attempt {
+        let Self { admin, connection, .. } = self;
+        let stage = &admin.seat.stage;
+        let (key, nth) = (pick(draw, &[0, 0, 1, 2, 5]), pick(draw, &[0, 1, 2]));
+        let request = words(&format!("EAPPEND {} Event", stage.world.places.stream_at(key, nth).1));
+        let ticket =
+            stage.rights.sent(stage, connection.client.machine, &connection.user, &request);
+        let reply =
+            admin.seat.append(&mut connection.link, key, nth).await?.ok_or(Stop::Interrupted)?;
+        Ok(stage.rights.replied(stage, &ticket, &[], &reply)?)
+    }
+
+    /// Uses a consumer group, which requires the read permissions for the group's filter.
+    async fn use_group(&mut self, draw: &mut Prng) -> Attempt {
+        let Self { admin, visit, connection, user } = self;
+        let prefix = pick(draw, &PREFIXES);
+        let group = format!("{GROUP_OF_PREFIX}{prefix}");
+        let create = format!("EGROUP CREATE {group} FROM 0 LEASE 100 PREFIX {prefix}");
+        if visit.ask(&create).await? != ok() {
+            return Ok(());
+        }
+        let lines = [
+            create,
+            format!("EGROUP INFO {group}"),
+            format!("EGROUP PARKED {group}"),
+            format!("EGROUP READ {group} limited COUNT 1"),
+            format!("EGROUP WAIT {group} 0 0 0"),
+            format!("EGROUP ACK {group} 0 1 0"),
+            format!("EGROUP RETRY {group}"),
+        ];
+        let lines = lines.each_ref().map(String::as_str);
+        let requests = [pick(draw, &lines), pick(draw, &lines), "EGROUP LIST"].map(words);
+        let replies = ask_judged(admin, connection, &requests).await?;
+        let is_listed =
+            replies.last().is_some_and(|it| items(it).iter().any(|name| text(name) == group));
+        let is_right = !is_listed || user.may_read_all_from(prefix.as_bytes());
+        Ok(require(is_right, "rights", "revealed", || {
+            format!("EGROUP LIST shows {group} to {}", user.line(&connection.user))
+        })?)
+    }
 }

@@ -9,12 +9,13 @@ use sierradb_io::Prng;
 use sierradb_protocol::{ErrorCode, Value};
 
 use super::admin::Admin;
-use super::connection::{Attempt, PATIENCE_MS, Stop, field, is_undisturbed, items, text};
+use super::connection::{Attempt, PATIENCE_MS, Stop, is_undisturbed};
 use super::rules::OWN_USER;
 use super::setup::VIEWER;
 use super::{inspect, pick};
 use crate::oracle::rights::Watch;
 use crate::oracle::rights::passwords::{PASSWORDS, TRUSTED, TYPED};
+use crate::roles::reply::{field, items, text};
 use crate::roles::{Link, Seat, words};
 use crate::violation::{Checked, require};
 use crate::workload::stage::{now_ms, sleep_ms};
@@ -88,8 +89,8 @@ impl<'a> Visitor<'a> {
             }
         };
         let (watch, sent_ms) = (stage.rights.watch(stage, machine), now_ms());
-        link.send(&[words(&format!("{start} {password}"))]).await;
-        let reply = link.next(PATIENCE_MS).await.ok_or(Stop::Interrupted)?;
+        let login = format!("{start} {password}");
+        let reply = link.ask_within(&login, PATIENCE_MS).await.ok_or(Stop::Interrupted)?;
         stage.rights.logged_in(stage, watch, (named, &password), &reply)?;
         match reply {
             Value::Error { code: ErrorCode::WrongPass, .. } => {

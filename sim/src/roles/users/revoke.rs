@@ -7,13 +7,13 @@ use sierradb_io::Prng;
 use sierradb_protocol::Value;
 
 use super::admin::Admin;
-use super::connection::{Attempt, Connection, Stop, ok};
+use super::connection::{Attempt, Connection, Stop};
 use super::requests::STREAMS;
 use super::rules::{self, OWN_USER};
 use super::{edits, limited, pick};
-use crate::lane::everything::fleet::Launch;
 use crate::oracle::rights::file::Change;
 use crate::oracle::rights::user::User;
+use crate::roles::reply::ok;
 use crate::roles::words;
 use crate::violation::require;
 use crate::workload::stage::now_ms;
@@ -108,8 +108,7 @@ pub(super) async fn run(admin: &Admin<'_>, draw: &mut Prng, machine: usize) -> A
 
 /// Whether no subscription of this connection can have ended because of a fault elsewhere in the cluster.
 fn is_steady(admin: &Admin<'_>, connection: &Connection) -> bool {
-    let launch = admin.seat.fleet().machine(connection.client.machine).launch.get();
-    launch == Launch::Single || admin.seat.is_calm()
+    admin.seat.is_single(connection.client.machine) || admin.seat.is_calm()
 }
 
 /// Starts an activity. Returns whether the server has accepted it.

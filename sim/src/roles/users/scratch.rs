@@ -8,38 +8,27 @@ use std::path::Path;
 use std::time::Duration;
 
 use sierradb_io::sim::{Fault, OpFault, Target};
-use sierradb_io::{DiskOp, Io, Prng, Stream};
+use sierradb_io::{DiskOp, Io, Prng};
 use sierradb_protocol::Value;
 use sierradb_server::Server;
-use sierradb_server::config::{self, Config, ConfigFile, Machine, Sources};
 use uuid::Uuid;
 
 use super::admin::{Admin, marker_path};
-use super::connection::{Attempt, Stop, field, ok, text};
+use super::connection::{Attempt, Stop};
 use super::edits;
 use crate::disks::DIR;
-use crate::roles::{Seat, words};
-use crate::violation::{Violation, require};
-use crate::workload::session::PORT;
+use crate::roles::Seat;
+use crate::roles::reply::{field, ok, text};
+use crate::roles::scratch::{Client, broken, configure};
+use crate::violation::require;
 use crate::workload::stage::sleep_ms;
-use crate::workload::wire::Wire;
 
-const SETTINGS: &str = "network.client_address = '127.0.0.1:9090'\nbucket.count = 1\npartition.count = 4\n\
-                        segment.size_bytes = 131072\nstorage.min_free_bytes = 0\n";
+const SETTINGS: &str = "bucket.count = 1\npartition.count = 4\nsegment.size_bytes = 131072\nstorage.min_free_bytes = 0\n";
 
 const SHARED_FILE: &str = "/shared/users.acl";
 
 /// How long a server waits for the lock of a shared users file.
 const LOCK_TIMEOUT_MS: u64 = 10_000;
-
-fn configure(more: &str) -> Result<Config, Violation> {
-    let text = format!("dir = '{DIR}'\n{SETTINGS}{more}");
-    let file = Some(ConfigFile { name: "sim.toml".to_owned(), text });
-    let machine = Machine { cores: 2, process_id: 1, ..Machine::default() };
-    let config = config::load(&Sources { file, ..Sources::default() });
-    let config = config.and_then(|loaded| config::check(loaded, &machine));
-    config.map_err(|error| Violation::new("workload", "config", error.to_string()))
-}
 
 /// Boots the role's machine with an empty disk, and with sockets that only this machine can reach.
 fn boot(seat: &Seat) -> Io {
@@ -63,8 +52,8 @@ pub(super) async fn start_broken(admin: &Admin<'_>, draw: &mut Prng, machine: us
         Ok(_) => return Ok(()),
     };
     let settings = seat.spec().settings.extra.iter().filter(|(key, _)| key.starts_with("auth."));
-    let config =
-        configure(&settings.map(|(key, value)| format!("{key} = {value}\n")).collect::<String>())?;
+    let auth: String = settings.map(|(key, value)| format!("{key} = {value}\n")).collect();
+    let config = configure(&format!("{SETTINGS}{auth}"))?;
     let io = boot(seat);
     for (path, bytes) in [(marker_path(), marker), (setup.path.clone(), file)] {
         bytes.iter().for_each(|bytes| seat.host.put_file(&path, bytes));
@@ -83,9 +72,9 @@ pub(super) async fn start_broken(admin: &Admin<'_>, draw: &mut Prng, machine: us
 
 /// Stores one event id in several partitions, and reads it as users that may read some of them.
 pub(super) async fn read_same_id(seat: &Seat, draw: &mut Prng) -> Attempt {
-    let (io, config) = (boot(seat), configure("")?);
+    let (io, config) = (boot(seat), configure(SETTINGS)?);
     let body = async {
-        let _server = Server::start(io.clone(), config).await.map_err(failed)?;
+        let _server = Server::start(io.clone(), config).await.map_err(broken)?;
         let mut client = Client::connect(&io).await?;
         check_same_id(draw, &mut client).await?;
         check_opening(seat, &io, &mut client).await
@@ -146,11 +135,12 @@ async fn check_opening(seat: &Seat, io: &Io, client: &mut Client) -> Attempt {
 
 /// Acts as a second node that shares the users file, and then as an editor that ignores the lock.
 pub(super) async fn share_file(seat: &Seat, draw: &mut Prng) -> Attempt {
-    let (io, config) = (boot(seat), configure(&format!("auth.users_file = '{SHARED_FILE}'"))?);
+    let (io, config) =
+        (boot(seat), configure(&format!("{SETTINGS}auth.users_file = '{SHARED_FILE}'"))?);
     seat.host.put_file(SHARED_FILE, b"user first\n");
     let held_ms = if draw.chance(1, 8) { LOCK_TIMEOUT_MS + 1_000 } else { 300 };
     let body = async {
-        let _server = Server::start(io.clone(), config).await.map_err(failed)?;
+        let _server = Server::start(io.clone(), config).await.map_err(broken)?;
         let mut client = Client::connect(&io).await?;
         check_lock(seat, &io, &mut client, held_ms).await?;
         check_editor(seat, &mut client).await
@@ -162,7 +152,7 @@ pub(super) async fn share_file(seat: &Seat, draw: &mut Prng) -> Attempt {
 
 /// A change waits for the lock and then starts from the other node's file, or gives up.
 async fn check_lock(seat: &Seat, io: &Io, client: &mut Client, held_ms: u64) -> Attempt {
-    let lock = io.disk().lock(Path::new(&format!("{SHARED_FILE}.lock"))).await.map_err(failed)?;
+    let lock = io.disk().lock(Path::new(&format!("{SHARED_FILE}.lock"))).await.map_err(broken)?;
     let other_node = async {
         sleep_ms(held_ms).await;
         seat.host.put_file(SHARED_FILE, b"user other\n");
@@ -201,21 +191,4 @@ fn expect_file(seat: &Seat, reply: &Value, part: &str, expected: &str) -> Attemp
             "the change got {reply:?} and left {found:?}; expected are `{part}` and {expected:?}"
         )
     })?)
-}
-
-struct Client(Wire<Box<dyn Stream>>);
-
-impl Client {
-    async fn connect(io: &Io) -> Attempt<Self> {
-        Ok(Self(Wire::new(io.net().connect("127.0.0.1", PORT).await.map_err(failed)?)))
-    }
-
-    async fn ask(&mut self, line: &str) -> Attempt<Value> {
-        self.0.send(&[words(line)]).await.map_err(failed)?;
-        self.0.next().await.map_err(failed)
-    }
-}
-
-fn failed(error: impl std::fmt::Display) -> Stop {
-    Violation::new("liveness", "own-server", error.to_string()).into()
 }

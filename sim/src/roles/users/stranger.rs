@@ -9,12 +9,12 @@ use sierradb_io::Prng;
 use sierradb_protocol::command::AnyCommand;
 use sierradb_protocol::{ErrorCode, Value};
 
-use super::connection::text;
 use super::{PROBE_MS, pick, requests};
 use crate::oracle::rights::Watch;
 use crate::oracle::rights::categories::ALWAYS_ALLOWED;
 use crate::oracle::rights::file::Anonymous;
 use crate::oracle::rights::needs::name_of;
+use crate::roles::reply::text;
 use crate::roles::{Link, Seat, words};
 use crate::violation::{Checked, require};
 use crate::workload::stage::{now_ms, sleep_ms};

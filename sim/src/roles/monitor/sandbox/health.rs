@@ -14,7 +14,7 @@ use super::traffic::{Append, any_stream};
 use super::{CONTROL, PORT, Sandbox, settle};
 use crate::roles::monitor::compare::{ensure, error_code, field, number, pick, same, violation};
 use crate::roles::monitor::http::{self, HTTP_PORT, Message};
-use crate::roles::monitor::tools::{self, Exit, FAILED};
+use crate::roles::monitor::tools::{self, Exit, FAILED, Readiness};
 use crate::violation::{Checked, Violation};
 use crate::workload::stage::{sleep_ms, within_ms};
 
@@ -91,25 +91,14 @@ impl Sandbox {
     async fn check_readiness(&mut self) -> Checked {
         let info = self.info("persistence").await?;
         let cause = info.get("persistence.append_refusing_cause").unwrap_or_default();
-        let (status, code, message) = match self.process.refusing {
-            0 => ("200", 0, String::new()),
-            all if all == u64::from(self.setup.buckets()) => {
-                ("503", FAILED, format!("appends are refused: {cause}"))
-            }
-            _ => ("200", 0, format!("some appends are refused: {cause}")),
-        };
-        self.expect_http(
-            "GET /readyz",
-            status,
-            if message.is_empty() { "ready" } else { &message },
-        )
-        .await?;
+        let expected = Readiness::of(self.process.refusing, self.setup.buckets().into(), cause);
+        expected.check(&self.http("GET /readyz", "").await?)?;
         self.expect_http("GET /livez", "200", "alive").await?;
         let http = format!("127.0.0.1:{HTTP_PORT}");
         for line in ["ping", "ping --user mute --login-optional"] {
             let exit = self.tool(line, Some(&http)).await?;
-            exit.expect(code, &message)?;
-            exit.ensure((exit.out == "PONG\n") == (code == 0), "PONG exactly on success")?;
+            exit.expect(expected.code, &expected.message)?;
+            exit.ensure((exit.out == "PONG\n") == (expected.code == 0), "PONG exactly on success")?;
         }
         self.tool("ping --alive", None).await?.expect(0, "")
     }
@@ -176,7 +165,7 @@ impl Sandbox {
         draw: &mut Prng,
         buckets: &[u64],
     ) -> Result<Vec<Json>, Violation> {
-        self.process.refusing = buckets.len() as u64;
+        self.process.refusing = buckets.len();
         let lines = self.sampled_events("bucket").await?;
         let last_of = |bucket| lines.iter().rfind(|line| number(line, "bucket") == bucket).cloned();
         let last: Vec<Json> = (0..self.setup.buckets().into()).filter_map(last_of).collect();

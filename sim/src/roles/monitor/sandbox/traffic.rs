@@ -14,6 +14,7 @@ use super::connection::Pending;
 use super::{CONTROL, Sandbox};
 use crate::history::Seen;
 use crate::roles::monitor::compare::{error_code, extend, field, items, pick, same, same_json};
+use crate::roles::narrow;
 use crate::violation::{Checked, Violation};
 
 /// The last name needs escapes in JSON.
@@ -55,7 +56,7 @@ impl Append {
     ) {
         let id = Uuid::from_u64_pair(draw.next_u64(), draw.next_u64()).to_string();
         let id = draw.chance(2, 3).then_some(id);
-        let filler = |letter: &str, len: u64| letter.repeat(usize::try_from(len).unwrap_or(0));
+        let filler = |letter: &str, len: u64| letter.repeat(narrow(len));
         let (payload, metadata) = (filler("p", payload_len), filler("m", draw.between(1, 9)));
         let (stream, version) = (self.stream, expected.to_string().replace('"', ""));
         let mut line = format!(

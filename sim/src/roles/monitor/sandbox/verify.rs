@@ -90,8 +90,8 @@ impl Sandbox {
         info.expect_between("cache.memory_bytes", entries, entries * 2 * block_bytes)?;
         info.expect_all(&[
             ("partitions.events", self.holdings.events.len() as u64),
-            ("persistence.append_refusing_buckets", process.refusing),
-            ("consensus.unavailable_buckets", process.refusing),
+            ("persistence.append_refusing_buckets", process.refusing as u64),
+            ("consensus.unavailable_buckets", process.refusing as u64),
             ("segments.quarantined", process.damaged.is_some().into()),
             ("cache.evictions", 0),
             ("index.index_filter_bytes", info.number("index.index_filter_wanted_bytes")?),

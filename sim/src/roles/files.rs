@@ -1,11 +1,12 @@
-//! Reads the directories of the operator's machine directly, without the product's code and without disk faults.
+//! Reads the directories of a machine directly, without the product's code and without disk faults.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use sierradb_io::sim::SimHost;
 
-use crate::reader::{Image, compacted, segment_name};
+use crate::history::Seen;
+use crate::reader::{Image, LogReader, compacted, segment_name};
 
 /// A directory, either as processes see it or as it would survive a power loss.
 #[derive(Clone)]
@@ -51,6 +52,12 @@ impl View {
     pub(super) fn segment(&self, number: u64) -> Option<Vec<u8>> {
         let file = self.file(segment_name(number))?;
         Some(compacted::expand(&file).unwrap_or(file))
+    }
+
+    /// Returns the events and notes in the log of a bucket, up to its first invalid frame.
+    pub(super) fn events(&self, bucket: u16) -> impl Iterator<Item = Seen> {
+        let (files, mut reader) = (self.bucket(bucket), LogReader::new(bucket));
+        std::iter::from_fn(move || reader.next_frame(&files).ok()).flat_map(|frame| frame.events)
     }
 
     pub(super) fn is_compacted(&self, (bucket, segment): (u16, u64)) -> bool {

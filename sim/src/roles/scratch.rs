@@ -6,7 +6,7 @@ use sierradb_io::sim::{SimConfig, SimHost};
 use sierradb_io::{Io, Stream};
 use sierradb_protocol::Value;
 use sierradb_server::Server;
-use sierradb_server::config::{self, ConfigFile, Machine, Sources};
+use sierradb_server::config::{self, Config, ConfigFile, Machine, Sources};
 
 use crate::disks::DIR;
 use crate::roles::words;
@@ -24,12 +24,39 @@ pub(super) const POLL_MS: u64 = 100;
 pub(super) struct Scratch {
     pub(super) host: SimHost,
     io: Io,
-    wire: Wire<Box<dyn Stream>>,
+    pub(super) client: Client,
     _server: Server,
 }
 
 pub(super) fn broken(error: impl std::fmt::Display) -> Violation {
-    Violation::new("retention", "scratch-server", error.to_string())
+    Violation::new("liveness", "scratch-server", error.to_string())
+}
+
+/// The client port of a scratch server.
+const PORT: u16 = 9_090;
+
+/// Loads the configuration of a scratch server, with these further lines of TOML.
+pub(super) fn configure(settings: &str) -> Result<Config, Violation> {
+    let text = format!("dir = '{DIR}'\nnetwork.client_address = '127.0.0.1:{PORT}'\n{settings}");
+    let file = Some(ConfigFile { name: "scratch.toml".to_owned(), text });
+    let machine = Machine { cores: 2, process_id: 1, ..Machine::default() };
+    let loaded = config::load(&Sources { file, ..Sources::default() });
+    loaded.and_then(|it| config::check(it, &machine)).map_err(broken)
+}
+
+/// A connection to a scratch server. No fault may break it.
+pub(super) struct Client(Wire<Box<dyn Stream>>);
+
+impl Client {
+    pub(super) async fn connect(io: &Io) -> Result<Self, Violation> {
+        Ok(Self(Wire::new(io.net().connect("127.0.0.1", PORT).await.map_err(broken)?)))
+    }
+
+    /// Sends a request and returns its reply, which may be an error.
+    pub(super) async fn ask(&mut self, line: &str) -> Result<Value, Violation> {
+        self.0.send(&[words(line)]).await.map_err(broken)?;
+        self.0.next().await.map_err(broken)
+    }
 }
 
 impl Scratch {
@@ -43,19 +70,9 @@ impl Scratch {
         let host = SimHost::new(seed, SimConfig { host: 201, mutants, ..SimConfig::default() });
         host.make_dir(DIR);
         let io = host.boot();
-        let flags = vec![
-            ("--dir", "dir", DIR.to_owned()),
-            ("--client-address", "network.client_address", "127.0.0.1:0".to_owned()),
-        ];
-        let text = format!("{SETTINGS}[storage]\nmin_free_bytes = {reserve_bytes}");
-        let file = Some(ConfigFile { name: "scratch.toml".to_owned(), text });
-        let loaded = config::load(&Sources { file, flags, ..Sources::default() });
-        let config = loaded.and_then(|it| config::check(it, &Machine::default()));
-        let server = Server::start(io.clone(), config.map_err(|it| broken(it.0))?).await;
-        let server = server.map_err(broken)?;
-        let stream =
-            io.net().connect("127.0.0.1", server.local_addr().port()).await.map_err(broken)?;
-        let mut scratch = Self { host, io, wire: Wire::new(stream), _server: server };
+        let config = configure(&format!("{SETTINGS}[storage]\nmin_free_bytes = {reserve_bytes}"))?;
+        let _server = Server::start(io.clone(), config).await.map_err(broken)?;
+        let mut scratch = Self { client: Client::connect(&io).await?, host, io, _server };
         scratch.ask("HELLO 3").await?;
         Ok(scratch)
     }
@@ -64,16 +81,13 @@ impl Scratch {
         Ok(self.io.disk().space(Path::new(DIR)).await.map_err(broken)?.free_bytes)
     }
 
-    /// Sends a request, which may fail.
-    pub(super) async fn send(&mut self, line: &str) -> Result<Value, Violation> {
-        self.wire.send(&[words(line)]).await.map_err(broken)?;
-        self.wire.next().await.map_err(broken)
-    }
-
     /// Sends a request that must succeed.
     pub(super) async fn ask(&mut self, line: &str) -> Result<Value, Violation> {
-        match self.send(line).await? {
-            Value::Error { code, text } => Err(broken(format!("{line:.80} got {code} {text}"))),
+        match self.client.ask(line).await? {
+            Value::Error { code, text } => {
+                let detail = format!("{line:.80} got {code} {text}");
+                Err(Violation::new("retention", "scratch-server", detail))
+            }
             reply => Ok(reply),
         }
     }
@@ -81,7 +95,7 @@ impl Scratch {
     /// Returns `result`, unless the server has panicked.
     pub(super) fn finish(&self, result: Checked) -> Checked {
         let panics = self.host.panics();
-        require(panics.is_empty(), "retention", "scratch-panic", || panics.join("; "))?;
+        require(panics.is_empty(), "liveness", "scratch-panic", || panics.join("; "))?;
         result
     }
 }

@@ -1,0 +1,25 @@
+//! Captures the text that a command-line tool prints.
+
+use std::io::Write;
+use std::sync::{Mutex, PoisonError};
+
+/// The stdout or stderr of a tool.
+#[derive(Debug, Default)]
+pub(super) struct Printed(Mutex<String>);
+
+impl Printed {
+    pub(super) fn into_text(self) -> String {
+        self.0.into_inner().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Write for &Printed {
+    fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) += &String::from_utf8_lossy(bytes);
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> std::io::Result<()> {
+        Ok(())
+    }
+}
