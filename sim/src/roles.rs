@@ -115,12 +115,12 @@ macro_rules! roles {
         }
 
         impl Role {
-            /// The length of its script.
+            /// Returns the number of steps in the actor's script.
             pub fn step_count(&self) -> usize {
                 match self { $(Self::$name(script) => script.len(),)* }
             }
 
-            /// The same role with only the steps at these positions.
+            /// Returns a copy of the actor with only the steps at these positions.
             #[must_use]
             pub fn with_steps(&self, kept: &[usize]) -> Self {
                 match self {
@@ -130,10 +130,10 @@ macro_rules! roles {
                 }
             }
 
-            /// Carries out its script.
+            /// Runs the actor's script.
             ///
             /// # Errors
-            /// The first broken promise that it notices.
+            /// Fails with the first violation that the actor finds.
             pub async fn play(&self, seat: &Seat) -> Checked {
                 match self { $(Self::$name(script) => Box::pin($module::play(seat, script)).await,)* }
             }

@@ -68,7 +68,7 @@ pub enum Action {
     Change(Change),
     /// Runs a tool on a directory that it must refuse.
     Mistake,
-    /// Runs two backups and a check at the same time.
+    /// Runs two backups and a check concurrently.
     Overlap,
     /// Repairs a copy of the mirror from an embedded database that is corrupt too.
     Embedded,

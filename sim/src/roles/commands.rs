@@ -54,7 +54,7 @@ pub(super) const BUGS: &[Mutant] = &[
 #[serde(deny_unknown_fields)]
 pub struct Step {
     kind: Kind,
-    /// The seed of its details.
+    /// The seed from which the step's details are drawn.
     seed: u32,
 }
 
@@ -103,7 +103,7 @@ const WEIGHTS: [(Kind, usize); 10] = [
     (Kind::Reconnect, 1),
 ];
 
-/// Steps while faults strike, and after they have ended.
+/// The number of steps during the faults, and after them.
 const STEPS: (u64, u64) = (30, 30);
 
 pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {

@@ -57,9 +57,9 @@ pub enum Action {
     Read,
     /// Subscribes with a filter.
     Follow,
-    /// Names streams without their keys.
+    /// Reads streams without giving their partition keys.
     Keys,
-    /// Waits for the end of the faults, and uses every member.
+    /// Waits for the end of the faults, and reads through every member.
     Settle,
     /// Restarts a member with missing and corrupt secondary index files, once all other clients have ended.
     LoseIndexes,
@@ -131,12 +131,12 @@ pub(super) async fn play(seat: &Seat, script: &[Timed<Step>]) -> Checked {
     writer.replay()
 }
 
-/// Returns the machine that it has restarted.
+/// Restarts a random member with missing or corrupt secondary indexes, and returns its machine.
 async fn restart_without_indexes(seat: &Seat, draw: &mut Prng) -> usize {
     let (_turn, number) = (seat.fleet().turn().await, seat.fleet().member(draw.next_u64()));
     let machine = seat.fleet().machine(number);
     machine.stop(pick(draw, &[Halt::Kill, Halt::Shutdown])).await;
-    // These roles take a corrupt file that they have not corrupted for a bug.
+    // These roles would report a corrupt index file as a bug.
     let inspects = |role: &Role| matches!(role, Role::Monitor(_) | Role::Offline(_));
     lose_indexes(&machine.host, !seat.spec().roles.iter().any(inspects), draw);
     machine.start();

@@ -122,7 +122,7 @@ pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
     // Large payloads take long to read in small pieces, and crowded runs need large segments.
     if spec.machine.chunk_bytes != 7 && !is_crowded(spec.seed) && draw.chance(3, 4) {
         spec.settings.segment_size_bytes = 128 << 10;
-        // Their largest payload depends on the segment size.
+        // Draw the clients again, because their largest payload depends on the segment size.
         spec.clients = clients(spec.seed, spec.clients.len() as u64, &spec.settings);
         timed.extend((0..3).map(|_| (draw.below(faults_ms / 3 + 1), Action::Fill)));
         timed.push((draw.between(faults_ms / 3, faults_ms * 2 / 3), Action::Compact));

@@ -60,7 +60,7 @@ pub enum Action {
 
 pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
     let faults_ms = spec.settings.faults_ms;
-    // A planned handover, which a crash may follow before the next one.
+    // Stop a node cleanly so that it hands its groups over, and sometimes crash it afterwards.
     if draw.chance(1, 3) {
         let node = u8::try_from(draw.below(spec.settings.nodes.into())).unwrap_or(0);
         let at_ms = draw.between(faults_ms / 6, faults_ms / 2);

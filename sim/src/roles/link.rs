@@ -13,15 +13,15 @@ use crate::workload::wire::{Broken, Wire};
 /// How long [`Link::ask`] waits while faults strike.
 const PATIENCE_MS: u64 = 2_000;
 
-/// How long it waits after the faults have ended.
+/// The timeout for a reply after the faults have ended.
 const CALM_PATIENCE_MS: u64 = 10_000;
 
 /// A connection. It counts as closed once a new era has begun.
 #[derive(Debug)]
 pub struct Link {
-    /// The machine that it leads to.
+    /// The server's machine.
     pub machine: usize,
-    /// When it was made.
+    /// The time when the connection was opened.
     pub since_ms: u64,
     stage: Rc<Stage>,
     era: usize,
@@ -29,7 +29,7 @@ pub struct Link {
     wire: Option<Wire>,
 }
 
-/// The arguments of a request that has no space within an argument.
+/// Splits a request into its arguments at spaces.
 pub fn words(line: &str) -> Vec<Bytes> {
     line.split(' ').map(|word| word.to_owned().into()).collect()
 }
@@ -39,12 +39,12 @@ impl Link {
         Self { machine, since_ms: now_ms(), era: stage.era(), stage, wire: Some(wire) }
     }
 
-    /// Whether it may still deliver replies.
+    /// Returns whether the connection may still deliver replies.
     pub fn is_open(&self) -> bool {
         self.wire.is_some() && self.era == self.stage.era()
     }
 
-    /// Closes it without reading the outstanding replies.
+    /// Closes the connection without reading the outstanding replies.
     pub fn close(&mut self) {
         self.wire = None;
     }

@@ -50,7 +50,7 @@ pub enum Step {
     JoinOtherCluster { via: u8 },
     /// Sends one order, or two at once as two operators would.
     Orders { orders: Vec<Order> },
-    /// Sends orders that make no sense.
+    /// Sends invalid `ECLUSTER` commands.
     Nonsense { via: u8 },
     /// Pauses all moves, gives an order, and resumes after `for_ms`.
     Pause { order: Order, for_ms: u64 },
@@ -68,28 +68,28 @@ pub enum Step {
     Diverge { node: u8, key: u32 },
 }
 
-/// An order about one node.
+/// An `ECLUSTER KEEP`, `DRAIN` or `REMOVE` command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Order {
-    /// What the node is to do.
+    /// The subcommand.
     pub verb: Verb,
-    /// Which member.
+    /// The member that the command applies to.
     pub node: u8,
-    /// The member that gets the order.
+    /// The member that receives the command.
     pub via: u8,
 }
 
-/// What an order demands of its node.
+/// The requested state of a node.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Verb {
-    /// It holds its share of the replicas.
+    /// The node holds its share of the replicas.
     #[default]
     Keep,
-    /// It holds no replica.
+    /// The node holds no replica.
     Drain,
-    /// It leaves the cluster.
+    /// The node leaves the cluster.
     Remove,
 }
 
@@ -142,7 +142,8 @@ pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
     vec![script]
 }
 
-/// A step of one of the `kinds` that this run has. Most orders concern the same node, so that they undo each other.
+/// Draws a step of a kind that the bit mask `kinds` enables. Most commands concern the same node, so that they undo
+/// each other.
 fn disturbance(draw: &mut Prng, kinds: u64, favourite: u8) -> Option<Step> {
     let kind = (0..8).map(|_| draw.below(14)).find(|kind| kinds & (1 << kind) != 0)?;
     let (via, node) = (small(draw), if draw.chance(2, 3) { favourite } else { small(draw) });

@@ -41,13 +41,14 @@ pub(super) const BUGS: &[Mutant] = &[
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Step {
-    /// Looks at one server of the run.
+    /// Polls one server of the run.
     Poll(u64),
-    /// Inspects all servers of the run at its end, and again after stopping this many.
+    /// Inspects all servers at the end of the run. The second value is the number of nodes to stop for a second
+    /// inspection.
     Inspect(u64, u64),
     /// Starts the sandbox.
     StartSandbox(u64),
-    /// Does something in the sandbox.
+    /// Performs an action on the sandbox server.
     Sandbox(Action, u64),
 }
 

@@ -74,9 +74,9 @@ const MAX_OLDER_COPIES: usize = 5;
 pub enum Step {
     /// Copies the directories of all servers, to pass them to `recover` later as outdated copies.
     KeepCopies,
-    /// Copies the directories of some servers, and drills with the copies.
+    /// Copies the directories of some servers, and tests the offline tools on the copies.
     Drill {
-        /// Draws the servers and all details.
+        /// The seed that selects the servers and all details.
         seed: u64,
         /// Whether the first server is shut down for the copy. Otherwise it is copied as a crash would leave it.
         stops: bool,
@@ -85,7 +85,7 @@ pub enum Step {
     },
     /// Stops all servers, loses some of them, and recovers the cluster from the others.
     Recover {
-        /// Draws the survivors and all details.
+        /// The seed that selects the surviving nodes and all details.
         seed: u64,
     },
 }

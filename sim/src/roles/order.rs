@@ -33,7 +33,7 @@ pub(super) const BUGS: &[Mutant] = &[
     Mutant { beside: Some(RoleKind::Backup), ..servers(3, "restore_loses_flag", "a restored database does not require the features that its notes need", 20) },
 ];
 
-/// The number of chains of appends, and of the reader's steps, while faults strike.
+/// The number of append chains and the number of reader steps during the faults.
 const STEPS: (u64, u64) = (10, 16);
 
 pub(super) type Step = Seeded<Action>;
@@ -60,7 +60,7 @@ pub enum Action {
 
 pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
     let faults_ms = spec.settings.faults_ms;
-    // The wall clocks alone give the right order unless they disagree.
+    // Add clock jumps, because synchronised wall clocks would give the right order even without the protocol.
     for _ in 0..draw.below(4) {
         let node = u8::try_from(draw.below(spec.machines().into())).unwrap_or(0);
         let size_ms = pick(draw, &[20, 900, 3_000, 30_000]);
@@ -87,7 +87,8 @@ pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
     vec![script]
 }
 
-/// A clock that jumps ahead soon raises all others, so only a chain that begins at once can overtake it.
+/// Schedules a clock jump at the start of each append chain. The other nodes soon adopt the new time, so only an
+/// immediate append can expose a wrong order.
 fn jump_before_chains(draw: &mut Prng, spec: &mut RunSpec, script: &[Timed<Step>]) {
     for Timed { at_ms, .. } in script.iter().filter(|it| it.step.action == Action::Chain) {
         let node = u8::try_from(draw.below(spec.settings.nodes.into())).unwrap_or(0);

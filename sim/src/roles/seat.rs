@@ -1,4 +1,4 @@
-//! What a role acts with: the model, connections, a machine for tools, and the steps of a restore or recovery.
+//! The context of a role: the model, connections, a machine for tools, and the steps of a restore or recovery.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -34,22 +34,22 @@ const POLL_MS: u64 = 50;
 /// A cluster that has had no fault for this long has elected leaders and redialled its links.
 pub(super) const SETTLE_MS: u64 = 6_000;
 
-/// The place of one actor in the run.
+/// The context through which one actor accesses the run.
 #[derive(Debug)]
 pub struct Seat {
     /// The model, the machines and the trace.
     pub stage: Rc<Stage>,
-    /// Its number among the clients and roles.
+    /// The actor's number among the clients and roles.
     pub number: usize,
-    /// Its own machine, whose disk no other actor and no act touches.
+    /// The actor's own machine. No other actor and no scheduled fault touches its disk.
     pub host: SimHost,
     net: WorldNet,
     appends: Cell<u32>,
-    /// Whether subscribers have to wait for its appends.
+    /// Whether the actor may still append, so that subscribers must keep waiting.
     is_busy: Cell<bool>,
 }
 
-/// All servers are down, and no other role stops or starts any.
+/// A guard that keeps all servers down, and keeps other roles from starting them.
 #[derive(Debug)]
 pub struct Halted<'a> {
     seat: &'a Seat,
@@ -59,18 +59,18 @@ pub struct Halted<'a> {
 }
 
 impl Seat {
-    /// The seat of actor `number`.
+    /// Creates the context of actor `number`.
     pub fn new(stage: Rc<Stage>, number: usize, host: SimHost) -> Self {
         let net = WorldNet::new(stage.fleet.spec.seed ^ (number as u64 + 1), 0);
         Self { stage, number, host, net, appends: Cell::new(0), is_busy: Cell::new(true) }
     }
 
-    /// Its host name.
+    /// Returns the actor's host name.
     pub fn name(&self) -> String {
         format!("c{}", self.number + 1)
     }
 
-    /// The run.
+    /// Returns the specification of the run.
     pub fn spec(&self) -> &RunSpec {
         &self.stage.fleet.spec
     }
@@ -100,7 +100,7 @@ impl Seat {
         self.stage.note(self.number, kind, fields);
     }
 
-    /// Says what the role is doing, for the report of a run that does not end.
+    /// Records the role's current activity, which is reported if the run hangs.
     pub fn does(&self, what: impl std::fmt::Display) {
         self.stage.does(self.number, || what.to_string());
     }
@@ -118,7 +118,8 @@ impl Seat {
         })
     }
 
-    /// Since when the servers have been free of faults, if the faults have ended and every request must succeed now.
+    /// Returns the start of the current fault-free period, or `None` during the fault phase or if an error is still
+    /// excusable.
     pub fn healthy_since_ms(&self) -> Option<u64> {
         self.fleet()
             .calm_since_ms()

@@ -24,7 +24,7 @@ pub(super) const BUGS: &[Mutant] = &[
     server("unfit_leader_stays", "a leader whose disk is full or stalled does not transfer its leadership", 400),
 ];
 
-/// Enough to notice a dead link (3 s), dial again (1 s), elect a leader (2 s) and append.
+/// The time allowed to detect a dead link (3 s), reconnect (1 s), elect a leader (2 s) and append.
 const BOUND_MS: u64 = 8_000;
 
 /// The pause between two attempts.
@@ -34,7 +34,7 @@ const RETRY_MS: u64 = 100;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Step {
-    /// Its partition key.
+    /// The index of the append's partition key.
     pub key: u32,
 }
 

@@ -34,7 +34,7 @@ pub(super) const BUGS: &[Mutant] = &[
 /// The number of administrators.
 const ADMINS: u8 = 3;
 
-/// The most times at which administrators act while faults strike.
+/// The maximum number of rounds of concurrent changes during the faults.
 const ROUNDS: u64 = 16;
 
 /// The name of a node's users file.
@@ -80,7 +80,8 @@ pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
     vec![seeded(draw, timed)]
 }
 
-/// Closes the first nodes by their users file. All other nodes, and a restored one, must learn that from the log.
+/// Gives the initial nodes a users file that requires a login. Joined and restored nodes must get these users from the
+/// log.
 fn require_login(settings: &mut Settings) {
     let users = format!(
         "user root on #{} ~* +@all\nuser joiner on #{} +ecluster\nuser default off\n",
@@ -93,7 +94,7 @@ fn require_login(settings: &mut Settings) {
     }
 }
 
-/// A crash or a disk error that is likely to hit a change between its note and its file.
+/// Draws a crash or a disk error that is likely to occur between logging a change and writing the users file.
 fn aimed_fault(draw: &mut Prng, settings: &Settings, member: u64) -> Act {
     let node = u8::try_from(member % u64::from(settings.nodes)).unwrap_or(0);
     if settings.trouble == Trouble::Errors {

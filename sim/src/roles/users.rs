@@ -75,9 +75,9 @@ const PROBE_MS: u64 = 400;
 #[serde(deny_unknown_fields)]
 pub struct Step {
     kind: Kind,
-    /// The member that it concerns, wrapping around.
+    /// The index of the target member, modulo the number of members.
     member: u64,
-    /// The seed of its details.
+    /// The seed from which the step's details are drawn.
     seed: u64,
 }
 
@@ -104,13 +104,13 @@ enum Kind {
     Denials,
     /// Logs in after many wrong passwords.
     Flood,
-    /// Has a server hash a password.
+    /// Sets a cleartext password, which the server must hash.
     Hash,
     /// Starts a server with a broken copy of a member's users.
     BrokenStart,
     /// Reads an event id that several streams have.
     SameId,
-    /// Changes a users file together with a server.
+    /// Edits a users file while a server changes it too.
     Share,
     /// Checks all members after the faults.
     Audit,
@@ -120,7 +120,7 @@ enum Kind {
     Probe,
 }
 
-/// The administrator's kinds of step: the chance in eighths that a run has any, and the most that it has.
+/// The administrator's kinds of step, each with its probability per run in eighths and its maximum count.
 const MIX: [(Kind, u64, u64); 13] = [
     (Kind::Change, 8, 20),
     (Kind::Use, 8, 12),

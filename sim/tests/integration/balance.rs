@@ -1,4 +1,4 @@
-//! Who was away leads as much as the others again.
+//! Tests that a node regains its share of the leaderships after an outage.
 
 use std::cell::RefCell;
 use std::time::Duration;
@@ -13,10 +13,10 @@ use crate::fixtures::{node_options, spec};
 
 const NODES: u8 = 3;
 const BUCKETS: u16 = 7;
-/// The node that things happen to.
+/// The node that suffers the faults.
 const VICTIM: NodeId = NodeId(1);
 
-/// When the victim led another number of buckets than before, in whole seconds, and how many.
+/// Each change in the number of buckets that the victim leads: the time in seconds, and the new number.
 type Leads = Vec<(u64, usize)>;
 
 async fn watch(seat: Seat, leads: &RefCell<Leads>) {
@@ -32,7 +32,7 @@ async fn watch(seat: Seat, leads: &RefCell<Leads>) {
             let leaders = (0..BUCKETS).filter_map(|bucket| node.leader(bucket));
             let led = leaders.filter(|(leader, _)| *leader == VICTIM).count();
             let victim = seat.machines.first().expect("machines run");
-            // Others notice one bucket after the other that it is gone.
+            // Peers notice the outage bucket by bucket, so count a node that is down as leading none.
             let led = if victim.is_up() { led } else { 0 };
             let now = victim.world_time().as_secs();
             let mut leads = leads.borrow_mut();
@@ -44,7 +44,7 @@ async fn watch(seat: Seat, leads: &RefCell<Leads>) {
     }
 }
 
-/// How many buckets the victim led, through a life in which this happened to it.
+/// Runs a cluster with these faults, and returns the history of the victim's leaderships.
 fn leads_of_a_life(nemesis: &[(u64, Act)], seconds: u64) -> Leads {
     let scheduled = |(at_ms, act): &(u64, Act)| Scheduled { at_ms: *at_ms, act: act.clone() };
     let quiet_ms = 10_000;
@@ -57,14 +57,14 @@ fn leads_of_a_life(nemesis: &[(u64, Act)], seconds: u64) -> Leads {
     leads.into_inner()
 }
 
-/// How long it led nothing, each time after it had led something.
+/// Returns the length in seconds of each period in which the victim had lost all leaderships.
 fn idle_spells(leads: &Leads) -> Vec<u64> {
     let changes = leads.iter().zip(leads.iter().skip(1)).skip(1);
     changes.filter(|((_, led), _)| *led == 0).map(|((from, _), (to, _))| to - from).collect()
 }
 
 #[test]
-fn who_was_away_takes_over_buckets_after_a_minute_until_all_lead_as_much() {
+fn a_restarted_node_regains_its_share_of_leaderships_after_a_minute() {
     let leads = leads_of_a_life(&[(8_000, Act::Kill { node: 0, down_ms: 5_000 })], 200);
     let counts: Vec<usize> = leads.iter().map(|(_, count)| *count).collect();
     assert_eq!(counts, [0, 2, 0, 1, 2], "of {BUCKETS} buckets on {NODES} nodes: {leads:?}");
@@ -73,7 +73,7 @@ fn who_was_away_takes_over_buckets_after_a_minute_until_all_lead_as_much() {
 }
 
 #[test]
-fn who_loses_what_it_took_waits_for_twice_as_long() {
+fn a_second_outage_doubles_the_delay_before_rebalancing() {
     let cut = |peer| Act::Part { node: 0, peer, how: Parted::Both, for_ms: 5_000 };
     let cuts = [20, 120].map(|second| [1, 2].map(|peer| (second * 1_000, cut(peer))));
     let leads = leads_of_a_life(cuts.as_flattened(), 300);
@@ -82,7 +82,7 @@ fn who_loses_what_it_took_waits_for_twice_as_long() {
 }
 
 #[test]
-fn who_cannot_reach_all_others_takes_nothing() {
+fn a_node_that_cannot_reach_all_peers_takes_no_leadership() {
     let apart = Act::Part { node: 0, peer: 2, how: Parted::Both, for_ms: 100_000 };
     let away = Act::Kill { node: 0, down_ms: 5_000 };
     let leads = leads_of_a_life(&[(8_000, away), (9_000, apart)], 250);
@@ -91,7 +91,7 @@ fn who_cannot_reach_all_others_takes_nothing() {
 }
 
 #[test]
-fn who_has_no_room_takes_nothing() {
+fn a_node_with_a_full_disk_takes_no_leadership() {
     let away = Act::Kill { node: 0, down_ms: 5_000 };
     let full = Act::Fill { node: 0, for_ms: 100_000, free_bytes: None };
     let leads = leads_of_a_life(&[(8_000, away), (15_000, full)], 250);

@@ -1,4 +1,4 @@
-//! A bundle that `sierradb debug-bundle` packed on a simulated machine, opened again.
+//! Tests that the simulator can read and check the output of `sierradb debug-bundle`.
 
 use std::path::Path;
 
@@ -17,7 +17,7 @@ const DIR: &str = "/data";
 const OUT: &str = "/report.tar.zst";
 const APPENDS: u128 = 30;
 
-/// Appends to a store, each append as a server would write it down.
+/// Appends to a store, and returns the request log lines that a server would have written.
 async fn fill(host: &SimHost) -> Vec<Value> {
     let options = DatabaseOptions { partition_count: 2, segment_size_bytes: 64 << 10, ..small(1) };
     let store = Database::open_with(host.boot(), Path::new(DIR), options).await.expect("it opens");
@@ -42,7 +42,7 @@ async fn fill(host: &SimHost) -> Vec<Value> {
 }
 
 #[test]
-fn what_a_bundle_holds_is_held_against_what_was_answered() {
+fn a_bundle_is_checked_against_the_acknowledged_appends() {
     let (packed, ops) = run(5, |host| async move {
         host.make_dir(Path::new(DIR));
         let ops = fill(&host).await;

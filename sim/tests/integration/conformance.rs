@@ -1,6 +1,5 @@
-//! One list of operations, two worlds, equal answers: the machine's disk in a temporary directory against a healthy
-//! simulated one. And: whatever a simulated power loss does, it does no more than the contract allows. Links on
-//! simulated sockets keep the contract that real ones keep.
+//! Tests that simulated I/O behaves like real I/O: disks give the same results, a power loss discards only unsynced
+//! data, and cluster links keep the same contract.
 
 #[cfg(test)]
 mod crash;

@@ -1,5 +1,4 @@
-//! Lane 3 itself: every recipe strikes, runs are functions of their seeds, what leaks from outside is noticed, and repro
-//! files hold what they must.
+//! Tests the lane `everything` itself: fault recipes take effect, runs are deterministic, and repro files replay.
 
 use std::cell::Cell;
 use std::path::Path;
@@ -15,7 +14,7 @@ use sim::spec::RunSpec;
 use sim::swarm::Choices;
 use sim::violation::Violation;
 
-/// For each recipe a kind of event that shows it at work, and how often it comes in a few runs.
+/// For each fault recipe, a trace event that it causes, and the minimum count of that event over all seeds.
 const EVIDENCE: [(&str, &str, usize); 10] = [
     ("power-during-sync", "host.power_loss", 10),
     ("crash-at-mark", "host.boot", 10),
@@ -37,7 +36,7 @@ fn loud() -> Options {
 }
 
 #[test]
-fn every_recipe_strikes_and_breaks_nothing() {
+fn every_recipe_injects_its_fault_without_causing_a_violation() {
     for (recipe, (name, kind, least)) in ALWAYS.iter().zip(EVIDENCE) {
         assert_eq!(recipe.name, name);
         let mut found = 0;
@@ -59,7 +58,7 @@ fn every_recipe_strikes_and_breaks_nothing() {
 }
 
 #[test]
-fn a_seed_gives_the_same_run_fresh_and_after_others() {
+fn a_run_does_not_depend_on_earlier_runs() {
     let seeds = search_size(2, 10);
     let campaign = Campaign::of(Lane::Everything, 0, seeds);
     let fresh: Vec<_> = (0..seeds).map(|seed| (seed, campaign.run_seed(seed))).collect();
@@ -69,7 +68,7 @@ fn a_seed_gives_the_same_run_fresh_and_after_others() {
     }
 }
 
-/// Runs `leak` on three machines and says whether two runs differ.
+/// Returns whether two runs of one seed differ when their traces include the values of `leak`.
 fn differs(leak: impl Fn() -> u64) -> bool {
     let program = |seat: Seat| {
         let leak = &leak;
@@ -91,7 +90,7 @@ fn differs(leak: impl Fn() -> u64) -> bool {
     clippy::disallowed_methods,
     reason = "these are what must not get in: here it must be noticed"
 )]
-fn the_real_clock_and_the_order_of_a_hash_map_are_noticed() {
+fn the_trace_hash_detects_real_clocks_and_hash_map_order() {
     use std::collections::HashMap;
     use std::time::Instant;
     assert!(!differs(|| 7), "runs without a leak are equal");
@@ -104,7 +103,7 @@ fn the_real_clock_and_the_order_of_a_hash_map_are_noticed() {
 }
 
 #[test]
-fn a_repro_file_holds_its_run() {
+fn a_repro_file_round_trips_and_replays_the_same_run() {
     let run = RunSpec::draw(3);
     let mut outcome = everything::run(&run, &Options::default());
     assert_eq!(Repro::new(run.clone(), &outcome, Vec::new()), None, "nothing is broken");
@@ -119,7 +118,7 @@ fn a_repro_file_holds_its_run() {
 }
 
 #[test]
-fn what_the_corpus_holds_is_as_it_must_be() {
+fn every_corpus_file_replays_with_its_expected_result() {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus");
     let files = files::repros(&dir).expect("the corpus can be listed");
     assert!(files.len() >= 10, "{} files", files.len());

@@ -15,7 +15,7 @@ use crate::fixtures::{new_event, options, run_to, spec};
 pub(crate) const PARTITION: PartitionId = PartitionId::new(0);
 const EVENTS: u64 = 200;
 
-/// Reading everything takes no longer once the node knows that its disk is full.
+/// The time allowed for reading all events once the node knows that its disk is full.
 const SOON: Duration = Duration::from_millis(500);
 
 pub(crate) async fn append(
@@ -44,7 +44,7 @@ async fn count(node: &Node, io: &Io) -> (u64, Duration) {
     }
 }
 
-/// The first node's disk is full; the second one appends, and the first is asked for all of it.
+/// Fills the disk of node 1 while node 2 appends, and reads all events through node 1.
 async fn course(seat: Seat, appended: &Cell<u64>, done: &Cell<u64>) {
     let (io, own) = (seat.io.clone(), seat.link.local().0);
     let node =
@@ -66,7 +66,7 @@ async fn course(seat: Seat, appended: &Cell<u64>, done: &Cell<u64>) {
     while machine.mark_hits("replica.behind") == 0 {
         io.sleep(Duration::from_millis(10)).await;
     }
-    // A subscriber is woken for all that the others have.
+    // Subscribers must be woken for events that only the other nodes have stored.
     let (told, begun) = (appended.get() + 20, io.clock().now());
     feed.until(|feed| feed.watermark(PARTITION) >= told).await;
     let waited = io.clock().now().since(begun);
@@ -91,7 +91,7 @@ async fn course(seat: Seat, appended: &Cell<u64>, done: &Cell<u64>) {
     seat.stop.cancelled().await;
 }
 
-/// The first node leads, its disk is nearly full, and the last one hears nobody. The second one appends.
+/// Appends through node 2 while the leader, node 1, has a nearly full disk and the last node is paused.
 async fn succession(seat: Seat, stage: &Cell<u64>) {
     let (io, own) = (seat.io.clone(), seat.link.local().0);
     let node = Node::start(io.clone(), seat.link.clone(), options(&seat, 1 << 20)).await;
@@ -120,14 +120,14 @@ async fn succession(seat: Seat, stage: &Cell<u64>) {
 }
 
 #[test]
-fn a_leader_without_space_asks_a_node_that_is_there() {
+fn a_leader_with_a_full_disk_hands_over_to_a_reachable_node() {
     for seed in 0..5 {
         run_to(&ReplicaSpec { faults_ms: 15_000, ..spec(seed) }, 2, succession);
     }
 }
 
 #[test]
-fn a_node_whose_disk_is_full_reads_from_others_and_ends_when_told() {
+fn a_node_with_a_full_disk_reads_from_peers_and_shuts_down_promptly() {
     for seed in 0..5 {
         let appended = Cell::new(0);
         run_to(&spec(seed), 1, async |seat, done| course(seat, &appended, done).await);

@@ -1,5 +1,5 @@
-//! Deliberate bugs and coverage marks: each has its place in the product, and with feature `mutants` each bug is noticed
-//! within its seeds.
+//! Tests that every deliberate bug and coverage mark exists in the product's source. With the feature `mutants`, each
+//! bug must also be caught within its seed budget.
 #![expect(clippy::disallowed_methods, reason = "the sources are read to find the places")]
 
 use std::collections::BTreeSet;
@@ -24,7 +24,7 @@ const SOURCES: [&str; 5] = [
 /// The root of the sources.
 const ROOT: &str = "..";
 
-/// What stands between `call` and `end` in the sources below `dir`.
+/// Collects the text between each `call` and the next `end` in the sources below `dir`.
 fn places(dir: &Path, (call, end): (&str, &str), found: &mut BTreeSet<String>) {
     for entry in std::fs::read_dir(dir).expect("sources lie beside this package") {
         let path = entry.expect("an entry of a folder").path();
@@ -51,7 +51,7 @@ fn results() -> Results {
 }
 
 #[test]
-fn every_deliberate_bug_has_a_place_and_every_place_a_bug() {
+fn the_list_of_deliberate_bugs_matches_the_source() {
     let mut arguments = all("mutant!(", ")");
     arguments.extend(all("mutant_flag!(", ")"));
     let in_product = arguments.iter().filter_map(|it| it.split_once(", ")).map(|(_, name)| name);
@@ -62,7 +62,7 @@ fn every_deliberate_bug_has_a_place_and_every_place_a_bug() {
 }
 
 #[test]
-fn every_mark_that_campaigns_must_hit_has_a_place() {
+fn every_required_coverage_mark_exists_in_the_source() {
     let sites = all("site!(\"", "\"");
     let lost: Vec<&str> =
         MUST_HIT.iter().map(|mark| mark.name).filter(|name| !sites.contains(*name)).collect();
@@ -70,7 +70,7 @@ fn every_mark_that_campaigns_must_hit_has_a_place() {
 }
 
 #[test]
-fn documents_show_the_results_that_are_kept() {
+fn documentation_tables_match_the_recorded_results() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join(ROOT);
     for (path, text) in results().documents(&root).expect("the documents have places for tables") {
         let found = std::fs::read_to_string(&path).expect("a document is text");
@@ -93,7 +93,7 @@ fn every_promise_has_a_checker_that_noticed_a_deliberate_bug() {
 
 #[cfg(feature = "mutants")]
 #[test]
-fn every_deliberate_bug_is_noticed_within_its_seeds() {
+fn every_deliberate_bug_is_caught_within_its_seed_budget() {
     let verdicts = sim::mutants::score(&[], 0, 2);
     let is_known = |name: &str| HARD_TO_SEE.iter().any(|(hard, _)| *hard == name);
     let survivors = verdicts.iter().filter(|it| it.killed.is_none()).map(|it| it.mutant.name);

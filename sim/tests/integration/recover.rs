@@ -1,4 +1,4 @@
-//! A cluster loses its majority for good: what is left becomes one server, whenever the power goes meanwhile.
+//! Tests recovering a single server from a cluster that has lost its majority, with power losses during the recovery.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -48,7 +48,8 @@ async fn append(seat: Seat, answered: &RefCell<Events>) {
     }
 }
 
-/// Five nodes, the first of which is cut off half of the time. Returns what was answered, and the disks of three of them.
+/// Runs five nodes, the first of which is cut off half of the time. Returns the acknowledged events and three nodes'
+/// files.
 fn cluster(seed: u64) -> (Events, Vec<Files>) {
     let part = |peer| Scheduled {
         at_ms: 4_000,
@@ -104,7 +105,7 @@ async fn read_all(database: &Database) -> Events {
 }
 
 #[test]
-fn a_majority_of_directories_holds_all_that_was_answered_and_a_crash_leaves_nothing_half_done() {
+fn recovery_from_a_majority_keeps_all_acknowledged_events_despite_crashes() {
     let mut interrupted = 0;
     for seed in 0..3 {
         let (answered, disks) = cluster(seed);
@@ -152,7 +153,7 @@ fn a_majority_of_directories_holds_all_that_was_answered_and_a_crash_leaves_noth
 }
 
 #[test]
-fn a_replica_that_was_still_being_copied_is_not_taken_for_the_bucket() {
+fn recovery_reports_a_partly_copied_replica_as_incomplete() {
     let (_, disks) = cluster(0);
     sierradb_io::sim::run(0, |host| async move {
         disks.iter().take(1).flatten().for_each(|(path, bytes)| host.put_file(path, bytes));

@@ -1,4 +1,4 @@
-//! Lane 2 on an example: a notebook that every node ends up with, whatever becomes of messages and machines.
+//! Tests the replica lane with a toy protocol: nodes gossip numbers ("notes") until all have stored all of them.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -12,20 +12,20 @@ use sim::lane::replica::{Outcome, ReplicaSpec, Seat, run};
 use sim::violation::{Checked, require};
 
 const PATH: &str = "/notes";
-/// Numbers that a node notes in all its lives.
+/// The number of notes that each node creates, across all its restarts.
 const OWN_NOTES: u64 = 30;
-/// A note is its number and the complement of it: a slot that holds anything else is empty.
+/// The size of a stored note: its number and that number's complement. A slot with other content counts as empty.
 const NOTE_BYTES: usize = 16;
 
-/// What is wrong with a notebook.
+/// A deliberate bug in the toy protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Bug {
     None,
-    /// A note counts before it is synced.
+    /// A note is acknowledged before it is synced.
     CountsEarly,
-    /// A note is sent once, not again and again.
+    /// A note is sent once and never retransmitted.
     SendsOnce,
-    /// What it is told puts off its own turn: in busy times it never speaks.
+    /// Each received message resets the send timer, so a busy node never sends.
     WaitsAnew,
 }
 
@@ -82,7 +82,8 @@ fn as_frame<'a>(notes: impl IntoIterator<Item = &'a u64>) -> Bytes {
     notes.into_iter().flat_map(|it| it.to_le_bytes()).collect::<Vec<u8>>().into()
 }
 
-/// Notes a number now and then, tells all it has, and notes what it is told. `counted` is what must never be lost.
+/// Periodically creates a note and broadcasts all notes, and stores those that arrive. `counted` collects the
+/// acknowledged notes.
 async fn keep_notes(seat: Seat, bug: Bug, counted: &RefCell<Notes>) {
     let me = seat.link.local();
     let peers: Vec<_> = seat.nodes.iter().filter(|it| **it != me).collect();
@@ -93,7 +94,7 @@ async fn keep_notes(seat: Seat, bug: Bug, counted: &RefCell<Notes>) {
     let mut next_turn = turn();
     loop {
         tokio::select! {
-            biased; // the end first
+            biased; // shutdown takes priority
             () = seat.stop.cancelled() => return,
             event = seat.link.recv() => {
                 if let LinkEvent::Frame { body, .. } = event {
@@ -120,7 +121,7 @@ async fn keep_notes(seat: Seat, bug: Bug, counted: &RefCell<Notes>) {
                     Bug::None | Bug::CountsEarly | Bug::WaitsAnew => as_frame(&book.notes),
                 };
                 for peer in &peers {
-                    // Who cannot be reached hears it the next time.
+                    // An unreachable peer gets the notes with the next broadcast.
                     seat.link.try_send(**peer, Class::Rpc, frame.clone()).unwrap_or_default();
                 }
             }
@@ -150,7 +151,7 @@ fn outcome(seed: u64, bug: Bug) -> Outcome {
 }
 
 #[test]
-fn every_node_ends_up_with_every_note_and_a_seed_determines_its_run() {
+fn the_toy_protocol_converges_deterministically_under_faults() {
     let (mut lost, mut repeated, mut boots) = (0, 0, 0);
     for seed in 0..100 {
         let first = outcome(seed, Bug::None);
@@ -165,7 +166,7 @@ fn every_node_ends_up_with_every_note_and_a_seed_determines_its_run() {
 }
 
 #[test]
-fn what_is_wrong_with_a_notebook_is_noticed() {
+fn bugs_in_the_toy_protocol_are_caught() {
     for bug in [Bug::CountsEarly, Bug::SendsOnce, Bug::WaitsAnew] {
         let caught = (0..100).find(|seed| outcome(*seed, bug).result.is_err());
         assert!(caught.is_some(), "{bug:?} was never noticed");

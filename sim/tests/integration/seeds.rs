@@ -1,7 +1,7 @@
-//! Fixed seeds of all lanes, each twice: no promise is broken, and a seed determines its run.
+//! Runs fixed seeds of all lanes twice, to check that they pass and are deterministic.
 //!
-//! `SIM_SEED=0x51f3` runs one seed, `SIM_SEED=random` draws one, which a failure names, `SIM_SEEDS=500` sets how many; anything else in
-//! them is an error.
+//! `SIM_SEED=0x51f3` runs one seed, and `SIM_SEED=random` a random one, which is printed on failure. `SIM_SEEDS=500`
+//! sets the number of seeds. Other values are an error.
 #![expect(clippy::disallowed_methods, reason = "the two variables choose seeds, nothing else")]
 
 use sierradb_io::sim::search_size;
@@ -12,12 +12,12 @@ use sim::roles::table::{self, Entry};
 /// Seeds of the long search; the short one runs a fiftieth, and at least one. `cargo ci sim` runs more, in release.
 const SEEDS: u64 = 100;
 const EVERYTHING_SEEDS: u64 = 50;
-/// Groups of replicas take longer.
+/// Replica runs are slower, so they get fewer seeds.
 const REPLICA_SEEDS: u64 = 12;
 const MEMBERS_SEEDS: u64 = 12;
 
-/// Seeds that fail without a fix, each with its bug, found again after every change of sizes or workload. Every test
-/// run runs them. Bugs that the present sizes meet too rarely have unit tests alone: `creation.rs` of core.
+/// Regression seeds of the disk lane, each with the bug that it exposed. They must be found again whenever sizes or the
+/// workload change. Bugs that are too rare for that have unit tests in core's `creation.rs`.
 const FIXED: [(u64, &str); 10] = [
     (0xb1, "appends went on after the sync of a segment's file had failed in the background"),
     (0x1e1, "the same, late in a run"),
@@ -31,7 +31,7 @@ const FIXED: [(u64, &str); 10] = [
     (0xc62c, "a start read the header of the last segment twice"),
 ];
 
-/// The same for the replica lane.
+/// Regression seeds of the replica lane.
 const FIXED_REPLICAS: [(u64, &str); 3] = [
     (0x89, "the answer to an earlier life of a node was taken for that to another append"),
     (0x5, "a damaged replica was to cut what it knew to be committed, and no longer had"),
@@ -41,7 +41,7 @@ const FIXED_REPLICAS: [(u64, &str); 3] = [
     ),
 ];
 
-/// The same for the lane `everything`, for runs that take too long to shrink.
+/// Regression seeds of the lane `everything`, for runs that take too long to shrink.
 const FIXED_SERVERS: [(u64, &str); 3] = [
     (0x237, "an oracle expected a node that died while it was joining to be marked as gone"),
     (0x418, "an oracle did not expect a sealed segment to end with a leader's empty entry"),
@@ -62,7 +62,7 @@ fn seeds(long: u64) -> (u64, u64) {
     (0, count.unwrap_or(search_size(long.div_ceil(50), long)))
 }
 
-/// The one number here that is not determined by anything.
+/// Draws a seed from the operating system's entropy.
 fn random_seed() -> u64 {
     let mut bytes = [0; 4];
     sierradb_io::Io::os().entropy().fill_secret(&mut bytes);
@@ -85,7 +85,7 @@ fn search(lane: Lane, long: u64) -> Option<Summary> {
 }
 
 #[test]
-fn fixed_bugs_stay_fixed() {
+fn regression_seeds_pass() {
     let of_disks = FIXED.map(|(seed, bug)| (Lane::Disk, seed, bug));
     let of_replicas = FIXED_REPLICAS.map(|(seed, bug)| (Lane::Replica, seed, bug));
     let of_servers = FIXED_SERVERS.map(|(seed, bug)| (Lane::Everything, seed, bug));
@@ -146,7 +146,7 @@ fn replicas_lose_and_reorder_nothing_under_faults() {
 }
 
 #[test]
-fn clusters_that_change_lose_nothing_and_come_to_rest() {
+fn membership_changes_lose_no_events_and_converge() {
     if let Some(summary) = search(Lane::Members, MEMBERS_SEEDS) {
         assert!(summary.count("changes") > 100, "too few changes to mean anything: {summary:?}");
         assert!(summary.count("acks") > 1_000, "too few appends to mean anything: {summary:?}");

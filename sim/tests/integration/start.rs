@@ -1,4 +1,4 @@
-//! A cluster that is wanted before it is ready.
+//! Tests appends that arrive before a new cluster has elected a leader.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -22,7 +22,7 @@ fn append(node: &Node, seat: &Seat, number: u64) -> PendingAppend {
     node.begin_append(transaction, Arrival { now: clock.now(), wall_ns: clock.wall_ns() })
 }
 
-/// Starts a node, and appends from its first moment on; counts what is answered.
+/// Starts a node, appends immediately, and counts the acknowledgements.
 async fn append_from_the_start(seat: Seat, appended: &Cell<u64>) {
     let database = DatabaseOptions { append_timeout: Duration::from_secs(20), ..small(1) };
     let options = node_options(&seat, database);
@@ -44,7 +44,7 @@ async fn append_from_the_start(seat: Seat, appended: &Cell<u64>) {
 }
 
 #[test]
-fn appends_that_wait_for_the_first_leader_are_all_taken_in_order() {
+fn appends_before_the_first_election_are_all_stored_in_order() {
     for seed in 0..5 {
         let spec = ReplicaSpec { quiet_ms: 7_000, ..spec(seed) };
         let outcome = run_to(&spec, 3 * APPENDS, append_from_the_start);

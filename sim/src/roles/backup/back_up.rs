@@ -254,7 +254,8 @@ impl Operator<'_> {
         })
     }
 
-    /// Checks that the run has re-read its share, and has repaired and reported what it had to find.
+    /// Checks that the backup has re-read the old segments that were due, and has repaired and reported their
+    /// corruption.
     fn check_repairs(
         &self,
         before: &Before,
@@ -274,7 +275,7 @@ impl Operator<'_> {
                 || old.ends.get(usize::from(it.0)).is_some_and(|end| end.segment == it.1)
         };
         let (mut turn, mut due): (Vec<_>, Vec<_>) = segments(&old.ends).partition(is_known);
-        // A repair of a segment of unknown length records that length, and so changes the turn.
+        // Repairing a segment of unknown length records its length, which changes the order of re-reads.
         let is_turn_known = due.is_empty();
         let next = turn.partition_point(|it| *it <= old.last_reread());
         turn.rotate_left(next);
@@ -326,7 +327,7 @@ impl Operator<'_> {
     }
 }
 
-/// Checks that the copy kept to its rate, and that it had always saved what was more than a second old.
+/// Checks that the copy obeyed its rate limit, and that its resume point never lagged by more than a second.
 fn check_pace(run: &Run, rate: u64) -> Checked {
     let reports = run.output.copying();
     for (nth, pair) in reports.windows(2).enumerate() {
@@ -349,7 +350,8 @@ fn check_pace(run: &Run, rate: u64) -> Checked {
     Ok(())
 }
 
-/// Whether `kept` is `all`, or, if that is too long, lacks the snapshot whose removal leaves the smallest gap for its age.
+/// Returns whether `kept` is the correctly thinned list of `all` snapshots. Above the limit, the snapshot whose removal
+/// leaves the smallest gap relative to its age is dropped.
 fn is_thinned(all: &[Snapshot], kept: &[Snapshot]) -> bool {
     if all.len() <= MAX_SNAPSHOTS {
         return all == kept;

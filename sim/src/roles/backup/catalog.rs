@@ -46,7 +46,7 @@ pub(super) struct Catalog {
 pub(super) struct Catalogs {
     /// The catalog that the tools must use.
     pub(super) usable: Option<Catalog>,
-    /// Whether that is the spare copy.
+    /// Whether the usable catalog is the spare copy.
     pub(super) is_spare: bool,
     /// The files that exist but are corrupt.
     pub(super) corrupt: Vec<&'static str>,

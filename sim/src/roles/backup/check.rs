@@ -153,14 +153,15 @@ impl Operator<'_> {
     }
 }
 
-/// Splits the number of events that a good snapshot lacks off its line.
+/// Splits a snapshot's output line into its description and its count of events that were trimmed later.
 fn split_lacking(line: &str) -> (&str, usize) {
     let rest = line.strip_suffix(" events that were trimmed later");
     let parts = rest.and_then(|it| it.split_once(" except for "));
     parts.and_then(|(line, count)| Some((line, count.parse().ok()?))).unwrap_or((line, 0))
 }
 
-/// Whether a segment lacks only whole frames, and the header that would show it is corrupt too.
+/// Returns whether a truncation is undetectable: the segment lacks only whole frames, and the next header is corrupt
+/// too.
 fn is_end_unknown(fault: &Corrupt, survey: &Survey) -> bool {
     let next = (fault.file.0, fault.file.1 + 1);
     (fault.is_cut_cleanly || fault.has_bad_header)

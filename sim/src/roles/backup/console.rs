@@ -24,7 +24,7 @@ pub(super) struct Observed {
     pub(super) saved_events: u64,
 }
 
-/// Everything that one run of a tool has told the operator.
+/// The exit code, output and progress reports of one run of a tool.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Output {
     /// The exit code, or `None` if the tool crashed.
@@ -123,7 +123,8 @@ impl Output {
         })
     }
 
-    /// Checks that the reports of a finished copy follow `steps`, the events and bytes after each frame, to their end.
+    /// Checks the progress reports of a finished copy. `steps` has the cumulative events and bytes after each frame.
+    /// Each report must match a step, and the last step must be reported.
     pub(super) fn check_copying(&self, steps: &[(u64, u64)]) -> Checked {
         let (last, mut left) = (steps.last().copied().unwrap_or_default(), steps.iter());
         let reports: Vec<_> = self.copying().into_iter().map(|(_, progress)| progress).collect();
@@ -182,7 +183,7 @@ fn progress_line(
     format!("{stage}: {}, {percent} %, {left} left\n", HumanBytes(bytes))
 }
 
-/// A part of the line that a report must produce.
+/// Returns text that the warning for `report` must contain.
 fn warning(report: &Report) -> String {
     match report {
         Report::Resumed { events } => format!("which has copied {} events", HumanCount(*events)),

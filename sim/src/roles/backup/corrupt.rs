@@ -30,7 +30,7 @@ pub enum Change {
     Catalog,
     /// The file system adds entries of its own.
     Foreign,
-    /// The catalog becomes what version 0.5.0 writes.
+    /// The catalog is rewritten in the format of version 0.5.0.
     OldRelease,
     /// The catalog gets so many old snapshots that it must soon be thinned out.
     ManySnapshots,

@@ -1,4 +1,4 @@
-//! Checks that mirrors and restored directories have lost the erased content, and no other.
+//! Checks that mirrors and restored directories contain no erased content, and that nothing else was redacted.
 
 use super::catalog::{Position, Snapshot, segments};
 use super::reference::Reference;

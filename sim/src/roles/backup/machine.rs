@@ -1,4 +1,4 @@
-//! Runs a tool as a process on the operator's machine, and lets a mishap strike it at any disk operation.
+//! Runs a tool as a process on the operator's machine, and injects a fault at a random disk operation.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,7 +28,7 @@ pub enum Mishap {
     CrashWhileErasing,
     /// An operation takes more than a second, so that the tool saves and prints its progress.
     Stall,
-    /// The same, and then the power fails.
+    /// An operation stalls, and the power fails later.
     StallAndPowerLoss,
     /// An operation other than a read fails.
     DiskError,
@@ -46,14 +46,14 @@ pub(super) struct Conditions {
     pub(super) operations: u64,
     /// How many old bytes a backup re-reads, instead of the usual 64 MiB.
     pub(super) reread_bytes: Option<u64>,
-    /// When the operator kills the tool.
+    /// The time after which the operator kills the tool.
     pub(super) patience_ms: Option<u64>,
 }
 
-/// How a run of a tool went.
+/// The result of one run of a tool.
 pub(super) struct Run {
     pub(super) output: Output,
-    /// The mishap that really struck.
+    /// The fault that was actually triggered.
     pub(super) struck: Mishap,
 }
 
@@ -168,7 +168,7 @@ pub(super) async fn with_io<T>(seat: &Seat, body: impl AsyncFnOnce(&Io) -> T) ->
     result
 }
 
-/// The probe of a machine, except that the role chooses how much a backup re-reads.
+/// Wraps a machine's probe so that the role can set how many bytes a backup re-reads.
 struct Knobs {
     io: Io,
     reread_bytes: Option<u64>,

@@ -18,11 +18,11 @@ const PATIENCE_MS: u64 = 3_000;
 /// A reason to refuse a directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Mistake {
-    /// Another process holds its lock.
+    /// Another process holds the directory lock.
     Locked,
-    /// It contains somebody's files.
+    /// The directory contains unrelated files.
     Occupied,
-    /// A server has used it.
+    /// The directory is a server's data directory.
     DataDirectory,
     OtherDatabase,
     OtherSizes,
@@ -130,7 +130,8 @@ impl Operator<'_> {
         })
     }
 
-    /// Two backups take turns or one of them is refused, and a check beside them finds nothing.
+    /// Runs two backups and a check concurrently. At most one backup may be locked out, and the check must find no
+    /// corruption.
     pub(super) async fn overlap(&mut self, draw: &mut Prng) -> Checked {
         let (seat, mirror, survey) = (self.seat, self.mirror.clone(), self.survey(&self.mirror));
         let Some(old) = survey.sound().filter(|it| self.is_current(it)) else { return Ok(()) };

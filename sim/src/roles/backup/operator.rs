@@ -1,4 +1,4 @@
-//! What the operator knows between commands, and which failures of a backup the servers' faults explain.
+//! The backup operator's state, and the rules for which backup failures a server fault excuses.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -57,7 +57,7 @@ impl Start {
         Self { era: seat.stage.era(), tick, was_calm: seat.is_calm(), at_ms: now_ms() }
     }
 
-    /// Whether the servers have had no fault since then.
+    /// Returns whether the servers have had no fault since this start.
     pub(super) fn has_stayed_calm(&self, seat: &Seat) -> bool {
         let since = seat.fleet().calm_since_ms();
         self.was_calm
@@ -78,7 +78,8 @@ impl Start {
         ];
         let is_unreadable = ["READERR", "has no valid entry", "The server cannot supply"];
         let has_any = |texts: &[&str]| texts.iter().any(|text| error.contains(text));
-        // Counting twice can take longer than appends may be paused if messages or disks are slow.
+        // A snapshot counts the events twice. With slow messages or disks, that can exceed the time for which appends
+        // may be paused.
         let is_slow = seat.spec().settings.latency_max_ms > 50 || !seat.stage.is_quiet();
         (has_any(&OUTAGES) && !self.has_stayed_calm(seat))
             || (has_any(&is_unreadable) && (has_bad_disks(seat) || self.era != seat.stage.era()))

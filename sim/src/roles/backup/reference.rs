@@ -63,7 +63,7 @@ impl Frame {
 }
 
 impl Log {
-    /// The frames that a copy needs in order to have `events`.
+    /// Returns the frames that hold the first `events` events.
     pub(super) fn up_to(&self, events: u64) -> impl DoubleEndedIterator<Item = &Frame> {
         self.frames.iter().filter(move |frame| frame.events_before() < events)
     }
@@ -94,7 +94,7 @@ impl Log {
         Some(bytes)
     }
 
-    /// Gives the known bytes to each valid frame that differs only in which events are redacted. `bytes` begin at `offset`.
+    /// Replaces each valid frame that differs only by redaction with its reference bytes. `bytes` begin at `offset`.
     pub(super) fn ignore_redactions(
         &self,
         files: &View,
@@ -116,7 +116,7 @@ impl Log {
         }
     }
 
-    /// Reads on until `end`, which must be the position after a frame.
+    /// Reads further frames up to `end`, which must be the position after a frame.
     fn extend(&mut self, files: &View, end: &Position) -> Checked {
         if end.start == 0 {
             return Ok(());

@@ -313,7 +313,8 @@ impl Operator<'_> {
         )
     }
 
-    /// Restores into a complete target. That only finishes a restore of the same snapshot that was interrupted at its end.
+    /// Restores into a complete target. This must be refused, unless it finishes an interrupted restore of the same
+    /// snapshot.
     async fn restore_over(
         &self,
         mut args: RestoreArgs,

@@ -20,7 +20,7 @@ use crate::violation::{Violation, require};
 /// A flipped bit is corrected in frames whose body has at most this size.
 const MAX_CORRECTED_BYTES: u64 = 4 << 10;
 
-/// What a restored directory lacks.
+/// The events that a restored directory has lost.
 pub(super) struct Loss {
     /// The next sequence of each partition.
     pub(super) next_sequences: Vec<u64>,
@@ -76,7 +76,7 @@ false => format!("{count} internal records of the server are affected"),
     }
 }
 
-/// Whether the restore may be unable to find the end of its snapshot. It always finds that of the newest one.
+/// Returns whether corruption may hide the end of the snapshot. The end of the newest snapshot is always known.
 pub(super) fn may_be_unlocatable(job: &Job<'_>, reference: &Reference) -> bool {
     let ends = job.catalog.logs.iter().zip(&job.snapshot.events);
     (0..).zip(ends).any(|(bucket, (end, events))| {

@@ -183,7 +183,7 @@ fn may_lack_replicas(seat: &Seat) -> bool {
     fleet.has_changed() || fleet.factor.get() < seat.spec().settings.nodes
 }
 
-/// Whether a reply has whole frames of `log` from `first` on, as far as they are known.
+/// Returns whether a reply consists of whole frames of `log`, starting at `first`. Only known frames are compared.
 fn has_frames(reply: &Value, (log, mirror): (&Log, &View), first: &Frame) -> bool {
     let Ok([segment, Value::Bulk(bytes)]) = reply.items() else { return false };
     let bytes = &mut bytes.to_vec();

@@ -58,7 +58,7 @@ impl Append {
         )
     }
 
-    /// The same for events with tags, and with conditions.
+    /// Registers the first attempt of a write with tags and conditions.
     pub(super) fn begin_write(
         world: &World,
         key: Uuid,
@@ -89,7 +89,7 @@ impl Append {
         Self { attempt, is_new: false, ..self.clone() }
     }
 
-    /// Its first event, if this very attempt has made it durable.
+    /// Returns the first event of the append, if this attempt stored it.
     pub(super) fn first_stored(&self, world: &World) -> Option<Seen> {
         let id = world.ledger.borrow().op(self.attempt.op).submission.events.first()?.id;
         world.ghost.borrow().events().get(&id).filter(|_| self.is_new).cloned()
@@ -181,14 +181,14 @@ impl Client<'_> {
         })
     }
 
-    /// The outcome of an append is unknown.
+    /// Records that the outcome of an append is unknown.
     pub(super) fn abandon(&self, append: Option<Append>) -> Checked {
         append.map_or(Ok(()), |it| {
             self.world.refused(it.ended(self.world), &Failure::Unknown, "no reply")
         })
     }
 
-    /// An append was refused before it reached the store.
+    /// Records that an append was refused before it reached the store.
     pub(super) fn not_stored(&self, append: Option<Append>) -> Checked {
         append.map_or(Ok(()), |it| {
             self.world.refused(it.ended(self.world), &Failure::Busy, "refused")
@@ -207,7 +207,7 @@ impl Client<'_> {
         };
         let Some(events) = self.judge_outcome(pending, reply)? else { return Ok(()) };
         let repeated = reply.read("repeated", Value::boolean)?;
-        // A node of a cluster may repeat a write by itself.
+        // A cluster node may retry a write internally.
         let is_only = self.world.ledger.borrow().op(append.attempt.op).attempts == 1
             && self.is_single_server();
         ensure(if repeated { !is_only } else { !append.attempt.was_stored }, "repeated", || {
@@ -284,7 +284,7 @@ impl Client<'_> {
         Ok(events)
     }
 
-    /// The first rule that the append breaks, whatever is stored.
+    /// Returns the first validation error of the append. These errors do not depend on stored data.
     fn broken_rule(&self, append: &Append) -> Option<Refusal> {
         for event in &append.events {
             let expected = event.expected_version;
@@ -317,7 +317,7 @@ impl Client<'_> {
             .then_some(Refusal::TransactionTooLarge { size_bytes, limit_bytes })
     }
 
-    /// The refusal of the first stream whose name does not give the key `got`, if the server has `append.strict_keys`.
+    /// With `append.strict_keys`, returns the error for the first stream whose default key is not `got`.
     fn foreign_key<'s>(
         &self,
         got: Uuid,
@@ -330,7 +330,7 @@ impl Client<'_> {
         Some(Refusal::ForeignKey { stream_id, expected, got })
     }
 
-    /// The kind of an error, if the log or a fault explains it.
+    /// Classifies an error. Returns `None` if neither the log nor a fault explains it.
     fn explain(
         &self,
         pending: &Pending,

@@ -37,9 +37,9 @@ pub(super) struct Pending {
     pub(super) floors: Ends,
     /// The removal notes that its reply must reflect.
     pub(super) removals: Floors,
-    /// The events that it stores if it succeeds.
+    /// The append that the request performs, if any.
     pub(super) append: Option<Append>,
-    /// Present for a limited user.
+    /// The pending permission check, if a limited user sent the request.
     pub(super) ticket: Option<Ticket>,
     /// For `EACK`, the number of events that the subscription had delivered when the request was sent.
     pub(super) received: u64,
@@ -65,7 +65,7 @@ pub(super) struct Client<'a> {
     pub(super) first_named: BTreeMap<Bytes, u64>,
     /// The machine of all further connections, if it is fixed.
     pub(super) machine: Option<usize>,
-    /// The settings of the server that it is connected to.
+    /// The settings of the connected server.
     settings: BTreeMap<String, String>,
     era: usize,
 }
@@ -191,7 +191,8 @@ impl<'a> Client<'a> {
         }
     }
 
-    /// Takes in the next value, which is due unless it `is_void`. Returns false if the connection had to be given up.
+    /// Receives and checks the next value. A timeout is excused if `is_void` says that the value is no longer due.
+    /// Returns false if the connection was dropped.
     pub(super) async fn receive_unless(
         &mut self,
         what: &str,
@@ -220,7 +221,7 @@ impl<'a> Client<'a> {
         self.hang_up().map(|()| false)
     }
 
-    /// Takes in frames for `ms`.
+    /// Receives and checks subscription frames for `ms` milliseconds.
     pub(super) async fn listen(&mut self, ms: u64) -> Checked {
         let until = now_ms() + ms;
         while now_ms() < until {
@@ -301,7 +302,7 @@ impl<'a> Client<'a> {
             && since.is_some_and(|since| since + SETTLE_MS <= ms)
     }
 
-    /// Whether a fault may close this connection, or another role with `CLIENT KILL` or by changing a user.
+    /// Returns whether this connection may be closed by a fault, by `CLIENT KILL` or by a change of its user.
     pub(super) fn may_be_killed(&self) -> bool {
         let may_kill = |role: &Role| matches!(role, Role::Monitor(_) | Role::Users(_));
         !self.is_undisturbed() || self.seat.spec().roles.iter().any(may_kill)

@@ -1,4 +1,4 @@
-//! The ways to write a request, and bytes that are not one.
+//! Encodes requests in all accepted forms, and generates malformed input.
 
 use bytes::Bytes;
 use sierradb_io::Prng;

@@ -90,7 +90,7 @@ impl Client<'_> {
         self.check_waited(pending, command.block_ms.filter(|_| found.must_wait()), false)
     }
 
-    /// Returns the parts of the partitions that the reply covers.
+    /// Checks a filtered page, and returns the ranges of the partitions that it covers.
     fn check_found(
         &self,
         wanted: &Wanted,
@@ -141,7 +141,7 @@ impl Client<'_> {
 }
 
 impl Found {
-    /// Whether a blocking read can only have ended with this reply because its time was up.
+    /// Returns whether a blocking read may give this reply only after its timeout.
     fn must_wait(&self) -> bool {
         self.events.is_empty() && self.count > 0
     }

@@ -1,4 +1,4 @@
-//! The durable log as requests address it, and the states of it that a reply may show.
+//! Looks up streams and partitions in the durable log, and bounds the log states that a reply may reflect.
 
 use std::collections::BTreeMap;
 
@@ -19,9 +19,9 @@ use crate::workload::judge::World;
 /// Nanoseconds in a millisecond.
 pub(super) const MS: u64 = 1_000_000;
 
-/// What an event counts towards the size of a reply, besides its texts and data.
+/// The fixed overhead of an event in the size of a reply.
 const FIXED_BYTES: usize = 136;
-/// What a tag counts, besides its text.
+/// The fixed overhead of a tag in the size of a reply.
 const TAG_BYTES: usize = 4;
 
 /// The number of events in each partition.
@@ -40,7 +40,8 @@ pub(super) type Starts = Vec<(Source, Option<u64>)>;
 /// The states of the log that a reply may show.
 #[derive(Debug)]
 pub(super) struct Bounds {
-    /// What any client had seen when the request was sent, and the earlier appends of the same pipeline.
+    /// The lower bounds: all events that any client had seen when the request was sent, and earlier appends of its
+    /// pipeline.
     pub(super) floors: Ends,
     /// The end of the durable log, up to the first later append of the same pipeline.
     pub(super) ceilings: Ends,
@@ -73,24 +74,24 @@ impl Source {
         Self { partition, stream: Some(id.to_bytes()) }
     }
 
-    /// Whether it has erased or trimmed events. This role names no stream that does.
+    /// Returns whether the source has erased or trimmed events. The streams that this role reads never do.
     pub(super) fn has_removals(&self, world: &World) -> bool {
         self.stream.is_none() && world.ghost.borrow().removals.affects(self.partition)
     }
 
-    /// Its name in `FROM MAP` and in replies.
+    /// Returns the source's name in `FROM MAP` and in replies.
     pub(super) fn name(&self) -> Bytes {
         self.stream.clone().unwrap_or_else(|| self.partition.to_string().into())
     }
 
-    /// Its durable event at `position`.
+    /// Returns the source's durable event at `position`.
     pub(super) fn at(&self, world: &World, position: u64) -> Option<Seen> {
         let ghost = world.ghost.borrow();
         let id = ghost.ids_of(self.partition, self.stream.as_ref()).get(narrow(position))?;
         ghost.events().get(id).cloned()
     }
 
-    /// Its number of events when the partitions have these ends.
+    /// Returns the source's number of events when the partitions end at `ends`.
     pub(super) fn end(&self, world: &World, ends: &Ends) -> u64 {
         let (ghost, end) = (world.ghost.borrow(), ends.get(&self.partition).copied().unwrap_or(0));
         let is_before = |id: &u128| ghost.events().get(id).is_some_and(|it| it.sequence < end);
@@ -107,7 +108,7 @@ impl Source {
     }
 }
 
-/// The ends that clients have seen.
+/// Returns the number of events that clients have seen in each partition.
 pub(super) fn floors(world: &World) -> Ends {
     world.ledger.borrow().partitions().collect()
 }
@@ -117,7 +118,7 @@ pub(super) fn ceilings(world: &World) -> Ends {
     world.ghost.borrow().progress().sequences().clone()
 }
 
-/// What an event counts towards `network.reply_max_bytes`.
+/// Returns the size of an event as `network.reply_max_bytes` counts it.
 pub(super) fn data_bytes(seen: &Seen) -> u64 {
     let parts = [&seen.stream, &seen.name, &seen.metadata, &seen.payload];
     let tags: usize = seen.tags.iter().map(|tag| TAG_BYTES + tag.len()).sum();

@@ -12,10 +12,10 @@ use crate::history::Seen;
 use crate::violation::{Checked, Violation};
 use crate::workload::stage::now_ms;
 
-/// The longest wait of a read whose position is ahead.
+/// The longest time for which a read blocks if its position is beyond the end of the log.
 const AHEAD_WAIT_MS: u64 = 1_000;
 
-/// What the marker of an erased event counts towards the size of a reply.
+/// The size that the marker of an erased event adds to a reply.
 const MARKER_BYTES: u64 = 4;
 
 impl Client<'_> {
@@ -230,7 +230,7 @@ impl Client<'_> {
         Ok((Cursor { turn, next }, has_more))
     }
 
-    /// Returns the events and the new positions, which are empty if the cursor was refused.
+    /// Checks a reply to `EALL`. Returns its events and next positions, which are empty if the cursor was refused.
     pub(super) fn judge_all(
         &mut self,
         pending: &Pending,

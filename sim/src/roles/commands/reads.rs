@@ -13,7 +13,7 @@ use crate::oracle::times::Searched;
 use crate::oracle::trimmed::Scanned;
 use crate::violation::{Checked, Violation};
 
-/// What a scan asks for.
+/// The parameters of a scan.
 #[derive(Debug, Clone, Copy)]
 struct Scan {
     range: Range,
@@ -247,7 +247,7 @@ impl Client<'_> {
         Ok((events, Value::Array(rows.to_vec())))
     }
 
-    /// As [`Self::scanned`]. But a page ends before a corrupt event, so after bit rot it may be as short as the reply.
+    /// Returns the result of [`Self::scanned`], cut to the reply's length if bit rot may have ended the page early.
     fn page(
         &self,
         source: &Source,

@@ -55,7 +55,7 @@ impl<'a> Reply<'a> {
         Fields::of(self.value).ok()?.get(name).ok()
     }
 
-    /// The field `name`, as `read` understands it.
+    /// Parses the field `name` with `read`.
     pub(super) fn read<T, E>(
         self,
         name: &'static str,
@@ -64,7 +64,7 @@ impl<'a> Reply<'a> {
         self.field(name).and_then(|it| read(it).ok()).ok_or_else(|| self.malformed())
     }
 
-    /// The number of trimmed events that it reports.
+    /// Returns the number of trimmed events that the reply reports.
     pub(super) fn trimmed(self) -> u64 {
         self.field("trimmed").and_then(|it| it.number().ok()).unwrap_or(0)
     }
@@ -106,12 +106,12 @@ impl<'a> Reply<'a> {
         Ok(seen)
     }
 
-    /// The events in the field `events`, and that field.
+    /// Checks the field `events`, and returns both its parsed events and its raw value.
     pub(super) fn events(self, world: &World) -> Result<(Vec<Seen>, Value), Violation> {
         self.matches(world, &Wanted::default())
     }
 
-    /// The same for a read with a filter.
+    /// Like `events`, for a read with a filter.
     pub(super) fn matches(
         self,
         world: &World,

@@ -13,7 +13,7 @@ use super::subscriptions::Subscription;
 use crate::oracle::rights::Ticket;
 use crate::violation::{Checked, Violation};
 
-/// What a queued command that is not an append counts towards the size of its transaction, besides its arguments.
+/// The fixed overhead that a queued command other than an append adds to the size of its transaction.
 const QUEUED_COMMAND_BYTES: usize = 128;
 
 /// The state of a connection after the requests whose replies have been judged.
@@ -52,7 +52,7 @@ impl Session {
         }
     }
 
-    /// A request was refused without running. That ends or spoils an open transaction.
+    /// Records a request that was refused without running. It ends an open transaction, or makes its `EXEC` fail.
     fn reject(&mut self, name: Option<&str>) {
         if matches!(name, Some("EXEC" | "DISCARD")) {
             self.transaction = None;
@@ -184,7 +184,7 @@ impl Client<'_> {
         Ok(false)
     }
 
-    /// Whether the reply says that the user was deleted, and that may be true.
+    /// Returns whether the reply is a `NOAUTH` that a change of the user explains.
     fn has_lost_login(&self, reply: Reply<'_>) -> bool {
         let (Some(user), Some(link)) = (&self.session.user, &self.link) else { return false };
         matches!(reply.value, Value::Error { code, text } if *code == ErrorCode::NoAuth || text.contains("because of: NOAUTH"))

@@ -18,7 +18,7 @@ use crate::roles::table::{self, Entry};
 use crate::roles::words;
 use crate::violation::Checked;
 
-/// What other roles send, because it changes state that all clients share: commands, subcommands and keywords.
+/// Requests that this role leaves to other roles, because they change state that all clients share.
 const SHARED: [&str; 20] = [
     "ACL DELUSER",
     "ACL LOAD",

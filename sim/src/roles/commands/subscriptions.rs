@@ -32,7 +32,7 @@ enum Form {
     Pattern { name: Bytes, glob: Bytes },
 }
 
-/// Where a source continues: not before `least`, and without skipping an event from `most` on.
+/// The bounds of a source's next event: it is at `least` or later, and no event from `most` on may be skipped.
 #[derive(Debug)]
 struct Position {
     source: Source,
@@ -53,10 +53,10 @@ pub(super) struct Subscription {
     /// The count in the `subscribe` frame, until that frame has arrived.
     greeting: Option<u64>,
     has_told_ahead: bool,
-    /// The further messages of a pattern for its last event, as channels and event ids.
+    /// The messages that a pattern must still deliver for its last event, as channels and event ids.
     repeats: VecDeque<(Bytes, u128)>,
     starts: Starts,
-    /// The bounds of the request that started it.
+    /// The log bounds of the request that started the subscription.
     bounds: Bounds,
 }
 
@@ -142,7 +142,8 @@ impl Subscription {
                 .any(|it| self.form.owes(world, it, it.source.end(world, floors)))
     }
 
-    /// Takes in the next event. The client may have acknowledged the cursors below `permitted`.
+    /// Checks the order and the window for a delivered event. The client may have acknowledged the cursors below
+    /// `permitted`.
     fn deliver(&mut self, world: &World, seen: &Seen, permitted: u64) -> Checked {
         if world.has_removals
             && !self.positions.iter().any(|it| it.source.position(seen) == Some(it.most))
@@ -179,7 +180,7 @@ impl Subscription {
 }
 
 impl Session {
-    /// The number of its channels and patterns.
+    /// Returns the number of subscribed channels and patterns.
     pub(super) fn channel_count(&self) -> usize {
         self.subscriptions.iter().filter(|it| it.name().is_some()).count()
     }
@@ -312,7 +313,7 @@ impl Client<'_> {
         }
     }
 
-    /// The server has ended a subscription. The client then gives the connection up.
+    /// Checks the frame with which the server ends a subscription, and drops the connection.
     fn take_end(&mut self, kind: &str, text: &str) -> Checked {
         if kind == "error" {
             self.world.read_failed(None, text)?;

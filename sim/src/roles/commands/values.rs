@@ -21,7 +21,7 @@ pub(super) const MANY_EVENTS: usize = 1_000;
 /// A time that is earlier than the clocks of the servers.
 const EARLY_MS: u64 = 1_700_000_000_000;
 
-/// The values of one actor. A drawn append must be registered in the ledger before it is sent.
+/// Generates argument values for one actor. A drawn append must be registered in the ledger before it is sent.
 #[derive(Debug)]
 pub(in crate::roles) struct Samples<'a> {
     seat: &'a Seat,
@@ -76,7 +76,7 @@ impl<'a> Samples<'a> {
         entry.draw(draw, self)
     }
 
-    /// The start of the ids of the streams that only this actor uses. They have their default keys.
+    /// Returns the prefix of the streams that only this actor uses. These streams have their default keys.
     pub(super) fn own_prefix(&self) -> String {
         format!("app{}-", self.seat.number)
     }
@@ -105,7 +105,7 @@ impl<'a> Samples<'a> {
         self.stream.clone()
     }
 
-    /// A text that no other call returns.
+    /// Returns a unique string.
     pub(super) fn tag(&mut self) -> String {
         self.serial += 1;
         format!("tag-{}-{}", self.seat.number, self.serial)

@@ -1,4 +1,4 @@
-//! P34: every command on every node gives a name the key that follows from the rule of the database.
+//! Checks P34: every command on every node derives a stream's partition key by the key rule of the database.
 
 use sierradb_io::Prng;
 use sierradb_protocol::id::default_partition_key;

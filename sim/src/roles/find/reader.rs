@@ -47,7 +47,7 @@ fn starts(
     partitions.map(span).collect()
 }
 
-/// The partitions of `spans`, which are one or all, from their next positions.
+/// Builds an `EPSUB` that starts each partition of `spans` at its next position.
 fn partitions(spans: &[Span]) -> EPSub {
     let positions: Vec<_> =
         spans.iter().map(|it| format!("{}={}", it.partition, it.next)).collect();

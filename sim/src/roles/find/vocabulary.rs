@@ -10,10 +10,10 @@ use super::{keys, pick};
 use crate::roles::Seat;
 use crate::violation::{Checked, require};
 
-/// The other clients use the last two names too.
+/// Event names. The other clients use the last two as well.
 pub(super) const NAMES: [&str; 5] = ["Opened", "Enrolled", "Geändert", "Event0", "Event1"];
 pub(super) const TAGS: [&str; 6] = ["a", "ab", "course:1", "course:2", "student:1", "größe 9"];
-/// Whole categories, parts of categories, and texts that go beyond one.
+/// Stream prefixes that are equal to, shorter than or longer than a category.
 const PREFIXES: [&str; 10] =
     ["cart-", "cart", "c", "cart-{", "bill:", "bill:{t", "t", "k0-", "k1-s0", "none/"];
 /// A time that is earlier than the clocks of the servers.
@@ -75,7 +75,7 @@ impl<'a> Vocabulary<'a> {
         keys::default_key(self.seat.spec(), stream) == topic.key
     }
 
-    /// One of the ways to give the key of `topic`.
+    /// Draws a name or a UUID that specifies the key of `topic`.
     pub(super) fn key(&self, topic: &Topic, draw: &mut Prng) -> Key {
         let stream = pick(draw, &topic.streams);
         match topic.name.as_ref().filter(|_| draw.chance(3, 4)) {
@@ -85,7 +85,7 @@ impl<'a> Vocabulary<'a> {
         }
     }
 
-    /// A selector with at least one word.
+    /// Draws a selector with at least one tag, name or prefix.
     pub(super) fn selector(&self, draw: &mut Prng) -> Selector {
         let mut selector = Selector::new();
         for _ in 0..pick(draw, &[1, 1, 1, 2, 2, 4]) {
@@ -102,7 +102,7 @@ impl<'a> Vocabulary<'a> {
         selector
     }
 
-    /// A filter with at least one word.
+    /// Draws a filter that is not empty.
     pub(super) fn filter(&self, draw: &mut Prng) -> Filter {
         let mut filter = Filter::default();
         for _ in 0..pick(draw, &[0, 1, 1, 1, 1, 2, 3]) {

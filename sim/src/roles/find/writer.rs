@@ -27,7 +27,7 @@ use crate::workload::stage::sleep_ms;
 /// How long a reply may take while faults strike, and in a healthy cluster.
 const PATIENCE_MS: (u64, u64) = (2_000, 15_000);
 
-/// A write that the ledger knows.
+/// A write that is registered in the ledger.
 #[derive(Debug, Clone)]
 struct Write {
     request: EWrite,
@@ -38,7 +38,7 @@ struct Write {
     is_conflict: bool,
 }
 
-/// What the writes of one race compete for: only the first one may store an event with this tag, name or stream.
+/// A unique tag, event name or stream that concurrent writes compete for. Only the first write may store it.
 #[derive(Debug, Clone, Copy)]
 struct Prize<'a> {
     topic: &'a Topic,
@@ -169,7 +169,7 @@ impl<'a> Writer<'a> {
             first.event.expected_version =
                 self.version(topic, first.event.stream_id.as_str(), draw);
         }
-        // The keys count their writes separately, so they use the same write ids.
+        // Writes are numbered per key, so that different keys use the same write ids.
         let nth = self.writes.borrow().iter().filter(|it| it.key == topic.key).count();
         let write_id = draw.chance(3, 4).then(|| Bytes::from(format!("w{nth}")));
         if write_id.is_none() && draw.chance(1, 2) {
@@ -226,7 +226,8 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// `sequences` has the first sequence of the pipeline's previous write to each partition.
+    /// Checks the reply to a successful write. `sequences` has the first sequence of the pipeline's previous write to
+    /// each partition.
     fn judge_stored(
         &self,
         Sent { write, attempt, is_first, .. }: &Sent,
@@ -239,7 +240,7 @@ impl<'a> Writer<'a> {
             format!("the write got the key {}, not {}", written.partition_key, write.key)
         })?;
         let is_only = world.ledger.borrow().op(attempt.op).attempts == 1;
-        // A node of a cluster may repeat a write by itself.
+        // A cluster node may retry a write internally.
         let is_right = !write.is_conflict
             && if written.repeated { !(is_only && is_single) } else { !attempt.was_stored };
         require(is_right, "conditions", "repeated", || format!("{attempt:?} got {written:?}"))?;
@@ -281,7 +282,7 @@ impl<'a> Writer<'a> {
 }
 
 impl Prize<'_> {
-    /// Makes `event` take the prize within `topic`, and returns the selector of the events that do.
+    /// Gives `event` the contested tag, name or stream, and returns a selector that matches it.
     fn claim(self, topic: &Topic, event: &mut WriteEvent) -> Selector {
         let text = format!("prize{}.", self.number);
         match self.kind {

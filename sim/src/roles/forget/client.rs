@@ -38,7 +38,7 @@ pub(super) struct Stream {
 
 pub(super) struct Application<'a> {
     pub(super) seat: &'a Seat,
-    /// The first one gets the large events.
+    /// The streams of this role. The first one gets the large events.
     pub(super) streams: Vec<Stream>,
     pub(super) writes: RefCell<Vec<Write>>,
     pub(super) serial: Cell<u32>,
@@ -52,12 +52,12 @@ pub(super) struct Client<'a> {
     pub(super) seat: &'a Seat,
     pub(super) world: &'a World,
     pub(super) link: Option<Link>,
-    /// The last error that was put down to a fault.
+    /// The last error that a fault excused.
     pub(super) last_error: String,
 }
 
 impl<'a> Application<'a> {
-    /// Uses two keys of its own, in the partitions of the other clients.
+    /// Creates the role's streams. They have two separate keys, but share partitions with the other clients.
     pub(super) fn new(seat: &'a Seat) -> Self {
         let stems = ["a", "b"].map(|it| format!("{REMOVABLE}{it}")).into_iter();
         let mut streams = Vec::new();
@@ -87,7 +87,7 @@ impl<'a> Application<'a> {
             .expect("there are four such streams")
     }
 
-    /// Forgets what a restore or a recovery may have undone.
+    /// Resets the model after a restore or a recovery, which may have undone writes and rules.
     pub(super) fn follow_era(&self) {
         if self.era.replace(self.seat.stage.era()) != self.seat.stage.era() {
             self.writes.take();
@@ -116,14 +116,14 @@ impl<'a> Application<'a> {
 }
 
 impl Stream {
-    /// Its durable events, with their original content.
+    /// Returns the stream's durable events, with their original content.
     pub(super) fn stored(&self, world: &World) -> Vec<Seen> {
         let ghost = world.ghost.borrow();
         let ids = ghost.ids_of(self.partition, Some(&self.id)).iter();
         ids.filter_map(|id| ghost.events().get(id).cloned()).collect()
     }
 
-    /// Those that are known to be committed.
+    /// Returns the stream's events that are known to be committed.
     pub(super) fn committed(&self, world: &World) -> Vec<Seen> {
         let floor = world.ledger.borrow().sequence_floor(self.partition);
         self.stored(world).into_iter().filter(|it| it.sequence < floor).collect()
@@ -141,7 +141,7 @@ impl<'a> Client<'a> {
         }
     }
 
-    /// Keeps its connection or makes one to any member. Returns whether it has one.
+    /// Keeps the connection or connects to a random member. Returns whether the client is connected.
     pub(super) async fn connect(&mut self, draw: &mut Prng) -> bool {
         if !self.is_connected() || draw.chance(1, 3) {
             self.link = self.seat.connect_any(draw).await;

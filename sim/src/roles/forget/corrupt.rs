@@ -53,7 +53,7 @@ impl Bench {
 
         let (limit, kept) = pick(draw, &[("AGE 1", 0), ("COUNT 1", 1)]);
         self.server.ask(&format!("ERETAIN SET t {limit}")).await?;
-        // A stream must stop before a transaction that also has an event to keep.
+        // Trimming must stop before a corrupt transaction that also has an event of a kept stream.
         let least_first = |(stream, len): (&&'static str, &u64)| match *stream {
             "t1" | "t2" if rotten.contains(stream) && rotten.contains(&"kept") => {
                 (*stream, lens_before.get(stream).copied().unwrap_or(0))

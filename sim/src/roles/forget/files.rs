@@ -1,4 +1,4 @@
-//! Searches the files of the servers for content whose erasure has no pending node.
+//! Searches the files of the servers for content that all nodes claim to have erased.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -43,7 +43,7 @@ impl Files {
         }
     }
 
-    /// An erasure of these events has reported no pending node.
+    /// Records that all nodes have erased these events, and checks that no file has their content.
     pub(super) fn purged(&mut self, seat: &Seat, events: &[Seen]) -> Checked {
         seat.stage.purged.borrow_mut().extend(events.iter().map(|it| word_of(it.id)));
         self.operations.clear();
@@ -70,7 +70,8 @@ impl Files {
             let image = Durable::new(&machine.host, DIR, *bucket);
             let mut events =
                 std::iter::from_fn(|| reader.next_frame(&image).ok()).flat_map(|it| it.events);
-            // A frame without salt keeps content that is too short for the fix bytes.
+            // A frame without salt cannot redact content that is shorter than the four bytes which preserve its
+            // checksum.
             let found = events.find(|it| {
                 it.is_removable() && content_bytes(it) >= 4 && words.contains(&word_of(it.id))
             });
@@ -81,7 +82,8 @@ impl Files {
         Ok(())
     }
 
-    /// Reads the log after each compaction of its first segments, before a trim that it has wrongly applied can become final.
+    /// Checks the log right after each compaction of its first segments. Later, a wrongly compacted trim may have
+    /// become final.
     pub(super) fn check_compactions(&mut self, seat: &Seat, bucket: u16) -> Checked {
         for number in seat.members() {
             let files = View::new(&seat.fleet().machine(number).host, DIR).durable();

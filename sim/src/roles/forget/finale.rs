@@ -123,7 +123,7 @@ impl Client<'_> {
         })
     }
 
-    /// The audit needs data that no longer changes.
+    /// Deletes all retention rules, because the final audit needs stable data. Returns whether all are gone.
     async fn delete_rules(&mut self) -> Result<bool, Violation> {
         for rule in rules::all() {
             let may_exist = self.app.rules.borrow().exists(&rule) != Some(false);

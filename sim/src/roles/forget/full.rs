@@ -1,4 +1,4 @@
-//! Appends must leave the reserve of a small disk alone, and a new rule must bring them back.
+//! Checks that appends do not use the reserve of a small disk, and that they resume once a retention rule frees space.
 //!
 //! The other roles need their servers to accept appends after the faults, so this step has a server of its own.
 

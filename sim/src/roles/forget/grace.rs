@@ -1,4 +1,5 @@
-//! Gives one node a grace period of 0. [`crate::oracle::mandates`] still requires that of the other nodes in every note.
+//! Gives one node a grace period of 0. [`crate::oracle::mandates`] checks that the longer period of the other nodes
+//! still applies.
 
 use super::client::{Client, require_reply};
 use crate::roles::Role;

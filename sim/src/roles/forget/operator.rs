@@ -53,7 +53,7 @@ impl Client<'_> {
                     let mut targets = vec![pick(draw, &events), pick(draw, &events)];
                     let others = self.app.stream(draw).committed(self.world);
                     targets.extend(draw.pick(&others).cloned());
-                    // Its frame has a mask that its filler does not need.
+                    // Include a payload with zeros: its frame has a mask, which the redacted content would not need.
                     targets.extend(
                         events
                             .iter()
@@ -108,7 +108,7 @@ impl Client<'_> {
         if targets.is_empty() { Ok(()) } else { self.erase(&targets, None, draw).await.map(drop) }
     }
 
-    /// Sends a request that may change the events of its mandate.
+    /// Sends a removal request. Until it is answered, the model permits the changes that `mandate` describes.
     pub(super) async fn order(
         &mut self,
         line: &str,
@@ -126,8 +126,8 @@ impl Client<'_> {
         Ok(reply)
     }
 
-    /// Finds the first number of notes from `floors` on after which all `events` of one partition have the right state.
-    /// Later reads must have applied those notes. Returns false if there is no such number.
+    /// Finds the shortest prefix of the removal notes, of at least `floors`, after which all `events` of one partition
+    /// satisfy `is_right`. Later reads must reflect that prefix. Returns false if there is none.
     pub(super) fn acknowledge(
         &self,
         events: &[Seen],
@@ -253,7 +253,7 @@ impl Client<'_> {
         require_reply(is_right, "trimmed", &line, &reply)
     }
 
-    /// These requests have no mandate, so the run fails if they remove anything.
+    /// Sends an invalid removal request. The model permits no change for it, so the run fails if it removes anything.
     pub(super) async fn make_mistake(&mut self, stream: &Stream, draw: &mut Prng) -> Checked {
         let Some(id) = stream.committed(self.world).last().map(|it| Uuid::from_u128(it.id)) else {
             return Ok(());

@@ -45,15 +45,15 @@ enum Form {
 struct Query<'a> {
     form: Form,
     stream: &'a Stream,
-    /// The id of that stream, unless the read covers its whole partition.
+    /// The stream id, or `None` if the read covers the whole partition.
     only: Option<&'a Bytes>,
-    /// The event that it looks for or starts at.
+    /// The event that the read looks for or starts at.
     event: Seen,
     /// The positions that a scan asks for.
     range: std::ops::Range<u64>,
     count: u64,
     floors: Floors,
-    /// The number of events that its source certainly had.
+    /// The minimum number of events in the stream or partition.
     least: u64,
     /// The positions of `EALL`.
     cursor: Vec<u64>,

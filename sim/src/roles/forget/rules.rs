@@ -18,7 +18,7 @@ use crate::workload::answer::unreadable;
 #[derive(Debug, Default)]
 pub(super) struct Rules(BTreeMap<String, Option<bool>>);
 
-/// The rules of this role. Only a clock that jumps can make an event as old as the last one allows.
+/// Returns the retention rules of this role. The last one's age limit can be reached only by a clock jump.
 pub(super) fn all() -> [RetentionRule; 4] {
     let limits = [
         ("count", (None, Some(1), None)),
@@ -113,7 +113,7 @@ impl<'a> Client<'a> {
         require_reply(is_right, "retention", &line, &reply).map(|()| true)
     }
 
-    /// A dry run has no mandate. It reports at most the events that the rule does not have to keep.
+    /// Sends a dry run, which must trim nothing and must not count events that the rule has to keep.
     async fn estimate(&mut self, rule: &RetentionRule) -> Checked {
         let line = format!("{} DRYRUN", set_line(rule));
         let Some(reply) = self.ask(&line).await? else { return Ok(()) };

@@ -24,12 +24,12 @@ const EARLY_MS: u64 = 1_600_000_000_000;
 /// The payload size of the small events that share their frames with large ones.
 pub(super) const NEIGHBOUR_BYTES: usize = 40;
 
-/// A transaction that the ledger knows.
+/// A transaction that is registered in the ledger.
 #[derive(Debug, Clone)]
 pub(super) struct Write {
     op: OpId,
     request: Vec<Bytes>,
-    /// The event whose unique tag must be free.
+    /// The event whose unique tag the write's condition requires to be absent.
     rival: Option<Seen>,
 }
 

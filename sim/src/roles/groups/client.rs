@@ -20,7 +20,7 @@ pub(super) struct Client<'a> {
     pub(super) count: usize,
     /// A batch that the worker has neither finished nor given back.
     pub(super) kept: Option<Batch>,
-    /// The last error that was put down to a fault.
+    /// The last error that a fault excused.
     pub(super) last_error: String,
     /// The era of the current step. No request of that step is sent in a later one.
     era: usize,

@@ -1,4 +1,4 @@
-//! After the faults, one worker must be able to bring every matching event to an end.
+//! Checks that after the faults one worker can process or park every matching event.
 
 use sierradb_io::Prng;
 use sierradb_protocol::{ErrorCode, Value};
@@ -47,7 +47,7 @@ impl Client<'_> {
             } else if self.seat.may_be_unconfirmed(&self.last_error) {
                 return Ok(());
             }
-            // A read may only pass events that are unwanted or parked.
+            // An empty read still makes progress if it skips filtered or parked events.
             if places != before {
                 (progress_ms, batches) = (now_ms(), batches + 1);
             }
@@ -63,7 +63,8 @@ impl Client<'_> {
         }
     }
 
-    /// Also sets `places` to the positions of all partitions and parked streams.
+    /// Returns whether the group has reached `ends`. Sets `places` to the positions of all partitions and parked
+    /// streams.
     async fn is_drained(
         &mut self,
         (ends, retries): (&[u64], bool),

@@ -50,7 +50,7 @@ impl<'a> Group<'a> {
         format!("w{}", self.consumers.replace(self.consumers.get() + 1))
     }
 
-    /// Takes in a restore or recovery, and returns the current era.
+    /// Updates the model after a restore or recovery, and returns the current era.
     pub(super) fn follow_era(&self) -> usize {
         let era = self.seat.stage.era();
         if self.era.replace(era) == era {
@@ -70,7 +70,7 @@ impl<'a> Group<'a> {
         self.forget();
     }
 
-    /// The next `CREATE` defines a new group.
+    /// Discards the definition, so that the next `CREATE` draws a new one.
     pub(super) fn forget(&self) {
         self.arguments.take();
         self.exists.set(false);
@@ -106,7 +106,7 @@ impl<'a> Group<'a> {
         self.arguments.replace(arguments);
     }
 
-    /// A `CREATE` has succeeded, so `LATEST` lies before the current ends of the partitions.
+    /// Records a successful `CREATE`. The current ends of the partitions are an upper bound for a start at `LATEST`.
     pub(super) fn created(&self) {
         if self.exists.replace(true) {
             return;

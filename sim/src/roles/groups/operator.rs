@@ -130,7 +130,8 @@ impl Client<'_> {
         Ok(Some(reply == Value::Integer(1)))
     }
 
-    /// The role `members` makes its own transfers, and requires that nobody else moves a leader.
+    /// Transfers the leadership of a random bucket. It is skipped beside the role `members`, which checks its own
+    /// transfers.
     async fn transfer(&mut self, draw: &mut Prng) {
         let spec = self.seat.spec();
         let may_move =

@@ -42,7 +42,7 @@ impl Client<'_> {
         self.finish("ACK", &batch, batch.next, draw).await.map(drop)
     }
 
-    /// Takes a batch.
+    /// Reads the next batch of the group, and checks it against the model.
     pub(super) async fn read(&mut self, options: &str) -> Result<Option<Batch>, Violation> {
         let (world, count, sent_ms) = (&self.seat.stage.world, self.count, now_ms());
         self.group.model.borrow_mut().reading(&self.consumer);

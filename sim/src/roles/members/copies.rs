@@ -16,7 +16,7 @@ use crate::lane::everything::fleet::{Halt, Machine, Standing};
 use crate::violation::{Checked, Violation, require};
 use crate::workload::stage::{now_ms, sleep_ms};
 
-/// How long a server runs that the cluster must refuse.
+/// How long a server is left running on an outdated directory.
 const REFUSED_FOR_MS: u64 = 3_000;
 
 /// How long a node may take to find that its log has diverged.
@@ -62,7 +62,7 @@ pub(super) async fn start(operator: &mut Operator<'_>, node: u8, is_older: bool)
     };
     operator.begin_changes().await?;
     operator.settle().await?;
-    // A node that has not redialed the original yet would take the copy for it.
+    // A node that has not reconnected to the original yet would mistake the copy for the original.
     operator.seat.until_calm().await;
     let number = fleet.member(node.into());
     let (original, copy) = (fleet.machine(number), fleet.machine(spare));
@@ -86,7 +86,7 @@ pub(super) async fn start(operator: &mut Operator<'_>, node: u8, is_older: bool)
     let began_ms = now_ms();
     copy.exits.take();
     copy.start();
-    // It exits when it is told, and again at its next start.
+    // The copy must exit when a peer rejects it, and again at its next start.
     while copy.exits.borrow().iter().filter(|exit| exit.is_err()).count() < 2 {
         require(now_ms() < began_ms + 20_000, "members", "copy-keeps-running", || {
             format!("a copy of {} is still running: {:?}", original.name, copy.exits)

@@ -22,7 +22,7 @@ const PAGES: [u64; 3] = [2, 10_000, 10_000];
 /// For each partition, the number of events that a cursor has seen.
 type Positions = BTreeMap<u16, u64>;
 
-/// What a client remembers of the database before it was replaced.
+/// The database id and the cursors that a client obtained before the database was replaced.
 #[derive(Debug, Default)]
 pub(in crate::roles) struct Memory {
     database_id: Option<Uuid>,
@@ -30,7 +30,7 @@ pub(in crate::roles) struct Memory {
 }
 
 impl Memory {
-    /// Reads from a member, as far as the faults allow.
+    /// Collects the id and some cursors from a member. Faults may leave them incomplete.
     pub(in crate::roles) async fn of(seat: &Seat) -> Self {
         let mut memory = Self::default();
         let Some(mut link) = seat.connect(seat.fleet().member(0)).await else { return memory };
@@ -71,7 +71,7 @@ pub(in crate::roles) async fn rebuild(
     Ok(())
 }
 
-/// Returns `None` if the node did not reply.
+/// Checks how a node treats the old cursors and database id. Returns `None` if the node did not reply.
 async fn check_old_client(
     seat: &Seat,
     machine: usize,

@@ -58,14 +58,14 @@ pub(super) async fn retire(operator: &Operator<'_>, number: usize) {
     operator.seat.stage.world.disks.forget(number);
 }
 
-/// Loses a joining node before it has served. The cluster must go on without it.
+/// Destroys a joining node before it serves. The cluster must continue without it.
 pub(super) async fn abandon(operator: &mut Operator<'_>, via: u8, after_ms: u64) -> Checked {
     let fleet = operator.seat.fleet();
     let spare = fleet.with_standing(Standing::Spare).pop();
     let Some(spare) = spare.filter(|_| operator.is_cluster()) else { return Ok(()) };
     operator.begin_changes().await?;
     start_joiner(operator, spare, via);
-    // Once it has greeted the others, it is a full member, which is lost in another step.
+    // Crash the node at its admission at the latest. Another step covers the loss of a full member.
     let (machine, until_ms) = (fleet.machine(spare), now_ms() + after_ms);
     machine.forbid_restart();
     machine.host.crash_at(CrashPoint::Mark("node.admitted", 1), CrashKind::Kill);

@@ -11,7 +11,7 @@ use crate::workload::stage::{now_ms, sleep_ms};
 /// How long the operator waits for every bucket to have three voters.
 const REDUNDANT_WITHIN_MS: u64 = 4_000;
 
-/// Longer than an empty first node listens for its old members.
+/// A wait that exceeds the time for which an empty first node listens for its old peers.
 const LISTENS_MS: u64 = 5_000;
 
 /// Kills the server of a member if the cluster can lose its data, and returns its machine and its node number.

@@ -1,4 +1,4 @@
-//! The operator's record of what the cluster was told to do.
+//! Records the membership commands that the operator has sent.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +24,7 @@ const PATIENCE_MS: u64 = 60_000;
 /// How long the operator waits for its turn before it lets the cluster settle, which another role may be waiting for.
 const TURN_MS: u64 = 5_000;
 
-/// What a node was last told.
+/// The state that the operator last requested for a node.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Wish {
     pub(super) verb: Verb,
@@ -47,9 +47,9 @@ pub(super) struct Operator<'a> {
     era: usize,
     /// Whether the cluster may have changed since it last settled.
     is_unsettled: bool,
-    /// The node number of each machine that the operator has asked.
+    /// The node number of each machine, as far as it is known.
     pub(super) numbers: BTreeMap<usize, usize>,
-    /// By machine. A machine without an entry is kept.
+    /// The requested state of each machine. The default is `Keep`.
     pub(super) wishes: BTreeMap<usize, Wish>,
     /// The machine that is switched off for good.
     pub(super) dead: Option<usize>,
@@ -96,7 +96,7 @@ impl<'a> Operator<'a> {
         }
     }
 
-    /// Waits for the end of the faults, and checks that the cluster does what it was told.
+    /// Waits for the end of the faults, and checks that the cluster reaches the requested state.
     pub(super) async fn settle(&mut self) -> Checked {
         while !self.seat.stage.is_quiet() {
             sleep_ms(RETRY_MS).await;
@@ -110,7 +110,7 @@ impl<'a> Operator<'a> {
         Ok(())
     }
 
-    /// The last checks.
+    /// Lets the cluster settle, and checks that it refuses the old disk of a replaced node.
     pub(super) async fn finish(&mut self) -> Checked {
         self.settle().await?;
         if let Some(spare) = self.old_disks.pop_first() {
@@ -126,7 +126,7 @@ impl<'a> Operator<'a> {
         !self.seat.is_single(self.seat.fleet().member(0))
     }
 
-    /// How many of so many active nodes vote in a bucket, by the rule in `members.md`.
+    /// Returns the number of voters per bucket in a cluster with `active` active nodes.
     pub(super) fn voter_count(&self, active: usize) -> usize {
         let factor = usize::from(self.seat.fleet().factor.get());
         let copies = active.min(factor);
@@ -174,7 +174,7 @@ impl<'a> Operator<'a> {
         (0..buckets).map(voters).collect()
     }
 
-    /// Waits before the next attempt at something that began at `began_ms`.
+    /// Sleeps before a retry. Fails if the operation that began at `began_ms` has taken too long.
     pub(super) async fn pause(&self, began_ms: u64, what: impl std::fmt::Display) -> Checked {
         if now_ms() > began_ms.max(self.seat.spec().settings.faults_ms) + PATIENCE_MS {
             let detail = format!("still waiting for {what}, {PATIENCE_MS} ms after the faults");
@@ -184,7 +184,7 @@ impl<'a> Operator<'a> {
         Ok(())
     }
 
-    /// The node number of a machine, which is asked for it if necessary.
+    /// Returns the node number of a machine, and queries the machine if it is not cached.
     pub(super) async fn number_of(&mut self, machine: usize) -> Result<usize, Violation> {
         let began_ms = now_ms();
         loop {

@@ -55,7 +55,7 @@ async fn resolve_doubts(operator: &mut Operator<'_>) -> Checked {
         }
         sleep_ms(DOUBT_MS).await;
         for order in doubts {
-            // The doubt stays during the call, because the operator cannot know yet how many nodes are active.
+            // Keep `in_doubt` set during the call, because the number of active nodes is still unknown.
             orders::send(operator, &[order]).await?;
             let wish = operator.wishes.entry(order.0).or_default();
             wish.in_doubt = None;
@@ -69,7 +69,7 @@ async fn resolve_doubts(operator: &mut Operator<'_>) -> Checked {
     }
 }
 
-/// The first difference between the cluster and the orders.
+/// Fails with the first difference between the cluster and the requested state.
 async fn compare(operator: &Operator<'_>) -> Checked {
     let fleet = operator.seat.fleet();
     let verb = |machine: &usize| operator.wishes.get(machine).map_or(Verb::Keep, |it| it.verb);
@@ -81,7 +81,7 @@ async fn compare(operator: &Operator<'_>) -> Checked {
             Verb::Keep => drop(states.insert(*number, if is_dead { "gone" } else { "active" })),
             Verb::Drain => drop(states.insert(*number, "draining")),
             Verb::Remove => {
-                // A node that was down or cut off at its removal may never be told.
+                // A node that was down or cut off may never learn of its removal.
                 let is_told =
                     is_dead || !operator.seat.spec().nemesis.is_empty() || exits.contains(&Ok(()));
                 require(is_told, "members", "removed-node-runs", || {

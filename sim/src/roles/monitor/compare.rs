@@ -26,7 +26,7 @@ pub(super) fn same<T: PartialEq + Debug>(code: &str, what: &str, found: T, expec
     ensure(found == expected, code, || format!("{what} is {found:?}; expected {expected:?}"))
 }
 
-/// The same for JSON, which it prints in its compact form.
+/// Fails with `code` unless both JSON values are equal.
 pub(super) fn same_json(code: &str, what: &str, found: &Json, expected: &Json) -> Checked {
     ensure(found == expected, code, || format!("{what} is {found}; expected {expected}"))
 }

@@ -190,7 +190,7 @@ impl Figures {
         })
     }
 
-    /// Checks what holds for every reply to `INFO all`.
+    /// Checks the invariants of a reply to `INFO all`.
     pub(super) fn check_info(&self) -> Checked {
         same("info/sections", "the list of sections", self.sections.join(" "), SECTIONS.join(" "))?;
         FIXED.iter().try_for_each(|(name, value)| self.expect(name, value))?;

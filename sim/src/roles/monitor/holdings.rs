@@ -25,7 +25,7 @@ pub(super) struct Segment {
     pub(super) events: u64,
     /// The size of its index file, if it is sealed.
     pub(super) index_bytes: Option<u64>,
-    /// The sizes of the secondary index files that end with it, widest first.
+    /// The sizes of the secondary index files whose range ends with this segment, widest range first.
     pub(super) secondary_bytes: BTreeMap<PathBuf, u64>,
 }
 

@@ -216,7 +216,7 @@ impl Inspection<'_> {
             shown.map(Iterator::collect),
             Some(flags),
         )?;
-        // The clock is less far ahead by the time of `INFO`.
+        // `INFO` was read after the scrape, so the order clock's lead may have shrunk.
         let ahead_s = info.number("server.order_clock_ahead_ms")? / 1_000;
         metrics.expect_between("sierradb_order_clock_ahead_seconds", ahead_s, ahead_s + 1)?;
         if let Some(Member { holdings, .. }) = layout.members.get(&node) {

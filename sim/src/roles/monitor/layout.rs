@@ -1,7 +1,7 @@
-//! What every node of an idle cluster must report about its nodes and buckets, and what the tools must conclude from it.
+//! Predicts the reports of an idle cluster about its nodes and buckets, and the verdicts of the tools.
 //!
-//! The voters and leaders are taken from one node, and are then checked against the disks and against the nodes that really
-//! run. All other figures follow from them.
+//! The voters and leaders are taken from one node, and are then checked against the disks and the running nodes. All
+//! other figures follow from them.
 
 use std::collections::BTreeMap;
 
@@ -75,7 +75,7 @@ impl Layout {
         self.buckets.iter().filter(|it| !self.has_majority(it, None)).collect()
     }
 
-    /// The phrase for the voters of these buckets that are down.
+    /// Returns the error text that names the unavailable voters of these buckets.
     pub(super) fn no_majority(&self, buckets: &[&Bucket]) -> String {
         let is_missing =
             |node: &u64| !self.is_up(*node) && buckets.iter().any(|it| it.voters.contains(node));

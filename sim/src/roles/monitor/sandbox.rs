@@ -36,10 +36,11 @@ const PORT: u16 = 9090;
 /// The id of the first connection of each process. It uses RESP3 and stays open.
 const CONTROL: u64 = 1;
 
-/// A periodic scrub begins after ten minutes. The server is restarted after this time, so that only a step lets it begin.
+/// The uptime at which the server is restarted, so that its periodic scrub does not begin unexpectedly after ten
+/// minutes.
 const UPTIME_BEFORE_SCRUB_US: u64 = 300 * SECOND;
 
-/// What a step does in the sandbox. Each is described at the method of the same name.
+/// An action on the sandbox server. Each is described at the method of the same name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Action {
@@ -118,7 +119,7 @@ struct Process {
     scrub_bytes: u64,
 }
 
-/// Lets all tasks run until they wait, which they do before the simulated time advances.
+/// Lets all tasks run until they block. Simulated time advances only after that.
 async fn settle() {
     sleep_ms(1).await;
 }

@@ -20,7 +20,7 @@ enum Tool {
     Cluster(ClusterArgs),
 }
 
-/// How a tool ended.
+/// The exit code and the output of a tool.
 #[derive(Debug, Clone)]
 pub(super) struct Exit {
     line: String,

@@ -70,7 +70,7 @@ pub(super) async fn tool(seat: &Seat, machine: usize, line: &str) -> Option<Exit
 }
 
 impl Watch {
-    /// Looks at one member in one of several ways.
+    /// Polls a random member with `INFO`, over HTTP or with a tool.
     pub(super) async fn poll(&mut self, seat: &Seat, draw: &mut Prng) -> Checked {
         let machine = seat.fleet().member(draw.next_u64());
         match draw.below(6) {

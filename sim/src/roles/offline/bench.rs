@@ -15,10 +15,10 @@ use super::check::{same, violation};
 use super::directory::Directory;
 use crate::violation::{Checked, Violation};
 
-/// Where the directory is that the tools work on.
+/// The path of the directory that the tools work on.
 pub(super) const DIR: &str = "/copy";
 
-/// Choices of the tunables that have their least value: few index files per merge, few ids per pass of `verify`.
+/// Sets of tunables to minimise: the index files per merge, and the ids per pass of `verify`.
 const KNOBS: [&[&str]; 4] = [
     &[],
     &["index.run_inputs"],
@@ -30,7 +30,7 @@ pub(super) fn dir() -> &'static Path {
     Path::new(DIR)
 }
 
-/// A machine with the state of the drill that runs on it.
+/// The simulated machine on which the offline tools are tested.
 pub(super) struct Bench {
     pub(super) host: SimHost,
     pub(super) io: Io,
@@ -40,7 +40,7 @@ pub(super) struct Bench {
     counts: BTreeMap<&'static str, u64>,
 }
 
-/// The result of the work on a bench.
+/// The result and the statistics of a run on the operator's machine.
 pub(super) struct Finished<T> {
     pub(super) result: Result<T, Violation>,
     pub(super) counts: BTreeMap<&'static str, u64>,

@@ -32,16 +32,16 @@ pub(super) enum Later {
 pub(super) struct Stop {
     pub(super) segment: u64,
     pub(super) offset: u64,
-    /// The index of the frame before it.
+    /// The index of the last frame before the corruption.
     pub(super) last_index: u64,
 }
 
-/// What `--accept-hole` makes of a frame.
+/// The outcome of `--accept-hole` for a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fate {
     /// The frame is intact or can be corrected.
     Kept,
-    /// Its events are lost, but its header tells which they were.
+    /// The frame's events are lost, but its header identifies them.
     Identified,
     Unidentified,
 }

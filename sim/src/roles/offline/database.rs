@@ -80,7 +80,7 @@ pub(super) async fn grow(bench: &mut Bench, sizes: Sizes) -> Result<Directory, V
     Ok(bench.snapshot())
 }
 
-/// Changes the memory limits of the running database, which must keep them from then on.
+/// Changes the memory limits of the running database, and checks that its caches shrink to fit.
 fn resize_caches(bench: &mut Bench, database: &Database) -> Checked {
     let mut size = || bench.draw.pick(&[0, 256, 4 << 10, 1 << 20]).copied().unwrap_or(0);
     let (heads, filters, streams) = (size(), size(), size());

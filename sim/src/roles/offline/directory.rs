@@ -148,13 +148,13 @@ pub(super) fn segment_file(bucket: u16, segment: u64, extension: &str) -> String
     format!("buckets/{bucket:05}/{segment:010}.{extension}")
 }
 
-/// Returns as much of a range as `bytes` has.
+/// Returns a range of `bytes`, clamped to its length.
 pub(super) fn span(bytes: &[u8], offset: u64, len: u64) -> &[u8] {
     let rest = bytes.get(narrow(offset)..).unwrap_or_default();
     rest.get(..narrow(len)).unwrap_or(rest)
 }
 
-/// Overwrites as much of a range as `bytes` has.
+/// Writes `new` at `offset`, clamped to the length of `bytes`.
 pub(super) fn put(bytes: &mut [u8], offset: u64, new: &[u8]) {
     let rest = bytes.get_mut(narrow(offset)..).unwrap_or_default();
     let new = span(new, 0, wide(rest.len()));

@@ -1,4 +1,5 @@
-//! The order of a drill: inspect the copies, recover them if they are of a cluster, and then corrupt and repair the result.
+//! Tests the offline tools on copied directories: inspects them, recovers those of a cluster, and then corrupts and
+//! repairs the result.
 
 use super::bench::Bench;
 use super::case::Case;
@@ -18,7 +19,7 @@ const SMALL_SEGMENT_BYTES: u64 = 64 << 10;
 /// The rounds start from a new database if the copy has more bytes than this.
 const MAX_BYTES: usize = 400 << 10;
 
-/// Drills with copies of the directories of servers. `older` has earlier copies of them.
+/// Tests the tools on copies of the servers' directories. `older` has earlier copies of the same directories.
 pub(super) async fn run(
     bench: &mut Bench,
     (nodes, older): (&[Node], &[Directory]),
@@ -52,7 +53,7 @@ pub(super) async fn run(
     let new = Sizes { partitions: 3 * buckets, buckets, segment_bytes: SMALL_SEGMENT_BYTES };
     let sizes = single.as_ref().map_or(new, Sizes::of);
     let mut start = single.unwrap_or_default();
-    // The checks of a repair look for its copies there.
+    // Clear `damaged/`, because the checks look there for the bytes that a new repair has saved.
     start.remove(|name| name.contains("/damaged/"));
     bench.load(&start);
     let original = database::grow(bench, sizes).await?;

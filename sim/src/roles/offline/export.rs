@@ -203,14 +203,15 @@ async fn check_redacted(
         let users = stored::stream(plain.notes());
         let targets = erased::targets_of(plain.notes());
         for (plain, redacted) in plain.events().zip(redacted.events()) {
-            // A frame without salt cannot be redacted if the content is shorter than the fix bytes.
+            // A frame without salt cannot redact content that is shorter than the four bytes which preserve its
+            // checksum.
             let is_erased = targets.contains(&plain.position())
                 && (redacted.is_erased || content_bytes(plain) >= 4);
             match filler {
                 _ if is_erased || plain.is_erased => {
                     same("export/event", redacted, &plain.clone().erased())?
                 }
-                // They decide which events are visible, so only the user and the reason are replaced.
+                // Removal notes decide which events are visible, so only their user and reason are replaced.
                 Some(_) if notes::is_of_removals(plain) => same(
                     "export/event",
                     redacted,
@@ -249,7 +250,7 @@ async fn check_redacted(
     same("export/verify", reports.last(), reports.first())
 }
 
-/// Returns what a report has in common with that of a redacted export.
+/// Returns the parts of a report that must be equal for a directory and its redacted export.
 fn comparable_parts(
     mut report: VerifyReport,
 ) -> (BTreeSet<(u16, Item)>, Vec<BucketReport>, Vec<PartitionReport>) {
@@ -265,7 +266,7 @@ fn comparable_parts(
                 && matches!(other.problem, Problem::Transaction { .. })
         };
         match finding.problem {
-            // The export completes the frames.
+            // The export finishes the redaction of these frames.
             Problem::UnfinishedRedaction => {}
             // The export takes the digest of the whole file, and `verify` that of its frames.
             Problem::IndexContent { .. } if report.findings.iter().any(is_too_long) => {}

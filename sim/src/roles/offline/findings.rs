@@ -49,7 +49,7 @@ pub(super) fn item(finding: &Finding) -> (Item, bool) {
     ((finding.segment, finding.offset, text), is_corruption)
 }
 
-/// What `verify` must report for a bucket.
+/// The expected report of `verify` for a bucket.
 pub(super) struct Prediction<'a> {
     case: Case<'a>,
     depth: VerifyDepth,

@@ -1,4 +1,5 @@
-//! Leaves files in a data directory as people and their tools do. The store must work as before, and must not touch them.
+//! Adds unrelated files, such as editor backups, to a data directory. The store must ignore them and leave them
+//! unchanged.
 
 use super::bench::Bench;
 use super::check::same;

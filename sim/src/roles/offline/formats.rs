@@ -40,7 +40,7 @@ impl Frame {
     }
 }
 
-/// The frames of a bucket up to the first position that holds none.
+/// The valid frames of a bucket, up to the end of the log or the first corruption.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Log {
     pub(super) bucket: u16,

@@ -90,7 +90,7 @@ fn expected_plan(original: &Directory, copy: &Directory, logs: &[Log]) -> Manife
     }
 }
 
-/// Nothing else works on a directory without a valid manifest, and startup creates no database over it.
+/// Checks that startup, `verify` and repairs refuse a directory without a valid manifest.
 async fn check_refused(bench: &Bench, copy: &Directory, sizes: Sizes) -> Checked {
     let is_corrupt = |error: &OpenError| matches!(error, OpenError::Manifest { .. });
     fails("manifest/opens", database::open(bench, sizes).await, is_corrupt)?;
@@ -105,7 +105,7 @@ async fn check_refused(bench: &Bench, copy: &Directory, sizes: Sizes) -> Checked
     })
 }
 
-/// No manifest is rebuilt from segments that contradict each other or tell nothing.
+/// Checks that no manifest is rebuilt from contradictory or unreadable segment headers.
 async fn check_contradiction(bench: &mut Bench, mut copy: Directory, logs: &[Log]) -> Checked {
     let Some(log) = bench.draw.pick(logs) else { return Ok(()) };
     let place = (log.bucket, bench.draw.between(1, log.last_segment()));

@@ -13,7 +13,7 @@ use super::node::{Node, Record, Replica};
 use super::recover::{load, path, run};
 use crate::violation::Checked;
 
-/// `node` is intact. `earlier` has older copies of any directories.
+/// Runs `recover` with one random mistake. `node` must be intact, and `earlier` has older copies of any directories.
 pub(super) async fn drill(bench: &mut Bench, node: &Node, earlier: &[Directory]) -> Checked {
     let own = &node.directory;
     let Some(record) = Record::read(own) else { return Ok(()) };
@@ -113,7 +113,7 @@ async fn warned(bench: &mut Bench, [own, other]: [&Directory; 2], text: &str) ->
     require_kept(bench, own)
 }
 
-/// Only the copy that lacks a startup is called older.
+/// Checks that `recover` warns about the copy with the lower boot count, and not about the current one.
 async fn older_copy(bench: &mut Bench, own: &Directory, older: &Directory) -> Checked {
     let others: Vec<PathBuf> = load(bench, &[own.clone(), older.clone()]);
     // The older copy may be corrupt, or have entries that were since replaced.

@@ -1,4 +1,4 @@
-//! The directory of a server as the operator finds it, and the checks that apply to it without any added corruption.
+//! Checks the offline tools on an unmodified copy of a server's directory.
 
 use sierradb::repair::{RepairError, find_hole_loss, find_tail_loss, is_sole_voter};
 use sierradb::{
@@ -30,7 +30,7 @@ pub(super) struct Replica {
     pub(super) committed: u64,
 }
 
-/// What the file `cluster` says about a member of a cluster.
+/// The membership data in the file `cluster`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Record {
     pub(super) cluster: Uuid,
@@ -123,7 +123,7 @@ impl Node {
         Ok(is_intact)
     }
 
-    /// A directory that shows that it has peers may lack the buckets that they hold.
+    /// Checks that `verify` does not report buckets as missing that only other nodes hold.
     fn check_other_buckets(&self, report: &VerifyReport, replicas: &[Option<Replica>]) -> Checked {
         let mut states = replicas.iter().flatten().filter_map(|it| it.state.as_ref());
         let has_peers = states.any(|state| !state.is_alone());
@@ -182,7 +182,7 @@ impl Node {
     }
 }
 
-/// A repair refuses a bucket with other voters, and finds nothing to do in any other.
+/// Checks that a repair refuses a bucket with other voters, and finds an intact bucket with one voter sound.
 async fn check_voters(bench: &Bench, bucket: u16, state: &State) -> Checked {
     let is_sole = is_sole_voter(&bench.io, dir(), bucket).await;
     ensure!(

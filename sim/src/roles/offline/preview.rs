@@ -1,4 +1,4 @@
-//! Checks what `repair` reports before the operator accepts a loss, and what startup makes of the same corruption.
+//! Checks the previews of `repair`, and how startup handles the same corruption.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,8 @@ use super::directory::{PAGE, span, wide};
 use super::formats::{Frame, Sizes, recorded_end};
 use crate::violation::Checked;
 
-/// Runs the three previews on a case that is proven. A report that the operator has altered must not be accepted.
+/// Runs the three previews on corruption that cannot be mistaken for a torn write. An altered report must not be
+/// accepted.
 pub(super) async fn check(bench: &mut Bench, case: Case<'_>) -> Checked {
     let (io, bucket, stop) = (bench.io.clone(), case.log.bucket, case.stop());
     let is_sound = |error: &RepairError| match error {
@@ -90,7 +91,7 @@ fn holes_before<'a>(case: Case<'a>, last_index: u64) -> Vec<&'a [Frame]> {
     holes.filter(|hole| !hole.is_empty()).collect()
 }
 
-/// Sums up the events of frames, each of which is readable or not.
+/// Counts the events of frames by partition. Each frame comes with whether it is readable.
 fn by_partition<'a>(frames: impl Iterator<Item = (&'a Frame, bool)>) -> Vec<LostPartition> {
     let mut partitions = BTreeMap::new();
     for (frame, is_readable) in frames {
@@ -115,7 +116,7 @@ fn check_tail(case: Case<'_>, stop: Stop, loss: &TailLoss) -> Checked {
     same("preview/tail-place", (loss.bucket_id, found), (case.log.bucket, stop))?;
     let later: Vec<u64> = case.segments().into_iter().filter(|it| *it > stop.segment).collect();
     same("preview/later-segments", &loss.later_segments, &later)?;
-    // A header with one flipped bit is named if the chain confirms it.
+    // A frame whose header has one flipped bit is listed only if the checksum chain confirms the correction.
     let is_named = |frame: &&Frame| match case.header_flips(frame) {
         1 => loss.frames.iter().any(|it| it.index == frame.index),
         flips => flips == 0,

@@ -22,7 +22,7 @@ use super::salvage::{Model, Victim, frame};
 use super::{database, verify};
 use crate::violation::Violation;
 
-/// What `recover` has printed.
+/// The output of `recover`.
 #[derive(Debug)]
 pub(super) struct Report {
     pub(super) warnings: Vec<String>,
@@ -54,7 +54,7 @@ pub(super) fn load(bench: &mut Bench, directories: &[Directory]) -> Vec<PathBuf>
     (1..directories.len()).map(|nth| path(nth).into()).collect()
 }
 
-/// Does what the command does, as a preview unless `is_accepted`.
+/// Runs the steps of `sierradb recover`, as a preview unless `is_accepted`.
 pub(super) async fn run(
     io: &Io,
     others: &[PathBuf],
@@ -63,7 +63,7 @@ pub(super) async fn run(
     run_with(io, others, is_accepted.then_some(|| ())).await
 }
 
-/// The same, with something to do just before the recovery begins to write. Without that, it is a preview.
+/// Runs a recovery, and calls `on_accept` just before it begins to write. With `None`, it is a preview.
 async fn run_with(
     io: &Io,
     others: &[PathBuf],

@@ -20,13 +20,13 @@ use crate::violation::Checked;
 /// Time for an open database to apply its tombstones.
 const REDACTION_TIME: Duration = Duration::from_secs(2);
 
-/// Requires that a partition reads as its log and the notes in it say.
+/// Requires that a partition's events match its log after applying the erasures and trims.
 pub(super) fn check_partition(log: &Log, sizes: Sizes, found: &[Seen], stored: &[Seen]) -> Checked {
-    // A lost note may have said anything.
+    // The effect of a lost note is unknown.
     let is_exact = log.notes().all(|it| it.name != LOST_EVENT_NAME);
     let mut removals = Removals::new(sizes.buckets);
     for note in log.notes().filter(|it| is_exact && it.stream == "removals") {
-        // A repair replaces a lost note whose effect it knows with one that names only a partition.
+        // If a repair knows the effect of a lost note, it writes a replacement that contains only the partition.
         let is_blank = matches!(&*note.name, b"restored" | b"erased") && note.payload.len() == 1;
         match is_blank {
             true => removals.add_blank(log.bucket, note.id),

@@ -22,7 +22,7 @@ use super::{database, verify};
 use crate::history::Seen;
 use crate::violation::{Checked, Violation};
 
-/// One repair may uncover corruption that an index file or a checkpoint has hidden, but never this often.
+/// The maximum number of repair rounds. A repair may uncover corruption that an index file or a checkpoint has hidden.
 const MAX_REPAIRS: usize = 12;
 
 /// An operator who repairs one bucket, and the losses that were accepted so far.
@@ -43,7 +43,7 @@ impl Operator {
         Self { bucket, sizes, cuts_tail, ..Self::default() }
     }
 
-    /// Repeats `sierradb repair` until it finds nothing. Returns whether it did.
+    /// Repeats `sierradb repair` until it finds no corruption. Returns false if the rounds run out first.
     pub(super) async fn repair(&mut self, io: &Io) -> Result<bool, RepairError> {
         finish_repair(io, dir(), self.bucket).await?;
         for _ in 0..MAX_REPAIRS {

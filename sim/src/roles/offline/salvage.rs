@@ -22,7 +22,7 @@ pub(super) struct Victim {
 
 /// The intact directories, by which a recovery is judged.
 pub(super) struct Model {
-    /// By directory and bucket.
+    /// The replicas, indexed by directory and then by bucket.
     pub(super) replicas: Vec<Vec<Option<Replica>>>,
     pub(super) victim: Option<Victim>,
 }

@@ -10,7 +10,7 @@ use crate::oracle::notes;
 use crate::violation::{Checked, Violation, require};
 use crate::workload::stage::{now_ms, sleep_ms};
 
-/// Enough to notice a dead link, elect leaders and read.
+/// The time allowed to detect a dead link, elect leaders and serve a read.
 const SERVED_WITHIN_MS: u64 = 15_000;
 
 /// The pause between two polls. Three of them are longer than a leader's lease.
@@ -38,7 +38,8 @@ async fn insist(
     Ok(false)
 }
 
-/// Whether the table may have a node that is down for good, which the first ordered read would need.
+/// Returns whether ordered reads may be impossible to enable, because that needs all nodes and one may be down for
+/// good.
 fn cannot_enable(reader: &Reader<'_>) -> bool {
     !reader.is_enabled() && reader.seat.fleet().has_changed()
 }

@@ -27,11 +27,11 @@ pub(super) struct Reader<'a> {
     replayed: (usize, Cursor),
 }
 
-/// What the model knew when a request was sent.
+/// The state of the model when a request was sent.
 struct Sent {
     /// The number of events that clients had seen in each partition.
     floors: Vec<u64>,
-    /// Since when the servers had been free of faults, if a request had to succeed.
+    /// The start of the fault-free period, or `None` if a fault could excuse an error.
     calm_since_ms: Option<u64>,
     /// Whether the node could know that all nodes have enabled the feature.
     is_enabled: bool,
@@ -51,7 +51,7 @@ impl<'a> Reader<'a> {
         self.link = None;
     }
 
-    /// Connects to a machine, unless it has a connection to it. Returns whether it has one now.
+    /// Connects to a machine unless already connected to it. Returns whether the reader is connected.
     pub(super) async fn connect(&mut self, machine: usize) -> bool {
         if !self.link.as_ref().is_some_and(|it| it.is_open() && it.machine == machine) {
             let host = &self.seat.fleet().machine(machine).host;
@@ -108,7 +108,7 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    /// Since when the servers have been free of faults, if every request must succeed now.
+    /// Returns the start of the current fault-free period, or `None` if a fault could excuse an error.
     pub(super) fn calm_since_ms(&self) -> Option<u64> {
         let (seat, fleet) = (self.seat, self.seat.fleet());
         let is_slow = seat.spec().settings.latency_max_ms > 50 && !seat.stage.is_quiet();

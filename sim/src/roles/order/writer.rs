@@ -1,6 +1,6 @@
-//! Appends chains of causes and effects: an append must come after everything that its node has acknowledged or shown.
+//! Checks causal order: an append must be ordered after every event that its node has acknowledged or returned.
 //!
-//! A node of a cluster knows that for as long as it runs. A single server also knows it after a restart.
+//! A cluster node guarantees this until it restarts. A single server also guarantees it across restarts.
 
 use sierradb_io::Prng;
 use sierradb_protocol::Value;
@@ -76,7 +76,8 @@ impl<'a> Writer<'a> {
         Some(link)
     }
 
-    /// Lets the node show the newest event of a partition. Other clients judge the errors of this command.
+    /// Reads the newest event of a partition, which later appends must follow. Other clients check the errors of this
+    /// command.
     async fn read_newest(&mut self, link: &mut Link, draw: &mut Prng) -> Checked {
         let world = &self.seat.stage.world;
         let partition = draw.below(world.partitions.into());

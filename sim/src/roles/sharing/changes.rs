@@ -14,7 +14,7 @@ use crate::workload::stage::now_ms;
 const PATIENCE_MS: u64 = 3_000;
 const CALM_PATIENCE_MS: u64 = 12_000;
 
-/// What a change does.
+/// The kind of a change to a user.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
     Grant,
@@ -22,7 +22,7 @@ pub(super) enum Kind {
     Delete,
 }
 
-/// How a request has ended.
+/// The outcome of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Ending {
     Acknowledged,
@@ -30,7 +30,7 @@ pub(super) enum Ending {
     Unknown,
 }
 
-/// The server that runs on a machine now.
+/// Identifies the server process that currently runs on a machine.
 pub(super) fn via(seat: &Seat, machine: usize) -> Via {
     let own = seat.fleet().machine(machine);
     Via { machine, disk: own.disk_changes.get(), boot: own.host.boots() }

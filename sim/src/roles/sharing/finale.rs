@@ -15,7 +15,7 @@ use crate::roles::reply::info_value;
 use crate::violation::{Checked, Violation, require};
 use crate::workload::stage::{now_ms, sleep_ms};
 
-/// Every node reads the log, and a single-node server writes to it, once a second.
+/// The time allowed for all nodes to agree. Each synchronises its users with the log once a second.
 const AGREE_MS: u64 = 2_500;
 
 /// A user that logs in on all members and is then deleted.
@@ -167,7 +167,7 @@ fn check_locals(seat: &Seat, upgrade: &Upgrade, lines: &[String]) -> Checked {
 /// Restarts a server of an open database without its users file. Its first reply must show the users of the log.
 async fn lose_file(seat: &Seat, machine: usize) -> Checked {
     let (_turn, own) = (seat.fleet().turn().await, seat.fleet().machine(machine));
-    // A closed server refuses to start without its file, and a stopped node must not be replaced.
+    // A server that requires a login refuses to start without its users file, and a stopped node must not be replaced.
     if seat.stage.login.is_some() || seat.replaces_soon() {
         return Ok(());
     }

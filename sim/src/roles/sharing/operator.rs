@@ -37,11 +37,11 @@ pub(in crate::roles) struct Successor {
     machine: usize,
     /// Whether its log has users.
     pub(in crate::roles) has_users: bool,
-    /// Its own users, if they are to be shared.
+    /// The node's local users, if they still need `ACL SHARE`.
     unshared: Option<View>,
 }
 
-/// Begins the model of a database that shares its users by itself.
+/// Initialises the model for a new database, which shares its users automatically.
 pub(super) fn begin(seat: &Seat) {
     if seat.spec().settings.is_new_database {
         seat.stage.sharing.borrow_mut().begin(&View::default(), 0);

@@ -13,7 +13,7 @@ use crate::roles::{Seat, words};
 use crate::violation::{Checked, Violation, require};
 use crate::workload::stage::{now_ms, sleep_ms};
 
-/// The time between two looks at a running server.
+/// The interval between two checks of a running server.
 const LOOK_MS: u64 = 700;
 
 /// How often a watcher checks whether its machine has started again.
@@ -28,7 +28,7 @@ const OVERTIME_MS: u64 = 20_000;
 /// A change waits this long for the other nodes, and each node reads the log this often.
 const TICK_MS: u64 = 1_000;
 
-/// Since when the cluster has been healthy, if every request must succeed now.
+/// Returns the start of the current fault-free period, or `None` if a fault could excuse an error.
 pub(super) fn healthy_since_ms(seat: &Seat) -> Option<u64> {
     let is_fast =
         seat.spec().settings.latency_max_ms <= 50 && seat.stage.world.trouble != Trouble::Rot;
@@ -38,7 +38,7 @@ pub(super) fn healthy_since_ms(seat: &Seat) -> Option<u64> {
     }
 }
 
-/// Looks at a machine after each of its starts, and from time to time.
+/// Checks the users of a machine after each of its starts, and periodically.
 pub(super) async fn follow(seat: &Seat, machine: usize) -> Checked {
     let (until_ms, mut seen, mut next_ms) = (seat.spec().settings.faults_ms + OVERTIME_MS, None, 0);
     while !seat.stage.is_quiet() || (seat.fleet().is_changing() && now_ms() < until_ms) {
@@ -100,7 +100,7 @@ pub(super) async fn look(seat: &Seat, machine: usize) -> Result<Option<Vec<Strin
         let is_own = change.via.is_some_and(|it| {
             it == server || (keeps_copy && (it.machine, it.disk) == (machine, server.disk))
         });
-        // A reply that came sooner than the limit has waited for all connected nodes.
+        // A change that was acknowledged before its timeout has reached all connected nodes.
         let is_announced = |since_ms: u64| {
             change.via.is_some()
                 && since_ms + crate::roles::seat::SETTLE_MS <= change.sent_ms

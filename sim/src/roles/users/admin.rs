@@ -217,7 +217,8 @@ impl<'a> Admin<'a> {
         }
     }
 
-    /// The marker must exist exactly if a line restricts `default`. A change that creates or removes it must sync that.
+    /// Checks that `users.required` exists exactly if `default` is restricted, and that its creation or removal is
+    /// durable.
     fn check_marker(&self, number: usize, stored: &Document, had_marker: bool) -> Checked {
         let (host, is_due) =
             (&self.seat.fleet().machine(number).host, self.setup.is_restricted(stored));

@@ -27,7 +27,7 @@ const GHOST: &str = "ghost";
 /// The number of entries that the log keeps.
 const KEPT: usize = 128;
 
-/// Similar denials are grouped for a minute, so they are always grouped during this first part of a run.
+/// The server groups similar denials for a minute, so grouping is certain until this time of a run.
 const GROUPED_MS: u64 = 55_000;
 
 /// Denied requests, with the reason and the object of their entries.

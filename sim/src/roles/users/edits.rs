@@ -87,7 +87,7 @@ fn next_change(draw: &mut Prng) -> Change {
     }
 }
 
-/// What may become of a users file by mistake. `None` stands for a deleted file.
+/// Draws a broken version of a users file. `None` stands for a deleted file.
 pub(super) fn broken(draw: &mut Prng, setup: &Setup, file: Option<&[u8]>) -> Option<Vec<u8>> {
     let mut lines = lines_of(file);
     match draw.below(24) {

@@ -22,7 +22,7 @@ use crate::workload::stage::sleep_ms;
 
 const DRY_RUNS: usize = 12;
 
-/// A node tells the others of a change within a second.
+/// The time allowed for a node to announce a change to its peers, which it does once a second.
 const PUBLISH_MS: u64 = 1_500;
 
 /// Checks `ACL LIST`, `USERS`, `GETUSER`, `WHOAMI` and some `DRYRUN`s.

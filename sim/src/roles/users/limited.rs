@@ -20,9 +20,9 @@ use crate::roles::reply::{field, items, ok, text};
 use crate::roles::{Seat, words};
 use crate::violation::require;
 
-/// The requests that are drawn for one pipeline.
+/// The number of requests that are drawn for one pipeline.
 const PIPELINE: usize = 12;
-/// The requests with filters or conditions that are added to it.
+/// The number of requests with filters or conditions that are added to a pipeline.
 const FILTERED: usize = 3;
 
 /// An event that has been acknowledged or read.

@@ -25,7 +25,8 @@ const FIRST_DELAY_MS: u64 = 50;
 
 const MAX_DELAY_MS: u64 = 2_000;
 
-/// A server resets the delay after a minute without a wrong password, so it has not yet after this time.
+/// A time within which the server certainly keeps its login delay. It resets the delay after a minute without a wrong
+/// password.
 const REMEMBERED_MS: u64 = 50_000;
 
 /// How much longer than another request a right login may take, besides the latency of the network.
@@ -44,7 +45,7 @@ impl<'a> Visitor<'a> {
         Self { seat, failures: BTreeMap::new() }
     }
 
-    /// Logs in a few times on one connection, and asks after each attempt who it is.
+    /// Logs in a few times on one connection, and checks `ACL WHOAMI` after each attempt.
     pub(super) async fn log_in(&mut self, draw: &mut Prng, machine: usize) -> Attempt {
         let stage = &self.seat.stage;
         let boot = stage.fleet.machine(machine).host.boots();

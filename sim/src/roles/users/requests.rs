@@ -114,7 +114,7 @@ pub(super) fn draw_filtered(draw: &mut Prng, user: &User) -> Vec<Bytes> {
     words(draw.pick(&lines).map_or("PING", String::as_str))
 }
 
-/// Whether a request may be sent when it could be allowed.
+/// Returns whether a request has no side effects, so that it is safe to send even if it is permitted.
 pub(super) fn is_harmless(request: &[Bytes]) -> bool {
     name_of(request).is_some_and(|name| {
         let is_read =

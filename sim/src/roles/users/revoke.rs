@@ -21,14 +21,14 @@ use crate::workload::stage::now_ms;
 /// How long an undisturbed server may take to close a connection, besides the latency of the network.
 const CLOSE_MS: u64 = 1_000;
 
-/// The first user may also change itself.
+/// The initial rules of the user. The first set also lets the user change itself.
 const DEFINITIONS: [&str; 3] = [
     "reset on nopass ~* +@all",
     "reset on nopass ~k* %R~idle-* +@all -@admin",
     "reset on nopass %R~* %W~k0-* +@read +@pubsub +@transaction +@fast",
 ];
 
-/// Rules that take a permission away from some of these users, and give one to others or leave them as they are.
+/// Rule changes. Depending on the user's initial rules, each revokes a permission, grants one or has no effect.
 const CHANGES: [&str; 12] = [
     "off",
     "-@read",
@@ -44,16 +44,16 @@ const CHANGES: [&str; 12] = [
     "resetkeys ~k* %R~i*",
 ];
 
-/// What a connection does when its user changes.
+/// The state of a connection at the time when its user changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Activity {
     Idle,
     Subscribed(&'static str),
-    /// It has subscribed, and then logged in as the administrator.
+    /// The connection has subscribed, and then logged in as the administrator.
     Switched,
     Blocked,
     Queued,
-    /// It has sent these requests, after which nothing is open.
+    /// The connection has completed these requests, and is idle again.
     Finished(&'static [&'static str]),
 }
 

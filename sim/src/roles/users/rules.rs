@@ -134,7 +134,7 @@ pub(super) fn increments(draw: &mut Prng) -> Vec<String> {
     rules
 }
 
-/// Any change.
+/// Draws a change of any kind, which may be invalid.
 pub(super) fn change(draw: &mut Prng) -> Change {
     let name = |draw: &mut Prng| match draw.below(16) {
         0 | 1 => "default".to_owned(),

@@ -1,4 +1,4 @@
-//! Draws how the servers of a run are closed, and their first users.
+//! Draws the authentication settings and the initial users of a run.
 
 use sierradb_io::Prng;
 

@@ -79,7 +79,7 @@ impl<'a> Stranger<'a> {
         Ok(())
     }
 
-    /// Goes on while the members change.
+    /// Keeps probing for as long as the membership changes.
     pub(super) async fn finish(&mut self) -> Checked {
         let (mut draw, until_ms) = (Prng::new(self.seat.spec().seed), now_ms() + OVERTIME_MS);
         while self.has_probed && self.seat.fleet().is_changing() && now_ms() < until_ms {

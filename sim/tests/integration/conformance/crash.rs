@@ -1,8 +1,7 @@
-//! A power loss takes no more than the contract allows.
+//! Tests that a simulated power loss discards only unsynced data.
 //!
-//! A model beside the driver keeps, per open file, what was durable at its last sync and every later version of each
-//! byte and length. After a crash each sector must equal one of the versions it had, and what was durable and not
-//! touched since must be there.
+//! A model keeps each file's content at its last sync, and every later version. After a crash, each sector and the
+//! file's length must match one of these versions.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -47,7 +46,7 @@ impl Versions {
         self.0.last().unwrap().clone()
     }
 
-    /// Whether `found` mixes, sector by sector, contents this file had, in a length it had.
+    /// Checks that the length and each sector of `found` come from some version of the file.
     fn explain(&self, found: &[u8]) -> Result<(), String> {
         if !self.0.iter().any(|version| version.len() == found.len()) {
             let lens: Vec<usize> = self.0.iter().map(Vec::len).collect();
@@ -71,7 +70,7 @@ fn path(file: u8) -> PathBuf {
     PathBuf::from(format!("/f{file}"))
 }
 
-/// Applies a change to the content before it.
+/// Applies a change to the model of a file's content.
 fn apply(change: &Change, content: &mut Vec<u8>) {
     match *change {
         Change::Write { offset, len, fill, .. } => {
@@ -116,8 +115,8 @@ async fn perform(file: &dyn File, change: &Change) {
     done.unwrap();
 }
 
-/// Runs the changes, noting before each what it may leave behind. The host never waits inside a write, so a write
-/// is there or not; below that, sectors decide.
+/// Performs the changes, and records each new version beforehand. The host never yields inside a write, so a crash can
+/// tear a write only at sector boundaries.
 async fn live(io: &Io, changes: &[Change], model: &mut BTreeMap<u8, Versions>) {
     let mut files = Vec::new();
     for file in 0..FILES {
@@ -146,7 +145,7 @@ async fn create_files(host: &SimHost) -> BTreeMap<u8, Versions> {
 
 proptest! {
     #[test]
-    fn a_power_loss_takes_only_what_was_not_synced(
+    fn a_power_loss_discards_only_unsynced_data(
         seed: u64,
         lives in vec((vec(change(), 1..40), 1..60_u64), 1..4),
     ) {
@@ -178,7 +177,7 @@ proptest! {
 }
 
 #[test]
-fn a_durable_write_is_all_there_once_it_is_ready() {
+fn a_completed_durable_write_survives_a_power_loss() {
     let kept_of_unready = |seed| {
         let config = SimConfig { sector_bytes: 512, ..SimConfig::swarm(seed) };
         let (tell, told) = std::sync::mpsc::sync_channel(1);
@@ -200,7 +199,7 @@ fn a_durable_write_is_all_there_once_it_is_ready() {
     assert!(kept.contains(&true) && kept.contains(&false), "{kept:?}");
 }
 
-/// Looks at what a power loss would leave when it is told that it is durable.
+/// A write whose `stored` callback asserts that its data would survive a power loss.
 struct Checked(SimHost);
 
 impl DurableWrite for Checked {
@@ -214,7 +213,7 @@ impl DurableWrite for Checked {
 }
 
 #[test]
-fn a_write_is_told_that_it_is_durable_once_it_is() {
+fn the_stored_callback_runs_only_after_the_write_is_durable() {
     let config = SimConfig { sector_bytes: 512, ..SimConfig::default() };
     sim::run_with(1, config, |host| async move {
         let io = host.boot();
@@ -242,7 +241,7 @@ fn name_change() -> impl Strategy<Value = NameChange> {
     ]
 }
 
-/// What each name may lead to after a crash: the mark in its file's first byte, or nothing.
+/// The files that each name may refer to after a crash, identified by their first byte. `None` means no file.
 type NameVersions = BTreeMap<u8, Vec<Option<u8>>>;
 
 fn present(versions: &NameVersions, name: u8) -> Option<u8> {
@@ -289,7 +288,7 @@ async fn rename_and_remove(
 
 proptest! {
     #[test]
-    fn a_power_loss_takes_only_names_that_were_not_synced(
+    fn a_power_loss_discards_only_unsynced_directory_changes(
         seed: u64,
         lives in vec((vec(name_change(), 1..30), 1..60_u64), 1..4),
     ) {
@@ -309,8 +308,7 @@ proptest! {
                     let found = host.durable_image(path(*name));
                     let known = |version: &Option<u8>| match (version, &found) {
                         (None, None) => true,
-                        // Its content was synced after the name was made; a crash may fall in between and leave
-                        // nothing, or the length without the byte.
+                        // A crash between creating the file and syncing its content may leave it empty or zeroed.
                         (Some(mark), Some(bytes)) => {
                             bytes.is_empty() || bytes == &[0] || bytes == &[*mark]
                         }

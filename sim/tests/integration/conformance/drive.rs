@@ -1,4 +1,4 @@
-//! Runs operations on one disk and writes down every answer.
+//! Runs operations on a disk and records their results.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -10,17 +10,17 @@ use sierradb_io::{
 
 use crate::conformance::ops::{Op, SLOTS};
 
-/// What one operation answered.
+/// The result of one operation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Outcome {
-    /// The slot is empty.
+    /// The operation's slot has no open file.
     Skipped,
     Done,
     Len(u64),
     Bytes(Vec<u8>),
     Entries(Vec<Entry>),
     Failed(Failure),
-    /// At the end: every directory with its entries, every file with its bytes.
+    /// The final contents of all directories and files.
     Tree(Vec<(PathBuf, Option<Vec<u8>>)>),
 }
 
@@ -40,7 +40,7 @@ struct Driver<'a> {
     locks: Vec<Option<DirLock>>,
 }
 
-/// Runs all of `ops` below `root` and looks at everything at the end.
+/// Runs `ops` below `root`. Returns their results, followed by the final directory tree.
 pub(crate) async fn drive(disk: &dyn Disk, root: &Path, ops: &[Op]) -> Vec<Outcome> {
     let empty = || (0..SLOTS).map(|_| None).collect();
     let locks = (0..SLOTS).map(|_| None).collect();
@@ -110,7 +110,7 @@ async fn on_file(file: &dyn File, op: &Op) -> Result<Outcome, DiskError> {
         Op::TryRead { offset, len, .. } => {
             let mut buf = vec![0; *len];
             return match file.try_read_at(&mut buf, *offset)? {
-                None => read(file, *offset, *len).await, // how often it waits is its own affair
+                None => read(file, *offset, *len).await, // a disk may decline any non-blocking read
                 Some(count) => Ok(Outcome::Bytes(buf[..count].to_vec())),
             };
         }
@@ -131,7 +131,7 @@ async fn on_file(file: &dyn File, op: &Op) -> Result<Outcome, DiskError> {
     Ok(Outcome::Done)
 }
 
-/// Buffers that differ in every byte from their neighbours.
+/// Returns buffers of these sizes, filled so that adjacent bytes differ.
 pub(crate) fn pieces(sizes: &[usize], fill: u8) -> Vec<Bytes> {
     let mut next = fill;
     let mut piece = |size: usize| {
@@ -152,7 +152,7 @@ async fn read(file: &dyn File, offset: u64, len: usize) -> Result<Outcome, DiskE
     Ok(Outcome::Bytes(bytes.to_vec()))
 }
 
-/// Everything below `root`, directories without content.
+/// Returns all paths below `root` with their contents, which are `None` for directories.
 pub(crate) async fn tree(disk: &dyn Disk, root: &Path) -> Vec<(PathBuf, Option<Vec<u8>>)> {
     let mut found = Vec::new();
     let mut open = vec![PathBuf::new()];

@@ -1,4 +1,4 @@
-//! Links on simulated sockets keep the contract that those on real ones keep.
+//! Runs the contract test for cluster links over simulated sockets.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use sierradb_net::{LinkOptions, LinkPort, Links};
 use sim::net::WorldNet;
 
 const NODES: u32 = 3;
-/// Of the first lives of all; second ones listen on the next.
+/// The base port. Each restart of a node listens one port higher.
 const PORT: u16 = 9_190;
 
 #[test]

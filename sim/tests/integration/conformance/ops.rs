@@ -1,4 +1,4 @@
-//! Operations of both worlds as data.
+//! Generates disk operations to run on both the real and the simulated disk.
 
 use std::path::{Path, PathBuf};
 
@@ -9,7 +9,7 @@ use sierradb_io::{OpenMode, OpenOptions};
 /// How many files and locks are held at a time.
 pub(crate) const SLOTS: usize = 4;
 
-/// A name: one of two directories, and perhaps one of four names in it.
+/// The path of one of two directories, or of one of four entries in it.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Place {
     pub(crate) dir: u8,
@@ -89,7 +89,7 @@ fn zero_len() -> impl Strategy<Value = u64> {
     prop_oneof![20 => 0..9_000_u64, 1 => Just((1 << 20) + 1)]
 }
 
-// Syncs are rare: on a healthy machine nobody sees them, and a real one takes milliseconds.
+// Syncs are rare, because they have no visible effect without a crash, and a real one takes milliseconds.
 fn on_a_file() -> impl Strategy<Value = Op> {
     prop_oneof![
         20 => (slot(), position(), size()).prop_map(|(slot, offset, len)| Op::Read { slot, offset, len }),
@@ -104,7 +104,7 @@ fn on_a_file() -> impl Strategy<Value = Op> {
         10 => (slot(), position(), zero_len()).prop_map(|(slot, offset, len)| Op::Zero { slot, offset, len }),
         10 => (slot(), position()).prop_map(|(slot, len)| Op::SetLen { slot, len }),
         5 => slot().prop_map(|slot| Op::Len { slot }),
-        // Shrink, then grow over the old place.
+        // Truncate often, so that later writes extend the file over discarded data.
         5 => (slot(), 0..4_000_u64).prop_map(|(slot, len)| Op::SetLen { slot, len }),
     ]
 }
@@ -125,7 +125,7 @@ fn on_names() -> impl Strategy<Value = Op> {
     ]
 }
 
-/// 1 to 200 operations; most lists begin with both directories.
+/// Generates up to 200 operations. Most lists begin by creating both directories.
 pub(crate) fn op_list() -> impl Strategy<Value = Vec<Op>> {
     let some = vec(prop_oneof![3 => on_a_file(), 2 => on_names()], 1..198);
     (prop::bool::weighted(0.9), some).prop_map(|(with_dirs, mut ops)| {

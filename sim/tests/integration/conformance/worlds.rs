@@ -1,4 +1,4 @@
-//! Both worlds, one list.
+//! Runs the same operations on the real and the simulated disk, and compares the results.
 
 use std::path::Path;
 
@@ -27,7 +27,7 @@ fn simulated(seed: u64, ops: &[Op]) -> Vec<Outcome> {
 
 proptest! {
     #[test]
-    fn both_disks_answer_alike(seed: u64, ops in op_list()) {
+    fn real_and_simulated_disks_give_the_same_results(seed: u64, ops in op_list()) {
         let (machine, simulation) = (on_the_machine(&ops), simulated(seed, &ops));
         for (place, (machine, simulation)) in machine.iter().zip(&simulation).enumerate() {
             prop_assert_eq!(

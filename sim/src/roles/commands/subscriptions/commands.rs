@@ -83,7 +83,7 @@ impl Client<'_> {
         Ok(())
     }
 
-    /// `received` is the number of events that had arrived when the request was sent.
+    /// Checks the reply to `EACK`. `received` is the number of events that had arrived when the request was sent.
     pub(in crate::roles::commands) fn judge_ack(
         &mut self,
         ack: EAck,
@@ -312,7 +312,7 @@ impl Client<'_> {
     }
 }
 
-/// A pattern follows all partitions.
+/// Parses a pattern, which is modelled as a channel over all partitions.
 fn pattern(name: &Bytes) -> Result<(Form, Channel), Refusal> {
     let Pattern { name, glob, from_start } = Pattern::from_word(name.clone())?;
     let all = Channel {

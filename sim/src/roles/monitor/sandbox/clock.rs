@@ -16,7 +16,7 @@ pub(super) const SECOND: u64 = 1_000_000;
 pub(super) struct ManualClock {
     now_us: AtomicU64,
     wall_us: AtomicU64,
-    /// The latest wall time before a step.
+    /// The highest wall time before any jump of the wall clock.
     before_step_us: AtomicU64,
     moved: Notify,
 }

@@ -117,7 +117,7 @@ impl Sandbox {
         }
     }
 
-    /// The same, switched to RESP3.
+    /// Picks a connection as `any_connection` does, and switches it to RESP3.
     pub(super) async fn resp3_connection(&mut self, draw: &mut Prng) -> Result<u64, Violation> {
         let id = self.any_connection(draw).await?;
         self.ask(id, "HELLO 3").await?;

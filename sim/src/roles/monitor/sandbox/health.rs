@@ -1,5 +1,5 @@
-//! Checks that the HTTP port, `ping` and `cluster` report a full or failed disk exactly while there is one, and what
-//! appends are told if the disk stalls.
+//! Checks that the HTTP port, `ping` and `cluster` report a full or failed disk for exactly as long as the fault lasts,
+//! and that appends get the right errors if the disk stalls.
 
 use std::time::Duration;
 

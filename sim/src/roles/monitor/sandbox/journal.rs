@@ -12,12 +12,12 @@ use crate::violation::{Checked, Violation};
 /// The server writes the lines of its journal within this time.
 const WRITE_DELAY_US: u64 = 10 * MILLI;
 
-/// What the request log must contain.
+/// The expected contents of the request log.
 #[derive(Debug, Default)]
 pub(super) struct RequestLog {
-    /// The lines that it must have got since the last check.
+    /// The lines that must have been added since the last check.
     pub(super) expected: Vec<Json>,
-    /// Its last line at that check.
+    /// The last line of the log at the last check.
     last: Option<String>,
 }
 
@@ -69,7 +69,8 @@ impl Sandbox {
         self.advance(WRITE_DELAY_US).await
     }
 
-    /// The lines of a ring, oldest first. Its halves must have consecutive numbers and stay within their size.
+    /// Returns the lines of a ring log, oldest first. Its two files must have consecutive numbers and stay within their
+    /// size.
     fn ring(&self, name: &str) -> Result<Vec<String>, Violation> {
         let mut halves = Vec::new();
         for half in [0, 1] {

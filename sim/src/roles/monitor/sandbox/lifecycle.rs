@@ -262,7 +262,7 @@ impl Sandbox {
             // The in-memory network resolves every name to the loopback address.
             self.io = self.io.clone().with_net(Arc::new(crate::net::WorldNet::new(0, 0)));
         }
-        // It has its own clock, because it waits some time for the lock.
+        // The second server gets its own clock, because it waits some time for the directory lock.
         let error =
             self.try_start(&sources, Arc::new(ManualClock::new())).await?.err().unwrap_or_default();
         ensure(error.starts_with(&expected), "startup-error", || {

@@ -55,7 +55,8 @@ impl Sandbox {
         Ok(())
     }
 
-    /// Lets the pause pass that follows a read of `bytes`.
+    /// Advances the clock through the scrub's pause after a read of `bytes`, and checks that the pause does not end
+    /// early.
     async fn follow_read(&mut self, bytes: u64, at: usize, is_hurried: bool) -> Checked {
         self.process.scrub_bytes += bytes;
         self.advance(bytes * SECOND / self.setup.number("scrub.bytes_per_second") - 1).await?;
