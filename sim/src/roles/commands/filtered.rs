@@ -11,7 +11,7 @@ use crate::oracle::filter::{Span, Wanted};
 use crate::violation::{Checked, Violation};
 
 /// A reply, with the limits of its request.
-struct Found {
+struct FilteredReply {
     events: Vec<Seen>,
     next: Vec<u64>,
     has_more: bool,
@@ -46,7 +46,7 @@ impl Client<'_> {
         let has_more = reply.read("has_more", Value::boolean)?;
         let (next, ahead) = reply.pulled(&starts, field, Some(has_more))?;
         self.check_ahead(&starts, &ahead, &bounds)?;
-        let found = Found {
+        let found = FilteredReply {
             events,
             next,
             has_more,
@@ -75,7 +75,7 @@ impl Client<'_> {
         };
         let (events, field) = reply.matches(self.world, &wanted)?;
         let (Cursor { next, .. }, has_more) = self.read_page(reply, |_, _| ("events", field))?;
-        let found = Found {
+        let found = FilteredReply {
             events,
             next,
             has_more,
@@ -95,9 +95,9 @@ impl Client<'_> {
         &self,
         wanted: &Wanted,
         (starts, bounds): (&Starts, &Bounds),
-        found: &Found,
+        found: &FilteredReply,
     ) -> Result<Vec<Span>, Violation> {
-        let Found { events, next, has_more, count, .. } = found;
+        let FilteredReply { events, next, has_more, count, .. } = found;
         let size = |it: &Seen| {
             data_bytes(it) - if wanted.filter.omits_payload { it.payload.len() as u64 } else { 0 }
         };
@@ -140,7 +140,7 @@ impl Client<'_> {
     }
 }
 
-impl Found {
+impl FilteredReply {
     /// Returns whether a blocking read may give this reply only after its timeout.
     fn must_wait(&self) -> bool {
         self.events.is_empty() && self.count > 0

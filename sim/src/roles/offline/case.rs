@@ -2,7 +2,7 @@
 //! where startup must stop, and what a repair can save.
 
 use super::directory::{Directory, PAGE, narrow, number, segment_file, span, used_len, wide};
-use super::formats::{Checkpoint, FRAME_HEADER, Frame, Log, State, recorded_end};
+use super::formats::{Checkpoint, FRAME_HEADER, Frame, Log, StateSlot, recorded_end};
 
 /// A repair corrects one flipped bit in a body up to this length.
 const MAX_CORRECTED_BYTES: u64 = 4_096;
@@ -183,7 +183,7 @@ impl<'a> Case<'a> {
     }
 
     fn durable_index(&self) -> u64 {
-        State::read(self.copy, self.log.bucket).map_or(1, |state| state.durable_index)
+        StateSlot::read(self.copy, self.log.bucket).map_or(1, |state| state.durable_index)
     }
 
     /// Whether the state file says that the whole log was durable.

@@ -5,7 +5,7 @@ use super::bench::Bench;
 use super::case::Case;
 use super::corrupt::corrupt;
 use super::directory::Directory;
-use super::formats::{Log, Sizes, State, has_removals};
+use super::formats::{Log, Sizes, StateSlot, has_removals};
 use super::node::{Node, Record};
 use super::{
     database, export, foreign, forge, index_pages, manifest, mistakes, preview, refusals, removed,
@@ -31,7 +31,8 @@ pub(super) async fn run(
     {
         first.inspect(bench).await?;
         let sizes = Sizes::of(&first.directory);
-        let is_alone = |it| State::read(&first.directory, it).is_some_and(|state| state.is_alone());
+        let is_alone =
+            |it| StateSlot::read(&first.directory, it).is_some_and(|state| state.is_alone());
         if Record::read(&first.directory).is_some_and(|record| !record.is_marked) {
             mistakes::drill(bench, first, older).await?;
             let corrupts = bench.draw.chance(1, 2);

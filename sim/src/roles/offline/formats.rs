@@ -149,7 +149,7 @@ pub(super) fn recorded_end(directory: &Directory, bucket: u16) -> Option<(u64, u
 
 /// The newer valid slot of a state file.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct State {
+pub(super) struct StateSlot {
     /// The replica has lost its votes, or is being repaired.
     pub(super) is_suspended: bool,
     pub(super) durable_index: u64,
@@ -162,7 +162,7 @@ pub(super) struct State {
     pub(super) has_learners: bool,
 }
 
-impl State {
+impl StateSlot {
     pub(super) fn read(directory: &Directory, bucket: u16) -> Option<Self> {
         let slots = slots(directory, bucket).filter(|slot| is_valid_slot(slot));
         let slot = slots.max_by_key(|slot| number(slot, 16, 8))?;

@@ -11,7 +11,7 @@ use super::check::{ensure, fails, same, succeeds};
 use super::corrupt::corrupt_at;
 use super::database;
 use super::directory::{Directory, bucket_file, segment_file, wide};
-use super::formats::{Log, Sizes, State, flip, forge_header, manifest_value};
+use super::formats::{Log, Sizes, StateSlot, flip, forge_header, manifest_value};
 use crate::roles::files::decode;
 use crate::violation::Checked;
 
@@ -85,7 +85,7 @@ fn expected_plan(original: &Directory, copy: &Directory, logs: &[Log]) -> Manife
         hash_seed: manifest_value(original, "hash_seed").filter(|_| logs.iter().any(has_seed)),
         incarnation: logs
             .iter()
-            .find_map(|it| State::read(copy, it.bucket))
+            .find_map(|it| StateSlot::read(copy, it.bucket))
             .map(|it| it.incarnation),
     }
 }

@@ -9,7 +9,7 @@ use uuid::Uuid;
 use super::bench::{Bench, dir};
 use super::check::{ensure, fails, same, same_items};
 use super::directory::{Directory, PAGE, bucket_file, segment_file, used_len};
-use super::formats::{Checkpoint, Log, Sizes, State, recorded_end};
+use super::formats::{Checkpoint, Log, Sizes, StateSlot, recorded_end};
 use super::{database, export, verify};
 use crate::oracle::removals::REMOVABLE;
 use crate::violation::{Checked, Violation};
@@ -25,7 +25,7 @@ pub(super) struct Node {
 /// The log of a bucket in a directory.
 pub(super) struct Replica {
     pub(super) log: Log,
-    pub(super) state: Option<State>,
+    pub(super) state: Option<StateSlot>,
     /// The directory proves that the entries up to this one are committed.
     pub(super) committed: u64,
 }
@@ -67,7 +67,7 @@ impl Replica {
         if is_leaving || !names().any(|name| name == "state" || name.ends_with(".seg")) {
             return None;
         }
-        let (log, state) = (Log::read(directory, bucket), State::read(directory, bucket));
+        let (log, state) = (Log::read(directory, bucket), StateSlot::read(directory, bucket));
         let indexed = (1..=log.last_segment()).filter_map(|segment| {
             let successor = directory.bytes(&segment_file(bucket, segment + 1, "seg"));
             if directory.has(&segment_file(bucket, segment, "idx"))
@@ -183,7 +183,7 @@ impl Node {
 }
 
 /// Checks that a repair refuses a bucket with other voters, and finds an intact bucket with one voter sound.
-async fn check_voters(bench: &Bench, bucket: u16, state: &State) -> Checked {
+async fn check_voters(bench: &Bench, bucket: u16, state: &StateSlot) -> Checked {
     let is_sole = is_sole_voter(&bench.io, dir(), bucket).await;
     ensure!(
         matches!(is_sole, Ok(it) if it == state.is_sole_voter()),

@@ -11,12 +11,12 @@ pub(crate) const SLOTS: usize = 4;
 
 /// The path of one of two directories, or of one of four entries in it.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Place {
+pub(crate) struct TestPath {
     pub(crate) dir: u8,
     pub(crate) name: Option<u8>,
 }
 
-impl Place {
+impl TestPath {
     pub(crate) fn path(self, root: &Path) -> PathBuf {
         let dir = root.join(format!("d{}", self.dir));
         match self.name {
@@ -28,7 +28,7 @@ impl Place {
 
 #[derive(Debug, Clone)]
 pub(crate) enum Op {
-    Open { slot: usize, place: Place, options: OpenOptions },
+    Open { slot: usize, place: TestPath, options: OpenOptions },
     Close { slot: usize },
     Read { slot: usize, offset: u64, len: usize },
     TryRead { slot: usize, offset: u64, len: usize },
@@ -39,28 +39,28 @@ pub(crate) enum Op {
     Zero { slot: usize, offset: u64, len: u64 },
     SetLen { slot: usize, len: u64 },
     Len { slot: usize },
-    Rename { from: Place, to: Place },
-    Remove { place: Place },
-    CreateDir { place: Place },
-    SyncDir { place: Place },
-    List { place: Place },
-    Lock { slot: usize, place: Place },
+    Rename { from: TestPath, to: TestPath },
+    Remove { place: TestPath },
+    CreateDir { place: TestPath },
+    SyncDir { place: TestPath },
+    List { place: TestPath },
+    Lock { slot: usize, place: TestPath },
     Unlock { slot: usize },
-    Space { place: Place },
+    Space { place: TestPath },
 }
 
 fn slot() -> impl Strategy<Value = usize> {
     0..SLOTS
 }
 
-fn place() -> impl Strategy<Value = Place> {
+fn place() -> impl Strategy<Value = TestPath> {
     let name = prop_oneof![9 => (0..4_u8).prop_map(Some), 1 => Just(None)];
-    (0..2_u8, name).prop_map(|(dir, name)| Place { dir, name })
+    (0..2_u8, name).prop_map(|(dir, name)| TestPath { dir, name })
 }
 
-fn dir() -> impl Strategy<Value = Place> {
+fn dir() -> impl Strategy<Value = TestPath> {
     let name = prop_oneof![1 => (0..4_u8).prop_map(Some), 5 => Just(None)];
-    (0..2_u8, name).prop_map(|(dir, name)| Place { dir, name })
+    (0..2_u8, name).prop_map(|(dir, name)| TestPath { dir, name })
 }
 
 /// Byte positions, half of them near the edge of a sector or page.
@@ -131,7 +131,7 @@ pub(crate) fn op_list() -> impl Strategy<Value = Vec<Op>> {
     (prop::bool::weighted(0.9), some).prop_map(|(with_dirs, mut ops)| {
         if with_dirs {
             for dir in 0..2 {
-                ops.insert(0, Op::CreateDir { place: Place { dir, name: None } });
+                ops.insert(0, Op::CreateDir { place: TestPath { dir, name: None } });
             }
         }
         ops
