@@ -1,18 +1,16 @@
 //! Runs the guide's programs that load a stream, and compares the events that they load with those that were appended.
 //!
-//! The source comes from the page. The check changes only its port, and adds a loop at the end that prints each event.
+//! The check changes only a program's port, and adds a loop at the end that prints each event.
 
 use super::host::Host;
 use super::install::install;
 use super::list::Kit;
-use super::page::SHOWN_PORT;
-use super::programs::blocks;
+use super::programs::source;
 use super::run::Kits;
 use crate::error::Failure;
 use crate::shell;
 use std::path::Path;
 
-const GUIDE: &str = "sierradb/docs/guide/event-sourcing.md";
 /// The stream lengths to test, in rising order. A page holds 100 events.
 const LENGTHS: [u64; 5] = [0, 1, 100, 101, 250];
 /// The version of the one event that is not a payment. Its payload is not valid UTF-8.
@@ -21,15 +19,14 @@ const BINARY_VERSION: u64 = 200;
 const TIMEOUT: &str = "30s";
 
 /// A program of the guide.
-struct Loader {
-    file: &'static str,
+pub(super) struct Loader {
+    pub(super) file: &'static str,
     kit: Kit,
     /// Code that prints the version, name and hexadecimal payload of each event that `load` yields.
     print_events: &'static str,
 }
 
-/// The programs in the order of the page.
-const LOADERS: [Loader; 2] = [
+pub(super) const LOADERS: [Loader; 2] = [
     Loader {
         file: "load.py",
         kit: Kit::Python,
@@ -54,19 +51,10 @@ pub(super) fn check(
     host: &Host,
     is_wanted: impl Fn(&str) -> bool,
 ) -> Result<(), Failure> {
-    let guide = root.join(GUIDE);
-    let text = std::fs::read_to_string(&guide).map_err(Failure::file(&guide))?;
-    let shown = blocks(&text);
-    let found: Vec<&str> = shown.iter().map(|block| block.file).collect();
-    let tested: Vec<&str> = LOADERS.iter().map(|loader| loader.file).collect();
-    if found != tested {
-        let what = format!("the page has the programs {found:?}, but the test runs {tested:?}");
-        return Err(Failure::Output { command: GUIDE.to_owned(), what });
-    }
     let is_required = std::env::var("SIERRADB_TEST_CLIENTS").is_ok_and(|value| value == "required");
-    for (loader, block) in LOADERS.iter().zip(&shown).filter(|(loader, _)| is_wanted(loader.file)) {
+    for loader in LOADERS.iter().filter(|loader| is_wanted(loader.file)) {
         match kits.entry(loader.kit).or_insert_with(|| install(root, work, loader.kit)) {
-            Ok(kit) => check_loader(loader, block.source, kit, host)?,
+            Ok(kit) => check_loader(root, loader, kit, host)?,
             Err(why) if loader.kit == Kit::Node && !is_required => {
                 println!("{}: not tried, {why}", loader.file);
             }
@@ -79,9 +67,9 @@ pub(super) fn check(
 }
 
 /// Grows a stream that is named after the program, and runs the program at each of [`LENGTHS`].
-fn check_loader(loader: &Loader, source: &str, kit: &Path, host: &Host) -> Result<(), Failure> {
+fn check_loader(root: &Path, loader: &Loader, kit: &Path, host: &Host) -> Result<(), Failure> {
     let (file, stream) = (kit.join(loader.file), loader.file);
-    let source = source.replace(SHOWN_PORT, &host.port.to_string());
+    let source = source(root, loader.kit, loader.file, host.port)?;
     let source = format!("{source}\n{}\n", loader.print_events);
     std::fs::write(&file, source).map_err(Failure::file(&file))?;
     let interpreter = if loader.kit == Kit::Python { "bin/python" } else { "node" };

@@ -1,18 +1,15 @@
-//! Runs the example programs from the clients page, unmodified.
+//! Runs the example programs that the clients page lists.
 
 use super::host::Host;
 use super::install::install;
 use super::list::Kit;
-use super::programs::{EXAMPLES, PROGRAMS, Program, shown, source};
-use super::report::{PAGE, Row};
+use super::programs::{PROGRAMS, Program, source};
+use super::report::Row;
 use super::run::Kits;
 use super::running::Running;
 use super::{trial, version};
 use crate::error::Failure;
 use std::path::Path;
-
-/// The port that the page shows.
-pub(super) const SHOWN_PORT: &str = "9090";
 
 /// Tests each program that `is_wanted` selects, and returns one result row per program.
 pub(super) fn try_programs(
@@ -21,19 +18,13 @@ pub(super) fn try_programs(
     binary: &Path,
     is_wanted: impl Fn(&str) -> bool,
 ) -> Result<Vec<Row>, Failure> {
-    let page = root.join(PAGE);
-    let text = std::fs::read_to_string(&page).map_err(Failure::file(&page))?;
-    let shown = shown(&text)?;
     let mut rows = Vec::new();
     let mut running = Vec::new();
     let mut host = Host::start(binary, &work.join("data/programs"))?;
-    let all = || PROGRAMS.iter().chain(EXAMPLES);
-    for program in all().filter(|program| is_wanted(program.file)) {
-        let is_shown = PROGRAMS.iter().any(|shown| shown.file == program.file);
-        let source = if is_shown { source(&shown, program.file)? } else { "" };
+    for program in PROGRAMS.iter().filter(|program| is_wanted(program.file)) {
         let kit = kits.entry(program.kit).or_insert_with(|| install(root, work, program.kit));
         match kit {
-            Ok(kit) => running.push(start(root, program, (source, kit), host.port)?),
+            Ok(kit) => running.push(start(root, program, kit, host.port)?),
             // Node.js is optional. The other dependencies are needed to develop the server anyway.
             Err(missing) if program.kit == Kit::Node => {
                 rows.push(Row::missing(program.file, missing));
@@ -46,7 +37,7 @@ pub(super) fn try_programs(
     }
     let outcome = trial::run(&mut host, running)?;
     for (file, steps) in outcome {
-        let program = all().find(|program| program.file == file);
+        let program = PROGRAMS.iter().find(|program| program.file == file);
         let version = program.map(|program| version_of(root, program, kits)).unwrap_or_default();
         let row = Row { name: file, version, steps, missing: None };
         println!("{}", row.line());
@@ -59,7 +50,7 @@ pub(super) fn try_programs(
 fn start(
     root: &Path,
     program: &'static Program,
-    (source, kit): (&str, &Path),
+    kit: &Path,
     port: u16,
 ) -> Result<Running, Failure> {
     // Node.js looks for packages in the folders above.
@@ -70,33 +61,20 @@ fn start(
     }
     std::fs::create_dir_all(&dir).map_err(Failure::file(&dir))?;
     let file = dir.join(program.file);
-    let text = source.replace(SHOWN_PORT, &port.to_string());
-    std::fs::write(&file, text).map_err(Failure::file(&file))?;
+    if program.kit != Kit::Examples {
+        let text = source(root, program.kit, program.file, port)?;
+        std::fs::write(&file, text).map_err(Failure::file(&file))?;
+    }
     let (kit, file) = (kit.display(), file.display().to_string());
     let command = match program.kit {
         Kit::Python => vec![format!("{kit}/bin/python"), file],
         Kit::Examples => {
-            if !source.is_empty() {
-                demand_example(root, program, source)?;
-            }
             let name = program.file.trim_end_matches(".rs");
             vec![format!("{kit}/{name}"), format!("redis://127.0.0.1:{port}")]
         }
         _ => vec!["node".to_owned(), file],
     };
     Running::start(program, command, dir)
-}
-
-/// Checks that the code on the page, after its first comment line, matches the client example that is actually run.
-fn demand_example(root: &Path, program: &Program, source: &str) -> Result<(), Failure> {
-    let path = root.join("sierradb/client/examples").join(program.file);
-    let example = std::fs::read_to_string(&path).map_err(Failure::file(&path))?;
-    let code = source.split_once('\n').map_or(source, |(_, code)| code).trim();
-    if !code.is_empty() && example.trim().ends_with(code) {
-        return Ok(());
-    }
-    let what = format!("{} does not match {}", program.file, path.display());
-    Err(Failure::Output { command: PAGE.to_owned(), what })
 }
 
 fn version_of(root: &Path, program: &Program, kits: &Kits) -> String {

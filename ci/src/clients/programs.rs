@@ -1,9 +1,10 @@
-//! Lists the example programs of the clients page and the guide, and extracts their source from Markdown.
+//! Lists the example programs of the guide, and reads their source.
 
 use super::list::{Kit, PY_VERSION};
 use crate::error::Failure;
+use std::path::{Path, PathBuf};
 
-/// An example program, identified by the file name in the first line of its code block.
+/// An example program, identified by its file name.
 pub(super) struct Program {
     pub(super) file: &'static str,
     pub(super) kit: Kit,
@@ -54,7 +55,7 @@ const fn follows(program: Program) -> Program {
 const OURS: &[&str] = &["{lock}", "sierradb-client"];
 const NODE_REDIS: &[&str] = &["{node}", "redis"];
 
-/// The programs of the clients page. Every code block must have an entry here, and vice versa.
+/// The programs that are tested under faults.
 pub(super) const PROGRAMS: &[Program] = &[
     pays(program("pay.py", Kit::Python, PY_VERSION)),
     follows(program("balances.py", Kit::Python, PY_VERSION)),
@@ -64,74 +65,39 @@ pub(super) const PROGRAMS: &[Program] = &[
     program("accounts.mjs", Kit::Node, &["{node}", "ioredis"]),
     pays(program("pay.rs", Kit::Examples, OURS)),
     follows(program("balances.rs", Kit::Examples, OURS)),
-];
-
-/// The examples of the guide.
-pub(super) const EXAMPLES: &[Program] = &[
     Program { role: Role::Counts, ..program("projection.rs", Kit::Examples, OURS) },
     Program { role: Role::Answers, ..program("process_manager.rs", Kit::Examples, OURS) },
     Program { role: Role::Decides, ..program("bank_account.rs", Kit::Examples, OURS) },
 ];
 
-/// The file name and source of a program in a Markdown code block.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct Shown<'page> {
-    pub(super) file: &'page str,
-    pub(super) source: &'page str,
+/// Returns the source of a Python or Node.js example, with `port` in place of the default port.
+pub(super) fn source(root: &Path, kit: Kit, file: &str, port: u16) -> Result<String, Failure> {
+    let path = folder(root, kit).join(file);
+    let text = std::fs::read_to_string(&path).map_err(Failure::file(&path))?;
+    Ok(text.replace("9090", &port.to_string()))
 }
 
-/// Returns all Python, JavaScript and Rust code blocks. Each begins with the comment `<file>: <description>`.
-pub(super) fn blocks(page: &str) -> Vec<Shown<'_>> {
-    let blocks = page.split("\n```").skip(1).step_by(2).filter_map(|block| block.split_once('\n'));
-    let programs = blocks.filter(|(language, _)| {
-        ["python", "js", "rust"].iter().any(|known| language.starts_with(known))
-    });
-    programs
-        .map(|(_, source)| {
-            let comment = source.lines().next().unwrap_or_default().trim_start_matches(['#', '/']);
-            let file = comment.split_once(": ").map_or("", |(file, _)| file.trim());
-            Shown { file, source }
-        })
-        .collect()
-}
-
-/// The blocks of the clients page, each of which must be one of [`PROGRAMS`].
-pub(super) fn shown(page: &str) -> Result<Vec<Shown<'_>>, Failure> {
-    let shown = blocks(page);
-    for block in &shown {
-        if !PROGRAMS.iter().any(|program| program.file == block.file) {
-            let line = block.source.lines().next().unwrap_or_default();
-            return Err(unclear(format!("no test runs the example that begins with `{line}`")));
-        }
-    }
-    Ok(shown)
-}
-
-/// Returns the source of the program `file`.
-pub(super) fn source<'page>(shown: &[Shown<'page>], file: &str) -> Result<&'page str, Failure> {
-    let found = shown.iter().find(|shown| shown.file == file).map(|shown| shown.source);
-    found.ok_or_else(|| unclear(format!("{file} does not exist")))
-}
-
-fn unclear(what: String) -> Failure {
-    Failure::Output { command: super::report::PAGE.to_owned(), what }
+fn folder(root: &Path, kit: Kit) -> PathBuf {
+    let language = if kit == Kit::Python { "python" } else { "node" };
+    root.join("sierradb/examples").join(language).join("payments")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::clients::load::LOADERS;
 
     #[test]
-    fn programs_are_found_by_their_first_line() {
-        let page = "a\n```sh\nls\n```\n```python\n# pay.py: pays\npass\n```\nb\n";
-        let found = shown(page).expect("a known program");
-        assert_eq!(found, [Shown { file: "pay.py", source: "# pay.py: pays\npass" }]);
-        assert!(source(&found, "pay.py").is_ok() && source(&found, "pay.mjs").is_err());
-    }
-
-    #[test]
-    fn an_untested_example_is_an_error() {
-        assert!(shown("\n```js\n// other.mjs: does more\n```\n").is_err());
-        assert!(shown("\n```rust,no_run\nfn main() {}\n```\n").is_err());
+    fn every_payment_example_is_tested() {
+        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+        let tested = || PROGRAMS.iter().map(|it| it.file).chain(LOADERS.map(|it| it.file));
+        for kit in [Kit::Python, Kit::Node] {
+            for entry in std::fs::read_dir(folder(&root, kit)).unwrap() {
+                let path = entry.unwrap().path();
+                if path.extension().is_some_and(|it| it == "py" || it == "mjs") {
+                    assert!(tested().any(|file| path.ends_with(file)), "no test runs {path:?}");
+                }
+            }
+        }
     }
 }

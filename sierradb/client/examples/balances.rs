@@ -1,4 +1,4 @@
-//! Maintains the balance of every account in a file. The clients guide shows this code.
+//! Maintains the balance of every account in a file.
 //!
 //! ```text
 //! sierradb --dir ./data &

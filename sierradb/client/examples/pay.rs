@@ -1,5 +1,4 @@
-//! Reads payments from stdin, one `<UUID> <account> <amount>` per line, and appends them. The clients guide shows this
-//! code.
+//! Reads payments from stdin, one `<UUID> <account> <amount>` per line, and appends them.
 //!
 //! ```text
 //! sierradb --dir ./data &

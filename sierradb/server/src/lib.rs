@@ -32,6 +32,5 @@ struct Readme;
 /// Compiles the Rust examples of the user guide as doctests.
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/index.md")]
-#[doc = include_str!("../../docs/guide/clients.md")]
 #[doc = include_str!("../../docs/guide/embedded.md")]
 struct Pages;
