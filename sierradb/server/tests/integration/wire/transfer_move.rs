@@ -14,13 +14,13 @@ use sierradb_protocol::reply::{FoundPage, StreamInfo, StreamPage, read_first_ver
 use crate::wire::harness::{Client, TestServer, get, integer, items, text};
 use crate::wire::transfer::{dump, history, import, tool, try_dump};
 
-const MANUAL: &str = include_str!("../../../../docs/operate/operations.md");
+const MANUAL: &str = include_str!("../../../../docs/operate/export.md");
 
 const NOTICE: &str = "sierradb.erased";
 
 /// The dump that the manual prescribes for a move.
 fn recipe(server: &TestServer) -> String {
-    let (_, section) = MANUAL.split_once("### Move a database").unwrap();
+    let (_, section) = MANUAL.split_once("## Move a database").unwrap();
     let (_, command) = section.split_once("sierradb dump ").unwrap();
     let flags = command.split(' ').take_while(|word| !matches!(*word, "--server" | ">"));
     dump(server, &flags.collect::<Vec<_>>())
