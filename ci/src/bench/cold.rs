@@ -3,6 +3,9 @@
 //! Before each turn, the server is restarted, and then its files are dropped from the page cache. A turn loads one
 //! stream in a hundred, so that no load finds its events in a page that an earlier one has read. Index pages do get
 //! cached during a turn. The first load opens the connection and is not timed.
+//!
+//! What a server reads into its own memory at startup stays there, and the host of a virtual machine may still cache
+//! the disk for both servers.
 
 use super::load::{self, Load, Until};
 use super::options::Setting;

@@ -2,6 +2,9 @@
 //!
 //! Each request registers a user: it starts a new stream with one event. `EWRITE` also has a write id, and checks that no
 //! earlier event has the user's tag. All of these writes have one key, because a condition sees only the events of its key.
+//!
+//! The writes therefore use one partition, while `EAPPEND` uses all. PostgreSQL keeps no global position, and its CPU
+//! time includes starting the connections.
 
 use super::load::{self, Load, Source, Until};
 use super::postgres::{self, Postgres};

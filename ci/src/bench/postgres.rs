@@ -1,4 +1,6 @@
 //! PostgreSQL as an event store: one table with a unique index on stream and version, read and written by `pgbench`.
+//!
+//! When the benchmark runs as root, the user `nobody` must be able to reach PostgreSQL's programs and `target/bench`.
 
 use super::histogram::Histogram;
 use super::process::{End, Process};

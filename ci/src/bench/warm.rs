@@ -1,4 +1,7 @@
 //! Measures the groups whose servers keep running, and keep their caches, from the first round to the last.
+//!
+//! For warm loads, each stream is loaded once beforehand, and the stream cache is large enough to hold them all.
+//! Clients then load random streams of ten scattered events.
 
 use super::cycle::Cycles;
 use super::load::{self, Load, Until};

@@ -1,6 +1,9 @@
 //! Workers drain a backlog through a new group, in SierraDB and in Redis.
 //!
 //! A batch can hold fewer events than `COUNT` allows, so the rate counts that many events as one request.
+//!
+//! The run fails unless each event arrives exactly once. The guarantees differ: Redis syncs every read and
+//! acknowledgement, while SierraDB saves positions every 5 seconds.
 
 use super::worker::{self, Worker};
 use crate::bench::histogram::Histogram;

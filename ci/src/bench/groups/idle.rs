@@ -1,4 +1,7 @@
 //! The cost of groups that no worker is reading: CPU time per append, and disk writes while nothing is appended.
+//!
+//! Each group first delivers one batch, which is acknowledged. Once the positions are saved, the server must write
+//! nothing to disk for 10 seconds.
 
 use super::worker::{self, Worker};
 use crate::bench::load::{self, Load, Until};

@@ -1,5 +1,6 @@
-//! Assigns events to streams while a database is filled. Each set of streams gets a fixed share of the events, whatever
-//! the database size.
+//! Which stream each event of a fill goes to. Every set of streams has the same share of a fill of any size.
+//!
+//! Half of the events go to random streams. The others go to streams of exactly 10 or 100 events, which the loads read.
 
 use crate::bench::streams::mix;
 
