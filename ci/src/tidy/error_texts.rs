@@ -1,7 +1,7 @@
-//! Checks that [`PAGE`] lists every error text that a client can receive, and none that does not exist.
+//! Checks that [`PAGE`] has a table row for every error code, and that every error text on it exists.
 //!
 //! The texts are the literals of `#[error("…")]` in [`SOURCES`]. A placeholder matches any text, so the page may show an
-//! example or `<v>`. If a variant is constructed with `what: "literal"`, the page must show that literal.
+//! example or `<v>`. The page may also cut a text short after a colon, and end it with `: …`.
 
 use super::finding::Finding;
 use super::tokens::Source;
@@ -19,90 +19,36 @@ const SOURCES: [&str; 5] = [
 ];
 /// The file whose string literals are the error codes.
 const CODES: &str = "sierradb/protocol/src/error_code.rs";
-/// The folder that is searched for variants constructed with `what: "literal"`.
-const MAKERS: &str = "sierradb/protocol/src/";
 /// The only section that may list texts from outside [`SOURCES`]: those that the server and the cluster format themselves.
 const OTHER_SOURCES: &str = "## Configuration and cluster administration";
-/// An error text that is never sent, because the connection closes without a reply.
-const SILENT: &str = "received an HTTP request on the client port";
-const WHAT: &str = "{what}";
-
-/// An error text found in the source.
-struct Text {
-    place: String,
-    line: usize,
-    variant: String,
-    /// The format string, with placeholders in braces.
-    format: String,
-}
-
-/// An error text found on the page, without its error code.
-struct Shown<'a> {
-    line: usize,
-    text: &'a str,
-    /// Whether [`SOURCES`] must have this text.
-    must_exist: bool,
-}
 
 pub(crate) fn check(tree: &Tree, findings: &mut Vec<Finding>) {
+    let page = tree.text(PAGE).unwrap_or_default();
     let codes = codes(tree);
-    let shown = shown(tree.text(PAGE).unwrap_or_default(), &codes);
-    let texts = texts(tree);
-    for text in texts.iter().chain(&instances(tree, &texts)) {
-        if !shown.iter().any(|shown| fits(&text.format, shown.text)) {
-            let found = format!("{PAGE} does not list the error text \"{}\"", text.format);
-            findings.push(Finding::new("error-text", &text.place, text.line, found));
-        }
+    for code in codes.iter().filter(|code| !page.contains(&format!("| `{code}` |"))) {
+        let found = format!("the table of error codes lacks {code}");
+        findings.push(Finding::new("error-text", PAGE, 1, found));
     }
-    for shown in shown.iter().filter(|shown| shown.must_exist) {
-        if !texts.iter().any(|text| fits(&text.format, shown.text)) {
-            let found = format!("no code sends the error text \"{}\"", shown.text);
-            findings.push(Finding::new("error-text", PAGE, shown.line, found));
+    let formats = formats(tree);
+    for (line, text) in shown(page, &codes) {
+        if !formats.iter().any(|format| fits(format, text) || fits_start(format, text)) {
+            let found = format!("no code sends the error text \"{text}\"");
+            findings.push(Finding::new("error-text", PAGE, line, found));
         }
     }
 }
 
-/// Collects the literals of all `#[error("…")]` attributes. Skips literals that have only placeholders, because they
-/// forward another error's text.
-fn texts(tree: &Tree) -> Vec<Text> {
-    let mut texts = Vec::new();
-    for (place, source) in tree.sources().filter(|(path, _)| SOURCES.contains(path)) {
+/// Returns the literals of all `#[error("…")]` in [`SOURCES`].
+fn formats(tree: &Tree) -> Vec<String> {
+    let mut formats = Vec::new();
+    for (_, source) in tree.sources().filter(|(path, _)| SOURCES.contains(path)) {
         for index in 0..source.tokens.len() {
-            if !source.reads(index, &["#", "[", "error", "("]) {
-                continue;
+            if source.reads(index, &["#", "[", "error", "("]) {
+                formats.extend(literal(source, index + 4));
             }
-            let variant = source.at(source.close(index + 1) + 1).to_owned();
-            let Some(format) = literal(source, index + 4) else { continue };
-            if format == SILENT || pieces(&format).iter().all(|piece| piece.is_empty()) {
-                continue;
-            }
-            let line = source.line(index);
-            texts.push(Text { place: place.to_owned(), line, variant, format });
         }
     }
-    texts
-}
-
-/// Finds each `Variant { what: "word", … }` outside tests, and returns the variant's text with that word filled in.
-fn instances(tree: &Tree, texts: &[Text]) -> Vec<Text> {
-    let mut instances = Vec::new();
-    for (place, source) in tree.sources().filter(|(path, _)| path.starts_with(MAKERS)) {
-        for index in 0..source.tokens.len() {
-            let in_test = source.tokens.get(index).is_some_and(|token| token.in_test);
-            if in_test || !source.reads(index + 1, &["{", "what", ":"]) {
-                continue;
-            }
-            let Some(word) = literal(source, index + 4) else { continue };
-            let made = texts.iter().filter(|text| text.variant == source.at(index));
-            instances.extend(made.filter(|text| text.format.contains(WHAT)).map(|text| Text {
-                place: place.to_owned(),
-                line: source.line(index),
-                variant: text.variant.clone(),
-                format: text.format.replace(WHAT, &word),
-            }));
-        }
-    }
-    instances
+    formats
 }
 
 /// The string literal at `index`, without its quotes.
@@ -122,8 +68,8 @@ fn codes(tree: &Tree) -> BTreeSet<String> {
     sources.flat_map(|(_, source)| literals(source)).collect()
 }
 
-/// Code spans outside fences that begin like an error reply, `CODE text`.
-fn shown<'a>(document: &'a str, codes: &BTreeSet<String>) -> Vec<Shown<'a>> {
+/// Returns the line number and the text of each code span `CODE text`, except in code blocks and in [`OTHER_SOURCES`].
+fn shown<'a>(document: &'a str, codes: &BTreeSet<String>) -> Vec<(usize, &'a str)> {
     let (mut shown, mut in_fence, mut must_exist) = (Vec::new(), false, true);
     for (number, line) in document.lines().enumerate() {
         if line.starts_with("```") {
@@ -136,17 +82,26 @@ fn shown<'a>(document: &'a str, codes: &BTreeSet<String>) -> Vec<Shown<'a>> {
             let reply = span.strip_prefix('-').unwrap_or(span);
             let reply = reply.strip_suffix("\\r\\n").unwrap_or(reply);
             let Some((code, text)) = reply.split_once(' ') else { continue };
-            if codes.contains(code) {
-                shown.push(Shown { line: number + 1, text, must_exist });
+            if must_exist && codes.contains(code) {
+                shown.push((number + 1, text));
             }
         }
     }
     shown
 }
 
-/// Returns whether the format string `format` can produce `text`.
+/// Whether `text` ends with `: …`, and the part before that is what `format` prints up to one of its colons.
+fn fits_start(format: &str, text: &str) -> bool {
+    let Some(start) = text.strip_suffix(": …") else { return false };
+    format.match_indices(": ").any(|(end, _)| fits(format.split_at(end).0, start))
+}
+
+/// Whether `format` can print `text`. A format of only placeholders forwards another error, and matches nothing.
 fn fits(format: &str, text: &str) -> bool {
     let pieces = pieces(format);
+    if pieces.concat().is_empty() {
+        return false;
+    }
     let [first, middle @ .., last] = pieces.as_slice() else { return format == text };
     let Some(mut rest) = text.strip_prefix(*first).and_then(|rest| rest.strip_suffix(*last)) else {
         return false;
@@ -173,15 +128,12 @@ mod tests {
     use super::*;
 
     const CODE: &str = "enum E { #[error(\"bad {what} {word}: expected a UUID\")] BadId { what: &'static str }, \
-        #[error(\"{rule}\")] Any { rule: String }, #[error(transparent)] Other(F), \
-        #[error(\"received an HTTP request on the client port\")] Http }";
-    const MAKER: &str = "fn a() { x(E::BadId { what: \"event id\", word }); y(E::BadId { what, word }) } \
-        #[cfg(test)] mod tests { fn t() { E::BadId { what: \"other\", word } } }";
+        #[error(\"{rule}\")] Any { rule: String }, #[error(transparent)] Other(F) }";
 
     fn found(document: &str) -> Vec<String> {
         let codes = "fn a() { match b { C::A => \"ERR\", C::B => \"INVALIDARG\" } }";
-        let maker = ("sierradb/protocol/src/command/a.rs", MAKER);
-        let files = [(PAGE, document), (SOURCES[1], CODE), (CODES, codes), maker];
+        let document = format!("{document}\n| `ERR` |\n| `INVALIDARG` |");
+        let files = [(PAGE, document.as_str()), (SOURCES[1], CODE), (CODES, codes)];
         let files = files.map(|(path, text)| (path.to_owned(), text.to_owned()));
         let mut findings = Vec::new();
         check(&Tree::from_files(files), &mut findings);
@@ -189,14 +141,9 @@ mod tests {
     }
 
     #[test]
-    fn documented_text_must_contain_the_literal_passed_as_what() {
-        assert!(found("`INVALIDARG bad event id '<v>': expected a UUID`").is_empty());
-        let without = found("## Errors\n`-ERR bad key 'x': expected a UUID\\r\\n`");
-        assert!(
-            matches!(&*without, [only] if only.contains("\"bad event id {word}")),
-            "{without:?}"
-        );
-        assert_eq!(found("nothing, and `ERR` and `EAPPEND s A`").len(), 2);
+    fn a_text_may_be_cut_short_only_after_a_colon() {
+        assert!(found("`INVALIDARG bad event id '<v>': …`").is_empty());
+        assert_eq!(found("`ERR bad …`, `ERR wrong event id '<v>': …`").len(), 2);
     }
 
     #[test]
@@ -214,7 +161,7 @@ mod tests {
     #[test]
     fn only_placeholders_match_arbitrary_text() {
         assert!(fits("a {x} b {}", "a 'q' b c"));
-        assert!(fits("{x}{}", ""));
+        assert!(!fits("{x}{}", "a"));
         assert!(fits("plain", "plain"));
         assert!(!fits("a {x} b", "a 'q'"));
         assert!(!fits("plain", "plain and more"));

@@ -52,8 +52,8 @@ fn broken_files() -> Vec<(&'static str, &'static str, String)> {
         ),
         (
             "error-text",
-            "sierradb/protocol/src/refusal.rs",
-            "enum Refusal { #[error(\"nobody knows\")] Unlisted }\n".into(),
+            "sierradb/protocol/src/error_code.rs",
+            "const CODE: &str = \"UNLISTED\";\n".into(),
         ),
         ("broken-link", "sierradb/docs/reference/wire.md", "See [there](../nowhere.md).\n".into()),
     ]

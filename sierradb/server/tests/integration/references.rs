@@ -1,13 +1,12 @@
 //! Generates four reference pages from the server's own tables of commands, settings, metrics and flags. A test fails if
-//! its page is out of date. To rewrite the pages, run
-//! `SIERRADB_WRITE_REFERENCES=1 cargo test --workspace --test integration references`.
+//! its page is out of date, or if a page in [`FAMILIES`] lacks the current syntax of a command. To rewrite the generated
+//! pages, run `SIERRADB_WRITE_REFERENCES=1 cargo test --workspace --test integration references`.
 #![expect(
     clippy::disallowed_methods,
     clippy::unwrap_used,
     reason = "it reads and writes documents, and fails by panicking"
 )]
 
-use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::path::PathBuf;
 
@@ -17,22 +16,16 @@ use sierradb_protocol::command::{Spec, syntax};
 use sierradb_server::config::keys::{COMPATIBILITY_KEYS, KEYS, Key, Kind};
 use sierradb_server::flags::Flags;
 
-/// The reply of each command and subcommand. The file describes its own format.
-const REPLIES: &str = include_str!("references_replies.txt");
+/// The hand-written pages that describe the commands, in the order of the index.
+const FAMILIES: [&str; 8] =
+    ["appends", "reads", "subscriptions", "groups", "removal", "connections", "acl", "server"];
 
-/// Command groups and their headings, in the order of the page.
-const GROUPS: [(&str, &str); 7] = [
-    ("event", "Events"),
-    ("transactions", "Transactions"),
-    ("subscription", "Subscriptions"),
-    ("pubsub", "Channels"),
-    ("cluster", "Cluster"),
-    ("connection", "Connections"),
-    ("server", "Server"),
-];
+fn path_of(name: &str) -> PathBuf {
+    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../docs/reference").join(name)
+}
 
 fn is_current(name: &str, text: &str) {
-    let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../docs/reference").join(name);
+    let path = path_of(name);
     if std::env::var_os("SIERRADB_WRITE_REFERENCES").is_some() {
         std::fs::write(&path, text).unwrap();
     }
@@ -47,72 +40,63 @@ fn is_current(name: &str, text: &str) {
 #[test]
 fn the_reference_of_commands_is_current() {
     let mut text = String::from(
-        "# Commands\n\nThis page lists the syntax and the reply of every command. It is generated from the server's command \
-         table, which also provides `COMMAND DOCS` and the hints in `redis-cli`. See [the protocol](wire.md) for exact \
-         behaviour and limits, and [errors](errors.md) for error replies.\n\n\
-         In the syntax, `[ ]` marks optional arguments, `( )` groups arguments, `|` separates alternatives, and `…` means \
-         that the preceding item can be repeated. Replies are shown as `redis-cli -3` prints them, with `…` for omitted \
-         parts.\n",
+        "# Commands\n\nEach command is described on the page of its family. [The protocol](wire.md) has the rules for all \
+         requests, and [errors](errors.md) has the error codes.\n\n| Page | Commands |\n|---|---|\n",
     );
-    let mut replies = replies();
-    for (group, title) in GROUPS {
-        writeln!(text, "\n## {title}").unwrap();
-        for spec in COMMANDS.iter().filter(|spec| spec.group == group) {
-            put_command(&mut text, spec, &mut replies);
+    let mut undocumented: Vec<_> = COMMANDS.iter().flat_map(syntax_lines).collect();
+    for family in FAMILIES {
+        let page = std::fs::read_to_string(path_of(&format!("{family}.md"))).unwrap();
+        let mut links = Vec::new();
+        for (heading, line) in documented_syntax(&page) {
+            let name = line.split(' ').next().unwrap();
+            let current: Vec<_> = undocumented.iter().filter(|it| it.starts_with(name)).collect();
+            assert!(
+                current.contains(&&line),
+                "{family}.md has the stale or repeated syntax `{line}`; expected one of {current:#?}"
+            );
+            undocumented.retain(|it| *it != line);
+            let anchor = heading.to_lowercase().replace(' ', "-");
+            links.push((name.to_owned(), format!("[`{name}`]({family}.md#{anchor})")));
         }
+        links.dedup_by(|a, b| a.0 == b.0);
+        let links: Vec<_> = links.into_iter().map(|(_, link)| link).collect();
+        let title = page.lines().next().unwrap().trim_start_matches("# ");
+        writeln!(text, "| [{title}]({family}.md) | {} |", links.join(", ")).unwrap();
     }
-    for spec in COMMANDS {
-        assert!(text.contains(&format!("\n### {}\n", spec.name)), "no group has {}", spec.name);
-    }
-    assert!(replies.is_empty(), "replies of unknown commands: {:?}", replies.keys());
+    assert!(undocumented.is_empty(), "describe these on one of {FAMILIES:?}: {undocumented:#?}");
+    text.push_str(
+        "\nIn the syntax, `[ ]` marks optional arguments, `( )` groups arguments, `|` separates alternatives, and `…` means \
+         that the preceding item can be repeated. Examples show replies as `redis-cli -3` prints them. Every command with \
+         subcommands also has `HELP`.\n\n\
+         Options follow the positional arguments, in any order. Pass each option and each value as a separate argument. An \
+         option with a value takes the next argument, even if that looks like a keyword. A request with invalid arguments \
+         returns `ERR` or `INVALIDARG`, and has no effect.\n",
+    );
     is_current("commands.md", &text);
 }
 
-/// The description and the example of each reply, by the full name of its command.
-type Replies = BTreeMap<&'static str, (&'static str, &'static str)>;
-
-fn replies() -> Replies {
-    let entries = REPLIES.split("\n== ").skip(1).map(|entry| {
-        let (name, rest) = entry.trim_end().split_once('\n').unwrap();
-        (name, rest.split_once('\n').unwrap_or((rest, "")))
-    });
-    entries.collect()
-}
-
-fn take_reply(replies: &mut Replies, name: &str) -> (&'static str, &'static str) {
-    assert!(replies.contains_key(name), "add the reply of {name} to references_replies.txt");
-    replies.remove(name).unwrap()
-}
-
-fn put_command(text: &mut String, spec: &Spec, replies: &mut Replies) {
-    let Spec { name, summary, since, .. } = spec;
-    writeln!(text, "\n### {name}\n\n{summary} Since {since}.\n").unwrap();
+/// Returns the syntax of a command, or of each of its subcommands except `HELP`.
+fn syntax_lines(spec: &Spec) -> Vec<String> {
     if spec.subcommands.is_empty() {
-        writeln!(text, "```text\n{name}{}\n```", syntax(spec.arguments)).unwrap();
-    } else {
-        writeln!(text, "| Subcommand | Description | Reply |\n|---|---|---|").unwrap();
-        for sub in spec.subcommands {
-            let full_name = format!("{name} {}", sub.name);
-            let reply = match sub.name {
-                "HELP" => "An array of lines",
-                _ => take_reply(replies, &full_name).0,
-            };
-            let line = format!("{full_name}{}", syntax(sub.arguments)).replace('|', "\\|");
-            let added =
-                if sub.since == *since { String::new() } else { format!(" Since {}.", sub.since) };
-            writeln!(text, "| `{line}` | {}{added} | {reply} |", sub.summary).unwrap();
-        }
+        return vec![format!("{}{}", spec.name, syntax(spec.arguments))];
     }
-    let (reply, example) = take_reply(replies, name);
-    let requests: Vec<_> = example.lines().filter_map(|line| line.strip_prefix("> ")).collect();
-    let is_shown = requests.iter().any(|request| request.split(' ').next() == Some(*name));
-    let has_reply = example.lines().last().is_some_and(|line| !line.starts_with("> "));
-    assert!(is_shown && has_reply, "add an example of {name} to references_replies.txt");
-    writeln!(text, "\n**Reply:** {reply}\n\n```text\n{example}\n```").unwrap();
-    let more: Vec<_> = spec.examples.iter().copied().filter(|it| !requests.contains(it)).collect();
-    if !more.is_empty() {
-        writeln!(text, "\nMore examples:\n\n```text\n{}\n```", more.join("\n")).unwrap();
+    let subcommands = spec.subcommands.iter().filter(|sub| sub.name != "HELP");
+    subcommands.map(|sub| format!("{} {}{}", spec.name, sub.name, syntax(sub.arguments))).collect()
+}
+
+/// Returns each syntax line of a page, with the heading of its section. A page gives syntax in a code block directly below
+/// a heading, or in a table whose first column is "Syntax".
+fn documented_syntax(page: &str) -> Vec<(&str, String)> {
+    let mut found = Vec::new();
+    for section in page.split("\n## ").skip(1) {
+        let (heading, body) = section.split_once("\n\n").unwrap();
+        let block = body.strip_prefix("```text\n").unwrap_or_default();
+        let lines = block.lines().take_while(|line| *line != "```");
+        let tables = body.split("\n\n").filter(|part| part.starts_with("| Syntax |"));
+        let cells = tables.flat_map(str::lines).filter_map(|row| row.split('`').nth(1));
+        found.extend(lines.chain(cells).map(|line| (heading, line.replace("\\|", "|"))));
     }
+    found
 }
 
 #[test]
@@ -121,13 +105,13 @@ fn the_reference_of_the_configuration_is_current() {
         "# Configuration\n\nThe server runs without any configuration. You can set a value in four places, listed here from \
          the highest precedence to the lowest:\n\n\
          | Source | Example for `network.client_address` |\n|---|---|\n\
-         | A [command-line flag](wire.md#91-command-line), for the most common settings | `--client-address` |\n\
+         | A [command-line flag](command-line.md#sierradb), for the most common settings | `--client-address` |\n\
          | An environment variable | `SIERRA_NETWORK__CLIENT_ADDRESS` |\n\
          | This node's `[[nodes]]` entry in the configuration file | `network.client_address` |\n\
          | The configuration file, `sierra.toml` or a `.json` file | `client_address` in the section `[network]` |\n\n\
          An unknown setting is an error, and the message suggests the closest known one. An empty string is also an error. \
-         `CONFIG GET *` returns the effective values, except secrets. [The protocol](wire.md#92-configuration) describes how \
-         the server finds the file, and further rules for some settings.\n\n\
+         `CONFIG GET *` returns the effective values, except secrets. [Server process](process.md#sources-of-settings) \
+         describes how the server finds the file, and further rules for some settings.\n\n\
          ## Settings\n\nIf the default column is empty, the setting is unset by default or its description gives the \
          default.\n\n| Setting | Default | Allowed values | Description |\n|---|---|---|---|\n",
     );
@@ -179,23 +163,28 @@ fn the_reference_of_metrics_is_current() {
 
 #[test]
 fn the_reference_of_the_command_line_is_current() {
-    let mut text = String::from(
-        "# Command line\n\nThis page shows the output of `--help` for `sierradb` and each of its subcommands.\n",
-    );
     let mut command = Flags::command().term_width(100);
     command.build();
-    let names: Vec<_> = command.get_subcommands().map(|sub| sub.get_name().to_owned()).collect();
-    let help = command.render_long_help();
-    writeln!(text, "\n## sierradb\n\n```text\n{}\n```", tidy(&help.to_string())).unwrap();
-    for name in names.iter().filter(|name| *name != "help") {
-        let sub = command.find_subcommand_mut(name).unwrap();
-        let help = sub.render_long_help();
-        writeln!(text, "\n## sierradb {name}\n\n```text\n{}\n```", tidy(&help.to_string()))
-            .unwrap();
+    let ping = help(command.find_subcommand_mut("ping").unwrap());
+    let connection = ping.split_at(ping.find("  -s, --server").unwrap()).1;
+    let mut text = format!(
+        "# Command line\n\nThis page shows the output of `--help` for `sierradb` and its subcommands. `sierradb serve` has \
+         the options of `sierradb`.\n\n## sierradb\n\n```text\n{}\n```\n\n## Connection options\n\n\
+         The tools that connect to a server share these options.\n\n```text\n{connection}\n```\n",
+        help(&mut command)
+    );
+    for sub in command.get_subcommands_mut() {
+        if !["help", "serve"].contains(&sub.get_name()) {
+            let help = help(sub).replace(connection, "  [connection options]");
+            writeln!(text, "\n## sierradb {}\n\n```text\n{help}\n```", sub.get_name()).unwrap();
+        }
     }
     is_current("command-line.md", &text);
 }
 
-fn tidy(help: &str) -> String {
-    help.trim_end().lines().map(str::trim_end).collect::<Vec<_>>().join("\n")
+/// Returns the long help of a command, without trailing spaces and without the entry for `--help` itself.
+fn help(command: &mut clap::Command) -> String {
+    let help = command.render_long_help().to_string();
+    let help = help.trim_end().lines().map(str::trim_end).collect::<Vec<_>>().join("\n");
+    help.split("\n\n").filter(|part| !part.contains("-h, --help")).collect::<Vec<_>>().join("\n\n")
 }
