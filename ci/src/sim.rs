@@ -21,7 +21,7 @@ pub(crate) struct Mutants {
     /// Test only this deliberate bug; can be repeated [default: all]
     #[arg(long)]
     only: Vec<String>,
-    /// Record the results in sim/results.json and update the tables in the docs
+    /// Record the results in sim/results.json
     #[arg(long, conflicts_with = "only")]
     write: bool,
 }

@@ -31,7 +31,6 @@ pub mod mutants;
 pub mod nemesis;
 pub mod net;
 pub mod oracle;
-pub mod placement;
 pub mod promises;
 pub mod reader;
 pub mod repro;

@@ -1,11 +1,11 @@
-//! SierraDB's promises and their checkers. The table in `simulation.md` is generated from this list.
+//! SierraDB's promises and their checkers. `sim promises` prints this list.
 
 use crate::campaign::Lane::{self, Disk, Everything, Members, Replica};
 
 /// A guarantee that the simulator checks.
 #[derive(Debug, Clone, Copy)]
 pub struct Promise {
-    /// The identifier used in the documentation, such as `P1`.
+    /// The identifier, such as `P1`.
     pub id: &'static str,
     /// The statement of the guarantee.
     pub text: &'static str,

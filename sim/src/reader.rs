@@ -1,4 +1,4 @@
-//! Independent reader of a bucket's log, written from the tables of `storage.md` alone.
+//! Independent reader of a bucket's log, written from the tables of `formats.md` alone.
 //!
 //! It shares no code with the store, so a bug in the store's decoder cannot mask itself. It reads frames sequentially
 //! from an image and stops at the first bytes that are not the next frame. It does not classify that end as clean, torn

@@ -1,31 +1,20 @@
-//! The recorded results of campaigns and deliberate bugs (`sim/results.json`), and the tables generated from them.
+//! The recorded results of campaigns and deliberate bugs (`sim/results.json`).
 
 use std::collections::BTreeMap;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
 use crate::campaign::{Campaign, Lane, Summary};
 use crate::files;
 use crate::mutants::{self, Verdict};
-use crate::promises::{PROMISES, Promise};
 
 /// Path of the results file, relative to the repository root.
 pub const PATH: &str = "sim/results.json";
 
-/// Maximum size of the results file and of each document.
+/// Maximum size of the results file.
 const MAX_BYTES: usize = 4 << 20;
-
-/// A generated table: its document's path, its marker name, and the function that renders it.
-type Table = (&'static str, &'static str, fn(&Results) -> String);
-
-/// The generated tables in the documentation.
-const TABLES: [Table; 3] = [
-    ("sierradb/docs/internals/guarantees.md", "deliberate bugs", Results::mutant_table),
-    ("sierradb/docs/internals/simulation.md", "promises", Results::promise_table),
-    ("sierradb/docs/internals/simulation.md", "campaigns", Results::campaign_table),
-];
 
 /// All results.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -82,36 +71,13 @@ impl Results {
         }
     }
 
-    /// Saves the results and regenerates the tables in all documents.
+    /// Writes the results file.
     ///
     /// # Errors
-    /// Fails on an I/O error, or if a document lacks the markers for its table.
+    /// Fails if the file cannot be written.
     pub fn save(&self, root: &Path) -> io::Result<()> {
         let text = serde_json::to_string_pretty(self).map_err(io::Error::other)? + "\n";
-        files::write(&root.join(PATH), &text)?;
-        for (path, text) in self.documents(root)? {
-            files::write(&path, &text)?;
-        }
-        Ok(())
-    }
-
-    /// Returns each document's text with regenerated tables.
-    ///
-    /// # Errors
-    /// Fails in the same cases as [`Self::save`].
-    pub fn documents(&self, root: &Path) -> io::Result<BTreeMap<PathBuf, String>> {
-        let mut documents = BTreeMap::new();
-        for (path, name, table) in TABLES {
-            let path = root.join(path);
-            let text = match documents.remove(&path) {
-                Some(text) => text,
-                None => String::from_utf8_lossy(&files::read(&path, MAX_BYTES)?).into_owned(),
-            };
-            let missing = || io::Error::other(format!("{} has no <!-- {name} -->", path.display()));
-            let text = put(&text, name, &table(self)).ok_or_else(missing)?;
-            documents.insert(path, text);
-        }
-        Ok(documents)
+        files::write(&root.join(PATH), &text)
     }
 
     /// Records a campaign without failures. If it starts where the recorded one of the same version ended, the two are
@@ -160,86 +126,6 @@ impl Results {
         let is_by = |it: &&MutantResult| it.signature.split('/').next() == Some(checker);
         self.mutants.iter().filter(is_by).count()
     }
-
-    fn mutant_table(&self) -> String {
-        let noticed = self.mutants.iter().filter(|it| it.seeds.is_some()).count();
-        let mut lines = vec![
-            format!("**{noticed} of {} deliberate bugs are caught.**", self.mutants.len()),
-            String::new(),
-            "| Deliberate bug | Lane | Caught as | Seeds needed |".to_owned(),
-            "|---|--:|---|--:|".to_owned(),
-        ];
-        lines.extend(self.mutants.iter().map(|it| {
-            let seeds = it.seeds.map_or("**never**".to_owned(), grouped);
-            let noticed = match it.signature.as_str() {
-                "" => String::new(),
-                signature => format!("`{signature}`"),
-            };
-            format!("| {} | {} | {noticed} | {seeds} |", it.breaks, it.lane)
-        }));
-        for it in self.mutants.iter().filter(|it| it.seeds.is_none()) {
-            let reason = mutants::HARD_TO_SEE.iter().find(|(name, _)| *name == it.name);
-            let reason = reason.map_or("The reason is not known yet.", |(_, reason)| reason);
-            lines.extend([String::new(), format!("Never caught: *{}*. {reason}", it.breaks)]);
-        }
-        lines.join("\n")
-    }
-
-    fn promise_table(&self) -> String {
-        let mut lines = vec![
-            "| # | Promise | Checkers | Faults | Lanes | Deliberate bugs caught | Seeds |"
-                .to_owned(),
-            "|---|---|---|---|---|--:|--:|".to_owned(),
-        ];
-        lines.extend(PROMISES.iter().map(|promise| self.promise_line(promise)));
-        lines.join("\n")
-    }
-
-    fn promise_line(&self, promise: &Promise) -> String {
-        let Promise { id, text, checkers, faults, lanes } = promise;
-        let names: Vec<String> = checkers.iter().map(|checker| format!("`{checker}`")).collect();
-        let noticed: usize = checkers.iter().map(|checker| self.noticed_by(checker)).sum();
-        let seeds =
-            self.campaigns.iter().filter(|it| lanes.contains(&it.lane)).map(|it| it.seeds).sum();
-        let lanes: Vec<String> = lanes.iter().map(ToString::to_string).collect();
-        let (names, lanes, seeds) = (names.join(", "), lanes.join(", "), grouped(seeds));
-        format!("| {id} | {text} | {names} | {faults} | {lanes} | {noticed} | {seeds} |")
-    }
-
-    fn campaign_table(&self) -> String {
-        let mut lines =
-            vec!["| Lane | Version | Seeds | Totals |".to_owned(), "|---|---|--:|---|".to_owned()];
-        lines.extend(self.campaigns.iter().map(|it| {
-            let counts: Vec<String> = it
-                .counts
-                .iter()
-                .map(|(name, count)| format!("{} {name}", grouped(*count)))
-                .collect();
-            let CampaignResult { lane, version, seeds, .. } = it;
-            format!("| {lane} | {version} | {} | {} |", grouped(*seeds), counts.join(", "))
-        }));
-        lines.join("\n")
-    }
-}
-
-/// Replaces the text between the marker comments for `name` with `table`.
-fn put(text: &str, name: &str, table: &str) -> Option<String> {
-    let (begin, end) = (format!("<!-- {name} -->\n"), format!("\n<!-- end of {name} -->"));
-    let (before, rest) = text.split_once(&begin)?;
-    let (_, behind) = rest.split_once(&end)?;
-    Some([before, &begin, table, &end, behind].concat())
-}
-
-/// Formats a number with thousands separators, such as `1,234,567`.
-fn grouped(number: u64) -> String {
-    let digits = number.to_string();
-    let groups: Vec<&str> = digits
-        .as_bytes()
-        .rchunks(3)
-        .rev()
-        .map(|group| std::str::from_utf8(group).unwrap_or_default())
-        .collect();
-    groups.join(",")
 }
 
 #[cfg(test)]
@@ -262,16 +148,5 @@ mod tests {
         assert_eq!(run(100..150), (150, 20));
         assert_eq!(run(0..50), (50, 10));
         assert_eq!(run(200..300), (100, 10));
-    }
-
-    #[test]
-    fn tables_replace_the_text_between_their_markers() {
-        let text = "a\n<!-- t -->\nold\nlines\n<!-- end of t -->\nb";
-        assert_eq!(
-            put(text, "t", "new").as_deref(),
-            Some("a\n<!-- t -->\nnew\n<!-- end of t -->\nb")
-        );
-        assert_eq!(put(text, "u", "new"), None);
-        assert_eq!((grouped(7), grouped(1_234_567)), ("7".to_owned(), "1,234,567".to_owned()));
     }
 }

@@ -47,7 +47,6 @@ pub use membership::overview::{BucketView, NodeView};
 pub use membership::placement::{Move, Placement, PlacementNode, moves, place, score};
 pub use membership::rebalance::{Holders, rebalance};
 pub use membership::record::new_name;
-pub use membership::rehearsal::{Rehearsal, rehearse};
 pub use membership::table::{AmendError, Charter, NodeState};
 pub use membership::welcome::Welcome;
 pub use message::report::{CopyBytes, Movement, Stage};

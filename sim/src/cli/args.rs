@@ -50,8 +50,8 @@ enum Command {
     Reproduce(reproduce::ReproduceArgs),
     /// Enables each deliberate bug in turn and reports whether it is caught (needs the `mutants` feature).
     Mutants(mutants::MutantArgs),
-    /// Regenerates placement.md and placement.svg. Run it from the repository root.
-    Placement,
+    /// Lists the promises, with their checkers, faults and lanes.
+    Promises,
 }
 
 impl Cli {
@@ -70,7 +70,7 @@ impl Cli {
             Command::Corpus(args) => replay::corpus(&args),
             Command::Reproduce(args) => reproduce::reproduce(&args),
             Command::Mutants(args) => mutants::run(&args),
-            Command::Placement => view::placement(),
+            Command::Promises => Ok(view::promises()),
         };
         result.unwrap_or_else(|wrong| {
             say(&format!("error: {wrong}"));

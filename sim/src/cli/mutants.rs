@@ -17,7 +17,7 @@ pub(super) struct MutantArgs {
     /// Number of threads.
     #[arg(long, default_value_t = 1)]
     jobs: usize,
-    /// Record the results in sim/results.json and update the tables in the docs. Run it from the repository root.
+    /// Record the results in sim/results.json. Run it from the repository root.
     #[arg(long)]
     write: bool,
 }

@@ -65,7 +65,7 @@ pub(super) struct RunArgs {
     /// Also print the result as one line of JSON.
     #[arg(long)]
     json: bool,
-    /// If no seed fails, record the campaign in sim/results.json and update the tables in the docs. A campaign that starts
+    /// If no seed fails, record the campaign in sim/results.json. A campaign that starts
     /// where the recorded one of the same version ended is added to it; any other replaces it.
     #[arg(long, conflicts_with = "mutants")]
     record: bool,

@@ -1,9 +1,10 @@
-//! `sim explain`, `sim timeline` and `sim placement`.
+//! `sim explain`, `sim timeline` and `sim promises`.
 
 use std::path::PathBuf;
 
 use super::args::{Wrong, say};
 use super::replay::{load, needs_mutants};
+use crate::promises::{PROMISES, Promise};
 use crate::{explain, files, timeline};
 
 #[derive(Debug, clap::Args)]
@@ -47,12 +48,13 @@ pub(super) fn timeline(args: &TimelineArgs) -> Result<u8, Wrong> {
     Ok(0)
 }
 
-/// Writes the documentation page on replica placement.
-pub(super) fn placement() -> Result<u8, Wrong> {
-    for (path, text) in crate::placement::PATHS.into_iter().zip(crate::placement::page()) {
-        let written = crate::files::write(path.as_ref(), &text);
-        written.map_err(|source| Wrong::File { path: path.into(), source })?;
-        say(&format!("wrote    {path}"));
+pub(super) fn promises() -> u8 {
+    for Promise { id, text, checkers, faults, lanes } in PROMISES {
+        let lanes: Vec<String> = lanes.iter().map(ToString::to_string).collect();
+        let (checkers, lanes) = (checkers.join(", "), lanes.join(", "));
+        say(&format!(
+            "{id:<4} {text}\n     checkers: {checkers}; faults: {faults}; lanes: {lanes}"
+        ));
     }
-    Ok(0)
+    0
 }

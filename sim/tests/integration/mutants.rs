@@ -70,16 +70,6 @@ fn every_required_coverage_mark_exists_in_the_source() {
 }
 
 #[test]
-fn documentation_tables_match_the_recorded_results() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join(ROOT);
-    for (path, text) in results().documents(&root).expect("the documents have places for tables") {
-        let found = std::fs::read_to_string(&path).expect("a document is text");
-        let how = "run `cargo ci mutants --write`";
-        assert!(found == text, "{}: its tables are of other results; {how}", path.display());
-    }
-}
-
-#[test]
 fn every_promise_has_a_checker_that_noticed_a_deliberate_bug() {
     let results = results();
     let names = mutants().map(|mutant| mutant.name);

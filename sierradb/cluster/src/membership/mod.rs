@@ -32,7 +32,6 @@ pub(crate) mod rebalance;
 pub(crate) mod reconcile;
 pub(crate) mod record;
 pub(crate) mod registry;
-pub(crate) mod rehearsal;
 pub(crate) mod space;
 pub(crate) mod table;
 pub(crate) mod trust;

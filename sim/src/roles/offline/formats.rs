@@ -1,4 +1,4 @@
-//! Reads the files of a [`Directory`] by the tables in `storage.md`, without any code of the store.
+//! Reads the files of a [`Directory`] by the tables in `formats.md`, without any code of the store.
 
 use uuid::Uuid;
 
