@@ -247,13 +247,14 @@ impl User {
     fn add_commands(&mut self, rule: &[u8]) -> Result<(), RuleError> {
         let rule = String::from_utf8_lossy(rule).to_ascii_lowercase();
         apply_command_rule(&mut self.commands, &rule)?;
-        let undoes_read = rule == "+@read" && self.command_rules.iter().any(|it| it == "-@read");
+        let revocation = rule.strip_prefix("+@").map(|category| format!("-@{category}"));
+        let undoes_revocation = revocation.is_some_and(|it| self.command_rules.contains(&it));
         // This rule supersedes earlier rules with the same target.
         let target = rule.get(1..);
         self.command_rules.retain(|earlier| target != Some("@all") && earlier.get(1..) != target);
         self.command_rules.push(rule);
-        if undoes_read {
-            // `-@read` revoked more than `+@read` grants, so recompute the permissions from the remaining rules.
+        if undoes_revocation {
+            // `-@category` can revoke more than `+@category` grants. The permissions must match the rules that are stored.
             self.commands.clear();
             self.command_rules
                 .iter()
