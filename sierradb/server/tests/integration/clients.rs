@@ -1,5 +1,5 @@
-//! The built server as a process, with clients that nobody wrote for it: redis-cli, redis-py, redis-benchmark;
-//! and every example that users are shown.
+//! Tests the server binary with real clients (redis-cli, redis-py, redis-benchmark and the Rust client), and runs the
+//! examples of the documentation.
 #![expect(clippy::disallowed_methods, reason = "real processes, sockets and files")]
 
 #[cfg(test)]

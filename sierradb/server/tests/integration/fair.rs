@@ -1,4 +1,4 @@
-//! Nobody waits for what another connection has piled up. The server runs on a simulated machine.
+//! Tests that one connection's backlog does not delay other connections. The server runs on a simulated machine.
 #![expect(
     clippy::unwrap_used,
     clippy::indexing_slicing,
@@ -33,7 +33,7 @@ async fn ask(client: &mut Box<dyn Stream>, line: &str) -> String {
 }
 
 #[test]
-fn a_pipeline_of_scans_lets_others_in_between() {
+fn a_pipeline_of_scans_does_not_starve_other_connections() {
     let unsent = sim::run(1, async |host| {
         let io = host.boot();
         let server = serve(&io).await;
@@ -50,12 +50,12 @@ fn a_pipeline_of_scans_lets_others_in_between() {
         let unsent = clients.split_once("omem=").unwrap().1;
         unsent.split_once(' ').unwrap().0.parse::<usize>().unwrap()
     });
-    // All of them make 2.5 MB.
+    // The replies to all 200 scans would total 2.5 MB.
     assert!(unsent < 250_000, "{unsent} bytes of replies to scans came first");
 }
 
 #[test]
-fn who_stops_in_the_middle_of_a_long_request_makes_room_for_others() {
+fn stalled_uploads_are_disconnected_when_another_upload_is_waiting() {
     const LONG: usize = 2 << 20;
     sim::run(2, async |host| {
         let io = host.boot();

@@ -1,7 +1,7 @@
-//! A disk without space: appends are refused with MISCONF, everything else goes on, and appends return with the space.
+//! Tests a full disk: appends fail with `MISCONF` until space is freed, while everything else keeps working.
 //!
-//! Where this process may mount, a small file system is really filled. Elsewhere the configured minimum of free space
-//! is set above what the disk has, which takes the same path through the server except for the failing allocation.
+//! If this process may mount, the test fills a small file system. Otherwise it sets the minimum of free space above
+//! what the disk has, which takes the same path through the server except for the failing allocation.
 #![expect(
     clippy::disallowed_types,
     clippy::disallowed_methods,
@@ -22,7 +22,7 @@ use crate::resp::{Client, get, integer, items, text};
 use crate::small_disk::SmallDisk;
 
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Smaller than a step in which space is made ready, so a step is a segment.
+/// This is smaller than the preallocation step, so the server allocates one segment at a time.
 const SEGMENT_SIZE_BYTES: u64 = 256 << 10;
 
 struct Process {
@@ -84,7 +84,7 @@ impl Connection {
         self.0.call(&format!("ESUB s FROM {from}"));
     }
 
-    /// The error is the line that the server sent.
+    /// Appends one event. On failure, returns the server's error line.
     fn append(&mut self) -> Result<(), String> {
         match self.0.call(&format!("EAPPEND s A PAYLOAD {}", "x".repeat(4000))) {
             Value::Error { code, text } => Err(format!("-{code} {text}")),
@@ -92,13 +92,13 @@ impl Connection {
         }
     }
 
-    /// Version of the last event of the stream.
+    /// Returns the version of the stream's last event.
     fn version(&mut self) -> Option<u64> {
         let Value::Integer(version) = self.0.call("ESVER s") else { return None };
         version.try_into().ok()
     }
 
-    /// How many events a scan of the whole stream shows.
+    /// Scans the whole stream and returns the number of events.
     fn scanned(&mut self) -> u64 {
         let mut found = 0;
         loop {
@@ -110,7 +110,7 @@ impl Connection {
         }
     }
 
-    /// Frames of a subscription until the cursor is `last`.
+    /// Reads subscription frames up to the cursor `last`.
     fn follow(&mut self, last: u64) {
         let last = Value::Integer(last.try_into().unwrap());
         loop {
@@ -124,7 +124,7 @@ impl Connection {
     }
 }
 
-/// Appends until one is refused; returns how many were not.
+/// Appends until the disk is full, and returns the number of successful appends.
 fn append_until_full(connection: &mut Connection) -> u64 {
     for count in 0..10_000 {
         if let Err(text) = connection.append() {
@@ -135,7 +135,7 @@ fn append_until_full(connection: &mut Connection) -> u64 {
     panic!("the disk never was full");
 }
 
-/// The figures of a refusal: bytes free, and how many it takes until appends return.
+/// Parses a `MISCONF` error into the free bytes and the bytes needed to accept appends again.
 fn free_and_needed(text: &str) -> (u64, u64) {
     let (_, figures) = text.split_once("nearly full: ").unwrap();
     let (free, rest) = figures.split_once(" bytes free, ").unwrap();
@@ -144,7 +144,7 @@ fn free_and_needed(text: &str) -> (u64, u64) {
     (free.parse().unwrap(), needed.parse().unwrap())
 }
 
-/// Appends again and again until one is stored: the server looks for space once a second.
+/// Retries an append until it succeeds. The server checks for free space once a second.
 fn append_once_there_is_space(connection: &mut Connection) {
     let begun = Instant::now();
     while let Err(text) = connection.append() {
@@ -154,7 +154,7 @@ fn append_once_there_is_space(connection: &mut Connection) {
     }
 }
 
-/// Reads and a live subscription see `stored` events while appends are refused.
+/// Asserts that appends are refused, and that reads and subscriptions return `stored` events.
 fn check_full(process: &Process, stored: u64) {
     let mut connection = Connection::open(process);
     assert!(connection.append().unwrap_err().starts_with("-MISCONF "));
@@ -197,7 +197,7 @@ fn really_full(disk: &SmallDisk, leave: u64) {
     live.follow(stored - 1);
     check_full(&process, stored);
 
-    // The same after a restart on the full disk, tidy or not.
+    // The server behaves the same after a crash or a clean restart on the full disk.
     process.end(if leave == 0 { "KILL" } else { "TERM" });
     let process = Process::start(&dir, leave / 2);
     let mut connection = Connection::open(&process);

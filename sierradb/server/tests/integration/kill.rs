@@ -1,6 +1,6 @@
-//! Twelve writers on raw sockets, and a server that is killed under them at any moment, again and again: whatever
-//! was acknowledged is there afterwards, where it was acknowledged, once; whatever was not is whole or absent, and
-//! its retry finds out which.
+//! Repeatedly kills a server at random moments while twelve writers append. Every acknowledged append must survive
+//! exactly once, at its acknowledged position. An unacknowledged append must be stored completely or not at all, and a
+//! retry must reveal which.
 #![expect(
     clippy::disallowed_types,
     clippy::disallowed_methods,
@@ -52,10 +52,10 @@ use sierradb_io::sim::search_size;
 use raw::Connection;
 use writers::{Writer, check, read_all, settle};
 
-/// Kills in the long search.
+/// The number of kills in the long variant of the test.
 const ROUNDS: u64 = 10;
 const WRITERS: u64 = 12;
-/// A start takes far less than 2 s on a quiet machine; test machines are not quiet.
+/// Startup takes well under 2 s on an idle machine. This limit allows for busy test machines.
 const START_LIMIT: Duration = Duration::from_secs(20);
 
 struct Process {
@@ -125,14 +125,14 @@ impl Starting {
     }
 }
 
-/// Returns what is worth telling.
+/// Runs `rounds` rounds of writing, killing and checking, and returns a summary.
 fn campaign(rounds: u64) -> String {
     let dir = tempfile::tempdir().unwrap();
     let mut writers: Vec<Writer> = (0..WRITERS).map(Writer::new).collect();
     let mut prng = Prng::new(1999);
     let (mut slowest, mut unknown_stored, mut unknown_absent) = (Duration::ZERO, 0, 0);
     for round in 0..rounds {
-        // Writers among the other tasks and on threads of their own, in turn.
+        // Alternate between one thread that also writes and syncs, and dedicated writer threads.
         let process = Process::start(dir.path(), 1 + round % 2);
         slowest = slowest.max(process.took);
         assert!(process.took < START_LIMIT, "start {round} took {:?}", process.took);

@@ -5,7 +5,7 @@ use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::ops::Range;
 use std::sync::Mutex;
 
-/// Below the ephemeral ports of Linux and macOS, which any other socket may get at any time.
+/// This range is below the ephemeral ports of Linux and macOS, which any other socket may get at any time.
 const RANGE: Range<u16> = 20_000..32_000;
 
 /// A UDP socket on the same port reserves it against other tests and test processes, until this process ends.
@@ -22,7 +22,7 @@ pub(crate) fn reserve() -> u16 {
     port
 }
 
-/// The same as an address.
+/// Reserves a port and returns its loopback address.
 pub(crate) fn address() -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], reserve()))
 }

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use sierradb_protocol::{ErrorCode, Value};
 
-/// Longer than anything here takes, so that a hang becomes a failure.
+/// The default socket timeout, which turns a hang into a test failure.
 const PATIENCE: Duration = Duration::from_secs(20);
 
 /// Opens a socket on which each read and write fails after `timeout`.
@@ -37,7 +37,7 @@ pub(crate) struct Frame {
     pub(crate) event: Value,
 }
 
-/// A connection.
+/// A blocking RESP connection that panics on I/O errors.
 pub(crate) struct Client {
     reader: BufReader<TcpStream>,
     timeout: Duration,
@@ -52,13 +52,13 @@ impl Client {
         Self { reader: connect(addr, timeout).unwrap(), timeout }
     }
 
-    /// Sends words split at blanks (`'…'` keeps them together) and returns the reply.
+    /// Sends a command and returns the reply. Arguments are split at whitespace, except within single quotes.
     pub(crate) fn call(&mut self, line: &str) -> Value {
         self.send(line);
         self.reply()
     }
 
-    /// The same for words of any bytes.
+    /// Sends a command with binary arguments and returns the reply.
     pub(crate) fn call_words(&mut self, words: &[&[u8]]) -> Value {
         self.raw(&request(words));
         self.reply()
@@ -75,20 +75,20 @@ impl Client {
         self.reader.get_mut().write_all(bytes).unwrap();
     }
 
-    /// Sends as much as the server takes before it closes.
+    /// Sends bytes, and tolerates that the server closes the connection meanwhile.
     pub(crate) fn raw_until_closed(&mut self, bytes: &[u8]) {
         if let Err(error) = self.reader.get_mut().write_all(bytes) {
             assert!(matches!(error.kind(), ErrorKind::BrokenPipe | ErrorKind::ConnectionReset));
         }
     }
 
-    /// The next reply or frame.
+    /// Reads the next reply or push frame.
     pub(crate) fn reply(&mut self) -> Value {
         let value = read_value(&mut self.reader);
         value.unwrap_or_else(|error| panic!("no reply: {error}"))
     }
 
-    /// The text of an error reply, code first.
+    /// Sends a command that must fail, and returns the error code and message.
     pub(crate) fn refused(&mut self, line: &str) -> String {
         match self.call(line) {
             Value::Error { code, text } => format!("{code} {text}"),
@@ -96,7 +96,7 @@ impl Client {
         }
     }
 
-    /// Exactly these bytes come next.
+    /// Asserts that the next bytes from the server equal `expected`.
     pub(crate) fn expect_bytes(&mut self, expected: &[u8]) {
         let mut bytes = vec![0; expected.len()];
         self.reader.read_exact(&mut bytes).unwrap();
@@ -104,14 +104,14 @@ impl Client {
         assert_eq!(shown(&bytes), shown(expected));
     }
 
-    /// So many bytes, whatever they are.
+    /// Reads exactly `count` bytes.
     pub(crate) fn first_bytes(&mut self, count: usize) -> Vec<u8> {
         let mut bytes = vec![0; count];
         self.reader.read_exact(&mut bytes).unwrap();
         bytes
     }
 
-    /// Everything until the server closes.
+    /// Reads until the server closes the connection.
     pub(crate) fn rest(&mut self) -> Vec<u8> {
         let mut bytes = Vec::new();
         match self.reader.read_to_end(&mut bytes) {
@@ -121,7 +121,7 @@ impl Client {
         }
     }
 
-    /// Nothing comes for this long.
+    /// Returns whether the server sends nothing for the given time.
     pub(crate) fn is_silent(&mut self, during: Duration) -> bool {
         self.reader.get_ref().set_read_timeout(Some(during)).unwrap();
         let silent = match self.reader.fill_buf() {
@@ -132,7 +132,7 @@ impl Client {
         silent
     }
 
-    /// Says that nothing more is sent.
+    /// Shuts down the write half of the socket.
     pub(crate) fn end_sending(&mut self) {
         self.reader.get_ref().shutdown(Shutdown::Write).unwrap();
     }
@@ -141,7 +141,7 @@ impl Client {
         self.reader.get_ref().local_addr().unwrap()
     }
 
-    /// The next frame, which must be an event.
+    /// Reads the next push frame, which must be an event.
     pub(crate) fn frame(&mut self) -> Frame {
         let frame = self.reply();
         let Value::Push(parts) = frame else { panic!("{frame:?} is no frame") };
@@ -149,30 +149,30 @@ impl Client {
         Frame { cursor: integer(&parts[2]), event: parts[3].clone() }
     }
 
-    /// Waits until something has arrived, and leaves it there.
+    /// Waits for input without consuming it.
     pub(crate) fn wait_for_bytes(&mut self) {
         assert!(!self.reader.fill_buf().unwrap().is_empty());
     }
 
-    /// Waits until nobody listens at `addr` any more.
+    /// Waits until `addr` refuses connections.
     pub(crate) fn wait_for_end_of_service(&mut self, addr: SocketAddr) {
         while TcpStream::connect(addr).is_ok() {
             std::thread::yield_now();
         }
     }
 
-    /// How long a write may wait for the server.
+    /// Sets the write timeout.
     pub(crate) fn limit_writes(&mut self, during: Duration) {
         self.reader.get_ref().set_write_timeout(Some(during)).unwrap();
     }
 
-    /// Whether the server took all of it in time.
+    /// Sends bytes, and returns whether all were written before the timeout.
     pub(crate) fn try_raw(&mut self, bytes: &[u8]) -> bool {
         self.reader.get_mut().write_all(bytes).is_ok()
     }
 }
 
-/// An array of bulk strings.
+/// Encodes a request as an array of bulk strings.
 pub(crate) fn request(words: &[&[u8]]) -> Vec<u8> {
     let mut bytes = format!("*{}\r\n", words.len()).into_bytes();
     for word in words {

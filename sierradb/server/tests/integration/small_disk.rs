@@ -10,7 +10,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-/// A file system in memory, which is unmounted with this value.
+/// A tmpfs that is unmounted on drop.
 pub(crate) struct SmallDisk {
     at: tempfile::TempDir,
 }
@@ -40,7 +40,7 @@ impl SmallDisk {
         self.path().join("ballast")
     }
 
-    /// Takes all space but `leave` bytes.
+    /// Fills the file system until only `leave` bytes are free.
     pub(crate) fn fill(&self, leave: u64) {
         let mut file = std::fs::File::create(self.ballast()).unwrap();
         while file.write_all(&[1; 4096]).is_ok() {}

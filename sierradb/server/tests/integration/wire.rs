@@ -1,4 +1,4 @@
-//! The server as its clients see it: the wire contract, row by row, against a real server on real files.
+//! Tests the wire protocol and the tools against a single server.
 #![expect(
     clippy::disallowed_types,
     clippy::disallowed_methods,

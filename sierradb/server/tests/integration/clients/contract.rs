@@ -1,10 +1,10 @@
-//! Each command that users were told about, typed into redis-cli, with what must come back.
+//! Runs each documented command in redis-cli and checks its output.
 use crate::clients::cli::{cli, have_cli};
 use crate::clients::server::Server;
 
 const KEY: &str = "550e8400-e29b-41d4-a716-446655440000";
 
-/// Runs the lines in order; each output must hold all words behind it.
+/// Runs the commands in order, and asserts that each output contains all of its expected fragments.
 #[cfg(test)]
 fn check(server: &Server, lines: &[(&str, &[&str])]) {
     for (line, words) in lines {
@@ -16,7 +16,7 @@ fn check(server: &Server, lines: &[(&str, &[&str])]) {
 }
 
 #[test]
-fn the_first_minute_of_a_user_works_as_told() {
+fn the_quick_start_commands_work_as_documented() {
     if !have_cli() {
         return;
     }

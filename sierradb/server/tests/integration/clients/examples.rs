@@ -7,7 +7,7 @@ pub(crate) struct Example {
     pub(crate) output: String,
 }
 
-/// All examples, in order.
+/// Returns all examples of a Markdown page, in order.
 pub(crate) fn examples(readme: &str) -> Vec<Example> {
     let mut examples: Vec<Example> = Vec::new();
     let mut inside = false;
@@ -24,7 +24,7 @@ pub(crate) fn examples(readme: &str) -> Vec<Example> {
     examples
 }
 
-/// The text without what differs between two runs: generated ids and times.
+/// Replaces generated ids and timestamps, which differ between runs, with placeholders.
 pub(crate) fn normalised(text: &str) -> String {
     let is_word = |c: char| c.is_ascii_alphanumeric() || c == '-';
     let mut out = String::new();

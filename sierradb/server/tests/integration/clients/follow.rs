@@ -1,4 +1,4 @@
-//! Subscriptions of the Rust client under programs that give up early.
+//! Tests cancelled and dropped subscriptions of the Rust client, and its operator commands.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use sierradb_client::{
 use crate::clients::server::Server;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_waits_only_a_moment_gets_every_event_all_the_same() {
+async fn cancelling_next_message_loses_no_events() {
     let server = Server::start();
     let url = format!("redis://127.0.0.1:{}", server.port);
     let client = SierraClient::connect(&url).await.unwrap();
@@ -17,7 +17,7 @@ async fn who_waits_only_a_moment_gets_every_event_all_the_same() {
     futures_util::future::try_join_all(appends).await.unwrap();
     let mut manager = client.subscription_manager().await.unwrap();
     let mut events = manager.subscribe_to_stream_from_version("s", 0).await.unwrap();
-    // More than two windows: acknowledgements must get through, though nobody ever waits for one.
+    // The events span more than two windows, so acknowledgements must be sent although the calls keep being cancelled.
     let mut next = 0;
     while next < 3_000 {
         let moment = Duration::from_micros(20);
@@ -29,7 +29,7 @@ async fn who_waits_only_a_moment_gets_every_event_all_the_same() {
 }
 
 #[tokio::test]
-async fn subscriptions_that_are_dropped_make_room_for_others() {
+async fn dropped_subscriptions_do_not_count_towards_the_limit() {
     let server = Server::start();
     let url = format!("redis://127.0.0.1:{}", server.port);
     let client = SierraClient::connect(&url).await.unwrap();
@@ -43,7 +43,7 @@ async fn subscriptions_that_are_dropped_make_room_for_others() {
 }
 
 #[tokio::test]
-async fn a_server_tells_of_itself_in_types() {
+async fn operator_commands_return_typed_replies() {
     let server = Server::start();
     let url = format!("redis://127.0.0.1:{}", server.port);
     let client = SierraClient::connect(&url).await.unwrap();

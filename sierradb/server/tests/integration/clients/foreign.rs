@@ -1,4 +1,4 @@
-//! Clients that nobody wrote for SierraDB.
+//! Tests the server with unmodified Redis clients.
 use crate::clients::programs::{program, python};
 use crate::clients::server::Server;
 use std::process::Command;

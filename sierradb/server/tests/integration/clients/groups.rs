@@ -21,7 +21,7 @@ fn url(server: &Server) -> String {
     format!("redis://127.0.0.1:{}", server.port)
 }
 
-/// One event for each of `streams`, all in one partition.
+/// Builds a write with one event for each of `streams`, all in one partition.
 fn events(streams: &[&str]) -> EWriteRequest {
     let add = |write: EWriteRequest, stream: &&str| write.event(EWriteEvent::new(*stream, "E"));
     streams.iter().fold(EWriteRequest::new().key("k"), add)
@@ -176,7 +176,7 @@ async fn a_stopped_worker_releases_the_rest_of_its_batch() {
 }
 
 #[tokio::test]
-async fn an_event_that_cannot_be_parked_is_repeated_with_pauses_while_other_partitions_continue() {
+async fn an_unparkable_event_is_retried_with_backoff_while_other_partitions_continue() {
     let server = Server::start();
     let streams: Vec<_> = (0..=1_000).map(|n| format!("s{n}")).collect();
     let streams: Vec<_> = streams.iter().map(String::as_str).collect();

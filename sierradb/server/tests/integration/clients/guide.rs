@@ -215,7 +215,7 @@ fn a_course_is_never_overbooked() {
 }
 
 #[test]
-fn a_name_belongs_to_one_user() {
+fn only_one_of_several_competing_users_registers_a_name() {
     under_both_rules(|client| {
         let register =
             |user, name| register(client, &format!("request-{user}"), user, name).unwrap();

@@ -1,4 +1,4 @@
-//! The Rust client when another database takes the place of its own, and the requests that were added to it.
+//! Tests that the Rust client notices when a different database appears at its server's address.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ fn assert_other_database<T: std::fmt::Debug>(result: Result<T, ClientError>) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_stays_with_its_database() {
+async fn a_client_refuses_to_reconnect_to_a_different_database() {
     let server = Server::start();
     let client = SierraClient::connect(&url(&server)).await.unwrap();
     let stored = client.database_id().unwrap();
@@ -48,7 +48,7 @@ async fn a_client_stays_with_its_database() {
 }
 
 #[test]
-fn a_blocking_subscription_ends_at_another_database() {
+fn a_blocking_subscription_fails_when_the_database_is_replaced() {
     let server = Server::start();
     let client = blocking::SierraClient::connect(&url(&server)).unwrap();
     let mut messages = client.follow_stream("s", 0).unwrap();

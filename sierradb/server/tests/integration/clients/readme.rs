@@ -1,4 +1,4 @@
-//! The README shows real commands with their real output: each is run again, in order, on one server.
+//! Runs the commands of the README in order on one server, and compares their output with the README.
 use crate::clients::examples::{examples, normalised};
 use crate::clients::programs::program;
 use crate::clients::server::Server;
@@ -26,7 +26,7 @@ fn prints_what_it_shows(page: &str, at_least: usize) {
         let Some(arguments) = example.command.strip_prefix("redis-cli -3 -p 9090 ") else {
             continue;
         };
-        // --no-raw: as on a terminal. sh: the README's quotes are those of a shell.
+        // `--no-raw` selects the terminal format, and `sh` interprets the README's shell quoting.
         let command = format!("redis-cli -3 --no-raw -p {} {arguments}", server.port);
         let output = Command::new("sh").args(["-c", &command]).output().unwrap();
         let text = String::from_utf8(output.stdout).unwrap();
@@ -37,7 +37,7 @@ fn prints_what_it_shows(page: &str, at_least: usize) {
 }
 
 #[test]
-fn the_log_of_a_start_is_the_one_in_the_readme() {
+fn the_startup_log_matches_the_readme() {
     let shown =
         examples(README).into_iter().find(|example| example.command.starts_with("sierradb --dir"));
     let shown = shown.expect("the README shows a start").output;
@@ -47,7 +47,7 @@ fn the_log_of_a_start_is_the_one_in_the_readme() {
     assert_eq!(normalised(&without_times(&log)), normalised(&without_times(&shown)));
 }
 
-/// Each line begins with its time.
+/// Strips the timestamp with which each log line must begin.
 fn without_times(log: &str) -> String {
     let line = |line: &str| {
         let (time, rest) = line.split_once("Z ").unwrap_or_default();

@@ -1,4 +1,4 @@
-//! The Rust client while its server is killed under it, again and again.
+//! Tests that the Rust client resumes while its server is repeatedly killed and restarted.
 
 use crate::clients::server::Server;
 use sierradb_client::{EAppendOptions, SierraAsyncClientExt, SierraClient, Subscription};
@@ -7,17 +7,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// How often the long search kills the server.
+/// The number of kills in the long variant of the test.
 const KILLS: usize = 100;
 
-/// Name of the event that tells how many there are beside it.
+/// The name of the final event, whose payload is the number of other events.
 const LAST: &str = "Last";
 
-/// Streams that are written to, in several partitions.
+/// The number of streams, which are spread over several partitions.
 const STREAMS: u64 = 7;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_hundred_kills_lose_and_double_nothing_for_writer_and_subscriber() {
+async fn repeated_server_kills_neither_lose_nor_duplicate_events() {
     let mut server = Server::start();
     let url = format!("redis://127.0.0.1:{}", server.port);
     let client = SierraClient::connect(&url).await.unwrap();
@@ -62,7 +62,7 @@ async fn a_hundred_kills_lose_and_double_nothing_for_writer_and_subscriber() {
     }
 }
 
-/// Reads as many events as the last one tells; each stream must come without a gap, and no event twice.
+/// Reads all events and returns their count. Asserts that no stream has a gap or a duplicate.
 async fn read_all(mut subscription: Subscription) -> u64 {
     let (mut next, mut seen, mut total) = (BTreeMap::new(), 0, u64::MAX);
     while seen < total {

@@ -1,5 +1,5 @@
-//! Reads over many streams and partitions, and channels, through every node of a cluster: also where it holds nothing
-//! of what is asked for.
+//! Tests multi-partition reads and channels through every node of a cluster, including nodes without a replica of the
+//! data.
 
 use std::collections::BTreeSet;
 
@@ -20,7 +20,7 @@ fn ids(events: &[Reply]) -> BTreeSet<String> {
 }
 
 #[test]
-fn every_node_answers_for_all_partitions_what_was_acknowledged_by_any() {
+fn every_node_returns_the_events_that_any_node_acknowledged() {
     for factor in ["1", "3"] {
         let mut cluster = Cluster::with(&[("SIERRA_REPLICATION_FACTOR", factor)]);
         let mut nodes: Vec<_> =
@@ -40,7 +40,7 @@ fn every_node_answers_for_all_partitions_what_was_acknowledged_by_any() {
                 let line = format!("EAPPEND s{stream} E TIMESTAMP {}", 10 * round);
                 stored.insert(call(&mut nodes[writer], &line).text("event_id"));
             }
-            // At once: what was answered by one node is seen through the others.
+            // An append that one node has acknowledged is immediately visible through the others.
             for node in &mut nodes {
                 let read = call(node, "EREAD PARTITIONS * COUNT 1000");
                 assert_eq!(ids(read.list("events")), stored);

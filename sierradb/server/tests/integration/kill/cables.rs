@@ -1,5 +1,5 @@
-//! Cables between nodes that can be cut: each node reaches each other one through a relay of its own. While a cable is
-//! cut, bytes and new connections wait in it, as a network repeats what is lost until it arrives.
+//! Simulates network partitions with one TCP proxy (a cable) for each ordered pair of nodes. While a cable is cut, it
+//! delays data and new connections instead of dropping them, as TCP retransmission would.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
@@ -8,33 +8,33 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// How soon those who wait notice that a cable is whole again.
+/// The interval at which a blocked proxy thread checks whether its cable is restored.
 const PAUSE: Duration = Duration::from_millis(5);
 
-/// Cables of all pairs of nodes, by who connects and to whom.
+/// The proxies between all nodes, keyed by source and destination node.
 pub(crate) struct Cables(BTreeMap<(usize, usize), Cable>);
 
 struct Cable {
-    /// Where the node connects that uses it.
+    /// The address at which the proxy listens for the source node.
     entry: SocketAddr,
     is_cut: Arc<AtomicBool>,
 }
 
 impl Cables {
-    /// Cables between nodes that listen at `nodes`.
+    /// Starts the proxies between the nodes that listen at `nodes`.
     pub(crate) fn between(nodes: &[SocketAddr]) -> Self {
         let pairs = (0..nodes.len()).flat_map(|from| (0..nodes.len()).map(move |to| (from, to)));
         let pairs = pairs.filter(|(from, to)| from != to);
         Self(pairs.map(|(from, to)| ((from, to), Cable::to(nodes[to]))).collect())
     }
 
-    /// Where node `from` reaches the others.
+    /// Returns the proxy addresses through which node `from` reaches its peers.
     pub(crate) fn of(&self, from: usize) -> Vec<SocketAddr> {
         let own = self.0.iter().filter(|((it, _), _)| *it == from);
         own.map(|(_, cable)| cable.entry).collect()
     }
 
-    /// Cuts all cables of a node, or joins them again.
+    /// Cuts or restores all connections of a node.
     pub(crate) fn cut(&self, node: usize, is_cut: bool) {
         let own = self.0.iter().filter(|((from, to), _)| *from == node || *to == node);
         own.for_each(|(_, cable)| cable.is_cut.store(is_cut, Ordering::SeqCst));
@@ -69,7 +69,7 @@ fn wait(is_cut: &AtomicBool) {
     }
 }
 
-/// Passes bytes on until either end hangs up.
+/// Forwards bytes until either socket closes.
 fn relay(mut from: TcpStream, mut to: TcpStream, is_cut: &AtomicBool) {
     to.set_nodelay(true).ok(); // if it is gone already, writing to it fails
     let mut buffer = vec![0; 64 << 10];
@@ -79,7 +79,7 @@ fn relay(mut from: TcpStream, mut to: TcpStream, is_cut: &AtomicBool) {
             break;
         }
     }
-    // Either may be gone already.
+    // Either socket may already be closed.
     from.shutdown(std::net::Shutdown::Both).ok();
     to.shutdown(std::net::Shutdown::Both).ok();
 }

@@ -1,6 +1,6 @@
-//! The same with three servers that hold the same events: any of them is killed, stopped or cut off, or all at once, or
-//! its disk rots, while writers go on with the others. Whatever was acknowledged is on every node afterwards, and
-//! whoever follows a node gets all of it once and in order.
+//! Injects faults into a three-node cluster while clients write: crashes, shutdowns, pauses, partitions and bit rot.
+//! Afterwards every node must have all acknowledged events, and every subscriber must have received them once and in
+//! order.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
@@ -21,26 +21,26 @@ use crate::kill::writers::{Seen, Writer, check, places, read_all, settle};
 use crate::kill::{Process, Starting};
 
 const NODES: usize = 3;
-/// Faults in the long search: each kind twice.
+/// The number of faults in the long variant of the test, which injects each kind twice.
 const ROUNDS: usize = 12;
 const WRITERS: u64 = 9;
-/// A leader is missed after a second, and the next one elected in one more; test machines are busy.
+/// The time limit for recovery. A failover takes about two seconds, but test machines are busy.
 const BACK_LIMIT: Duration = Duration::from_secs(30);
 
-/// What befalls a cluster.
+/// A fault that the test injects into the cluster.
 #[derive(Debug, Clone, Copy)]
 enum Trouble {
-    /// A node dies.
+    /// One node is killed.
     Kill,
-    /// A node hears and says nothing for a while, and then goes on as if nothing had happened.
+    /// One node is paused with `SIGSTOP`, and later resumed.
     Freeze,
-    /// All nodes die at once.
+    /// All nodes are killed at once.
     KillAll,
-    /// A node is told to stop.
+    /// One node shuts down gracefully.
     Stop,
     /// A node is cut off from the others, but not from its clients.
     Cut,
-    /// A node dies, and bits of its disk turn over.
+    /// One node is killed, and bits in its segments are flipped.
     Rot,
 }
 
@@ -60,19 +60,19 @@ impl Cluster {
         Self::with(&[])
     }
 
-    /// With these variables in the environment of each node.
+    /// Starts a cluster whose nodes have these environment variables.
     pub(crate) fn with(settings: &[(&'static str, &'static str)]) -> Self {
         Self::of(settings, |_| {})
     }
 
-    /// With what `fill` puts into the folder of their directories, which are named by the numbers of the nodes.
+    /// Starts a cluster after `fill` has prepared the parent of the data directories, which are named by node number.
     pub(crate) fn of(settings: &[(&'static str, &'static str)], fill: impl FnOnce(&Path)) -> Self {
         let addresses: Vec<_> = (0..NODES).map(|_| crate::ports::address()).collect();
         let (dir, cables) = (tempfile::tempdir().unwrap(), Cables::between(&addresses));
         fill(dir.path());
         let settings = settings.to_vec();
         let mut cluster = Self { dir, settings, addresses, cables, nodes: Vec::new() };
-        // The first start waits for all of them.
+        // On the first start, no node becomes ready until all of them are running.
         let starting: Vec<_> = (0..NODES).map(|index| cluster.begin(index)).collect();
         cluster.nodes = starting.into_iter().map(|it| Some(it.ready())).collect();
         cluster
@@ -100,7 +100,7 @@ impl Cluster {
         (0..NODES).map(|index| self.process(index).addr).collect()
     }
 
-    /// Starts those that are down.
+    /// Restarts the nodes in `down`.
     fn start_again(&mut self, down: &[usize]) {
         let starting: Vec<_> = down.iter().map(|index| (*index, self.begin(*index))).collect();
         for (index, starting) in starting {
@@ -110,7 +110,7 @@ impl Cluster {
         }
     }
 
-    /// Asks node `index` until `is_so` of its answer.
+    /// Repeats a request to node `index` until the reply satisfies `is_so`.
     pub(crate) fn wait_until(
         &mut self,
         index: usize,
@@ -139,7 +139,7 @@ impl Cluster {
         assert!(Command::new("kill").args([name, &id]).status().unwrap().success());
     }
 
-    /// Brings it about, and returns who is down.
+    /// Injects the fault, and returns the nodes that have exited.
     fn suffer(&mut self, trouble: Trouble, victim: usize) -> Vec<usize> {
         let victims = match trouble {
             Trouble::KillAll => (0..NODES).collect(),
@@ -166,7 +166,7 @@ impl Cluster {
         victims
     }
 
-    /// What each node shows, which must be the same.
+    /// Reads all events through each node, and asserts that the nodes agree.
     fn read_all(&mut self) -> BTreeMap<String, Seen> {
         let mut views = (0..NODES).map(|index| {
             let mut connection = Connection::open(self.process(index).addr).unwrap();
@@ -178,15 +178,15 @@ impl Cluster {
     }
 }
 
-/// A cluster, those who use it, and what is worth telling of it.
+/// A cluster under test, with its clients and the statistics for the summary.
 struct Campaign {
     cluster: Cluster,
     writers: Vec<Writer>,
     followers: Vec<Follower>,
     prng: Prng,
-    /// Appends without an answer that were stored, and those that were not.
+    /// The numbers of unacknowledged appends that were and were not stored.
     unknown: (u64, u64),
-    /// The longest time until appends went on.
+    /// The longest time for appends to resume after a fault.
     slowest: Duration,
     flipped: usize,
 }
@@ -204,7 +204,7 @@ impl Campaign {
         }
     }
 
-    /// Trouble while all write and follow; then everything that was acknowledged is looked for everywhere.
+    /// Injects a fault while clients write and subscribe, then checks that every node has all acknowledged events.
     fn suffer(&mut self, trouble: Trouble) {
         let victim = usize::try_from(self.prng.below(NODES as u64)).unwrap();
         let goal = Goal::default();
@@ -239,7 +239,7 @@ impl Campaign {
         }
     }
 
-    /// Writers go on with the others while `victim` is in trouble. Returns who is down.
+    /// Runs the writers while the fault hits `victim`. Returns the nodes that have exited.
     fn write_through(&mut self, trouble: Trouble, victim: usize) -> Vec<usize> {
         let addrs = self.cluster.addrs();
         let strikes_at = usize::try_from(self.prng.between(20, 600)).unwrap();
@@ -254,7 +254,7 @@ impl Campaign {
             let down = self.cluster.suffer(trouble, victim);
             let since = Instant::now();
             if !matches!(trouble, Trouble::KillAll) {
-                // The others go on: writers there are answered again.
+                // The remaining nodes must keep acknowledging appends.
                 let count = receiver.iter().take(3 * strikes_at).count();
                 assert_eq!(count, 3 * strikes_at, "{trouble:?}: appends do not go on");
             }
@@ -269,7 +269,7 @@ impl Campaign {
         })
     }
 
-    /// What reads have found damaged comes back from other nodes, until all disks hold the same again.
+    /// Waits until the nodes have repaired all known corruption from their peers, then verifies each data directory.
     fn mend_all(&mut self) {
         for index in 0..NODES {
             let is_whole = |info: &Reply| match info {
@@ -288,8 +288,8 @@ impl Campaign {
         self.cluster.start_again(&[0, 1, 2]);
     }
 
-    /// A node comes back with an old copy of its directory, and then with none: both are refused by name, and the others
-    /// go on. The empty one takes the place once an operator says so.
+    /// Restarts a node with a stale copy of its directory, and then with an empty one. The cluster rejects each with a
+    /// specific reason and stays available. `ECLUSTER REPLACE` then admits the empty node.
     fn lose_a_disk(&mut self, old: &Path) {
         let dir = self.cluster.dir_of(0);
         self.cluster.nodes[0].take().unwrap().kill();
@@ -332,7 +332,7 @@ impl Campaign {
     }
 }
 
-/// Has a follower see the rest if it lost its connection.
+/// Resubscribes a subscriber that lost its connection, and waits until it has received all events.
 fn see_all(follower: Follower, addr: SocketAddr, (goal, all): (&Goal, &Events)) -> Follower {
     if follower.has_all(all) {
         return follower;
@@ -342,7 +342,7 @@ fn see_all(follower: Follower, addr: SocketAddr, (goal, all): (&Goal, &Events)) 
     follower
 }
 
-/// Returns what is worth telling.
+/// Injects `rounds` faults, and returns a summary.
 fn campaign(rounds: usize) -> String {
     let mut campaign = Campaign::new();
     let old = tempfile::tempdir().unwrap();
@@ -366,12 +366,12 @@ fn campaign(rounds: usize) -> String {
 }
 
 #[test]
-fn a_cluster_keeps_what_it_acknowledged_whoever_dies() {
+fn a_cluster_keeps_acknowledged_events_through_node_failures() {
     println!("{}", campaign(search_size(3, ROUNDS)));
 }
 
 #[test]
-fn many_appends_at_a_time_go_on_beside_a_frozen_replica() {
+fn pipelined_appends_succeed_while_a_replica_is_paused() {
     let mut cluster = Cluster::with(&[("SIERRA_BUCKET_COUNT", "1")]);
     let is_done = |reply: &Reply| !matches!(reply, Reply::Error(_));
     cluster.wait_until(0, &["ECLUSTER", "TRANSFER", "0", "0"], is_done);

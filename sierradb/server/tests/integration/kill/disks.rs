@@ -1,4 +1,5 @@
-//! Empty, copied and old data directories cost neither data nor a majority, and open no door.
+//! Tests that empty, copied and stale data directories cause no loss of data or quorum, and do not bypass
+//! authentication.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -9,7 +10,7 @@ use crate::kill::rot::copy;
 
 const ADMIN: &[&str] = &["admin", "secret"];
 
-/// Appends version `version` of the stream `orders` through the first of `units` that takes it.
+/// Appends version `version` of the stream `orders` through the first of `units` that accepts it.
 fn append(units: &[&Unit], login: &[&str], version: i64) {
     let expected = if version == 0 { "empty".to_owned() } else { (version - 1).to_string() };
     let id = format!("00000000-0000-4000-8000-{:012}", version + 1);
@@ -76,7 +77,7 @@ fn each_node_in_turn_loses_its_disk_and_returns_with_its_old_command_line() {
     let as_default = units[2].ask(&[], "AUTH secret");
     assert!(matches!(as_default, Some(Reply::Error(_))), "the join password is nobody else's");
 
-    // The node that it would ask is down, and a member that calls tells it who it is.
+    // The target of `--join` is down, so the empty node learns its id from the member that connects to it.
     units[0].kill();
     units[2].lose_disk().start().logs("sierradb cluster replace 2");
     units[0].start().logs(READY);
@@ -87,7 +88,7 @@ fn each_node_in_turn_loses_its_disk_and_returns_with_its_old_command_line() {
 }
 
 #[test]
-fn founders_on_empty_directories_begin_no_second_cluster() {
+fn founding_nodes_that_lose_their_disks_do_not_form_a_second_cluster() {
     let mut founders =
         ["0", "1", "2"].map(|index| Unit::new(&["--node-count", "3", "--node-index", index], &[]));
     let seed = founders[0].multiaddr();
@@ -106,13 +107,13 @@ fn founders_on_empty_directories_begin_no_second_cluster() {
         }
     }
     founders.iter().for_each(|unit| unit.logs("INCARNATION_CHANGED"));
-    // They remember it when the last member is down too.
+    // The founders remember that the cluster exists, even when its last member is down.
     fourth.kill();
     for unit in &mut founders {
         unit.kill().start();
     }
     founders.iter().for_each(|unit| unit.logs("waits for a member of that cluster"));
-    // That line comes later than they would have begun.
+    // The founders log that line only after the point at which they would have formed a new cluster.
     assert!(founders.iter().all(|unit| !unit.log().contains(READY)));
 }
 
@@ -135,7 +136,7 @@ fn a_node_that_is_rolled_back_to_a_snapshot_catches_up() {
 }
 
 #[test]
-fn a_copy_of_a_node_neither_takes_its_place_nor_cuts_its_links() {
+fn a_cloned_node_neither_replaces_nor_disconnects_the_original() {
     let [mut first, second, mut third] = grown(&[]);
     let disconnects = |unit: &Unit| unit.log().matches("node 2 disconnected").count();
     let copy_of = |unit: &Unit| {
@@ -155,7 +156,7 @@ fn a_copy_of_a_node_neither_takes_its_place_nor_cuts_its_links() {
             .then_some(())
     });
 
-    // It stays out when the original is down, and the original gets back in.
+    // The copy is rejected even while the original is down, and the original can rejoin.
     let mut of_stopped = copy_of(third.kill());
     of_running.start().fails_with("out of date");
     third.start().logs(READY);

@@ -40,7 +40,7 @@ fn a_stream_is_erased_past_a_corrupt_block_and_the_reply_counts_the_rest() {
     assert_eq!(call(&unit, "ETRIM s BEFORE 12"), Reply::Number(12));
     call(&unit, "EWRITE live EVENT s E TAG customer:7 PAYLOAD Lovelace");
     wait_for_compaction(&unit);
-    // A shutdown saves the effect of the notes, without which a corrupt one fails all reads.
+    // A clean shutdown saves the removal state. Without it, a corrupt removal note would fail all reads.
     unit.signal("-TERM");
     unit.logs("goodbye");
     let path = first_segment(unit.kill());

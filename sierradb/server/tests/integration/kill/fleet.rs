@@ -16,14 +16,14 @@ const PATIENCE: Duration = Duration::from_secs(90);
 
 pub(crate) const READY: &str = "ready to receive connections";
 
-/// A server that may be running.
+/// The configuration and files of a server that a test can start and stop repeatedly.
 pub(crate) struct Unit {
     folder: tempfile::TempDir,
     pub(crate) client: SocketAddr,
     pub(crate) cluster: SocketAddr,
     pub(crate) flags: Vec<String>,
     pub(crate) settings: Vec<(&'static str, &'static str)>,
-    /// The disk of its data directory, if that is not the disk of the tests.
+    /// A dedicated file system for the data directory, if the test needs one.
     pub(crate) disk: Option<SmallDisk>,
     child: Option<Child>,
 }
@@ -74,7 +74,7 @@ impl Unit {
         format!("/ip4/127.0.0.1/tcp/{}", self.cluster.port())
     }
 
-    /// Starts it with an empty log.
+    /// Starts the server with an empty log, without waiting until it is ready.
     pub(crate) fn start(&mut self) -> &mut Self {
         let log = File::create(self.folder.path().join("log")).unwrap();
         let child = Command::new(env!("CARGO_BIN_EXE_sierradb"))
@@ -116,12 +116,12 @@ impl Unit {
         std::fs::read_to_string(self.folder.path().join("log")).unwrap_or_default()
     }
 
-    /// Waits for a line of the log.
+    /// Waits until the log contains `words`.
     pub(crate) fn logs(&self, words: &str) {
         eventually(words, || self.log().contains(words).then_some(()));
     }
 
-    /// Waits until it has ended with exit code 1 and these words.
+    /// Waits for the server to exit, and asserts exit code 1 and that the log contains `words`.
     pub(crate) fn fails_with(&mut self, words: &str) {
         let status = eventually("its end", || self.child.as_mut().unwrap().try_wait().unwrap());
         self.child = None;
@@ -129,7 +129,7 @@ impl Unit {
         assert!(self.log().contains(words), "no {words:?}");
     }
 
-    /// Sends one request, after `AUTH` with the words of `login` if there are any. `None` if it does not serve.
+    /// Sends one request. `login` is empty, or a user and a password. Returns `None` if the connection fails.
     pub(crate) fn ask(&self, login: &[&str], request: &str) -> Option<Reply> {
         let mut connection = Connection::open(self.client).ok()?;
         if let [user, password] = login {
@@ -140,7 +140,7 @@ impl Unit {
         connection.call(&request.split(' ').map(str::as_bytes).collect::<Vec<_>>()).ok()
     }
 
-    /// Runs `sierradb cluster …` against it.
+    /// Runs `sierradb cluster …` against this server.
     pub(crate) fn tool(&self, login: &[&str], words: &str) -> Output {
         let mut tool = Command::new(env!("CARGO_BIN_EXE_sierradb"));
         tool.env_clear().arg("cluster").args(words.split(' '));
@@ -151,13 +151,13 @@ impl Unit {
         tool.output().unwrap()
     }
 
-    /// The same; it must succeed.
+    /// Runs `sierradb cluster …` against this server, and asserts that it succeeds.
     pub(crate) fn orders(&self, login: &[&str], words: &str) {
         let output = self.tool(login, words);
         assert!(output.status.success(), "cluster {words}: {output:?}");
     }
 
-    /// Its `ECLUSTER NODES`.
+    /// Returns the server's reply to `ECLUSTER NODES`.
     pub(crate) fn nodes(&self, login: &[&str]) -> Vec<Reply> {
         let Some(Reply::List(nodes)) = self.ask(login, "ECLUSTER NODES") else {
             panic!("no nodes")
@@ -166,12 +166,13 @@ impl Unit {
     }
 }
 
-/// One server and two that have joined it, with all copies in place.
+/// Starts one server, joins two more, and waits until all buckets are replicated.
 pub(crate) fn grown(settings: &[(&'static str, &'static str)]) -> [Unit; 3] {
     grow(Unit::new(&[], settings), settings)
 }
 
-/// The same from a directory that an earlier release could have created: it has no feature flag, and does not share users.
+/// Starts three nodes like `grown`, but from a directory without feature flags or shared users, as older releases
+/// created.
 pub(crate) fn upgraded(settings: &[(&'static str, &'static str)]) -> [Unit; 3] {
     let mut first = Unit::new(&[], settings);
     first.start().logs(READY);

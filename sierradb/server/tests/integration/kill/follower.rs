@@ -1,5 +1,5 @@
-//! A subscriber of all partitions that goes on where it stopped: it gets every event once and in order, whatever befalls
-//! the nodes, and whoever leads.
+//! A resumable subscriber to all partitions. It asserts that it receives every event once and in order, across node
+//! failures and leader changes.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, ErrorKind};
@@ -10,15 +10,15 @@ use std::time::{Duration, Instant};
 
 use crate::kill::raw::{Connection, PATIENCE, Reply};
 
-/// How often it looks whether it knows the end by now.
+/// The interval at which an idle subscriber checks whether the goal has been set.
 const LOOK: Duration = Duration::from_millis(50);
-/// The longest wait for an event that is there.
+/// The timeout for receiving an event that is known to be stored.
 const LATE: Duration = Duration::from_secs(30);
 
 /// Event ids by partition and sequence.
 pub(crate) type Events = BTreeMap<(i64, i64), String>;
 
-/// What there is to be seen, as soon as it is known.
+/// The events that a subscriber must receive. The test sets this once the writers have stopped.
 pub(crate) type Goal = Arc<Mutex<Option<Events>>>;
 
 #[derive(Default)]
@@ -38,14 +38,14 @@ impl Follower {
         })
     }
 
-    /// Whether it has seen all there is. Whatever it saw is what was stored.
+    /// Returns whether the subscriber has received all of `goal`. Panics if it has received any other event.
     pub(crate) fn has_all(&self, goal: &Events) -> bool {
         let is_right = |(place, id): (&(i64, i64), &String)| goal.get(place) == Some(id);
         assert!(self.seen.iter().all(is_right), "a subscriber saw what is not stored");
         self.seen.len() == goal.len()
     }
 
-    /// How often each partition has brought something: the next sequence.
+    /// Returns the next expected sequence of each partition that has delivered events.
     fn positions(&self) -> BTreeMap<i64, i64> {
         self.seen.keys().map(|(partition, sequence)| (*partition, sequence + 1)).collect()
     }
@@ -96,7 +96,7 @@ impl Follower {
     }
 }
 
-/// Whether something has come, within a moment.
+/// Waits briefly for input, and returns whether any has arrived.
 fn has_more(connection: &mut Connection) -> std::io::Result<bool> {
     if !connection.0.buffer().is_empty() {
         return Ok(true);

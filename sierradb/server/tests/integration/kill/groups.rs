@@ -24,7 +24,7 @@ fn a_delivery_survives_a_planned_stop_and_a_park_survives_a_kill() {
     call(&second, "EGROUP CREATE slow FROM 0 LEASE 3600000");
     call(&third, "EGROUP CREATE quick FROM 0 LEASE 3000");
 
-    // The first node leads the buckets. A wait of one lease would fail the test.
+    // The first node leads the buckets. If its successor waited for the one-hour lease, the test would time out.
     let batch = read(&third, "slow w COUNT 1 BLOCK 500");
     first.signal("-TERM");
     first.logs("goodbye");

@@ -1,5 +1,5 @@
-//! Data directories that are corrupt, or hold another history than the rest of their cluster: a server with bit rot grows, a
-//! node returns with events that the majority never had, and `sierradb recover` makes a new database of what is left.
+//! Tests corrupt and divergent data directories: a server with bit rot grows into a cluster, a node returns with events
+//! that the majority never had, and `sierradb recover` builds a new database from the surviving nodes.
 
 use std::io::{BufRead, BufReader};
 use std::net::SocketAddr;
@@ -23,7 +23,7 @@ const SIZES: [(&str, &str); 3] = [
 const KEYS: [&str; 2] =
     ["00000000-0000-7000-8000-000000000000", "00000000-0000-7000-8000-400000000000"];
 
-/// A running server whose log is kept.
+/// A running server, with the requests that these tests send to it.
 struct Node {
     process: Process,
     log: Arc<Mutex<String>>,
@@ -81,7 +81,7 @@ impl Node {
         });
     }
 
-    /// Returns the first letters of all payloads after a cursor, and the next cursor.
+    /// Returns the sorted payloads after `cursor` without their padding, and the next cursor.
     fn read_after(&self, cursor: &str) -> (Vec<String>, String) {
         let page = self.call(&["EALL", cursor, "COUNT", "1000"]);
         let head = |event: &Reply| event.text("payload").trim_end_matches('x').to_owned();
@@ -120,7 +120,7 @@ impl Node {
         });
     }
 
-    /// Stops it in order, and returns how often it has reported a divergence.
+    /// Shuts the server down, and returns the number of divergences that it has logged.
     fn stop(mut self) -> usize {
         let id = self.process.child.id().to_string();
         assert!(Command::new("kill").args(["-TERM", &id]).status().unwrap().success());
@@ -165,7 +165,7 @@ fn names(site: &Site) -> [String; 6] {
 }
 
 #[test]
-fn corruption_blocks_a_move_until_it_is_repaired_and_recover_keeps_none() {
+fn corruption_blocks_bucket_moves_and_recovery_until_it_is_repaired() {
     let site = Site::new();
     let first = Node::start(&site, 0, &[FIRST]);
     first.fill();
@@ -217,7 +217,8 @@ fn corruption_blocks_a_move_until_it_is_repaired_and_recover_keeps_none() {
     follow_cursors_across_a_recovery(&site, (&before, &common, &undone));
 }
 
-/// Directory 3 is a copy of directory 0, and directory 1 is one event ahead of both.
+/// Tests `recover` on corrupt directories. Directory 3 is a copy of directory 0, and directory 1 is one event ahead of
+/// both.
 fn recover_from_corrupt_copies(site: &Site) {
     let dirs = names(site);
     assert_has(
@@ -234,7 +235,7 @@ fn recover_from_corrupt_copies(site: &Site) {
     assert_has(&run(0, &["recover", &dirs[3], "--with", &dirs[1], "--new-quorum"]), "repaired");
     assert_has(&run(0, &["verify", &dirs[3]]), "25 events");
 
-    // With no intact copy, the advice leads to a sound server.
+    // Without an intact copy, following the tool's advice yields a directory that passes `verify`.
     let accepted = run(0, &["recover", &dirs[1], "--new-quorum", "--accept-lost-buckets"]);
     assert_has(&accepted, &format!("sierradb repair {} --bucket 0 --accept-hole", dirs[1]));
     run(0, &["repair", &dirs[1], "--bucket", "0", "--accept-hole"]);
@@ -242,7 +243,8 @@ fn recover_from_corrupt_copies(site: &Site) {
     run(0, &["verify", &dirs[1]]);
 }
 
-/// `common` is a cursor that directory 0 has reached, and `undone` one that has seen an event that it lacks.
+/// Checks cursors after recovering directory 0. `common` is within its history, and `undone` is past an event that it
+/// lacks.
 fn follow_cursors_across_a_recovery(site: &Site, (before, common, undone): (&str, &str, &str)) {
     let dirs = names(site);
     let printed = run(0, &["recover", &dirs[0], "--new-quorum"]);
@@ -269,7 +271,7 @@ fn follow_cursors_across_a_recovery(site: &Site, (before, common, undone): (&str
 }
 
 #[test]
-fn a_replica_with_another_history_is_not_served_and_is_set_aside() {
+fn a_divergent_replica_serves_no_reads_and_is_moved_aside() {
     let site = Site::new();
     let first = Node::start(&site, 0, &[FIRST]);
     let others = [1, 2].map(|number| Node::join(&site, number, &first));
@@ -280,7 +282,7 @@ fn a_replica_with_another_history_is_not_served_and_is_set_aside() {
     let [second, third] = others;
     assert_eq!([first.stop(), second.stop(), third.stop()], [0, 0, 0]);
 
-    // Two nodes commit events. Then one of them gets its earlier logs back, and goes on with the third.
+    // Two nodes commit events. Then one of them is rolled back, and forms a majority with the third node.
     copy(&site.dir(1), &site.dir(3));
     let (first, second) = (Node::start(&site, 0, &[FIRST]), Node::start(&site, 1, &[]));
     let ids = [0, 1, 1, 1, 1, 1, 1].map(|bucket| first.append(bucket, "forgotten"));
@@ -316,7 +318,7 @@ fn a_replica_with_another_history_is_not_served_and_is_set_aside() {
         assert_has(&run(0, &["dump", kept.to_str().unwrap()]), &ids[usize::from(bucket)]);
     }
     first.wait_for_three_voters();
-    // The watermark of the other history is gone too, so a consumer that comes back from there is told.
+    // The divergent watermark is discarded too, so a consumer with a position from that history gets `ahead`.
     eventually("a position of the other history is ahead", || {
         let mut consumer = Connection::open(first.addr()).unwrap();
         let reply = consumer.call(&[b"EREAD", b"PARTITIONS", b"1", b"FROM", b"3"]).ok()?;
@@ -324,7 +326,7 @@ fn a_replica_with_another_history_is_not_served_and_is_set_aside() {
         fields.iter().any(|(name, _)| *name == Reply::Text(b"ahead".to_vec())).then_some(())
     });
 
-    // The scrub finds a difference that arises while the leader stays.
+    // The scrub detects a divergence that arises without a leader change.
     second.transfer(0, 1);
     second.append(0, "last");
     let (expected, _) = first.read_after("0");

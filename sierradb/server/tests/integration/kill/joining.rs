@@ -1,4 +1,4 @@
-//! A node gets a number only after everything that can fail was tried, and secrets change one node at a time.
+//! Tests that a failed join allocates no node id, and that the cluster secret can be set with a rolling restart.
 
 use std::net::TcpListener;
 
@@ -38,7 +38,7 @@ fn a_join_that_fails_leaves_no_member_behind() {
         "{waited:?}"
     );
 
-    // Of two that want the same client port, only one gets a number.
+    // When two joining nodes compete for a client port, only one gets a node id.
     let mut rival = Unit::joining(&first, &[SECRET]);
     rival.client = second.client;
     assert_eq!(first.ask(&[], "ACL SETUSER default -@write"), Some(Reply::Text("OK".into())));
@@ -49,18 +49,18 @@ fn a_join_that_fails_leaves_no_member_behind() {
     let mut second = if lost(&second) { rival } else { second };
     second.logs(READY);
     assert_eq!(first.nodes(&[]).len(), 2);
-    // Clients without a login may do there what they may do on the first node.
+    // Unauthenticated clients have the same permissions on the new node as on the first one.
     let appended = format!("{:?}", second.ask(&[], "EAPPEND orders Placed"));
     assert!(appended.contains("NOPERM"), "{appended}");
 
-    // A node without a name takes the cluster's, keeps it, and holds newcomers to it.
+    // A node without a configured cluster name adopts the cluster's, persists it, and checks it when others join.
     second.kill().start().logs(READY);
     assert_eq!(second.ask(&[], "ECLUSTER STATUS").unwrap().text("name"), "billing");
     Unit::joining(&second, &orders).start().fails_with("WRONG_CLUSTER");
 }
 
 #[test]
-fn a_secret_is_set_one_node_at_a_time_and_an_open_node_is_reported() {
+fn a_rolling_restart_sets_a_secret_and_nodes_without_logins_are_reported() {
     let mut units = upgraded(&[]);
     for settings in [&[SECRET, ("SIERRA_CLUSTER_PREVIOUS_SECRET", "none")][..], &[SECRET]] {
         for unit in &mut units {

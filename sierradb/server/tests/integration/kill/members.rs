@@ -1,5 +1,5 @@
-//! One server grows to five and shrinks again while writers and a subscriber go on, as the manual tells it; then the
-//! majority is lost.
+//! Follows the manual to grow one server to five nodes and shrink it again under load, then recovers from a lost
+//! majority.
 
 use std::io::{BufRead, BufReader};
 use std::net::SocketAddr;
@@ -42,7 +42,7 @@ impl Site {
         Process::begin(&self.dir(node), &[&own, settings].concat())
     }
 
-    /// Its own sizes are others than the cluster's.
+    /// Joins a node through `at`. Its configured bucket count deliberately differs from the cluster's.
     pub(crate) fn join(&self, node: usize, at: SocketAddr) -> Process {
         let settings = [("SIERRA_CLUSTER_JOIN", &*at.to_string()), ("SIERRA_BUCKET_COUNT", "8")];
         self.begin(node, &settings).ready()
@@ -62,14 +62,14 @@ pub(crate) fn cluster(at: SocketAddr, words: &[&str]) -> Result<String, String> 
     }
 }
 
-/// How many buckets each node votes in, by its number.
+/// Returns each node's id and the number of buckets in which it votes.
 fn loads(at: SocketAddr) -> Vec<(i64, i64)> {
     let nodes = Connection::open(at).unwrap().call(&[b"ECLUSTER", b"NODES"]).unwrap();
     let Reply::List(nodes) = nodes else { panic!("{nodes:?}") };
     nodes.iter().map(|it| (it.number("node_id"), it.number("replicas"))).collect()
 }
 
-/// The log of a start that fails.
+/// Waits for a startup to fail, and returns its log.
 fn refusal(starting: Starting) -> String {
     let output = starting.child.wait_with_output().unwrap();
     assert!(!output.status.success());
@@ -174,7 +174,7 @@ fn a_server_grows_to_a_cluster_that_heals_shrinks_and_is_recovered() {
     back_up(&site, at);
     rest.into_iter().chain([second]).for_each(Process::kill);
 
-    // Without seeds or --join they find each other where they were.
+    // Without seeds or `--join`, the nodes find each other at their stored addresses.
     let again = [2, 4].map(|node| site.begin(node, &[])).map(Starting::ready);
     assert!(read_all(&mut Connection::open(again[0].addr).unwrap()) == all);
     drop(again);
@@ -199,7 +199,7 @@ fn a_server_grows_to_a_cluster_that_heals_shrinks_and_is_recovered() {
     assert_eq!(status.number("nodes_up"), 1, "a node of the old cluster meets none of the new");
     drop((recovered, old, newcomer));
 
-    // A new cluster from the backup, whose logs have all changes of the old one.
+    // Build a new cluster from the backup, whose logs contain the old cluster's membership changes.
     let (new, mirror) = (Site::new(), site.dir.path().join("mirror"));
     let restored = tool(&["restore", mirror.to_str().unwrap(), new.dir(0).to_str().unwrap()]);
     assert!(restored.status.success(), "{restored:?}");
@@ -218,7 +218,7 @@ fn read_until(starting: &mut Starting, words: &str) {
 }
 
 #[test]
-fn a_node_needs_the_secret_of_its_cluster_and_the_key_of_its_number() {
+fn a_node_needs_the_cluster_secret_and_its_original_key_to_rejoin() {
     let (site, secret) = (Site::new(), ("SIERRA_CLUSTER_SECRET", "sixteen letters!"));
     let first = site.begin(0, &[FIRST, secret]).ready();
     let join = ("SIERRA_CLUSTER_JOIN", &*first.addr.to_string());
@@ -241,7 +241,7 @@ fn a_node_needs_the_secret_of_its_cluster_and_the_key_of_its_number() {
 }
 
 #[test]
-fn the_last_node_starts_without_the_sizes_and_the_key_rule_of_its_cluster() {
+fn the_last_remaining_node_keeps_the_clusters_bucket_count_and_key_rule() {
     let site = Site::new();
     let founding = [
         FIRST,

@@ -26,12 +26,12 @@ fn assert_features_work_without_a_node([first, second, mut third]: [Unit; 3]) {
 }
 
 #[test]
-fn a_cluster_that_grew_from_a_new_node_starts_with_its_flags() {
+fn a_cluster_grown_from_a_new_node_starts_with_feature_flags_enabled() {
     assert_features_work_without_a_node(grown(&[]));
 }
 
 #[test]
-fn founders_start_with_their_flags_even_if_they_share_no_users() {
+fn founding_nodes_enable_feature_flags_even_without_shared_users() {
     let folder = tempfile::tempdir().unwrap();
     let users = folder.path().join("users.acl");
     std::fs::write(&users, "user default on nopass ~* +@all\n").unwrap();

@@ -1,4 +1,5 @@
-//! What `sierradb cluster`, `sierradb ping` and the health checks tell an operator while nodes are down, paused or moving.
+//! Tests the output of `sierradb cluster`, `sierradb ping` and the health checks while nodes are down, paused or
+//! moving.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -62,7 +63,7 @@ fn signal(process: &Process, name: &str) {
     assert!(Command::new("kill").args([name, &id]).status().unwrap().success());
 }
 
-/// Waits until every way to ask says that no bucket has a leader.
+/// Waits until `ping` fails with `cause`, then asserts that `ECLUSTER` and `INFO` show no leader for any bucket.
 #[track_caller]
 fn expect_unready(at: SocketAddr, cause: &str) {
     expect_soon(at, "ping", 3, cause);
@@ -103,9 +104,9 @@ fn a_second_node_is_ready_only_while_it_reaches_the_first() {
     expect(run(at, "cluster status"), 3, "no majority: node 0 is down");
 }
 
-/// Nodes of a cluster that has never changed send each other no reports.
+/// Covers a cluster whose membership has never changed, because its nodes exchange no status reports.
 #[test]
-fn four_founders_with_a_password_say_which_nodes_can_stop() {
+fn can_stop_reports_safe_nodes_in_a_static_cluster_with_a_password() {
     let site = Site::new();
     let seeds: Vec<_> =
         site.ports[..4].iter().map(|it| format!("/ip4/127.0.0.1/tcp/{it}")).collect();
@@ -158,7 +159,7 @@ fn four_founders_with_a_password_say_which_nodes_can_stop() {
 }
 
 #[test]
-fn changes_show_their_progress_and_can_be_repeated() {
+fn membership_changes_report_progress_and_are_idempotent() {
     let site = Site::new();
     let slow = ("SIERRA_REPLICATION_COPY_BYTES_PER_SECOND", "1048576");
     let first = site.begin(0, &[FIRST, slow]).ready();
@@ -203,7 +204,7 @@ fn changes_show_their_progress_and_can_be_repeated() {
 }
 
 #[test]
-fn a_single_server_is_a_cluster_that_cannot_change() {
+fn a_single_server_reports_cluster_status_but_refuses_membership_changes() {
     let site = Site::new();
     let server = site.begin(0, &[]).ready();
     for line in ["status", "wait", "resume", "keep 0", "replace 0"] {

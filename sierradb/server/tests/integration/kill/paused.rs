@@ -1,4 +1,4 @@
-//! When `sierradb cluster` fails, it says what has taken effect.
+//! Tests that a failing `sierradb cluster` command reports which changes have taken effect.
 
 use crate::kill::fleet::{READY, Unit, eventually, grown};
 

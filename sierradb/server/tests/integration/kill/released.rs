@@ -24,7 +24,7 @@ use crate::kill::fleet::eventually;
 use crate::kill::raw::{Connection, Reply};
 use crate::kill::removal::holds;
 
-/// As the directories were made.
+/// The settings with which release 0.4.0 created its fixtures.
 const SETTINGS: [(&str, &str); 1] = [("SIERRA_SEGMENT_SIZE_BYTES", "131072")];
 
 /// The settings of the directories of releases 0.5.0 and 0.6.0.
@@ -67,7 +67,7 @@ fn dump(addr: SocketAddr) -> BTreeMap<String, Value> {
     by_id(tool(Path::new("/"), &format!("dump --server {addr}")).as_bytes())
 }
 
-/// Checks that the server at `addr` has each event of a release as it was, and nothing else.
+/// Asserts that the server at `addr` has exactly the events that `release` dumped.
 fn has_all(release: &str, addr: SocketAddr) {
     let (released, found) = (by_id(&fixture(release, "events.jsonl.zst")), dump(addr));
     assert!(released.len() > 2_000);
@@ -86,7 +86,7 @@ fn verify(dir: &Path) {
 }
 
 #[test]
-fn a_directory_of_format_1_0_opens_whole() {
+fn a_directory_of_format_1_0_opens_with_all_events() {
     let dir = tempfile::tempdir().unwrap();
     unpack("single.tar.zst", dir.path());
     let data = dir.path().join("single");
@@ -100,13 +100,13 @@ fn a_directory_of_format_1_0_opens_whole() {
 }
 
 #[test]
-fn the_directories_of_a_cluster_of_format_1_0_open_whole() {
+fn a_cluster_of_format_1_0_opens_with_all_events() {
     let mut cluster = Cluster::of(&SETTINGS, |dir| {
         unpack("cluster.tar.zst", dir);
         for index in 0..3 {
             std::fs::rename(dir.join(format!("node{index}")), dir.join(index.to_string())).unwrap();
         }
-        // A start with a wrong name leaves nothing behind that the right one would contradict.
+        // Starting with a wrong cluster name must persist nothing that prevents a later start with the right one.
         let node = [
             ("SIERRA_NODE_COUNT", "3"),
             ("SIERRA_NODE_INDEX", "0"),
@@ -122,7 +122,7 @@ fn the_directories_of_a_cluster_of_format_1_0_open_whole() {
 }
 
 #[test]
-fn a_server_of_0_5_0_opens_whole_and_its_user_logs_in() {
+fn a_directory_of_0_5_0_keeps_its_events_and_its_user() {
     let dir = tempfile::tempdir().unwrap();
     unpack_of(SECOND_RELEASE, "single.tar.zst", dir.path());
     let data = dir.path().join("single");
@@ -184,7 +184,7 @@ fn events_of_all_releases_can_be_erased() {
         let data = dir.path().join("single");
         let process = Process::begin(&data, settings).ready();
         let before = dump(process.addr);
-        // A sample from all segments, and every event that has one particular text.
+        // Erase a sample from all segments, and every event that contains the longest payload.
         let payloads = || before.iter().filter_map(|(id, it)| Some((id, it["payload"].as_str()?)));
         // A payload of zeros would also match the unused space of a file.
         let texts = payloads().filter(|(_, it)| !it.contains('\0'));
@@ -232,7 +232,7 @@ fn a_backup_of_0_5_0_is_checked_restored_and_continued() {
     tool(dir, "restore backup second");
     has_all(SECOND_RELEASE, Process::begin(&dir.join("second"), &GROWN_SETTINGS).ready().addr);
 
-    // That version recorded no lengths, and a short file is noticed all the same.
+    // Release 0.5.0 recorded no file lengths, but a truncated file must still be detected.
     let old = dir.join("backup/buckets/00001/0000000003.seg");
     std::fs::File::options().write(true).open(old).unwrap().set_len(70_000).unwrap();
     unpack_of(SECOND_RELEASE, "single.tar.zst", dir);
@@ -243,7 +243,7 @@ fn a_backup_of_0_5_0_is_checked_restored_and_continued() {
     assert_eq!(tool(dir, "backup backup --check").matches(", good\n").count(), 3);
 }
 
-/// Makes a released node remember the ports of these listeners, which never accept, as those of its peers.
+/// Rewrites the peer ports stored in a fixture to those of `listeners`, which never accept connections.
 fn replace_old_ports(dir: &Path, listeners: &[TcpListener]) {
     let record = std::fs::read_to_string(dir.join("cluster")).unwrap();
     let mut content = record.trim_end().rsplit_once('\n').unwrap().0.to_owned();
@@ -269,7 +269,7 @@ fn a_grown_cluster_of_0_6_0_starts_on_other_ports_and_serves_all_events() {
 fn grown_cluster_serves_all_events(release: &str) {
     let dir = tempfile::tempdir().unwrap();
     unpack_of(release, "cluster.tar.zst", dir.path());
-    // The nodes remember their old ports, which may belong to anybody on this machine.
+    // The fixtures store their old peer ports, which other processes on this machine may be using.
     let unused = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
     (0..3).for_each(|node| replace_old_ports(&dir.path().join(format!("node{node}")), &unused));
     let addresses = [(); 3].map(|()| format!("/ip4/127.0.0.1/tcp/{}", crate::ports::reserve()));

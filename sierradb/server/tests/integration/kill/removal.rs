@@ -23,7 +23,7 @@ fn erase(unit: &Unit, request: &str, pending: i64) -> i64 {
 }
 
 #[test]
-fn a_node_that_was_down_erases_and_trims_without_being_asked() {
+fn a_restarted_node_applies_the_erasures_and_trims_that_it_missed() {
     let [first, second, mut third] =
         grown(&[("SIERRA_DEBUG_OP_LOG_BYTES", "1048576"), ("SIERRA_TRIM_GRACE_MS", "100")]);
     // The first use of each feature needs all nodes.

@@ -1,15 +1,15 @@
-//! What happens to disks: a bit turns over, a directory is emptied, an old copy is put back.
+//! Helpers that corrupt and copy data directories.
 
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use sierradb_io::Prng;
 
-/// Segments have a header, which is another story.
+/// The length of a segment header, which these helpers leave intact.
 const HEADER_LEN: u64 = 4096;
 
-/// Turns over one bit of what was written last, and one in a sealed segment if there is one, in every bucket of a stopped
-/// node. Returns how many.
+/// Flips one bit in the active segment and one in the first sealed segment, if any, of every bucket of a stopped node.
+/// Returns the number of flipped bits.
 pub(crate) fn flip_bits(dir: &Path, prng: &mut Prng) -> usize {
     let mut flipped = 0;
     for bucket in files(&dir.join("buckets")) {
@@ -17,7 +17,7 @@ pub(crate) fn flip_bits(dir: &Path, prng: &mut Prng) -> usize {
         segments.retain(|path| path.extension().is_some_and(|it| it == "seg"));
         let (sealed, open): (Vec<_>, Vec<_>) =
             segments.into_iter().partition(|path| path.with_extension("idx").exists());
-        // The newest one may be prepared, and empty yet.
+        // The newest segment may be preallocated and still empty.
         let active = open.iter().rev().find(|path| used_len(path) > HEADER_LEN);
         for path in active.into_iter().chain(sealed.first()) {
             let mut bytes = std::fs::read(path).unwrap();
@@ -38,7 +38,7 @@ pub(crate) fn overwrite(segment: &Path, marker: &str) {
     file.write_all_at(b"XXXXXX", at as u64).unwrap();
 }
 
-/// Changes the last event of a log in place, with checksums that fit: only another replica can tell.
+/// Modifies the last event of a log and recomputes its checksums, so that only comparing replicas detects the change.
 pub(crate) fn forge_last_frame(bucket: &Path) {
     let is_used = |path: &&PathBuf| {
         path.extension().is_some_and(|it| it == "seg") && used_len(path) > HEADER_LEN
@@ -63,7 +63,7 @@ fn crc32c(bytes: &[u8]) -> [u8; 4] {
     (!bytes.iter().fold(!0, |crc, byte| (0..8).fold(crc ^ u32::from(*byte), shift))).to_le_bytes()
 }
 
-/// Up to the last byte that is not zero.
+/// Returns the length of a file without its trailing zeros.
 fn used_len(path: &Path) -> u64 {
     let bytes = std::fs::read(path).unwrap();
     bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last as u64 + 1)
@@ -75,7 +75,7 @@ fn files(dir: &Path) -> Vec<PathBuf> {
     files
 }
 
-/// A copy of a stopped node's directory.
+/// Copies a directory recursively.
 pub(crate) fn copy(from: &Path, to: &Path) {
     std::fs::create_dir_all(to).unwrap();
     for path in files(from) {

@@ -115,7 +115,7 @@ fn read_everywhere(nodes: [SocketAddr; 3], query: &str) -> Vec<Reply> {
     first
 }
 
-/// The clients that wrote `events`. None may have written two.
+/// Returns the clients that wrote `events`, and asserts that none wrote more than one.
 fn authors(events: &[Reply]) -> BTreeSet<usize> {
     let authors: BTreeSet<_> =
         events.iter().map(|it| it.text("metadata").parse().unwrap()).collect();
@@ -123,7 +123,7 @@ fn authors(events: &[Reply]) -> BTreeSet<usize> {
     authors
 }
 
-/// `outcomes` says for each client whether it was told that it got a seat, and a name.
+/// Checks the three rules. `outcomes` says for each client whether its enrolment and its registration succeeded.
 fn assert_rules(nodes: [SocketAddr; 3], outcomes: &[[bool; 2]]) {
     let winners = |rule: usize| BTreeSet::from_iter((0..CLIENTS).filter(|it| outcomes[*it][rule]));
     assert_eq!(authors(&read_everywhere(nodes, "KEY school")), winners(0));

@@ -1,4 +1,4 @@
-//! EGET of a limited user in a cluster whose nodes each hold only some buckets.
+//! Tests `EGET` by a restricted user in a cluster whose nodes each hold only some buckets.
 
 use crate::kill::cluster::Cluster;
 use crate::kill::raw::{Connection, Reply};
@@ -10,7 +10,7 @@ fn call(connection: &mut Connection, line: &str) -> Reply {
 }
 
 #[test]
-fn every_node_finds_the_event_that_a_user_may_read_among_those_with_its_id() {
+fn eget_of_a_shared_id_returns_the_permitted_event_on_every_node() {
     let mut cluster = Cluster::with(&[("SIERRA_REPLICATION_FACTOR", "1")]);
     // These keys belong to eight partitions in a row, so buckets hold several of the events.
     let keys =

@@ -1,4 +1,4 @@
-//! Real servers on small disks: a full disk is never permanent, and retention frees what it says.
+//! Tests that real servers on small file systems recover from a full disk, and that retention frees space.
 
 use std::io::Write;
 use std::path::Path;
@@ -25,7 +25,7 @@ const SETTINGS: [(&str, &str); 4] = [
 fn mount(unit: &mut Unit, size_bytes: u64) -> bool {
     unit.disk = SmallDisk::mount(size_bytes);
     if unit.disk.is_none() {
-        // Not `eprintln`, which a test that passes keeps to itself.
+        // The test runner would hide the output of `eprintln` for a passing test.
         std::io::stderr().write_all(b"LEFT OUT: a test that must mount a file system\n").unwrap();
     }
     unit.disk.is_some()
@@ -78,7 +78,7 @@ fn join(first: &Unit, disk_bytes: Option<u64>) -> Option<Unit> {
     Some(unit)
 }
 
-/// Three nodes with disks of these sizes.
+/// Starts three nodes with disks of these sizes. Returns `None` if mounting is not permitted.
 fn cluster([first_bytes, second, third]: [Option<u64>; 3]) -> Option<[Unit; 3]> {
     let mut first = Unit::new(&["--allow-join"], &SETTINGS);
     if first_bytes.is_some_and(|bytes| !mount(&mut first, bytes)) {
@@ -175,7 +175,7 @@ fn a_stuck_replica_is_reported_and_catches_up_once_its_events_have_expired() {
     assert!(!pinged.status.success() && format!("{pinged:?}").contains("stuck"), "{pinged:?}");
     assert!(ping(&first).status.success());
 
-    // The notes that trim its events lie behind more events than it has room for.
+    // In the log, the trim notes come after more events than the stuck replica has room for.
     call(&first, "ERETAIN SET sensor- AGE 1");
     eventually("all replicas", || are_caught_up(&first));
     eventually("the end of the report", || {

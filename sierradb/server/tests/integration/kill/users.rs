@@ -22,14 +22,15 @@ fn error(unit: &Unit, login: &[&str], request: &str) -> String {
     }
 }
 
-/// The names of its users, separated by spaces.
+/// Returns the names of a node's users, separated by spaces.
 fn names(unit: &Unit, login: &[&str]) -> String {
     let Some(Reply::List(names)) = unit.ask(login, "ACL USERS") else { panic!("no users") };
     let text = |name| if let Reply::Text(name) = name { name } else { panic!("{name:?}") };
     String::from_utf8(names.into_iter().map(text).collect::<Vec<_>>().join(&b' ')).unwrap()
 }
 
-/// Waits until each node has these users. A busy machine can take longer than the second for which a change waits.
+/// Waits until each node has these users. A change waits only one second for other nodes, which a busy machine can
+/// exceed.
 fn agree<'a>(units: impl IntoIterator<Item = &'a Unit>, login: &[&str], wanted: &str) {
     for unit in units {
         let is_admitted = || matches!(unit.ask(login, "PING"), Some(Reply::Text(_)));
@@ -70,7 +71,7 @@ fn restored(unit: &Unit) -> Unit {
 }
 
 #[test]
-fn a_user_exists_on_all_nodes_on_a_later_one_and_after_a_restore_until_it_is_deleted() {
+fn user_changes_reach_all_nodes_new_nodes_and_restored_backups() {
     let [first, second, mut third] = grown(&[]);
     close(&second);
     agree([&first, &third], ADMIN, "admin default");
@@ -112,7 +113,7 @@ fn an_upgraded_cluster_keeps_the_users_of_each_node_until_acl_share() {
     ok(&first, &[], "ACL SHARE");
     agree([&first, &second, &third], &["ann", "a"], "ann default");
     assert!(file(&second, "users.acl.local").contains("user bob on"));
-    // The shared users have no line for `default`, which must not open this node.
+    // The shared users do not define `default`. This node must still require a login.
     assert!(error(&second, &[], "ESVER s").starts_with("NOAUTH"));
 }
 
@@ -133,7 +134,7 @@ fn concurrent_changes_of_one_user_are_all_kept() {
 }
 
 #[test]
-fn edits_of_a_copy_are_shared_on_request_and_never_undo_other_changes() {
+fn acl_load_shares_file_edits_without_undoing_other_changes() {
     let [first, second, mut third] = grown(&[]);
     ok(&first, &[], "ACL SETUSER ann on");
     agree([&second, &third], &[], "ann default");
@@ -169,7 +170,7 @@ fn a_node_without_a_majority_admits_its_users_and_refuses_changes() {
     assert!(error(&third, ADMIN, "ACL SETUSER eve on").starts_with("CLUSTERDOWN"));
     assert_eq!(names(&third, ADMIN), "admin default");
 
-    // Without its copy, the node must wait for the log.
+    // Without its local users file, the node must wait until it can read the users from the log.
     for name in ["users.acl", "users.required"] {
         std::fs::remove_file(third.kill().dir().join(name)).unwrap();
     }
@@ -193,7 +194,7 @@ fn users_in_the_settings_stay_local_and_take_precedence() {
 }
 
 #[test]
-fn the_first_nodes_of_a_cluster_take_the_users_of_the_one_that_has_some() {
+fn founding_nodes_adopt_the_only_existing_users_file() {
     let mut units =
         [0, 1, 2].map(|it| Unit::new(&["--node-count", "3", "--node-index", &it.to_string()], &[]));
     let seeds = units.each_ref().map(Unit::multiaddr).join(",").leak();
@@ -214,12 +215,12 @@ fn the_first_nodes_of_a_cluster_take_the_users_of_the_one_that_has_some() {
 }
 
 #[test]
-fn the_file_of_a_single_server_decides_and_its_backups_follow() {
+fn edits_to_a_single_servers_users_file_reach_backups_and_new_nodes() {
     let mut unit = Unit::new(&[], &[]);
     unit.start().logs(READY);
     close(&unit);
     ok(&unit, ADMIN, "ACL SETUSER ann on");
-    // It could still join a cluster.
+    // No feature flag is set yet, so the server could still join a cluster.
     assert!(file(&unit, "manifest").contains("requires =\n"));
     ok(&unit, ADMIN, "EAPPEND s E");
     assert_eq!(names(&restored(&unit), ADMIN), "admin ann default");
@@ -245,7 +246,7 @@ fn a_new_node_does_not_serve_a_user_whose_deletion_a_recovery_has_lost() {
     eventually("the deletion", || {
         matches!(first.ask(&[], "ACL DELUSER eve"), Some(Reply::Number(_))).then_some(())
     });
-    // A node without a replica of bucket 0 can have a copy that is newer than every log that is left.
+    // A node without a replica of bucket 0 can have a users file that is newer than every surviving log.
     let copy = file(first.kill(), "users.acl");
     second.kill();
     tool(&["recover", "--new-quorum"], &[&third.dir()]);

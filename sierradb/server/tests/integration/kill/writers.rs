@@ -1,4 +1,4 @@
-//! Writers that remember what they sent and what they were told, and the checks of it.
+//! Writers that record their requests and replies, and checks that compare those records with the stored events.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -13,18 +13,18 @@ use crate::kill::raw::{Connection, Reply, request};
 
 const PARTITIONS: u64 = 32;
 
-/// One request and what became of it.
+/// An append request and its outcome.
 #[derive(Debug, Clone)]
 pub(crate) struct Op {
     key: Uuid,
-    /// Stream, expected version, event id, payload.
+    /// The stream, expected version, id and payload of each event.
     pub(crate) events: Vec<(String, String, Uuid, Vec<u8>)>,
     outcome: Outcome,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Outcome {
-    /// Partition, first sequence, version per event.
+    /// The append was acknowledged with this partition, first sequence and version of each event.
     Stored {
         partition: i64,
         first: i64,
@@ -52,7 +52,7 @@ fn uuid(prng: &mut Prng) -> Uuid {
 }
 
 impl Op {
-    /// EAPPEND for one event, EMAPPEND for two.
+    /// Encodes the request as `EAPPEND` for one event, or as `EMAPPEND` for two.
     fn request(&self) -> Vec<u8> {
         let key = self.key.to_string();
         let mut words: Vec<Vec<u8>> = Vec::new();
@@ -96,7 +96,7 @@ impl Op {
     }
 }
 
-/// A writer: two streams of its own, always with the exact expected version, and one that all share.
+/// A client that appends to two private streams with exact expected versions, and to one stream that all writers share.
 pub(crate) struct Writer {
     number: u64,
     key: Uuid,
@@ -110,7 +110,7 @@ impl Writer {
         Self { number, key: uuid(&mut prng), prng, ops: Vec::new() }
     }
 
-    /// Versions its own streams have, by what was stored.
+    /// Returns the highest version that this writer has had acknowledged in each stream.
     fn heads(&self) -> BTreeMap<String, i64> {
         let mut heads = BTreeMap::new();
         for op in &self.ops {
@@ -148,8 +148,8 @@ impl Writer {
         Op { key, events, outcome: Outcome::Unknown }
     }
 
-    /// Appends until the server is gone, or has refused something for want of others if it `may_fail`. Up to four requests
-    /// are under way at a time.
+    /// Appends with up to four requests in flight until the connection breaks. With `may_fail`, it also stops when the
+    /// cluster is unavailable or the receiver of `acknowledged` is dropped.
     pub(crate) fn run(&mut self, addr: SocketAddr, may_fail: bool, acknowledged: &SyncSender<()>) {
         let Ok(mut connection) = Connection::open(addr) else { return };
         let mut heads = self.heads();
@@ -184,7 +184,7 @@ impl Writer {
     }
 }
 
-/// All events of all partitions, checked for gapless sequences and versions, and for ids used once.
+/// Reads all events, and asserts that sequences and versions have no gaps and that ids are unique.
 pub(crate) fn read_all(connection: &mut Connection) -> BTreeMap<String, Seen> {
     let mut all = BTreeMap::new();
     let mut heads: BTreeMap<(i64, String), i64> = BTreeMap::new();
@@ -220,12 +220,13 @@ pub(crate) fn read_all(connection: &mut Connection) -> BTreeMap<String, Seen> {
     all
 }
 
-/// Which event is where.
+/// Returns the event ids by partition and sequence.
 pub(crate) fn places(all: &BTreeMap<String, Seen>) -> Events {
     all.iter().map(|(id, seen)| ((seen.partition, seen.sequence), id.clone())).collect()
 }
 
-/// Whether the operation is stored: all of it, in one piece, as it was sent and acknowledged; or nothing of it.
+/// Returns the position of `op` if it is stored. Asserts that it is atomic, and matches its request and its
+/// acknowledgement.
 pub(crate) fn check(op: &Op, all: &BTreeMap<String, Seen>) -> Option<Outcome> {
     let found: Vec<_> = op.events.iter().map(|(_, _, id, _)| all.get(&id.to_string())).collect();
     let Some(first) = found[0] else {
@@ -250,7 +251,8 @@ pub(crate) fn check(op: &Op, all: &BTreeMap<String, Seen>) -> Option<Outcome> {
     Some(stored)
 }
 
-/// Asks again for what has no answer: the same ids tell whether it was stored, and store it if not, once.
+/// Retries each unacknowledged append, and asserts that retries are idempotent. Returns how many were already stored,
+/// and how many were not.
 pub(crate) fn settle(
     writer: &mut Writer,
     connection: &mut Connection,

@@ -1,4 +1,4 @@
-//! The advice of errors and guides works when it is followed.
+//! Tests that following the advice in error messages and guides works.
 
 use sierradb_protocol::Value;
 use sierradb_protocol::reply::GroupBatch;
@@ -19,7 +19,7 @@ fn store(client: &mut Client, request: &str) -> Value {
 }
 
 #[test]
-fn a_write_to_streams_with_different_keys_is_told_that_existing_streams_keep_theirs() {
+fn the_error_for_mixed_keys_explains_that_streams_cannot_change_keys() {
     let server = TestServer::start();
     let client = &mut server.resp3();
     store(client, "EAPPEND acct-a Opened");
@@ -36,7 +36,7 @@ fn a_write_to_streams_with_different_keys_is_told_that_existing_streams_keep_the
     store(client, "EWRITE t EVENT acct-a Debited");
     store(client, "EWRITE t EVENT acct-b Credited");
     assert_eq!(["ESVER acct-a", "ESVER acct-b"].map(|it| integer(&client.call(it))), [1, 1]);
-    // The guide warns that another key finds another stream.
+    // As the guide warns, the same stream id under a different key is a different stream.
     store(client, "EWRITE u KEY acct-a CHECK STREAM acct-b empty EVENT acct-b Credited");
     assert_eq!(integer(&client.call("ESVER acct-b")), 1);
 }
@@ -140,10 +140,11 @@ fn a_repeated_request_to_an_aggregate_is_recognised_by_its_event_id() {
     };
     let first = store(client, &withdraw(0));
 
-    // The repeat loads its own withdrawal. If the state allows the request, the append recognises it.
+    // The retried request loads a state that includes its own withdrawal. If it appends anyway, the server deduplicates
+    // it.
     assert_eq!(items(&get(&client.call("ESCAN account - +"), "events")).len(), 2);
     assert_eq!(store(client, &withdraw(1)), first);
-    // If the state forbids it, only the lookup does.
+    // If the application would reject the retry, only `EGET` shows that the first attempt succeeded.
     assert_eq!(text(&get(&client.call(&format!("EGET {ID}")), "stream_id")), "account");
 }
 

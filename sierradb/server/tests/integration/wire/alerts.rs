@@ -17,7 +17,7 @@ fn selections(text: &str) -> Vec<BTreeSet<String>> {
     text.split("command=~").skip(1).map(names).collect()
 }
 
-/// The commands for events that have a flag.
+/// Returns the lowercase names of the event commands that have `flag`.
 fn commands_with(flag: Flag) -> BTreeSet<String> {
     let specs = COMMANDS.iter().filter(|it| it.name.starts_with('E') && it.flags.contains(&flag));
     specs.map(|it| it.name.to_ascii_lowercase()).collect()

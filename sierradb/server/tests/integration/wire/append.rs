@@ -14,7 +14,7 @@ fn stored(client: &mut Client, stream: &str) -> usize {
 }
 
 #[test]
-fn the_reply_tells_where_the_event_stands_in_both_protocols() {
+fn an_append_returns_the_events_position_in_resp2_and_resp3() {
     let server = TestServer::start();
     let mut client = server.connect();
     client.raw(&request(&[
@@ -42,7 +42,7 @@ fn the_reply_tells_where_the_event_stands_in_both_protocols() {
 }
 
 #[test]
-fn the_lines_of_the_readme_work() {
+fn the_append_examples_of_the_readme_work() {
     let server = TestServer::start();
     let mut client = server.resp3();
     for line in [
@@ -94,7 +94,7 @@ fn a_refused_transaction_leaves_no_trace() {
 }
 
 #[test]
-fn the_same_ids_get_the_same_reply() {
+fn a_retry_with_the_same_event_id_gets_the_original_reply() {
     let server = TestServer::start();
     let mut client = server.resp3();
     let line =
@@ -117,7 +117,7 @@ fn the_same_ids_get_the_same_reply() {
         );
         assert_eq!(refused, expected, "{line}");
     }
-    // Replies stay in order around one that takes a look at the disk.
+    // Replies stay in order although the duplicate check of the first request reads from disk.
     client.send(&format!("EAPPEND orders OrderPlaced EVENT_ID {KEY} PAYLOAD y"));
     client.send("EAPPEND orders Sent");
     client.send("ESVER orders");
@@ -132,7 +132,7 @@ fn the_same_ids_get_the_same_reply() {
 }
 
 #[test]
-fn made_event_ids_are_valid_and_carry_their_partition() {
+fn generated_event_ids_are_uuid_v7_and_encode_the_partition_hash() {
     let server = TestServer::start();
     let mut client = server.resp3();
     let reply = client.call("EAPPEND user-123 A");
@@ -143,7 +143,7 @@ fn made_event_ids_are_valid_and_carry_their_partition() {
 }
 
 #[test]
-fn bad_arguments_are_named() {
+fn append_errors_name_the_invalid_argument() {
     let server = TestServer::start();
     let mut client = server.resp3();
     assert_eq!(
@@ -189,7 +189,7 @@ fn appends_without_an_id_can_be_refused() {
 }
 
 #[test]
-fn whatever_is_within_the_limit_can_be_stored() {
+fn transactions_up_to_the_size_limit_are_stored() {
     let server = TestServer::with("[segment]\nsize_bytes = 131072\npreallocate = 'reserve'");
     let mut client = server.resp3();
     let payload = vec![b'x'; 32_768 - 128 - 2];
@@ -235,7 +235,7 @@ fn a_single_append_waits_for_no_timer() {
 }
 
 #[test]
-fn replies_of_a_pipeline_are_those_of_running_it_one_by_one() {
+fn pipelined_requests_get_the_same_replies_as_sequential_ones() {
     let server = TestServer::start();
     let mut client = server.resp3();
     let lines = [

@@ -1,4 +1,4 @@
-//! `sierradb backup` and `sierradb restore`, as people use them. Crashes are the simulator's lane 5.
+//! End-to-end tests of `sierradb backup` and `sierradb restore`. The simulator covers crashes during them.
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;
@@ -25,7 +25,7 @@ fn done(dir: &Path, line: &str) -> String {
 }
 
 #[test]
-fn a_restored_server_has_its_moment_and_takes_no_cursor_from_behind_it() {
+fn a_restored_server_has_the_snapshots_events_and_rejects_later_cursors() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     let server = Process::start(dir, &[]);
@@ -85,7 +85,7 @@ fn a_restored_server_has_its_moment_and_takes_no_cursor_from_behind_it() {
 }
 
 #[test]
-fn corruption_in_a_backup_is_listed_passed_when_told_and_repaired() {
+fn backup_corruption_is_reported_skipped_on_request_and_repaired() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     let mut start = command(dir, &["--dir", "data", "--client-address", "127.0.0.1:0"]);
@@ -225,7 +225,7 @@ fn a_repair_warns_of_corruption_that_it_leaves() {
     }
     server.signal("TERM");
     server.end();
-    // Startup passes the first place, and stops at the second.
+    // Startup does not read the first corrupt event, and stops at the second.
     corrupt(&dir.join("data"), b"<3><3>");
     corrupt(&dir.join("data"), b"<39><39>");
     let line = "repair data --bucket 0 --accept-hole";

@@ -1,4 +1,4 @@
-//! `sierradb debug-bundle` beside a running server and without one.
+//! Tests `sierradb debug-bundle` with a running and a stopped server.
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -20,7 +20,7 @@ const PAYLOAD: &str = "what a customer told nobody else";
 const SETTINGS: &str =
     "[auth]\npassword = 'the password of this server'\n[debug]\nop_log_bytes = 1048576\n";
 
-/// Makes a bundle with these further flags; returns the exit code and the members.
+/// Creates a bundle with these extra flags, and returns the exit code and the archive's files.
 fn bundle(server: &TestServer, flags: &str) -> (u8, BTreeMap<String, Vec<u8>>) {
     let dir = server.dir();
     let beside = dir.parent().unwrap();
@@ -55,7 +55,7 @@ fn holds(content: &[u8], secret: &[u8]) -> bool {
     content.windows(secret.len()).any(|window| window == secret)
 }
 
-/// Checks that nothing is in it that must not be, and that it says itself what is in it.
+/// Asserts that the bundle contains no secrets and matches its manifest, and returns the manifest.
 fn check(server: &TestServer, members: &BTreeMap<String, Vec<u8>>) -> Json {
     let node_key = std::fs::read(server.dir().join("node.key")).unwrap();
     for (name, content) in members {
@@ -91,7 +91,7 @@ fn server_with_events() -> TestServer {
     server
 }
 
-/// Waits until a request stands in the server's ring: it is written a moment after its answer.
+/// Waits until `request` appears in the server's request log, which is written shortly after the reply.
 fn written_down(server: &TestServer, request: &str) {
     let ring = server.dir().join("debug/ops.0.jsonl");
     for _ in 0..1_000 {
@@ -104,7 +104,7 @@ fn written_down(server: &TestServer, request: &str) {
 }
 
 #[test]
-fn a_running_server_tells_everything_but_secrets() {
+fn a_bundle_of_a_running_server_has_diagnostics_but_no_secrets() {
     let server = server_with_events();
     let (code, members) = bundle(&server, &format!("--server {}", server.addr()));
     assert_eq!(code, 0);
@@ -138,7 +138,7 @@ fn a_running_server_tells_everything_but_secrets() {
     let (first, second) = (&ops[2], &ops[3]);
     assert_eq!(first["events"][0]["payload_xxh3"], second["events"][0]["payload_xxh3"]);
     assert_eq!((&first["versions"][0], &second["versions"][0]), (&0.into(), &1.into()));
-    // The filler that stands for the payload is found by its hash.
+    // The payload hash in the request log matches the filler that replaces the payload in the segment.
     let filler =
         members.iter().filter(|(name, _)| name.ends_with(".seg")).find_map(|(_, content)| {
             let hashes = |window: &[u8]| format!("{:016x}", xxh3_64(window));
@@ -150,7 +150,7 @@ fn a_running_server_tells_everything_but_secrets() {
 }
 
 #[test]
-fn a_stopped_directory_is_checked() {
+fn a_bundle_of_a_stopped_server_includes_a_verify_report() {
     let mut server = server_with_events();
     server.stop();
     let (code, members) = bundle(&server, "");

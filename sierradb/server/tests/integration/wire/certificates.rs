@@ -27,7 +27,8 @@ struct Chain {
 }
 
 impl Chain {
-    /// `extensions` has those of each certificate, separated by `|`. The CA file holds certificate number `listed`.
+    /// Creates a chain. Each entry of `extensions` lists one certificate's extensions, separated by `|`. The CA file
+    /// holds certificate number `listed`.
     fn new(extensions: &[&str], listed: usize) -> Self {
         let extensions = extensions.iter().map(|it| it.replace("$CA", CA).replace("$LEAF", LEAF));
         let chain =
@@ -83,7 +84,7 @@ impl Chain {
         openssl.current_dir(self.path()).args(line.split(' ')).output().unwrap()
     }
 
-    /// From 3.2 on, OpenSSL creates no certificates of version 1.
+    /// Returns false if OpenSSL did not create a requested version 1 certificate, as happens from OpenSSL 3.2 on.
     fn is_as_requested(&self) -> bool {
         self.extensions.iter().zip(0..).filter(|(it, _)| *it == VERSION_1).all(|(_, number)| {
             let shown = self.run_openssl(&format!("x509 -text -in {number}.crt")).stdout;

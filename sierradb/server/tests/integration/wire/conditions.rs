@@ -24,7 +24,7 @@ fn assert_refused(client: &mut Client, arguments: &str, expected: &str) {
 }
 
 #[test]
-fn a_retry_gets_the_first_reply_without_another_check() {
+fn a_retry_gets_the_original_reply_without_rechecking_conditions() {
     let mut server = TestServer::start();
     let request = "w1 KEY k CHECK TAG t EVENT a A TAG u TAG t TAG u EVENT b B";
     let first = write(&mut server.resp3(), request);

@@ -94,7 +94,7 @@ fn clients_are_listed_named_and_killed() {
 }
 
 #[test]
-fn replies_are_left_out_on_request() {
+fn client_reply_suppresses_replies() {
     let server = TestServer::start();
     let mut client = server.connect();
     client.send("CLIENT REPLY SKIP");
@@ -105,7 +105,7 @@ fn replies_are_left_out_on_request() {
     client.send("PING off");
     assert_eq!(client.call("CLIENT REPLY ON"), ok());
     assert_eq!(client.call("PING two"), Value::Bulk("two".into()));
-    // Redis 8 sends the same bytes for these.
+    // Redis 8 replies to these requests with the same bytes.
     client.raw(b"CLIENT REPLY OFF\r\nCLIENT REPLY SKIP\r\nPING a\r\nPING b\r\nCLIENT REPLY ON\r\n");
     client.raw(b"CLIENT REPLY SKIP\r\nCLIENT REPLY ON\r\nPING c\r\n");
     client.raw(b"CLIENT REPLY OFF\r\nSUBSCRIBE es:all\r\n");
@@ -114,7 +114,7 @@ fn replies_are_left_out_on_request() {
 }
 
 #[test]
-fn hello_tells_the_database_and_disconnects_a_client_that_expects_another() {
+fn hello_returns_the_database_id_and_disconnects_on_a_mismatch() {
     let server = TestServer::with("auth.password = 'hush'");
     let mut client = server.connect();
     let id = text(&get(&client.call("HELLO 3 AUTH default hush"), "database_id"));
@@ -136,7 +136,7 @@ fn hello_tells_the_database_and_disconnects_a_client_that_expects_another() {
 }
 
 #[test]
-fn a_password_is_asked_for_before_anything_else() {
+fn commands_require_authentication_when_a_password_is_set() {
     let server = TestServer::with("[auth]\npassword = 'secret'");
     let mut client = server.connect();
     assert_eq!(client.refused("PING"), "NOAUTH Authentication required.");
@@ -173,7 +173,7 @@ fn without_a_password_only_the_long_form_of_auth_succeeds() {
 }
 
 #[test]
-fn info_has_what_clients_look_for() {
+fn info_has_the_fields_that_redis_clients_expect() {
     let server = TestServer::start();
     let mut client = server.resp3();
     client.call("EAPPEND s A PAYLOAD x");
@@ -212,7 +212,7 @@ fn settings_are_shown_without_secrets() {
 }
 
 #[test]
-fn commands_are_documented() {
+fn command_introspection_matches_the_command_table() {
     let server = TestServer::start();
     let mut client = server.resp3();
     let count = integer(&client.call("COMMAND COUNT"));
@@ -224,7 +224,7 @@ fn commands_are_documented() {
 }
 
 #[test]
-fn too_many_clients_are_told_so() {
+fn a_client_beyond_max_clients_gets_an_error() {
     let server = TestServer::with("[network]\nmax_clients = 1");
     let mut first = server.connect();
     assert_eq!(first.call("PING"), Value::Simple("PONG".into()));
@@ -244,7 +244,7 @@ fn the_peer_id_is_the_same_at_every_start() {
 }
 
 #[test]
-fn a_stopping_server_answers_what_it_has_begun_and_closes() {
+fn shutdown_closes_idle_connections() {
     let mut server = TestServer::start();
     let mut client: Client = server.connect();
     assert!(matches!(client.call("EAPPEND s A"), Value::Array(_)));

@@ -1,4 +1,4 @@
-//! What people do to the data directory of a running server.
+//! Tests a running server whose data directory is modified or replaced.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -34,7 +34,7 @@ fn a_server_whose_directory_was_replaced_refuses_appends_and_leaves_the_new_one_
 }
 
 #[test]
-fn the_same_holds_where_only_its_content_was_replaced() {
+fn a_server_whose_files_were_replaced_refuses_appends_and_modifies_none() {
     is_left_alone(|dir| {
         let backup = dir.with_file_name("backup");
         copy(dir, &backup);
@@ -46,7 +46,8 @@ fn the_same_holds_where_only_its_content_was_replaced() {
     });
 }
 
-/// `replace` puts other files where a server runs. It must notice, and change none of them.
+/// Calls `replace` on a running server's directory, and asserts that the server notices and modifies none of the new
+/// files.
 fn is_left_alone(replace: impl FnOnce(&Path)) {
     let mut server = TestServer::start();
     let mut client = server.resp3();
@@ -55,7 +56,7 @@ fn is_left_alone(replace: impl FnOnce(&Path)) {
     replace(&dir);
     let before = content(&dir);
     let latest = Instant::now() + Duration::from_secs(10);
-    // One that was in work at that moment is told that its outcome is not known.
+    // An append that is in flight at the detection gets a different error (outcome unknown), so keep trying.
     loop {
         let answer = format!("{:?}", client.call("EAPPEND s Made PAYLOAD new"));
         if answer.contains("was moved, removed or replaced while the server was running") {
@@ -76,7 +77,7 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// All files with their bytes.
+/// Returns the path and content of every file under `dir`.
 fn content(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
     let mut found = Vec::new();
     for entry in fs::read_dir(dir).unwrap() {

@@ -24,7 +24,7 @@ fn erase(client: &mut Client, arguments: &str) -> Erased {
     Erased::read(&client.call(&format!("EERASE {arguments}"))).unwrap()
 }
 
-/// The ids of each page of `EERASURE FIND` that has some.
+/// Returns the event ids of each non-empty page of `EERASURE FIND`.
 fn find(client: &mut Client, tag: &str) -> Vec<Vec<String>> {
     let (mut pages, mut next) = (Vec::new(), Some(ErasureCursor::default()));
     while let Some(cursor) = next {
@@ -49,7 +49,7 @@ fn list(client: &mut Client) -> Vec<Erasure> {
     all
 }
 
-/// The payloads of the notices that a consumer of the stream `order-1` and its key gets.
+/// Returns the payloads of the erasure notices under the key `order-1`.
 fn notices(client: &mut Client) -> Vec<String> {
     let reply = client.call("EREAD KEY order-1 FROM 0 PREFIX sierradb.erased.");
     items(&get(&reply, "events")).iter().map(|it| text(&get(it, "payload"))).collect()
@@ -177,7 +177,7 @@ fn no_client_can_suppress_a_notice_and_repetitions_add_none() {
         (default_partition_key(b"order-1"), format!(r#"{{"event_ids":["{ID}"]}}"#));
     let (id, stream) =
         (event_id_of_write(key, payload.as_bytes(), 0), format!("sierradb.erased.{key}"));
-    // This key has the same partition.
+    // This key maps to the same partition as `key`.
     let other_key = Uuid::from_u128(key.as_u128() ^ 1);
     let by_write_id = format!("EWRITE {payload} KEY order-1 EVENT order-2 E");
     let by_event_id = format!("EAPPEND order-2 E EVENT_ID {id} PARTITION_KEY {other_key}");

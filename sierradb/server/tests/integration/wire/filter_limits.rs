@@ -13,7 +13,7 @@ const FILTER_BYTES: usize = 12_288 * 161;
 /// The number of such filters that fit in 64 MiB.
 const FITTING: usize = (64 << 20) / FILTER_BYTES;
 
-/// A filter with the most values.
+/// Returns a filter with the maximum number of values.
 fn largest_filter() -> String {
     vec![["NAME n PREFIX p TAG t"; 64].join(" "); 64].join(" OR ")
 }
@@ -33,7 +33,7 @@ fn groups_are_refused_beyond_the_limit_of_their_filters_but_stored_ones_load() {
     let long_map = format!("EGROUP CREATE more FROM MAP {}", ["0=0"; 20_000].join(" "));
     assert!(client.refused(&long_map).starts_with("INVALIDARG the filters of all groups"));
 
-    // Release 0.6.0 has no such limit.
+    // Store a group beyond the limit directly, as release 0.6.0 could.
     server.restart_after(|dir| {
         let io = Io::os();
         let options = os::wait(Database::sizes_of(&io, dir)).unwrap().unwrap();

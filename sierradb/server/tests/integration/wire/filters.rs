@@ -12,7 +12,7 @@ use crate::wire::harness::{Client, TestServer, get, items, ok, text};
 const SMALL_SEGMENTS: &str =
     "[bucket]\ncount = 2\n[segment]\nsize_bytes = 131072\npreallocate = 'reserve'";
 
-/// The arguments of a filter, and the same filter as a test of an event.
+/// The arguments of a filter, and an equivalent predicate.
 type Case = (&'static str, fn(&TaggedEvent) -> bool);
 
 const CASES: [Case; 9] = [
@@ -38,7 +38,8 @@ fn has(event: &TaggedEvent, tag: &str) -> bool {
     event.tags.iter().any(|it| it == tag)
 }
 
-/// Appends about 3 KB per number. Timestamps are not in order, and a third of the events have the key `shop`.
+/// Appends an event of about 3 KB for each number. Timestamps are not in order, and a third of the events have the key
+/// `shop`.
 fn fill(client: &mut Client, numbers: Range<usize>) {
     let payload = "x".repeat(3_000);
     for n in numbers.clone() {

@@ -25,7 +25,7 @@ fn append(client: &mut Client, stream: &str, count: usize) {
     }
 }
 
-/// Subscribes and returns the id, behind the `subscribe` frame.
+/// Subscribes, consumes the `subscribe` frame, and returns the subscription id.
 pub(super) fn subscribe(client: &mut Client, line: &str) -> String {
     let id = text(&client.call(line));
     let frame = items(&client.reply());
@@ -46,7 +46,7 @@ fn versions(client: &mut Client, count: usize) -> Vec<i64> {
 }
 
 #[test]
-fn the_frames_are_those_of_the_contract() {
+fn subscription_frames_and_acknowledgements_follow_the_protocol() {
     let server = TestServer::start();
     let mut client = server.resp3();
     let id = subscribe(&mut client, "ESUB user-123 FROM 0 WINDOW 100");
@@ -91,7 +91,7 @@ fn the_end_of_one_subscription_does_not_hold_up_the_others() {
 }
 
 #[test]
-fn options_of_esub_are_options_and_its_first_word_a_stream() {
+fn esub_parses_from_and_window_after_the_stream_id() {
     let server = TestServer::start();
     let mut writer = server.resp3();
     append(&mut writer, "s", 10);
@@ -104,7 +104,7 @@ fn options_of_esub_are_options_and_its_first_word_a_stream() {
 }
 
 #[test]
-fn history_is_delivered_without_a_writer_and_then_what_is_live() {
+fn a_subscription_delivers_stored_events_and_then_new_ones() {
     let server = TestServer::start();
     let mut writer = server.resp3();
     append(&mut writer, "s", 1_500);
@@ -122,7 +122,7 @@ fn history_is_delivered_without_a_writer_and_then_what_is_live() {
 }
 
 #[test]
-fn latest_means_strictly_later_also_after_a_restart() {
+fn from_latest_delivers_only_new_events_after_a_restart() {
     let mut server = TestServer::start();
     append(&mut server.resp3(), "s", 5);
     server.restart();
@@ -151,7 +151,7 @@ fn a_window_of_one_delivers_everything() {
 }
 
 #[test]
-fn maps_and_defaults_say_where_each_source_begins() {
+fn from_map_and_default_set_each_streams_start() {
     let server = TestServer::start();
     let mut writer = server.resp3();
     for stream in ["user-1", "user-2", "user-3"] {
@@ -182,7 +182,7 @@ fn maps_and_defaults_say_where_each_source_begins() {
 }
 
 #[test]
-fn frames_of_kind_event_have_no_beginning() {
+fn push_event_sends_no_subscribe_frame() {
     let server = TestServer::start();
     let mut client = server.resp3();
     let id = text(&client.call("ESUB s FROM 0 PUSH event"));
@@ -192,7 +192,7 @@ fn frames_of_kind_event_have_no_beginning() {
 }
 
 #[test]
-fn libraries_that_take_messages_for_their_own_get_events() {
+fn node_redis_and_ioredis_get_event_frames_by_default() {
     let server = TestServer::start();
     append(&mut server.resp3(), "s", 1);
     let naming = [
@@ -269,7 +269,7 @@ fn a_stopping_server_says_where_each_subscription_ended() {
 }
 
 #[test]
-fn partitions_take_turns() {
+fn a_large_partition_does_not_starve_others_in_a_subscription() {
     let server = TestServer::start();
     let mut writer = server.resp3();
     append(&mut writer, "user-123", 2_000);
@@ -305,7 +305,7 @@ fn a_connection_has_a_limit_of_subscriptions() {
 }
 
 #[test]
-fn damage_ends_a_subscription_with_an_error_frame() {
+fn corruption_ends_a_subscription_with_an_error_frame() {
     let mut server = TestServer::with("[segment]\nsize_bytes = 131072\npreallocate = 'reserve'");
     let mut writer = server.resp3();
     let payload = vec![b'x'; 20_000];
@@ -313,7 +313,7 @@ fn damage_ends_a_subscription_with_an_error_frame() {
         let reply = writer.call_words(&[b"EAPPEND", b"s", b"E", b"PAYLOAD", &payload]);
         assert!(matches!(reply, Value::Map(_)), "{reply:?}");
     }
-    // Stream s lies in partition 12 or so of 32: whatever its bucket, its second segment is long sealed.
+    // Only the bucket of stream `s` has a second segment, and that segment is sealed.
     server.restart_after(|dir| {
         let mut files: Vec<_> = std::fs::read_dir(dir.join("buckets"))
             .unwrap()
@@ -344,7 +344,8 @@ fn damage_ends_a_subscription_with_an_error_frame() {
         "NOTFOUND subscription not found: it has ended or belongs to another connection"
     );
 
-    // A channel has no such frame: its connection closes, late enough that who connects again at once does not spin.
+    // Channels have no error frame. The server closes the connection after a delay, so that reconnecting clients do not
+    // spin.
     let mut listener = server.resp3();
     listener.call("SUBSCRIBE es:stream:s?from=0");
     let messages: Vec<_> = (0..=expected).map(|_| text(&items(&listener.reply())[2])).collect();
@@ -358,7 +359,7 @@ fn damage_ends_a_subscription_with_an_error_frame() {
 }
 
 #[test]
-fn a_partition_that_ends_in_damage_ends_its_subscription_with_an_error_frame() {
+fn a_corrupt_log_tail_ends_a_partition_subscription_with_an_error_frame() {
     let mut server = TestServer::start();
     let mut writer = server.resp3();
     for _ in 0..5 {
@@ -385,7 +386,7 @@ fn a_partition_that_ends_in_damage_ends_its_subscription_with_an_error_frame() {
         assert_eq!(text(&end[0]), "error", "{from}: {end:?}");
         assert!(text(&end[3]).starts_with("READERR read error: "), "{from}: {}", text(&end[3]));
     }
-    // Who follows all partitions from now on misses nothing.
+    // A subscription to all partitions from `LATEST` misses no events, so it does not fail.
     let mut client = server.resp3();
     subscribe(&mut client, "EPSUB * FROM LATEST");
     let free = (0..).map(|n| format!("t{n}")).find(|stream| {

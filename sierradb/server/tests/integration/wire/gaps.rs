@@ -24,7 +24,7 @@ pub(crate) fn fill(client: &mut Client) -> Vec<String> {
     items(&get(&written, "events")).iter().map(|it| text(&get(it, "event_id"))).collect()
 }
 
-/// The requests that remove its events.
+/// Returns the requests that trim and erase the events stored by `fill`.
 pub(crate) fn removals() -> [String; 3] {
     ["ETRIM x BEFORE 6", "ETRIM a BEFORE 2", "EERASE STREAM b"]
         .map(|it| format!("{it} PARTITION_KEY {KEY}"))
@@ -53,7 +53,7 @@ fn call(client: &mut Client, request: &str) -> Value {
     client.call(&format!("{request} PARTITION_KEY {KEY}"))
 }
 
-/// Checks the content of the events, and returns their sequences without that of the announcement of the erasure.
+/// Checks the content of the events and returns their sequences, ignoring the erasure notice.
 fn sequences(events: &[TaggedEvent]) -> Vec<u64> {
     let own = events.iter().filter(|event| event.event_name == "E");
     let sequence = |event: &TaggedEvent| {
@@ -160,7 +160,7 @@ fn check_pulls(client: &mut Client, count: u64) {
     }
 }
 
-/// This comes last, because the earlier reads have made sure that the node knows the removals.
+/// Checks subscriptions. This must run last, because the earlier reads ensure that the node has applied the removals.
 fn check_subscriptions(client: &mut Client) {
     client.call(&format!("ESUB x PARTITION_KEY {KEY} FROM 2 PUSH event"));
     assert_eq!(TrimmedFrame::read(&client.reply()).unwrap().unwrap().counts, [("x".into(), 4)]);
@@ -172,7 +172,7 @@ fn check_subscriptions(client: &mut Client) {
 }
 
 #[test]
-fn all_reads_pass_and_count_trimmed_events_and_mark_erased_ones() {
+fn all_reads_skip_and_count_trimmed_events_and_mark_erased_ones() {
     let server = TestServer::start();
     let mut client = server.resp3();
     let ids = fill(&mut client);
@@ -213,7 +213,7 @@ fn readers_reach_the_end_of_a_partition_whose_last_events_are_trimmed() {
 fn a_seek_finds_events_again_after_an_undo() {
     let server = TestServer::start();
     let mut client = server.resp3();
-    // The server remembers the latest time of each 4,096 events.
+    // The server caches the maximum timestamp of each block of 4,096 events.
     client
         .call(&format!("EWRITE * EVENT s E TIMESTAMP 9{}", " EVENT s E TIMESTAMP 1".repeat(4_200)));
     assert_eq!(client.call("ETRIM s BEFORE 1"), Value::Integer(1));

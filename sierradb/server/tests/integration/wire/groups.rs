@@ -9,7 +9,7 @@ use crate::wire::harness::{Client, TestServer, get, items, ok, text};
 
 const ONE_PARTITION: &str = "[bucket]\ncount = 1\n[partition]\ncount = 1";
 
-/// A server with the group `g`, and one event for each letter, in the stream of that name.
+/// Starts a server with the group `g`. Each letter of `streams` appends one event to the stream of that name.
 fn start(options: &str, streams: &str) -> (TestServer, Client) {
     let server = TestServer::with(ONE_PARTITION);
     let mut client = server.resp3();
@@ -58,7 +58,7 @@ fn is_refused(client: &mut Client, request: &str, start: &str) {
 }
 
 #[test]
-fn a_partition_has_one_batch_out_and_its_worker_gets_it_again() {
+fn a_partition_has_one_batch_in_flight_which_its_worker_can_reread() {
     let (_server, mut client) = start("PREFIX a PREFIX b", "abcab");
     let first = read(&mut client, "w1 COUNT 3").unwrap();
     assert_eq!((sequences(&first), first.tries), (vec![0, 1, 3], 1));
@@ -110,7 +110,7 @@ fn an_event_that_outlasts_its_leases_is_isolated_and_parked() {
     for worker in 1.. {
         let batch = read(&mut client, &format!("w{worker} BLOCK 20000")).unwrap();
         deliveries.push((sequences(&batch), batch.tries));
-        // Only `b` is poison.
+        // The workers never acknowledge the events of stream `b`.
         if batch.events[0].stream_id == "a" {
             assert_eq!(client.call(&request("ACK", &batch, batch.next)), ok());
         }
@@ -184,7 +184,7 @@ fn a_partition_parks_at_most_a_thousand_streams() {
 }
 
 #[test]
-fn definitions_are_repeatable_and_checked() {
+fn group_creation_is_idempotent_and_validates_its_arguments() {
     let (_server, mut client) = start("NAME E", "a");
     assert_eq!(client.call("EGROUP CREATE g NAME E LEASE 10000 FROM 0"), ok());
     is_refused(&mut client, "EGROUP CREATE g FROM 0", "INVALIDARG group 'g' exists");

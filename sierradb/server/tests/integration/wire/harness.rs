@@ -11,7 +11,7 @@ use sierradb_server::config::{ConfigFile, Machine, Sources, check, load};
 
 pub(crate) use crate::resp::{Client, Frame, get, integer, items, ok, request, text};
 
-/// A running server; stopped and its directory removed when dropped.
+/// An in-process server. Dropping it stops the server and removes its directory.
 pub(crate) struct TestServer {
     server: Option<Server>,
     dir: Option<tempfile::TempDir>,
@@ -19,38 +19,38 @@ pub(crate) struct TestServer {
 }
 
 impl TestServer {
-    /// With default settings but small files.
+    /// Starts a server with default settings, except for small segments.
     pub(crate) fn start() -> Self {
         Self::with("")
     }
 
-    /// With these lines of TOML on top.
+    /// Starts a server with these additional TOML settings.
     pub(crate) fn with(settings: &str) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let server = launch(dir.path(), settings);
         Self { server: Some(server), dir: Some(dir), settings: settings.to_owned() }
     }
 
-    /// Stops in order and starts again on the same directory.
+    /// Shuts the server down and restarts it on the same directory.
     pub(crate) fn restart(&mut self) {
         self.restart_after(|_| {});
     }
 
-    /// The same, with something done to the data directory in between.
+    /// Restarts the server, and calls `change` on the data directory while it is stopped.
     pub(crate) fn restart_after(&mut self, change: impl FnOnce(&Path)) {
         self.stop();
         change(&self.dir.as_ref().unwrap().path().join("db"));
         self.server = Some(launch(self.dir.as_ref().unwrap().path(), &self.settings));
     }
 
-    /// Stops in order.
+    /// Shuts the server down gracefully.
     pub(crate) fn stop(&mut self) {
         if let Some(server) = self.server.take() {
             os::wait(server.stop());
         }
     }
 
-    /// Begins to stop, without waiting for the end.
+    /// Shuts the server down on another thread.
     pub(crate) fn stop_in_background(&mut self) -> std::thread::JoinHandle<()> {
         let server = self.server.take().unwrap();
         std::thread::spawn(move || os::wait(server.stop()))
@@ -66,12 +66,12 @@ impl TestServer {
         SocketAddr::from(([127, 0, 0, 1], port))
     }
 
-    /// A connection that has said nothing.
+    /// Opens a connection without sending `HELLO`.
     pub(crate) fn connect(&self) -> Client {
         Client::connect(self.addr())
     }
 
-    /// A connection that speaks RESP3.
+    /// Opens a connection and switches it to RESP3.
     pub(crate) fn resp3(&self) -> Client {
         let mut client = self.connect();
         assert!(matches!(client.call("HELLO 3"), Value::Map(_)));
@@ -110,7 +110,7 @@ pub(crate) async fn launch_on(io: Io, dir: &Path, settings: &str) -> Server {
     Server::start(io, config).await.unwrap()
 }
 
-/// How long `work` takes.
+/// Runs `work`, and returns its result and duration.
 pub(crate) fn timed<T>(work: impl FnOnce() -> T) -> (T, Duration) {
     let before = Instant::now();
     let result = work();

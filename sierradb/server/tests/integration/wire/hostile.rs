@@ -1,4 +1,4 @@
-//! Input nobody sends by accident, and clients that do not read.
+//! Tests malformed input and clients that do not read their replies.
 
 use std::time::{Duration, Instant};
 
@@ -13,7 +13,7 @@ fn answer(server: &TestServer, bytes: &[u8]) -> String {
 }
 
 #[test]
-fn bytes_that_are_no_request_get_their_text_and_end_one_connection() {
+fn a_protocol_error_is_reported_and_closes_only_its_connection() {
     let server = TestServer::start();
     let mut bystander = server.connect();
     for (bytes, expected) in [
@@ -53,7 +53,7 @@ fn empty_requests_are_skipped_and_garbage_is_an_error() {
 }
 
 #[test]
-fn a_half_closed_connection_with_half_a_request_ends_at_once_and_costs_nothing() {
+fn a_half_closed_connection_with_a_partial_request_is_closed_promptly() {
     let server = TestServer::start();
     let mut client = server.connect();
     client.raw(b"*2\r\n$4\r\nEGET\r\n$36\r\n0000");
@@ -70,7 +70,7 @@ fn a_half_closed_connection_with_half_a_request_ends_at_once_and_costs_nothing()
 }
 
 #[test]
-fn idle_and_half_open_connections_use_no_processor() {
+fn idle_connections_and_partial_requests_cause_no_busy_loop() {
     let server = TestServer::start();
     let mut idle: Vec<Client> = (0..200).map(|_| server.connect()).collect();
     idle.iter_mut().for_each(|client| client.raw(b"*2\r\n$4\r\nEGET\r\n$36\r\n0000"));
@@ -89,7 +89,7 @@ fn idle_and_half_open_connections_use_no_processor() {
 }
 
 #[test]
-fn nobody_can_put_a_reply_into_a_reply() {
+fn line_breaks_in_arguments_cannot_inject_replies() {
     let server = TestServer::start();
     let mut client = server.connect();
     client.raw(&request(&[b"A\r\n+PONG", b"x\r\n:1"]));
@@ -122,7 +122,7 @@ fn a_subscriber_that_never_reads_costs_bounded_memory_and_slows_nobody() {
     let waiting = list.split_whitespace().find_map(|field| field.strip_prefix("omem=")).unwrap();
     let waiting: usize = waiting.parse().unwrap();
     assert!((1_000_000..=9_000_000).contains(&waiting), "{waiting} bytes wait");
-    // It reads at last, and nothing is missing.
+    // When the subscriber finally reads, it receives every event.
     lazy.reply();
     lazy.reply();
     for expected in 0..400 {
@@ -144,7 +144,7 @@ fn a_client_that_reads_no_replies_is_not_read_from() {
 }
 
 #[test]
-fn more_requests_than_may_be_in_work_are_all_answered() {
+fn a_pipeline_beyond_the_in_flight_limit_is_fully_answered() {
     let server = TestServer::start();
     let mut client = server.connect();
     client.raw(&b"PING\r\n".repeat(20_000));
@@ -154,7 +154,7 @@ fn more_requests_than_may_be_in_work_are_all_answered() {
 }
 
 #[test]
-fn an_answer_that_closes_also_closes_with_subscriptions() {
+fn quit_and_protocol_errors_close_a_subscribed_connection() {
     let server = TestServer::start();
     for (last, answer) in [
         (&b"QUIT\r\n"[..], "+OK\r\n"),
@@ -167,7 +167,7 @@ fn an_answer_that_closes_also_closes_with_subscriptions() {
     }
 }
 
-/// Words that mean something somewhere, for requests at random.
+/// The command names, keywords and values from which random requests are built.
 const WORDS: &[&str] = &[
     "EAPPEND",
     "EMAPPEND",

@@ -1,4 +1,4 @@
-//! The HTTP port, and what a service manager is told.
+//! Tests metrics, health checks, trace export and systemd notifications.
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -24,7 +24,7 @@ fn connect(server: &Process) -> TcpStream {
     TcpStream::connect(url.trim_end_matches("/metrics")).unwrap()
 }
 
-/// Status and body.
+/// Sends an HTTP request, and returns the status and the body.
 fn ask(server: &Process, line: &str) -> (u16, String) {
     let (mut socket, mut response) = (connect(server), String::new());
     socket.write_all(format!("{line} HTTP/1.1\r\nHost: x\r\n\r\n").as_bytes()).unwrap();
@@ -32,7 +32,7 @@ fn ask(server: &Process, line: &str) -> (u16, String) {
     (response[9..12].parse().unwrap(), response.split_once("\r\n\r\n").unwrap().1.to_owned())
 }
 
-/// The values of all samples whose line begins so.
+/// Returns the values of all metric samples whose line starts with `beginning`.
 pub(crate) fn values(server: &Process, beginning: &str) -> Vec<f64> {
     let page = ask(server, "GET /metrics").1;
     let lines = page.lines().filter(|line| line.starts_with(beginning));
@@ -40,7 +40,7 @@ pub(crate) fn values(server: &Process, beginning: &str) -> Vec<f64> {
 }
 
 #[test]
-fn metrics_follow_what_clients_do() {
+fn metrics_count_appends_errors_and_subscription_lag() {
     let dir = tempfile::tempdir().unwrap();
     let server = start(dir.path(), "");
     let (_silent, mut client) = (connect(&server), server.resp3());
@@ -70,7 +70,7 @@ fn metrics_follow_what_clients_do() {
     assert!((0..1_000).any(has_ended));
 }
 
-/// Waits until the only sample whose line begins so has a value that `is_expected`.
+/// Waits until exactly one sample starts with `beginning`, and its value satisfies `is_expected`.
 fn wait_for(server: &Process, beginning: &str, is_expected: impl Fn(f64) -> bool) {
     let is_there = |_| matches!(values(server, beginning)[..], [value] if is_expected(value));
     assert!((0..2_000).any(is_there), "{beginning}: {:?}", values(server, beginning));
@@ -143,7 +143,7 @@ fn idle_connections_do_not_delay_a_health_check() {
 }
 
 #[test]
-fn a_full_server_is_alive_and_not_ready() {
+fn a_server_with_a_full_disk_is_live_but_not_ready() {
     let dir = tempfile::tempdir().unwrap();
     let server = start(dir.path(), "");
     assert_eq!(ask(&server, "GET /readyz?verbose"), (200, "ready\n".to_owned()));
@@ -171,7 +171,7 @@ fn alarms_and_the_dashboard_name_metrics_that_exist() {
 }
 
 #[test]
-fn a_service_manager_hears_of_readiness_and_of_settings_that_no_retry_mends() {
+fn systemd_gets_a_readiness_notice_and_exit_code_78_for_bad_settings() {
     let dir = tempfile::tempdir().unwrap();
     let (dir, path) = (dir.path(), dir.path().join("notify"));
     let (socket, mut told) = (UnixDatagram::bind(&path).unwrap(), [0; 64]);
@@ -209,7 +209,7 @@ fn a_collector_gets_each_slow_request_once() {
     }
 }
 
-/// The spans of the next request to a collector.
+/// Accepts one OTLP export request, and returns its spans.
 fn exported(collector: &std::net::TcpListener) -> String {
     let mut stream = std::io::BufReader::new(collector.accept().unwrap().0);
     let head: Vec<_> = std::io::BufRead::lines(&mut stream)

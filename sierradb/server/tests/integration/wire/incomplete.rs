@@ -1,4 +1,4 @@
-//! The binary over directories of which a part is missing or damaged, as copies are.
+//! Tests the binary on data directories with missing or corrupt files.
 
 use std::path::Path;
 
@@ -10,7 +10,7 @@ use crate::wire::process::{Process, command};
 /// The bucket of stream `user-123`: partition 21 of 32 lies in bucket 1 of 4.
 const BUCKET: &str = "data/buckets/00001";
 
-/// A directory that a server has closed, with 20 events in one bucket and one in another.
+/// Creates a cleanly closed data directory with 20 events in one bucket and one in another.
 fn filled() -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
     let process = Process::start(dir.path(), &[]);
@@ -36,7 +36,7 @@ fn run(dir: &Path, words: &[&str]) -> (Option<i32>, String) {
 }
 
 #[test]
-fn a_copy_without_a_buckets_files_is_named_by_verify_and_refused_by_a_start() {
+fn missing_bucket_files_fail_verify_and_startup() {
     let dir = filled();
     let (bucket, aside) = (dir.path().join(BUCKET), dir.path().join("aside"));
     std::fs::rename(&bucket, &aside).unwrap();
@@ -63,7 +63,7 @@ fn a_copy_without_a_buckets_files_is_named_by_verify_and_refused_by_a_start() {
     assert_eq!(integer(&process.resp3().call("EPSEQ 21")), 19);
     stop(process);
 
-    // Without another copy the command in the message is the way on.
+    // If the files are lost for good, the command that the error suggests makes the directory usable again.
     std::fs::remove_dir_all(&bucket).unwrap();
     let accept = ["repair", "./data", "--bucket", "1", "--accept-tail-loss"];
     let (code, told) = run(dir.path(), &accept);
@@ -84,7 +84,7 @@ fn quarantined(client: &mut Client) -> Vec<String> {
 }
 
 #[test]
-fn damage_is_shown_until_it_is_mended() {
+fn corruption_is_reported_until_it_is_repaired() {
     let dir = filled();
     let path = dir.path().join(BUCKET).join("0000000001.seg");
     let mut bytes = std::fs::read(&path).unwrap();

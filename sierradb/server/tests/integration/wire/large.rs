@@ -1,4 +1,4 @@
-//! Requests that take long to understand, to judge or to receive.
+//! Tests requests that are expensive to receive, parse or validate.
 
 use std::time::Duration;
 
@@ -8,10 +8,11 @@ use crate::wire::harness::{Client, TestServer, get, integer, items, ok, request,
 
 const KEY: &str = "550e8400-e29b-41d4-a716-446655440000";
 
-/// More than are judged on the spot.
+/// More events than the server validates inline.
 const EVENTS: usize = 3_000;
 
-/// EMAPPEND of so many events, every other one of them to `shared`, the first with this id.
+/// Encodes an `EMAPPEND` of `EVENTS` events. Every second one goes to the stream `shared`, and the first has the id
+/// `first_id`.
 fn many(shared: &str, first_id: Option<&str>, payload: &str) -> Vec<u8> {
     let mut words = vec!["EMAPPEND".to_owned(), KEY.to_owned()];
     for number in 0..EVENTS {
@@ -59,7 +60,7 @@ fn a_large_append_keeps_its_place_among_the_requests_of_its_connection() {
 }
 
 #[test]
-fn a_large_append_is_repeated_and_refused_as_any_other() {
+fn a_large_append_is_checked_for_duplicates_and_syntax_errors() {
     const ID: &str = "0192d3a0-0000-7000-8000-000000000001";
     let server = TestServer::start();
     let mut client = server.resp3();
@@ -95,11 +96,11 @@ fn many_appends_between_multi_and_exec_are_one_transaction() {
 }
 
 #[test]
-fn long_requests_are_received_a_few_at_a_time() {
+fn at_most_eight_large_requests_are_received_at_once() {
     let server = TestServer::with("[segment]\nsize_bytes = 67108864\npreallocate = 'reserve'");
     let payload = vec![b'x'; 2 << 20];
     let long = |stream: &str| request(&[b"EAPPEND", stream.as_bytes(), b"E", b"PAYLOAD", &payload]);
-    // As many as there are places for.
+    // Occupy all eight upload slots with partial requests.
     let mut begun: Vec<(Client, Vec<u8>)> = (0..8)
         .map(|number| {
             let (mut client, mut request) = (server.resp3(), long(&format!("s{number}")));

@@ -1,4 +1,4 @@
-//! What the machine may deny a server: someone who reads its log, files of any length.
+//! Tests the binary under resource limits, and with an output pipe that is closed or full.
 
 use std::process::{Command, Stdio};
 
@@ -7,7 +7,7 @@ use sierradb_protocol::Value;
 use crate::wire::harness::{get, items, text};
 use crate::wire::process::{Process, command};
 
-/// The binary, started by a shell that sets `limit` first.
+/// Returns a shell command that runs `limit` and then executes the server.
 fn limited(dir: &std::path::Path, limit: &str) -> Command {
     let mut command = Command::new("sh");
     let script = format!("{limit} && exec \"$0\" --dir ./data --client-address 127.0.0.1:0");
@@ -17,7 +17,7 @@ fn limited(dir: &std::path::Path, limit: &str) -> Command {
 }
 
 #[test]
-fn a_server_outlives_whoever_reads_its_log() {
+fn a_server_keeps_working_when_its_log_pipe_is_closed() {
     let dir = tempfile::tempdir().unwrap();
     let mut process = Process::start(dir.path(), &["--log", "trace"]);
     let mut client = process.resp3();
@@ -31,11 +31,11 @@ fn a_server_outlives_whoever_reads_its_log() {
 }
 
 #[test]
-fn a_server_outlives_readers_of_its_log_that_fall_asleep() {
+fn a_server_keeps_working_when_its_log_pipe_is_full() {
     let dir = tempfile::tempdir().unwrap();
     let process = Process::start(dir.path(), &["--log", "trace"]);
     let mut client = process.resp3();
-    // More lines than a pipe holds.
+    // These appends log more than fits in the pipe's buffer.
     for _ in 0..1_000 {
         assert!(matches!(client.call("EAPPEND s E"), Value::Map(_)));
     }
@@ -46,7 +46,7 @@ fn a_server_outlives_readers_of_its_log_that_fall_asleep() {
 #[test]
 fn a_limit_of_file_sizes_refuses_appends_and_nothing_else() {
     let dir = tempfile::tempdir().unwrap();
-    // In units of 512 or 1,024 bytes, as the shell likes: far below the size of a segment.
+    // The unit is 512 or 1,024 bytes, depending on the shell. Either way, the limit is far below the segment size.
     let process = Process::launch(limited(dir.path(), "ulimit -f 2048"));
     let mut client = process.resp3();
     let payload = "x".repeat(50_000);
@@ -73,7 +73,7 @@ fn a_limit_of_file_sizes_refuses_appends_and_nothing_else() {
 }
 
 #[test]
-fn clients_beyond_the_open_files_are_told_so_and_hang_nowhere() {
+fn clients_beyond_the_open_file_limit_get_an_error_instead_of_hanging() {
     let dir = tempfile::tempdir().unwrap();
     let process = Process::launch(limited(dir.path(), "ulimit -n 64"));
     let is_told = |line: &String| line.contains("because the open file limit is 64");
@@ -120,14 +120,14 @@ fn a_start_that_needs_more_open_files_says_how_many() {
     assert_eq!(output.status.code(), Some(1));
 }
 
-/// What an append gets while a segment is sealed.
+/// Returns the error that an append can get while a segment is being sealed.
 fn busy() -> Value {
     let text = "too many appends in flight for partition 29".to_owned();
     Value::Error { code: sierradb_protocol::ErrorCode::TryAgain, text }
 }
 
 #[test]
-fn a_tool_whose_output_nobody_reads_fails_without_a_panic() {
+fn a_tool_that_cannot_write_its_output_fails_without_a_panic() {
     let dir = tempfile::tempdir().unwrap();
     let full = std::fs::File::options().write(true).open("/dev/full").unwrap();
     let mut command = command(dir.path(), &["completions", "bash"]);

@@ -28,7 +28,7 @@ fn slow_requests_are_kept_with_their_stream_and_without_payload() {
 }
 
 #[test]
-fn latencies_are_counted_and_forgotten() {
+fn latency_histograms_count_calls_until_resetstat() {
     let server = TestServer::start();
     let mut client = server.resp3();
     (0..3).for_each(|_| drop(client.call("ESVER s")));
@@ -57,7 +57,7 @@ fn memory_of_a_stream_is_estimated_from_its_newest_events() {
 }
 
 #[test]
-fn settings_change_all_or_none() {
+fn config_set_is_atomic() {
     let server = TestServer::start();
     let mut client = server.resp3();
     let refused = client.refused("CONFIG SET slowlog-max-len 7 dir /x");
@@ -72,7 +72,7 @@ fn settings_change_all_or_none() {
 }
 
 #[test]
-fn a_scrub_that_is_asked_for_reads_all_segments() {
+fn scrub_now_reads_all_segments() {
     let server = TestServer::with("[scrub]\ninterval_hours = 0");
     let mut client = server.resp3();
     client.call("EAPPEND order-1 Placed");

@@ -1,10 +1,11 @@
-//! One budget for the output of all connections: who does not read costs little, and holds up nobody.
+//! Tests the output memory budget that all connections share. Clients that do not read use bounded memory and block no
+//! others.
 
 use sierradb_protocol::Value;
 
 use crate::wire::harness::{Client, Frame, TestServer, get, integer, items, request, text};
 
-/// Half of it is what every connection may have without asking.
+/// A budget of 32 MiB, half of which covers the allowance that each connection can use without a reservation.
 const BUDGET: &str = "[network]\noutput_max_bytes = 33554432\n[segment]\nsize_bytes = 67108864\npreallocate = 'reserve'";
 
 /// A figure of INFO.
@@ -20,7 +21,7 @@ fn append(client: &mut Client, stream: &str, payload: &[u8]) {
 }
 
 #[test]
-fn subscribers_that_never_read_share_one_budget_and_others_read_on() {
+fn stalled_subscribers_share_one_output_budget_and_block_no_others() {
     const EVENTS: i64 = 600;
     let server = TestServer::with(BUDGET);
     let mut writer = server.resp3();
@@ -45,7 +46,7 @@ fn subscribers_that_never_read_share_one_budget_and_others_read_on() {
     assert!(figure(&mut writer, "output_buffer_bytes") <= 32 << 20);
     assert_eq!(figure(&mut writer, "output_buffer_max_bytes"), 32 << 20);
 
-    // They read at last, and nothing is missing.
+    // When the subscribers finally read, they receive every event.
     for client in &mut lazy[..3] {
         client.reply();
         client.reply();
@@ -70,12 +71,12 @@ fn replies_larger_than_the_budget_come_one_after_another() {
         client.raw(&request(&[b"ESCAN", b"large", b"-", b"+"]).repeat(3));
         client.send("PING");
     }
-    // Those who ask for less are answered though nobody of the others has read anything.
+    // Small replies are still sent while none of the large ones has been read.
     for _ in 0..5 {
         assert_eq!(items(&get(&writer.call("ESCAN small - +"), "events")).len(), 10);
     }
     assert!(figure(&mut writer, "output_buffer_bytes") <= 48 << 20);
-    // All at once: who reads nothing for long is closed while others wait for memory.
+    // Read concurrently, because the server disconnects a client that stalls while others wait for memory.
     std::thread::scope(|scope| {
         for client in &mut lazy {
             scope.spawn(|| {

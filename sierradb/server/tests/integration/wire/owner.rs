@@ -1,4 +1,4 @@
-//! What a server does for whoever owns it: readiness, private files, slow answers to guesses, reasons that are told.
+//! Tests behaviour that operators rely on: `ping`, file permissions, login throttling and startup errors.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -18,7 +18,7 @@ fn run(dir: &Path, flags: &[&str], environment: &[(&str, &str)]) -> (i32, String
 }
 
 #[test]
-fn ping_tells_a_server_that_refuses_appends_from_one_that_takes_them() {
+fn ping_fails_if_the_server_refuses_appends_or_does_not_reply() {
     let dir = tempfile::tempdir().unwrap();
     let settings = "[auth]\npassword = 'secret'\n[network]\nclient_address = '127.0.0.1:0'\n";
     std::fs::write(dir.path().join("sierra.toml"), settings).unwrap();
@@ -50,7 +50,7 @@ fn ping_tells_a_server_that_refuses_appends_from_one_that_takes_them() {
 }
 
 #[test]
-fn what_a_server_writes_is_for_its_user_alone() {
+fn data_files_are_accessible_only_to_their_owner() {
     fn look(path: &Path, found: &mut usize) {
         for entry in std::fs::read_dir(path).unwrap().map(Result::unwrap) {
             let mode = entry.metadata().unwrap().permissions().mode() & 0o777;
@@ -73,7 +73,7 @@ fn what_a_server_writes_is_for_its_user_alone() {
 }
 
 #[test]
-fn guesses_get_slow_and_are_told_in_one_line() {
+fn wrong_passwords_are_throttled_and_logged_once() {
     let dir = tempfile::tempdir().unwrap();
     let mut server = command(dir.path(), &["--dir", "./data", "--client-address", "127.0.0.1:0"]);
     server.env("SIERRA_AUTH_PASSWORD", "secret");
@@ -95,7 +95,7 @@ fn guesses_get_slow_and_are_told_in_one_line() {
 }
 
 #[test]
-fn settings_that_say_nothing_are_refused_aloud() {
+fn empty_settings_are_refused_and_startup_errors_are_always_printed() {
     let dir = tempfile::tempdir().unwrap();
     for name in ["SIERRA_AUTH_PASSWORD", "SIERRA_LOG"] {
         let (code, log, _) = run(dir.path(), &["--dir", "./data"], &[(name, "")]);
@@ -111,7 +111,7 @@ fn settings_that_say_nothing_are_refused_aloud() {
 }
 
 #[test]
-fn a_reader_that_leaves_ends_a_script_quietly() {
+fn completions_exits_quietly_on_a_broken_pipe() {
     let dir = tempfile::tempdir().unwrap();
     let mut shell = command(dir.path(), &["completions", "bash"]);
     let mut child = shell.stdout(Stdio::piped()).spawn().unwrap();

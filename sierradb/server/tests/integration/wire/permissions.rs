@@ -1,4 +1,5 @@
-//! A user has the permissions that the manual describes and no more, and loses only the connections that it must.
+//! Tests that users have exactly the documented permissions, and that revoking one closes only the affected
+//! connections.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! Positions of another life, and times that do not rise.
+//! Tests positions that are beyond the end or from another database, and seeks over unordered timestamps.
 
 use std::time::Duration;
 
@@ -16,14 +16,14 @@ fn append(client: &mut Client, stream: &str, count: usize) {
     }
 }
 
-/// What a reply says of positions beyond the end.
+/// Returns the `ahead` field of a reply, which reports start positions beyond the end.
 fn ahead(reply: &Value) -> Option<Value> {
     let Value::Map(entries) = reply else { panic!("{reply:?}") };
     entries.iter().find(|(key, _)| text(key) == "ahead").map(|(_, value)| value.clone())
 }
 
 #[test]
-fn a_read_from_beyond_the_next_event_says_what_that_will_be() {
+fn a_read_beyond_the_end_reports_the_next_position() {
     let server = TestServer::start();
     let mut client = server.resp3();
     append(&mut client, "s", 3);
@@ -58,7 +58,7 @@ fn a_read_from_beyond_the_next_event_says_what_that_will_be() {
 }
 
 #[test]
-fn a_subscription_from_beyond_the_next_event_is_told_and_goes_on() {
+fn a_subscription_beyond_the_end_gets_an_ahead_frame_and_continues() {
     let server = TestServer::start();
     let mut writer = server.resp3();
     append(&mut writer, "s", 2);
@@ -80,7 +80,7 @@ fn a_subscription_from_beyond_the_next_event_is_told_and_goes_on() {
 }
 
 #[test]
-fn a_channel_that_would_pass_over_events_is_refused() {
+fn a_channel_that_starts_beyond_the_end_is_refused() {
     let server = TestServer::start();
     let mut client = server.resp3();
     assert_eq!(
@@ -95,7 +95,7 @@ fn a_channel_that_would_pass_over_events_is_refused() {
 }
 
 #[test]
-fn a_cursor_is_good_in_its_own_database_alone() {
+fn a_cursor_is_valid_only_in_its_own_database() {
     let (server, other) = (TestServer::start(), TestServer::start());
     let mut client = server.resp3();
     append(&mut client, "s", 3);
@@ -113,7 +113,7 @@ fn a_cursor_is_good_in_its_own_database_alone() {
         let refused = client.refused(&format!("{command} {start}{letter}{}", &rest[1..]));
         assert!(refused.starts_with("INVALIDARG the cursor was modified"), "{refused}");
     }
-    // As the releases before gave them out.
+    // Cursors in the format of earlier releases, without a database id, are still accepted.
     let partition =
         usize::try_from(integer(&get(&client.call("ESINFO s"), "partition_id"))).unwrap();
     let former = |next| {
@@ -153,13 +153,13 @@ fn seeks_the_first(client: &mut Client, timestamps: &[u64], asked: &[u64]) {
 }
 
 #[test]
-fn the_first_event_at_or_after_a_time_is_found_whatever_the_times() {
+fn a_seek_finds_the_first_match_among_unordered_timestamps() {
     let server = TestServer::start();
     let mut client = server.resp3();
     let mut times = vec![0, 1000, 2000, 3000, 500, 900];
     append_at(&mut client, &times);
     seeks_the_first(&mut client, &times, &[0, 1, 900, 1500, 3000, 3001]);
-    // More than is remembered as one, in an order that nothing can be guessed from.
+    // Each round appends more than one block of the timestamp cache, in scrambled order.
     for round in 0..3 {
         let more: Vec<u64> = (0..5_000).map(|at| at * 7_919 % 10_007 * (1 + round)).collect();
         append_at(&mut client, &more);

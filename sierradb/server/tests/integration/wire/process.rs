@@ -1,4 +1,4 @@
-//! The binary: flags, log, exit codes, signals, and death at any moment.
+//! Tests the binary's flags, log, exit codes, signal handling and crash recovery.
 
 use std::io::{BufRead, BufReader, Read};
 use std::net::{SocketAddr, TcpListener};
@@ -115,7 +115,7 @@ pub(crate) fn refused(dir: &Path, more: &[&str], environment: &[(&str, &str)]) -
 }
 
 #[test]
-fn the_log_of_a_start_and_a_stop_is_that_of_the_contract() {
+fn startup_and_shutdown_log_the_documented_lines() {
     let dir = tempfile::tempdir().unwrap();
     let process = Process::start(dir.path(), &[]);
     assert_eq!(process.log[0], "INFO sierradb: SierraDB 0.7.0, data directory ./data");
@@ -144,7 +144,7 @@ fn the_log_of_a_start_and_a_stop_is_that_of_the_contract() {
 }
 
 #[test]
-fn a_second_signal_ends_a_stop_that_takes_long() {
+fn a_second_signal_aborts_a_slow_shutdown() {
     let dir = tempfile::tempdir().unwrap();
     let process = Process::start(dir.path(), &[]);
     let mut lazy = process.resp3();
@@ -299,7 +299,7 @@ fn help_and_version_exit_with_0() {
 }
 
 #[test]
-fn a_port_or_directory_in_use_is_one_error() {
+fn startup_fails_if_the_port_or_directory_is_in_use() {
     let dir = tempfile::tempdir().unwrap();
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = taken.local_addr().unwrap().to_string();
@@ -314,7 +314,7 @@ fn a_port_or_directory_in_use_is_one_error() {
 }
 
 #[test]
-fn fixed_sizes_cannot_be_changed_later() {
+fn the_partition_count_cannot_be_changed_later() {
     let dir = tempfile::tempdir().unwrap();
     drop(Process::start(dir.path(), &[]));
     let flags = ["--dir", "./data", "--client-address", "127.0.0.1:0"];
@@ -325,7 +325,7 @@ fn fixed_sizes_cannot_be_changed_later() {
 }
 
 #[test]
-fn old_configurations_start() {
+fn obsolete_settings_are_accepted_with_a_warning() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(
         dir.path().join("sierra.toml"),
@@ -381,7 +381,7 @@ fn threads(process: &Process) -> Vec<String> {
 
 #[cfg(target_os = "linux")]
 #[test]
-fn a_cluster_node_keeps_loads_of_short_streams_on_its_worker() {
+fn a_cluster_node_uses_the_scan_thread_only_for_long_streams() {
     let dir = tempfile::tempdir().unwrap();
     let mut command = command(dir.path(), &["--dir", "./data", "--client-address", "127.0.0.1:0"]);
     let port = crate::ports::reserve();
@@ -403,7 +403,7 @@ fn a_cluster_node_keeps_loads_of_short_streams_on_its_worker() {
 
 #[cfg(target_os = "linux")]
 #[test]
-fn long_scans_of_several_clients_use_a_second_thread_and_read_as_any() {
+fn long_scans_of_several_clients_use_the_scan_thread_with_equal_replies() {
     let dir = tempfile::tempdir().unwrap();
     let mut command = command(dir.path(), &["--dir", "./data", "--client-address", "127.0.0.1:0"]);
     command.env("SIERRA_THREADS_SERVE", "1");
@@ -426,7 +426,7 @@ fn long_scans_of_several_clients_use_a_second_thread_and_read_as_any() {
     assert_eq!(older.call(scan), first_of_older, "in the older dialect, here and there");
     assert_eq!(newer.call(scan), alone, "in the newer one");
 
-    // Many at once, with something short behind each: answered in order, whoever read it.
+    // Pipeline scans and short requests. The replies must stay in order, whichever thread runs a scan.
     for _ in 0..50 {
         for client in [&mut newer, &mut older] {
             client.send(scan);
@@ -442,14 +442,14 @@ fn long_scans_of_several_clients_use_a_second_thread_and_read_as_any() {
 }
 
 #[test]
-fn the_peer_id_stays() {
+fn the_peer_id_survives_a_kill() {
     let dir = tempfile::tempdir().unwrap();
     let peer_id = || Process::start(dir.path(), &[]).log[3].clone();
     assert_eq!(peer_id(), peer_id());
 }
 
 #[test]
-fn a_directory_can_be_checked_and_its_segments_shown() {
+fn verify_dump_and_repair_work_on_a_stopped_servers_directory() {
     let dir = tempfile::tempdir().unwrap();
     let process = Process::start(dir.path(), &[]);
     let mut client = process.resp3();
@@ -486,8 +486,8 @@ fn a_directory_can_be_checked_and_its_segments_shown() {
     assert_eq!(damaged.status.code(), Some(2));
     assert!(String::from_utf8(damaged.stdout).unwrap().contains("damaged: bucket 1 segment 1"));
 
-    // It is shown first, given up only if told so, and then the server takes appends again. Without a checkpoint a
-    // start reads the log itself and meets the damage there.
+    // `repair` reports the loss, and truncates only with `--accept-tail-loss`. Removing the checkpoint makes startup
+    // replay the log and find the corruption.
     std::fs::remove_file(dir.path().join("data/buckets/00001/0000000001.ckp")).unwrap();
     let repair = ["repair", "./data", "--bucket", "1"];
     let shown = command(dir.path(), &repair).output().unwrap();
@@ -502,7 +502,7 @@ fn a_directory_can_be_checked_and_its_segments_shown() {
 }
 
 #[test]
-fn rot_that_a_start_passes_is_told_to_readers_and_operators() {
+fn corruption_missed_at_startup_is_reported_to_readers_and_operators() {
     let dir = tempfile::tempdir().unwrap();
     let process = Process::start(dir.path(), &[]);
     let mut client = process.resp3();
@@ -532,7 +532,7 @@ fn rot_that_a_start_passes_is_told_to_readers_and_operators() {
     process.signal("TERM");
     assert_eq!(process.end().1.code(), Some(0));
 
-    // Nothing is to be given up, whatever was accepted.
+    // The corruption is not in the tail, so `repair` discards nothing, even with `--accept-tail-loss`.
     for more in [&[][..], &["--accept-tail-loss"]] {
         let repair = [&["repair", "./data", "--bucket", "1"], more].concat();
         let shown = command(dir.path(), &repair).output().unwrap();
@@ -545,7 +545,7 @@ fn rot_that_a_start_passes_is_told_to_readers_and_operators() {
     let report: serde_json::Value = serde_json::from_slice(&json.stdout).unwrap();
     assert_eq!(report["buckets"][1]["ending"], "holed");
 
-    // One flipped bit is put right, and readers pass.
+    // `repair` corrects a single flipped bit, which makes all events readable again.
     let repair = ["repair", "./data", "--bucket", "1", "--accept-hole"];
     let done = command(dir.path(), &repair).output().unwrap();
     assert_eq!(done.status.code(), Some(0), "{done:?}");

@@ -1,4 +1,4 @@
-//! SUBSCRIBE and its family.
+//! Tests `SUBSCRIBE` and the other Pub/Sub commands.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ fn append(client: &mut Client, stream: &str, count: usize) {
     }
 }
 
-/// Words of a frame whose last part is a number or text.
+/// Converts each element of a frame to a string.
 fn words(frame: &Value) -> Vec<String> {
     let word = |part: &Value| match part {
         Value::Integer(number) => number.to_string(),
@@ -55,7 +55,7 @@ fn a_connection_that_never_said_hello_gets_plain_arrays() {
 }
 
 #[test]
-fn a_channel_goes_from_history_to_live_and_waits_for_acknowledgements_of_anybody() {
+fn a_channel_with_a_window_accepts_acknowledgements_from_any_connection() {
     let server = TestServer::start();
     let mut writer = server.resp3();
     append(&mut writer, "s", 5);
@@ -101,7 +101,7 @@ fn patterns_match_the_names_of_channels() {
 }
 
 #[test]
-fn who_listens_can_be_asked_and_a_name_counts_once() {
+fn pubsub_lists_channels_and_counts_a_repeated_subscription_once() {
     let server = TestServer::start();
     let mut client = server.resp3();
     client.send("SUBSCRIBE es:all es:partition:3 es:all");
@@ -140,7 +140,7 @@ fn one_bad_channel_subscribes_to_nothing() {
 }
 
 #[test]
-fn a_server_that_stops_closes_connections_and_says_nothing_that_redis_would_not() {
+fn shutdown_closes_pubsub_connections_without_a_final_frame() {
     let mut server = TestServer::start();
     let (mut old, mut new) = (server.connect(), server.resp3());
     old.call("SUBSCRIBE es:all");
@@ -154,7 +154,7 @@ fn a_server_that_stops_closes_connections_and_says_nothing_that_redis_would_not(
 }
 
 #[test]
-fn a_pattern_that_can_match_nothing_is_refused_with_the_right_one() {
+fn a_pattern_that_can_match_no_channel_is_refused_with_a_suggestion() {
     let server = TestServer::start();
     let mut client = server.resp3();
     assert_eq!(
@@ -172,7 +172,7 @@ fn a_pattern_that_can_match_nothing_is_refused_with_the_right_one() {
 }
 
 #[test]
-fn a_pattern_can_begin_with_the_past() {
+fn a_pattern_with_from_0_delivers_stored_events() {
     let server = TestServer::start();
     let mut writer = server.resp3();
     append(&mut writer, "user-1", 2);

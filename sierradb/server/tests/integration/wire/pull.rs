@@ -60,7 +60,7 @@ fn a_source_that_could_fill_every_reply_does_not_starve_the_others() {
 }
 
 #[test]
-fn a_read_says_where_to_go_on_and_goes_on_there() {
+fn eread_resumes_from_the_positions_that_it_returns() {
     let server = TestServer::start();
     let mut client = server.resp3();
     append(&mut client, "a", &[1, 2, 3]);
@@ -84,7 +84,7 @@ fn a_read_says_where_to_go_on_and_goes_on_there() {
 }
 
 #[test]
-fn a_blocked_read_wakes_for_its_own_events_and_gives_up_in_time() {
+fn a_blocked_read_returns_on_a_matching_event_or_its_timeout() {
     let server = TestServer::start();
     let mut client = server.resp3();
     let mut writer = server.resp3();
@@ -100,7 +100,7 @@ fn a_blocked_read_wakes_for_its_own_events_and_gives_up_in_time() {
 }
 
 #[test]
-fn a_blocked_read_with_a_request_behind_it_ends_with_its_client() {
+fn a_disconnect_cancels_a_blocked_read_with_a_request_queued_behind_it() {
     let server = TestServer::start();
     let mut other = server.resp3();
     let mut client = server.resp3();
@@ -119,7 +119,7 @@ fn a_blocked_read_with_a_request_behind_it_ends_with_its_client() {
 }
 
 #[test]
-fn a_blocked_read_ends_with_the_server() {
+fn shutdown_answers_a_blocked_read_promptly() {
     let mut server = TestServer::start();
     let mut client = server.resp3();
     client.send("EREAD PARTITIONS * FROM LATEST BLOCK 0");
@@ -131,7 +131,7 @@ fn a_blocked_read_ends_with_the_server() {
 }
 
 #[test]
-fn all_events_come_once_through_cursors() {
+fn paging_through_eall_returns_each_event_once() {
     let server = TestServer::start();
     let mut client = server.resp3();
     for stream in 0..20 {
@@ -161,7 +161,7 @@ fn all_events_come_once_through_cursors() {
 }
 
 #[test]
-fn streams_are_listed_once_by_prefix_too() {
+fn estreams_lists_each_stream_with_a_prefix_once() {
     let server = TestServer::start();
     let mut client = server.resp3();
     for at in 0..30 {
@@ -214,7 +214,7 @@ fn a_stream_is_described_and_searched_by_time() {
     assert_eq!(client.call(&format!("ESINFO s PARTITION_KEY {KEY}")), Value::Null);
 }
 
-/// Calls again and again with the last cursor. The names of what came, until a call is refused, and why it was.
+/// Pages through `command` until it fails with `READERR`, and returns the field `name` of each item in `list`.
 fn until_refused(client: &mut Client, command: &str, (list, name): (&str, &str)) -> Vec<String> {
     let (mut cursor, mut found) = ("0".to_owned(), Vec::new());
     loop {
@@ -230,7 +230,7 @@ fn until_refused(client: &mut Client, command: &str, (list, name): (&str, &str))
 }
 
 #[test]
-fn what_is_sound_comes_before_the_damage_is_told() {
+fn reads_return_intact_events_before_reporting_corruption() {
     let mut server = TestServer::with("[segment]\nsize_bytes = 131072\npreallocate = 'reserve'");
     let mut client = server.resp3();
     let sound: Vec<String> = (10..40).map(|at| format!("sound-{at}")).collect();

@@ -138,7 +138,7 @@ fn a_scan_with_fields_is_checked_and_logged_like_one_without() {
 }
 
 #[test]
-fn what_is_not_there_is_empty() {
+fn missing_streams_read_as_empty_and_invalid_ranges_are_refused() {
     let server = TestServer::start();
     let mut client = server.connect();
     client.send("ESCAN nosuch - +");

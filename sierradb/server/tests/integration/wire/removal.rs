@@ -10,7 +10,7 @@ use crate::wire::harness::{Client, TestServer, get, integer, items, ok, text};
 const ID: &str = "550e8400-e29b-41d4-a716-446655440000";
 const KEY: &str = "550e8400-e29b-41d4-a710-046655440000";
 const ONE_PARTITION: &str = "[bucket]\ncount = 1\n[partition]\ncount = 1\n";
-/// Notes are so small that commands take several steps.
+/// Limits the transaction size, so that a removal command needs several steps.
 const SMALL_STEPS: &str = "[append]\nmax_transaction_bytes = 1024\n";
 /// Rules are applied ten times per second.
 const SHORT_GRACE: &str = "[trim]\ngrace_ms = 100\n";
@@ -155,7 +155,7 @@ fn an_erasure_reaches_trimmed_events_and_lists_each_id_once() {
 }
 
 #[test]
-fn a_pipelined_erasure_keeps_its_place() {
+fn a_pipelined_erasure_affects_only_earlier_appends() {
     let (_server, mut client) = start(&[]);
     client.raw(b"EAPPEND s E PAYLOAD before\r\nEERASE STREAM s\r\nEAPPEND s E PAYLOAD after\r\nESCAN s - +\r\n");
     let [.., scan] = [(); 4].map(|()| client.reply());
@@ -164,7 +164,7 @@ fn a_pipelined_erasure_keeps_its_place() {
 }
 
 #[test]
-fn the_request_log_starts_anew_once_for_each_erasure() {
+fn the_request_log_is_cleared_once_for_each_erasure() {
     let (mut server, mut client) = start(&["[debug]\nop_log_bytes = 1048576"]);
     let halves = [0, 1].map(|half| server.dir().join(format!("debug/ops.{half}.jsonl")));
     let has = |word| {

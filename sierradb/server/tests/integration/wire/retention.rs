@@ -1,4 +1,4 @@
-//! Trims and retention rules that meet corrupt events, and what the operator is told about them.
+//! Tests trims and retention rules on corrupt events, and the logs and metrics of retention.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -56,7 +56,8 @@ fn corrupt(server: &mut TestServer) -> Client {
     server.resp3()
 }
 
-/// Five rounds of events in four streams, a corrupt transaction of `rotten`, and five more rounds.
+/// Starts a server with five events in each of four streams, a corrupt transaction on the streams `rotten`, and five
+/// more events in each.
 fn start_with_corrupt(rotten: &[&str]) -> (TestServer, Client) {
     let mut server = TestServer::with(SETTINGS);
     let (mut client, streams) = (server.resp3(), ["t-1", "t-2", "t-kept", "order"]);
@@ -103,7 +104,7 @@ fn a_rule_trims_a_corrupt_event_that_precedes_an_expired_one() {
 }
 
 #[test]
-fn a_rule_passes_a_corrupt_event_of_a_kept_stream_without_trimming_it() {
+fn a_rule_skips_a_corrupt_event_of_another_stream_without_trimming_it() {
     for (limit, events) in [("AGE 1", 10), ("COUNT 2", 8), ("BYTES 30", 7)] {
         let (mut server, mut client) = start_with_corrupt(&["t-kept"]);
         assert_trims(&mut client, &format!("t-1 {limit}"), events);
@@ -129,7 +130,7 @@ fn a_corrupt_transaction_of_several_streams_is_trimmed_only_as_a_whole() {
 }
 
 #[test]
-fn a_rule_returns_to_an_event_that_can_be_read_again() {
+fn a_rule_trims_a_skipped_corrupt_event_once_it_is_readable() {
     let mut server = TestServer::with(&format!("{SETTINGS}[cache]\ncapacity_bytes = 0\n"));
     write(&mut server.resp3(), &["t-1"], ROTTEN);
     write_rounds(&mut server.resp3(), &["t-2"], 3);
@@ -144,7 +145,7 @@ fn a_rule_returns_to_an_event_that_can_be_read_again() {
 }
 
 #[test]
-fn etrim_and_undo_pass_a_corrupt_event() {
+fn etrim_and_undo_work_across_a_corrupt_event() {
     for before in [6, 7, 9, 12] {
         let (_server, mut client) = start_with_corrupt(&["t-1", "t-1"]);
         let trim = format!("ETRIM t-1 BEFORE {before} {KEY}");

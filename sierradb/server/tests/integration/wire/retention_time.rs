@@ -13,7 +13,7 @@ use crate::wire::harness::{integer, launch_on, ok, text};
 
 const ONE_PARTITION: &str = "[bucket]\ncount = 1\n[partition]\ncount = 1\n";
 
-/// Each step of a rule is small, and must read from the disk.
+/// Settings that slow retention down: each step is small, and must read from the disk.
 const SLOW: &str = "[append]\nmax_transaction_bytes = 1024\n[cache]\ncapacity_bytes = 0\n\
                     [segment]\nsize_bytes = 131072\npreallocate = 'reserve'\n";
 
@@ -166,7 +166,8 @@ fn the_grace_period_ends_although_the_server_is_killed_again_and_again() {
 #[test]
 fn a_shutdown_saves_the_progress_of_the_grace_period() {
     run(1, |host| async move {
-        // With a grace period of a day, no note is due within a minute. The first one begins the period.
+        // With the default grace period of a day, only shutdowns save the progress here. The first shutdown starts the
+        // period.
         for life in 0..3 {
             let mut running = Running::start(&host, "").await;
             if life == 0 {

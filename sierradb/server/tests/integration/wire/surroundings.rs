@@ -1,4 +1,4 @@
-//! The server beside other programs on Linux: POSIX ACLs, other Unix users, Docker, systemd and OpenTelemetry.
+//! Tests the server's integration with Linux: POSIX ACLs, other Unix users, Docker, systemd and OpenTelemetry.
 
 use std::io::{BufRead, BufReader, Write};
 use std::os::linux::net::SocketAddrExt;
@@ -58,7 +58,7 @@ fn a_change_of_users_does_not_widen_access_to_their_file() {
     [&with_acl, &plain].into_iter().for_each(|it| std::fs::write(it, "# Users.\n").unwrap());
     setxattr(&with_acl, ACCESS, &acl_for(ANN, 6), XattrFlags::empty()).unwrap();
     set_mode(&plain, 0o640);
-    // New files inherit this one.
+    // New files inherit the directory's default ACL.
     setxattr(dir.path(), "system.posix_acl_default", &acl_for(BOB, 7), XattrFlags::empty())
         .unwrap();
     for file in [&with_acl, &plain] {
@@ -92,7 +92,7 @@ fn servers_of_different_unix_users_share_a_users_file() {
         if by_acl {
             setxattr(&file, ACCESS, &acl_for(BOB, 6), XattrFlags::empty()).unwrap();
         } else {
-            // Release 0.6.0 has left this lock file.
+            // Create the private lock file that release 0.6.0 leaves behind.
             let lock = dir.join("users.acl.lock");
             std::fs::write(&lock, "").unwrap();
             chown(&lock, Some(ANN), Some(ANN)).unwrap();
@@ -168,7 +168,7 @@ fn the_compose_file_publishes_its_ports_only_on_loopback() {
 }
 
 #[test]
-fn a_service_manager_with_an_abstract_socket_is_told_of_readiness() {
+fn readiness_is_sent_to_an_abstract_notify_socket() {
     let dir = tempfile::tempdir().unwrap();
     let name = dir.path().join("notify").display().to_string();
     let socket = UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(&name).unwrap()).unwrap();

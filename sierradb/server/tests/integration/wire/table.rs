@@ -1,17 +1,17 @@
-//! Every command that the table has, sent to a server.
+//! Sends every command of the command table to a server.
 
 use sierradb_protocol::command::{Spec, table::COMMANDS};
 
 use crate::wire::harness::{TestServer, text};
 
-/// Requests that use a command and each of its subcommands: the examples, and words that fill the rest.
+/// Returns a command's examples, and a minimal request for the command and for each subcommand.
 fn requests(spec: &Spec) -> Vec<String> {
     let shown = spec.examples.iter().map(|example| example.replace("BLOCK 4000", "BLOCK 1"));
     let parts = spec.subcommands.iter().map(|part| format!("{} {}", spec.name, filled(part, 1)));
     shown.chain(parts).chain([filled(spec, 0)]).collect()
 }
 
-/// The fewest words that a command takes, behind `before` names.
+/// Returns the command's name, padded with zeros to its minimum arity. `before` is 1 for a subcommand, otherwise 0.
 fn filled(spec: &Spec, before: u64) -> String {
     let others = spec.arity.unsigned_abs().saturating_sub(1 + before);
     (0..others).fold(spec.name.to_owned(), |line, _| line + " 0")
@@ -40,7 +40,7 @@ fn every_command_of_the_table_is_answered() {
     assert_eq!(text(&server.resp3().call("PING")), "PONG", "the server is still there");
 }
 
-/// `line` with each of its numbers replaced, but for times to wait.
+/// Replaces each number in `line` with `number`, except `BLOCK` timeouts, which become 1.
 fn with_numbers(line: &str, number: &str) -> String {
     let is_number = |word: &str| !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_digit());
     let mut words = Vec::new();
@@ -58,7 +58,7 @@ fn with_numbers(line: &str, number: &str) -> String {
 }
 
 #[test]
-fn numbers_beyond_what_a_reply_can_carry_end_no_server() {
+fn arguments_above_i64_max_do_not_crash_the_server() {
     let server = TestServer::start();
     for number in ["9223372036854775808", "18446744073709551615"] {
         for line in COMMANDS.iter().flat_map(requests).map(|line| with_numbers(&line, number)) {

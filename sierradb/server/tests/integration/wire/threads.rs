@@ -1,4 +1,4 @@
-//! A server with several threads: what the simulator, which has one, cannot see.
+//! Tests a multi-threaded server, which the single-threaded simulator cannot cover.
 
 use sierradb_protocol::Value;
 
@@ -21,7 +21,7 @@ fn write(mut client: Client, number: usize) {
 }
 
 #[test]
-fn whoever_waits_is_woken_whichever_thread_does_the_work() {
+fn writers_and_subscribers_are_woken_across_threads() {
     let server = TestServer::with("[threads]\nserve = 4\nwrite = 2");
     std::thread::scope(|scope| {
         for window in ["", "", " WINDOW 5"] {

@@ -1,4 +1,4 @@
-//! TLS on the client port, by the binary: who gets in, new certificates, wrong files, and the tools.
+//! Tests TLS on the binary's client port: client authentication, certificate reloads, invalid files and the tools.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -18,7 +18,7 @@ const FILES: &str = "[tls]\ncertificate_file = 'server.crt'\nkey_file = 'server.
 struct Authority(CertifiedIssuer<'static, KeyPair>);
 
 impl Authority {
-    /// Writes `<name>.crt`.
+    /// Creates a CA and writes its certificate to `<name>.crt`.
     fn new(dir: &Path, name: &str) -> Self {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -43,7 +43,7 @@ impl Authority {
         std::fs::write(dir.join(format!("{name}.key")), key.serialize_pem()).unwrap();
     }
 
-    /// A client that trusts it.
+    /// Opens a TLS connection that trusts this CA.
     fn connect(&self, server: &Process) -> StreamOwned<ClientConnection, TcpStream> {
         let mut roots = RootCertStore::empty();
         roots.add(self.0.der().clone()).unwrap();
@@ -67,7 +67,7 @@ fn pongs(stream: &mut (impl Read + Write)) -> bool {
     sent.and_then(|()| stream.read_exact(&mut reply)).is_ok() && reply == *b"+PONG\r\n"
 }
 
-/// What `sierradb ping` has against the server.
+/// Runs `sierradb ping`, and returns its stderr if it fails.
 pub(super) fn ping(dir: &Path, server: &Process, flags: &str) -> Result<(), String> {
     let line = format!("ping --timeout 20 --server {} {flags}", server.addr);
     let output = command(dir, &line.split_whitespace().collect::<Vec<_>>()).output().unwrap();
@@ -75,7 +75,7 @@ pub(super) fn ping(dir: &Path, server: &Process, flags: &str) -> Result<(), Stri
 }
 
 #[test]
-fn one_port_serves_tls_and_the_plain_text_of_its_own_machine() {
+fn one_port_serves_tls_and_local_plaintext_clients() {
     let dir = tempfile::tempdir().unwrap();
     let authority = Authority::new(dir.path(), "ca");
     authority.sign(dir.path(), "server");
@@ -108,7 +108,7 @@ fn long_replies_reach_a_client_that_has_stopped_sending() {
 }
 
 #[test]
-fn with_an_authority_for_clients_nobody_gets_in_without_its_certificate() {
+fn a_client_ca_makes_client_certificates_mandatory() {
     let dir = tempfile::tempdir().unwrap();
     let (dir, authority) = (dir.path(), Authority::new(dir.path(), "ca"));
     ["server", "client"].into_iter().for_each(|name| authority.sign(dir, name));
@@ -130,7 +130,7 @@ fn with_an_authority_for_clients_nobody_gets_in_without_its_certificate() {
 }
 
 #[test]
-fn a_new_certificate_is_taken_while_connections_stay() {
+fn a_new_certificate_is_loaded_without_dropping_connections() {
     let dir = tempfile::tempdir().unwrap();
     let (dir, first) = (dir.path(), Authority::new(dir.path(), "first"));
     first.sign(dir, "server");
@@ -150,7 +150,7 @@ fn a_new_certificate_is_taken_while_connections_stay() {
 }
 
 #[test]
-fn files_as_people_save_them_work_or_the_start_says_why_not() {
+fn key_files_may_have_a_bom_and_crlf_and_invalid_ones_are_explained() {
     let dir = tempfile::tempdir().unwrap();
     let (dir, authority) = (dir.path(), Authority::new(dir.path(), "ca"));
     ["server", "another"].into_iter().for_each(|name| authority.sign(dir, name));
@@ -203,7 +203,7 @@ fn a_valid_certificate_is_not_replaced_by_an_invalid_one() {
     }
 }
 
-/// Runs `openssl` with each of these lines of arguments. `NEW` makes a key.
+/// Runs `openssl` once for each line of arguments. `NEW` expands to a `req` command that generates a key.
 pub(super) fn openssl(dir: &Path, lines: &[&str]) {
     for line in lines {
         let line = line.replace("NEW", "req -nodes -newkey ec -pkeyopt ec_paramgen_curve:P-256");
@@ -242,7 +242,7 @@ fn a_self_signed_certificate_is_trusted_as_its_own_ca() {
     assert_eq!(ping(dir, &server, &format!("--cacert server.crt {own}")), Ok(()));
 }
 
-/// Runs the first command in `message`, and makes its files those of the server.
+/// Runs the `openssl` command that `message` suggests, and installs the resulting key and certificate for the server.
 fn follow_advice(dir: &Path, message: &str) {
     openssl(dir, &[message.split_once("`openssl ").unwrap().1.split('`').next().unwrap()]);
     std::fs::rename(dir.join("new.key"), dir.join("server.key")).unwrap();
@@ -253,7 +253,7 @@ fn follow_advice(dir: &Path, message: &str) {
 fn certificates_without_extensions_work_if_the_ca_has_signed_them() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
-    // Before OpenSSL 3.2 these are of version 1. The two CAs have the same name.
+    // OpenSSL before 3.2 signs these as version 1 certificates. The two CAs have the same name.
     openssl(
         dir,
         &[
@@ -273,7 +273,7 @@ fn certificates_without_extensions_work_if_the_ca_has_signed_them() {
 }
 
 #[test]
-fn an_unsupported_key_is_named_with_a_command_and_joined_files_work() {
+fn an_unsupported_key_gets_working_advice_and_concatenated_pem_files_load() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     let key = "-nodes -newkey ec -pkeyopt ec_paramgen_curve:P-521";

@@ -16,7 +16,7 @@ fn queued() -> Value {
     Value::Simple("QUEUED".to_owned())
 }
 
-/// Sends all lines at once; the replies of all but EXEC, and that of EXEC.
+/// Pipelines `lines` between `MULTI` and `EXEC`. Returns the replies to `lines`, and the reply to `EXEC`.
 fn execute(client: &mut Client, lines: &[&str]) -> (Vec<Value>, Value) {
     client.send("MULTI");
     lines.iter().for_each(|line| client.send(line));
@@ -105,7 +105,7 @@ fn a_transaction_that_is_refused_leaves_no_trace() {
 }
 
 #[test]
-fn the_same_ids_get_the_same_reply_again() {
+fn a_retried_transaction_gets_the_original_reply() {
     let server = TestServer::start();
     let (one, two) =
         (format!("EAPPEND a A EVENT_ID {KEY}"), format!("EAPPEND a B EVENT_ID {OTHER}"));
@@ -119,7 +119,7 @@ fn the_same_ids_get_the_same_reply_again() {
 }
 
 #[test]
-fn the_rest_is_as_with_redis() {
+fn multi_exec_and_discard_handle_edge_cases_like_redis() {
     let server = TestServer::start();
     let mut client = server.connect();
     assert_eq!(client.refused("EXEC"), "ERR EXEC without MULTI");
@@ -179,7 +179,7 @@ fn a_connection_lost_before_exec_leaves_no_trace() {
 }
 
 #[test]
-fn a_queue_holds_one_transaction_and_no_more() {
+fn multi_refuses_appends_beyond_the_transaction_size_limit() {
     let server = TestServer::with("[append]\nmax_transaction_bytes = 65536");
     let mut client = server.resp3();
     let payload = vec![b'x'; 30_000];

@@ -1,4 +1,4 @@
-//! `sierradb dump` and `sierradb import`, as people use them.
+//! End-to-end tests of `sierradb dump` and `sierradb import`.
 
 use std::io::Write;
 use std::path::Path;
@@ -12,7 +12,7 @@ use sierradb_protocol::Value;
 use crate::wire::harness::{Client, TestServer, get, integer, items, text};
 use crate::wire::process::{Process, command};
 
-/// The binary as a client of that server.
+/// Returns a command that runs a tool against `server`.
 pub(crate) fn tool(server: &TestServer, dir: &Path, words: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_sierradb"));
     let address = server.addr().to_string();
@@ -25,7 +25,7 @@ fn run(mut command: Command, input: &str) -> Output {
     let mut child = command.spawn().unwrap();
     let mut stdin = child.stdin.take().unwrap();
     let input = input.to_owned();
-    // It may end without reading everything.
+    // The tool may exit without reading all of its input.
     let writer = std::thread::spawn(move || drop(stdin.write_all(input.as_bytes())));
     let output = child.wait_with_output().unwrap();
     writer.join().unwrap();
@@ -45,7 +45,7 @@ pub(crate) fn try_import(server: &TestServer, input: &str, more: &[&str]) -> (i3
     ended(&run(tool(server, Path::new("/"), &words), input))
 }
 
-/// Without the lines that come only if it takes long.
+/// Returns the exit code and stderr, without progress lines.
 fn ended(output: &Output) -> (i32, String) {
     let said = String::from_utf8_lossy(&output.stderr);
     let lines = said.split_inclusive('\n').filter(|line| !line.starts_with("so far, "));
@@ -66,7 +66,7 @@ pub(crate) fn try_dump(server: &TestServer, more: &[&str]) -> (i32, String, Stri
     (code, String::from_utf8(output.stdout).unwrap(), said)
 }
 
-/// What a dump says, with the transactions named by their order: a new database gives them other ids.
+/// Parses a dump, and replaces transaction ids with ordinals, because an import assigns new ids.
 pub(crate) fn history(dump: &str) -> Vec<Json> {
     let mut transactions = Vec::new();
     let lines = dump.lines().map(|line| {
@@ -87,7 +87,7 @@ fn payloads(client: &mut Client, stream: &str) -> Vec<String> {
     items(&get(&reply, "events")).iter().map(|event| text(&get(event, "payload"))).collect()
 }
 
-/// Lines without versions and ids, whose payloads count up in each stream.
+/// Generates import lines without versions or ids. `place` maps a line number to its stream and payload.
 fn counted(events: u64, streams: u64, place: impl Fn(u64) -> (u64, u64)) -> String {
     let line = |nth| {
         let (stream, number) = place(nth);
@@ -98,7 +98,7 @@ fn counted(events: u64, streams: u64, place: impl Fn(u64) -> (u64, u64)) -> Stri
 }
 
 #[test]
-fn a_dump_becomes_an_equal_history() {
+fn importing_a_dump_reproduces_the_history() {
     let (old, new) = (TestServer::start(), TestServer::start());
     let mut client = old.resp3();
     for nth in 0..300 {
@@ -119,7 +119,7 @@ fn a_dump_becomes_an_equal_history() {
         (0, "1,201 events are stored: 1,201 new, 0 already present\n")
     );
     assert_eq!(history(&dump(&new, &[])), history(&dumped));
-    // However often, and also if lines are sorted so that transactions are torn.
+    // Repeating the import stores nothing, even if reordered lines split the transactions.
     let (code, said) = import(&new, &dumped, &[]);
     assert_eq!(
         (code, said.as_str()),
@@ -136,7 +136,7 @@ fn a_dump_becomes_an_equal_history() {
 }
 
 #[test]
-fn a_later_dump_over_an_earlier_one_keeps_the_order_of_partitions() {
+fn importing_a_later_dump_after_an_earlier_one_keeps_partition_order() {
     let (old, new) = (TestServer::start(), TestServer::start());
     let mut client = old.resp3();
     let mut add = |streams: &[u8]| {
@@ -155,7 +155,7 @@ fn a_later_dump_over_an_earlier_one_keeps_the_order_of_partitions() {
 }
 
 #[test]
-fn neighbours_with_versions_may_stand_in_any_order() {
+fn import_sorts_nearby_lines_by_stream_version() {
     let (old, new) = (TestServer::start(), TestServer::start());
     let mut client = old.resp3();
     (0..300).for_each(|nth| drop(client.call(&format!("EAPPEND s{} E PAYLOAD {nth}", nth % 2))));
@@ -170,7 +170,7 @@ fn neighbours_with_versions_may_stand_in_any_order() {
 }
 
 #[test]
-fn versions_are_held_against_the_stream() {
+fn import_checks_stream_versions_unless_it_renumbers() {
     let (old, new) = (TestServer::start(), TestServer::start());
     let mut client = old.resp3();
     (0..3).for_each(|nth| drop(client.call(&format!("EAPPEND s E PAYLOAD {nth}"))));
@@ -199,7 +199,7 @@ fn versions_are_held_against_the_stream() {
 }
 
 #[test]
-fn events_without_ids_are_known_by_content_and_place() {
+fn import_deduplicates_events_without_ids_by_content_and_position() {
     let server = TestServer::start();
     let dir = tempfile::tempdir().unwrap();
     let line = |stream: &str| format!("{{\"stream_id\":\"{stream}\",\"event_name\":\"E\"}}\n");
@@ -245,7 +245,7 @@ fn streams_keep_their_order_whatever_the_order_of_lines() {
         ("in turns", 50, counted(5_000, 50, |nth| (nth % 50, nth / 50))),
         ("one by one", 50, counted(5_000, 50, |nth| (nth / 100, nth % 100))),
     ] {
-        // A part of it is there already, as after an import that was interrupted.
+        // Import a prefix first, as an interrupted import would.
         let part: String = lines.split_inclusive('\n').take(2_345).collect();
         let before = integer_or(&client.call("ESVER s0"));
         assert_eq!(import(&server, &part, &["--source", source]).0, 0);
@@ -265,7 +265,7 @@ fn integer_or(value: &Value) -> usize {
 }
 
 #[test]
-fn a_fault_is_told_with_its_line_and_the_import_goes_on_from_there() {
+fn import_reports_an_invalid_line_and_resumes_there_when_repeated() {
     let server = TestServer::start();
     let lines = counted(100, 1, |nth| (0, nth));
     let broken = lines.replacen("\"payload\":57", "\"data\":57", 1);
@@ -281,7 +281,7 @@ fn a_fault_is_told_with_its_line_and_the_import_goes_on_from_there() {
 }
 
 #[test]
-fn what_cannot_begin_says_so_at_once() {
+fn import_does_not_retry_an_unreadable_file_or_an_unreachable_server() {
     let mut server = TestServer::start();
     let begin = Instant::now();
     let folder = ended(&run(tool(&server, Path::new("/"), &["import", "/tmp"]), ""));
@@ -294,7 +294,7 @@ fn what_cannot_begin_says_so_at_once() {
 }
 
 #[test]
-fn a_dump_takes_times_and_goes_on_behind_damage() {
+fn a_dump_filters_by_time_and_can_skip_corruption() {
     let mut server = TestServer::start();
     let mut client = server.resp3();
     for nth in 0..20_u64 {
@@ -313,7 +313,7 @@ fn a_dump_takes_times_and_goes_on_behind_damage() {
     let (code, said) = ended(&seconds);
     assert!(code == 2 && said.contains("looks like seconds"), "{said}");
 
-    // The first frame, which the checkpoint covers.
+    // Corrupt the first frame. The checkpoint covers it, so startup does not read it.
     server.restart_after(|dir| {
         let path = dir.join("buckets/00001/0000000001.seg");
         let mut bytes = std::fs::read(&path).unwrap();
@@ -333,7 +333,7 @@ fn a_dump_takes_times_and_goes_on_behind_damage() {
 }
 
 #[test]
-fn an_import_outlives_the_death_of_either_end() {
+fn an_import_resumes_after_the_tool_or_the_server_is_killed() {
     let dir = tempfile::tempdir().unwrap();
     let lines = counted(8_000, 1, |nth| (0, nth));
     std::fs::write(dir.path().join("a.jsonl"), &lines).unwrap();
@@ -364,10 +364,10 @@ fn an_import_outlives_the_death_of_either_end() {
 }
 
 #[test]
-fn all_parts_of_a_dump_end_at_one_moment() {
+fn a_dump_ends_all_partitions_at_the_same_point_in_time() {
     let server = TestServer::start();
     let mut client = server.resp3();
-    // What lies between the partitions of the two streams, 6 and 31, takes a while to dump.
+    // Fill a partition between those of the two streams (6 and 31), so that the dump reaches them at different times.
     let payload = "x".repeat(1_000);
     (0..10_000).for_each(|_| client.send(&format!("EAPPEND s1 E PAYLOAD {payload}")));
     (0..10_000).for_each(|_| drop(client.reply()));

@@ -26,7 +26,7 @@ fn recipe(server: &TestServer) -> String {
     dump(server, &flags.collect::<Vec<_>>())
 }
 
-/// Imports `dumped`, which must succeed, and returns what the tool said.
+/// Imports `dumped`, which must succeed, and returns the tool's stderr.
 fn imported(server: &TestServer, dumped: &str, flags: &[&str]) -> String {
     let (code, said) = import(server, dumped, flags);
     assert_eq!(code, 0, "{said}");
@@ -45,12 +45,12 @@ fn features(server: &TestServer) -> String {
     info.lines().find_map(|line| line.strip_prefix("features:")).unwrap().to_owned()
 }
 
-/// What a move must keep. It is read with commands, not with `dump`.
+/// The data that moving a database must preserve. It is read with commands, not with `dump`.
 #[derive(Debug, PartialEq)]
 struct Contents {
     /// The first visible version and the last version, by stream id and key.
     streams: BTreeMap<(String, String), (u64, u64)>,
-    /// In the order of `EALL ORDERED`.
+    /// All events, in the order of `EALL ORDERED`.
     events: Vec<Json>,
 }
 

@@ -1,4 +1,4 @@
-//! Users: their logins, their file, and what they are told. Who may do what is the simulator's lane 6.
+//! Tests logins, the users file and the `ACL` commands. The simulator covers the permission checks in depth.
 
 use std::os::unix::fs::PermissionsExt;
 
@@ -33,7 +33,7 @@ fn a_user_outlives_a_restart_and_its_password_is_stored_nowhere() {
     assert_eq!(file.contains(" #$argon2id$"), cfg!(feature = "argon2"), "{file}");
     server.restart();
     let mut board = server.connect();
-    // In one piece: what follows a login waits for it, however long its hash takes.
+    // Requests that are pipelined after `AUTH` wait for it, however long the password hashing takes.
     board.raw(b"AUTH board wrong\r\nACL WHOAMI\r\nAUTH board hush\r\nACL WHOAMI\r\nESVER order-1\r\nESVER salary-1\r\n");
     board.expect_bytes(
         b"-WRONGPASS invalid username-password pair or user is disabled.\r\n$7\r\ndefault\r\n+OK\r\n$5\r\nboard\r\n$-1\r\n\
@@ -70,7 +70,7 @@ fn a_user_outlives_a_restart_and_its_password_is_stored_nowhere() {
 }
 
 #[test]
-fn a_change_is_carried_out_whole_or_not_at_all() {
+fn a_refused_acl_change_has_no_effect() {
     let server =
         TestServer::with("[auth]\npassword = 'one'\nusers = 'user fixed on >two allkeys +ping'");
     let mut owner = server.connect();
@@ -95,7 +95,7 @@ fn a_change_is_carried_out_whole_or_not_at_all() {
 }
 
 #[test]
-fn nobody_learns_of_a_stream_by_a_way_around() {
+fn errors_channels_and_transactions_do_not_bypass_stream_permissions() {
     let server = TestServer::start();
     let mut owner = server.resp3();
     owner.call(&format!("EAPPEND salary-1 Paid EVENT_ID {ID} PARTITION_KEY {ID}"));
@@ -127,7 +127,7 @@ fn nobody_learns_of_a_stream_by_a_way_around() {
 }
 
 #[test]
-fn a_file_works_as_people_save_it_or_says_why_not() {
+fn users_files_may_have_a_bom_and_crlf_and_invalid_ones_are_explained() {
     let dir = tempfile::tempdir().unwrap();
     let (dir, file) = (dir.path(), dir.path().join("my.acl"));
     let named = [("SIERRA_AUTH_USERS_FILE", "my.acl")];
@@ -164,7 +164,7 @@ fn a_file_works_as_people_save_it_or_says_why_not() {
 }
 
 #[test]
-fn a_request_that_waits_is_judged_when_it_starts() {
+fn permissions_of_a_queued_request_are_checked_when_it_starts() {
     let server = TestServer::start();
     let mut owner = server.resp3();
     owner.call("ACL SETUSER ann on nopass ~* +@all");
@@ -176,7 +176,8 @@ fn a_request_that_waits_is_judged_when_it_starts() {
     ann.rest();
     assert_eq!(text(&get(&owner.call("ACL GETUSER ann"), "commands")), "+@all -@admin");
 
-    // Behind a login that is answered late, on a connection that has never waited for events.
+    // Repeat the check with a request queued behind a throttled login, on a connection that has never blocked on a
+    // read.
     owner.call("ACL SETUSER ann +@all");
     let mut ann = logged_in(&server, "ann any");
     (0..4).for_each(|_| drop(owner.refused("AUTH nobody wrong")));
@@ -224,7 +225,7 @@ fn servers_that_share_a_file_keep_each_others_changes_and_edits_by_hand() {
 }
 
 #[test]
-fn a_server_whose_users_have_vanished_does_not_open() {
+fn losing_the_users_file_does_not_grant_everyone_access() {
     let dir = tempfile::tempdir().unwrap();
     let (dir, file) = (dir.path(), dir.path().join("data/users.acl"));
     let server = Process::start(dir, &[]);
@@ -238,7 +239,7 @@ fn a_server_whose_users_have_vanished_does_not_open() {
     assert_eq!(owner.call("ACL SAVE"), ok());
     drop(server);
 
-    // As an upgrade finds the directory.
+    // A directory from an older release has no `users.required` marker.
     std::fs::remove_file(dir.join("data/users.required")).unwrap();
     assert!(Process::start(dir, &[]).connect().refused("PING").starts_with("NOAUTH "));
     std::fs::remove_file(&file).unwrap();
@@ -248,7 +249,7 @@ fn a_server_whose_users_have_vanished_does_not_open() {
     let server = Process::start(dir, &[]);
     assert_eq!(text(&server.connect().call("PING")), "PONG");
 
-    // A user default without a password, but with few permissions, is protected too.
+    // The server also refuses to lose a `default` user that has no password but restricted permissions.
     assert_eq!(server.resp3().call("ACL SETUSER default resetkeys ~public-*"), ok());
     drop(server);
     std::fs::remove_file(&file).unwrap();
@@ -256,7 +257,7 @@ fn a_server_whose_users_have_vanished_does_not_open() {
 }
 
 #[test]
-fn without_read_no_event_is_delivered_and_stored_users_gain_nothing() {
+fn revoking_read_denies_subscriptions_but_granting_it_does_not_allow_them() {
     let server = TestServer::with(
         "auth.users = \"user reader on nopass ~* ~old-* +@read\\nuser follower on nopass ~* +@pubsub\"",
     );
@@ -277,7 +278,7 @@ fn without_read_no_event_is_delivered_and_stored_users_gain_nothing() {
 }
 
 #[test]
-fn of_several_events_with_an_id_each_user_gets_its_own_and_learns_of_no_other() {
+fn eget_and_the_logs_reveal_only_streams_that_the_user_may_read() {
     let mut server = TestServer::start();
     let mut owner = server.resp3();
     let mut partitions = std::collections::BTreeSet::new();
@@ -363,7 +364,7 @@ fn dryrun_genpass_and_the_log_reply_as_in_redis() {
 
 #[test]
 #[cfg(feature = "argon2")]
-fn a_right_login_passes_the_wrong_ones_that_wait_for_their_hashes() {
+fn a_correct_login_does_not_wait_for_all_queued_wrong_passwords() {
     use std::time::Duration;
 
     use crate::wire::harness::timed;
