@@ -1,4 +1,4 @@
-//! Names, locks and space on the real file system.
+//! Tests directory operations, locks and free space on the real file system.
 
 use bytes::Bytes;
 
@@ -24,7 +24,7 @@ fn a_lock_excludes_other_processes() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("LOCK");
     if let Some(wanted) = std::env::var_os("SIERRADB_TEST_LOCK") {
-        // The other process: take it, or say why not.
+        // This is the child process. It takes the lock, or panics with the error.
         wait(OsDisk::new().lock(Path::new(&wanted))).unwrap();
         return;
     }
@@ -45,7 +45,7 @@ fn a_lock_excludes_other_processes() {
 }
 
 #[test]
-fn names_are_listed_by_their_bytes() {
+fn directory_entries_are_listed_in_byte_order() {
     let dir = tempfile::tempdir().unwrap();
     let disk = OsDisk::new();
     for name in ["b", "a", "é", "Z"] {
@@ -69,7 +69,7 @@ fn names_are_listed_by_their_bytes() {
 }
 
 #[test]
-fn each_mode_of_opening_keeps_its_word() {
+fn each_open_mode_handles_missing_and_existing_files() {
     let dir = tempfile::tempdir().unwrap();
     let disk = OsDisk::new();
     let path = dir.path().join("f");
@@ -83,7 +83,7 @@ fn each_mode_of_opening_keeps_its_word() {
 }
 
 #[test]
-fn a_directory_is_no_file_and_says_so_with_its_number() {
+fn confusing_files_and_directories_reports_the_errno() {
     let dir = tempfile::tempdir().unwrap();
     let disk = OsDisk::new();
     for options in [OpenOptions::READ, OpenOptions::WRITE, OpenOptions::OPEN_OR_CREATE] {
@@ -113,7 +113,7 @@ fn renames_replace_and_open_handles_outlive_names() {
 }
 
 #[tokio::test]
-async fn a_shared_task_may_look_but_not_touch() {
+async fn a_task_on_the_shared_runtime_may_read_but_not_modify_directories() {
     let dir = tempfile::tempdir().unwrap();
     let disk = OsDisk::new();
     wait(disk.open(&dir.path().join("f"), OpenOptions::CREATE_NEW)).unwrap();
@@ -127,7 +127,7 @@ async fn a_shared_task_may_look_but_not_touch() {
 }
 
 #[test]
-fn a_lock_is_released_behind_the_writes_that_nobody_waits_for() {
+fn a_lock_is_released_only_after_in_flight_writes_finish() {
     let dir = tempfile::tempdir().unwrap();
     let disk = OsDisk::new();
     let file = wait(disk.open(&dir.path().join("f"), OpenOptions::CREATE_NEW)).unwrap();
@@ -178,7 +178,7 @@ fn a_held_directory_has_one_holder_even_without_its_lock_file() {
     let (one, other) = (OsDisk::new(), OsDisk::new());
     let held = (wait(one.hold_dir(dir.path())).unwrap(), wait(one.lock(&path)).unwrap());
     std::fs::remove_file(&path).unwrap();
-    drop(wait(other.lock(&path)).unwrap()); // which is why that lock is not enough
+    drop(wait(other.lock(&path)).unwrap()); // the lock file alone excludes nobody now
     let error = wait(other.hold_dir(dir.path())).unwrap_err();
     assert_eq!((error.op, error.kind), (DiskOp::Lock, DiskErrorKind::Locked));
     drop(held);
@@ -186,7 +186,7 @@ fn a_held_directory_has_one_holder_even_without_its_lock_file() {
 }
 
 #[test]
-fn no_name_is_used_where_another_directory_has_the_place_of_a_held_one() {
+fn path_operations_fail_after_a_held_directory_is_replaced() {
     let parent = tempfile::tempdir().unwrap();
     let (dir, moved) = (parent.path().join("data"), parent.path().join("moved"));
     let disk = OsDisk::new();
@@ -219,11 +219,14 @@ fn no_name_is_used_where_another_directory_has_the_place_of_a_held_one() {
 }
 
 #[test]
-fn what_root_makes_belongs_to_the_owner_of_its_directory() {
-    if !rustix::process::geteuid().is_root() {
-        return; // nobody else can make files for others
-    }
+fn only_root_gives_new_files_to_the_owner_of_their_directory() {
     let dir = tempfile::tempdir().unwrap();
+    if !rustix::process::geteuid().is_root() {
+        hand_over(&dir.path().join("f"), |_, _| panic!("only root may change owners")).unwrap();
+        // The test runner would hide the output of `eprintln` for a passing test.
+        let notice = b"LEFT OUT: the half of an ownership test that needs root\n";
+        return io::Write::write_all(&mut io::stderr(), notice).unwrap();
+    }
     std::os::unix::fs::chown(dir.path(), Some(4321), Some(8765)).unwrap();
     let disk = OsDisk::new();
     let (file, sub, lock) = (dir.path().join("f"), dir.path().join("d"), dir.path().join("LOCK"));

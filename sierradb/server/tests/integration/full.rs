@@ -2,74 +2,24 @@
 //!
 //! If this process may mount, the test fills a small file system. Otherwise it sets the minimum of free space above
 //! what the disk has, which takes the same path through the server except for the failing allocation.
-#![expect(
-    clippy::disallowed_types,
-    clippy::disallowed_methods,
-    clippy::unwrap_used,
-    clippy::panic,
-    reason = "tests of the real thing need real sockets, files, processes and time, and fail by panics"
-)]
 
-use std::io::{BufRead, BufReader};
-use std::net::SocketAddr;
 use std::path::Path;
-use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use sierradb_protocol::Value;
 
-use crate::resp::{Client, get, integer, items, text};
+use crate::process::Process;
+use crate::resp::{Client, Fields, items, text};
 use crate::small_disk::SmallDisk;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 /// This is smaller than the preallocation step, so the server allocates one segment at a time.
 const SEGMENT_SIZE_BYTES: u64 = 256 << 10;
 
-struct Process {
-    child: Child,
-    /// Kept so that the log has where to go.
-    _stdout: BufReader<ChildStdout>,
-    addr: SocketAddr,
-}
-
-impl Process {
-    fn start(dir: &Path, min_free_bytes: u64) -> Self {
-        let mut child = Command::new(env!("CARGO_BIN_EXE_sierradb"))
-            .env_clear()
-            .env("SIERRA_SEGMENT_SIZE_BYTES", SEGMENT_SIZE_BYTES.to_string())
-            .env("SIERRA_STORAGE_MIN_FREE_BYTES", min_free_bytes.to_string())
-            .args(["--client-address", "127.0.0.1:0", "--dir"])
-            .arg(dir)
-            .stdout(Stdio::piped())
-            .spawn()
-            .unwrap();
-        let mut stdout = BufReader::new(child.stdout.take().unwrap());
-        let mut log = String::new();
-        let addr = loop {
-            let mut line = String::new();
-            assert!(stdout.read_line(&mut line).unwrap() > 0, "not ready: {log}");
-            if let Some((_, addr)) = line.trim_end().split_once("ready to receive connections on ")
-            {
-                break addr.parse().unwrap();
-            }
-            log.push_str(&line);
-        };
-        Self { child, _stdout: stdout, addr }
-    }
-
-    fn end(mut self, signal: &str) {
-        let id = self.child.id().to_string();
-        assert!(Command::new("kill").args(["-s", signal, &id]).status().unwrap().success());
-        self.child.wait().unwrap();
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        // Already gone unless the test fails.
-        drop(self.child.kill());
-        drop(self.child.wait());
-    }
+fn start(dir: &Path, min_free_bytes: u64) -> Process {
+    let (size, free) = (SEGMENT_SIZE_BYTES.to_string(), min_free_bytes.to_string());
+    let env = [("SIERRA_SEGMENT_SIZE_BYTES", &*size), ("SIERRA_STORAGE_MIN_FREE_BYTES", &free)];
+    Process::start(dir, &env)
 }
 
 /// A connection without HELLO: RESP2 replies, subscription frames with `>`.
@@ -103,8 +53,8 @@ impl Connection {
         let mut found = 0;
         loop {
             let page = self.0.call(&format!("ESCAN s {found} + COUNT 500"));
-            found += items(&get(&page, "events")).len() as u64;
-            if integer(&get(&page, "has_more")) == 0 {
+            found += page.list("events").len() as u64;
+            if page.int("has_more") == 0 {
                 return found;
             }
         }
@@ -181,8 +131,8 @@ fn a_full_disk_refuses_appends_and_nothing_else() {
 }
 
 fn really_full(disk: &SmallDisk, leave: u64) {
-    let dir = disk.path().join(format!("data-{leave}"));
-    let process = Process::start(&dir, leave / 2);
+    let dir = disk.path();
+    let process = start(dir, leave / 2);
     let mut connection = Connection::open(&process);
     let mut live = Connection::open(&process);
     live.subscribe(0);
@@ -198,8 +148,12 @@ fn really_full(disk: &SmallDisk, leave: u64) {
     check_full(&process, stored);
 
     // The server behaves the same after a crash or a clean restart on the full disk.
-    process.end(if leave == 0 { "KILL" } else { "TERM" });
-    let process = Process::start(&dir, leave / 2);
+    if leave == 0 {
+        process.kill();
+    } else {
+        process.stop();
+    }
+    let process = start(dir, leave / 2);
     let mut connection = Connection::open(&process);
     stored += append_until_full(&mut connection);
     check_full(&process, stored);
@@ -213,12 +167,12 @@ fn really_full(disk: &SmallDisk, leave: u64) {
     }
     stored += 101;
     live.follow(100);
-    process.end("KILL");
-    let process = Process::start(&dir, 0);
+    process.kill();
+    let process = start(dir, 0);
     let mut connection = Connection::open(&process);
     assert_eq!((connection.version(), connection.scanned()), (Some(stored - 1), stored));
-    process.end("TERM");
-    std::fs::remove_dir_all(&dir).unwrap();
+    process.stop();
+    std::fs::remove_dir_all(dir.join("data")).unwrap();
 }
 
 #[test]
@@ -227,20 +181,20 @@ fn below_the_minimum_of_free_space_appends_are_refused_and_nothing_else() {
 }
 
 fn below_the_minimum(dir: &Path) {
-    let process = Process::start(dir, 0);
+    let process = start(dir, 0);
     let mut connection = Connection::open(&process);
     for _ in 0..30 {
         connection.append().unwrap();
     }
-    process.end("KILL");
-    let process = Process::start(dir, 1 << 60);
+    process.kill();
+    let process = start(dir, 1 << 60);
     let mut connection = Connection::open(&process);
     let stored = 30 + append_until_full(&mut connection);
     check_full(&process, stored);
-    process.end("TERM");
-    let process = Process::start(dir, 0);
+    process.stop();
+    let process = start(dir, 0);
     let mut connection = Connection::open(&process);
     append_once_there_is_space(&mut connection);
     assert_eq!(connection.version(), Some(stored));
-    process.end("TERM");
+    process.stop();
 }

@@ -1,14 +1,6 @@
 //! Repeatedly kills a server at random moments while twelve writers append. Every acknowledged append must survive
 //! exactly once, at its acknowledged position. An unacknowledged append must be stored completely or not at all, and a
 //! retry must reveal which.
-#![expect(
-    clippy::disallowed_types,
-    clippy::disallowed_methods,
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::panic,
-    reason = "tests of the real thing need real sockets, files, processes and time, and fail by panics"
-)]
 
 mod anywhere;
 mod cables;
@@ -31,7 +23,7 @@ mod paused;
 mod raw;
 mod released;
 mod removal;
-mod rot;
+pub(crate) mod rot;
 mod rules;
 mod same_id;
 mod small_disks;
@@ -39,16 +31,15 @@ mod users;
 mod writers;
 
 use std::collections::BTreeSet;
-use std::io::{BufRead, BufReader};
-use std::net::SocketAddr;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::sync_channel;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use sierradb_io::Prng;
 use sierradb_io::sim::search_size;
 
+use crate::kill::fleet::start_node;
+use crate::process::Process;
 use raw::Connection;
 use writers::{Writer, check, read_all, settle};
 
@@ -58,71 +49,9 @@ const WRITERS: u64 = 12;
 /// Startup takes well under 2 s on an idle machine. This limit allows for busy test machines.
 const START_LIMIT: Duration = Duration::from_secs(20);
 
-struct Process {
-    child: Child,
-    addr: SocketAddr,
-    took: Duration,
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        // A test that fails leaves nobody behind. One that is gone cannot be killed.
-        self.child.kill().ok();
-        self.child.wait().ok();
-    }
-}
-
-impl Process {
-    /// A server whose connections are served by so many threads; a single one also writes and syncs.
-    fn start(dir: &Path, serve_threads: u64) -> Self {
-        let threads = serve_threads.to_string();
-        Self::begin(dir, &[("SIERRA_THREADS_SERVE", &threads)]).ready()
-    }
-
-    fn begin(dir: &Path, settings: &[(&str, &str)]) -> Starting {
-        let child = Command::new(env!("CARGO_BIN_EXE_sierradb"))
-            .env_clear()
-            .env("SIERRA_SEGMENT_SIZE_BYTES", "524288")
-            .env("SIERRA_STORAGE_MIN_FREE_BYTES", "0")
-            .envs(settings.iter().copied())
-            .args(["--client-address", "127.0.0.1:0", "--dir"])
-            .arg(dir)
-            .stdout(Stdio::piped())
-            .spawn();
-        Starting { child: child.unwrap(), since: Instant::now() }
-    }
-
-    fn kill(mut self) {
-        self.child.kill().unwrap();
-        self.child.wait().unwrap();
-    }
-}
-
-/// A server that is not ready yet.
-struct Starting {
-    child: Child,
-    since: Instant,
-}
-
-impl Starting {
-    /// Waits for it.
-    fn ready(self) -> Process {
-        let Self { mut child, since } = self;
-        let mut stdout = BufReader::new(child.stdout.take().unwrap());
-        let mut log = String::new();
-        let addr = loop {
-            let mut line = String::new();
-            assert!(stdout.read_line(&mut line).unwrap() > 0, "ended before it was ready:\n{log}");
-            log.push_str(&line);
-            if let Some((_, addr)) = line.trim_end().split_once("ready to receive connections on ")
-            {
-                break addr.parse().unwrap();
-            }
-        };
-        // Somebody must read on, or the log fills its pipe, and the server waits.
-        std::thread::spawn(move || std::io::copy(&mut stdout, &mut std::io::sink()));
-        Process { child, addr, took: since.elapsed() }
-    }
+/// Starts a server with `threads` serving threads. A single thread also writes and syncs.
+fn start(dir: &Path, threads: u64) -> Process {
+    start_node(dir, &[("SIERRA_THREADS_SERVE", &threads.to_string())]).ready()
 }
 
 /// Runs `rounds` rounds of writing, killing and checking, and returns a summary.
@@ -133,9 +62,9 @@ fn campaign(rounds: u64) -> String {
     let (mut slowest, mut unknown_stored, mut unknown_absent) = (Duration::ZERO, 0, 0);
     for round in 0..rounds {
         // Alternate between one thread that also writes and syncs, and dedicated writer threads.
-        let process = Process::start(dir.path(), 1 + round % 2);
-        slowest = slowest.max(process.took);
-        assert!(process.took < START_LIMIT, "start {round} took {:?}", process.took);
+        let process = start(dir.path(), 1 + round % 2);
+        slowest = slowest.max(process.started.elapsed());
+        assert!(slowest < START_LIMIT, "a start took {slowest:?} by round {round}");
         let deaths_at = if prng.chance(1, 5) { prng.below(4) } else { prng.between(20, 1500) };
         let addr = process.addr;
         std::thread::scope(|scope| {
@@ -152,8 +81,8 @@ fn campaign(rounds: u64) -> String {
             process.kill();
         });
 
-        let process = Process::start(dir.path(), 2 - round % 2);
-        slowest = slowest.max(process.took);
+        let process = start(dir.path(), 2 - round % 2);
+        slowest = slowest.max(process.started.elapsed());
         let mut connection = Connection::open(process.addr).unwrap();
         let all = read_all(&mut connection);
         for op in writers.iter().flat_map(|writer| &writer.ops) {

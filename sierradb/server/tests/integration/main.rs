@@ -2,12 +2,23 @@
 //!
 //! They are modules of one binary, because each further binary must be compiled and linked.
 
+#![expect(
+    clippy::disallowed_types,
+    clippy::disallowed_methods,
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    clippy::panic,
+    reason = "these tests use real sockets, files, processes and time, and fail by panicking"
+)]
+
 mod clients;
 mod fair;
 mod full;
 mod kill;
 mod ports;
+mod process;
 mod references;
 mod resp;
+mod simulated;
 mod small_disk;
 mod wire;

@@ -1,5 +1,4 @@
 //! Ports for servers that must know their address before they start, or keep it across restarts.
-#![expect(clippy::disallowed_types, reason = "the servers of these tests use real sockets")]
 
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::ops::Range;

@@ -2,13 +2,6 @@
 //!
 //! It encodes and parses the protocol itself, so that a bug in the server's codec cannot hide from the tests. [`Client`] panics
 //! on any failure. Tests that expect broken connections use [`connect`], [`request`] and [`read_value`], which it is built on.
-#![expect(
-    clippy::disallowed_types,
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::panic,
-    reason = "tests of the real thing need real sockets, and fail by panics"
-)]
 
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
@@ -56,6 +49,48 @@ impl Client {
     pub(crate) fn call(&mut self, line: &str) -> Value {
         self.send(line);
         self.reply()
+    }
+
+    /// Switches the connection to RESP3.
+    pub(crate) fn resp3(mut self) -> Self {
+        self.store("HELLO 3");
+        self
+    }
+
+    /// Sends a command whose reply must be `OK`.
+    #[track_caller]
+    pub(crate) fn ok(&mut self, line: &str) {
+        assert_eq!(self.call(line), ok(), "{line}");
+    }
+
+    /// Sends a command whose reply must be a map, as that of a successful append is in RESP3.
+    #[track_caller]
+    pub(crate) fn store(&mut self, line: &str) -> Value {
+        let reply = self.call(line);
+        assert!(matches!(reply, Value::Map(_)), "{line}: {reply:?}");
+        reply
+    }
+
+    /// Repeats an append `count` times, and waits for each reply.
+    pub(crate) fn store_many(&mut self, count: usize, line: &str) {
+        (0..count).for_each(|_| drop(self.store(line)));
+    }
+
+    /// Sends a command that must fail with an error that starts with `prefix`.
+    #[track_caller]
+    pub(crate) fn fails(&mut self, line: &str, prefix: &str) {
+        let error = self.refused(line);
+        assert!(error.starts_with(prefix), "{line}: {error}");
+    }
+
+    /// Returns a field of a section of `INFO`.
+    pub(crate) fn info(&mut self, section: &str, name: &str) -> String {
+        info_field(&text(&self.call(&format!("INFO {section}"))), name)
+    }
+
+    /// Returns a numeric field of a section of `INFO`.
+    pub(crate) fn counter(&mut self, section: &str, name: &str) -> u64 {
+        self.info(section, name).parse().unwrap()
     }
 
     /// Sends a command with binary arguments and returns the reply.
@@ -154,13 +189,6 @@ impl Client {
         assert!(!self.reader.fill_buf().unwrap().is_empty());
     }
 
-    /// Waits until `addr` refuses connections.
-    pub(crate) fn wait_for_end_of_service(&mut self, addr: SocketAddr) {
-        while TcpStream::connect(addr).is_ok() {
-            std::thread::yield_now();
-        }
-    }
-
     /// Sets the write timeout.
     pub(crate) fn limit_writes(&mut self, during: Duration) {
         self.reader.get_ref().set_write_timeout(Some(during)).unwrap();
@@ -239,20 +267,12 @@ fn read_values(reader: &mut impl BufRead, count: i64) -> std::io::Result<Vec<Val
 
 /// The value of `key` in a map, or in the flat array RESP2 makes of it.
 pub(crate) fn get(value: &Value, key: &str) -> Value {
-    let is_key = |value: &Value| text(value) == key;
-    match value {
-        Value::Map(entries) => entries
-            .iter()
-            .find(|(k, _)| is_key(k))
-            .map(|(_, v)| v.clone())
-            .expect("the key is there"),
-        Value::Array(items) => items
-            .chunks(2)
-            .find(|pair| is_key(&pair[0]))
-            .map(|pair| pair[1].clone())
-            .expect("the key is there"),
-        other => panic!("{other:?} is no map"),
-    }
+    let found = match value {
+        Value::Map(entries) => entries.iter().find(|it| text(&it.0) == key).map(|it| &it.1),
+        Value::Array(items) => items.chunks(2).find(|it| text(&it[0]) == key).map(|it| &it[1]),
+        _ => None,
+    };
+    found.unwrap_or_else(|| panic!("no {key} in {value:?}")).clone()
 }
 
 pub(crate) fn integer(value: &Value) -> i64 {
@@ -279,4 +299,31 @@ pub(crate) fn items(value: &Value) -> Vec<Value> {
 
 pub(crate) fn ok() -> Value {
     Value::Simple("OK".to_owned())
+}
+
+/// Typed access to the fields of a map reply. Each method panics if the field is missing or has another type.
+pub(crate) trait Fields {
+    fn int(&self, key: &str) -> i64;
+    fn string(&self, key: &str) -> String;
+    fn list(&self, key: &str) -> Vec<Value>;
+}
+
+impl Fields for Value {
+    fn int(&self, key: &str) -> i64 {
+        integer(&get(self, key))
+    }
+
+    fn string(&self, key: &str) -> String {
+        text(&get(self, key))
+    }
+
+    fn list(&self, key: &str) -> Vec<Value> {
+        items(&get(self, key))
+    }
+}
+
+/// Returns the value of the line `name` in the text of an `INFO` reply.
+pub(crate) fn info_field(info: &str, name: &str) -> String {
+    let value = info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
+    value.unwrap_or_else(|| panic!("no {name} in {info}")).to_owned()
 }

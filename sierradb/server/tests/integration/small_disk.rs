@@ -1,10 +1,4 @@
 //! Real file systems that are small enough to fill.
-#![expect(
-    clippy::disallowed_types,
-    clippy::disallowed_methods,
-    clippy::unwrap_used,
-    reason = "tests of the real thing need real files and processes, and fail by panics"
-)]
 
 use std::io::Write;
 use std::path::{Path, PathBuf};

@@ -1,12 +1,4 @@
 //! Tests the wire protocol and the tools against a single server.
-#![expect(
-    clippy::disallowed_types,
-    clippy::disallowed_methods,
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::panic,
-    reason = "tests of the real thing need real sockets, files, processes and time, and fail by panics"
-)]
 
 mod advice;
 mod alerts;
@@ -26,7 +18,7 @@ mod follow;
 pub(crate) mod gaps;
 mod group_tool;
 mod groups;
-mod harness;
+pub(crate) mod harness;
 mod hostile;
 #[cfg(feature = "http")]
 mod http;

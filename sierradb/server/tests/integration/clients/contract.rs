@@ -5,7 +5,6 @@ use crate::clients::server::Server;
 const KEY: &str = "550e8400-e29b-41d4-a716-446655440000";
 
 /// Runs the commands in order, and asserts that each output contains all of its expected fragments.
-#[cfg(test)]
 fn check(server: &Server, lines: &[(&str, &[&str])]) {
     for (line, words) in lines {
         let output = cli(server, line);

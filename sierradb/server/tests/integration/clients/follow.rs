@@ -3,16 +3,14 @@
 use std::time::Duration;
 
 use sierradb_client::{
-    BucketState, EAppendOptions, PartitionId, SierraAsyncClientExt, SierraClient, SierraOperatorExt,
+    BucketState, EAppendOptions, PartitionId, SierraAsyncClientExt, SierraOperatorExt,
 };
 
 use crate::clients::server::Server;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cancelling_next_message_loses_no_events() {
-    let server = Server::start();
-    let url = format!("redis://127.0.0.1:{}", server.port);
-    let client = SierraClient::connect(&url).await.unwrap();
+    let (_server, client) = Server::with_client().await;
     let appends = (0..3_000).map(|_| client.eappend("s", "E", EAppendOptions::new()));
     futures_util::future::try_join_all(appends).await.unwrap();
     let mut manager = client.subscription_manager().await.unwrap();
@@ -30,9 +28,7 @@ async fn cancelling_next_message_loses_no_events() {
 
 #[tokio::test]
 async fn dropped_subscriptions_do_not_count_towards_the_limit() {
-    let server = Server::start();
-    let url = format!("redis://127.0.0.1:{}", server.port);
-    let client = SierraClient::connect(&url).await.unwrap();
+    let (_server, client) = Server::with_client().await;
     let mut manager = client.subscription_manager().await.unwrap();
     let mut stays = manager.subscribe_to_stream("stays").await.unwrap();
     for _ in 0..1_500 {
@@ -44,9 +40,7 @@ async fn dropped_subscriptions_do_not_count_towards_the_limit() {
 
 #[tokio::test]
 async fn operator_commands_return_typed_replies() {
-    let server = Server::start();
-    let url = format!("redis://127.0.0.1:{}", server.port);
-    let client = SierraClient::connect(&url).await.unwrap();
+    let (_server, client) = Server::with_client().await;
     client.eappend("s", "E", EAppendOptions::new()).await.unwrap();
     assert_eq!(client.hello().await.unwrap().num_partitions, 32);
     assert_eq!(client.dbsize().await.unwrap(), 1);

@@ -1,19 +1,9 @@
 //! Tests the server with unmodified Redis clients.
-use crate::clients::programs::{program, python};
-use crate::clients::server::Server;
 use std::process::Command;
 
-#[cfg(test)]
-fn succeeds(command: &mut Command) -> String {
-    let output = command.output().unwrap();
-    let text = format!(
-        "{}{}",
-        String::from_utf8_lossy(&output.stdout),
-        String::from_utf8_lossy(&output.stderr)
-    );
-    assert!(output.status.success(), "{command:?}: {text}");
-    text
-}
+use crate::clients::programs::{program, python};
+use crate::clients::server::Server;
+use crate::process::Outcome;
 
 #[test]
 fn redis_py_appends_and_reads_in_both_protocols() {
@@ -47,7 +37,7 @@ for protocol in (3, 2):
     assert len(pipeline.execute()) == 100
 print('done')
 "#;
-    let text = succeeds(python.args(["-c", script, &server.port.to_string()]));
+    let text = Outcome::of(python.args(["-c", script, &server.port.to_string()])).exits(0).text();
     assert!(text.contains("done"), "{text}");
 }
 
@@ -56,7 +46,9 @@ fn redis_benchmark_measures_ping() {
     let Some(mut benchmark) = program("redis-benchmark", &["--version"]) else { return };
     let server = Server::start();
     let port = server.port.to_string();
-    let text = succeeds(benchmark.args(["-p", &port, "-t", "ping", "-n", "2000", "-q"]));
+    let text = Outcome::of(benchmark.args(["-p", &port, "-t", "ping", "-n", "2000", "-q"]))
+        .exits(0)
+        .text();
     assert!(text.contains("PING_INLINE") && text.contains("requests per second"), "{text}");
 }
 
@@ -65,6 +57,8 @@ fn redis_cli_reads_commands_from_a_pipe() {
     let Some(_) = program("redis-cli", &["--version"]) else { return };
     let server = Server::start();
     let appends = r"for i in 1 2 3 4 5; do echo EAPPEND piped Happened; done | redis-cli -p $0 >/dev/null; redis-cli -p $0 ESVER piped";
-    let text = succeeds(Command::new("sh").args(["-c", appends, &server.port.to_string()]));
+    let text = Outcome::of(Command::new("sh").args(["-c", appends, &server.port.to_string()]))
+        .exits(0)
+        .text();
     assert_eq!(text.trim(), "4");
 }

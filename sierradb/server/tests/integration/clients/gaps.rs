@@ -20,9 +20,7 @@ fn first_version(error: &ClientError) -> u64 {
 
 #[tokio::test]
 async fn a_load_fails_unless_its_snapshot_includes_the_trimmed_events() {
-    let server = Server::start();
-    let client =
-        SierraClient::connect(&format!("redis://127.0.0.1:{}", server.port)).await.unwrap();
+    let (_server, client) = Server::with_client().await;
     run(&client, "EWRITE * EVENT s E EVENT s E EVENT s E").await;
     let last = client.load("s", "v1", 0).await.unwrap().last.unwrap();
     client.save_snapshot("s", "v1", last, "state").await.unwrap();
@@ -44,9 +42,7 @@ async fn a_load_fails_unless_its_snapshot_includes_the_trimmed_events() {
 
 #[tokio::test]
 async fn readers_see_what_is_erased_and_how_much_is_trimmed() {
-    let server = Server::start();
-    let client =
-        SierraClient::connect(&format!("redis://127.0.0.1:{}", server.port)).await.unwrap();
+    let (_server, client) = Server::with_client().await;
     for request in [
         "EWRITE * EVENT s E EVENT s E EVENT s E PAYLOAD secret",
         "EERASE STREAM s",

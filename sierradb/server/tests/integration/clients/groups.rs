@@ -17,26 +17,18 @@ const PATIENCE: Duration = Duration::from_secs(30);
 
 type Outcome = Result<(), &'static str>;
 
-fn url(server: &Server) -> String {
-    format!("redis://127.0.0.1:{}", server.port)
-}
-
 /// Builds a write with one event for each of `streams`, all in one partition.
 fn events(streams: &[&str]) -> EWriteRequest {
     let add = |write: EWriteRequest, stream: &&str| write.event(EWriteEvent::new(*stream, "E"));
     streams.iter().fold(EWriteRequest::new().key("k"), add)
 }
 
-/// Creates the group `g`, and appends [`events`].
-async fn prepare(
-    server: &Server,
-    lease: Duration,
-    streams: &[&str],
-) -> (SierraClient, PartitionId) {
-    let client = SierraClient::connect(&url(server)).await.unwrap();
+/// Starts a server, creates the group `g`, and appends [`events`].
+async fn prepare(lease: Duration, streams: &[&str]) -> (Server, SierraClient, PartitionId) {
+    let (server, client) = Server::with_client().await;
     client.egroup_create(GroupDefinition::new("g", FollowFrom::At(0)).lease(lease)).await.unwrap();
     let partition = client.ewrite(events(streams)).await.unwrap().appended.partition_id;
-    (client, partition)
+    (server, client, partition)
 }
 
 /// A worker in a task of its own, whose handler waits for the test to decide each outcome.
@@ -74,7 +66,7 @@ impl Worker {
 #[test]
 fn every_subcommand_has_a_method() {
     let server = Server::start();
-    let client = blocking::SierraClient::connect(&url(&server)).unwrap();
+    let client = blocking::SierraClient::connect(&server.url()).unwrap();
     let definition =
         GroupDefinition::new("g", FollowFrom::Latest).filter(Selector::new().name("E"));
     client.egroup_create(definition.lease(PATIENCE).max_tries(3)).unwrap();
@@ -108,8 +100,7 @@ fn every_subcommand_has_a_method() {
 
 #[tokio::test]
 async fn a_worker_parks_a_failed_stream_and_ends_when_its_group_is_deleted() {
-    let server = Server::start();
-    let (client, partition) = prepare(&server, PATIENCE, &["a", "b", "b", "a"]).await;
+    let (_server, client, partition) = prepare(PATIENCE, &["a", "b", "b", "a"]).await;
     let mut worker = Worker::start(&client);
     worker.handle(0, Ok(())).await;
     worker.handle(1, Err("no mail")).await;
@@ -129,9 +120,8 @@ async fn a_worker_parks_a_failed_stream_and_ends_when_its_group_is_deleted() {
 
 #[tokio::test]
 async fn a_worker_renews_its_lease_and_abandons_a_batch_when_it_is_lost() {
-    let server = Server::start();
     let lease = Duration::from_secs(1);
-    let (client, _) = prepare(&server, lease, &["a"; 14]).await;
+    let (_server, client, _) = prepare(lease, &["a"; 14]).await;
     let mut worker = Worker::start(&client);
     let first = worker.handle(0, Ok(())).await;
     for sequence in 1..=12 {
@@ -146,8 +136,7 @@ async fn a_worker_renews_its_lease_and_abandons_a_batch_when_it_is_lost() {
 
 #[tokio::test]
 async fn a_worker_continues_after_a_server_crash() {
-    let server = Server::start();
-    let (client, partition) = prepare(&server, Duration::from_secs(1), &["a"]).await;
+    let (server, client, partition) = prepare(Duration::from_secs(1), &["a"]).await;
     let mut worker = Worker::start(&client);
     let (_, decision) = worker.call().await;
     let _server = server.kill_and_restart();
@@ -158,8 +147,7 @@ async fn a_worker_continues_after_a_server_crash() {
 
 #[tokio::test]
 async fn a_stopped_worker_releases_the_rest_of_its_batch() {
-    let server = Server::start();
-    let (client, _) = prepare(&server, PATIENCE * 2, &["a"; 3]).await;
+    let (server, client, _) = prepare(PATIENCE * 2, &["a"; 3]).await;
     let stop = Notify::new();
     let handler = |_| {
         stop.notify_one();
@@ -177,10 +165,9 @@ async fn a_stopped_worker_releases_the_rest_of_its_batch() {
 
 #[tokio::test]
 async fn an_unparkable_event_is_retried_with_backoff_while_other_partitions_continue() {
-    let server = Server::start();
     let streams: Vec<_> = (0..=1_000).map(|n| format!("s{n}")).collect();
     let streams: Vec<_> = streams.iter().map(String::as_str).collect();
-    let (client, partition) = prepare(&server, PATIENCE, &streams).await;
+    let (_server, client, partition) = prepare(PATIENCE, &streams).await;
     for sequence in 0..1_000 {
         let query = GroupQuery::new("g", "worker").count(1).wait(PATIENCE);
         let batch = client.egroup_read(query).await.unwrap().unwrap();

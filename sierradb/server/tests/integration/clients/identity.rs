@@ -4,14 +4,10 @@ use std::time::Duration;
 
 use sierradb_client::{
     ClientError, ClientOptions, Command, EAppendOptions, SierraAnyCommandExt, SierraAsyncClientExt,
-    SierraClient, blocking,
+    blocking,
 };
 
 use crate::clients::server::Server;
-
-fn url(server: &Server) -> String {
-    format!("redis://127.0.0.1:{}", server.port)
-}
 
 #[track_caller]
 fn assert_other_database<T: std::fmt::Debug>(result: Result<T, ClientError>) {
@@ -20,8 +16,7 @@ fn assert_other_database<T: std::fmt::Debug>(result: Result<T, ClientError>) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_refuses_to_reconnect_to_a_different_database() {
-    let server = Server::start();
-    let client = SierraClient::connect(&url(&server)).await.unwrap();
+    let (server, client) = Server::with_client().await;
     let stored = client.database_id().unwrap();
     let mut manager = client.subscription_manager().await.unwrap();
     let mut events = manager.subscribe_to_stream_from_version("s", 0).await.unwrap();
@@ -30,7 +25,7 @@ async fn a_client_refuses_to_reconnect_to_a_different_database() {
     assert_eq!(events.next_message().await.unwrap().unwrap().event.event_name, "Old");
 
     let server = server.replace_database();
-    let newcomer = ClientOptions::new(&url(&server)).database_id(None).connect().await.unwrap();
+    let newcomer = ClientOptions::new(&server.url()).database_id(None).connect().await.unwrap();
     for _ in 0..2 {
         newcomer.eappend("s", "New", EAppendOptions::new()).await.unwrap();
     }
@@ -41,7 +36,7 @@ async fn a_client_refuses_to_reconnect_to_a_different_database() {
     );
     assert_other_database(client.eappend("s", "Stray", EAppendOptions::new()).await);
     assert_eq!(newcomer.esver("s", None).await.unwrap(), Some(1));
-    assert_other_database(ClientOptions::new(&url(&server)).database_id(stored).connect().await);
+    assert_other_database(ClientOptions::new(&server.url()).database_id(stored).connect().await);
 
     assert_eq!(newcomer.acl_genpass().await.unwrap().len(), 64);
     assert_eq!(newcomer.acl_dryrun("default", &Command::DbSize.into()).await.unwrap(), None);
@@ -50,10 +45,10 @@ async fn a_client_refuses_to_reconnect_to_a_different_database() {
 #[test]
 fn a_blocking_subscription_fails_when_the_database_is_replaced() {
     let server = Server::start();
-    let client = blocking::SierraClient::connect(&url(&server)).unwrap();
+    let client = blocking::SierraClient::connect(&server.url()).unwrap();
     let mut messages = client.follow_stream("s", 0).unwrap();
     let server = server.replace_database();
-    let newcomer = blocking::SierraClient::connect(&url(&server)).unwrap();
+    let newcomer = blocking::SierraClient::connect(&server.url()).unwrap();
     newcomer.eappend("s", "New", EAppendOptions::new()).unwrap();
     assert_ne!(newcomer.database_id(), client.database_id());
     assert_other_database(messages.next().unwrap());

@@ -2,9 +2,10 @@
 //! them.
 
 use std::collections::BTreeSet;
-use std::io::Write;
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::sync::Mutex;
+
+use crate::process::skip;
 
 /// Set this environment variable to `required` to fail instead of skipping when a program is missing.
 const SWITCH: &str = "SIERRADB_TEST_CLIENTS";
@@ -14,23 +15,14 @@ static MISSING: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
 
 /// Returns a command for the program `name`, or `None` if running it with the arguments `probe` fails.
 pub(crate) fn program(name: &str, probe: &[&str]) -> Option<Command> {
-    let found = Command::new(name)
-        .args(probe)
-        .stdin(Stdio::null())
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .status()
-        .is_ok_and(|status| status.success());
-    if found {
+    if Command::new(name).args(probe).output().is_ok_and(|it| it.status.success()) {
         return Some(Command::new(name));
     }
     let wanted = format!("{name} {}", probe.join(" "));
     let is_required = std::env::var(SWITCH).is_ok_and(|value| value == "required");
     assert!(!is_required, "this test needs `{wanted}`");
     if MISSING.lock().unwrap().insert(wanted.clone()) {
-        // The test runner would hide the output of `eprintln` for a passing test.
-        let line = format!("LEFT OUT: tests that need `{wanted}`, which is not installed\n");
-        std::io::stderr().write_all(line.as_bytes()).unwrap();
+        skip(&format!("tests that need `{wanted}`, which is not installed"));
     }
     None
 }

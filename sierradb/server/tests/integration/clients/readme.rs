@@ -43,7 +43,7 @@ fn the_startup_log_matches_the_readme() {
     let shown = shown.expect("the README shows a start").output;
     let server = Server::start();
     let port = format!("127.0.0.1:{}", server.port);
-    let log = server.start_log.join("\n").replace(&port, "127.0.0.1:9090");
+    let log = server.process.log().replace(&port, "127.0.0.1:9090");
     assert_eq!(normalised(&without_times(&log)), normalised(&without_times(&shown)));
 }
 

@@ -9,8 +9,7 @@ use crate::clients::server::Server;
 #[test]
 fn the_client_erases_trims_and_manages_rules() {
     let server = Server::start();
-    let client =
-        blocking::SierraClient::connect(&format!("redis://127.0.0.1:{}", server.port)).unwrap();
+    let client = blocking::SierraClient::connect(&server.url()).unwrap();
     let append = |()| client.eappend("s", "E", EAppendOptions::new().payload(b"data")).unwrap();
     let (ids, stream) = ([(); 3].map(append).map(|it| it.event_id), || StreamId::new("s").unwrap());
     let estimate = client.eretain_dry_run(RetentionRule::new("s").count(1)).unwrap();

@@ -1,11 +1,13 @@
 //! Tests that the Rust client resumes while its server is repeatedly killed and restarted.
 
-use crate::clients::server::Server;
-use sierradb_client::{EAppendOptions, SierraAsyncClientExt, SierraClient, Subscription};
-use sierradb_io::sim::search_size;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use sierradb_client::{EAppendOptions, SierraAsyncClientExt, Subscription};
+use sierradb_io::sim::search_size;
+
+use crate::clients::server::Server;
 
 /// The number of kills in the long variant of the test.
 const KILLS: usize = 100;
@@ -18,9 +20,7 @@ const STREAMS: u64 = 7;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn repeated_server_kills_neither_lose_nor_duplicate_events() {
-    let mut server = Server::start();
-    let url = format!("redis://127.0.0.1:{}", server.port);
-    let client = SierraClient::connect(&url).await.unwrap();
+    let (mut server, client) = Server::with_client().await;
     let mut manager = client.subscription_manager().await.unwrap();
     let from_start = manager.subscribe_to_all_partitions(Some(0)).await.unwrap();
     let from_now = manager.subscribe_to_all_partitions(None).await.unwrap();

@@ -1,85 +1,47 @@
-//! The built `sierradb` on a free port with a directory of its own.
+//! A server process with its own directory, which can be restarted on the same port.
 
-use std::io::{BufRead, BufReader};
-use std::process::{Child, Command, Stdio};
-use std::sync::mpsc::sync_channel;
-use std::time::Duration;
-use tempfile::TempDir;
+use sierradb_client::SierraClient;
 
-/// How long a start may take on a slow machine before a test gives up.
-const PATIENCE: Duration = Duration::from_secs(60);
-const READY: &str = "ready to receive connections on 127.0.0.1:";
-/// Lines of log that wait for nobody to read them.
-const LOG_LINES_MAX: usize = 10_000;
+use crate::ports;
+use crate::process::{Process, TestDir, command};
 
-/// Killed when dropped.
-struct Process(Child);
-
-/// A server process.
 pub(crate) struct Server {
     pub(crate) port: u16,
-    /// The log up to the line that says ready.
-    pub(crate) start_log: Vec<String>,
-    child: Process,
-    dir: TempDir,
+    pub(crate) process: Process,
+    dir: TestDir,
 }
 
 impl Server {
-    /// A server with an empty directory.
+    /// Starts a server with an empty directory.
     pub(crate) fn start() -> Self {
-        Self::start_in(TempDir::new().unwrap(), 0)
+        Self::start_in(TestDir::new(), ports::reserve())
     }
 
-    /// Ends it as a kill does, and starts it again on the same port and directory.
+    /// Starts a server and connects the Rust client to it.
+    pub(crate) async fn with_client() -> (Self, SierraClient) {
+        let server = Self::start();
+        let client = SierraClient::connect(&server.url()).await.unwrap();
+        (server, client)
+    }
+
+    pub(crate) fn url(&self) -> String {
+        format!("redis://{}", self.process.addr)
+    }
+
+    /// Kills the server, and restarts it on the same port and directory.
     pub(crate) fn kill_and_restart(self) -> Self {
-        let Self { port, mut child, dir, .. } = self;
-        child.kill();
-        Self::start_in(dir, port)
+        self.process.kill();
+        Self::start_in(self.dir, self.port)
     }
 
-    /// Kills it, and starts a server with another database on the same port.
+    /// Kills the server, and starts one with a new database on the same port.
     pub(crate) fn replace_database(self) -> Self {
-        let Self { port, mut child, .. } = self;
-        child.kill();
-        Self::start_in(TempDir::new().unwrap(), port)
+        self.process.kill();
+        Self::start_in(TestDir::new(), self.port)
     }
 
-    fn start_in(dir: TempDir, port: u16) -> Self {
-        let address = format!("127.0.0.1:{port}");
-        let child = Command::new(env!("CARGO_BIN_EXE_sierradb"))
-            .args(["--dir", "./data", "--client-address", &address])
-            .current_dir(dir.path()) // where no sierra.toml lies
-            .stdout(Stdio::piped())
-            .spawn();
-        let mut child = Process(child.unwrap());
-        let (sender, lines) = sync_channel(LOG_LINES_MAX);
-        let log = BufReader::new(child.0.stdout.take().unwrap());
-        std::thread::spawn(move || {
-            log.lines().map_while(Result::ok).try_for_each(|line| sender.send(line))
-        });
-        let mut start_log = Vec::new();
-        let port = loop {
-            let line = lines.recv_timeout(PATIENCE);
-            let line = line.unwrap_or_else(|_| panic!("never ready: {start_log:?}"));
-            start_log.push(line.clone());
-            if let Some((_, port)) = line.split_once(READY) {
-                break port.trim().parse().unwrap();
-            }
-        };
-        Self { port, start_log, child, dir }
-    }
-}
-
-impl Process {
-    fn kill(&mut self) {
-        // Both fail only where the process is gone already.
-        self.0.kill().ok();
-        self.0.wait().ok();
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        self.kill();
+    fn start_in(dir: TestDir, port: u16) -> Self {
+        let args = ["--dir", "./data", "--client-address", &format!("127.0.0.1:{port}")];
+        Self { port, process: Process::spawn(&mut command(&dir, &args)).ready(), dir }
     }
 }

@@ -9,9 +9,8 @@ use crate::kill::raw::{Connection, Reply};
 const STREAMS: i64 = 20;
 
 fn call(connection: &mut Connection, line: &str) -> Reply {
-    let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-    let reply = connection.call(&words).unwrap();
-    assert!(!matches!(reply, Reply::Error(_)), "{line}: {reply:?}");
+    let reply = connection.ask(line);
+    assert!(reply.is_ok(), "{line}: {reply:?}");
     reply
 }
 
@@ -26,7 +25,7 @@ fn every_node_returns_the_events_that_any_node_acknowledged() {
         let mut nodes: Vec<_> =
             cluster.addrs().into_iter().map(|addr| Connection::open(addr).unwrap()).collect();
         for node in 0..3 {
-            cluster.wait_until(node, &["ECLUSTER", "STATUS"], |it| it.number("nodes_up") == 3);
+            cluster.wait_until(node, "ECLUSTER STATUS", |it| it.number("nodes_up") == 3);
         }
         let mut listeners: Vec<_> =
             cluster.addrs().into_iter().map(|addr| Connection::open(addr).unwrap()).collect();

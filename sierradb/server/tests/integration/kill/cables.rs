@@ -51,7 +51,7 @@ impl Cable {
                 let (near, cut) = (near.unwrap(), Arc::clone(&cut));
                 std::thread::spawn(move || {
                     wait(&cut);
-                    let Ok(far) = TcpStream::connect(node) else { return }; // it is down: hang up
+                    let Ok(far) = TcpStream::connect(node) else { return }; // the node is down
                     let back = (far.try_clone().unwrap(), near.try_clone().unwrap());
                     let cut_back = Arc::clone(&cut);
                     std::thread::spawn(move || relay(back.0, back.1, &cut_back));
@@ -71,7 +71,7 @@ fn wait(is_cut: &AtomicBool) {
 
 /// Forwards bytes until either socket closes.
 fn relay(mut from: TcpStream, mut to: TcpStream, is_cut: &AtomicBool) {
-    to.set_nodelay(true).ok(); // if it is gone already, writing to it fails
+    to.set_nodelay(true).ok(); // a closed socket is detected by the next write
     let mut buffer = vec![0; 64 << 10];
     while let Ok(read @ 1..) = from.read(&mut buffer) {
         wait(is_cut);

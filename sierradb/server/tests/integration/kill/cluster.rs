@@ -5,8 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::path::Path;
 use std::sync::mpsc::sync_channel;
 use std::time::{Duration, Instant};
 
@@ -14,11 +13,13 @@ use sierradb_io::Prng;
 use sierradb_io::sim::search_size;
 
 use crate::kill::cables::Cables;
+use crate::kill::fleet::{Site, multiaddr};
 use crate::kill::follower::{Events, Follower, Goal};
-use crate::kill::raw::{Connection, Reply, request};
+use crate::kill::raw::{Connection, Reply};
 use crate::kill::rot::{copy, flip_bits};
 use crate::kill::writers::{Seen, Writer, check, places, read_all, settle};
-use crate::kill::{Process, Starting};
+use crate::process::Process;
+use crate::resp::request;
 
 const NODES: usize = 3;
 /// The number of faults in the long variant of the test, which injects each kind twice.
@@ -48,52 +49,39 @@ const TROUBLES: [Trouble; 6] =
     [Trouble::Kill, Trouble::Freeze, Trouble::KillAll, Trouble::Stop, Trouble::Cut, Trouble::Rot];
 
 pub(crate) struct Cluster {
-    dir: tempfile::TempDir,
     settings: Vec<(&'static str, &'static str)>,
-    addresses: Vec<SocketAddr>,
+
     cables: Cables,
     nodes: Vec<Option<Process>>,
+    site: Site,
 }
 
 impl Cluster {
-    fn start() -> Self {
-        Self::with(&[])
-    }
-
     /// Starts a cluster whose nodes have these environment variables.
     pub(crate) fn with(settings: &[(&'static str, &'static str)]) -> Self {
         Self::of(settings, |_| {})
     }
 
-    /// Starts a cluster after `fill` has prepared the parent of the data directories, which are named by node number.
+    /// Starts a cluster after `fill` has prepared the parent of the data directories, which are named `node0` to `node2`.
     pub(crate) fn of(settings: &[(&'static str, &'static str)], fill: impl FnOnce(&Path)) -> Self {
-        let addresses: Vec<_> = (0..NODES).map(|_| crate::ports::address()).collect();
-        let (dir, cables) = (tempfile::tempdir().unwrap(), Cables::between(&addresses));
-        fill(dir.path());
-        let settings = settings.to_vec();
-        let mut cluster = Self { dir, settings, addresses, cables, nodes: Vec::new() };
+        let site = Site::new();
+        fill(&site.root);
+        let cables = Cables::between(&site.addrs[..NODES]);
+        let mut cluster = Self { site, settings: settings.to_vec(), cables, nodes: Vec::new() };
         // On the first start, no node becomes ready until all of them are running.
         let starting: Vec<_> = (0..NODES).map(|index| cluster.begin(index)).collect();
         cluster.nodes = starting.into_iter().map(|it| Some(it.ready())).collect();
         cluster
     }
 
-    fn begin(&self, index: usize) -> Starting {
-        let multiaddr = |it: SocketAddr| format!("/ip4/{}/tcp/{}", it.ip(), it.port());
+    fn begin(&self, index: usize) -> Process {
         let seeds: Vec<_> = self.cables.of(index).into_iter().map(multiaddr).collect();
-        let settings = [
-            ("SIERRA_NODE_COUNT", NODES.to_string()),
-            ("SIERRA_NODE_INDEX", index.to_string()),
-            ("SIERRA_NETWORK_CLUSTER_ADDRESS", multiaddr(self.addresses[index])),
-            ("SIERRA_CLUSTER_SEEDS", seeds.join(",")),
+        let own = [
+            ("SIERRA_NODE_COUNT", &*NODES.to_string()),
+            ("SIERRA_NODE_INDEX", &index.to_string()),
+            ("SIERRA_CLUSTER_SEEDS", &seeds.join(",")),
         ];
-        let own = settings.iter().map(|(key, value)| (*key, value.as_str()));
-        let settings: Vec<_> = own.chain(self.settings.iter().copied()).collect();
-        Process::begin(&self.dir_of(index), &settings)
-    }
-
-    fn dir_of(&self, index: usize) -> PathBuf {
-        self.dir.path().join(index.to_string())
+        self.site.begin(index, &[&own, &self.settings[..]].concat())
     }
 
     pub(crate) fn addrs(&mut self) -> Vec<SocketAddr> {
@@ -105,27 +93,21 @@ impl Cluster {
         let starting: Vec<_> = down.iter().map(|index| (*index, self.begin(*index))).collect();
         for (index, starting) in starting {
             let process = starting.ready();
-            assert!(process.took < BACK_LIMIT, "start of node {index} took {:?}", process.took);
+            assert!(process.started.elapsed() < BACK_LIMIT, "node {index} started too slowly");
             self.nodes[index] = Some(process);
         }
     }
 
     /// Repeats a request to node `index` until the reply satisfies `is_so`.
-    pub(crate) fn wait_until(
-        &mut self,
-        index: usize,
-        question: &[&str],
-        is_so: impl Fn(&Reply) -> bool,
-    ) {
+    pub(crate) fn wait_until(&mut self, index: usize, line: &str, is_so: impl Fn(&Reply) -> bool) {
         let mut connection = Connection::open(self.process(index).addr).unwrap();
         let late_at = Instant::now() + BACK_LIMIT;
         loop {
-            let words: Vec<_> = question.iter().map(|word| word.as_bytes()).collect();
-            let answer = connection.call(&words).unwrap();
+            let answer = connection.ask(line);
             if is_so(&answer) {
                 return;
             }
-            assert!(Instant::now() < late_at, "node {index}: {question:?} is {answer:?}");
+            assert!(Instant::now() < late_at, "node {index}: {line} is {answer:?}");
             std::thread::sleep(Duration::from_millis(50));
         }
     }
@@ -135,8 +117,7 @@ impl Cluster {
     }
 
     fn signal(&mut self, index: usize, name: &str) {
-        let id = self.process(index).child.id().to_string();
-        assert!(Command::new("kill").args([name, &id]).status().unwrap().success());
+        self.process(index).signal(name);
     }
 
     /// Injects the fault, and returns the nodes that have exited.
@@ -147,7 +128,7 @@ impl Cluster {
         };
         match trouble {
             Trouble::Freeze => {
-                self.signal(victim, "-STOP");
+                self.signal(victim, "STOP");
                 return Vec::new();
             }
             Trouble::Cut => {
@@ -155,8 +136,7 @@ impl Cluster {
                 return Vec::new();
             }
             Trouble::Stop => {
-                self.signal(victim, "-TERM");
-                assert!(self.nodes[victim].take().unwrap().child.wait().unwrap().success());
+                self.nodes[victim].take().unwrap().stop();
             }
             Trouble::Kill | Trouble::KillAll | Trouble::Rot => {
                 victims.iter().for_each(|index| self.process(*index).child.kill().unwrap());
@@ -194,7 +174,7 @@ struct Campaign {
 impl Campaign {
     fn new() -> Self {
         Self {
-            cluster: Cluster::start(),
+            cluster: Cluster::with(&[]),
             writers: (0..WRITERS).map(Writer::new).collect(),
             followers: (0..NODES).map(|_| Follower::default()).collect(),
             prng: Prng::new(2003),
@@ -212,7 +192,7 @@ impl Campaign {
         let following: Vec<_> = followers.map(|(it, addr)| it.start(addr, &goal)).collect();
         let down = self.write_through(trouble, victim);
         if matches!(trouble, Trouble::Rot) {
-            self.flipped += flip_bits(&self.cluster.dir_of(victim), &mut self.prng);
+            self.flipped += flip_bits(&self.cluster.site.dir(victim), &mut self.prng);
         }
         self.cluster.start_again(&down);
         let mut connection = Connection::open(self.cluster.process(victim).addr).unwrap();
@@ -223,7 +203,7 @@ impl Campaign {
             self.unknown = (self.unknown.0 + stored, self.unknown.1 + absent);
         }
         let is_whole = |status: &Reply| status.number("quarantined") == 0;
-        self.cluster.wait_until(victim, &["ECLUSTER", "STATUS"], is_whole);
+        self.cluster.wait_until(victim, "ECLUSTER STATUS", is_whole);
         let all = self.cluster.read_all();
         let mut sent = BTreeSet::new();
         for op in self.writers.iter().flat_map(|writer| &writer.ops) {
@@ -260,11 +240,11 @@ impl Campaign {
             }
             self.slowest = self.slowest.max(since.elapsed());
             match trouble {
-                Trouble::Freeze => self.cluster.signal(victim, "-CONT"),
+                Trouble::Freeze => self.cluster.signal(victim, "CONT"),
                 Trouble::Cut => self.cluster.cables.cut(victim, false),
                 _ => {}
             }
-            drop(receiver); // writers stop at their next answer
+            drop(receiver); // each writer stops at its next reply
             down
         })
     }
@@ -276,14 +256,11 @@ impl Campaign {
                 Reply::Text(text) => !String::from_utf8_lossy(text).contains("damaged_0"),
                 other => panic!("{other:?}"),
             };
-            self.cluster.wait_until(index, &["INFO", "segments"], is_whole);
+            self.cluster.wait_until(index, "INFO segments", is_whole);
         }
         for index in 0..NODES {
-            self.cluster.signal(index, "-TERM");
-            assert!(self.cluster.nodes[index].take().unwrap().child.wait().unwrap().success());
-            let mut verify = Command::new(env!("CARGO_BIN_EXE_sierradb"));
-            let found = verify.arg("verify").arg(self.cluster.dir_of(index)).output().unwrap();
-            assert!(found.status.success(), "node {index}: {found:?}");
+            self.cluster.nodes[index].take().unwrap().stop();
+            self.cluster.site.run(&format!("verify node{index}")).exits(0);
         }
         self.cluster.start_again(&[0, 1, 2]);
     }
@@ -291,24 +268,19 @@ impl Campaign {
     /// Restarts a node with a stale copy of its directory, and then with an empty one. The cluster rejects each with a
     /// specific reason and stays available. `ECLUSTER REPLACE` then admits the empty node.
     fn lose_a_disk(&mut self, old: &Path) {
-        let dir = self.cluster.dir_of(0);
+        let dir = self.cluster.site.dir(0);
         self.cluster.nodes[0].take().unwrap().kill();
         std::fs::remove_dir_all(&dir).unwrap();
         copy(old, &dir);
         self.cluster.start_again(&[0]);
-        let is_refused = |nodes: &Reply| {
-            let Reply::List(nodes) = nodes else { panic!("{nodes:?}") };
-            nodes[0].get("reason") == &Reply::Text(b"BOOT_WENT_BACK".to_vec())
+        let has_reason = |reason: &'static str| {
+            move |nodes: &Reply| *nodes.items()[0].get("reason") == Reply::Text(reason.into())
         };
-        self.cluster.wait_until(1, &["ECLUSTER", "NODES"], is_refused);
+        self.cluster.wait_until(1, "ECLUSTER NODES", has_reason("BOOT_WENT_BACK"));
         self.cluster.nodes[0].take().unwrap().kill();
         std::fs::remove_dir_all(&dir).unwrap();
         let waiting = self.cluster.begin(0);
-        let is_waiting = |nodes: &Reply| {
-            let Reply::List(nodes) = nodes else { panic!("{nodes:?}") };
-            nodes[0].get("reason") == &Reply::Text(b"INCARNATION_CHANGED".to_vec())
-        };
-        self.cluster.wait_until(1, &["ECLUSTER", "NODES"], is_waiting);
+        self.cluster.wait_until(1, "ECLUSTER NODES", has_reason("INCARNATION_CHANGED"));
         let (sender, receiver) = sync_channel(64);
         let (writer, addr) = (&mut self.writers[0], self.cluster.process(1).addr);
         std::thread::scope(|scope| {
@@ -316,11 +288,9 @@ impl Campaign {
             assert_eq!(receiver.iter().take(100).count(), 100);
             drop(receiver);
         });
-        let is_done = |reply: &Reply| !matches!(reply, Reply::Error(_));
-        self.cluster.wait_until(1, &["ECLUSTER", "REPLACE", "0"], is_done);
+        self.cluster.wait_until(1, "ECLUSTER REPLACE 0", Reply::is_ok);
         self.cluster.nodes[0] = Some(waiting.ready());
-        self.cluster
-            .wait_until(0, &["ECLUSTER", "MOVES"], |moves| *moves == Reply::List(Vec::new()));
+        self.cluster.wait_until(0, "ECLUSTER MOVES", |moves| *moves == Reply::List(Vec::new()));
         for bucket in 0..4 {
             let state = dir.join(format!("buckets/{bucket:05}/state"));
             assert!(state.exists(), "nothing moves, but bucket {bucket} has not been copied");
@@ -350,7 +320,7 @@ fn campaign(rounds: usize) -> String {
         campaign.suffer(TROUBLES[round % TROUBLES.len()]);
         if round == 0 {
             campaign.cluster.nodes[0].take().unwrap().kill();
-            copy(&campaign.cluster.dir_of(0), old.path());
+            copy(&campaign.cluster.site.dir(0), old.path());
             campaign.cluster.start_again(&[0]);
         }
     }
@@ -373,20 +343,19 @@ fn a_cluster_keeps_acknowledged_events_through_node_failures() {
 #[test]
 fn pipelined_appends_succeed_while_a_replica_is_paused() {
     let mut cluster = Cluster::with(&[("SIERRA_BUCKET_COUNT", "1")]);
-    let is_done = |reply: &Reply| !matches!(reply, Reply::Error(_));
-    cluster.wait_until(0, &["ECLUSTER", "TRANSFER", "0", "0"], is_done);
+    cluster.wait_until(0, "ECLUSTER TRANSFER 0 0", Reply::is_ok);
     let mut connection = Connection::open(cluster.process(0).addr).unwrap();
     let burst = request(&[b"EAPPEND", b"orders", b"Placed"]).repeat(200);
     for frozen in [1, 2] {
-        cluster.signal(frozen, "-STOP");
+        cluster.signal(frozen, "STOP");
         for _ in 0..5 {
             connection.0.get_mut().write_all(&burst).unwrap();
             for _ in 0..200 {
                 let reply = connection.read().unwrap();
-                assert!(is_done(&reply), "beside node {frozen}: {reply:?}");
+                assert!(reply.is_ok(), "beside node {frozen}: {reply:?}");
             }
         }
-        cluster.signal(frozen, "-CONT");
+        cluster.signal(frozen, "CONT");
     }
 }
 
@@ -397,22 +366,23 @@ fn a_subscription_that_has_caught_up_waits_for_a_leader() {
         ("SIERRA_REPLICATION_BUFFER_TIMEOUT_MS", "1000"),
     ]);
     let is_led = |it: &Reply| it.number("nodes_up") == 3 && it.number("without_leader") == 0;
-    cluster.wait_until(0, &["ECLUSTER", "STATUS"], is_led);
+    cluster.wait_until(0, "ECLUSTER STATUS", is_led);
     let (addr, streams) = (cluster.process(0).addr, ["a", "b", "c", "d", "e", "f"]);
     let down = [1, 2].map(|victim| cluster.suffer(Trouble::Kill, victim)).concat();
     let mut subscribers = streams.map(|stream| {
         let mut subscriber = Connection::open(addr).unwrap();
-        let words: [&[u8]; 6] = [b"ESUB", stream.as_bytes(), b"FROM", b"0", b"PUSH", b"event"];
-        assert!(matches!(subscriber.call(&words).unwrap(), Reply::Text(_)));
+        assert!(matches!(
+            subscriber.ask(&format!("ESUB {stream} FROM 0 PUSH event")),
+            Reply::Text(_)
+        ));
         subscriber
     });
     // The streams are empty, so each subscription looks for corruption at once, and that read times out.
     std::thread::sleep(Duration::from_millis(2_500));
     cluster.start_again(&down);
-    cluster.wait_until(0, &["ECLUSTER", "STATUS"], is_led);
+    cluster.wait_until(0, "ECLUSTER STATUS", is_led);
     for (stream, subscriber) in streams.iter().zip(&mut subscribers) {
-        let append = ["EAPPEND", stream, "E"];
-        cluster.wait_until(0, &append, |it| !matches!(it, Reply::Error(_)));
+        cluster.wait_until(0, &format!("EAPPEND {stream} E"), Reply::is_ok);
         let Reply::List(frame) = subscriber.read().unwrap() else { panic!("no frame") };
         assert_eq!(frame[0], Reply::Text(b"event".to_vec()), "{frame:?}");
     }

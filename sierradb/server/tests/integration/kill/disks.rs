@@ -4,9 +4,10 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crate::kill::fleet::{READY, Unit, eventually, grown};
-use crate::kill::raw::Reply;
+use crate::kill::fleet::{Unit, grown};
+use crate::kill::raw::{Connection, Reply};
 use crate::kill::rot::copy;
+use crate::process::{READY, eventually, until};
 
 const ADMIN: &[&str] = &["admin", "secret"];
 
@@ -26,25 +27,19 @@ fn append(units: &[&Unit], login: &[&str], version: i64) {
 #[test]
 fn each_node_in_turn_loses_its_disk_and_returns_with_its_old_command_line() {
     let join = [("SIERRA_CLUSTER_JOIN_USER", "admin"), ("SIERRA_CLUSTER_JOIN_PASSWORD", "secret")];
-    let mut first = Unit::new(&["--allow-join"], &[]);
-    first.start().logs(READY);
+    let first = Unit::new(&["--allow-join"], &[]).started();
     for rules in ["admin on >secret ~* +@all", "default off"] {
         assert_eq!(first.ask(&[], &format!("ACL SETUSER {rules}")), Some(Reply::Text("OK".into())));
     }
-    let [second, third] = [(); 2].map(|()| {
-        let mut unit = Unit::joining(&first, &join);
-        unit.start().logs(READY);
-        unit
-    });
+    let [second, third] = [(); 2].map(|()| Unit::joining(&first, &join).started());
     first.orders(ADMIN, "wait");
     let mut units = [first, second, third];
     let (addresses, is_over) = (units.each_ref().map(|unit| unit.client), AtomicBool::new(false));
     std::thread::scope(|scope| {
         let stranger = scope.spawn(|| {
             while !is_over.load(Ordering::Relaxed) {
-                for mut connection in addresses
-                    .into_iter()
-                    .filter_map(|it| crate::kill::raw::Connection::open(it).ok())
+                for mut connection in
+                    addresses.into_iter().filter_map(|it| Connection::open(it).ok())
                 {
                     let Ok(reply) = connection.call(&[b"ESVER", b"orders"]) else { continue };
                     assert!(
@@ -61,9 +56,7 @@ fn each_node_in_turn_loses_its_disk_and_returns_with_its_old_command_line() {
                 let other = &units[(lost + 1) % 3];
                 append(&[other], ADMIN, version);
                 assert!(!units[lost].log().contains(READY));
-                eventually("the empty directory is seen", || {
-                    (other.nodes(ADMIN)[lost].text("reason") == "INCARNATION_CHANGED").then_some(())
-                });
+                until(|| other.nodes(ADMIN)[lost].text("reason") == "INCARNATION_CHANGED");
                 other.orders(ADMIN, &format!("replace {lost}"));
                 units[lost].logs(READY);
                 append(&[&units[lost]], ADMIN, version + 1);
@@ -97,8 +90,7 @@ fn founding_nodes_that_lose_their_disks_do_not_form_a_second_cluster() {
         unit.start();
     }
     founders.iter().for_each(|unit| unit.logs(READY));
-    let mut fourth = Unit::joining(&founders[0], &[]);
-    fourth.start().logs(READY);
+    let mut fourth = Unit::joining(&founders[0], &[]).started();
     fourth.orders(&[], "wait");
     append(&[&fourth], &[], 0);
     for step in [Unit::lose_disk, Unit::start] {
@@ -121,9 +113,9 @@ fn founding_nodes_that_lose_their_disks_do_not_form_a_second_cluster() {
 fn a_node_that_is_rolled_back_to_a_snapshot_catches_up() {
     let [first, second, mut third] = grown(&[("SIERRA_BUCKET_COUNT", "1")]);
     let snapshot = tempfile::tempdir().unwrap();
-    third.signal("-STOP");
+    third.signal("STOP");
     copy(&third.dir(), snapshot.path());
-    third.signal("-CONT");
+    third.signal("CONT");
     for version in 0..3 {
         append(&[&first], &[], version);
     }
@@ -144,25 +136,22 @@ fn a_cloned_node_neither_replaces_nor_disconnects_the_original() {
         copy(&unit.dir(), &twin.dir());
         twin
     };
-    third.signal("-STOP");
+    third.signal("STOP");
     let mut of_running = copy_of(&third);
-    third.signal("-CONT");
+    third.signal("CONT");
     append(&[&third], &[], 0);
     of_running.start().fails_with("two processes claimed to be node 2");
-    eventually("a warning", || {
-        [&first, &second]
-            .iter()
-            .any(|it| it.log().contains("two processes claim to be node 2"))
-            .then_some(())
+    until(|| {
+        [&first, &second].iter().any(|it| it.log().contains("two processes claim to be node 2"))
     });
 
     // The copy is rejected even while the original is down, and the original can rejoin.
     let mut of_stopped = copy_of(third.kill());
     of_running.start().fails_with("out of date");
     third.start().logs(READY);
-    eventually("the original is up", || {
+    until(|| {
         let is_up = |unit: &&Unit| unit.nodes(&[])[2].text("status") == "up";
-        [&first, &second].iter().all(is_up).then_some(())
+        [&first, &second].iter().all(is_up)
     });
     let before = disconnects(&first);
     of_stopped.start().fails_with("two processes claimed to be node 2");

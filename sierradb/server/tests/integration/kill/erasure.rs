@@ -2,10 +2,12 @@
 
 use std::path::PathBuf;
 
-use crate::kill::fleet::{READY, Unit, eventually, grown};
+use crate::kill::fleet::{Unit, grown};
 use crate::kill::ordered::call;
 use crate::kill::raw::Reply;
 use crate::kill::removal::holds;
+use crate::kill::rot::flip_bit;
+use crate::process::{READY, eventually, until};
 
 const SETTINGS: [(&str, &str); 2] = [("SIERRA_BUCKET_COUNT", "1"), ("SIERRA_TRIM_GRACE_MS", "100")];
 
@@ -25,13 +27,12 @@ fn first_segment(unit: &Unit) -> PathBuf {
 
 fn wait_for_compaction(unit: &Unit) {
     let is_compacted = || std::fs::read(first_segment(unit)).unwrap().starts_with(b"SIERRCMP");
-    eventually("the compaction", || is_compacted().then_some(()));
+    until(is_compacted);
 }
 
 #[test]
 fn a_stream_is_erased_past_a_corrupt_block_and_the_reply_counts_the_rest() {
-    let mut unit = Unit::new(&[], &SETTINGS);
-    unit.start().logs(READY);
+    let mut unit = Unit::new(&[], &SETTINGS).started();
     // The first block also gets the notes that enable erasure and that record this one.
     call(&unit, "EAPPEND earlier E PAYLOAD secret");
     call(&unit, "EERASE STREAM earlier");
@@ -41,12 +42,9 @@ fn a_stream_is_erased_past_a_corrupt_block_and_the_reply_counts_the_rest() {
     call(&unit, "EWRITE live EVENT s E TAG customer:7 PAYLOAD Lovelace");
     wait_for_compaction(&unit);
     // A clean shutdown saves the removal state. Without it, a corrupt removal note would fail all reads.
-    unit.signal("-TERM");
+    unit.signal("TERM");
     unit.logs("goodbye");
-    let path = first_segment(unit.kill());
-    let mut bytes = std::fs::read(&path).unwrap();
-    bytes[4096 + 20] ^= 1;
-    std::fs::write(&path, bytes).unwrap();
+    flip_bit(&first_segment(unit.kill()), 4096 + 20);
     unit.start().logs(READY);
 
     let found = call(&unit, "EERASURE FIND TAG customer:7");
@@ -56,7 +54,7 @@ fn a_stream_is_erased_past_a_corrupt_block_and_the_reply_counts_the_rest() {
         assert_eq!(["erased", "unreadable", "pending"].map(|it| reply.number(it)), [12, 1, 1]);
     }
     assert_eq!(call(&unit, "ESCAN s - +").list("events")[0].text("payload"), "");
-    eventually("the redaction", || (!holds(&unit.dir(), "Lovelace")).then_some(()));
+    until(|| !holds(&unit.dir(), "Lovelace"));
     assert_eq!(call(&unit, "EREAD KEY s FROM 0 NAME sierradb.erased").list("events").len(), 1);
     let list = call(&unit, "EERASURE LIST");
     assert_eq!((list.list("erasures").len(), list.number("unreadable")), (12, 1));
@@ -71,7 +69,7 @@ fn a_tag_is_found_on_a_replica_that_has_not_compacted_it() {
     // The first use of each feature needs all nodes.
     call(&units[0], "ETRIM trial BEFORE 1");
     call(&units[0], "EERASE STREAM trial");
-    eventually("the copy", || holds(&first_segment(&units[2]), "customer:7").then_some(()));
+    until(|| holds(&first_segment(&units[2]), "customer:7"));
     units[2].kill();
     assert_eq!(call(&units[0], "ETRIM s BEFORE 12"), Reply::Number(12));
     units[..2].iter().for_each(wait_for_compaction);
@@ -90,8 +88,7 @@ fn a_tag_is_found_on_a_replica_that_has_not_compacted_it() {
 
 #[test]
 fn each_destructive_command_is_logged_with_its_user() {
-    let mut unit = Unit::new(&[], &[]);
-    unit.start().logs(READY);
+    let unit = Unit::new(&[], &[]).started();
     for request in [
         "ACL SETUSER ada on >secret ~* +@all",
         "ACL SETUSER bob on nopass",

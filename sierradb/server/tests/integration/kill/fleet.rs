@@ -1,23 +1,71 @@
-//! Servers as a service manager runs them: each has one command line for its whole life, fixed ports and a log file.
+//! Directories, ports and settings for the processes of a test cluster.
 
-use std::fs::File;
-use std::io::Write;
 use std::net::SocketAddr;
-use std::path::PathBuf;
-use std::process::{Child, Command, Output};
-use std::time::{Duration, Instant};
+use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use crate::kill::raw::{Connection, Reply};
 use crate::ports;
+use crate::process::{Outcome, Process, READY, TestDir, command, eventually, run, run_at};
 use crate::small_disk::SmallDisk;
 
-/// Test machines are busy.
-const PATIENCE: Duration = Duration::from_secs(90);
+/// The setting that lets other nodes join a single server.
+pub(crate) const FIRST: (&str, &str) = ("SIERRA_CLUSTER_ALLOW_JOIN", "true");
 
-pub(crate) const READY: &str = "ready to receive connections";
+pub(crate) fn multiaddr(addr: SocketAddr) -> String {
+    format!("/ip4/{}/tcp/{}", addr.ip(), addr.port())
+}
+
+/// Returns a command for a server with small segments and without multicast discovery.
+fn node_command(dir: &Path, settings: &[(&str, &str)]) -> Command {
+    let mut node = command(Path::new("/"), &["--dir", dir.to_str().unwrap()]);
+    node.env("SIERRA_SEGMENT_SIZE_BYTES", "524288").env("SIERRA_STORAGE_MIN_FREE_BYTES", "0");
+    node.env("SIERRA_NETWORK_MDNS", "false").envs(settings.iter().copied());
+    node
+}
+
+/// Starts a server on the data directory `dir` and a free client port, without waiting until it is ready.
+pub(crate) fn start_node(dir: &Path, settings: &[(&str, &str)]) -> Process {
+    Process::spawn(node_command(dir, settings).args(["--client-address", "127.0.0.1:0"]))
+}
+
+/// The data directories (`node0` to `node5`) and cluster addresses of nodes whose settings change between starts.
+pub(crate) struct Site {
+    pub(crate) root: TestDir,
+    pub(crate) addrs: [SocketAddr; 6],
+}
+
+impl Site {
+    pub(crate) fn new() -> Self {
+        Self { root: TestDir::new(), addrs: std::array::from_fn(|_| ports::address()) }
+    }
+
+    pub(crate) fn dir(&self, node: usize) -> PathBuf {
+        self.root.join(format!("node{node}"))
+    }
+
+    /// Starts a node without waiting until it is ready.
+    pub(crate) fn begin(&self, node: usize, settings: &[(&str, &str)]) -> Process {
+        let own = [("SIERRA_NETWORK_CLUSTER_ADDRESS", &*multiaddr(self.addrs[node]))];
+        start_node(&self.dir(node), &[&own, settings].concat())
+    }
+
+    /// Joins a node through `at`. Its configured bucket count deliberately differs from the cluster's.
+    pub(crate) fn join(&self, node: usize, at: SocketAddr) -> Process {
+        let settings = [("SIERRA_CLUSTER_JOIN", &*at.to_string()), ("SIERRA_BUCKET_COUNT", "8")];
+        self.begin(node, &settings).ready()
+    }
+
+    /// Runs a tool in the parent of the data directories.
+    pub(crate) fn run(&self, line: &str) -> Outcome {
+        run(&self.root, line)
+    }
+}
 
 /// The configuration and files of a server that a test can start and stop repeatedly.
 pub(crate) struct Unit {
+    /// Declared first, so that the process is killed before its files are removed.
+    process: Option<Process>,
     folder: tempfile::TempDir,
     pub(crate) client: SocketAddr,
     pub(crate) cluster: SocketAddr,
@@ -25,28 +73,6 @@ pub(crate) struct Unit {
     pub(crate) settings: Vec<(&'static str, &'static str)>,
     /// A dedicated file system for the data directory, if the test needs one.
     pub(crate) disk: Option<SmallDisk>,
-    child: Option<Child>,
-}
-
-impl Drop for Unit {
-    fn drop(&mut self) {
-        self.kill();
-        if std::thread::panicking() {
-            writeln!(std::io::stderr(), "log of {}:\n{}", self.client, self.log()).ok();
-        }
-    }
-}
-
-/// Calls `look` until it returns something.
-pub(crate) fn eventually<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
-    let late_at = Instant::now() + PATIENCE;
-    loop {
-        if let Some(found) = look() {
-            return found;
-        }
-        assert!(Instant::now() < late_at, "waited in vain: {what}");
-        std::thread::sleep(Duration::from_millis(50));
-    }
 }
 
 impl Unit {
@@ -58,7 +84,7 @@ impl Unit {
             flags: flags.iter().map(|flag| (*flag).to_owned()).collect(),
             settings: settings.to_vec(),
             disk: None,
-            child: None,
+            process: None,
         }
     }
 
@@ -71,40 +97,32 @@ impl Unit {
     }
 
     pub(crate) fn multiaddr(&self) -> String {
-        format!("/ip4/127.0.0.1/tcp/{}", self.cluster.port())
+        multiaddr(self.cluster)
     }
 
     /// Starts the server with an empty log, without waiting until it is ready.
     pub(crate) fn start(&mut self) -> &mut Self {
-        let log = File::create(self.folder.path().join("log")).unwrap();
-        let child = Command::new(env!("CARGO_BIN_EXE_sierradb"))
-            .env_clear()
-            .env("SIERRA_SEGMENT_SIZE_BYTES", "524288")
-            .env("SIERRA_STORAGE_MIN_FREE_BYTES", "0")
-            .env("SIERRA_BUCKET_COUNT", "2")
-            .envs(self.settings.iter().copied())
-            .args(["--client-address", &self.client.to_string()])
-            .args(["--cluster-address", &self.multiaddr(), "--dir"])
-            .arg(self.dir())
-            .args(&self.flags)
-            .stdout(log.try_clone().unwrap())
-            .stderr(log)
-            .spawn();
-        assert!(self.child.replace(child.unwrap()).is_none(), "it runs already");
+        let settings = [&[("SIERRA_BUCKET_COUNT", "2")], &self.settings[..]].concat();
+        let mut node = node_command(&self.dir(), &settings);
+        node.args(["--client-address", &self.client.to_string()]);
+        node.args(["--cluster-address", &self.multiaddr()]).args(&self.flags);
+        assert!(self.process.replace(Process::spawn(&mut node)).is_none(), "it runs already");
+        self
+    }
+
+    /// Starts the server and waits until it is ready.
+    pub(crate) fn started(mut self) -> Self {
+        self.start().logs(READY);
         self
     }
 
     pub(crate) fn kill(&mut self) -> &mut Self {
-        if let Some(mut child) = self.child.take() {
-            child.kill().ok(); // it may have ended
-            child.wait().unwrap();
-        }
+        self.process = None;
         self
     }
 
     pub(crate) fn signal(&self, name: &str) {
-        let id = self.child.as_ref().unwrap().id().to_string();
-        assert!(Command::new("kill").args([name, &id]).status().unwrap().success());
+        self.process.as_ref().unwrap().signal(name);
     }
 
     pub(crate) fn lose_disk(&mut self) -> &mut Self {
@@ -113,7 +131,7 @@ impl Unit {
     }
 
     pub(crate) fn log(&self) -> String {
-        std::fs::read_to_string(self.folder.path().join("log")).unwrap_or_default()
+        self.process.as_ref().unwrap().log()
     }
 
     /// Waits until the log contains `words`.
@@ -123,46 +141,32 @@ impl Unit {
 
     /// Waits for the server to exit, and asserts exit code 1 and that the log contains `words`.
     pub(crate) fn fails_with(&mut self, words: &str) {
-        let status = eventually("its end", || self.child.as_mut().unwrap().try_wait().unwrap());
-        self.child = None;
-        assert_eq!(status.code(), Some(1));
-        assert!(self.log().contains(words), "no {words:?}");
+        self.process.take().unwrap().fails_with(words);
     }
 
     /// Sends one request. `login` is empty, or a user and a password. Returns `None` if the connection fails.
     pub(crate) fn ask(&self, login: &[&str], request: &str) -> Option<Reply> {
         let mut connection = Connection::open(self.client).ok()?;
         if let [user, password] = login {
-            connection
-                .call(&[b"HELLO", b"3", b"AUTH", user.as_bytes(), password.as_bytes()])
-                .ok()?;
+            connection.try_ask(&format!("HELLO 3 AUTH {user} {password}")).ok()?;
         }
-        connection.call(&request.split(' ').map(str::as_bytes).collect::<Vec<_>>()).ok()
+        connection.try_ask(request).ok()
     }
 
     /// Runs `sierradb cluster …` against this server.
-    pub(crate) fn tool(&self, login: &[&str], words: &str) -> Output {
-        let mut tool = Command::new(env!("CARGO_BIN_EXE_sierradb"));
-        tool.env_clear().arg("cluster").args(words.split(' '));
-        tool.args(["--server", &self.client.to_string()]);
-        if let [user, password] = login {
-            tool.args(["--user", user, "--password", password]);
-        }
-        tool.output().unwrap()
+    pub(crate) fn tool(&self, login: &[&str], words: &str) -> Outcome {
+        let flags = ["--user", "--password"].into_iter().zip(login).flat_map(|(a, b)| [a, b]);
+        run_at(self.client, &format!("cluster {words} {}", Vec::from_iter(flags).join(" ")))
     }
 
     /// Runs `sierradb cluster …` against this server, and asserts that it succeeds.
     pub(crate) fn orders(&self, login: &[&str], words: &str) {
-        let output = self.tool(login, words);
-        assert!(output.status.success(), "cluster {words}: {output:?}");
+        self.tool(login, words).exits(0);
     }
 
     /// Returns the server's reply to `ECLUSTER NODES`.
     pub(crate) fn nodes(&self, login: &[&str]) -> Vec<Reply> {
-        let Some(Reply::List(nodes)) = self.ask(login, "ECLUSTER NODES") else {
-            panic!("no nodes")
-        };
-        nodes
+        self.ask(login, "ECLUSTER NODES").unwrap().items().to_vec()
     }
 }
 
@@ -174,8 +178,7 @@ pub(crate) fn grown(settings: &[(&'static str, &'static str)]) -> [Unit; 3] {
 /// Starts three nodes like `grown`, but from a directory without feature flags or shared users, as older releases
 /// created.
 pub(crate) fn upgraded(settings: &[(&'static str, &'static str)]) -> [Unit; 3] {
-    let mut first = Unit::new(&[], settings);
-    first.start().logs(READY);
+    let mut first = Unit::new(&[], settings).started();
     std::fs::remove_file(first.kill().dir().join("users.new")).unwrap();
     grow(first, settings)
 }
@@ -183,11 +186,7 @@ pub(crate) fn upgraded(settings: &[(&'static str, &'static str)]) -> [Unit; 3] {
 fn grow(mut first: Unit, settings: &[(&'static str, &'static str)]) -> [Unit; 3] {
     first.flags.push("--allow-join".to_owned());
     first.start().logs(READY);
-    let [second, third] = [(); 2].map(|()| {
-        let mut unit = Unit::joining(&first, settings);
-        unit.start().logs(READY);
-        unit
-    });
+    let [second, third] = [(); 2].map(|()| Unit::joining(&first, settings).started());
     first.orders(&[], "wait");
     [first, second, third]
 }

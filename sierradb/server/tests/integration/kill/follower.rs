@@ -52,17 +52,10 @@ impl Follower {
 
     fn follow(&mut self, addr: SocketAddr, goal: &Goal) -> std::io::Result<()> {
         let mut next = self.positions();
-        let mut words = vec!["EPSUB".to_owned(), "*".to_owned(), "FROM".to_owned()];
-        if next.is_empty() {
-            words.push("0".to_owned());
-        } else {
-            words.push("MAP".to_owned());
-            words.extend(next.iter().map(|(partition, next)| format!("{partition}={next}")));
-            words.extend(["DEFAULT".to_owned(), "0".to_owned()]);
-        }
-        words.extend(["PUSH".to_owned(), "event".to_owned()]);
+        let map = Vec::from_iter(next.iter().map(|(id, next)| format!("{id}={next}"))).join(" ");
+        let from = if next.is_empty() { "0".to_owned() } else { format!("MAP {map} DEFAULT 0") };
         let mut connection = Connection::open(addr)?;
-        let reply = connection.call(&words.iter().map(String::as_bytes).collect::<Vec<_>>())?;
+        let reply = connection.try_ask(&format!("EPSUB * FROM {from} PUSH event"))?;
         assert!(matches!(reply, Reply::Text(_)), "{reply:?}");
         let mut late_at = None;
         while !self.is_done(goal) {

@@ -8,14 +8,13 @@ use crate::wire::gaps::{check, fill, removals};
 #[test]
 fn every_node_reports_the_same_gaps() {
     let mut cluster = Cluster::with(&[("SIERRA_REPLICATION_FACTOR", "1")]);
-    let succeeds = |reply: &Reply| !matches!(reply, Reply::Error(_));
     // An ordered read needs all nodes and all leaders.
     for node in 0..3 {
-        cluster.wait_until(node, &["EALL", "0", "ORDERED"], succeeds);
+        cluster.wait_until(node, "EALL 0 ORDERED", Reply::is_ok);
     }
     let ids = fill(&mut Client::connect(cluster.addrs()[0]));
     for (node, request) in removals().iter().enumerate() {
-        cluster.wait_until(node, &request.split(' ').collect::<Vec<_>>(), succeeds);
+        cluster.wait_until(node, request, Reply::is_ok);
     }
     for addr in cluster.addrs() {
         check(Client::connect(addr), &ids);

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use crate::kill::fleet::{Unit, eventually, grown};
+use crate::kill::fleet::{Unit, grown};
 use crate::kill::ordered::call;
 use crate::kill::raw::Reply;
+use crate::process::until;
 
 fn first_version(unit: &Unit, action: &str) -> Reply {
     call(unit, &format!("ETRIM s {action}"))
@@ -30,9 +31,9 @@ fn a_leader_with_a_short_grace_period_is_reported_and_makes_no_trim_final() {
     // A node that is down does not block a grace period on which all other nodes agree.
     third.kill();
     call(second, "CONFIG SET trim.grace_ms 0");
-    eventually("a final trim", || {
+    until(|| {
         first_version(leader, "BEFORE 1");
         std::thread::sleep(Duration::from_millis(500));
-        (first_version(leader, "UNDO") == Reply::Number(1)).then_some(())
+        first_version(leader, "UNDO") == Reply::Number(1)
     });
 }

@@ -1,8 +1,9 @@
 //! Consumer groups in a cluster of real processes.
 
-use crate::kill::fleet::{READY, Unit, eventually, grown};
+use crate::kill::fleet::{Unit, grown};
 use crate::kill::ordered::call;
 use crate::kill::raw::Reply;
+use crate::process::{READY, eventually};
 
 fn read(unit: &Unit, request: &str) -> Reply {
     let is_batch = |reply: &Reply| matches!(reply, Reply::Map(_));
@@ -26,7 +27,7 @@ fn a_delivery_survives_a_planned_stop_and_a_park_survives_a_kill() {
 
     // The first node leads the buckets. If its successor waited for the one-hour lease, the test would time out.
     let batch = read(&third, "slow w COUNT 1 BLOCK 500");
-    first.signal("-TERM");
+    first.signal("TERM");
     first.logs("goodbye");
     end(&second, ("ACK", "slow"), &batch, "1");
     let next = read(&second, "slow other BLOCK 500");

@@ -1,17 +1,12 @@
 //! Tests corrupt and divergent data directories: a server with bit rot grows into a cluster, a node returns with events
 //! that the majority never had, and `sierradb recover` builds a new database from the surviving nodes.
 
-use std::io::{BufRead, BufReader};
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output};
-use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
 
-use crate::kill::members::{FIRST, PATIENCE, Site, cluster, tool};
-use crate::kill::raw::{Connection, Reply};
+use crate::kill::fleet::{FIRST, Site};
+use crate::kill::raw::{Connection, Reply, ask};
 use crate::kill::rot::{copy, forge_last_frame, overwrite};
-use crate::kill::{Process, Starting};
+use crate::process::{Process, eventually, run_at, until};
 
 const SIZES: [(&str, &str); 3] = [
     ("SIERRA_SEGMENT_SIZE_BYTES", "131072"),
@@ -24,47 +19,24 @@ const KEYS: [&str; 2] =
     ["00000000-0000-7000-8000-000000000000", "00000000-0000-7000-8000-400000000000"];
 
 /// A running server, with the requests that these tests send to it.
-struct Node {
-    process: Process,
-    log: Arc<Mutex<String>>,
-}
+struct Node(Process);
 
 impl Node {
-    #[expect(clippy::print_stdout, reason = "the log is shown if the test fails")]
     fn start(site: &Site, number: usize, settings: &[(&str, &str)]) -> Self {
-        let Starting { mut child, since } = site.begin(number, &[&SIZES, settings].concat());
-        let (stdout, log) = (child.stdout.take().unwrap(), Arc::new(Mutex::new(String::new())));
-        let kept = Arc::clone(&log);
-        std::thread::spawn(move || {
-            for line in BufReader::new(stdout).lines().map_while(Result::ok) {
-                println!("node {number}: {line}");
-                *kept.lock().unwrap() += &(line + "\n");
-            }
-        });
-        let mut process = Process { child, addr: ([0; 4], 0).into(), took: since.elapsed() };
-        process.addr = eventually("the server is ready", || {
-            let log = log.lock().unwrap();
-            assert!(process.child.try_wait().unwrap().is_none(), "it has ended: {log}");
-            log.split_once("ready to receive connections on ")?.1.lines().next()?.parse().ok()
-        });
-        Self { process, log }
+        Self(site.begin(number, &[&SIZES, settings].concat()).ready())
     }
 
     fn join(site: &Site, number: usize, at: &Self) -> Self {
-        Self::start(site, number, &[("SIERRA_CLUSTER_JOIN", &at.addr().to_string())])
-    }
-
-    fn addr(&self) -> SocketAddr {
-        self.process.addr
+        Self::start(site, number, &[("SIERRA_CLUSTER_JOIN", &at.0.addr.to_string())])
     }
 
     fn logged(&self, words: &str) -> usize {
-        self.log.lock().unwrap().matches(words).count()
+        self.0.log().matches(words).count()
     }
 
     fn call(&self, words: &[&str]) -> Reply {
         let words: Vec<_> = words.iter().map(|word| word.as_bytes()).collect();
-        Connection::open(self.addr()).unwrap().call(&words).unwrap()
+        Connection::open(self.0.addr).unwrap().call(&words).unwrap()
     }
 
     /// Appends an event to the stream of a bucket, and returns its id.
@@ -91,16 +63,13 @@ impl Node {
     }
 
     fn database_id(&self) -> String {
-        let Reply::Text(info) = self.call(&["INFO", "server"]) else { panic!("INFO is no text") };
-        let info = String::from_utf8(info).unwrap();
-        info.lines().find_map(|line| line.strip_prefix("database_id:")).unwrap().to_owned()
+        self.0.connect().info("server", "database_id")
     }
 
     fn wait_for_three_voters(&self) {
-        eventually("all three nodes vote", || {
+        until(|| {
             let status = self.call(&["ECLUSTER", "STATUS"]);
-            (["voters", "moving", "quarantined"].map(|it| status.number(it)) == [3, 0, 0])
-                .then_some(())
+            ["voters", "moving", "quarantined"].map(|it| status.number(it)) == [3, 0, 0]
         });
     }
 
@@ -113,30 +82,14 @@ impl Node {
     }
 
     fn transfer(&self, bucket: usize, node: usize) {
-        eventually("the leadership is transferred", || {
-            let reply =
-                self.call(&["ECLUSTER", "TRANSFER", &bucket.to_string(), &node.to_string()]);
-            (!matches!(reply, Reply::Error(_))).then_some(())
-        });
+        until(|| ask(self.0.addr, &format!("ECLUSTER TRANSFER {bucket} {node}")).is_ok());
     }
 
     /// Shuts the server down, and returns the number of divergences that it has logged.
     fn stop(mut self) -> usize {
-        let id = self.process.child.id().to_string();
-        assert!(Command::new("kill").args(["-TERM", &id]).status().unwrap().success());
-        assert!(self.process.child.wait().unwrap().success());
+        self.0.signal("TERM");
+        self.0.exits(0);
         self.logged("DIVERGED")
-    }
-}
-
-fn eventually<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
-    let late_at = Instant::now() + PATIENCE;
-    loop {
-        if let Some(found) = look() {
-            return found;
-        }
-        assert!(Instant::now() < late_at, "gave up waiting until {what}");
-        std::thread::sleep(Duration::from_millis(20));
     }
 }
 
@@ -148,52 +101,28 @@ fn first_segment(dir: &Path) -> PathBuf {
     bucket_of(dir, 0).join("0000000001.seg")
 }
 
-/// Runs a tool, checks its exit code, and returns all that it printed.
-fn run(code: i32, words: &[&str]) -> String {
-    let Output { status, stdout, stderr } = tool(words);
-    let printed = String::from_utf8([stdout, stderr].concat()).unwrap();
-    assert_eq!(status.code(), Some(code), "{words:?}: {printed}");
-    printed
-}
-
-fn assert_has(printed: &str, words: &str) {
-    assert!(printed.contains(words), "no '{words}' in: {printed}");
-}
-
-fn names(site: &Site) -> [String; 6] {
-    std::array::from_fn(|number| site.dir(number).to_str().unwrap().to_owned())
-}
-
 #[test]
 fn corruption_blocks_bucket_moves_and_recovery_until_it_is_repaired() {
     let site = Site::new();
     let first = Node::start(&site, 0, &[FIRST]);
     first.fill();
-    eventually("a segment is sealed", || {
-        first_segment(&site.dir(0)).with_extension("idx").exists().then_some(())
-    });
+    until(|| first_segment(&site.dir(0)).with_extension("idx").exists());
     overwrite(&first_segment(&site.dir(0)), "event 3 ");
     let others = [1, 2].map(|number| Node::join(&site, number, &first));
     let reason = eventually("another node shows the move as blocked", || {
         let Reply::List(moves) = others[0].call(&["ECLUSTER", "MOVES"]) else { return None };
         moves.iter().find(|it| it.text("step") == "blocked").map(|it| it.text("reason"))
     });
-    assert_has(&reason, "in bucket 0 segment 1 at offset");
-    assert_has(&reason, "sierradb repair");
-    eventually("bucket 1 has moved", || {
-        (others[1].call(&["ECLUSTER", "STATUS"]).number("moving") == 1).then_some(())
-    });
+    assert!(reason.contains("in bucket 0 segment 1 at offset"), "{reason}");
+    assert!(reason.contains("sierradb repair"), "{reason}");
+    until(|| others[1].call(&["ECLUSTER", "STATUS"]).number("moving") == 1);
     assert_eq!(first.logged("for another replica"), 1, "the warning is not repeated");
     first.stop();
 
-    let dirs = names(&site);
-    assert_has(&run(3, &["repair", &dirs[0], "--bucket", "1"]), "other nodes have replicas");
-    assert_has(
-        &run(3, &["repair", &dirs[0], "--bucket", "0", "--accept-tail-loss"]),
-        "--accept-hole",
-    );
-    assert_has(&run(1, &["repair", &dirs[0], "--bucket", "0"]), "bucket 0 segment 1 offset");
-    run(0, &["repair", &dirs[0], "--bucket", "0", "--accept-hole"]);
+    site.run("repair node0 --bucket 1").exits(3).says("other nodes have replicas");
+    site.run("repair node0 --bucket 0 --accept-tail-loss").exits(3).says("--accept-hole");
+    site.run("repair node0 --bucket 0").exits(1).says("bucket 0 segment 1 offset");
+    site.run("repair node0 --bucket 0 --accept-hole").exits(0);
     let first = Node::start(&site, 0, &[FIRST]);
     others[0].wait_for_three_voters();
     let (all, _) = first.read_after("0");
@@ -208,7 +137,7 @@ fn corruption_blocks_bucket_moves_and_recovery_until_it_is_repaired() {
     copy(&site.dir(0), &site.dir(3));
     second.append(0, "lost");
     let (_, undone) = second.read_after(&common);
-    assert_has(&run(3, &["recover", &dirs[0], "--with", &dirs[1]]), "stop all nodes");
+    site.run("recover node0 --with node1").exits(3).says("stop all nodes");
     assert_eq!([second.stop(), third.stop()], [0, 0], "a repaired hole is no divergence");
     let [repaired, copied] = [0, 1].map(|it| std::fs::read(first_segment(&site.dir(it))).unwrap());
     assert!(repaired == copied, "a learner that began before the repair has the same bytes");
@@ -220,38 +149,33 @@ fn corruption_blocks_bucket_moves_and_recovery_until_it_is_repaired() {
 /// Tests `recover` on corrupt directories. Directory 3 is a copy of directory 0, and directory 1 is one event ahead of
 /// both.
 fn recover_from_corrupt_copies(site: &Site) {
-    let dirs = names(site);
-    assert_has(
-        &run(3, &["recover", &dirs[3], "--with", &format!("{}/.", dirs[3])]),
-        "the same directory",
-    );
-    assert_has(&run(1, &["recover", &dirs[3], "--with", &dirs[0]]), "both copies of node 0");
+    site.run("recover node3 --with node3/.").exits(3).says("the same directory");
+    site.run("recover node3 --with node0").exits(1).says("both copies of node 0");
     overwrite(&first_segment(&site.dir(3)), "event 1 ");
     overwrite(&first_segment(&site.dir(1)), "event 0 ");
-    let refused = run(3, &["recover", &dirs[3], "--new-quorum"]);
-    assert_has(&refused, &format!("corruption in {}, bucket 0 segment 1 offset", dirs[3]));
-    assert_has(&run(1, &["recover", &dirs[3], "--with", &dirs[1]]), "has an intact copy");
-    run(2, &["verify", &dirs[3]]);
-    assert_has(&run(0, &["recover", &dirs[3], "--with", &dirs[1], "--new-quorum"]), "repaired");
-    assert_has(&run(0, &["verify", &dirs[3]]), "25 events");
+    let refused = site.run("recover node3 --new-quorum").exits(3);
+    refused.says("corruption in node3, bucket 0 segment 1 offset");
+    site.run("recover node3 --with node1").exits(1).says("has an intact copy");
+    site.run("verify node3").exits(2);
+    site.run("recover node3 --with node1 --new-quorum").exits(0).says("repaired");
+    site.run("verify node3").exits(0).says("25 events");
 
     // Without an intact copy, following the tool's advice yields a directory that passes `verify`.
-    let accepted = run(0, &["recover", &dirs[1], "--new-quorum", "--accept-lost-buckets"]);
-    assert_has(&accepted, &format!("sierradb repair {} --bucket 0 --accept-hole", dirs[1]));
-    run(0, &["repair", &dirs[1], "--bucket", "0", "--accept-hole"]);
+    let accepted = site.run("recover node1 --new-quorum --accept-lost-buckets").exits(0);
+    accepted.says("sierradb repair node1 --bucket 0 --accept-hole");
+    site.run("repair node1 --bucket 0 --accept-hole").exits(0);
     Node::start(site, 1, &[]).stop(); // builds the index files
-    run(0, &["verify", &dirs[1]]);
+    site.run("verify node1").exits(0);
 }
 
 /// Checks cursors after recovering directory 0. `common` is within its history, and `undone` is past an event that it
 /// lacks.
 fn follow_cursors_across_a_recovery(site: &Site, (before, common, undone): (&str, &str, &str)) {
-    let dirs = names(site);
-    let printed = run(0, &["recover", &dirs[0], "--new-quorum"]);
+    let printed = site.run("recover node0 --new-quorum").exits(0);
     let first = Node::start(site, 0, &[FIRST]);
     let id = first.database_id();
     assert_ne!(id, before);
-    assert_has(&printed, &id);
+    printed.says(&id);
     first.append(0, "new");
     let check = |node: &Node| {
         let Reply::Error(refusal) = node.call(&["EALL", undone]) else {
@@ -264,10 +188,10 @@ fn follow_cursors_across_a_recovery(site: &Site, (before, common, undone): (&str
     check(&first);
     let joined = Node::join(site, 4, &first);
     check(&joined);
-    eventually("the history is saved", || site.dir(4).join("history").exists().then_some(()));
+    until(|| site.dir(4).join("history").exists());
     joined.stop();
     check(&Node::start(site, 4, &[]));
-    assert_has(&run(3, &["recover", &dirs[2], "--with", &dirs[4]]), "different cluster");
+    site.run("recover node2 --with node4").exits(3).says("different cluster");
 }
 
 #[test]
@@ -276,7 +200,7 @@ fn a_divergent_replica_serves_no_reads_and_is_moved_aside() {
     let first = Node::start(&site, 0, &[FIRST]);
     let others = [1, 2].map(|number| Node::join(&site, number, &first));
     first.append(0, "common");
-    cluster(first.addr(), &["wait"]).unwrap();
+    run_at(first.0.addr, "cluster wait").exits(0);
     first.wait_for_three_voters();
     others.iter().for_each(|node| assert_eq!(node.read_after("0").0, ["common"]));
     let [second, third] = others;
@@ -310,20 +234,18 @@ fn a_divergent_replica_serves_no_reads_and_is_moved_aside() {
         assert_eq!(first.call(&["EGET", id]), Reply::Null);
     }
     assert_eq!(first.read_after("0").0, expected);
-    eventually("both replicas are set aside", || {
-        (first.logged("has moved its own copy") == 2).then_some(())
-    });
+    until(|| first.logged("has moved its own copy") == 2);
     for bucket in [0, 1] {
-        let kept = bucket_of(&site.dir(0), bucket).join("diverged-1/0000000001.seg");
-        assert_has(&run(0, &["dump", kept.to_str().unwrap()]), &ids[usize::from(bucket)]);
+        let dump = format!("dump node0/buckets/{bucket:05}/diverged-1/0000000001.seg");
+        site.run(&dump).exits(0).says(&ids[bucket]);
     }
     first.wait_for_three_voters();
     // The divergent watermark is discarded too, so a consumer with a position from that history gets `ahead`.
-    eventually("a position of the other history is ahead", || {
-        let mut consumer = Connection::open(first.addr()).unwrap();
-        let reply = consumer.call(&[b"EREAD", b"PARTITIONS", b"1", b"FROM", b"3"]).ok()?;
-        let Reply::Map(fields) = reply else { return None };
-        fields.iter().any(|(name, _)| *name == Reply::Text(b"ahead".to_vec())).then_some(())
+    until(|| {
+        let mut consumer = Connection::open(first.0.addr).unwrap();
+        let reply = consumer.try_ask("EREAD PARTITIONS 1 FROM 3");
+        let Ok(Reply::Map(fields)) = reply else { return false };
+        fields.iter().any(|(name, _)| *name == Reply::Text(b"ahead".to_vec()))
     });
 
     // The scrub detects a divergence that arises without a leader change.
@@ -335,15 +257,11 @@ fn a_divergent_replica_serves_no_reads_and_is_moved_aside() {
     for node in [&first, &third] {
         node.call(&["ECLUSTER", "SCRUB", "NOW"]);
     }
-    eventually("the replica is set aside", || (first.logged("diverged-2") == 1).then_some(()));
+    until(|| first.logged("diverged-2") == 1);
     assert_eq!(first.read_after("0").0, expected);
     first.stop();
     assert_eq!([second.stop(), third.stop()], [0, 0], "the majority raises no alarm");
 
-    let dirs = names(&site);
-    assert_has(
-        &run(3, &["recover", &dirs[1], "--with", &dirs[4]]),
-        "different histories of bucket 0",
-    );
-    assert_has(&run(1, &["recover", &dirs[2], "--with", &dirs[3]]), "is an older copy of node 1");
+    site.run("recover node1 --with node4").exits(3).says("different histories of bucket 0");
+    site.run("recover node2 --with node3").exits(1).says("is an older copy of node 1");
 }

@@ -2,15 +2,16 @@
 
 use std::net::TcpListener;
 
-use crate::kill::fleet::{READY, Unit, eventually, upgraded};
+use crate::kill::fleet::{Unit, upgraded};
 use crate::kill::raw::Reply;
+use crate::process::{READY, until};
 
 const SECRET: (&str, &str) = ("SIERRA_CLUSTER_SECRET", "sixteen letters!");
 
 #[test]
 fn a_join_that_fails_leaves_no_member_behind() {
-    let mut first = Unit::new(&["--allow-join"], &[SECRET, ("SIERRA_CLUSTER_NAME", "billing")]);
-    first.start().logs(READY);
+    let first =
+        Unit::new(&["--allow-join"], &[SECRET, ("SIERRA_CLUSTER_NAME", "billing")]).started();
 
     for settings in [&[][..], &[("SIERRA_CLUSTER_SECRET", "sixteen others!!")]] {
         Unit::joining(&first, settings).start().fails_with("the same cluster.secret?");
@@ -32,11 +33,7 @@ fn a_join_that_fails_leaves_no_member_behind() {
     second.start().fails_with("ot a directory");
     std::fs::remove_file(second.dir()).unwrap();
     assert_eq!(first.nodes(&[]).len(), 1);
-    let waited = first.tool(&[], "wait --timeout 1");
-    assert!(
-        !waited.status.success() && format!("{waited:?}").contains("only one copy"),
-        "{waited:?}"
-    );
+    first.tool(&[], "wait --timeout 1").exits(3).says("only one copy");
 
     // When two joining nodes compete for a client port, only one gets a node id.
     let mut rival = Unit::joining(&first, &[SECRET]);
@@ -45,7 +42,7 @@ fn a_join_that_fails_leaves_no_member_behind() {
     second.start();
     rival.start();
     let lost = |unit: &Unit| unit.log().contains("Address already in use");
-    eventually("one has given up", || (lost(&second) || lost(&rival)).then_some(()));
+    until(|| lost(&second) || lost(&rival));
     let mut second = if lost(&second) { rival } else { second };
     second.logs(READY);
     assert_eq!(first.nodes(&[]).len(), 2);
@@ -66,9 +63,7 @@ fn a_rolling_restart_sets_a_secret_and_nodes_without_logins_are_reported() {
         for unit in &mut units {
             unit.settings = settings.to_vec();
             unit.kill().start().logs(READY);
-            eventually("all nodes are linked", || {
-                unit.nodes(&[]).iter().all(|it| it.text("status") == "up").then_some(())
-            });
+            until(|| unit.nodes(&[]).iter().all(|it| it.text("status") == "up"));
         }
     }
     Unit::joining(&units[0], &[]).start().fails_with("the same cluster.secret?");

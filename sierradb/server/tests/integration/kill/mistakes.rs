@@ -1,14 +1,12 @@
 //! The warnings of the server's log and of `sierradb group` for valid requests that are probably mistakes.
 
-use std::process::Command;
-
-use crate::kill::fleet::{READY, Unit};
+use crate::kill::fleet::Unit;
 use crate::kill::ordered::call;
+use crate::process::run_at;
 
 #[test]
 fn a_wildcard_in_a_group_is_reported_in_the_log_and_by_the_tool() {
-    let mut unit = Unit::new(&[], &[]);
-    unit.start().logs(READY);
+    let unit = Unit::new(&[], &[]).started();
     call(&unit, "EGROUP CREATE plain FROM 0 PREFIX order-");
     call(&unit, "EGROUP CREATE starred FROM 0 NAME Paid PREFIX order-*");
     unit.logs("PREFIX has no wildcards");
@@ -18,11 +16,7 @@ fn a_wildcard_in_a_group_is_reported_in_the_log_and_by_the_tool() {
     assert!(line.contains("starred") && line.contains("order-*"), "{line}");
 
     for (words, is_warned) in [("list", true), ("info starred", true), ("info plain", false)] {
-        let mut tool = Command::new(env!("CARGO_BIN_EXE_sierradb"));
-        tool.env_clear().arg("group").args(words.split(' '));
-        let output = tool.args(["--server", &unit.client.to_string()]).output().unwrap();
-        let err = String::from_utf8(output.stderr).unwrap();
-        assert!(output.status.success(), "{words}: {err}");
+        let err = run_at(unit.client, &format!("group {words}")).exits(0).stderr;
         assert_eq!(
             err.starts_with("warning: group 'starred': PREFIX has no wildcards"),
             is_warned,
@@ -33,8 +27,7 @@ fn a_wildcard_in_a_group_is_reported_in_the_log_and_by_the_tool() {
 
 #[test]
 fn a_repeated_mistake_in_reads_and_writes_is_logged_once_and_without_its_value() {
-    let mut unit = Unit::new(&[], &[]);
-    unit.start().logs(READY);
+    let unit = Unit::new(&[], &[]).started();
     let mistakes = [
         ("EWRITE * CHECK TAG ada* EVENT s E", "TAG has no wildcards"),
         ("EALL 0 TAG ada*", "TAG has no wildcards"),

@@ -1,8 +1,9 @@
 //! A new cluster starts with its feature flags, so the first use of a feature needs only a quorum.
 
-use crate::kill::fleet::{READY, Unit, eventually, grown};
+use crate::kill::fleet::{Unit, grown};
 use crate::kill::ordered::call;
 use crate::kill::raw::Reply;
+use crate::process::{READY, eventually};
 
 /// Stops the last node, and then uses each feature for the first time.
 fn assert_features_work_without_a_node([first, second, mut third]: [Unit; 3]) {
@@ -16,7 +17,7 @@ fn assert_features_work_without_a_node([first, second, mut third]: [Unit; 3]) {
             }
             reply => Some(reply),
         });
-        assert!(!matches!(reply, Reply::Error(_)), "{request}: {reply:?}");
+        assert!(reply.is_ok(), "{request}: {reply:?}");
     };
     call(&first, "EWRITE w EVENT s E PAYLOAD p EVENT s E");
     serve(&first, "EGROUP CREATE g FROM 0");
@@ -35,7 +36,7 @@ fn founding_nodes_enable_feature_flags_even_without_shared_users() {
     let folder = tempfile::tempdir().unwrap();
     let users = folder.path().join("users.acl");
     std::fs::write(&users, "user default on nopass ~* +@all\n").unwrap();
-    let mut units = [(); 3].map(|()| Unit::new(&[], &[("SIERRA_NETWORK_MDNS", "false")]));
+    let mut units = [(); 3].map(|()| Unit::new(&[], &[]));
     let seeds = format!("{:?}", units.each_ref().map(Unit::multiaddr));
     for (index, unit) in units.iter_mut().enumerate() {
         let config = folder.path().join(format!("{index}.toml"));

@@ -4,22 +4,16 @@ use std::ops::Range;
 
 use uuid::Uuid;
 
-use crate::kill::fleet::{READY, Unit, eventually, upgraded};
+use crate::kill::fleet::{Unit, upgraded};
 use crate::kill::raw::Reply;
+use crate::process::{READY, eventually, until};
+use crate::resp::Client;
 
 /// Retries `request` while the node is unavailable. Any other error fails the test.
 pub(super) fn call(unit: &Unit, request: &str) -> Reply {
-    eventually(request, || match unit.ask(&[], request)? {
-        Reply::Error(error) => {
-            let is_transient = |code| error.starts_with(code);
-            assert!(
-                ["TRYAGAIN", "CLUSTERDOWN", "TIMEOUT"].into_iter().any(is_transient),
-                "{error}"
-            );
-            None
-        }
-        reply => Some(reply),
-    })
+    let reply = eventually(request, || unit.ask(&[], request).filter(|it| !it.is_transient()));
+    assert!(reply.is_ok(), "{request}: {reply:?}");
+    reply
 }
 
 /// Appends events that are named by their numbers, each to a new stream and after the reply to the previous one.
@@ -44,14 +38,12 @@ fn assert_replays(unit: &Unit, events: u64) {
 }
 
 fn features(unit: &Unit) -> String {
-    let Reply::Text(info) = call(unit, "INFO server") else { panic!("INFO returns text") };
-    let info = String::from_utf8(info).unwrap();
-    info.lines().find_map(|line| line.strip_prefix("features:")).unwrap().to_owned()
+    Client::connect(unit.client).info("server", "features")
 }
 
 fn wait_for_nodes(unit: &Unit, count: i64) {
     let is_reached = || call(unit, "ECLUSTER STATUS").number("nodes_up") == count;
-    eventually("the number of nodes that are up", || is_reached().then_some(()));
+    until(is_reached);
 }
 
 #[test]
@@ -84,7 +76,7 @@ fn the_first_ordered_read_needs_all_nodes_and_later_ones_survive_the_loss_of_one
     assert_replays(&first, 40);
     for unit in [&first, &second, &third] {
         let is_complete = || call(unit, "DBSIZE") == Reply::Number(40);
-        eventually("DBSIZE counts no notes", || is_complete().then_some(()));
+        until(is_complete);
         let Some(Reply::Error(error)) = unit.ask(&[], "EPSCAN 32") else { panic!("no error") };
         assert!(error.starts_with("INVALIDARG partition 32 does not exist"), "{error}");
     }

@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use sierradb_protocol::Value;
 
-pub(crate) use crate::resp::request;
-use crate::resp::{connect, read_value};
+use crate::resp::{connect, read_value, request};
 
 /// The longest wait for a reply.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
@@ -43,6 +42,21 @@ impl From<Value> for Reply {
 }
 
 impl Reply {
+    pub(crate) fn is_ok(&self) -> bool {
+        !matches!(self, Self::Error(_))
+    }
+
+    /// Returns whether this is an error that a client should retry.
+    pub(crate) fn is_transient(&self) -> bool {
+        let codes = ["TRYAGAIN", "CLUSTERDOWN", "TIMEOUT"];
+        matches!(self, Self::Error(error) if codes.iter().any(|it| error.starts_with(it)))
+    }
+
+    pub(crate) fn items(&self) -> &[Reply] {
+        let Self::List(items) = self else { panic!("{self:?} is no list") };
+        items
+    }
+
     pub(crate) fn get(&self, key: &str) -> &Reply {
         let Self::Map(entries) = self else { panic!("{self:?} is no map") };
         let found = entries.iter().find(|(name, _)| *name == Reply::Text(key.into()));
@@ -68,10 +82,7 @@ impl Reply {
     }
 
     pub(crate) fn list(&self, key: &str) -> &[Reply] {
-        match self.get(key) {
-            Self::List(items) => items,
-            other => panic!("{key} is {other:?}"),
-        }
+        self.get(key).items()
     }
 }
 
@@ -89,7 +100,22 @@ impl Connection {
         self.read()
     }
 
+    /// Sends a command whose arguments are separated by spaces.
+    pub(crate) fn try_ask(&mut self, line: &str) -> std::io::Result<Reply> {
+        self.call(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>())
+    }
+
+    /// Like `try_ask`, but panics if the connection fails.
+    pub(crate) fn ask(&mut self, line: &str) -> Reply {
+        self.try_ask(line).unwrap()
+    }
+
     pub(crate) fn read(&mut self) -> std::io::Result<Reply> {
         read_value(&mut self.0).map(Reply::from)
     }
+}
+
+/// Sends one command on a new connection.
+pub(crate) fn ask(addr: SocketAddr, line: &str) -> Reply {
+    Connection::open(addr).unwrap().ask(line)
 }

@@ -2,10 +2,11 @@
 
 use std::path::Path;
 
-use crate::kill::fleet::{READY, Unit, eventually, grown};
+use crate::kill::fleet::{Unit, grown};
 use crate::kill::ordered::call;
 use crate::kill::raw::Reply;
 use crate::kill::rot::overwrite;
+use crate::process::{READY, eventually, until};
 
 /// Whether any file in `path` contains `text`. A running server may delete files meanwhile.
 pub(super) fn holds(path: &Path, text: &str) -> bool {
@@ -39,17 +40,17 @@ fn a_restarted_node_applies_the_erasures_and_trims_that_it_missed() {
     let request = format!("EERASE {}", (0..8).map(write).collect::<Vec<_>>().join(" "));
     call(&third, "EWRITE w EVENT sensor-1 E");
     let traces = |unit: &Unit| ["Lovelace", "payload_xxh3"].map(|it| holds(&unit.dir(), it));
-    eventually("the content and its hash", || (traces(&third) == [true; 2]).then_some(()));
+    until(|| traces(&third) == [true; 2]);
     third.kill();
 
     assert_eq!(erase(&second, &request, 1), 8);
     assert_eq!([&first, &second].map(traces), [[false; 2]; 2]);
     call(&second, "ERETAIN SET sensor- AGE 1");
     let is_trimmed = |unit: &Unit| call(unit, "ESCAN sensor-1 - +").list("events").is_empty();
-    eventually("the trim", || is_trimmed(&first).then_some(()));
+    until(|| is_trimmed(&first));
 
     third.start().logs(READY);
-    eventually("the erasure", || (traces(&third) == [false; 2]).then_some(()));
+    until(|| traces(&third) == [false; 2]);
     assert_eq!(erase(&third, &request, 0), 8);
     for unit in [&first, &second, &third] {
         let scan = call(unit, "ESCAN s-3 - +");
@@ -69,7 +70,7 @@ fn a_trim_waits_until_the_leader_has_repaired_a_corrupt_frame() {
     let leader = call(&units[0], "ECLUSTER WHERE 0").number("leader");
     let leader = &units[usize::try_from(leader).unwrap()];
     let segment = leader.dir().join("buckets/00000/0000000001.seg");
-    eventually("the seal", || segment.with_extension("idx").exists().then_some(()));
+    until(|| segment.with_extension("idx").exists());
     overwrite(&segment, "Lovelace");
 
     assert_eq!(call(leader, "ETRIM s BEFORE 1"), Reply::Number(1));

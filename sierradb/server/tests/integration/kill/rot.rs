@@ -58,7 +58,7 @@ pub(crate) fn forge_last_frame(bucket: &Path) {
     file.write_all_at(&frame, at as u64).unwrap();
 }
 
-fn crc32c(bytes: &[u8]) -> [u8; 4] {
+pub(crate) fn crc32c(bytes: &[u8]) -> [u8; 4] {
     let shift = |crc: u32, _| (crc >> 1) ^ ((crc & 1) * 0x82f6_3b78);
     (!bytes.iter().fold(!0, |crc, byte| (0..8).fold(crc ^ u32::from(*byte), shift))).to_le_bytes()
 }
@@ -86,4 +86,17 @@ pub(crate) fn copy(from: &Path, to: &Path) {
             std::fs::copy(&path, target).unwrap();
         }
     }
+}
+
+/// Flips the lowest bit of the byte at `offset`.
+pub(crate) fn flip_bit(path: &Path, offset: usize) {
+    let mut bytes = std::fs::read(path).unwrap();
+    bytes[offset] ^= 1;
+    std::fs::write(path, bytes).unwrap();
+}
+
+/// Flips a bit in the middle of the second segment of the only bucket that has one.
+pub(crate) fn corrupt_second_segment(dir: &Path) {
+    let mut segments = files(&dir.join("buckets")).into_iter().map(|it| it.join("0000000002.seg"));
+    flip_bit(&segments.find(|it| it.exists()).unwrap(), 70_000);
 }

@@ -5,8 +5,9 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use crate::kill::fleet::{READY, eventually, grown};
+use crate::kill::fleet::grown;
 use crate::kill::raw::{Connection, Reply};
+use crate::process::{READY, eventually};
 
 const CLIENTS: usize = 64;
 const COURSES: usize = 4;
@@ -27,16 +28,11 @@ impl Client {
 
     /// Repeats `request` until it has a definite reply.
     fn call(&mut self, request: &str) -> Reply {
-        let words: Vec<_> = request.split(' ').map(str::as_bytes).collect();
-        let is_definite = |reply: &Reply| {
-            let codes = ["TRYAGAIN", "CLUSTERDOWN", "TIMEOUT"];
-            !matches!(reply, Reply::Error(error) if codes.iter().any(|it| error.starts_with(it)))
-        };
         eventually(request, || {
             let open = || Connection::open(self.nodes[self.node % 3]).ok();
             self.connection = self.connection.take().or_else(open);
-            let reply = self.connection.as_mut().and_then(|it| it.call(&words).ok());
-            let reply = reply.filter(is_definite);
+            let reply = self.connection.as_mut().and_then(|it| it.try_ask(request).ok());
+            let reply = reply.filter(|it| !it.is_transient());
             if reply.is_none() {
                 (self.node, self.connection) = (self.node + 1, None);
             }

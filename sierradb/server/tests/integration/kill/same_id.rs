@@ -5,10 +5,6 @@ use crate::kill::raw::{Connection, Reply};
 
 const ID: &str = "550e8400-e29b-41d4-a716-446655440000";
 
-fn call(connection: &mut Connection, line: &str) -> Reply {
-    connection.call(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>()).unwrap()
-}
-
 #[test]
 fn eget_of_a_shared_id_returns_the_permitted_event_on_every_node() {
     let mut cluster = Cluster::with(&[("SIERRA_REPLICATION_FACTOR", "1")]);
@@ -17,15 +13,14 @@ fn eget_of_a_shared_id_returns_the_permitted_event_on_every_node() {
         (0..8).map(|nth| format!("550e8400-e29b-41d4-a71{}-{:x}46655440000", nth / 4, nth % 4 * 4));
     for (nth, key) in keys.enumerate() {
         let append = format!("EAPPEND s{nth} Own EVENT_ID {ID} PARTITION_KEY {key}");
-        let words: Vec<_> = append.split(' ').collect();
-        cluster.wait_until(0, &words, |reply| !matches!(reply, Reply::Error(_)));
+        cluster.wait_until(0, &append, Reply::is_ok);
     }
     for addr in cluster.addrs() {
         let mut connection = Connection::open(addr).unwrap();
         for nth in 0..8 {
-            call(&mut connection, &format!("ACL SETUSER u{nth} on nopass ~s{nth} +@all"));
-            call(&mut connection, &format!("AUTH u{nth} any"));
-            let event = call(&mut connection, &format!("EGET {ID}"));
+            connection.ask(&format!("ACL SETUSER u{nth} on nopass ~s{nth} +@all"));
+            connection.ask(&format!("AUTH u{nth} any"));
+            let event = connection.ask(&format!("EGET {ID}"));
             assert_eq!(event.text("stream_id"), format!("s{nth}"));
         }
     }

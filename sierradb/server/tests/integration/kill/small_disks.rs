@@ -2,13 +2,14 @@
 
 use std::io::Write;
 use std::path::Path;
-use std::process::Command;
 
 use sierradb_io::Prng;
 
-use crate::kill::fleet::{READY, Unit, eventually};
+use crate::kill::fleet::Unit;
 use crate::kill::ordered::call;
-use crate::kill::raw::{Connection, Reply, request};
+use crate::kill::raw::{Connection, Reply};
+use crate::process::{READY, eventually, run_at, skip, until};
+use crate::resp::request;
 use crate::small_disk::SmallDisk;
 
 const SEGMENT_BYTES: u64 = 256 << 10;
@@ -25,8 +26,7 @@ const SETTINGS: [(&str, &str); 4] = [
 fn mount(unit: &mut Unit, size_bytes: u64) -> bool {
     unit.disk = SmallDisk::mount(size_bytes);
     if unit.disk.is_none() {
-        // The test runner would hide the output of `eprintln` for a passing test.
-        std::io::stderr().write_all(b"LEFT OUT: a test that must mount a file system\n").unwrap();
+        skip("a test that must mount a file system");
     }
     unit.disk.is_some()
 }
@@ -74,8 +74,7 @@ fn join(first: &Unit, disk_bytes: Option<u64>) -> Option<Unit> {
     if disk_bytes.is_some_and(|bytes| !mount(&mut unit, bytes)) {
         return None;
     }
-    unit.start().logs(READY);
-    Some(unit)
+    Some(unit.started())
 }
 
 /// Starts three nodes with disks of these sizes. Returns `None` if mounting is not permitted.
@@ -90,11 +89,6 @@ fn cluster([first_bytes, second, third]: [Option<u64>; 3]) -> Option<[Unit; 3]> 
     Some([first, second, third])
 }
 
-fn ping(unit: &Unit) -> std::process::Output {
-    let mut tool = Command::new(env!("CARGO_BIN_EXE_sierradb"));
-    tool.env_clear().args(["ping", "--server", &unit.client.to_string()]).output().unwrap()
-}
-
 fn are_caught_up(unit: &Unit) -> Option<()> {
     let Reply::List(buckets) = unit.ask(&[], "ECLUSTER PARTITIONS 0")? else { return None };
     let replicas = buckets[0].list("replicas");
@@ -105,12 +99,11 @@ fn are_caught_up(unit: &Unit) -> Option<()> {
 #[test]
 fn space_is_freed_whatever_the_payload_size() {
     for payload_len in [0, 4, 48] {
-        let mut unit = Unit::new(&[], &SETTINGS);
-        unit.start().logs(READY);
+        let unit = Unit::new(&[], &SETTINGS).started();
         append(&unit, 4_000, payload_len).unwrap();
         call(&unit, "ERETAIN SET sensor- AGE 1");
         let first = unit.dir().join("buckets/00000/0000000001.seg");
-        eventually("the compaction", || (size_of(&first) < SEGMENT_BYTES / 2).then_some(()));
+        until(|| size_of(&first) < SEGMENT_BYTES / 2);
     }
 }
 
@@ -167,27 +160,21 @@ fn a_stuck_replica_is_reported_and_catches_up_once_its_events_have_expired() {
     third.start().logs("the replica is stuck");
     assert!(free_bytes(&third) > RESERVE_BYTES / 2, "the replica has used its reserve");
 
-    let status = eventually("the report", || {
-        Some(first.tool(&[], "status")).filter(|it| !it.status.success())
-    });
-    assert!(format!("{status:?}").contains("node 2 is stuck in bucket 0"), "{status:?}");
-    let pinged = ping(&third);
-    assert!(!pinged.status.success() && format!("{pinged:?}").contains("stuck"), "{pinged:?}");
-    assert!(ping(&first).status.success());
+    eventually("the report", || Some(first.tool(&[], "status")).filter(|it| it.code != 0))
+        .says("node 2 is stuck in bucket 0");
+    run_at(third.client, "ping").exits(3).says("stuck");
+    run_at(first.client, "ping").exits(0);
 
     // In the log, the trim notes come after more events than the stuck replica has room for.
     call(&first, "ERETAIN SET sensor- AGE 1");
     eventually("all replicas", || are_caught_up(&first));
-    eventually("the end of the report", || {
-        first.tool(&[], "status").status.success().then_some(())
-    });
-    eventually("a good ping", || ping(&third).status.success().then_some(()));
+    until(|| first.tool(&[], "status").code == 0);
+    until(|| run_at(third.client, "ping").code == 0);
 }
 
 #[test]
 fn a_node_joins_on_a_disk_that_fits_only_the_compacted_history() {
-    let mut first = Unit::new(&["--allow-join"], &SETTINGS);
-    first.start().logs(READY);
+    let first = Unit::new(&["--allow-join"], &SETTINGS).started();
     call(&first, "ERETAIN SET sensor- AGE 1");
     append(&first, 4_000, 4_000).unwrap();
     first.logs("compacted a segment bucket=0 segment=63");

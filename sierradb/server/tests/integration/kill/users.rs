@@ -1,10 +1,8 @@
 //! Shared users with real processes: clusters, restarts, edited files and restores.
 
-use std::path::Path;
-use std::process::Command;
-
-use crate::kill::fleet::{READY, Unit, eventually, grown, upgraded};
+use crate::kill::fleet::{Unit, grown, upgraded};
 use crate::kill::raw::Reply;
+use crate::process::{Outcome, READY, TestDir, command, eventually, run, until};
 
 const ADMIN: &[&str] = &["admin", "secret"];
 const JOIN_AS_ADMIN: &[(&str, &str)] =
@@ -12,7 +10,7 @@ const JOIN_AS_ADMIN: &[(&str, &str)] =
 
 fn ok(unit: &Unit, login: &[&str], request: &str) {
     let reply = unit.ask(login, request).unwrap();
-    assert!(!matches!(reply, Reply::Error(_)), "{request}: {reply:?}");
+    assert!(reply.is_ok(), "{request}: {reply:?}");
 }
 
 fn error(unit: &Unit, login: &[&str], request: &str) -> String {
@@ -51,23 +49,14 @@ fn edit(unit: &Unit, change: impl Fn(String) -> String) {
     std::fs::write(unit.dir().join("users.acl"), change(file(unit, "users.acl"))).unwrap();
 }
 
-fn tool(words: &[&str], paths: &[&Path]) -> String {
-    let mut tool = Command::new(env!("CARGO_BIN_EXE_sierradb"));
-    let output = tool.env_clear().args(words).args(paths).output().unwrap();
-    assert!(output.status.success(), "{output:?}");
-    String::from_utf8(output.stdout).unwrap()
-}
-
 /// Backs `unit` up, and starts a server from that backup.
 fn restored(unit: &Unit) -> Unit {
-    let (folder, mut copy) = (tempfile::tempdir().unwrap(), Unit::new(&[], &[]));
-    let (mirror, server) = (folder.path().join("mirror"), unit.client.to_string());
-    let backup = ["backup", "--server", &server, "--user", "admin", "--password", "secret"];
-    tool(&backup, &[&mirror]);
-    let said = tool(&["restore"], &[&mirror, &copy.dir()]);
-    assert!(said.contains("password hashes are those of this snapshot"), "{said}");
-    copy.start().logs(READY);
-    copy
+    let (dir, copy) = (&TestDir::new(), Unit::new(&[], &[]));
+    let login = "--user admin --password secret";
+    run(dir, &format!("backup mirror --server {} {login}", unit.client)).exits(0);
+    let restore = Outcome::of(command(dir, &["restore", "mirror"]).arg(copy.dir()));
+    restore.exits(0).prints("password hashes are those of this snapshot");
+    copy.started()
 }
 
 #[test]
@@ -78,8 +67,7 @@ fn user_changes_reach_all_nodes_new_nodes_and_restored_backups() {
     ok(&third, ADMIN, "ACL SETUSER shop on >pw ~order-* +@all -@admin");
     agree([&first, &second], ADMIN, "admin default shop");
 
-    let mut fourth = Unit::joining(&first, JOIN_AS_ADMIN);
-    fourth.start().logs(READY);
+    let fourth = Unit::joining(&first, JOIN_AS_ADMIN).started();
     for unit in [&fourth, &restored(&second)] {
         assert!(error(unit, &[], "ESVER order-1").starts_with("NOAUTH"));
         ok(unit, &["shop", "pw"], "EAPPEND order-1 Placed");
@@ -88,9 +76,7 @@ fn user_changes_reach_all_nodes_new_nodes_and_restored_backups() {
 
     third.kill();
     // The killed node may have led bucket 0.
-    eventually("the deletion", || {
-        matches!(fourth.ask(ADMIN, "ACL DELUSER shop"), Some(Reply::Number(_))).then_some(())
-    });
+    until(|| matches!(fourth.ask(ADMIN, "ACL DELUSER shop"), Some(Reply::Number(_))));
     third.start().logs(READY);
     agree([&first, &second, &third, &fourth], ADMIN, "admin default");
     assert!(!file(&third, "users.acl").contains("shop"));
@@ -129,7 +115,7 @@ fn concurrent_changes_of_one_user_are_all_kept() {
     });
     for unit in &units {
         let count = || unit.ask(&[], "ACL GETUSER u").unwrap().text("keys").split(' ').count();
-        eventually("all patterns", || (count() == 15).then_some(()));
+        until(|| count() == 15);
     }
 }
 
@@ -216,8 +202,7 @@ fn founding_nodes_adopt_the_only_existing_users_file() {
 
 #[test]
 fn edits_to_a_single_servers_users_file_reach_backups_and_new_nodes() {
-    let mut unit = Unit::new(&[], &[]);
-    unit.start().logs(READY);
+    let mut unit = Unit::new(&[], &[]).started();
     close(&unit);
     ok(&unit, ADMIN, "ACL SETUSER ann on");
     // No feature flag is set yet, so the server could still join a cluster.
@@ -232,8 +217,7 @@ fn edits_to_a_single_servers_users_file_reach_backups_and_new_nodes() {
 
     unit.flags.push("--allow-join".to_owned());
     unit.kill().start().logs(READY);
-    let mut second = Unit::joining(&unit, JOIN_AS_ADMIN);
-    second.start().logs(READY);
+    let second = Unit::joining(&unit, JOIN_AS_ADMIN).started();
     assert_eq!(names(&second, ADMIN), "admin bob default");
 }
 
@@ -243,13 +227,11 @@ fn a_new_node_does_not_serve_a_user_whose_deletion_a_recovery_has_lost() {
     ok(&first, &[], "ACL SETUSER eve on");
     agree([&third], &[], "default eve");
     third.kill();
-    eventually("the deletion", || {
-        matches!(first.ask(&[], "ACL DELUSER eve"), Some(Reply::Number(_))).then_some(())
-    });
+    until(|| matches!(first.ask(&[], "ACL DELUSER eve"), Some(Reply::Number(_))));
     // A node without a replica of bucket 0 can have a users file that is newer than every surviving log.
     let copy = file(first.kill(), "users.acl");
     second.kill();
-    tool(&["recover", "--new-quorum"], &[&third.dir()]);
+    run(third.dir().parent().unwrap(), "recover --new-quorum data").exits(0);
     edit(&third, |_| copy.clone());
     third.flags = vec!["--allow-join".to_owned()];
     third.start().logs(READY);

@@ -9,7 +9,8 @@ use sierradb_io::Prng;
 use uuid::Uuid;
 
 use crate::kill::follower::Events;
-use crate::kill::raw::{Connection, Reply, request};
+use crate::kill::raw::{Connection, Reply};
+use crate::resp::request;
 
 const PARTITIONS: u64 = 32;
 
@@ -167,17 +168,13 @@ impl Writer {
                 let Ok(reply) = connection.read() else { return };
                 let outcome = op.outcome_of(&reply);
                 if !matches!(outcome, Outcome::Stored { .. }) {
-                    let is_down =
-                        |code: &str| matches!(&reply, Reply::Error(it) if it.starts_with(code));
-                    let is_excused =
-                        may_fail && ["CLUSTERDOWN", "TRYAGAIN", "TIMEOUT"].into_iter().any(is_down);
-                    assert!(is_excused, "{reply:?} to {op:?}");
+                    assert!(may_fail && reply.is_transient(), "{reply:?} to {op:?}");
                     return;
                 }
                 op.outcome = outcome;
                 let has_enough = acknowledged.send(()).is_err();
                 if has_enough && may_fail {
-                    return; // this server may live on
+                    return; // the server may keep running, so the writer must stop itself
                 }
             }
         }
@@ -191,10 +188,7 @@ pub(crate) fn read_all(connection: &mut Connection) -> BTreeMap<String, Seen> {
     for partition in 0..PARTITIONS {
         let mut next = 0i64;
         loop {
-            let (id, start) = (partition.to_string(), next.to_string());
-            let words: [&[u8]; 6] =
-                [b"EPSCAN", id.as_bytes(), start.as_bytes(), b"+", b"COUNT", b"5000"];
-            let page = connection.call(&words).unwrap();
+            let page = connection.ask(&format!("EPSCAN {partition} {next} + COUNT 5000"));
             for event in page.list("events") {
                 let seen = Seen {
                     partition: event.number("partition_id"),

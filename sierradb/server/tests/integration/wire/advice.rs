@@ -3,7 +3,8 @@
 use sierradb_protocol::Value;
 use sierradb_protocol::reply::GroupBatch;
 
-use crate::wire::harness::{Client, TestServer, get, integer, items, ok, text};
+use crate::resp::{Client, Fields, get, integer, text};
+use crate::wire::harness::TestServer;
 
 #[track_caller]
 fn assert_refused(client: &mut Client, request: &str, words: &str) {
@@ -11,19 +12,12 @@ fn assert_refused(client: &mut Client, request: &str, words: &str) {
     assert!(refused.contains(words), "{request}: {refused}");
 }
 
-#[track_caller]
-fn store(client: &mut Client, request: &str) -> Value {
-    let reply = client.call(request);
-    assert!(matches!(reply, Value::Map(_)), "{request}: {reply:?}");
-    reply
-}
-
 #[test]
 fn the_error_for_mixed_keys_explains_that_streams_cannot_change_keys() {
     let server = TestServer::start();
     let client = &mut server.resp3();
-    store(client, "EAPPEND acct-a Opened");
-    store(client, "EAPPEND acct-b Opened");
+    client.store("EAPPEND acct-a Opened");
+    client.store("EAPPEND acct-b Opened");
     let warning = "An existing stream cannot change its key";
     assert_refused(client, "EWRITE t EVENT acct-a Debited EVENT acct-b Credited", warning);
     assert_refused(client, "EWRITE t CHECK STREAM acct-b empty EVENT acct-a Debited", warning);
@@ -33,11 +27,11 @@ fn the_error_for_mixed_keys_explains_that_streams_cannot_change_keys() {
     client.call("DISCARD");
 
     // The remedy for existing streams is one write for each.
-    store(client, "EWRITE t EVENT acct-a Debited");
-    store(client, "EWRITE t EVENT acct-b Credited");
+    client.store("EWRITE t EVENT acct-a Debited");
+    client.store("EWRITE t EVENT acct-b Credited");
     assert_eq!(["ESVER acct-a", "ESVER acct-b"].map(|it| integer(&client.call(it))), [1, 1]);
     // As the guide warns, the same stream id under a different key is a different stream.
-    store(client, "EWRITE u KEY acct-a CHECK STREAM acct-b empty EVENT acct-b Credited");
+    client.store("EWRITE u KEY acct-a CHECK STREAM acct-b empty EVENT acct-b Credited");
     assert_eq!(integer(&client.call("ESVER acct-b")), 1);
 }
 
@@ -45,7 +39,7 @@ fn the_error_for_mixed_keys_explains_that_streams_cannot_change_keys() {
 fn an_option_of_another_command_gets_a_hint_that_works() {
     let server = TestServer::start();
     let client = &mut server.resp3();
-    let key = text(&get(&store(client, "EWRITE * KEY k EVENT t E"), "partition_key"));
+    let key = client.store("EWRITE * KEY k EVENT t E").string("partition_key");
     let scan_by_key = format!("ESCAN t - + PARTITION_KEY {key}");
     for (mistake, hint, remedy) in [
         ("EAPPEND s E TAG x", "; only EWRITE stores tags", "EWRITE * EVENT s E TAG x"),
@@ -80,7 +74,7 @@ fn an_option_of_another_command_gets_a_hint_that_works() {
             refused.contains(hint) && !refused.contains("needs quotes"),
             "{mistake}: {refused}"
         );
-        store(client, remedy);
+        client.store(remedy);
     }
     assert_refused(
         client,
@@ -100,13 +94,13 @@ fn a_group_can_be_created_again_with_its_arguments_in_any_order() {
     let mut server = TestServer::start();
     let filter = "NAME A NAME B TAG t TAG u OR PREFIX p- PREFIX q-";
     let create = format!("EGROUP CREATE g FROM MAP 1=0 2=0 {filter}");
-    assert_eq!(server.resp3().call(&create), ok());
+    server.resp3().ok(&create);
     server.restart();
     let client = &mut server.resp3();
     let id = get(&client.call("EGROUP INFO g"), "id");
     let reordered =
         "PREFIX q- PREFIX p- OR TAG u NAME B NAME A NAME B TAG t FROM MAP 2=0 1=0 LEASE 10000";
-    assert_eq!(client.call(&format!("EGROUP CREATE g {reordered}")), ok());
+    client.ok(&format!("EGROUP CREATE g {reordered}"));
     assert_eq!(get(&client.call("EGROUP INFO g"), "id"), id);
 
     for (old, new, difference) in [
@@ -133,35 +127,35 @@ fn a_repeated_request_to_an_aggregate_is_recognised_by_its_event_id() {
     const ID: &str = "550e8400-e29b-41d4-a716-446655440000";
     let server = TestServer::start();
     let client = &mut server.resp3();
-    store(client, "EAPPEND account Deposited PAYLOAD 100");
+    client.store("EAPPEND account Deposited PAYLOAD 100");
     assert_eq!(client.call(&format!("EGET {ID}")), Value::Null);
     let withdraw = |version| {
         format!("EAPPEND account Withdrawn PAYLOAD 100 EVENT_ID {ID} EXPECTED_VERSION {version}")
     };
-    let first = store(client, &withdraw(0));
+    let first = client.store(&withdraw(0));
 
     // The retried request loads a state that includes its own withdrawal. If it appends anyway, the server deduplicates
     // it.
-    assert_eq!(items(&get(&client.call("ESCAN account - +"), "events")).len(), 2);
-    assert_eq!(store(client, &withdraw(1)), first);
+    assert_eq!(client.call("ESCAN account - +").list("events").len(), 2);
+    assert_eq!(client.store(&withdraw(1)), first);
     // If the application would reject the retry, only `EGET` shows that the first attempt succeeded.
-    assert_eq!(text(&get(&client.call(&format!("EGET {ID}")), "stream_id")), "account");
+    assert_eq!(client.call(&format!("EGET {ID}")).string("stream_id"), "account");
 }
 
 #[test]
 fn a_batch_of_a_group_and_an_ordered_page_can_end_inside_a_transaction() {
     let server = TestServer::start();
     let client = &mut server.resp3();
-    store(client, "EWRITE * KEY k EVENT a Debited EVENT b Credited");
-    assert_eq!(items(&get(&client.call("EALL 0 ORDERED COUNT 1"), "events")).len(), 1);
+    client.store("EWRITE * KEY k EVENT a Debited EVENT b Credited");
+    assert_eq!(client.call("EALL 0 ORDERED COUNT 1").list("events").len(), 1);
     client.call("EGROUP CREATE g FROM 0 LEASE 60000");
     let mut next_event = || {
         let reply = client.call("EGROUP READ g w COUNT 1 BLOCK 10000");
         let batch = GroupBatch::read(&reply).unwrap().unwrap();
         let (partition, number) = (batch.delivery.partition, batch.delivery.number);
-        assert_eq!(client.call(&format!("EGROUP ACK g {partition} {number} {}", batch.next)), ok());
-        let [event] = items(&get(&reply, "events")).try_into().unwrap();
-        text(&get(&event, "transaction_id"))
+        client.ok(&format!("EGROUP ACK g {partition} {number} {}", batch.next));
+        let [event] = reply.list("events").try_into().unwrap();
+        event.string("transaction_id")
     };
     assert_eq!(next_event(), next_event());
 }
@@ -170,12 +164,12 @@ fn a_batch_of_a_group_and_an_ordered_page_can_end_inside_a_transaction() {
 fn a_wait_for_a_group_delays_the_later_replies_of_its_connection() {
     let server = TestServer::start();
     let (client, worker) = (&mut server.resp3(), &mut server.resp3());
-    let partition = integer(&get(&store(client, "EAPPEND s E"), "partition_id"));
+    let partition = client.store("EAPPEND s E").int("partition_id");
     client.call("EGROUP CREATE g FROM 0 LEASE 60000");
     client.send(&format!("EGROUP WAIT g {partition} 0 60000"));
     client.send("PING");
     assert!(client.is_silent(std::time::Duration::from_millis(100)));
-    let number = integer(&get(&worker.call("EGROUP READ g w BLOCK 10000"), "delivery"));
-    assert_eq!(worker.call(&format!("EGROUP ACK g {partition} {number} 1")), ok());
+    let number = worker.call("EGROUP READ g w BLOCK 10000").int("delivery");
+    worker.ok(&format!("EGROUP ACK g {partition} {number} 1"));
     assert_eq!((integer(&client.reply()), text(&client.reply())), (1, "PONG".to_owned()));
 }

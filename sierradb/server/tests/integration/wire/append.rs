@@ -1,16 +1,16 @@
 //! EAPPEND and EMAPPEND.
 
-use std::time::Duration;
-
 use sierradb_protocol::Value;
 use uuid::Uuid;
 
-use crate::wire::harness::{Client, TestServer, get, integer, items, request, text, timed};
+use crate::resp::{Client, Fields, get, integer, request};
+use crate::simulated::{assert_shares_syncs, simulate};
+use crate::wire::harness::{TINY_SEGMENTS, TestServer, connected, connected_with};
 
 const KEY: &str = "550e8400-e29b-41d4-a716-446655440000";
 
 fn stored(client: &mut Client, stream: &str) -> usize {
-    items(&get(&client.call(&format!("ESCAN {stream} - + COUNT 1000")), "events")).len()
+    client.call(&format!("ESCAN {stream} - + COUNT 1000")).list("events").len()
 }
 
 #[test]
@@ -43,27 +43,26 @@ fn an_append_returns_the_events_position_in_resp2_and_resp3() {
 
 #[test]
 fn the_append_examples_of_the_readme_work() {
-    let server = TestServer::start();
-    let mut client = server.resp3();
+    let (_server, mut client) = connected();
     for line in [
         r#"EAPPEND user-123 UserRegistered PAYLOAD '{"email":"alice@example.com","name":"Alice"}'"#,
         r#"EAPPEND user-123 EmailVerified PAYLOAD '{"timestamp":"2024-10-18T10:30:00Z"}'"#,
         r#"EAPPEND my-stream UserCreated PAYLOAD '{"name":"john"}' METADATA '{"source":"api"}'"#,
         "EAPPEND orders OrderPlaced EVENT_ID 550e8400-e29b-41d4-a716-446655440000 EXPECTED_VERSION empty",
     ] {
-        assert!(matches!(client.call(line), Value::Map(_)), "{line}");
+        client.store(line);
     }
     let found = client.call(&format!("EGET {KEY}"));
-    assert_eq!(text(&get(&found, "event_name")), "OrderPlaced");
+    assert_eq!(found.string("event_name"), "OrderPlaced");
     assert_eq!(client.call("ESVER user-123"), Value::Integer(1));
     let both = format!(
         r#"EMAPPEND {KEY} stream1 EventA PAYLOAD '{{"data":"value1"}}' stream2 EventB PAYLOAD '{{"data":"value2"}}'"#
     );
     let reply = client.call(&both);
-    assert_eq!(integer(&get(&reply, "partition_id")), 25);
-    assert_eq!(integer(&get(&reply, "last_partition_sequence")), 1);
+    assert_eq!(reply.int("partition_id"), 25);
+    assert_eq!(reply.int("last_partition_sequence"), 1);
     let streams: Vec<_> =
-        items(&get(&reply, "events")).iter().map(|event| text(&get(event, "stream_id"))).collect();
+        reply.list("events").iter().map(|event| event.string("stream_id")).collect();
     assert_eq!(streams, ["stream1", "stream2"]);
     assert_eq!(
         client.refused("EAPPEND orders order-456 OrderCreated PAYLOAD x"),
@@ -75,8 +74,7 @@ fn the_append_examples_of_the_readme_work() {
 
 #[test]
 fn a_refused_transaction_leaves_no_trace() {
-    let server = TestServer::start();
-    let mut client = server.resp3();
+    let (_server, mut client) = connected();
     let long = "n".repeat(300);
     for refused in [
         format!("EMAPPEND {KEY} z1 A z2 {long}"),
@@ -90,13 +88,12 @@ fn a_refused_transaction_leaves_no_trace() {
     assert_eq!(client.call(&format!("ESVER z1 PARTITION_KEY {KEY}")), Value::Null);
     assert_eq!(client.call(&format!("EPSEQ {KEY}")), Value::Null);
     let next = client.call(&format!("EAPPEND z1 A PARTITION_KEY {KEY}"));
-    assert_eq!(integer(&get(&next, "partition_sequence")), 0);
+    assert_eq!(next.int("partition_sequence"), 0);
 }
 
 #[test]
 fn a_retry_with_the_same_event_id_gets_the_original_reply() {
-    let server = TestServer::start();
-    let mut client = server.resp3();
+    let (_server, mut client) = connected();
     let line =
         format!("EAPPEND orders OrderPlaced EVENT_ID {KEY} EXPECTED_VERSION empty PAYLOAD x");
     let first = client.call(&line);
@@ -122,7 +119,7 @@ fn a_retry_with_the_same_event_id_gets_the_original_reply() {
     client.send("EAPPEND orders Sent");
     client.send("ESVER orders");
     assert!(matches!(client.reply(), Value::Error { .. }));
-    assert_eq!(integer(&get(&client.reply(), "stream_version")), 2);
+    assert_eq!(client.reply().int("stream_version"), 2);
     assert_eq!(client.reply(), Value::Integer(2));
     let pair = format!("EMAPPEND {KEY} a A EVENT_ID {KEY} b B EVENT_ID {KEY}");
     assert_eq!(
@@ -133,10 +130,9 @@ fn a_retry_with_the_same_event_id_gets_the_original_reply() {
 
 #[test]
 fn generated_event_ids_are_uuid_v7_and_encode_the_partition_hash() {
-    let server = TestServer::start();
-    let mut client = server.resp3();
+    let (_server, mut client) = connected();
     let reply = client.call("EAPPEND user-123 A");
-    let id = Uuid::parse_str(&text(&get(&reply, "event_id"))).unwrap();
+    let id = Uuid::parse_str(&reply.string("event_id")).unwrap();
     assert_eq!(id.get_version_num(), 7);
     assert_eq!(sierradb_protocol::id::uuid_to_partition_hash(id), 61013);
     assert_eq!(get(&client.call(&format!("EGET {id}")), "event_id"), Value::Simple(id.to_string()));
@@ -144,15 +140,15 @@ fn generated_event_ids_are_uuid_v7_and_encode_the_partition_hash() {
 
 #[test]
 fn append_errors_name_the_invalid_argument() {
-    let server = TestServer::start();
-    let mut client = server.resp3();
+    let (_server, mut client) = connected();
     assert_eq!(
         client.refused("EAPPEND s A EXPECTED_VERSION bad"),
         "INVALIDARG invalid expected version 'bad': expected a number, any, exists or empty"
     );
-    assert!(client.refused(&format!("EAPPEND s {}", "n".repeat(256))).starts_with(
-        "INVALIDARG event name must be between 1 and 255 bytes in length, but got 256 for '"
-    ));
+    client.fails(
+        &format!("EAPPEND s {}", "n".repeat(256)),
+        "INVALIDARG event name must be between 1 and 255 bytes in length, but got 256 for '",
+    );
     assert_eq!(
         client.refused("EAPPEND s A TIMESTAMP 9223372036855"),
         "INVALIDARG invalid timestamp '9223372036855': expected milliseconds between 0 and 9223372036854, counted from 1970"
@@ -174,8 +170,7 @@ fn append_errors_name_the_invalid_argument() {
 
 #[test]
 fn appends_without_an_id_can_be_refused() {
-    let server = TestServer::with("[append]\nrequire_event_id = true");
-    let mut client = server.resp3();
+    let (_server, mut client) = connected_with("[append]\nrequire_event_id = true");
     let refused = "INVALIDARG append.require_event_id is set: give each event an EVENT_ID, a new UUID \
                    that you reuse when you retry the request";
     assert_eq!(client.refused("EAPPEND s A"), refused);
@@ -190,8 +185,7 @@ fn appends_without_an_id_can_be_refused() {
 
 #[test]
 fn transactions_up_to_the_size_limit_are_stored() {
-    let server = TestServer::with("[segment]\nsize_bytes = 131072\npreallocate = 'reserve'");
-    let mut client = server.resp3();
+    let (_server, mut client) = connected_with(TINY_SEGMENTS);
     let payload = vec![b'x'; 32_768 - 128 - 2];
     for _ in 0..10 {
         let reply = client.call_words(&[b"EAPPEND", b"s", b"A", b"PAYLOAD", &payload]);
@@ -209,35 +203,25 @@ fn transactions_up_to_the_size_limit_are_stored() {
 
 #[test]
 fn pipelined_appends_share_syncs_and_keep_their_order() {
-    let server = TestServer::start();
-    let mut client = server.resp3();
-    let mut bytes = Vec::new();
-    for _ in 0..1_500 {
-        bytes.extend_from_slice(&request(&[b"EAPPEND", b"s", b"A", b"PAYLOAD", b"x"]));
-    }
-    let ((), took) = timed(|| {
-        client.raw(&bytes);
-        for version in 0..1_500 {
-            assert_eq!(integer(&get(&client.reply(), "stream_version")), version);
-        }
-    });
-    assert!(took < Duration::from_secs(2), "1,500 pipelined appends took {took:?}");
+    let (_server, mut client) = connected();
+    client.raw(&request(&[b"EAPPEND", b"s", b"A", b"PAYLOAD", b"x"]).repeat(1_500));
+    (0..1_500).for_each(|version| assert_eq!(client.reply().int("stream_version"), version));
+    assert_shares_syncs("EAPPEND s A PAYLOAD x\r\n", 1_500);
 }
 
 #[test]
 fn a_single_append_waits_for_no_timer() {
-    let server = TestServer::start();
-    let mut client = server.resp3();
-    let mut times: Vec<Duration> =
-        (0..100).map(|_| timed(|| client.call("EAPPEND s A")).1).collect();
-    times.sort();
-    assert!(times[50] < Duration::from_millis(25), "half of the appends took {:?}", times[50]);
+    simulate("", async |server, mut client| {
+        for version in 0..100 {
+            let reply = server.within(1, client.call("EAPPEND s A")).await;
+            assert_eq!(reply.int("stream_version"), version);
+        }
+    });
 }
 
 #[test]
 fn pipelined_requests_get_the_same_replies_as_sequential_ones() {
-    let server = TestServer::start();
-    let mut client = server.resp3();
+    let (_server, mut client) = connected();
     let lines = [
         "EAPPEND a A",
         "ESVER a",

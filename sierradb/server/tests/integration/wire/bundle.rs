@@ -13,7 +13,8 @@ use sierradb_server::bundle::run_debug_bundle;
 use sierradb_server::flags::{Command, Flags};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::wire::harness::{TestServer, ok};
+use crate::process::until;
+use crate::wire::harness::TestServer;
 
 const PASSWORD: &str = "the password of this server";
 const PAYLOAD: &str = "what a customer told nobody else";
@@ -82,25 +83,15 @@ fn lines(members: &BTreeMap<String, Vec<u8>>, name: &str) -> Vec<Json> {
 fn server_with_events() -> TestServer {
     let server = TestServer::with(SETTINGS);
     let mut client = server.connect();
-    assert_eq!(client.call(&format!("AUTH '{PASSWORD}'")), ok());
+    client.ok(&format!("AUTH '{PASSWORD}'"));
     client.call(&format!("EAPPEND customer Told PAYLOAD '{PAYLOAD}' METADATA '{PAYLOAD}'"));
     client.call(&format!("EAPPEND customer Told PAYLOAD '{PAYLOAD}' EXPECTED_VERSION 0"));
-    assert!(client.refused("EAPPEND customer Told EXPECTED_VERSION 7").starts_with("WRONGVER"));
+    client.fails("EAPPEND customer Told EXPECTED_VERSION 7", "WRONGVER");
     client.call("ESCAN customer - + COUNT 5 FIELDS 1 payload");
-    written_down(&server, "ESCAN");
-    server
-}
-
-/// Waits until `request` appears in the server's request log, which is written shortly after the reply.
-fn written_down(server: &TestServer, request: &str) {
+    // The request log is written shortly after the reply.
     let ring = server.dir().join("debug/ops.0.jsonl");
-    for _ in 0..1_000 {
-        if std::fs::read(&ring).is_ok_and(|lines| holds(&lines, request.as_bytes())) {
-            return;
-        }
-        std::thread::sleep(std::time::Duration::from_millis(10));
-    }
-    panic!("{request} is not in {}", ring.display());
+    until(|| std::fs::read(&ring).is_ok_and(|lines| holds(&lines, b"ESCAN")));
+    server
 }
 
 #[test]
@@ -212,6 +203,6 @@ fn no_bundle_has_the_hashes_of_shared_users_and_a_server_starts_on_its_data() {
     }
     server.restart();
     let mut client = server.connect();
-    assert_eq!(client.call(&format!("AUTH '{PASSWORD}'")), ok());
+    client.ok(&format!("AUTH '{PASSWORD}'"));
     assert!(format!("{:?}", client.call("ESCAN customer - +")).contains(PAYLOAD));
 }

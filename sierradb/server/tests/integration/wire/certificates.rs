@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::wire::process::Process;
+use crate::process::{Process, TestDir};
 use crate::wire::tls::{openssl, ping};
 
 const CA: &str = "basicConstraints=critical,CA:TRUE";
@@ -21,7 +21,7 @@ const CLIENT: Verdict = [false, true];
 
 /// A chain in a directory. Its certificates are `0.crt`, which is self-signed, `1.crt` and so on.
 struct Chain {
-    dir: tempfile::TempDir,
+    dir: TestDir,
     extensions: Vec<String>,
     listed: usize,
 }
@@ -31,27 +31,18 @@ impl Chain {
     /// holds certificate number `listed`.
     fn new(extensions: &[&str], listed: usize) -> Self {
         let extensions = extensions.iter().map(|it| it.replace("$CA", CA).replace("$LEAF", LEAF));
-        let chain =
-            Self { dir: tempfile::tempdir().unwrap(), extensions: extensions.collect(), listed };
+        let chain = Self { dir: TestDir::new(), extensions: extensions.collect(), listed };
         (0..chain.extensions.len()).for_each(|number| chain.issue(number));
         let read =
-            |number| std::fs::read_to_string(chain.path().join(format!("{number}.crt"))).unwrap();
-        chain.write("listed.crt", &read(listed));
+            |number| std::fs::read_to_string(chain.dir.join(format!("{number}.crt"))).unwrap();
+        chain.dir.write("listed.crt", read(listed));
         let presented = (listed + 1).min(chain.last())..=chain.last();
-        chain.write("chain.crt", &presented.rev().map(read).collect::<String>());
+        chain.dir.write("chain.crt", presented.rev().map(read).collect::<String>());
         chain
-    }
-
-    fn path(&self) -> &Path {
-        self.dir.path()
     }
 
     fn last(&self) -> usize {
         self.extensions.len() - 1
-    }
-
-    fn write(&self, name: &str, text: &str) {
-        std::fs::write(self.path().join(name), text).unwrap();
     }
 
     fn issue(&self, number: usize) {
@@ -64,10 +55,10 @@ impl Chain {
             params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
             params.distinguished_name.push(rcgen::DnType::CommonName, name);
             params.not_after = rcgen::date_time_ymd(2001, 1, 1);
-            self.write("0.crt", &params.self_signed(&key).unwrap().pem());
-            return self.write("0.key", &key.serialize_pem());
+            self.dir.write("0.crt", params.self_signed(&key).unwrap().pem());
+            return self.dir.write("0.key", key.serialize_pem());
         }
-        self.write("extensions", &extensions.replace('|', "\n"));
+        self.dir.write("extensions", extensions.replace('|', "\n"));
         let file = if extensions == VERSION_1 { "" } else { " -extfile extensions" };
         let signer = match number.checked_sub(1) {
             Some(issuer) => format!("-CA {issuer}.crt -CAkey {issuer}.key"),
@@ -76,12 +67,12 @@ impl Chain {
         let request = format!("NEW -subj /CN={name} -keyout {number}.key -out request");
         let sign =
             format!("x509 -req -in request {signer} -set_serial 1{number} -out {number}.crt{file}");
-        openssl(self.path(), &[&request, &sign]);
+        openssl(&self.dir, &[&request, &sign]);
     }
 
     fn run_openssl(&self, line: &str) -> std::process::Output {
         let mut openssl = std::process::Command::new("openssl");
-        openssl.current_dir(self.path()).args(line.split(' ')).output().unwrap()
+        openssl.current_dir(&*self.dir).args(line.split(' ')).output().unwrap()
     }
 
     /// Returns false if OpenSSL did not create a requested version 1 certificate, as happens from OpenSSL 3.2 on.
@@ -100,30 +91,30 @@ impl Chain {
 
     fn start(&self, tls: &str) -> Process {
         let small = "bucket.count = 1\nsegment.size_bytes = 1048576\nstorage.min_free_bytes = 0";
-        self.write("sierra.toml", &format!("{small}\n[tls]\n{tls}"));
-        Process::start(self.path(), &[])
+        self.dir.write("sierra.toml", format!("{small}\n[tls]\n{tls}"));
+        Process::start(&self.dir, &[])
     }
 
     /// Presents the chain to `ping` and the console, and returns the error of `ping`.
     fn present_as_server(&self) -> Result<(), String> {
         let server = self
             .start(&format!("certificate_file = 'chain.crt'\nkey_file = '{}.key'", self.last()));
-        let outcome = ping(self.path(), &server, "--cacert listed.crt");
+        let outcome = ping(&self.dir, &server, "--cacert listed.crt");
         #[cfg(feature = "console")]
-        assert_console_agrees(self.path(), &server, "--cacert listed.crt", &outcome);
+        assert_console_agrees(&self.dir, &server, "--cacert listed.crt", &outcome);
         outcome
     }
 
     /// Presents the chain to a server, and returns that server if it accepts the chain.
     fn present_as_client(&self) -> Option<Process> {
-        openssl(self.path(), &["NEW -x509 -subj /CN=localhost -keyout own.key -out own.crt"]);
+        openssl(&self.dir, &["NEW -x509 -subj /CN=localhost -keyout own.key -out own.crt"]);
         let server = self.start(
             "certificate_file = 'own.crt'\nkey_file = 'own.key'\nclient_ca_file = 'listed.crt'",
         );
         let flags = format!("--cacert own.crt --cert chain.crt --key {}.key", self.last());
-        let outcome = ping(self.path(), &server, &flags);
+        let outcome = ping(&self.dir, &server, &flags);
         #[cfg(feature = "console")]
-        assert_console_agrees(self.path(), &server, &flags, &outcome);
+        assert_console_agrees(&self.dir, &server, &flags, &outcome);
         outcome.is_ok().then_some(server)
     }
 
@@ -142,24 +133,15 @@ impl Chain {
 /// Starts a console with these flags, and checks that it reaches the server exactly if `ping` did.
 #[cfg(feature = "console")]
 fn assert_console_agrees(dir: &Path, server: &Process, flags: &str, pinged: &Result<(), String>) {
-    use std::io::{BufRead, BufReader, Read, Write};
+    use std::io::{Read, Write};
 
     let line = format!("console --listen 127.0.0.1:0 --server {} {flags}", server.addr);
-    let mut console =
-        crate::wire::process::command(dir, &line.split(' ').collect::<Vec<_>>()).spawn().unwrap();
-    let mut ask = || {
-        let (mut greeting, mut page) = (String::new(), String::new());
-        BufReader::new(console.stdout.as_mut().unwrap()).read_line(&mut greeting)?;
-        let address = greeting.rsplit("http://").next().unwrap().trim_end().trim_end_matches('/');
-        let mut socket = std::net::TcpStream::connect(address)?;
-        write!(socket, "GET / HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n")?;
-        socket.read_to_string(&mut page).map(|_| page)
-    };
-    let page = ask();
-    console.kill().unwrap();
-    console.wait().unwrap();
+    let mut console = Process::spawn(crate::process::command(dir, &[]).args(line.split(' ')));
+    let address = console.read_log_until("http://").replace('/', "");
+    let (mut socket, mut page) = (std::net::TcpStream::connect(&address).unwrap(), String::new());
+    write!(socket, "GET / HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n").unwrap();
+    socket.read_to_string(&mut page).unwrap();
     // A page that takes long has the status 200 even if it ends with an error.
-    let page = page.unwrap();
     let is_served = page.starts_with("HTTP/1.1 200 ") && !page.contains("cannot reach the server");
     assert_eq!(is_served, pinged.is_ok(), "{pinged:?}: {page}");
 }
@@ -240,8 +222,7 @@ fn an_expired_ca_and_any_purpose_are_accepted_although_openssl_refuses_them() {
         chain.assert_verdict(BOTH, "");
     }
     let server = expired.present_as_client().unwrap();
-    server.signal("TERM");
-    let log = server.end().0;
+    let log = server.stop();
     assert_eq!(
         log.iter().filter(|it| it.contains("the CA 'ca-0' expired at 2001")).count(),
         1,

@@ -3,7 +3,8 @@
 use sierradb_protocol::Value;
 use sierradb_protocol::reply::Written;
 
-use crate::wire::harness::{Client, TestServer, get, integer, items, ok, text};
+use crate::resp::{Client, Fields, integer, text};
+use crate::wire::harness::{TestServer, connected, connected_with};
 
 const ID: &str = "550e8400-e29b-41d4-a716-446655440000";
 
@@ -41,7 +42,7 @@ fn a_retry_gets_the_original_reply_without_rechecking_conditions() {
     let mut client = server.resp3();
     let [tagged, plain] =
         [0, 1].map(|n| client.call(&format!("EGET {}", first.events[n].event_id)));
-    assert_eq!(Vec::from_iter(items(&get(&tagged, "tags")).iter().map(text)), ["t", "u"]);
+    assert_eq!(Vec::from_iter(tagged.list("tags").iter().map(text)), ["t", "u"]);
     assert!(matches!(plain, Value::Map(entries) if entries.len() == 11), "no entry for tags");
 
     let elsewhere = write(&mut client, &request.replace("KEY k", "KEY other"));
@@ -53,10 +54,9 @@ fn a_retry_gets_the_original_reply_without_rechecking_conditions() {
 
 #[test]
 fn each_kind_of_condition_sees_only_the_events_of_its_key() {
-    let mut server = TestServer::with(
+    let (mut server, mut client) = connected_with(
         "[partition]\ncount = 1\n[bucket]\ncount = 1\n[segment]\nsize_bytes = 131072\npreallocate = 'reserve'",
     );
-    let mut client = server.resp3();
     write(
         &mut client,
         "* KEY k EVENT course-7 Opened TAG c:7 EVENT course-7 Enrolled TAG c:7 TAG s:9",
@@ -98,8 +98,7 @@ fn each_kind_of_condition_sees_only_the_events_of_its_key() {
 
 #[test]
 fn a_condition_sees_earlier_writes_of_its_pipeline() {
-    let server = TestServer::start();
-    let mut client = server.resp3();
+    let (_server, mut client) = connected();
     let request = |n| format!("EWRITE w{n} KEY k CHECK TAG t{0} EVENT s{n} E TAG t{0}\r\n", n / 4);
     client.raw((0..100).map(request).collect::<String>().as_bytes());
     for n in 0..100 {
@@ -109,8 +108,7 @@ fn a_condition_sees_earlier_writes_of_its_pipeline() {
 
 #[test]
 fn a_malformed_write_names_the_argument_and_stores_nothing() {
-    let server = TestServer::start();
-    let mut client = server.resp3();
+    let (_server, mut client) = connected();
     let tags = |count| (0..count).map(|n| format!("TAG t{n} ")).collect::<String>();
     let checks = |count| "CHECK TAG t ".repeat(count);
     let long = "x".repeat(256);
@@ -138,19 +136,18 @@ fn a_malformed_write_names_the_argument_and_stores_nothing() {
 
 #[test]
 fn multi_refuses_ewrite() {
-    let server = TestServer::start();
-    let mut client = server.resp3();
-    assert_eq!(client.call("MULTI"), ok());
+    let (_server, mut client) = connected();
+    client.ok("MULTI");
     client.call("EAPPEND s A");
     assert!(client.refused("EWRITE * EVENT s B").to_uppercase().contains("MULTI"));
-    assert!(client.refused("EXEC").starts_with("EXECABORT "));
+    client.fails("EXEC", "EXECABORT ");
     assert_eq!(integer(&client.call("DBSIZE")), 0);
 }
 
 #[test]
 fn a_write_id_and_a_condition_satisfy_the_strict_settings() {
-    let server = TestServer::with("[append]\nrequire_event_id = true\nstrict_versioning = true");
-    let mut client = server.resp3();
+    let (_server, mut client) =
+        connected_with("[append]\nrequire_event_id = true\nstrict_versioning = true");
     assert_refused(&mut client, "* CHECK TAG t EVENT s E", "INVALIDARG ");
     assert_refused(&mut client, "w EVENT s E", "INVALIDARG ");
     write(&mut client, "w CHECK TAG t EVENT s E");
@@ -158,10 +155,9 @@ fn a_write_id_and_a_condition_satisfy_the_strict_settings() {
 
 #[test]
 fn a_condition_needs_permission_for_the_events_that_it_reveals() {
-    let server = TestServer::start();
-    let mut client = server.resp3();
-    assert_eq!(client.call("ACL SETUSER app on nopass ~order-* %R~stock-* %W~log-* +@all"), ok());
-    assert_eq!(client.call("AUTH app any"), ok());
+    let (_server, mut client) = connected();
+    client.ok("ACL SETUSER app on nopass ~order-* %R~stock-* %W~log-* +@all");
+    client.ok("AUTH app any");
     for check in ["STREAM stock-1 empty", "STREAM log-1 empty", "PREFIX order- PREFIX stock- TAG t"]
     {
         write(&mut client, &format!("* KEY k CHECK {check} EVENT order-1 E"));

@@ -1,8 +1,10 @@
 //! Connection and server commands, protocol versions, login.
 
 use sierradb_protocol::Value;
+use sierradb_protocol::command::table::COMMANDS;
 
-use crate::wire::harness::{Client, TestServer, get, integer, items, ok, request, text};
+use crate::resp::{Client, Fields, integer, items, ok, request, text};
+use crate::wire::harness::{TestServer, connected};
 
 const HELLO_KEYS: [&str; 10] = [
     "server",
@@ -26,21 +28,17 @@ fn a_connection_begins_in_resp2_and_hello_switches() {
     let three = client.call("HELLO 3");
     let Value::Map(entries) = &three else { panic!("{three:?}") };
     assert_eq!(entries.iter().map(|(key, _)| text(key)).collect::<Vec<_>>(), HELLO_KEYS);
-    assert_eq!(integer(&get(&three, "proto")), 3);
-    assert_eq!(integer(&get(&three, "num_partitions")), 32);
-    assert!(text(&get(&three, "peer_id")).starts_with("12D3KooW"));
+    assert_eq!(three.int("proto"), 3);
+    assert_eq!(three.int("num_partitions"), 32);
+    assert!(three.string("peer_id").starts_with("12D3KooW"));
     let two = client.call("HELLO 2");
     assert_eq!(items(&two).len(), 20);
-    assert_eq!(integer(&get(&two, "proto")), 2);
-    assert_eq!(integer(&get(&client.call("HELLO"), "proto")), 2);
+    assert_eq!(two.int("proto"), 2);
+    assert_eq!(client.call("HELLO").int("proto"), 2);
     assert_eq!(client.refused("HELLO 4"), "NOPROTO unsupported protocol version");
     assert_eq!(client.refused("HELLO x"), "ERR Protocol version is not an integer or out of range");
     assert_eq!(client.refused("HELLO 3 FOO"), "ERR Syntax error in HELLO option 'FOO'");
-    assert_eq!(
-        integer(&get(&client.call("HELLO"), "proto")),
-        2,
-        "a failing clause changes nothing"
-    );
+    assert_eq!(client.call("HELLO").int("proto"), 2, "a failing clause changes nothing");
 }
 
 #[test]
@@ -51,7 +49,7 @@ fn small_commands_answer_as_redis_does() {
     assert_eq!(client.call("ECHO hello"), Value::Bulk("hello".into()));
     assert_eq!(items(&client.call("TIME")).len(), 2);
     assert_eq!(client.call("DBSIZE"), Value::Integer(0));
-    assert_eq!(client.call("SELECT 0"), ok());
+    client.ok("SELECT 0");
     assert_eq!(client.refused("SELECT 1"), "ERR DB index is out of range");
     assert_eq!(client.refused("SELECT x"), "ERR value is not an integer or out of range");
     assert_eq!(items(&client.call("ROLE"))[0], Value::Bulk("master".into()));
@@ -69,7 +67,7 @@ fn small_commands_answer_as_redis_does() {
     let usage = "ERR wrong number of arguments for 'eget' command: EGET <event_id>";
     assert_eq!(client.refused("EGET"), usage);
     assert_eq!(client.refused("CLIENT FOO"), "ERR unknown subcommand 'FOO'. Try CLIENT HELP.");
-    assert_eq!(client.call("QUIT"), ok());
+    client.ok("QUIT");
     assert!(client.rest().is_empty());
 }
 
@@ -78,8 +76,8 @@ fn clients_are_listed_named_and_killed() {
     let server = TestServer::start();
     let (mut one, mut two) = (server.connect(), server.connect());
     assert_eq!(one.call("CLIENT GETNAME"), Value::Null);
-    assert_eq!(one.call("CLIENT SETNAME first"), ok());
-    assert_eq!(one.call("CLIENT SETINFO LIB-NAME redis-py"), ok());
+    one.ok("CLIENT SETNAME first");
+    one.ok("CLIENT SETINFO LIB-NAME redis-py");
     let id = integer(&two.call("CLIENT ID"));
     let list = text(&one.call("CLIENT LIST"));
     assert_eq!(list.lines().count(), 2);
@@ -89,7 +87,7 @@ fn clients_are_listed_named_and_killed() {
     assert!(two.rest().is_empty());
     assert_eq!(one.refused("CLIENT KILL 1.2.3.4:5"), "ERR No such client");
     let own = format!("CLIENT KILL {}", one.local_addr());
-    assert_eq!(one.call(&own), ok());
+    one.ok(&own);
     assert!(one.rest().is_empty());
 }
 
@@ -103,7 +101,7 @@ fn client_reply_suppresses_replies() {
     assert_eq!(client.reply(), Value::Bulk("one".into()));
     client.send("CLIENT REPLY OFF");
     client.send("PING off");
-    assert_eq!(client.call("CLIENT REPLY ON"), ok());
+    client.ok("CLIENT REPLY ON");
     assert_eq!(client.call("PING two"), Value::Bulk("two".into()));
     // Redis 8 replies to these requests with the same bytes.
     client.raw(b"CLIENT REPLY OFF\r\nCLIENT REPLY SKIP\r\nPING a\r\nPING b\r\nCLIENT REPLY ON\r\n");
@@ -117,11 +115,11 @@ fn client_reply_suppresses_replies() {
 fn hello_returns_the_database_id_and_disconnects_on_a_mismatch() {
     let server = TestServer::with("auth.password = 'hush'");
     let mut client = server.connect();
-    let id = text(&get(&client.call("HELLO 3 AUTH default hush"), "database_id"));
+    let id = client.call("HELLO 3 AUTH default hush").string("database_id");
     assert!(text(&client.call("INFO server")).contains(&format!("database_id:{id}\r\n")));
     let same = client.call(&format!("HELLO 3 DATABASE_ID {} SETNAME n", id.to_uppercase()));
-    assert_eq!(text(&get(&same, "database_id")), id);
-    assert!(client.refused("HELLO 3 DATABASE_ID 7").starts_with("INVALIDARG invalid database id"));
+    assert_eq!(same.string("database_id"), id);
+    client.fails("HELLO 3 DATABASE_ID 7", "INVALIDARG invalid database id");
 
     let other = "550e8400-e29b-41d4-a716-446655440000";
     let mut stale = server.connect();
@@ -140,21 +138,21 @@ fn commands_require_authentication_when_a_password_is_set() {
     let server = TestServer::with("[auth]\npassword = 'secret'");
     let mut client = server.connect();
     assert_eq!(client.refused("PING"), "NOAUTH Authentication required.");
-    assert!(client.refused("HELLO 3").starts_with("NOAUTH HELLO must be called"));
-    assert!(client.refused("AUTH wrong").starts_with("WRONGPASS "));
-    assert!(client.refused("AUTH other secret").starts_with("WRONGPASS "));
-    assert_eq!(client.call("AUTH default secret"), ok());
+    client.fails("HELLO 3", "NOAUTH HELLO must be called");
+    client.fails("AUTH wrong", "WRONGPASS ");
+    client.fails("AUTH other secret", "WRONGPASS ");
+    client.ok("AUTH default secret");
     assert_eq!(client.call("PING"), Value::Simple("PONG".into()));
     assert_eq!(client.call("RESET"), Value::Simple("RESET".into()));
     assert_eq!(client.refused("PING"), "NOAUTH Authentication required.");
-    assert_eq!(integer(&get(&client.call("HELLO 3 AUTH default secret SETNAME n"), "proto")), 3);
+    assert_eq!(client.call("HELLO 3 AUTH default secret SETNAME n").int("proto"), 3);
     assert_eq!(client.call("CLIENT GETNAME"), Value::Bulk("n".into()));
 
     let mut waiting = server.connect();
     waiting.raw(b"PING\r\nAUTH secret\r\n");
     assert!(matches!(waiting.reply(), Value::Error { .. }));
     assert_eq!(waiting.reply(), ok());
-    let long = vec![b'x'; 20_000]; // longer than what is taken before a login
+    let long = vec![b'x'; 20_000]; // exceeds the size limit for unauthenticated requests
     waiting.raw(&request(&[b"EAPPEND", b"s", b"A", b"PAYLOAD", &long]));
     assert!(!matches!(waiting.reply(), Value::Error { .. }), "AUTH had to wait for PING's refusal");
 
@@ -168,14 +166,13 @@ fn commands_require_authentication_when_a_password_is_set() {
 fn without_a_password_only_the_long_form_of_auth_succeeds() {
     let server = TestServer::start();
     let mut client = server.connect();
-    assert_eq!(client.call("AUTH default anything"), ok());
+    client.ok("AUTH default anything");
     assert!(client.refused("AUTH x").contains("without any password configured"));
 }
 
 #[test]
 fn info_has_the_fields_that_redis_clients_expect() {
-    let server = TestServer::start();
-    let mut client = server.resp3();
+    let (_server, mut client) = connected();
     client.call("EAPPEND s A PAYLOAD x");
     let info = text(&client.call("INFO"));
     for line in [
@@ -205,18 +202,24 @@ fn settings_are_shown_without_secrets() {
     let all = client.call("CONFIG GET *");
     let shown = format!("{all:?}");
     assert!(!shown.contains("secret"));
-    assert_eq!(text(&get(&all, "appendonly")), "yes");
-    assert_eq!(text(&get(&all, "bucket.count")), "4");
-    assert_eq!(text(&get(&client.call("CONFIG GET save"), "save")), "");
+    assert_eq!(all.string("appendonly"), "yes");
+    assert_eq!(all.string("bucket.count"), "4");
+    assert_eq!(client.call("CONFIG GET save").string("save"), "");
     assert_eq!(items(&client.call("CONFIG GET nosuch")).len(), 0);
 }
 
 #[test]
 fn command_introspection_matches_the_command_table() {
-    let server = TestServer::start();
-    let mut client = server.resp3();
+    let (_server, mut client) = connected();
     let count = integer(&client.call("COMMAND COUNT"));
-    assert_eq!(items(&client.call("COMMAND LIST")).len() > 20, count > 20);
+    assert_eq!(usize::try_from(count), Ok(COMMANDS.len()));
+    let mut expected = Vec::new();
+    for spec in COMMANDS {
+        let subcommands = spec.subcommands.iter().map(|it| format!("{}|{}", spec.name, it.name));
+        expected.push(spec.name.to_lowercase());
+        expected.extend(subcommands.map(|name| name.to_lowercase()));
+    }
+    assert_eq!(Vec::from_iter(items(&client.call("COMMAND LIST")).iter().map(text)), expected);
     let info = items(&items(&client.call("COMMAND INFO eappend"))[0]);
     assert_eq!(info[1], Value::Integer(-3));
     let Value::Map(docs) = client.call("COMMAND DOCS") else { panic!("no map") };
@@ -236,7 +239,7 @@ fn a_client_beyond_max_clients_gets_an_error() {
 #[test]
 fn the_peer_id_is_the_same_at_every_start() {
     let mut server = TestServer::start();
-    let peer_id = |server: &TestServer| text(&get(&server.connect().call("HELLO 3"), "peer_id"));
+    let peer_id = |server: &TestServer| server.connect().call("HELLO 3").string("peer_id");
     let before = peer_id(&server);
     server.restart();
     assert_eq!(peer_id(&server), before);

@@ -2,27 +2,19 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
 
-use sierradb_protocol::Value;
-
-use crate::wire::harness::TestServer;
-use crate::wire::process::{Process, command};
+use crate::kill::rot::copy;
+use crate::process::{Outcome, Process, SERVE, TestDir, command, run, until};
+use crate::wire::harness::connected;
 
 #[test]
 fn a_directory_without_its_lock_file_is_still_in_use() {
-    let dir = tempfile::tempdir().unwrap();
-    let process = Process::start(dir.path(), &[]);
-    fs::remove_file(dir.path().join("data/LOCK")).unwrap();
-    let second = ["--dir", "./data", "--client-address", "127.0.0.1:0"];
-    for (words, code) in [(&second[..], 1), (&["verify", "./data"], 3)] {
-        let refused = command(dir.path(), words).output().unwrap();
-        assert_eq!(refused.status.code(), Some(code));
-        let said = String::from_utf8([refused.stdout, refused.stderr].concat()).unwrap();
-        assert!(said.contains("in use by another process"), "{said}");
-    }
-    process.signal("TERM");
-    assert_eq!(process.end().1.code(), Some(0));
+    let dir = &TestDir::new();
+    let process = Process::start(dir, &[]);
+    fs::remove_file(dir.join("data/LOCK")).unwrap();
+    Outcome::of(&mut command(dir, &SERVE)).exits(1).says("in use by another process");
+    run(dir, "verify ./data").exits(3).says("in use by another process");
+    process.stop();
 }
 
 #[test]
@@ -49,32 +41,16 @@ fn a_server_whose_files_were_replaced_refuses_appends_and_modifies_none() {
 /// Calls `replace` on a running server's directory, and asserts that the server notices and modifies none of the new
 /// files.
 fn is_left_alone(replace: impl FnOnce(&Path)) {
-    let mut server = TestServer::start();
-    let mut client = server.resp3();
-    assert!(matches!(client.call("EAPPEND s Made PAYLOAD old"), Value::Map(_)));
+    let (mut server, mut client) = connected();
+    client.store("EAPPEND s Made PAYLOAD old");
     let dir = server.dir();
     replace(&dir);
     let before = content(&dir);
-    let latest = Instant::now() + Duration::from_secs(10);
     // An append that is in flight at the detection gets a different error (outcome unknown), so keep trying.
-    loop {
-        let answer = format!("{:?}", client.call("EAPPEND s Made PAYLOAD new"));
-        if answer.contains("was moved, removed or replaced while the server was running") {
-            break;
-        }
-        assert!(Instant::now() < latest, "appends go nowhere, and are answered: {answer}");
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    let error = "was moved, removed or replaced while the server was running";
+    until(|| format!("{:?}", client.call("EAPPEND s Made PAYLOAD new")).contains(error));
     server.stop();
     assert_eq!(content(&dir), before, "a server that lost its directory changed the new one");
-}
-
-fn copy(from: &Path, to: &Path) {
-    fs::create_dir_all(to).unwrap();
-    for entry in fs::read_dir(from).unwrap() {
-        let (path, to) = (entry.as_ref().unwrap().path(), to.join(entry.unwrap().file_name()));
-        if path.is_dir() { copy(&path, &to) } else { assert!(fs::copy(&path, &to).is_ok()) }
-    }
 }
 
 /// Returns the path and content of every file under `dir`.

@@ -7,18 +7,13 @@ use sierradb_protocol::id::{default_partition_key, event_id_of_write};
 use sierradb_protocol::reply::{Erased, Erasure, ErasurePage, TagPage};
 use uuid::Uuid;
 
-use crate::wire::harness::{Client, TestServer, get, integer, items, ok, text};
+use crate::resp::{Client, Fields, integer, items, text};
+use crate::wire::harness::connected;
 
 /// Two keys of different partitions.
 const KEYS: [&str; 2] =
     ["550e8400-e29b-41d4-a710-046655440000", "550e8400-e29b-41d4-a716-446655440000"];
 const ID: &str = "650e8400-e29b-41d4-a716-446655440001";
-
-fn start() -> (TestServer, Client) {
-    let server = TestServer::start();
-    let client = server.resp3();
-    (server, client)
-}
 
 fn erase(client: &mut Client, arguments: &str) -> Erased {
     Erased::read(&client.call(&format!("EERASE {arguments}"))).unwrap()
@@ -52,17 +47,17 @@ fn list(client: &mut Client) -> Vec<Erasure> {
 /// Returns the payloads of the erasure notices under the key `order-1`.
 fn notices(client: &mut Client) -> Vec<String> {
     let reply = client.call("EREAD KEY order-1 FROM 0 PREFIX sierradb.erased.");
-    items(&get(&reply, "events")).iter().map(|it| text(&get(it, "payload"))).collect()
+    reply.list("events").iter().map(|it| it.string("payload")).collect()
 }
 
 #[test]
 fn all_events_with_a_tag_are_found_and_erased_whether_trimmed_or_not() {
-    let (_server, mut client) = start();
+    let (_server, mut client) = connected();
     let mut tagged = BTreeSet::new();
     for stream in 0..12 {
         let events = format!(" EVENT s-{stream} E TAG customer:7 PAYLOAD secret").repeat(200);
         let reply = client.call(&format!("EWRITE *{events} EVENT s-{stream} E TAG customer:8"));
-        let ids = items(&get(&reply, "events")).into_iter().map(|it| text(&get(&it, "event_id")));
+        let ids = reply.list("events").into_iter().map(|it| it.string("event_id"));
         tagged.extend(ids.take(200));
         assert_eq!(integer(&client.call(&format!("ETRIM s-{stream} BEFORE 150"))), 150);
     }
@@ -72,7 +67,7 @@ fn all_events_with_a_tag_are_found_and_erased_whether_trimmed_or_not() {
     assert_eq!(found, Vec::from_iter(tagged.iter().cloned()));
 
     for ids in pages {
-        client.raw(&resp(&[vec!["EERASE".to_owned()], ids.clone()].concat()));
+        client.send(&format!("EERASE {}", ids.join(" ")));
         assert_eq!(Erased::read(&client.reply()).unwrap().erased, ids.len() as u64);
     }
     assert_eq!(find(&mut client, "customer:7").len(), 0);
@@ -83,14 +78,9 @@ fn all_events_with_a_tag_are_found_and_erased_whether_trimmed_or_not() {
     assert_eq!(listed, found);
 }
 
-fn resp(words: &[String]) -> Vec<u8> {
-    let bulks: Vec<_> = words.iter().map(|it| format!("${}\r\n{it}\r\n", it.len())).collect();
-    format!("*{}\r\n{}", words.len(), bulks.concat()).into_bytes()
-}
-
 #[test]
 fn the_list_says_who_erased_what_when_and_why_also_after_a_restart() {
-    let (mut server, mut client) = start();
+    let (mut server, mut client) = connected();
     assert_eq!(list(&mut client), []);
     client.call(&format!("EAPPEND customer-7 Registered EVENT_ID {ID} TIMESTAMP 1 PAYLOAD secret"));
     client.call("ETRIM customer-7 BEFORE 1");
@@ -101,7 +91,7 @@ fn the_list_says_who_erased_what_when_and_why_also_after_a_restart() {
         parts[0] * 1_000 + parts[1] / 1_000
     };
     let before_ms = now_ms(&mut client);
-    assert_eq!(client.call("AUTH officer any"), ok());
+    client.ok("AUTH officer any");
     erase(&mut client, "STREAM customer-7 REASON request-2291");
     erase(&mut client, "STREAM customer-7 REASON again");
     server.restart();
@@ -113,29 +103,29 @@ fn the_list_says_who_erased_what_when_and_why_also_after_a_restart() {
     let event = record.event.unwrap();
     assert_eq!((&*event.event_id.to_string(), &*event.stream_id), (ID, &b"customer-7"[..]));
     for request in ["EERASURE LIST CURSOR 60000-0", "EERASURE FIND TAG a CURSOR 60000-0"] {
-        assert!(client.refused(request).starts_with("INVALIDARG invalid cursor '60000-0'"));
+        client.fails(request, "INVALIDARG invalid cursor '60000-0'");
     }
 }
 
 #[test]
 fn finding_and_listing_need_their_own_permission_and_all_streams() {
-    let (_server, mut client) = start();
+    let (_server, mut client) = connected();
     client.call("ACL SETUSER eraser on nopass ~* +@read +@write +@stream +eerase");
     client.call("ACL SETUSER team on nopass ~order-* +@all");
     client.call("ACL SETUSER auditor on nopass %R~* +eerasure");
     for user in ["eraser", "team"] {
-        assert_eq!(client.call(&format!("AUTH {user} any")), ok());
+        client.ok(&format!("AUTH {user} any"));
         for request in ["EERASURE LIST", "EERASURE FIND TAG a"] {
-            assert!(client.refused(request).starts_with("NOPERM"), "{user}: {request}");
+            client.fails(request, "NOPERM");
         }
     }
-    assert_eq!(client.call("AUTH auditor any"), ok());
+    client.ok("AUTH auditor any");
     assert_eq!((list(&mut client).len(), find(&mut client, "a").len()), (0, 0));
 }
 
 #[test]
 fn the_reply_names_the_same_stream_id_under_other_keys() {
-    let (_server, mut client) = start();
+    let (_server, mut client) = connected();
     for key in KEYS {
         client.call(&format!("EAPPEND customer-7 E PARTITION_KEY {key} PAYLOAD secret"));
     }
@@ -149,17 +139,16 @@ fn the_reply_names_the_same_stream_id_under_other_keys() {
     assert_eq!(Erased::read_other_keys(&reply), Ok(vec![KEYS[1].parse().unwrap()]));
 
     client.call("ACL SETUSER blind on nopass %W~customer-* +eerase");
-    assert_eq!(client.call("AUTH blind any"), ok());
+    client.ok("AUTH blind any");
     assert_eq!(Erased::read_other_keys(&client.call(&request)), Ok(Vec::new()));
     assert!(!client.refused("EERASE STREAM customer-7").contains(KEYS[0]));
 }
 
 #[test]
 fn an_id_in_a_stream_without_access_looks_like_an_unknown_one() {
-    let (server, mut admin) = start();
+    let (server, mut admin) = connected();
     admin.call("ACL SETUSER team on nopass ~order-* +eerase");
-    let mut team = server.resp3();
-    assert_eq!(team.call("AUTH team any"), ok());
+    let mut team = server.login("team any");
     let unknown = team.refused(&format!("EERASE {ID}"));
     for key in KEYS {
         admin.call(&format!("EAPPEND salary-1 E EVENT_ID {ID} PARTITION_KEY {key} PAYLOAD kept"));
@@ -192,10 +181,9 @@ fn no_client_can_suppress_a_notice_and_repetitions_add_none() {
         vec![&by_write_id, &by_stream],
         vec![&in_advance],
     ] {
-        let (_server, mut client) = start();
+        let (_server, mut client) = connected();
         for request in &requests {
-            client.raw(&resp(&request.split(' ').map(str::to_owned).collect::<Vec<_>>()));
-            get(&client.reply(), "partition_id");
+            client.store(request);
         }
         client.call(&format!("EAPPEND order-1 E EVENT_ID {ID} PAYLOAD secret"));
         let mut expected = notices(&mut client);

@@ -5,7 +5,8 @@ use sierradb::{Database, ExpectedVersion};
 use sierradb_io::{Io, os};
 use sierradb_protocol::Value;
 
-use crate::wire::harness::{TestServer, items, ok, text};
+use crate::resp::{items, text};
+use crate::wire::harness::TestServer;
 
 /// Each of the 12,288 values of [`largest_filter`] counts as its one byte and 160 more.
 const FILTER_BYTES: usize = 12_288 * 161;
@@ -24,14 +25,14 @@ fn groups_are_refused_beyond_the_limit_of_their_filters_but_stored_ones_load() {
     let create = |name: &str| format!("EGROUP CREATE {name} FROM 0 {}", largest_filter());
     let mut client = server.resp3();
     for nth in 0..FITTING {
-        assert_eq!(client.call(&create(&format!("g{nth}"))), ok());
+        client.ok(&create(&format!("g{nth}")));
     }
     let too_large = |count: usize| {
         format!("INVALIDARG the filters of all groups would take {} bytes", count * FILTER_BYTES)
     };
-    assert!(client.refused(&create("more")).starts_with(&too_large(FITTING + 1)));
+    client.fails(&create("more"), &too_large(FITTING + 1));
     let long_map = format!("EGROUP CREATE more FROM MAP {}", ["0=0"; 20_000].join(" "));
-    assert!(client.refused(&long_map).starts_with("INVALIDARG the filters of all groups"));
+    client.fails(&long_map, "INVALIDARG the filters of all groups");
 
     // Store a group beyond the limit directly, as release 0.6.0 could.
     server.restart_after(|dir| {
@@ -52,13 +53,13 @@ fn groups_are_refused_beyond_the_limit_of_their_filters_but_stored_ones_load() {
     });
     let mut client = server.resp3();
     assert_eq!(items(&client.call("EGROUP LIST")).len(), FITTING + 1);
-    assert_eq!(client.call(&create("old")), ok());
-    assert_eq!(client.call("EGROUP CREATE unfiltered FROM 0"), ok());
-    assert!(client.refused(&create("more")).starts_with(&too_large(FITTING + 2)));
+    client.ok(&create("old"));
+    client.ok("EGROUP CREATE unfiltered FROM 0");
+    client.fails(&create("more"), &too_large(FITTING + 2));
     for name in ["g0", "g1"] {
         client.call(&format!("EGROUP DELETE {name}"));
     }
-    assert_eq!(client.call(&create("more")), ok());
+    client.ok(&create("more"));
 }
 
 #[test]
@@ -68,12 +69,11 @@ fn large_filters_of_subscriptions_and_reads_share_one_limit() {
     let subscribe = format!("EPSUB 0 PUSH event {filter}");
     let ids = Vec::from_iter((0..FITTING).map(|_| text(&subscriber.call(&subscribe))));
     for command in ["EPSUB 0", "EALL 0", "EALL 0 ORDERED", "EREAD KEY k BLOCK 1"] {
-        let refused = reader.refused(&format!("{command} {filter}"));
-        assert!(refused.starts_with("TRYAGAIN the large filters"), "{command}: {refused}");
+        reader.fails(&format!("{command} {filter}"), "TRYAGAIN the large filters");
     }
-    assert!(matches!(reader.call("EALL 0 NAME small"), Value::Map(_)));
+    reader.store("EALL 0 NAME small");
 
-    assert_eq!(subscriber.call(&format!("EUNSUB {}", ids[0])), ok());
+    subscriber.ok(&format!("EUNSUB {}", ids[0]));
     let mut is_read = || matches!(reader.call(&format!("EREAD KEY k {filter}")), Value::Map(_));
     assert!((0..100).any(|_| is_read()), "an ended subscription frees its memory");
     assert!(is_read(), "a read frees its memory");

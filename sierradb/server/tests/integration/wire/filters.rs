@@ -7,7 +7,8 @@ use sierradb_protocol::Value;
 use sierradb_protocol::reply::{FoundEvents, FoundPage, TaggedEvent};
 
 use super::follow::subscribe;
-use crate::wire::harness::{Client, TestServer, get, items, ok, text};
+use crate::resp::{Client, Fields};
+use crate::wire::harness::{TestServer, connected, connected_with};
 
 const SMALL_SEGMENTS: &str =
     "[bucket]\ncount = 2\n[segment]\nsize_bytes = 131072\npreallocate = 'reserve'";
@@ -60,7 +61,7 @@ fn all(client: &mut Client, options: &str) -> Vec<TaggedEvent> {
     let (mut cursor, mut events) = ("0".to_owned(), Vec::new());
     loop {
         let reply = client.call(&format!("EALL {cursor} {options} COUNT 17"));
-        cursor = text(&get(&reply, "cursor"));
+        cursor = reply.string("cursor");
         let page = FoundPage::read(&reply).unwrap();
         events.extend(page.events);
         if !page.has_more {
@@ -132,15 +133,14 @@ fn filters_agree_with_the_client_across_sealed_segments_and_a_restart() {
 
 #[test]
 fn a_key_selects_its_own_stream_and_the_streams_that_were_given_it() {
-    let server = TestServer::with("[partition]\ncount = 1\n[bucket]\ncount = 1");
-    let mut client = server.resp3();
+    let (server, mut client) = connected_with("[partition]\ncount = 1\n[bucket]\ncount = 1");
     for line in ["EAPPEND 7 A", "EAPPEND 8 B", "EWRITE * KEY 7 EVENT order C", "EAPPEND 8 D"] {
-        assert!(matches!(client.call(line), Value::Map(_)));
+        client.store(line);
     }
     let page = FoundEvents::read(&client.call("EREAD KEY 7")).unwrap();
     assert_eq!(Vec::from_iter(page.events.iter().map(|it| it.event_name.clone())), ["A", "C"]);
     assert_eq!((page.next, page.has_more), (vec![("0".into(), 4)], false));
-    assert_eq!(items(&get(&server.connect().call("EREAD KEY 7"), "events")).len(), 2, "RESP2");
+    assert_eq!(server.connect().call("EREAD KEY 7").list("events").len(), 2, "RESP2");
 }
 
 #[test]
@@ -159,11 +159,8 @@ fn a_blocking_read_waits_for_a_match() {
     }
     writer.call("EWRITE * KEY k EVENT s Wanted TAG wanted");
     for reader in &mut readers {
-        let events = items(&get(&reader.reply(), "events"));
-        assert_eq!(
-            Vec::from_iter(events.iter().map(|it| text(&get(it, "event_name")))),
-            ["Wanted"]
-        );
+        let events = reader.reply().list("events");
+        assert_eq!(Vec::from_iter(events.iter().map(|it| it.string("event_name"))), ["Wanted"]);
     }
     let page = FoundEvents::read(&writer.call("EREAD KEY k TAG never BLOCK 20")).unwrap();
     assert_eq!((page.events.len(), page.next[0].1, page.has_more), (0, 2, false));
@@ -171,8 +168,7 @@ fn a_blocking_read_waits_for_a_match() {
 
 #[test]
 fn a_subscription_gets_stored_and_new_matches() {
-    let server = TestServer::with(SMALL_SEGMENTS);
-    let mut writer = server.resp3();
+    let (server, mut writer) = connected_with(SMALL_SEGMENTS);
     fill(&mut writer, 0..120);
     let subscribers = CASES.map(|(filter, passes)| {
         let mut subscriber = server.resp3();
@@ -191,8 +187,7 @@ fn a_subscription_gets_stored_and_new_matches() {
 
 #[test]
 fn a_malformed_filter_is_refused_with_the_name_of_the_argument() {
-    let server = TestServer::start();
-    let mut client = server.resp3();
+    let (_server, mut client) = connected();
     for (filter, named) in [
         ("NAME".to_owned(), "NAME"),
         ("TAG ''".to_owned(), "TAG"),
@@ -216,22 +211,20 @@ fn a_malformed_filter_is_refused_with_the_name_of_the_argument() {
 
 #[test]
 fn a_filter_needs_permission_for_every_stream_that_it_can_match() {
-    let server = TestServer::start();
-    let mut client = server.resp3();
+    let (_server, mut client) = connected();
     client.call("EWRITE * KEY k EVENT order-1 A TAG t EVENT salary-1 A TAG t");
-    assert_eq!(client.call("ACL SETUSER board on nopass %R~order-* +@all"), ok());
-    assert_eq!(client.call("AUTH board any"), ok());
+    client.ok("ACL SETUSER board on nopass %R~order-* +@all");
+    client.ok("AUTH board any");
     for request in ["EREAD PARTITIONS *", "EREAD KEY k", "EALL 0", "EALL 0 ORDERED", "EPSUB *"] {
         for filter in ["TAG t", "PREFIX order", "PREFIX order- PREFIX s", "PREFIX order- OR NAME A"]
         {
-            let refused = client.refused(&format!("{request} {filter}"));
-            assert!(refused.starts_with("NOPERM "), "{request} {filter}: {refused}");
+            client.fails(&format!("{request} {filter}"), "NOPERM ");
         }
     }
-    assert!(client.refused("EREAD KEY k").starts_with("NOPERM "));
+    client.fails("EREAD KEY k", "NOPERM ");
     let found = read(&mut client, "KEY k", "PREFIX order- TAG t");
     assert_eq!(Vec::from_iter(found.iter().map(|it| it.stream_id.clone())), ["order-1"]);
     assert_eq!(all(&mut client, "PREFIX order-1"), found);
     subscribe(&mut client, "EPSUB * FROM 0 PREFIX order-");
-    assert_eq!(text(&get(&client.frame().event, "stream_id")), "order-1");
+    assert_eq!(client.frame().event.string("stream_id"), "order-1");
 }

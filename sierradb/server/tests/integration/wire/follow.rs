@@ -4,22 +4,15 @@ use std::time::Duration;
 
 use sierradb_protocol::Value;
 
-use crate::wire::harness::{Client, TestServer, get, integer, items, ok, request, text, timed};
+use crate::kill::rot::corrupt_second_segment;
+use crate::resp::{Client, Fields, Frame, integer, items, text};
+use crate::wire::harness::{TINY_SEGMENTS, TestServer, connected, connected_with, timed};
 
 const QUIET: Duration = Duration::from_millis(150);
 
 fn append(client: &mut Client, stream: &str, count: usize) {
-    let mut bytes = Vec::new();
-    for at in 0..count {
-        bytes.extend_from_slice(&request(&[
-            b"EAPPEND",
-            stream.as_bytes(),
-            b"E",
-            b"PAYLOAD",
-            at.to_string().as_bytes(),
-        ]));
-    }
-    client.raw(&bytes);
+    let appends = (0..count).map(|at| format!("EAPPEND {stream} E PAYLOAD {at}\r\n"));
+    client.raw(appends.collect::<String>().as_bytes());
     for _ in 0..count {
         assert!(matches!(client.reply(), Value::Map(_) | Value::Array(_)));
     }
@@ -33,31 +26,22 @@ pub(super) fn subscribe(client: &mut Client, line: &str) -> String {
     id
 }
 
-/// Cursor and event of the next `message` frame.
-fn next(client: &mut Client) -> (i64, Value) {
-    let frame = client.reply();
-    let Value::Push(parts) = frame else { panic!("{frame:?} is no frame") };
-    assert_eq!(text(&parts[0]), "message");
-    (integer(&parts[2]), parts[3].clone())
-}
-
 fn versions(client: &mut Client, count: usize) -> Vec<i64> {
-    (0..count).map(|_| integer(&get(&next(client).1, "stream_version"))).collect()
+    (0..count).map(|_| client.frame().event.int("stream_version")).collect()
 }
 
 #[test]
 fn subscription_frames_and_acknowledgements_follow_the_protocol() {
-    let server = TestServer::start();
-    let mut client = server.resp3();
+    let (server, mut client) = connected();
     let id = subscribe(&mut client, "ESUB user-123 FROM 0 WINDOW 100");
     let mut writer = server.resp3();
     append(&mut writer, "user-123", 2);
-    let (cursor, event) = next(&mut client);
+    let Frame { cursor, event } = client.frame();
     assert_eq!(cursor, 0);
-    assert_eq!(text(&get(&event, "stream_id")), "user-123");
-    assert_eq!(next(&mut client).0, 1);
-    assert_eq!(client.call(&format!("EACK {id} 1")), ok());
-    assert_eq!(client.call(&format!("EACK {id} 1")), ok());
+    assert_eq!(event.string("stream_id"), "user-123");
+    assert_eq!(client.frame().cursor, 1);
+    client.ok(&format!("EACK {id} 1"));
+    client.ok(&format!("EACK {id} 1"));
     assert_eq!(
         client.refused(&format!("EACK {id} 0")),
         "INVALIDARG cursor 0 is behind the acknowledged cursor 1"
@@ -70,7 +54,7 @@ fn subscription_frames_and_acknowledgements_follow_the_protocol() {
         writer.refused(&format!("EACK {id} 1")),
         "NOTFOUND subscription not found: it has ended or belongs to another connection"
     );
-    assert_eq!(client.call(&format!("EUNSUB {id}")), ok());
+    client.ok(&format!("EUNSUB {id}"));
     append(&mut writer, "user-123", 1);
     assert!(client.is_silent(QUIET));
     assert_eq!(
@@ -85,28 +69,26 @@ fn the_end_of_one_subscription_does_not_hold_up_the_others() {
     let (mut writer, mut client) = (server.resp3(), server.resp3());
     let ended = subscribe(&mut client, "ESUB a");
     subscribe(&mut client, "ESUB b");
-    assert_eq!(client.call(&format!("EUNSUB {ended}")), ok());
+    client.ok(&format!("EUNSUB {ended}"));
     append(&mut writer, "b", 1);
-    assert_eq!(next(&mut client).0, 0);
+    assert_eq!(client.frame().cursor, 0);
 }
 
 #[test]
 fn esub_parses_from_and_window_after_the_stream_id() {
-    let server = TestServer::start();
-    let mut writer = server.resp3();
+    let (server, mut writer) = connected();
     append(&mut writer, "s", 10);
     let mut client = server.resp3();
     let id = subscribe(&mut client, "ESUB s FROM 0 WINDOW 5");
     assert_eq!(versions(&mut client, 5), [0, 1, 2, 3, 4]);
     assert!(client.is_silent(QUIET), "the window is full");
-    assert_eq!(client.call(&format!("EACK {id} 2")), ok());
+    client.ok(&format!("EACK {id} 2"));
     assert_eq!(versions(&mut client, 3), [5, 6, 7]);
 }
 
 #[test]
 fn a_subscription_delivers_stored_events_and_then_new_ones() {
-    let server = TestServer::start();
-    let mut writer = server.resp3();
+    let (server, mut writer) = connected();
     append(&mut writer, "s", 1_500);
     for line in
         ["ESUB s FROM 0", "EPSUB * FROM 0", "EPSUB 0-31 FROM 0", "EPSUB * WINDOW 2000 FROM 0"]
@@ -139,21 +121,19 @@ fn from_latest_delivers_only_new_events_after_a_restart() {
 
 #[test]
 fn a_window_of_one_delivers_everything() {
-    let server = TestServer::start();
-    let mut client = server.resp3();
+    let (server, mut client) = connected();
     let id = subscribe(&mut client, "EPSUB * WINDOW 1");
     append(&mut server.resp3(), "s", 400);
     for expected in 0..400 {
-        let (cursor, event) = next(&mut client);
-        assert_eq!((cursor, integer(&get(&event, "stream_version"))), (expected, expected));
-        assert_eq!(client.call(&format!("EACK {id} {cursor}")), ok());
+        let Frame { cursor, event } = client.frame();
+        assert_eq!((cursor, event.int("stream_version")), (expected, expected));
+        client.ok(&format!("EACK {id} {cursor}"));
     }
 }
 
 #[test]
 fn from_map_and_default_set_each_streams_start() {
-    let server = TestServer::start();
-    let mut writer = server.resp3();
+    let (server, mut writer) = connected();
     for stream in ["user-1", "user-2", "user-3"] {
         append(&mut writer, stream, 4);
     }
@@ -163,8 +143,8 @@ fn from_map_and_default_set_each_streams_start() {
         "ESUB user-1 user-2 user-3 FROM MAP user-1=3 user-2=2 DEFAULT 1 WINDOW 50",
     );
     let mut got: Vec<(String, i64)> = (0..6)
-        .map(|_| next(&mut client).1)
-        .map(|event| (text(&get(&event, "stream_id")), integer(&get(&event, "stream_version"))))
+        .map(|_| client.frame().event)
+        .map(|event| (event.string("stream_id"), event.int("stream_version")))
         .collect();
     got.sort();
     let expected =
@@ -183,8 +163,7 @@ fn from_map_and_default_set_each_streams_start() {
 
 #[test]
 fn push_event_sends_no_subscribe_frame() {
-    let server = TestServer::start();
-    let mut client = server.resp3();
+    let (server, mut client) = connected();
     let id = text(&client.call("ESUB s FROM 0 PUSH event"));
     append(&mut server.resp3(), "s", 1);
     let frame = items(&client.reply());
@@ -232,19 +211,18 @@ fn resp2_frames_are_arrays_after_hello_2_and_pushes_without_it() {
     assert_eq!((text(&frame[0]), items(&frame[3]).len()), ("message".to_owned(), 22));
     let Value::Push(frame) = unasked.reply() else { panic!("no push") };
     assert_eq!((text(&frame[0]), items(&frame[3]).len()), ("message".to_owned(), 22));
-    assert!(asked.refused("ESVER s").starts_with("ERR Can't execute 'esver': only ESUB / EPSUB"));
+    asked.fails("ESVER s", "ERR Can't execute 'esver': only ESUB / EPSUB");
     assert_eq!(
         asked.call("PING"),
         Value::Array(vec![Value::Bulk("pong".into()), Value::Bulk("".into())])
     );
-    assert_eq!(asked.call(&format!("EUNSUB {id}")), ok());
+    asked.ok(&format!("EUNSUB {id}"));
     assert_eq!(asked.call("ESVER s"), Value::Integer(0));
 }
 
 #[test]
 fn reset_ends_subscriptions_without_a_frame() {
-    let server = TestServer::start();
-    let mut client = server.resp3();
+    let (server, mut client) = connected();
     subscribe(&mut client, "ESUB s FROM 0");
     assert_eq!(client.call("RESET"), Value::Simple("RESET".into()));
     append(&mut server.resp3(), "s", 1);
@@ -254,8 +232,7 @@ fn reset_ends_subscriptions_without_a_frame() {
 
 #[test]
 fn a_stopping_server_says_where_each_subscription_ended() {
-    let mut server = TestServer::start();
-    let mut client = server.resp3();
+    let (mut server, mut client) = connected();
     let id = subscribe(&mut client, "ESUB s FROM 0");
     append(&mut server.resp3(), "s", 3);
     assert_eq!(versions(&mut client, 3), [0, 1, 2]);
@@ -270,17 +247,16 @@ fn a_stopping_server_says_where_each_subscription_ended() {
 
 #[test]
 fn a_large_partition_does_not_starve_others_in_a_subscription() {
-    let server = TestServer::start();
-    let mut writer = server.resp3();
+    let (server, mut writer) = connected();
     append(&mut writer, "user-123", 2_000);
     append(&mut writer, "orders", 5);
     let mut client = server.resp3();
     subscribe(&mut client, "EPSUB * FROM 0");
     let mut first_orders = None;
     for at in 0..2_005 {
-        let (cursor, event) = next(&mut client);
+        let Frame { cursor, event } = client.frame();
         assert_eq!(cursor, at);
-        if text(&get(&event, "stream_id")) == "orders" {
+        if event.string("stream_id") == "orders" {
             first_orders.get_or_insert(at);
         }
     }
@@ -289,8 +265,7 @@ fn a_large_partition_does_not_starve_others_in_a_subscription() {
 
 #[test]
 fn a_connection_has_a_limit_of_subscriptions() {
-    let server = TestServer::start();
-    let mut client = server.resp3();
+    let (_server, mut client) = connected();
     for _ in 0..1_024 {
         client.send("ESUB s PUSH event");
     }
@@ -306,25 +281,13 @@ fn a_connection_has_a_limit_of_subscriptions() {
 
 #[test]
 fn corruption_ends_a_subscription_with_an_error_frame() {
-    let mut server = TestServer::with("[segment]\nsize_bytes = 131072\npreallocate = 'reserve'");
-    let mut writer = server.resp3();
+    let (mut server, mut writer) = connected_with(TINY_SEGMENTS);
     let payload = vec![b'x'; 20_000];
     for _ in 0..40 {
         let reply = writer.call_words(&[b"EAPPEND", b"s", b"E", b"PAYLOAD", &payload]);
         assert!(matches!(reply, Value::Map(_)), "{reply:?}");
     }
-    // Only the bucket of stream `s` has a second segment, and that segment is sealed.
-    server.restart_after(|dir| {
-        let mut files: Vec<_> = std::fs::read_dir(dir.join("buckets"))
-            .unwrap()
-            .map(|bucket| bucket.unwrap().path().join("0000000002.seg"))
-            .filter(|segment| segment.exists())
-            .collect();
-        let segment = files.pop().unwrap();
-        let mut bytes = std::fs::read(&segment).unwrap();
-        bytes[70_000] ^= 1;
-        std::fs::write(&segment, bytes).unwrap();
-    });
+    server.restart_after(corrupt_second_segment);
     let mut client = server.resp3();
     let id = subscribe(&mut client, "ESUB s FROM 0");
     let mut expected = 0;
@@ -354,18 +317,17 @@ fn corruption_ends_a_subscription_with_an_error_frame() {
     assert!(last.starts_with(r#"{"error":"READERR read error: "#), "{last}");
     let (rest, took) = timed(|| listener.rest());
     assert!(rest.is_empty() && took > Duration::from_secs(1), "{rest:?} {took:?}");
-    assert!(client.refused(&format!("ESCAN s {expected} +")).starts_with("READERR read error: "));
+    client.fails(&format!("ESCAN s {expected} +"), "READERR read error: ");
     assert_eq!(client.call("ESVER s"), Value::Integer(39), "what is sound is served");
 }
 
 #[test]
 fn a_corrupt_log_tail_ends_a_partition_subscription_with_an_error_frame() {
-    let mut server = TestServer::start();
-    let mut writer = server.resp3();
+    let (mut server, mut writer) = connected();
     for _ in 0..5 {
         writer.call("EAPPEND s E PAYLOAD x");
     }
-    let partition = integer(&get(&writer.call("EAPPEND s E"), "partition_id"));
+    let partition = writer.call("EAPPEND s E").int("partition_id");
     server.restart_after(|dir| {
         for bucket in std::fs::read_dir(dir.join("buckets")).unwrap() {
             let bucket = bucket.unwrap().path();

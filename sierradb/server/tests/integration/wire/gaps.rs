@@ -6,7 +6,8 @@ use sierradb_protocol::reply::{
     read_frame_erased, read_trimmed,
 };
 
-use crate::wire::harness::{Client, TestServer, get, integer, items, text};
+use crate::resp::{Client, Fields, items, text};
+use crate::wire::harness::connected;
 
 /// The stream of each sequence. All of `x` and the first two events of `a` are trimmed, and `b` is erased.
 const STREAMS: &str = "xaxabxxabaxx";
@@ -21,7 +22,7 @@ pub(crate) fn fill(client: &mut Client) -> Vec<String> {
     });
     let written = client
         .call(&format!("EWRITE fill PARTITION_KEY {KEY} {}", events.collect::<Vec<_>>().join(" ")));
-    items(&get(&written, "events")).iter().map(|it| text(&get(it, "event_id"))).collect()
+    written.list("events").iter().map(|it| it.string("event_id")).collect()
 }
 
 /// Returns the requests that trim and erase the events stored by `fill`.
@@ -85,16 +86,16 @@ fn check_streams(client: &mut Client) {
         let page = TaggedBatch::read(&call(client, &format!("ESCAN {range}"))).unwrap();
         assert_eq!((sequences(&page.events), page.trimmed, page.has_more), expected, "{range}");
     }
-    let rows = items(&get(&call(client, "ESCAN b 0 0 FIELDS 1 payload"), "events"));
+    let rows = call(client, "ESCAN b 0 0 FIELDS 1 payload").list("events");
     assert_eq!(items(&rows[0]), [Value::Null]);
     for (stream, first_version, time) in [("x", 6, 0), ("a", 2, 1), ("b", 0, 4)] {
         let info = call(client, &format!("ESINFO {stream}"));
         assert_eq!(
-            (read_first_version(&info), integer(&get(&info, "first_timestamp"))),
+            (read_first_version(&info), info.int("first_timestamp")),
             (Ok(first_version), time)
         );
     }
-    assert_eq!(items(&get(&client.call("ESTREAMS 0 PREFIX x"), "streams")).len(), 1);
+    assert_eq!(client.call("ESTREAMS 0 PREFIX x").list("streams").len(), 1);
     assert_eq!(call(client, "ESEEK x TIME 0"), Value::Null);
     assert_eq!(call(client, "ESEEK a TIME 0"), Value::Integer(2));
     assert_eq!(client.call(&format!("EPSEEK {KEY} TIME 5")), Value::Integer(7));
@@ -173,8 +174,7 @@ fn check_subscriptions(client: &mut Client) {
 
 #[test]
 fn all_reads_skip_and_count_trimmed_events_and_mark_erased_ones() {
-    let server = TestServer::start();
-    let mut client = server.resp3();
+    let (server, mut client) = connected();
     let ids = fill(&mut client);
     for stream in ["a", "b", "x"] {
         call(&mut client, &format!("ESCAN {stream}")); // fills the stream cache
@@ -193,8 +193,7 @@ fn all_reads_skip_and_count_trimmed_events_and_mark_erased_ones() {
 
 #[test]
 fn readers_reach_the_end_of_a_partition_whose_last_events_are_trimmed() {
-    let server = TestServer::start();
-    let mut client = server.resp3();
+    let (server, mut client) = connected();
     fill(&mut client);
     call(&mut client, "ETRIM x BEFORE 6");
     for request in ["EALL 0", "EALL 0 ORDERED"] {
@@ -206,13 +205,12 @@ fn readers_reach_the_end_of_a_partition_whose_last_events_are_trimmed() {
     subscriber.call(&format!("EPSUB {KEY} FROM 10 PUSH event"));
     assert_eq!(TrimmedFrame::read(&subscriber.reply()).unwrap().unwrap().counts[0].1, 2);
     call(&mut client, "EAPPEND x E");
-    assert_eq!(integer(&get(&items(&subscriber.reply())[3], "stream_version")), 6);
+    assert_eq!(items(&subscriber.reply())[3].int("stream_version"), 6);
 }
 
 #[test]
 fn a_seek_finds_events_again_after_an_undo() {
-    let server = TestServer::start();
-    let mut client = server.resp3();
+    let (_server, mut client) = connected();
     // The server caches the maximum timestamp of each block of 4,096 events.
     client
         .call(&format!("EWRITE * EVENT s E TIMESTAMP 9{}", " EVENT s E TIMESTAMP 1".repeat(4_200)));

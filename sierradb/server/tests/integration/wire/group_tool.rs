@@ -1,20 +1,18 @@
 //! `sierradb group`, run as a process against a server.
 
-use std::process::Command;
-
 use sierradb_protocol::reply::GroupBatch;
 
-use crate::wire::harness::{Client, TestServer, get, integer, ok};
+use crate::process::run_at;
+use crate::resp::{Client, Fields, ok};
+use crate::wire::harness::{TestServer, connected};
 
 /// Returns the exit code, and the lines of stdout and stderr with single spaces between their columns.
 fn group(server: &TestServer, words: &str) -> (i32, Vec<String>) {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_sierradb"));
-    command.env_clear().current_dir("/").arg("group").args(words.split(' '));
-    let output = command.args(["--server", &server.addr().to_string()]).output().unwrap();
-    let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    let outcome = run_at(server.addr(), &format!("group {words}"));
+    let text = outcome.text();
     assert!(!text.contains(|it: char| it.is_control() && it != '\n'), "{text:?}");
     let lines = text.lines().map(|line| line.split_whitespace().collect::<Vec<_>>().join(" "));
-    (output.status.code().unwrap(), lines.collect())
+    (outcome.code, lines.collect())
 }
 
 fn lines(server: &TestServer, words: &str) -> Vec<String> {
@@ -35,7 +33,7 @@ fn read(client: &mut Client) -> GroupBatch {
 /// Appends two events to a stream, parks it at the first, and returns its partition.
 fn park(client: &mut Client, key: &str, stream: &str, reason: &str) -> i64 {
     let write = ["EWRITE", "*", "KEY", key, "EVENT", stream, "E", "EVENT", stream, "E"];
-    let partition = integer(&get(&client.call_words(&write.map(str::as_bytes)), "partition_id"));
+    let partition = client.call_words(&write.map(str::as_bytes)).int("partition_id");
     let batch = read(client);
     let (number, sequence) = (batch.delivery.number, batch.events[0].partition_sequence);
     let park = format!("EGROUP PARK g {partition} {number} {sequence}");
@@ -46,8 +44,7 @@ fn park(client: &mut Client, key: &str, stream: &str, reason: &str) -> i64 {
 
 #[test]
 fn groups_and_parked_streams_are_shown_without_control_characters() {
-    let server = TestServer::start();
-    let mut client = server.resp3();
+    let (server, mut client) = connected();
     assert_eq!(lines(&server, "list"), ["group lag parked"]);
     client.call("EGROUP CREATE g FROM 0 LEASE 60000");
     client.call_words(
@@ -76,8 +73,7 @@ fn groups_and_parked_streams_are_shown_without_control_characters() {
 
 #[test]
 fn retry_needs_a_partition_only_for_an_ambiguous_stream() {
-    let server = TestServer::start();
-    let mut client = server.resp3();
+    let (server, mut client) = connected();
     client.call("EGROUP CREATE g FROM 0 LEASE 60000");
     let mut twins = ["k", "l"].map(|key| park(&mut client, key, "twin", "failed"));
     twins.sort_unstable();

@@ -5,22 +5,22 @@ use std::time::Duration;
 use sierradb_protocol::Value;
 use sierradb_protocol::reply::{GroupBatch, GroupInfo, ParkedStream};
 
-use crate::wire::harness::{Client, TestServer, get, items, ok, text};
+use crate::resp::{Client, Fields, items, text};
+use crate::wire::harness::{TestServer, connected_with};
 
 const ONE_PARTITION: &str = "[bucket]\ncount = 1\n[partition]\ncount = 1";
 
 /// Starts a server with the group `g`. Each letter of `streams` appends one event to the stream of that name.
 fn start(options: &str, streams: &str) -> (TestServer, Client) {
-    let server = TestServer::with(ONE_PARTITION);
-    let mut client = server.resp3();
-    assert_eq!(client.call(format!("EGROUP CREATE g FROM 0 {options}").trim_end()), ok());
+    let (server, mut client) = connected_with(ONE_PARTITION);
+    client.ok(format!("EGROUP CREATE g FROM 0 {options}").trim_end());
     append(&mut client, streams);
     (server, client)
 }
 
 fn append(client: &mut Client, streams: &str) {
     for stream in streams.chars() {
-        assert!(matches!(client.call(&format!("EAPPEND {stream} E")), Value::Map(_)));
+        client.store(&format!("EAPPEND {stream} E"));
     }
 }
 
@@ -41,7 +41,7 @@ fn drain(client: &mut Client) -> Vec<u64> {
     let mut all = Vec::new();
     while let Some(batch) = read(client, "drainer") {
         all.extend(sequences(&batch));
-        assert_eq!(client.call(&request("ACK", &batch, batch.next)), ok());
+        client.ok(&request("ACK", &batch, batch.next));
     }
     all
 }
@@ -52,31 +52,26 @@ fn parked(client: &mut Client) -> Vec<(String, u64, String)> {
     streams.map(|it| (name(&it), it.stream_version, it.reason)).collect()
 }
 
-fn is_refused(client: &mut Client, request: &str, start: &str) {
-    let error = client.refused(request);
-    assert!(error.starts_with(start), "{request}: {error}");
-}
-
 #[test]
 fn a_partition_has_one_batch_in_flight_which_its_worker_can_reread() {
     let (_server, mut client) = start("PREFIX a PREFIX b", "abcab");
     let first = read(&mut client, "w1 COUNT 3").unwrap();
     assert_eq!((sequences(&first), first.tries), (vec![0, 1, 3], 1));
     assert_eq!(read(&mut client, "w2"), None);
-    assert_eq!(client.call(&request("ACK", &first, 1)), ok());
+    client.ok(&request("ACK", &first, 1));
 
     let again = read(&mut client, "w1").unwrap();
     assert_eq!((sequences(&again), again.tries), (vec![1, 3], 1));
     let again = read(&mut client, "w1 COUNT 1").unwrap();
     assert_eq!(sequences(&again), [1]);
-    is_refused(&mut client, &request("ACK", &first, first.next), "NOTFOUND delivery");
-    is_refused(&mut client, &request("ACK", &again, 9), "INVALIDARG next 9 is beyond");
+    client.fails(&request("ACK", &first, first.next), "NOTFOUND delivery");
+    client.fails(&request("ACK", &again, 9), "INVALIDARG next 9 is beyond");
     let info = GroupInfo::read(&client.call("EGROUP INFO g")).unwrap();
     assert_eq!((info.lag(), info.partitions[0].consumer.as_deref()), (4, Some("w1")));
 
     assert_eq!(client.call("EGROUP WAIT g 0 1 10"), Value::Integer(0));
     for _ in 0..2 {
-        assert_eq!(client.call(&request("RELEASE", &again, 2)), ok());
+        client.ok(&request("RELEASE", &again, 2));
     }
     assert_eq!(client.call("EGROUP WAIT g 0 1 0"), Value::Integer(1));
     assert_eq!(drain(&mut client), [3, 4]);
@@ -90,7 +85,7 @@ fn a_blocked_read_gets_a_new_event_and_ends_with_its_group() {
     worker.send("EGROUP READ g w BLOCK 0 FIELDS 1 stream_id");
     assert!(worker.is_silent(Duration::from_millis(50)));
     append(&mut client, "a");
-    let rows = items(&get(&worker.reply(), "events"));
+    let rows = worker.reply().list("events");
     assert_eq!(text(&items(&rows[0])[0]), "a");
 
     worker.send("EGROUP READ g other BLOCK 0");
@@ -98,7 +93,7 @@ fn a_blocked_read_gets_a_new_event_and_ends_with_its_group() {
     assert_eq!(client.call("EGROUP DELETE g"), Value::Integer(1));
     assert!(matches!(worker.reply(), Value::Error { text, .. } if text.contains("no group 'g'")));
     assert_eq!(client.call("EGROUP DELETE g"), Value::Integer(0));
-    assert_eq!(client.call("EGROUP CREATE g FROM 0"), ok());
+    client.ok("EGROUP CREATE g FROM 0");
     assert_eq!(drain(&mut client), [0], "a new group inherits no lease");
 }
 
@@ -112,14 +107,14 @@ fn an_event_that_outlasts_its_leases_is_isolated_and_parked() {
         deliveries.push((sequences(&batch), batch.tries));
         // The workers never acknowledge the events of stream `b`.
         if batch.events[0].stream_id == "a" {
-            assert_eq!(client.call(&request("ACK", &batch, batch.next)), ok());
+            client.ok(&request("ACK", &batch, batch.next));
         }
         if sequences(&batch) == [2] {
             break;
         }
     }
     assert_eq!(deliveries, [(vec![0], 2), (vec![1], 2), (vec![2], 2)]);
-    is_refused(&mut client, &request("ACK", &whole, whole.next), "NOTFOUND delivery");
+    client.fails(&request("ACK", &whole, whole.next), "NOTFOUND delivery");
     assert_eq!(drain(&mut client), [0; 0]);
     assert_eq!(parked(&mut client), [("b".into(), 0, "failed 2 tries".into())]);
 }
@@ -128,9 +123,9 @@ fn an_event_that_outlasts_its_leases_is_isolated_and_parked() {
 fn a_parked_stream_waits_across_a_restart_and_returns_in_order() {
     let (mut server, mut client) = start("", "abab");
     let batch = read(&mut client, "w").unwrap();
-    is_refused(&mut client, &request("PARK", &batch, "4 why"), "INVALIDARG sequence 4 is not");
+    client.fails(&request("PARK", &batch, "4 why"), "INVALIDARG sequence 4 is not");
     for _ in 0..2 {
-        assert_eq!(client.call(&request("PARK", &batch, "1 why")), ok());
+        client.ok(&request("PARK", &batch, "1 why"));
     }
     append(&mut client, "ba");
     assert_eq!(drain(&mut client), [2, 5]);
@@ -144,10 +139,10 @@ fn a_parked_stream_waits_across_a_restart_and_returns_in_order() {
     let retried = read(&mut client, "w").unwrap();
     assert_eq!(sequences(&retried), [1, 3, 4]);
     assert!(retried.delivery.number > batch.delivery.number);
-    assert_eq!(client.call(&request("PARK", &retried, "3 again")), ok());
+    client.ok(&request("PARK", &retried, "3 again"));
 
     for from in [0, 4] {
-        is_refused(&mut client, &format!("EGROUP RETRY g 0 b FROM {from}"), "INVALIDARG FROM");
+        client.fails(&format!("EGROUP RETRY g 0 b FROM {from}"), "INVALIDARG FROM");
     }
     assert_eq!(client.call("EGROUP RETRY g 0 a"), Value::Integer(0));
     assert_eq!(client.call("EGROUP RETRY g 0 b FROM 2"), Value::Integer(1));
@@ -163,7 +158,7 @@ fn a_delivery_outlives_a_clean_restart() {
     server.restart();
     let mut client = server.resp3();
     assert_eq!(read(&mut client, "w2"), None);
-    assert_eq!(client.call(&request("ACK", &batch, batch.next)), ok());
+    client.ok(&request("ACK", &batch, batch.next));
     assert_eq!(drain(&mut client), [1]);
 }
 
@@ -176,8 +171,8 @@ fn a_partition_parks_at_most_a_thousand_streams() {
         let batch = read(&mut client, "w COUNT 1").unwrap();
         let park = request("PARK", &batch, format!("{sequence} why"));
         match sequence {
-            1_000 => is_refused(&mut client, &park, "TRYAGAIN partition 0 has its limit of 1000"),
-            _ => assert_eq!(client.call(&park), ok()),
+            1_000 => client.fails(&park, "TRYAGAIN partition 0 has its limit of 1000"),
+            _ => client.ok(&park),
         }
     }
     assert_eq!(drain(&mut client), [0; 0], "the refused worker keeps its batch");
@@ -186,34 +181,34 @@ fn a_partition_parks_at_most_a_thousand_streams() {
 #[test]
 fn group_creation_is_idempotent_and_validates_its_arguments() {
     let (_server, mut client) = start("NAME E", "a");
-    assert_eq!(client.call("EGROUP CREATE g NAME E LEASE 10000 FROM 0"), ok());
-    is_refused(&mut client, "EGROUP CREATE g FROM 0", "INVALIDARG group 'g' exists");
-    is_refused(&mut client, "EGROUP CREATE h FROM 2", "INVALIDARG sequence 2 is beyond the end");
-    is_refused(&mut client, "EGROUP READ h w", "NOTFOUND there is no group 'h'");
-    is_refused(&mut client, "EGROUP ACK g 1 1 1", "INVALIDARG partition 1 does not exist");
-    assert_eq!(client.call("EGROUP CREATE h FROM LATEST"), ok());
+    client.ok("EGROUP CREATE g NAME E LEASE 10000 FROM 0");
+    client.fails("EGROUP CREATE g FROM 0", "INVALIDARG group 'g' exists");
+    client.fails("EGROUP CREATE h FROM 2", "INVALIDARG sequence 2 is beyond the end");
+    client.fails("EGROUP READ h w", "NOTFOUND there is no group 'h'");
+    client.fails("EGROUP ACK g 1 1 1", "INVALIDARG partition 1 does not exist");
+    client.ok("EGROUP CREATE h FROM LATEST");
     append(&mut client, "a");
-    assert_eq!(client.call("EGROUP CREATE h FROM LATEST"), ok());
+    client.ok("EGROUP CREATE h FROM LATEST");
     assert_eq!(GroupInfo::read(&client.call("EGROUP INFO h")).unwrap().partitions[0].next, 1);
 }
 
 #[test]
 fn a_user_needs_the_streams_of_the_filter_and_permission_to_read() {
     let (server, mut admin) = start("PREFIX a", "a");
-    assert_eq!(admin.call("EGROUP CREATE all FROM 0"), ok());
+    admin.ok("EGROUP CREATE all FROM 0");
     let mut login = |name: &str, rules: &str| {
-        assert_eq!(admin.call(&format!("ACL SETUSER {name} on >secret {rules}")), ok());
+        admin.ok(&format!("ACL SETUSER {name} on >secret {rules}"));
         let mut client = server.resp3();
-        assert_eq!(client.call(&format!("AUTH {name} secret")), ok());
+        client.ok(&format!("AUTH {name} secret"));
         client
     };
     let mut worker = login("worker", "~a* +@read +@write");
     assert_eq!(items(&worker.call("EGROUP LIST")).iter().map(text).collect::<Vec<_>>(), ["g"]);
     for denied in ["READ all w", "INFO all", "DELETE all", "RETRY all", "CREATE new FROM 0"] {
-        is_refused(&mut worker, &format!("EGROUP {denied}"), "NOPERM");
+        worker.fails(&format!("EGROUP {denied}"), "NOPERM");
     }
-    is_refused(&mut login("writer", "~* +@write"), "EGROUP READ g w", "NOPERM");
-    is_refused(&mut login("reader", "~* +@read"), "EGROUP READ g w", "NOPERM");
+    login("writer", "~* +@write").fails("EGROUP READ g w", "NOPERM");
+    login("reader", "~* +@read").fails("EGROUP READ g w", "NOPERM");
     assert_eq!(drain(&mut worker), [0]);
 }
 
@@ -223,7 +218,7 @@ fn a_stream_can_be_parked_and_retried_after_its_events_are_trimmed() {
     let batch = read(&mut client, "w").unwrap();
     assert_eq!(client.call("ETRIM a BEFORE 2"), Value::Integer(2));
     assert_eq!(client.call("ETRIM c BEFORE 1"), Value::Integer(1));
-    assert_eq!(client.call(&request("PARK", &batch, "0 failed")), ok());
+    client.ok(&request("PARK", &batch, "0 failed"));
     assert_eq!(drain(&mut client), [2]);
     assert_eq!(client.call("EGROUP RETRY g 0 a FROM 1"), Value::Integer(1));
     assert_eq!(drain(&mut client), [3, 4]);

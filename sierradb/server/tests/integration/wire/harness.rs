@@ -5,16 +5,33 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use sierradb_io::{Io, os};
-use sierradb_protocol::Value;
 use sierradb_server::Server;
 use sierradb_server::config::{ConfigFile, Machine, Sources, check, load};
 
-pub(crate) use crate::resp::{Client, Frame, get, integer, items, ok, request, text};
+use crate::process::TestDir;
+use crate::resp::Client;
+
+/// Segments of 128 KiB, which a few large events seal.
+pub(crate) const TINY_SEGMENTS: &str = "[segment]\nsize_bytes = 131072\npreallocate = 'reserve'";
+/// Segments of 64 MiB, which allow transactions of 16 MiB.
+pub(crate) const LARGE_SEGMENTS: &str = "[segment]\nsize_bytes = 67108864\npreallocate = 'reserve'";
+
+/// Starts a server and opens a RESP3 connection to it.
+pub(crate) fn connected() -> (TestServer, Client) {
+    connected_with("")
+}
+
+/// Like `connected`, with these additional TOML settings.
+pub(crate) fn connected_with(settings: &str) -> (TestServer, Client) {
+    let server = TestServer::with(settings);
+    let client = server.resp3();
+    (server, client)
+}
 
 /// An in-process server. Dropping it stops the server and removes its directory.
 pub(crate) struct TestServer {
     server: Option<Server>,
-    dir: Option<tempfile::TempDir>,
+    dir: TestDir,
     settings: String,
 }
 
@@ -26,9 +43,9 @@ impl TestServer {
 
     /// Starts a server with these additional TOML settings.
     pub(crate) fn with(settings: &str) -> Self {
-        let dir = tempfile::tempdir().unwrap();
-        let server = launch(dir.path(), settings);
-        Self { server: Some(server), dir: Some(dir), settings: settings.to_owned() }
+        let dir = TestDir::new();
+        let server = launch(&dir, settings);
+        Self { server: Some(server), dir, settings: settings.to_owned() }
     }
 
     /// Shuts the server down and restarts it on the same directory.
@@ -39,8 +56,8 @@ impl TestServer {
     /// Restarts the server, and calls `change` on the data directory while it is stopped.
     pub(crate) fn restart_after(&mut self, change: impl FnOnce(&Path)) {
         self.stop();
-        change(&self.dir.as_ref().unwrap().path().join("db"));
-        self.server = Some(launch(self.dir.as_ref().unwrap().path(), &self.settings));
+        change(&self.dir.join("db"));
+        self.server = Some(launch(&self.dir, &self.settings));
     }
 
     /// Shuts the server down gracefully.
@@ -58,7 +75,7 @@ impl TestServer {
 
     /// The data directory.
     pub(crate) fn dir(&self) -> std::path::PathBuf {
-        self.dir.as_ref().unwrap().path().join("db")
+        self.dir.join("db")
     }
 
     pub(crate) fn addr(&self) -> SocketAddr {
@@ -73,8 +90,13 @@ impl TestServer {
 
     /// Opens a connection and switches it to RESP3.
     pub(crate) fn resp3(&self) -> Client {
-        let mut client = self.connect();
-        assert!(matches!(client.call("HELLO 3"), Value::Map(_)));
+        self.connect().resp3()
+    }
+
+    /// Opens a RESP3 connection and sends `AUTH` with these arguments.
+    pub(crate) fn login(&self, credentials: &str) -> Client {
+        let mut client = self.resp3();
+        client.ok(&format!("AUTH {credentials}"));
         client
     }
 }
@@ -115,12 +137,4 @@ pub(crate) fn timed<T>(work: impl FnOnce() -> T) -> (T, Duration) {
     let before = Instant::now();
     let result = work();
     (result, before.elapsed())
-}
-
-/// Processor time this process has used.
-pub(crate) fn cpu_time() -> Duration {
-    let stat = std::fs::read_to_string("/proc/self/stat").unwrap();
-    let fields: Vec<&str> = stat.rsplit_once(')').unwrap().1.split_whitespace().collect();
-    let ticks: u64 = fields[11].parse::<u64>().unwrap() + fields[12].parse::<u64>().unwrap();
-    Duration::from_millis(ticks * 10)
 }

@@ -1,10 +1,14 @@
 //! Tests malformed input and clients that do not read their replies.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use sierradb_protocol::Value;
+use tokio::io::AsyncWriteExt;
 
-use crate::wire::harness::{Client, TestServer, cpu_time, get, integer, request, text};
+use crate::process::{Process, TestDir, until};
+use crate::resp::{Client, Fields, Frame, get, request, text};
+use crate::simulated::simulate;
+use crate::wire::harness::{LARGE_SEGMENTS, TestServer, connected_with};
 
 fn answer(server: &TestServer, bytes: &[u8]) -> String {
     let mut client = server.connect();
@@ -54,13 +58,12 @@ fn empty_requests_are_skipped_and_garbage_is_an_error() {
 
 #[test]
 fn a_half_closed_connection_with_a_partial_request_is_closed_promptly() {
+    simulate("", async |server, mut client| {
+        client.raw("*2\r\n$4\r\nEGET\r\n$36\r\n0000").await;
+        client.stream.shutdown().await.unwrap();
+        assert_eq!(server.within(1_000, client.rest()).await, "");
+    });
     let server = TestServer::start();
-    let mut client = server.connect();
-    client.raw(b"*2\r\n$4\r\nEGET\r\n$36\r\n0000");
-    client.end_sending();
-    let before = Instant::now();
-    assert!(client.rest().is_empty());
-    assert!(before.elapsed() < Duration::from_secs(1));
 
     let mut client = server.connect();
     client.raw(b"PING\r\nEAPPEND s A\r\nPING last\r\n*1\r\n$4\r\nPI");
@@ -71,21 +74,19 @@ fn a_half_closed_connection_with_a_partial_request_is_closed_promptly() {
 
 #[test]
 fn idle_connections_and_partial_requests_cause_no_busy_loop() {
-    let server = TestServer::start();
+    let dir = &TestDir::new();
+    let server = Process::start(dir, &[]);
     let mut idle: Vec<Client> = (0..200).map(|_| server.connect()).collect();
     idle.iter_mut().for_each(|client| client.raw(b"*2\r\n$4\r\nEGET\r\n$36\r\n0000"));
     let mut follower = server.resp3();
     follower.call("EPSUB *");
     assert_eq!(server.connect().call("PING"), Value::Simple("PONG".into()));
-    // Other tests of this process run meanwhile, so the limit is what a spinning thread would exceed by far, and the
-    // best of a few rounds counts.
-    let used = (0..20).map(|_| {
-        let before = cpu_time();
-        std::thread::sleep(Duration::from_millis(100));
-        cpu_time() - before
+    // A spinning thread would use up to 100 ticks in every second.
+    until(|| {
+        let before = server.cpu_ticks();
+        std::thread::sleep(Duration::from_secs(1));
+        server.cpu_ticks() - before < 5
     });
-    let least = used.min().unwrap();
-    assert!(least < Duration::from_millis(95), "{least:?} of 100 ms");
 }
 
 #[test]
@@ -100,15 +101,14 @@ fn line_breaks_in_arguments_cannot_inject_replies() {
     let key = b"550e8400-e29b-41d4-a716-446655440000";
     client.call("HELLO 3");
     let reply = client.call_words(&[b"EMAPPEND", key, b"cr\r\nlf", b"E"]);
-    let events = crate::wire::harness::items(&get(&reply, "events"));
+    let events = reply.list("events");
     assert_eq!(get(&events[0], "stream_id"), Value::Bulk("cr\r\nlf".into()));
     assert_eq!(client.call("PING"), Value::Simple("PONG".into()));
 }
 
 #[test]
 fn a_subscriber_that_never_reads_costs_bounded_memory_and_slows_nobody() {
-    let server = TestServer::with("[segment]\nsize_bytes = 67108864\npreallocate = 'reserve'");
-    let mut lazy = server.resp3();
+    let (server, mut lazy) = connected_with(LARGE_SEGMENTS);
     lazy.send("EPSUB * FROM 0");
     let mut writer = server.resp3();
     let payload = vec![b'x'; 100_000];
@@ -126,8 +126,8 @@ fn a_subscriber_that_never_reads_costs_bounded_memory_and_slows_nobody() {
     lazy.reply();
     lazy.reply();
     for expected in 0..400 {
-        let crate::wire::harness::Frame { cursor, event } = lazy.frame();
-        assert_eq!((cursor, integer(&get(&event, "stream_version"))), (expected, expected));
+        let Frame { cursor, event } = lazy.frame();
+        assert_eq!((cursor, event.int("stream_version")), (expected, expected));
     }
 }
 
@@ -167,70 +167,19 @@ fn quit_and_protocol_errors_close_a_subscribed_connection() {
     }
 }
 
-/// The command names, keywords and values from which random requests are built.
-const WORDS: &[&str] = &[
-    "EAPPEND",
-    "EMAPPEND",
-    "ESCAN",
-    "EPSCAN",
-    "ESUB",
-    "EPSUB",
-    "EACK",
-    "EUNSUB",
-    "HELLO",
-    "CLIENT",
-    "INFO",
-    "CONFIG",
-    "COMMAND",
-    "PING",
-    "RESET",
-    "QUIT",
-    "EGET",
-    "ESVER",
-    "EPSEQ",
-    "DBSIZE",
-    "AUTH",
-    "s",
-    "a",
-    "*",
-    "0-31",
-    "FROM",
-    "LATEST",
-    "MAP",
-    "s=1",
-    "WINDOW",
-    "1",
-    "2",
-    "3",
-    "-",
-    "+",
-    "COUNT",
-    "0",
-    "PAYLOAD",
-    "any",
-    "EXPECTED_VERSION",
-    "550e8400-e29b-41d4-a716-446655440000",
-    "REPLY",
-    "SKIP",
-    "ON",
-    "OFF",
-    "LIST",
-    "KILL",
-    "ID",
-    "DOCS",
-    "GET",
-    "",
-    "PUSH",
-    "event",
-    "PARTITION_KEY",
-    "TIMESTAMP",
-    "default",
-];
+/// The commands of random requests.
+const COMMANDS: &str = "EAPPEND EMAPPEND ESCAN EPSCAN ESUB EPSUB EACK EUNSUB HELLO CLIENT \
+    INFO CONFIG COMMAND PING RESET QUIT EGET ESVER EPSEQ DBSIZE AUTH";
+/// The arguments of random requests, besides command names and the empty string.
+const ARGUMENTS: &str = "s a * 0-31 FROM LATEST MAP s=1 WINDOW 1 2 3 - + COUNT 0 PAYLOAD any \
+    EXPECTED_VERSION 550e8400-e29b-41d4-a716-446655440000 REPLY SKIP ON OFF LIST KILL ID \
+    DOCS GET PUSH event PARTITION_KEY TIMESTAMP default";
 
 fn random_request(prng: &mut sierradb_io::Prng) -> Vec<u8> {
-    let command = WORDS[usize::try_from(prng.below(21)).unwrap()];
-    let words: Vec<&[u8]> = std::iter::once(command)
-        .chain((0..prng.below(7)).map(|_| *prng.pick(WORDS).unwrap()))
+    let commands = Vec::from_iter(COMMANDS.split(' '));
+    let arguments = Vec::from_iter(COMMANDS.split(' ').chain(ARGUMENTS.split(' ')).chain([""]));
+    let words: Vec<&[u8]> = std::iter::once(*prng.pick(&commands).unwrap())
+        .chain((0..prng.below(7)).map(|_| *prng.pick(&arguments).unwrap()))
         .map(str::as_bytes)
         .collect();
     let mut bytes = request(&words);
@@ -244,24 +193,18 @@ fn random_request(prng: &mut sierradb_io::Prng) -> Vec<u8> {
 
 #[test]
 fn random_requests_leave_no_connection_behind() {
-    let server = TestServer::start();
-    let mut prng = sierradb_io::Prng::new(11);
-    for _ in 0..150 {
-        let mut client = server.connect();
-        for _ in 0..prng.below(30) {
-            client.raw_until_closed(&random_request(&mut prng));
+    simulate("", async |server, mut observer| {
+        let mut prng = sierradb_io::Prng::new(11);
+        for _ in 0..150 {
+            let mut client = server.connect().await;
+            for _ in 0..prng.below(30) {
+                // The server may have closed the connection.
+                client.stream.write_all(&random_request(&mut prng)).await.ok();
+                server.io.sleep(Duration::from_millis(prng.below(2))).await;
+            }
         }
-    }
-    let mut client = server.connect();
-    let count = |client: &mut Client| {
-        let info = text(&client.call("INFO clients"));
-        info.lines()
-            .find_map(|line| line.strip_prefix("connected_clients:").map(str::to_owned))
-            .unwrap()
-    };
-    let before = Instant::now();
-    while count(&mut client) != "1" {
-        assert!(before.elapsed() < Duration::from_secs(4), "{}", text(&client.call("CLIENT LIST")));
-    }
-    assert!(text(&client.call("INFO subscriptions")).contains("count:0\r\n"));
+        server.io.sleep(Duration::from_secs(3)).await;
+        assert_eq!(observer.counter("clients", "connected_clients").await, 1);
+        assert_eq!(observer.counter("subscriptions", "count").await, 0);
+    });
 }

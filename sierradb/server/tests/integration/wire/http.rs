@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use sierradb_server::http::METRICS;
 
-use crate::wire::harness::{integer, text};
-use crate::wire::process::{Process, command, refused};
-
-const FLAGS: [&str; 4] = ["--dir", "data", "--client-address", "127.0.0.1:0"];
+use crate::process::{Process, SERVE, TestDir, refused};
+use crate::resp::{integer, text};
+use crate::simulated::simulate;
+use crate::wire::harness::connected_with;
 
 pub(super) fn start(dir: &Path, more: &str) -> Process {
     let settings = format!("[http]\naddress = '127.0.0.1:0'\n{more}");
@@ -20,7 +20,8 @@ pub(super) fn start(dir: &Path, more: &str) -> Process {
 }
 
 fn connect(server: &Process) -> TcpStream {
-    let url = server.log.iter().find_map(|line| line.split_once("http://")).unwrap().1;
+    let log = server.log();
+    let url = log.lines().find_map(|line| line.split_once("http://")).unwrap().1;
     TcpStream::connect(url.trim_end_matches("/metrics")).unwrap()
 }
 
@@ -41,8 +42,8 @@ pub(crate) fn values(server: &Process, beginning: &str) -> Vec<f64> {
 
 #[test]
 fn metrics_count_appends_errors_and_subscription_lag() {
-    let dir = tempfile::tempdir().unwrap();
-    let server = start(dir.path(), "");
+    let dir = &TestDir::new();
+    let server = start(dir, "");
     let (_silent, mut client) = (connect(&server), server.resp3());
     for _ in 0..5 {
         client.call("EAPPEND order-1 Placed TIMESTAMP 1000000000000");
@@ -78,8 +79,8 @@ fn wait_for(server: &Process, beginning: &str, is_expected: impl Fn(f64) -> bool
 
 #[test]
 fn consumer_lag_counts_from_the_last_acknowledgement_or_from_the_socket() {
-    let dir = tempfile::tempdir().unwrap();
-    let server = start(dir.path(), "");
+    let dir = &TestDir::new();
+    let server = start(dir, "");
     let (mut writer, mut consumer) = (server.resp3(), server.resp3());
     for _ in 0..5 {
         writer.call("EAPPEND order-1 Placed TIMESTAMP 1000000000000");
@@ -115,8 +116,8 @@ fn consumer_lag_counts_from_the_last_acknowledgement_or_from_the_socket() {
 
 #[test]
 fn metrics_come_in_the_format_that_the_scraper_accepts() {
-    let dir = tempfile::tempdir().unwrap();
-    let server = start(dir.path(), "");
+    let dir = &TestDir::new();
+    let server = start(dir, "");
     let classic = ask(&server, "GET /metrics").1;
     assert!(
         classic.contains("# TYPE sierradb_syncs_total counter\n") && !classic.contains("# EOF")
@@ -133,23 +134,28 @@ fn metrics_come_in_the_format_that_the_scraper_accepts() {
 
 #[test]
 fn idle_connections_do_not_delay_a_health_check() {
-    let dir = tempfile::tempdir().unwrap();
-    let server = start(dir.path(), "");
-    // If each 64 of them had to time out first, the check would wait for 20 seconds.
-    let idle: Vec<_> = (0..256).map(|_| connect(&server)).collect();
-    let (reply, took) = crate::wire::harness::timed(|| ask(&server, "GET /livez"));
-    assert!(reply.0 == 200 && took < Duration::from_secs(10), "{took:?}");
-    assert_eq!((&idle[0]).read(&mut [0]).unwrap(), 0, "the oldest were closed");
+    simulate("http.address = '127.0.0.1:9100'", async |server, _| {
+        let mut sockets = Vec::new();
+        for _ in 0..=256 {
+            sockets.push(server.connect_to(9100).await);
+            server.io.sleep(Duration::from_millis(1)).await; // keeps the listen backlog from overflowing
+        }
+        sockets[256].raw("GET /livez HTTP/1.1\r\nHost: x\r\n\r\n").await;
+        // The server has 64 slots, and an idle connection would time out only after 5 s.
+        assert!(server.within(2_000, sockets.remove(256).rest()).await.starts_with("HTTP/1.1 200"));
+        assert_eq!(server.within(1, sockets.remove(0).rest()).await, "", "the oldest is closed");
+        assert!(server.host.world_time() < Duration::from_secs(5));
+    });
 }
 
 #[test]
 fn a_server_with_a_full_disk_is_live_but_not_ready() {
-    let dir = tempfile::tempdir().unwrap();
-    let server = start(dir.path(), "");
+    let dir = &TestDir::new();
+    let server = start(dir, "");
     assert_eq!(ask(&server, "GET /readyz?verbose"), (200, "ready\n".to_owned()));
     assert_eq!(["GET /", "POST /metrics"].map(|line| ask(&server, line).0), [404, 405]);
     drop(server);
-    let server = start(dir.path(), "[storage]\nmin_free_bytes = 1000000000000000000");
+    let server = start(dir, "[storage]\nmin_free_bytes = 1000000000000000000");
     server.connect().refused("EAPPEND order-1 Placed");
     let (status, text) = ask(&server, "GET /readyz");
     assert!(status == 503 && text.starts_with("appends are refused: "), "{status} {text}");
@@ -172,36 +178,33 @@ fn alarms_and_the_dashboard_name_metrics_that_exist() {
 
 #[test]
 fn systemd_gets_a_readiness_notice_and_exit_code_78_for_bad_settings() {
-    let dir = tempfile::tempdir().unwrap();
-    let (dir, path) = (dir.path(), dir.path().join("notify"));
+    let dir = &TestDir::new();
+    let path = dir.join("notify");
     let (socket, mut told) = (UnixDatagram::bind(&path).unwrap(), [0; 64]);
     socket.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
     let managed = ("NOTIFY_SOCKET", path.to_str().unwrap());
-    let mut service = command(dir, &FLAGS);
-    service.env(managed.0, managed.1);
-    let server = Process::launch(service);
+    let server = Process::start(dir, &[managed]);
     let len = socket.recv(&mut told).unwrap();
     assert_eq!(&told[..len], b"READY=1\n");
     drop(server);
     for wrong in [("SIERRA_BUCKET__COUNT", "many"), ("SIERRA_BUCKET__COUNT", "2")] {
-        assert_eq!(refused(dir, &FLAGS, &[managed, wrong]).0, 78);
-        assert_eq!(refused(dir, &FLAGS, &[wrong]).0, 1);
+        assert_eq!(refused(dir, &SERVE, &[managed, wrong]).0, 78);
+        assert_eq!(refused(dir, &SERVE, &[wrong]).0, 1);
     }
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = taken.local_addr().unwrap().to_string();
-    assert_eq!(refused(dir, &FLAGS, &[managed, ("SIERRA_HTTP__ADDRESS", &address)]).0, 1);
+    assert_eq!(refused(dir, &SERVE, &[managed, ("SIERRA_HTTP__ADDRESS", &address)]).0, 1);
 }
 
 #[test]
 fn a_collector_gets_each_slow_request_once() {
     let collector = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = collector.local_addr().unwrap();
-    let server = crate::wire::harness::TestServer::with(&format!("traces.address = '{address}'"));
-    let mut client = server.resp3();
+    let (_server, mut client) = connected_with(&format!("traces.address = '{address}'"));
     client.call("CONFIG SET slowlog-log-slower-than 0");
     for stream in ["order-1", "order-2"] {
         client.call(&format!("EAPPEND {stream} Placed PAYLOAD hush"));
-        let spans = std::iter::repeat_with(|| exported(&collector))
+        let spans = std::iter::repeat_with(|| exported(&collector).to_string())
             .find(|it| it.contains("EAPPEND"))
             .unwrap();
         assert_eq!(spans.matches("order-").count(), 1, "{spans}");
@@ -210,7 +213,7 @@ fn a_collector_gets_each_slow_request_once() {
 }
 
 /// Accepts one OTLP export request, and returns its spans.
-fn exported(collector: &std::net::TcpListener) -> String {
+pub(super) fn exported(collector: &TcpListener) -> serde_json::Value {
     let mut stream = std::io::BufReader::new(collector.accept().unwrap().0);
     let head: Vec<_> = std::io::BufRead::lines(&mut stream)
         .map(Result::unwrap)
@@ -220,5 +223,5 @@ fn exported(collector: &std::net::TcpListener) -> String {
     let body: serde_json::Value =
         serde_json::Deserializer::from_reader(&mut stream).into_iter().next().unwrap().unwrap();
     stream.get_mut().write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n").unwrap();
-    body["resourceSpans"][0]["scopeSpans"][0]["spans"].to_string()
+    body["resourceSpans"][0]["scopeSpans"][0]["spans"].clone()
 }

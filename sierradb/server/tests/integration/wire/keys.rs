@@ -4,11 +4,11 @@ use sierradb_protocol::Value;
 use sierradb_protocol::id::default_partition_key;
 
 use super::follow::subscribe;
-use crate::wire::harness::{TestServer, get, integer, items, ok, text};
-use crate::wire::process::{Process, command, refused};
+use crate::process::{Process, SERVE, TestDir, refused};
+use crate::resp::{Fields, integer, items, text};
+use crate::wire::harness::{TestServer, connected_with};
 
 pub(crate) const BRACES: &str = "[partition]\nkey_rule = 'braces'";
-const FLAGS: [&str; 4] = ["--dir", "./data", "--client-address", "127.0.0.1:0"];
 
 fn key(name: &str) -> String {
     default_partition_key(name.as_bytes()).to_string()
@@ -24,15 +24,14 @@ fn the_first_braces_decide_the_key_only_under_their_rule() {
     {
         for (server, counts) in [(&braces, counts), (&whole, name)] {
             let reply = server.resp3().call(&format!("EAPPEND {name} E"));
-            assert_eq!(text(&get(&reply, "partition_key")), key(counts), "{name}");
+            assert_eq!(reply.string("partition_key"), key(counts), "{name}");
         }
     }
 }
 
 #[test]
 fn all_commands_find_a_stream_by_its_braces() {
-    let mut server = TestServer::with(BRACES);
-    let mut client = server.resp3();
+    let (mut server, mut client) = connected_with(BRACES);
     let mut listener = server.resp3();
     listener.call("SUBSCRIBE es:stream:order-{7}");
     client.call("EAPPEND order-{7} A");
@@ -40,7 +39,7 @@ fn all_commands_find_a_stream_by_its_braces() {
     client.call(&format!("EMAPPEND {} order-{{7}} B", key("7")));
     client.call("EWRITE * CHECK STREAM order-{7} 1 EVENT order-{7} C EVENT payment-{7} D");
     client.call("EWRITE * KEY other-{7} EVENT order-{7} E");
-    assert_eq!(client.call("MULTI"), ok());
+    client.ok("MULTI");
     client.call("EAPPEND order-{7} F");
     client.call("EAPPEND payment-{7} G");
     assert_eq!(items(&client.call("EXEC")).len(), 2);
@@ -54,34 +53,30 @@ fn all_commands_find_a_stream_by_its_braces() {
         ("EREAD KEY 7", "ABCDEFG"),
         ("EREAD KEY order-{7} PREFIX pay", "DG"),
     ] {
-        let events = items(&get(&client.call(request), "events"));
-        let names: String = events.iter().map(|event| text(&get(event, "event_name"))).collect();
+        let events = client.call(request).list("events");
+        let names: String = events.iter().map(|event| event.string("event_name")).collect();
         assert_eq!(names, expected, "{request}");
     }
     assert_eq!(integer(&client.call("ESVER order-{7}")), 4);
     assert_eq!(integer(&client.call("ESEEK order-{7} TIME 0")), 0);
-    assert_eq!(text(&get(&client.call("ESINFO order-{7}"), "partition_key")), key("7"));
-    let streams = items(&get(&client.call("ESTREAMS 0"), "streams"));
+    assert_eq!(client.call("ESINFO order-{7}").string("partition_key"), key("7"));
+    let streams = client.call("ESTREAMS 0").list("streams");
     assert_eq!(
-        Vec::from_iter(streams.iter().map(|it| text(&get(it, "partition_key")))),
+        Vec::from_iter(streams.iter().map(|it| it.string("partition_key"))),
         [key("7"), key("7")]
     );
     subscribe(&mut client, "ESUB order-{7} payment-{7} FROM MAP order-{7}=4");
-    assert_eq!(text(&get(&client.frame().event, "event_name")), "F");
+    assert_eq!(client.frame().event.string("event_name"), "F");
 }
 
 #[test]
 fn a_database_keeps_the_rule_that_it_was_created_with() {
     let setting = |rule| [("SIERRA_PARTITION__KEY_RULE", rule)];
     for (created, other) in [("braces", "whole-name"), ("whole-name", "braces")] {
-        let dir = tempfile::tempdir().unwrap();
-        let start = || {
-            let mut server = command(dir.path(), &FLAGS);
-            server.envs(setting(created));
-            Process::launch(server)
-        };
+        let dir = &TestDir::new();
+        let start = || Process::start(dir, &setting(created));
         start().resp3().call("EAPPEND order-{7} A");
-        let (code, line) = refused(dir.path(), &FLAGS, &setting(other));
+        let (code, line) = refused(dir, &SERVE, &setting(other));
         assert!(
             code != 0 && line.contains("partition.key_rule") && line.contains(created),
             "{line}"
@@ -92,8 +87,7 @@ fn a_database_keeps_the_rule_that_it_was_created_with() {
 
 #[test]
 fn strict_keys_refuses_a_key_that_does_not_follow_from_the_name() {
-    let server = TestServer::with(&format!("{BRACES}\n[append]\nstrict_keys = true"));
-    let mut client = server.resp3();
+    let (_server, mut client) = connected_with(&format!("{BRACES}\n[append]\nstrict_keys = true"));
     let (own, other) = (key("7"), key("8"));
     let expected = format!("INVALIDARG stream 'order-{{7}}' belongs to key {own}, not {other}");
     let requests = |name: &str| {
@@ -112,6 +106,6 @@ fn strict_keys_refuses_a_key_that_does_not_follow_from_the_name() {
     assert!(matches!(client.call("EXEC"), Value::Error { .. }));
     assert_eq!(integer(&client.call("DBSIZE")), 0);
     for request in requests("7") {
-        assert!(matches!(client.call(&request), Value::Map(_)), "{request}");
+        client.store(&request);
     }
 }

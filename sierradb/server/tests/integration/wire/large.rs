@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use sierradb_protocol::Value;
 
-use crate::wire::harness::{Client, TestServer, get, integer, items, ok, request, text};
+use crate::resp::{Client, Fields, integer, items, ok, request, text};
+use crate::wire::harness::{LARGE_SEGMENTS, TestServer, connected};
 
 const KEY: &str = "550e8400-e29b-41d4-a716-446655440000";
 
@@ -27,7 +28,7 @@ fn many(shared: &str, first_id: Option<&str>, payload: &str) -> Vec<u8> {
 }
 
 fn sequence(reply: &Value) -> i64 {
-    integer(&get(reply, "partition_sequence"))
+    reply.int("partition_sequence")
 }
 
 #[test]
@@ -44,13 +45,11 @@ fn a_large_append_keeps_its_place_among_the_requests_of_its_connection() {
         let first = sequence(&client.reply());
         let large = client.reply();
         let count = i64::try_from(EVENTS).unwrap();
-        assert_eq!(integer(&get(&large, "first_partition_sequence")), first + 1);
-        assert_eq!(integer(&get(&large, "last_partition_sequence")), first + count);
-        let events = items(&get(&large, "events"));
+        assert_eq!(large.int("first_partition_sequence"), first + 1);
+        assert_eq!(large.int("last_partition_sequence"), first + count);
+        let events = large.list("events");
         assert_eq!(events.len(), EVENTS);
-        let place = |event: &Value| {
-            (text(&get(event, "stream_id")), integer(&get(event, "stream_version")))
-        };
+        let place = |event: &Value| (event.string("stream_id"), event.int("stream_version"));
         assert_eq!(place(&events[EVENTS - 2]), (stream.clone(), count / 2));
         assert_eq!(place(&events[EVENTS - 1]), (format!("{stream}-{}", EVENTS - 1), 0));
         assert_eq!(sequence(&client.reply()), first + count + 1);
@@ -62,8 +61,7 @@ fn a_large_append_keeps_its_place_among_the_requests_of_its_connection() {
 #[test]
 fn a_large_append_is_checked_for_duplicates_and_syntax_errors() {
     const ID: &str = "0192d3a0-0000-7000-8000-000000000001";
-    let server = TestServer::start();
-    let mut client = server.resp3();
+    let (_server, mut client) = connected();
     let mut call = |bytes: Vec<u8>| {
         client.raw(&bytes);
         client.reply()
@@ -83,21 +81,20 @@ fn a_large_append_is_checked_for_duplicates_and_syntax_errors() {
 
 #[test]
 fn many_appends_between_multi_and_exec_are_one_transaction() {
-    let server = TestServer::start();
-    let mut client = server.resp3();
+    let (_server, mut client) = connected();
     client.send("MULTI");
     (0..EVENTS).for_each(|_| client.send(&format!("EAPPEND s E PARTITION_KEY {KEY}")));
     client.send("EXEC");
     assert_eq!(client.reply(), ok());
     (0..EVENTS).for_each(|_| assert_eq!(client.reply(), Value::Simple("QUEUED".into())));
     let done = items(&client.reply());
-    let versions: Vec<_> = done.iter().map(|it| integer(&get(it, "stream_version"))).collect();
+    let versions: Vec<_> = done.iter().map(|it| it.int("stream_version")).collect();
     assert!(versions.iter().copied().eq(0..i64::try_from(EVENTS).unwrap()), "{versions:?}");
 }
 
 #[test]
 fn at_most_eight_large_requests_are_received_at_once() {
-    let server = TestServer::with("[segment]\nsize_bytes = 67108864\npreallocate = 'reserve'");
+    let server = TestServer::with(LARGE_SEGMENTS);
     let payload = vec![b'x'; 2 << 20];
     let long = |stream: &str| request(&[b"EAPPEND", stream.as_bytes(), b"E", b"PAYLOAD", &payload]);
     // Occupy all eight upload slots with partial requests.

@@ -2,13 +2,13 @@
 
 use sierradb_protocol::Value;
 
-use crate::wire::harness::{Client, TestServer, get, integer, items, ok, text};
+use crate::resp::{Fields, get, integer, items, text};
+use crate::wire::harness::{TestServer, connected, connected_with};
 
 #[test]
 fn slow_requests_are_kept_with_their_stream_and_without_payload() {
-    let server = TestServer::start();
-    let mut client = server.resp3();
-    assert_eq!(client.call("CONFIG SET slowlog-log-slower-than 0 slowlog-max-len 3"), ok());
+    let (_server, mut client) = connected();
+    client.ok("CONFIG SET slowlog-log-slower-than 0 slowlog-max-len 3");
     client.call("CLIENT SETNAME me");
     client.call("SLOWLOG RESET");
     client.call("EAPPEND user-1 E PAYLOAD secret");
@@ -20,7 +20,7 @@ fn slow_requests_are_kept_with_their_stream_and_without_payload() {
     assert_eq!(text(&items(&entries[1])[5]), "me");
     (0..5).for_each(|_| drop(client.call("PING")));
     assert_eq!(client.call("SLOWLOG LEN"), Value::Integer(3));
-    let entries = items(&client.call("SLOWLOG GET -1")); // in the places of older ones, with nothing left of those
+    let entries = items(&client.call("SLOWLOG GET -1")); // reused entries keep no old arguments
     assert_eq!(entries.iter().map(words).collect::<Vec<_>>(), [["SLOWLOG"], ["PING"], ["PING"]]);
     client.call("CONFIG SET slowlog-log-slower-than -1");
     client.call("SLOWLOG RESET");
@@ -29,22 +29,20 @@ fn slow_requests_are_kept_with_their_stream_and_without_payload() {
 
 #[test]
 fn latency_histograms_count_calls_until_resetstat() {
-    let server = TestServer::start();
-    let mut client = server.resp3();
+    let (_server, mut client) = connected();
     (0..3).for_each(|_| drop(client.call("ESVER s")));
     let found = get(&client.call("LATENCY HISTOGRAM esver"), "esver");
-    assert_eq!(integer(&get(&found, "calls")), 3);
+    assert_eq!(found.int("calls"), 3);
     let Value::Map(steps) = get(&found, "histogram_usec") else { panic!("steps") };
     assert_eq!(steps.last().unwrap().1, Value::Integer(3));
     assert!(items(&client.call("LATENCY LATEST")).is_empty());
-    assert_eq!(client.call("CONFIG RESETSTAT"), ok());
+    client.ok("CONFIG RESETSTAT");
     assert_eq!(client.call("LATENCY HISTOGRAM esver"), Value::Map(vec![]));
 }
 
 #[test]
 fn memory_of_a_stream_is_estimated_from_its_newest_events() {
-    let server = TestServer::start();
-    let mut client = server.resp3();
+    let (_server, mut client) = connected();
     assert_eq!(client.call("MEMORY USAGE s"), Value::Null);
     for _ in 0..20 {
         client.call(&format!("EAPPEND s E PAYLOAD {}", "x".repeat(1_000)));
@@ -53,30 +51,27 @@ fn memory_of_a_stream_is_estimated_from_its_newest_events() {
         let bytes = integer(&client.call(line));
         assert!((20_000..24_000).contains(&bytes), "{line}: {bytes}");
     }
-    assert!(integer(&get(&client.call("MEMORY STATS"), "total.allocated")) > 0);
+    assert!(client.call("MEMORY STATS").int("total.allocated") > 0);
 }
 
 #[test]
 fn config_set_is_atomic() {
-    let server = TestServer::start();
-    let mut client = server.resp3();
+    let (_server, mut client) = connected();
     let refused = client.refused("CONFIG SET slowlog-max-len 7 dir /x");
     assert!(refused.ends_with("'dir') - can't set immutable config"), "{refused}");
-    assert_eq!(text(&get(&client.call("CONFIG GET slowlog-max-len"), "slowlog-max-len")), "128");
-    assert_eq!(client.call("CONFIG SET SLOWLOG-MAX-LEN 7"), ok());
-    assert_eq!(text(&get(&client.call("CONFIG GET slowlog*"), "slowlog-max-len")), "7");
-    let refused = client.refused("CONFIG SET nosuch 1");
-    assert!(refused.starts_with("ERR Unknown option or number of arguments"), "{refused}");
+    assert_eq!(client.call("CONFIG GET slowlog-max-len").string("slowlog-max-len"), "128");
+    client.ok("CONFIG SET SLOWLOG-MAX-LEN 7");
+    assert_eq!(client.call("CONFIG GET slowlog*").string("slowlog-max-len"), "7");
+    client.fails("CONFIG SET nosuch 1", "ERR Unknown option or number of arguments");
     let refused = client.refused("CONFIG SET a 1 b");
     assert_eq!(refused, "ERR wrong number of arguments for 'config|set' command");
 }
 
 #[test]
 fn scrub_now_reads_all_segments() {
-    let server = TestServer::with("[scrub]\ninterval_hours = 0");
-    let mut client = server.resp3();
+    let (_server, mut client) = connected_with("[scrub]\ninterval_hours = 0");
     client.call("EAPPEND order-1 Placed");
-    let figure = |scrub: &Value, name| integer(&get(scrub, name));
+    let figure = |scrub: &Value, name| scrub.int(name);
     let before = client.call("ECLUSTER SCRUB");
     assert_eq!((figure(&before, "segments"), figure(&before, "read_bytes")), (1, 0));
     assert_eq!(text(&client.call("ECLUSTER SCRUB NOW")), "OK");
@@ -86,34 +81,26 @@ fn scrub_now_reads_all_segments() {
     assert_eq!(get(&after, "damaged"), Value::Array(vec![]));
 }
 
-/// The value of a line in a section of INFO.
-fn info(client: &mut Client, section: &str, name: &str) -> String {
-    let page = text(&client.call(&format!("INFO {section}")));
-    let value = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
-    value.unwrap_or_else(|| panic!("{name} is not in {page}")).to_owned()
-}
-
 #[test]
 fn a_stream_counts_once_after_seals_merges_restarts_and_index_corruption() {
     let segments = "[segment]\nsize_bytes = 131072\npreallocate = 'reserve'";
-    let mut server = TestServer::with(&format!("[bucket]\ncount = 1\n{segments}"));
-    let mut client = server.resp3();
+    let (mut server, mut client) = connected_with(&format!("[bucket]\ncount = 1\n{segments}"));
     let payload = "x".repeat(12_000);
     for number in 0..200 {
         let append = format!("EAPPEND stream-{} E PAYLOAD {payload}", number % 50);
         while !matches!(client.call(&append), Value::Map(_)) {}
         assert_eq!(integer(&client.call("DBSIZE")), 50.min(number + 1));
     }
-    let has_merged = |_| info(&mut client, "index", "index_runs") != "0";
+    let has_merged = |_| client.info("index", "index_runs") != "0";
     assert!((0..1_000_000).any(has_merged));
-    let bytes = info(&mut client, "segments", "bytes");
+    let bytes = client.info("segments", "bytes");
     let check = |server: &TestServer| {
         let mut client = server.resp3();
         assert_eq!(integer(&client.call("DBSIZE")), 50);
-        assert_eq!(integer(&get(&client.call("MEMORY STATS"), "keys.count")), 50);
-        assert_eq!(info(&mut client, "keyspace", "db0"), "keys=50,expires=0");
-        assert_eq!(info(&mut client, "partitions", "events"), "200");
-        assert_eq!(info(&mut client, "segments", "bytes"), bytes);
+        assert_eq!(client.call("MEMORY STATS").int("keys.count"), 50);
+        assert_eq!(client.info("keyspace", "db0"), "keys=50,expires=0");
+        assert_eq!(client.info("partitions", "events"), "200");
+        assert_eq!(client.info("segments", "bytes"), bytes);
     };
     check(&server);
     server.restart();

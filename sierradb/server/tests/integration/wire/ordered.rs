@@ -4,7 +4,9 @@ use std::ops::Range;
 
 use sierradb_protocol::{ErrorCode, Value};
 
-use crate::wire::harness::{Client, TestServer, get, items, ok, text};
+use crate::kill::rot::corrupt_second_segment;
+use crate::resp::{Client, Fields, get, text};
+use crate::wire::harness::{TINY_SEGMENTS, TestServer, connected, connected_with};
 
 const KEY: &str = "550e8400-e29b-41d4-a716-446655440000";
 
@@ -15,19 +17,19 @@ fn append_chain(client: &mut Client, numbers: Range<usize>, payload_len: impl Fn
         let (stream, timestamp) = (number * 7 % 23, 1_000 - number);
         let payload = "x".repeat(payload_len(number));
         let line = format!("EAPPEND s{stream} {number} TIMESTAMP {timestamp} PAYLOAD '{payload}'");
-        assert!(matches!(client.call(&line), Value::Map(_)));
+        client.store(&line);
     }
 }
 
 fn numbers(page: &Value) -> Vec<usize> {
-    let events = items(&get(page, "events"));
-    events.iter().map(|event| text(&get(event, "event_name")).parse().unwrap()).collect()
+    let events = page.list("events");
+    events.iter().map(|event| event.string("event_name").parse().unwrap()).collect()
 }
 
 /// Reads one page, and advances `cursor`.
 fn read_page(client: &mut Client, cursor: &mut String, options: &str) -> Value {
     let page = client.call(&format!("EALL {cursor} {options}"));
-    *cursor = text(&get(&page, "cursor"));
+    *cursor = page.string("cursor");
     page
 }
 
@@ -79,8 +81,7 @@ fn dependent_appends_come_in_order_for_any_page_size_and_after_a_restart() {
 
 #[test]
 fn an_ordered_read_sees_the_appends_before_it_in_a_pipeline() {
-    let server = TestServer::start();
-    let mut client = server.resp3();
+    let (_server, mut client) = connected();
     let appends: String = (0..20).map(|number| format!("EAPPEND s{number} {number}\r\n")).collect();
     client.raw(format!("{appends}EALL 0 ORDERED\r\n").as_bytes());
     (0..20).for_each(|_| drop(client.reply()));
@@ -92,8 +93,8 @@ fn an_ordered_read_sees_the_appends_before_it_in_a_pipeline() {
 #[test]
 fn large_events_keep_their_place_and_only_the_first_may_exceed_the_byte_limit() {
     for (max_bytes, large) in [(1_000, 3_000), (2_000_000, 700_000)] {
-        let server = TestServer::with(&format!("[network]\nreply_max_bytes = {max_bytes}"));
-        let mut client = server.resp3();
+        let (_server, mut client) =
+            connected_with(&format!("[network]\nreply_max_bytes = {max_bytes}"));
         let payload_len = |number: usize| [10, large, 300, 0, large / 5, 10, 10][number % 7];
         append_chain(&mut client, 0..28, payload_len);
         assert_replays(&mut client, 28);
@@ -119,27 +120,21 @@ fn ordered_and_plain_reads_continue_from_each_others_cursors() {
     assert_eq!(plain.len(), 15);
     assert!(plain.iter().all(|number| *number >= 15), "{plain:?}");
     assert_eq!(rest, Vec::from_iter((15..60).filter(|number| !plain.contains(number))));
-    let refused = TestServer::start().resp3().refused(&format!("EALL {cursor} ORDERED"));
-    assert!(refused.starts_with("INVALIDARG the cursor belongs to another database"), "{refused}");
+    TestServer::start().resp3().fails(
+        &format!("EALL {cursor} ORDERED"),
+        "INVALIDARG the cursor belongs to another database",
+    );
 }
 
 #[test]
 fn an_ordered_read_stops_at_corruption() {
-    let mut server = TestServer::with("[segment]\nsize_bytes = 131072\npreallocate = 'reserve'");
-    let mut client = server.resp3();
+    let (mut server, mut client) = connected_with(TINY_SEGMENTS);
     let payload = "x".repeat(20_000);
     for number in (0..80).step_by(2) {
         client.call(&format!("EAPPEND large {number} PAYLOAD {payload}"));
         append_chain(&mut client, number + 1..number + 2, |_| 10);
     }
-    server.restart_after(|dir| {
-        let buckets = std::fs::read_dir(dir.join("buckets")).unwrap();
-        let mut segments = buckets.map(|bucket| bucket.unwrap().path().join("0000000002.seg"));
-        let segment = segments.find(|segment| segment.exists()).unwrap();
-        let mut bytes = std::fs::read(&segment).unwrap();
-        bytes[70_000] ^= 1;
-        std::fs::write(&segment, bytes).unwrap();
-    });
+    server.restart_after(corrupt_second_segment);
     let (mut client, mut cursor, mut found) = (server.resp3(), "0".to_owned(), Vec::new());
     let code = loop {
         let page = client.call(&format!("EALL {cursor} ORDERED"));
@@ -149,7 +144,7 @@ fn an_ordered_read_stops_at_corruption() {
         assert_eq!(get(&page, "has_more"), Value::Boolean(true));
         assert!(!numbers(&page).is_empty());
         found.extend(numbers(&page));
-        cursor = text(&get(&page, "cursor"));
+        cursor = page.string("cursor");
     };
     assert_eq!(code, ErrorCode::ReadErr);
     // The flipped bit is in the tenth large event, number 18. Its time is unknown, so 17 cannot be placed either.
@@ -158,14 +153,12 @@ fn an_ordered_read_stops_at_corruption() {
 
 #[test]
 fn an_ordered_read_needs_permission_to_read_all_streams() {
-    let server = TestServer::start();
-    let mut client = server.resp3();
+    let (_server, mut client) = connected();
     append_chain(&mut client, 0..3, |_| 10);
-    assert_eq!(client.call("ACL SETUSER some on nopass ~s* +@all"), ok());
-    assert_eq!(client.call("ACL SETUSER every on nopass %R~* +eall"), ok());
-    assert_eq!(client.call("AUTH some any"), ok());
-    let refused = client.refused("EALL 0 ORDERED");
-    assert!(refused.starts_with("NOPERM User some has no permissions to read all"), "{refused}");
-    assert_eq!(client.call("AUTH every any"), ok());
+    client.ok("ACL SETUSER some on nopass ~s* +@all");
+    client.ok("ACL SETUSER every on nopass %R~* +eall");
+    client.ok("AUTH some any");
+    client.fails("EALL 0 ORDERED", "NOPERM User some has no permissions to read all");
+    client.ok("AUTH every any");
     assert_eq!(numbers(&client.call("EALL 0 ORDERED")), [0, 1, 2]);
 }

@@ -2,51 +2,42 @@
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
-use std::process::{Output, Stdio};
-use std::time::Duration;
+use std::process::Stdio;
 
 use sierradb_protocol::Value;
 
-use crate::wire::harness::{Client, text, timed};
-use crate::wire::process::{Process, command};
-
-fn run(dir: &Path, flags: &[&str], environment: &[(&str, &str)]) -> (i32, String, String) {
-    let Output { status, stdout, stderr } =
-        command(dir, flags).envs(environment.iter().copied()).output().unwrap();
-    let text = |bytes| String::from_utf8(bytes).unwrap();
-    (status.code().unwrap(), text(stdout), text(stderr))
-}
+use crate::process::{Outcome, Process, SERVE, TestDir, command, run};
+use crate::resp::{Client, ok};
+use crate::simulated::simulate;
 
 #[test]
 fn ping_fails_if_the_server_refuses_appends_or_does_not_reply() {
-    let dir = tempfile::tempdir().unwrap();
-    let settings = "[auth]\npassword = 'secret'\n[network]\nclient_address = '127.0.0.1:0'\n";
-    std::fs::write(dir.path().join("sierra.toml"), settings).unwrap();
-    let process = Process::launch(command(dir.path(), &["--dir", "./data"]));
-    let address = process.addr.to_string();
-    let with_address = settings.replace("127.0.0.1:0", &address);
-    std::fs::write(dir.path().join("sierra.toml"), with_address).unwrap();
-    let pong = (0, "PONG\n".to_owned(), String::new());
-    assert_eq!(run(dir.path(), &["ping"], &[]), pong, "address and password are in the settings");
-    let (code, _, error) = run(dir.path(), &["ping", "--server", &address], &[]);
-    assert_eq!(code, 3, "a server that is named gets no password of another one: {error}");
+    let (dir, address) = (&TestDir::new(), crate::ports::address());
+    dir.write(
+        "sierra.toml",
+        format!("auth.password = 'secret'\nnetwork.client_address = '{address}'"),
+    );
+    let mut server = command(dir, &["--dir", "./data"]);
+    let process = Process::spawn(&mut server).ready();
+    assert_eq!(run(dir, "ping").exits(0).prints("PONG").text(), "PONG\n");
+    // With an explicit address, the tool must not send the password from the settings.
+    run(dir, &format!("ping --server {address}")).exits(3);
     drop(process);
-
-    let more = [("SIERRA_STORAGE_MIN_FREE_BYTES", "9000000000000000000")];
-    let mut full = command(dir.path(), &["--dir", "./data"]);
-    full.envs(more);
-    let process = Process::launch(full);
-    assert_eq!(process.addr.to_string(), address);
-    let (code, _, error) = run(dir.path(), &["ping"], &[]);
-    assert_eq!(code, 3);
-    assert!(error.starts_with("error: appends are refused: "), "{error}");
-    assert_eq!(run(dir.path(), &["ping", "--alive"], &[]), pong);
-
+    server.env("SIERRA_STORAGE_MIN_FREE_BYTES", "9000000000000000000");
+    let process = Process::spawn(&mut server).ready();
+    assert_eq!(process.addr, address);
+    assert!(run(dir, "ping").exits(3).stderr.starts_with("error: appends are refused: "));
+    assert_eq!(run(dir, "ping --alive").exits(0).prints("PONG").text(), "PONG\n");
     process.signal("STOP");
-    let ((code, _, error), took) = timed(|| run(dir.path(), &["ping", "--timeout", "1"], &[]));
-    process.signal("CONT");
-    assert_eq!((code, error), (3, format!("error: no reply from {address} within 1 s\n")));
-    assert!(took < Duration::from_secs(10), "{took:?}");
+    let error = run(dir, "ping --timeout 1").exits(3).stderr;
+    assert_eq!(error, format!("error: no reply from {address} within 1 s\n"));
+    simulate("", async |server, _| {
+        let _silent = server.io.net().bind(([127, 0, 0, 1], 7).into()).await.unwrap();
+        assert_eq!(
+            server.within(1_100, server.run("ping --timeout 1 --server 127.0.0.1:7")).await,
+            3
+        );
+    });
 }
 
 #[test]
@@ -62,58 +53,54 @@ fn data_files_are_accessible_only_to_their_owner() {
             }
         }
     }
-    let dir = tempfile::tempdir().unwrap();
-    let process = Process::start(dir.path(), &[]);
+    let dir = &TestDir::new();
+    let process = Process::start(dir, &[]);
     assert!(matches!(Client::connect(process.addr).call("EAPPEND s A"), Value::Array(_)));
-    process.signal("TERM");
-    process.end();
+    process.stop();
     let mut found = 0;
-    look(dir.path(), &mut found);
+    look(dir, &mut found);
     assert!(found > 10, "{found} names");
 }
 
 #[test]
 fn wrong_passwords_are_throttled_and_logged_once() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut server = command(dir.path(), &["--dir", "./data", "--client-address", "127.0.0.1:0"]);
-    server.env("SIERRA_AUTH_PASSWORD", "secret");
-    let process = Process::launch(server);
+    let dir = &TestDir::new();
+    let process = Process::start(dir, &[("SIERRA_AUTH_PASSWORD", "secret")]);
     let mut client = Client::connect(process.addr);
-    let ((), took) = timed(|| {
-        (0..5).for_each(|_| assert!(client.refused("AUTH wrong").starts_with("WRONGPASS ")));
+    (0..5).for_each(|_| client.fails("AUTH wrong", "WRONGPASS "));
+    simulate("auth.password = 'secret'", async |server, mut client| {
+        for delay_ms in [50, 100, 200, 400, 800] {
+            assert!(server.timed(client.call("AUTH wrong")).await.1.as_millis() >= delay_ms);
+        }
+        let mut other = server.connect().await;
+        assert_eq!(server.within(50, other.call("AUTH secret")).await, ok());
+        assert_eq!(other.counter("stats", "acl_access_denied_auth").await, 5);
     });
-    assert!(took >= Duration::from_millis(50 + 100 + 200 + 400 + 800), "{took:?}");
-    let mut other = Client::connect(process.addr);
-    let ((), took) = timed(|| {
-        assert_eq!(other.call("AUTH secret"), Value::Simple("OK".to_owned()));
-    });
-    assert!(took < Duration::from_millis(800), "a right password waits for nobody: {took:?}");
-    assert!(text(&other.call("INFO stats")).contains("acl_access_denied_auth:5\r\n"));
-    process.signal("TERM");
-    let (log, _) = process.end();
+    let log = process.stop();
     assert_eq!(log.iter().filter(|line| line.contains("wrong password")).count(), 1, "{log:?}");
 }
 
 #[test]
 fn empty_settings_are_refused_and_startup_errors_are_always_printed() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = &TestDir::new();
     for name in ["SIERRA_AUTH_PASSWORD", "SIERRA_LOG"] {
-        let (code, log, _) = run(dir.path(), &["--dir", "./data"], &[(name, "")]);
-        assert_eq!(code, 1);
-        assert!(log.contains(&format!("in {name}: the value is empty")), "{log}");
+        Outcome::of(command(dir, &SERVE).env(name, ""))
+            .exits(1)
+            .prints(&format!("in {name}: the value is empty"));
     }
     let silent = ["--dir", "./data", "--log", "off", "--client-address", "127.0.0.1:0"];
     let fixed = [("SIERRA_BUCKET_COUNT", "2")];
-    drop(Process::start(dir.path(), &[]));
-    let (code, log, error) = run(dir.path(), &silent, &fixed);
-    assert_eq!((code, log.as_str()), (1, ""));
+    drop(Process::start(dir, &[]));
+    let Outcome { stdout, stderr: error, .. } =
+        Outcome::of(command(dir, &silent).envs(fixed)).exits(1);
+    assert_eq!(stdout, "");
     assert!(error.starts_with("ERROR sierradb: bucket.count is 2 but"), "{error}");
 }
 
 #[test]
 fn completions_exits_quietly_on_a_broken_pipe() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut shell = command(dir.path(), &["completions", "bash"]);
+    let dir = &TestDir::new();
+    let mut shell = command(dir, &["completions", "bash"]);
     let mut child = shell.stdout(Stdio::piped()).spawn().unwrap();
     drop(child.stdout.take());
     let output = child.wait_with_output().unwrap();

@@ -5,23 +5,17 @@ use std::path::Path;
 
 use sierradb_protocol::Value;
 
-use crate::wire::harness::{Client, TestServer, get, integer, items, ok, text};
+use crate::resp::{Client, Fields, items, text};
+use crate::wire::harness::connected;
 
 const KEY: &str = "550e8400-e29b-41d4-a716-446655440000";
 
 /// The SHA-256 of `foobar`.
 const FOOBAR: &str = "c3ab8ff13720e8ad9047dd39466b3c8974e592c2fa383d4a3960714caef0c4f2";
 
-fn logged_in(server: &TestServer, user: &str) -> Client {
-    let mut client = server.resp3();
-    assert_eq!(client.call(&format!("AUTH {user} any")), ok());
-    client
-}
-
 #[test]
 fn a_password_that_is_removed_by_its_hash_is_gone() {
-    let mut server = TestServer::start();
-    let mut owner = server.resp3();
+    let (mut server, mut owner) = connected();
     for line in [
         format!("ann on >other >foobar #{FOOBAR}"),
         format!("bob on >other #{FOOBAR} >foobar"),
@@ -29,23 +23,22 @@ fn a_password_that_is_removed_by_its_hash_is_gone() {
         format!("cy #{FOOBAR}"),
         format!("dee on >other >foobar !{FOOBAR}"),
     ] {
-        assert_eq!(owner.call(&format!("ACL SETUSER {line}")), ok(), "{line}");
+        owner.ok(&format!("ACL SETUSER {line}"));
     }
     server.restart();
     for user in ["ann", "bob", "cy"] {
-        assert_eq!(server.connect().call(&format!("AUTH {user} foobar")), ok());
-        assert_eq!(server.connect().call(&format!("ACL SETUSER {user} !{FOOBAR}")), ok());
+        server.connect().ok(&format!("AUTH {user} foobar"));
+        server.connect().ok(&format!("ACL SETUSER {user} !{FOOBAR}"));
     }
     for user in ["ann", "bob", "cy", "dee"] {
-        assert!(server.connect().refused(&format!("AUTH {user} foobar")).starts_with("WRONGPASS"));
-        assert_eq!(server.connect().call(&format!("AUTH {user} other")), ok());
+        server.connect().fails(&format!("AUTH {user} foobar"), "WRONGPASS");
+        server.connect().ok(&format!("AUTH {user} other"));
     }
 }
 
 #[test]
 fn epseek_finds_only_events_that_the_user_may_read() {
-    let server = TestServer::start();
-    let mut owner = server.resp3();
+    let (server, mut owner) = connected();
     for (stream, time) in [
         ("salary-1", 5000),
         ("order-1", 1000),
@@ -61,8 +54,8 @@ fn epseek_finds_only_events_that_the_user_may_read() {
         ("none", "resetkeys", [None; 4]),
         ("all", "%R~*", [Some(0), Some(0), Some(2), Some(2)]),
     ] {
-        assert_eq!(owner.call(&format!("ACL SETUSER {user} on nopass {patterns} +@read")), ok());
-        let mut client = logged_in(&server, user);
+        owner.ok(&format!("ACL SETUSER {user} on nopass {patterns} +@read"));
+        let mut client = server.login(&format!("{user} any"));
         let found =
             [0, 5000, 5001, 6001].map(|time| client.call(&format!("EPSEEK {KEY} TIME {time}")));
         assert_eq!(found, expected.map(|it| it.map_or(Value::Null, Value::Integer)), "{user}");
@@ -71,11 +64,10 @@ fn epseek_finds_only_events_that_the_user_may_read() {
 
 #[test]
 fn a_lost_permission_closes_only_connections_that_still_rely_on_it() {
-    let server = TestServer::start();
-    let mut owner = server.resp3();
-    assert_eq!(owner.call("ACL SETUSER app on nopass ~order-* +@all"), ok());
+    let (server, mut owner) = connected();
+    owner.ok("ACL SETUSER app on nopass ~order-* +@all");
     let after = |lines: &[&str]| {
-        let mut client = logged_in(&server, "app");
+        let mut client = server.login("app any");
         for line in lines {
             client.call(line);
             if *line == "ESUB order-2" {
@@ -99,7 +91,7 @@ fn a_lost_permission_closes_only_connections_that_still_rely_on_it() {
     let mut unsubscribed = after(&[]);
     let id = text(&unsubscribed.call("ESUB order-2"));
     unsubscribed.reply();
-    assert_eq!(unsubscribed.call(&format!("EUNSUB {id}")), ok());
+    unsubscribed.ok(&format!("EUNSUB {id}"));
     finished.push(unsubscribed);
     let mut open = [
         &["MULTI", "EXEC", "MULTI"][..],
@@ -114,9 +106,9 @@ fn a_lost_permission_closes_only_connections_that_still_rely_on_it() {
     open[3].reply();
     while !text(&owner.call("INFO clients")).contains("blocked_clients:2") {}
 
-    assert_eq!(owner.call("ACL SETUSER app -time"), ok());
-    for (number, client) in finished.iter_mut().enumerate() {
-        assert!(client.refused("TIME").starts_with("NOPERM "), "{number}");
+    owner.ok("ACL SETUSER app -time");
+    for client in &mut finished {
+        client.fails("TIME", "NOPERM ");
     }
     open.iter_mut().for_each(|client| assert_eq!(client.rest(), b""));
 }
@@ -128,13 +120,12 @@ fn create_as_in_manual(owner: &mut Client, page: &str, user: &str) {
             .unwrap();
     let start = format!("ACL SETUSER {user} on ");
     let rules = page.lines().find_map(|line| line.split_once(&start)?.1.split_once(' ')).unwrap().1;
-    assert_eq!(owner.call(&format!("{start}nopass {rules}")), ok(), "{rules}");
+    owner.ok(&format!("{start}nopass {rules}"));
 }
 
 #[test]
 fn each_user_of_the_manual_may_do_its_job_and_no_more() {
-    let server = TestServer::start();
-    let mut owner = server.resp3();
+    let (server, mut owner) = connected();
     for (page, users) in [
         ("operate/security.md", &["shop", "board", "privacy"][..]),
         ("operate/console.md", &["support"]),
@@ -173,13 +164,13 @@ fn each_user_of_the_manual_may_do_its_job_and_no_more() {
         );
     }
 
-    assert_eq!(owner.call("EGROUP CREATE billing FROM 0 PREFIX order-"), ok());
+    owner.ok("EGROUP CREATE billing FROM 0 PREFIX order-");
     owner.call("EAPPEND order-1 Placed");
-    let mut worker = logged_in(&server, "worker");
-    assert!(integer(&get(&worker.call("EGROUP INFO billing"), "lease")) > 0);
+    let mut worker = server.login("worker any");
+    assert!(worker.call("EGROUP INFO billing").int("lease") > 0);
     let batch = worker.call("EGROUP READ billing one BLOCK 20000");
-    let [partition, delivery] = ["partition", "delivery"].map(|it| integer(&get(&batch, it)));
-    assert_eq!(worker.call(&format!("EGROUP ACK billing {partition} {delivery} 1")), ok());
+    let [partition, delivery] = ["partition", "delivery"].map(|it| batch.int(it));
+    worker.ok(&format!("EGROUP ACK billing {partition} {delivery} 1"));
     assert_eq!(items(&owner.call("ACL LOG")), []);
-    assert!(worker.refused("EGROUP DELETE billing").starts_with("NOPERM "));
+    worker.fails("EGROUP DELETE billing", "NOPERM ");
 }

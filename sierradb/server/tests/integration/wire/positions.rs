@@ -4,17 +4,12 @@ use std::time::Duration;
 
 use sierradb_protocol::{Cursor, Value};
 
-use crate::wire::harness::{Client, TestServer, get, integer, items, request, text, timed};
+use crate::resp::{Client, Fields, get, integer, items, request, text};
+use crate::simulated::simulate;
+use crate::wire::harness::{TestServer, connected};
 
 const KEY: &str = "550e8400-e29b-41d4-a716-446655440000";
 const QUIET: Duration = Duration::from_millis(150);
-
-fn append(client: &mut Client, stream: &str, count: usize) {
-    for _ in 0..count {
-        let reply = client.call(&format!("EAPPEND {stream} E"));
-        assert!(matches!(reply, Value::Map(_)), "{reply:?}");
-    }
-}
 
 /// Returns the `ahead` field of a reply, which reports start positions beyond the end.
 fn ahead(reply: &Value) -> Option<Value> {
@@ -24,10 +19,9 @@ fn ahead(reply: &Value) -> Option<Value> {
 
 #[test]
 fn a_read_beyond_the_end_reports_the_next_position() {
-    let server = TestServer::start();
-    let mut client = server.resp3();
-    append(&mut client, "s", 3);
-    let partition = integer(&get(&client.call("ESINFO s"), "partition_id"));
+    let (server, mut client) = connected();
+    client.store_many(3, "EAPPEND s E");
+    let partition = client.call("ESINFO s").int("partition_id");
     let end = |name: &str| {
         Some(Value::Map(vec![(Value::Bulk(name.to_owned().into()), Value::Integer(3))]))
     };
@@ -45,52 +39,53 @@ fn a_read_beyond_the_end_reports_the_next_position() {
         (format!("EPSCAN {partition} 4 8 REV"), Some(Value::Integer(3))),
     ] {
         let reply = client.call(&line);
-        assert!(items(&get(&reply, "events")).is_empty(), "{line}");
+        assert!(reply.list("events").is_empty(), "{line}");
         assert_eq!(ahead(&reply), expected, "{line}");
     }
-    let (reply, took) = timed(|| client.call("EREAD STREAMS s FROM 4 BLOCK 0"));
-    assert_eq!(ahead(&reply), end("s"), "who waits is told, too");
-    assert!(took < Duration::from_secs(5), "{took:?}");
+    simulate("", async |server, mut client| {
+        client.call("HELLO 3").await;
+        client.call("EWRITE * EVENT s E EVENT s E EVENT s E").await;
+        let reply = server.within(5_000, client.call("EREAD STREAMS s FROM 4 BLOCK 0")).await;
+        assert_eq!(ahead(&reply), end("s"), "a blocking read does not wait");
+    });
     client.send("EREAD STREAMS s FROM 3 BLOCK 0");
-    append(&mut server.resp3(), "s", 1);
+    server.resp3().store("EAPPEND s E");
     let reply = client.reply();
-    assert_eq!((items(&get(&reply, "events")).len(), ahead(&reply)), (1, None));
+    assert_eq!((reply.list("events").len(), ahead(&reply)), (1, None));
 }
 
 #[test]
 fn a_subscription_beyond_the_end_gets_an_ahead_frame_and_continues() {
-    let server = TestServer::start();
-    let mut writer = server.resp3();
-    append(&mut writer, "s", 2);
+    let (server, mut writer) = connected();
+    writer.store_many(2, "EAPPEND s E");
     let mut client = server.resp3();
     let id = text(&client.call("ESUB s t FROM MAP s=4 t=0"));
     assert_eq!(text(&items(&client.reply())[0]), "subscribe");
     let frame = items(&client.reply());
     assert_eq!((text(&frame[0]), text(&frame[1]), integer(&frame[2])), ("ahead".into(), id, 0));
     assert_eq!(get(&frame[3], "s"), Value::Integer(2));
-    append(&mut writer, "s", 4);
-    let versions = [(); 2].map(|()| integer(&get(&client.frame().event, "stream_version")));
+    writer.store_many(4, "EAPPEND s E");
+    let versions = [(); 2].map(|()| client.frame().event.int("stream_version"));
     assert_eq!(versions, [4, 5]);
     let mut next = server.resp3();
     next.call("ESUB s FROM 6");
     assert_eq!(text(&items(&next.reply())[0]), "subscribe");
     assert!(next.is_silent(QUIET), "the very next event is waited for as ever");
-    append(&mut writer, "s", 1);
-    assert_eq!(integer(&get(&next.frame().event, "stream_version")), 6);
+    writer.store("EAPPEND s E");
+    assert_eq!(next.frame().event.int("stream_version"), 6);
 }
 
 #[test]
 fn a_channel_that_starts_beyond_the_end_is_refused() {
-    let server = TestServer::start();
-    let mut client = server.resp3();
+    let (server, mut client) = connected();
     assert_eq!(
         client.refused("SUBSCRIBE es:stream:s?from=100"),
         "INVALIDARG channel 'es:stream:s?from=100' begins with event 100, but the next event will be 0, so the events in \
          between would be skipped: use from=0 or lower"
     );
-    append(&mut client, "s", 1);
+    client.store("EAPPEND s E");
     assert_eq!(text(&items(&client.call("SUBSCRIBE es:stream:s?from=1"))[0]), "subscribe");
-    append(&mut server.resp3(), "s", 1);
+    server.resp3().store("EAPPEND s E");
     assert_eq!(text(&items(&client.reply())[0]), "message");
 }
 
@@ -98,9 +93,9 @@ fn a_channel_that_starts_beyond_the_end_is_refused() {
 fn a_cursor_is_valid_only_in_its_own_database() {
     let (server, other) = (TestServer::start(), TestServer::start());
     let mut client = server.resp3();
-    append(&mut client, "s", 3);
-    append(&mut other.resp3(), "s", 9);
-    let cursor = text(&get(&client.call("EALL 0"), "cursor"));
+    client.store_many(3, "EAPPEND s E");
+    other.resp3().store_many(9, "EAPPEND s E");
+    let cursor = client.call("EALL 0").string("cursor");
     for command in ["EALL", "ESTREAMS"] {
         assert_eq!(ahead(&client.call(&format!("{command} {cursor}"))), None);
         let refused = other.resp3().refused(&format!("{command} {cursor}"));
@@ -110,19 +105,20 @@ fn a_cursor_is_valid_only_in_its_own_database() {
         );
         let (start, rest) = cursor.split_at(20);
         let letter = if rest.starts_with('A') { 'C' } else { 'A' };
-        let refused = client.refused(&format!("{command} {start}{letter}{}", &rest[1..]));
-        assert!(refused.starts_with("INVALIDARG the cursor was modified"), "{refused}");
+        client.fails(
+            &format!("{command} {start}{letter}{}", &rest[1..]),
+            "INVALIDARG the cursor was modified",
+        );
     }
     // Cursors in the format of earlier releases, without a database id, are still accepted.
-    let partition =
-        usize::try_from(integer(&get(&client.call("ESINFO s"), "partition_id"))).unwrap();
+    let partition = usize::try_from(client.call("ESINFO s").int("partition_id")).unwrap();
     let former = |next| {
         let mut all = vec![0; 32];
         all[partition] = next;
         Cursor { turn: 0, next: all }
     };
     let reply = client.call(&format!("EALL {}", former(1)));
-    assert_eq!(items(&get(&reply, "events")).len(), 2);
+    assert_eq!(reply.list("events").len(), 2);
     let refused = client.refused(&format!("EALL {}", former(4)));
     let start = format!(
         "INVALIDARG the cursor continues at sequence 4 of partition {partition}, which has only 3 events"
@@ -154,8 +150,7 @@ fn seeks_the_first(client: &mut Client, timestamps: &[u64], asked: &[u64]) {
 
 #[test]
 fn a_seek_finds_the_first_match_among_unordered_timestamps() {
-    let server = TestServer::start();
-    let mut client = server.resp3();
+    let (_server, mut client) = connected();
     let mut times = vec![0, 1000, 2000, 3000, 500, 900];
     append_at(&mut client, &times);
     seeks_the_first(&mut client, &times, &[0, 1, 900, 1500, 3000, 3001]);

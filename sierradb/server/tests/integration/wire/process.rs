@@ -1,132 +1,28 @@
 //! Tests the binary's flags, log, exit codes, signal handling and crash recovery.
 
-use std::io::{BufRead, BufReader, Read};
-use std::net::{SocketAddr, TcpListener};
-use std::path::Path;
-use std::process::{Child, ChildStdout, Command, ExitStatus, Stdio};
+use std::net::TcpListener;
+use std::process::Command;
 
 use sierradb_protocol::Value;
 
-use crate::wire::harness::{Client, get, integer, items, request, text};
-
-pub(crate) struct Process {
-    child: Child,
-    /// `None` once nobody reads it any more.
-    stdout: Option<BufReader<ChildStdout>>,
-    pub(crate) log: Vec<String>,
-    pub(crate) addr: SocketAddr,
-}
-
-pub(crate) fn command(dir: &Path, more: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_sierradb"));
-    command.env_clear().current_dir(dir).args(more).stdout(Stdio::piped()).stderr(Stdio::piped());
-    command
-}
-
-impl Process {
-    /// Starts the binary and waits until it is ready.
-    pub(crate) fn start(dir: &Path, more: &[&str]) -> Self {
-        Self::launch(command(
-            dir,
-            &[&["--dir", "./data", "--client-address", "127.0.0.1:0"], more].concat(),
-        ))
-    }
-
-    pub(crate) fn launch(mut command: Command) -> Self {
-        let mut child = command.spawn().unwrap();
-        let mut stdout = BufReader::new(child.stdout.take().unwrap());
-        let mut log = Vec::new();
-        let ready = "INFO sierradb: ready to receive connections on ";
-        let addr = loop {
-            let mut line = String::new();
-            assert!(stdout.read_line(&mut line).unwrap() > 0, "ended before it was ready: {log:?}");
-            let line = timed(line.trim_end());
-            log.push(line.clone());
-            if let Some(addr) = line.strip_prefix(ready) {
-                break addr.parse().unwrap();
-            }
-        };
-        Self { child, stdout: Some(stdout), log, addr }
-    }
-
-    /// Waits for a line of the log with these words.
-    pub(crate) fn read_log_until(&mut self, words: &str) {
-        let mut lines = self.stdout.as_mut().unwrap().lines();
-        assert!(lines.any(|line| line.unwrap().contains(words)), "it ended without: {words}");
-    }
-
-    pub(crate) fn id(&self) -> u32 {
-        self.child.id()
-    }
-
-    /// Reads no further line of the log, and lets the server notice.
-    pub(crate) fn hang_up(&mut self) {
-        self.stdout = None;
-    }
-
-    pub(crate) fn connect(&self) -> Client {
-        Client::connect(self.addr)
-    }
-
-    pub(crate) fn resp3(&self) -> Client {
-        let mut client = self.connect();
-        client.call("HELLO 3");
-        client
-    }
-
-    pub(crate) fn signal(&self, name: &str) {
-        let id = self.child.id().to_string();
-        let status = Command::new("kill").args(["-s", name, &id]).status().unwrap();
-        assert!(status.success());
-    }
-
-    /// Waits for the end; returns what was logged since "ready" and how it ended.
-    pub(crate) fn end(mut self) -> (Vec<String>, ExitStatus) {
-        let mut rest = String::new();
-        if let Some(stdout) = &mut self.stdout {
-            stdout.read_to_string(&mut rest).unwrap();
-        }
-        (rest.lines().map(timed).collect(), self.child.wait().unwrap())
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        // Already gone in most tests.
-        drop(self.child.kill());
-        drop(self.child.wait());
-    }
-}
-
-/// A line of the log without the time that it must begin with.
-fn timed(line: &str) -> String {
-    let (time, rest) = line.split_once(' ').unwrap_or_else(|| panic!("no time: {line}"));
-    let shape: String = time.chars().map(|c| if c.is_ascii_digit() { '0' } else { c }).collect();
-    assert_eq!(shape, "0000-00-00T00:00:00.000000Z", "{line}");
-    rest.to_owned()
-}
-
-/// Exit code and last line of a start that is refused.
-pub(crate) fn refused(dir: &Path, more: &[&str], environment: &[(&str, &str)]) -> (i32, String) {
-    let output = command(dir, more).envs(environment.iter().copied()).output().unwrap();
-    let log = String::from_utf8(output.stdout).unwrap();
-    assert!(!log.contains("ready to receive"), "{log}");
-    (output.status.code().unwrap(), log.lines().last().map(timed).unwrap_or_default())
-}
+use crate::kill::rot::flip_bit;
+use crate::process::{Process, SERVE, TestDir, command, refused, run, until};
+use crate::resp::{Client, Fields, integer, items, request, text};
 
 #[test]
 fn startup_and_shutdown_log_the_documented_lines() {
-    let dir = tempfile::tempdir().unwrap();
-    let process = Process::start(dir.path(), &[]);
-    assert_eq!(process.log[0], "INFO sierradb: SierraDB 0.7.0, data directory ./data");
+    let dir = &TestDir::new();
+    let process = Process::start(dir, &[]);
+    let log = process.start_log();
+    assert_eq!(log[0], "INFO sierradb: SierraDB 0.7.0, data directory ./data");
     assert_eq!(
-        process.log[1],
+        log[1],
         "INFO sierradb_cluster: recalculating partition assignments with 1 active nodes"
     );
-    assert_eq!(process.log[2], "INFO sierradb_cluster: node 0 owns 32/32 partitions as replicas");
-    assert!(process.log[3].starts_with("INFO sierradb_net: local_peer_id=12D3KooW"));
-    assert_eq!(process.log[4], "INFO sierradb_net: no peers configured, running as a single node");
-    assert_eq!(process.log.len(), 6);
+    assert_eq!(log[2], "INFO sierradb_cluster: node 0 owns 32/32 partitions as replicas");
+    assert!(log[3].starts_with("INFO sierradb_net: local_peer_id=12D3KooW"));
+    assert_eq!(log[4], "INFO sierradb_net: no peers configured, running as a single node");
+    assert_eq!(log.len(), 6);
     let mut client = process.resp3();
     for _ in 0..1_000 {
         client.send("EAPPEND s A");
@@ -134,44 +30,42 @@ fn startup_and_shutdown_log_the_documented_lines() {
     for _ in 0..1_000 {
         assert!(matches!(client.reply(), Value::Map(_)));
     }
-    process.signal("TERM");
-    let (log, status) = process.end();
+    let log = process.stop();
     assert_eq!(
         log,
         ["INFO sierradb: received SIGTERM, shutting down gracefully", "INFO sierradb: goodbye :)"]
     );
-    assert_eq!(status.code(), Some(0));
 }
 
 #[test]
 fn a_second_signal_aborts_a_slow_shutdown() {
-    let dir = tempfile::tempdir().unwrap();
-    let process = Process::start(dir.path(), &[]);
+    let dir = &TestDir::new();
+    let mut process = Process::start(dir, &[]);
     let mut lazy = process.resp3();
     let megabyte = vec![b'x'; 1 << 20];
     (0..12).for_each(|_| lazy.raw(&request(&[b"ECHO", &megabyte])));
     lazy.wait_for_bytes();
     process.signal("TERM");
-    lazy.wait_for_end_of_service(process.addr);
+    until(|| std::net::TcpStream::connect(process.addr).is_err());
     process.signal("INT");
-    let (log, status) = process.end();
+    let log = process.exits(130);
     assert_eq!(log, ["INFO sierradb: received SIGTERM, shutting down gracefully"]);
-    assert_eq!(status.code(), Some(130));
 }
 
 #[test]
 fn sighup_reloads_the_users_and_no_usual_signal_ends_the_server_silently() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut process = Process::start(dir.path(), &["--log", " warn , sierradb = info\n"]);
+    let dir = &TestDir::new();
+    let mut process =
+        Process::spawn(command(dir, &SERVE).args(["--log", " warn , sierradb = info\n"])).ready();
     let mut client = process.resp3();
-    assert_eq!(text(&get(&client.call("CONFIG GET log"), "log")), "warn,sierradb=info");
+    assert_eq!(client.call("CONFIG GET log").string("log"), "warn,sierradb=info");
     assert!(client.refused("CONFIG SET log off log info.").contains("'info.' is neither a level"));
     client.call("CONFIG SET log 'info '");
     for (users, line) in [
         ("user ann on nopass +ping", "reloaded the users"),
         ("usr bob", "failed to reload the users; keeping the previous ones"),
     ] {
-        std::fs::write(dir.path().join("data/users.acl"), users).unwrap();
+        dir.write("data/users.acl", users);
         process.signal("HUP");
         process.read_log_until(line);
         assert_eq!(
@@ -186,18 +80,15 @@ fn sighup_reloads_the_users_and_no_usual_signal_ends_the_server_silently() {
     }
     process.signal("QUIT");
     process.read_log_until("received SIGQUIT, shutting down gracefully");
-    assert_eq!(process.end().1.code(), Some(0));
+    process.exits(0);
 }
 
 #[test]
 fn sighup_does_not_end_a_server_that_is_starting() {
-    let dir = tempfile::tempdir().unwrap();
-    let (dir, config) = (dir.path(), dir.path().join("sierra.toml"));
+    let dir = &TestDir::new();
+    let config = dir.join("sierra.toml");
     assert!(Command::new("mkfifo").arg(&config).status().unwrap().success());
-    let mut child =
-        command(dir, &["--dir", "data", "--client-address", "127.0.0.1:0"]).spawn().unwrap();
-    let stdout = child.stdout.take().map(BufReader::new);
-    let mut process = Process { child, stdout, log: Vec::new(), addr: ([0; 4], 0).into() };
+    let mut process = Process::spawn(&mut command(dir, &SERVE));
     // This returns once the server has opened its configuration, and the server waits until the pipe is closed.
     let pipe = std::fs::File::options().write(true).open(&config).unwrap();
     process.signal("HUP");
@@ -207,8 +98,7 @@ fn sighup_does_not_end_a_server_that_is_starting() {
 
 #[test]
 fn an_empty_config_file_does_not_open_the_server_to_other_machines() {
-    let dir = tempfile::tempdir().unwrap();
-    let dir = dir.path();
+    let dir = &TestDir::new();
     // The port is in use, so a startup that passes the check fails later, and no test listens on all addresses.
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = format!("0.0.0.0:{}", taken.local_addr().unwrap().port());
@@ -221,28 +111,28 @@ fn an_empty_config_file_does_not_open_the_server_to_other_machines() {
         .1
     };
     for (name, text) in [("a.toml", ""), ("a.json", " \r\n"), ("a.toml", "\u{feff}\n")] {
-        std::fs::write(dir.join(name), text).unwrap();
+        dir.write(name, text);
         let line = last_line(&["--config", name], &[]);
         assert!(line.contains(&format!("config error: config file {name} is empty")), "{line}");
     }
-    std::fs::write(dir.join("sierra.toml"), "").unwrap();
+    dir.write("sierra.toml", "");
     assert!(last_line(&[], &[]).contains("config file ./sierra.toml is empty"));
-    std::fs::write(dir.join("closed.acl"), "user default off").unwrap();
+    dir.write("closed.acl", "user default off");
     for login in [("SIERRA_AUTH_PASSWORD", "secret"), ("SIERRA_AUTH_USERS_FILE", "closed.acl")] {
         assert!(last_line(&[], &[login]).contains("cannot listen"), "{login:?}");
     }
     let local = Process::start(dir, &[]);
-    assert!(local.log[1].starts_with("WARN sierradb: config file ./sierra.toml is empty"));
+    assert!(local.start_log()[1].starts_with("WARN sierradb: config file ./sierra.toml is empty"));
     drop(local);
-    std::fs::write(dir.join("sierra.toml"), "#").unwrap();
+    dir.write("sierra.toml", "#");
     assert!(last_line(&[], &[]).contains("cannot listen"));
 }
 
 #[test]
 fn configurations_that_cannot_work_exit_with_1_and_say_why() {
-    let dir = tempfile::tempdir().unwrap();
-    std::fs::write(dir.path().join("bad.toml"), "[network]\nclient_adress = 'x'").unwrap();
-    std::fs::write(dir.path().join("sync.toml"), "[bucket]\ncount = 64").unwrap();
+    let dir = &TestDir::new();
+    dir.write("bad.toml", "[network]\nclient_adress = 'x'");
+    dir.write("sync.toml", "[bucket]\ncount = 64");
     for (flags, expected) in [
         (
             &["-c", "bad.toml"][..],
@@ -262,22 +152,20 @@ fn configurations_that_cannot_work_exit_with_1_and_say_why() {
     ] {
         let flags = [&["--dir", "./data"], flags].concat();
         let line = format!("ERROR sierradb: config error: {expected}");
-        assert_eq!(refused(dir.path(), &flags, &[]), (1, line), "{flags:?}");
+        assert_eq!(refused(dir, &flags, &[]), (1, line), "{flags:?}");
     }
     let environment = [("SIERRA_SEGMENT_SIZE_BYTES", "1000"), ("SIERRA_DIR", "./data")];
     let line =
         "ERROR sierradb: config error: segment size 1000 is too small (minimum: 131072 bytes)";
-    assert_eq!(refused(dir.path(), &[], &environment), (1, line.to_owned()));
-    assert_eq!(refused(dir.path(), &["--no-such-flag"], &[]).0, 2);
-    assert!(!dir.path().join("data").exists());
+    assert_eq!(refused(dir, &[], &environment), (1, line.to_owned()));
+    assert_eq!(refused(dir, &["--no-such-flag"], &[]).0, 2);
+    assert!(!dir.join("data").exists());
 }
 
 #[test]
 fn help_and_version_exit_with_0() {
-    let dir = tempfile::tempdir().unwrap();
-    let help = command(dir.path(), &["--help"]).output().unwrap();
-    assert_eq!(help.status.code(), Some(0));
-    let text = String::from_utf8(help.stdout).unwrap();
+    let dir = &TestDir::new();
+    let text = run(dir, "--help").exits(0).stdout;
     for flag in [
         "--dir",
         "--client-address",
@@ -294,66 +182,62 @@ fn help_and_version_exit_with_0() {
     ] {
         assert!(text.contains(flag), "{flag} is missing in {text}");
     }
-    let version = command(dir.path(), &["--version"]).output().unwrap();
-    assert_eq!(String::from_utf8(version.stdout).unwrap(), "sierradb 0.7.0\n");
+    assert_eq!(run(dir, "--version").exits(0).stdout, "sierradb 0.7.0\n");
 }
 
 #[test]
 fn startup_fails_if_the_port_or_directory_is_in_use() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = &TestDir::new();
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = taken.local_addr().unwrap().to_string();
     let flags = ["--dir", "./data", "--client-address", &address];
     let line = format!("ERROR sierradb: cannot listen on {address}: Address already in use");
-    assert_eq!(refused(dir.path(), &flags, &[]), (1, line));
+    assert_eq!(refused(dir, &flags, &[]), (1, line));
 
-    let _first = Process::start(dir.path(), &[]);
-    let flags = ["--dir", "./data", "--client-address", "127.0.0.1:0"];
+    let _first = Process::start(dir, &[]);
     let line = "ERROR sierradb: data directory ./data is in use by another process";
-    assert_eq!(refused(dir.path(), &flags, &[]), (1, line.to_owned()));
+    assert_eq!(refused(dir, &SERVE, &[]), (1, line.to_owned()));
 }
 
 #[test]
 fn the_partition_count_cannot_be_changed_later() {
-    let dir = tempfile::tempdir().unwrap();
-    drop(Process::start(dir.path(), &[]));
-    let flags = ["--dir", "./data", "--client-address", "127.0.0.1:0"];
+    let dir = &TestDir::new();
+    drop(Process::start(dir, &[]));
     let line = "ERROR sierradb: partition.count is 64 but the data directory was created with 32; \
                 it cannot be changed";
     let environment = [("SIERRA_PARTITION_COUNT", "64")];
-    assert_eq!(refused(dir.path(), &flags, &environment), (1, line.to_owned()));
+    assert_eq!(refused(dir, &SERVE, &environment), (1, line.to_owned()));
 }
 
 #[test]
 fn obsolete_settings_are_accepted_with_a_warning() {
-    let dir = tempfile::tempdir().unwrap();
-    std::fs::write(
-        dir.path().join("sierra.toml"),
+    let dir = &TestDir::new();
+    dir.write(
+        "sierra.toml",
         "dir = './data'\n[network]\nclient_address = '127.0.0.1:0'\n[threads]\nwrite = 3\n\
          [replication]\nfactor = 3\n[sync]\nidle_interval_ms = 50\n",
-    )
-    .unwrap();
-    let process = Process::launch(command(dir.path(), &[]));
+    );
+    let process = Process::spawn(&mut command(dir, &[])).ready();
     assert!(
-        process.log.contains(
+        process.start_log().contains(
             &"WARN sierradb: config key 'sync.idle_interval_ms' has no effect".to_owned()
         )
     );
-    assert!(matches!(process.resp3().call("EAPPEND s A"), Value::Map(_)));
+    process.resp3().store("EAPPEND s A");
 }
 
 #[test]
 fn a_killed_server_has_every_event_it_acknowledged() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = &TestDir::new();
     let mut acknowledged = 0;
     for _ in 0..3 {
-        let mut process = Process::start(dir.path(), &[]);
+        let process = Process::start(dir, &[]);
         let mut client = process.resp3();
-        let events = items(&get(&client.call("ESCAN s - + COUNT 100000"), "events"));
+        let events = client.call("ESCAN s - + COUNT 100000").list("events");
         let found = i64::try_from(events.len()).unwrap();
         assert!(found >= acknowledged, "{found} events of {acknowledged} acknowledged ones");
         for (at, event) in events.iter().enumerate() {
-            assert_eq!(text(&get(event, "payload")), at.to_string());
+            assert_eq!(event.string("payload"), at.to_string());
         }
         let more = 300;
         let appends: Vec<u8> = (found..found + more)
@@ -363,11 +247,10 @@ fn a_killed_server_has_every_event_it_acknowledged() {
             .collect();
         client.raw(&appends);
         for at in found..found + more / 2 {
-            assert_eq!(integer(&get(&client.reply(), "stream_version")), at);
+            assert_eq!(client.reply().int("stream_version"), at);
         }
         acknowledged = found + more / 2;
-        process.child.kill().unwrap();
-        process.child.wait().unwrap();
+        process.kill();
     }
 }
 
@@ -382,12 +265,12 @@ fn threads(process: &Process) -> Vec<String> {
 #[cfg(target_os = "linux")]
 #[test]
 fn a_cluster_node_uses_the_scan_thread_only_for_long_streams() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut command = command(dir.path(), &["--dir", "./data", "--client-address", "127.0.0.1:0"]);
+    let dir = &TestDir::new();
+    let mut command = command(dir, &SERVE);
     let port = crate::ports::reserve();
     command.args(["--cluster-address", &format!("/ip4/127.0.0.1/tcp/{port}")]);
     command.env("SIERRA_CLUSTER_ALLOW_JOIN", "true").env("SIERRA_THREADS_SERVE", "1");
-    let process = Process::launch(command);
+    let process = Process::spawn(&mut command).ready();
     let mut clients = [process.resp3(), process.resp3()];
     for (events, is_long) in [(10, false), (30, true)] {
         for _ in 0..events {
@@ -395,7 +278,7 @@ fn a_cluster_node_uses_the_scan_thread_only_for_long_streams() {
         }
         for client in &mut clients {
             let reply = client.call(&format!("ESCAN s{events} - +"));
-            assert_eq!(items(&get(&reply, "events")).len(), events);
+            assert_eq!(reply.list("events").len(), events);
         }
         assert_eq!(threads(&process).contains(&"scans".to_owned()), is_long);
     }
@@ -404,22 +287,19 @@ fn a_cluster_node_uses_the_scan_thread_only_for_long_streams() {
 #[cfg(target_os = "linux")]
 #[test]
 fn long_scans_of_several_clients_use_the_scan_thread_with_equal_replies() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut command = command(dir.path(), &["--dir", "./data", "--client-address", "127.0.0.1:0"]);
-    command.env("SIERRA_THREADS_SERVE", "1");
-    command.env("SIERRA_CACHE_STREAM_BYTES", "0"); // a cached stream is answered at once
-    let process = Process::launch(command);
+    let dir = &TestDir::new();
+    // Cached streams would never reach the scan thread.
+    let env = [("SIERRA_THREADS_SERVE", "1"), ("SIERRA_CACHE_STREAM_BYTES", "0")];
+    let process = Process::start(dir, &env);
     let mut newer = process.resp3();
     let mut older = Client::connect(process.addr);
-    for _ in 0..40 {
-        assert!(matches!(newer.call("EAPPEND s E METADATA m PAYLOAD payload"), Value::Map(_)));
-    }
+    newer.store_many(40, "EAPPEND s E METADATA m PAYLOAD payload");
     newer.call("ESCAN s - + COUNT 15");
     assert!(!threads(&process).contains(&"scans".to_owned()), "not for short ones");
 
     let scan = "ESCAN s - + COUNT 30";
     let alone = newer.call(scan); // the second scan of this client in a row
-    assert_eq!(items(&get(&alone, "events")).len(), 30);
+    assert_eq!(alone.list("events").len(), 30);
     assert!(!threads(&process).contains(&"scans".to_owned()), "not for one client");
     let first_of_older = older.call(scan);
     assert!(threads(&process).contains(&"scans".to_owned()));
@@ -443,117 +323,85 @@ fn long_scans_of_several_clients_use_the_scan_thread_with_equal_replies() {
 
 #[test]
 fn the_peer_id_survives_a_kill() {
-    let dir = tempfile::tempdir().unwrap();
-    let peer_id = || Process::start(dir.path(), &[]).log[3].clone();
+    let dir = &TestDir::new();
+    let peer_id = || Process::start(dir, &[]).start_log()[3].clone();
     assert_eq!(peer_id(), peer_id());
 }
 
 #[test]
 fn verify_dump_and_repair_work_on_a_stopped_servers_directory() {
-    let dir = tempfile::tempdir().unwrap();
-    let process = Process::start(dir.path(), &[]);
+    let dir = &TestDir::new();
+    let process = Process::start(dir, &[]);
     let mut client = process.resp3();
-    for _ in 0..20 {
-        assert!(matches!(client.call("EAPPEND user-123 Registered PAYLOAD x"), Value::Map(_)));
-    }
-    let busy = command(dir.path(), &["verify", "./data"]).output().unwrap();
-    assert_eq!(busy.status.code(), Some(3));
-    assert!(String::from_utf8(busy.stderr).unwrap().contains("in use by another process"));
-    process.signal("TERM");
-    assert_eq!(process.end().1.code(), Some(0));
+    client.store_many(20, "EAPPEND user-123 Registered PAYLOAD x");
+    run(dir, "verify ./data").exits(3).reports("in use by another process");
+    process.stop();
 
-    let sound = command(dir.path(), &["verify", "./data"]).output().unwrap();
-    assert_eq!(sound.status.code(), Some(0));
-    let text = String::from_utf8(sound.stdout).unwrap();
+    let text = run(dir, "verify ./data").exits(0).stdout;
     assert!(text.contains("partition 21: 20 events, sequences 0 to 19\n"), "{text}");
     assert!(text.ends_with("\nsound\n"), "{text}");
-    let json = command(dir.path(), &["verify", "./data", "--json", "--quick"]).output().unwrap();
-    let report: serde_json::Value = serde_json::from_slice(&json.stdout).unwrap();
+    let json = run(dir, "verify ./data --json --quick");
+    let report: serde_json::Value = serde_json::from_str(&json.stdout).unwrap();
     assert_eq!(report["soundness"], "sound");
 
     // Partition 21 of 32 lies in bucket 1 of 4.
     let segment = "./data/buckets/00001/0000000001.seg";
-    let dump = command(dir.path(), &["dump", segment]).output().unwrap();
-    assert_eq!(dump.status.code(), Some(0));
-    assert_eq!(String::from_utf8(dump.stdout).unwrap().matches("Registered").count(), 20);
-    assert_eq!(command(dir.path(), &["dump", "nosuch"]).output().unwrap().status.code(), Some(3));
+    let dump = run(dir, &format!("dump {segment}")).exits(0);
+    assert_eq!(dump.stdout.matches("Registered").count(), 20);
+    run(dir, "dump nosuch").exits(3);
 
-    let path = dir.path().join(segment);
-    let mut bytes = std::fs::read(&path).unwrap();
-    bytes[4096 + 300] ^= 1;
-    std::fs::write(&path, bytes).unwrap();
-    let damaged = command(dir.path(), &["verify", "./data"]).output().unwrap();
-    assert_eq!(damaged.status.code(), Some(2));
-    assert!(String::from_utf8(damaged.stdout).unwrap().contains("damaged: bucket 1 segment 1"));
+    flip_bit(&dir.join(segment), 4096 + 300);
+    run(dir, "verify ./data").exits(2).prints("damaged: bucket 1 segment 1");
 
     // `repair` reports the loss, and truncates only with `--accept-tail-loss`. Removing the checkpoint makes startup
     // replay the log and find the corruption.
-    std::fs::remove_file(dir.path().join("data/buckets/00001/0000000001.ckp")).unwrap();
-    let repair = ["repair", "./data", "--bucket", "1"];
-    let shown = command(dir.path(), &repair).output().unwrap();
-    assert_eq!(shown.status.code(), Some(1));
-    let text = String::from_utf8(shown.stdout).unwrap();
-    assert!(text.contains("partition 21 would lose "), "{text}");
-    let accept = [&repair[..], &["--accept-tail-loss"]].concat();
-    assert_eq!(command(dir.path(), &accept).output().unwrap().status.code(), Some(0));
-    assert_eq!(command(dir.path(), &repair).output().unwrap().status.code(), Some(0));
-    let process = Process::start(dir.path(), &[]);
-    assert!(matches!(process.resp3().call("EAPPEND user-123 Again"), Value::Map(_)));
+    std::fs::remove_file(dir.join("data/buckets/00001/0000000001.ckp")).unwrap();
+    run(dir, "repair ./data --bucket 1").exits(1).prints("partition 21 would lose ");
+    run(dir, "repair ./data --bucket 1 --accept-tail-loss").exits(0);
+    run(dir, "repair ./data --bucket 1").exits(0);
+    let process = Process::start(dir, &[]);
+    process.resp3().store("EAPPEND user-123 Again");
 }
 
 #[test]
 fn corruption_missed_at_startup_is_reported_to_readers_and_operators() {
-    let dir = tempfile::tempdir().unwrap();
-    let process = Process::start(dir.path(), &[]);
+    let dir = &TestDir::new();
+    let process = Process::start(dir, &[]);
     let mut client = process.resp3();
-    for _ in 0..20 {
-        assert!(matches!(client.call("EAPPEND user-123 Registered PAYLOAD x"), Value::Map(_)));
-    }
-    process.signal("TERM");
-    assert_eq!(process.end().1.code(), Some(0));
-    let path = dir.path().join("data/buckets/00001/0000000001.seg");
-    let mut bytes = std::fs::read(&path).unwrap();
-    bytes[4096 + 100] ^= 1; // the first frame, which the checkpoint covers
-    std::fs::write(&path, bytes).unwrap();
+    client.store_many(20, "EAPPEND user-123 Registered PAYLOAD x");
+    process.stop();
+    // Corrupt the first frame. The checkpoint covers it, so startup does not read it.
+    flip_bit(&dir.join("data/buckets/00001/0000000001.seg"), 4096 + 100);
 
-    let process = Process::start(dir.path(), &[]);
+    let process = Process::start(dir, &[]);
     let mut client = process.resp3();
     let place = "in bucket 1 segment 1 at offset 4096";
     let refused = client.refused("EPSCAN 21 0 +");
     assert!(refused.starts_with("READERR read error: position 0 of partition 21: "), "{refused}");
     assert!(refused.ends_with(place), "{refused}");
-    assert_eq!(items(&get(&client.call("EPSCAN 21 1 +"), "events")).len(), 19);
+    assert_eq!(client.call("EPSCAN 21 1 +").list("events").len(), 19);
     let segments = text(&client.call("INFO segments"));
     assert!(segments.contains("quarantined:1\r\n"), "{segments}");
     let line = "damaged_0:bucket=1,segment=1,offset=4096,cause=";
     assert!(segments.contains(line), "{segments}");
     let appended = client.call("EAPPEND user-123 Again");
-    assert_eq!(integer(&get(&appended, "stream_version")), 20);
-    process.signal("TERM");
-    assert_eq!(process.end().1.code(), Some(0));
+    assert_eq!(appended.int("stream_version"), 20);
+    process.stop();
 
     // The corruption is not in the tail, so `repair` discards nothing, even with `--accept-tail-loss`.
-    for more in [&[][..], &["--accept-tail-loss"]] {
-        let repair = [&["repair", "./data", "--bucket", "1"], more].concat();
-        let shown = command(dir.path(), &repair).output().unwrap();
-        assert_eq!(shown.status.code(), Some(1));
-        let text = String::from_utf8(shown.stdout).unwrap();
+    for flag in ["", "--accept-tail-loss"] {
+        let text = run(dir, &format!("repair ./data --bucket 1 {flag}")).exits(1).stdout;
         assert!(text.contains("bucket 1 segment 1 offset 4096 index 2 to 2: "), "{text}");
         assert!(text.contains("partition 21: 1 events between sequences 0 and 0\n"), "{text}");
     }
-    let json = command(dir.path(), &["verify", "./data", "--json"]).output().unwrap();
-    let report: serde_json::Value = serde_json::from_slice(&json.stdout).unwrap();
+    let json = run(dir, "verify ./data --json");
+    let report: serde_json::Value = serde_json::from_str(&json.stdout).unwrap();
     assert_eq!(report["buckets"][1]["ending"], "holed");
 
     // `repair` corrects a single flipped bit, which makes all events readable again.
-    let repair = ["repair", "./data", "--bucket", "1", "--accept-hole"];
-    let done = command(dir.path(), &repair).output().unwrap();
-    assert_eq!(done.status.code(), Some(0), "{done:?}");
-    let text = String::from_utf8(done.stdout).unwrap();
-    assert!(
-        text.contains("21 events from segment 1 onward are readable and will be kept\n"),
-        "{text}"
-    );
-    let process = Process::start(dir.path(), &[]);
-    assert_eq!(items(&get(&process.resp3().call("EPSCAN 21 0 +"), "events")).len(), 21);
+    run(dir, "repair ./data --bucket 1 --accept-hole")
+        .exits(0)
+        .prints("21 events from segment 1 onward are readable and will be kept\n");
+    let process = Process::start(dir, &[]);
+    assert_eq!(process.resp3().call("EPSCAN 21 0 +").list("events").len(), 21);
 }

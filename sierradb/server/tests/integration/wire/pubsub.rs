@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use sierradb_protocol::Value;
 
-use crate::wire::harness::{Client, TestServer, integer, items, ok, text};
+use crate::resp::{Client, integer, items, text};
+use crate::wire::harness::{TestServer, connected};
 
 const QUIET: Duration = Duration::from_millis(150);
 
@@ -47,8 +48,7 @@ fn a_connection_that_never_said_hello_gets_plain_arrays() {
     let event: serde_json::Value = serde_json::from_str(&text(&client.reply())).unwrap();
     assert_eq!((&event["stream_id"], &event["payload"]), (&"user-1".into(), &"0".into()));
     assert_eq!(words(&client.call("PING")), ["pong", ""]);
-    let refused = client.refused("ESVER user-1");
-    assert!(refused.starts_with("ERR Can't execute 'esver': only ESUB"), "{refused}");
+    client.fails("ESVER user-1", "ERR Can't execute 'esver': only ESUB");
     assert_eq!(words(&client.call("UNSUBSCRIBE")), ["unsubscribe", "es:stream:user-1", "0"]);
     assert_eq!(client.call("ESVER user-1"), Value::Integer(0));
     assert_eq!(words(&client.call("UNSUBSCRIBE")), ["unsubscribe", "nothing", "0"]);
@@ -56,8 +56,7 @@ fn a_connection_that_never_said_hello_gets_plain_arrays() {
 
 #[test]
 fn a_channel_with_a_window_accepts_acknowledgements_from_any_connection() {
-    let server = TestServer::start();
-    let mut writer = server.resp3();
+    let (server, mut writer) = connected();
     append(&mut writer, "s", 5);
     let mut client = server.resp3();
     let channel = "es:stream:s?from=1&window=2";
@@ -71,7 +70,7 @@ fn a_channel_with_a_window_accepts_acknowledgements_from_any_connection() {
         second["subscription_id"].as_str().unwrap(),
         second["cursor"].as_u64().unwrap()
     );
-    assert_eq!(writer.call(&acknowledge), ok());
+    writer.ok(&acknowledge);
     let versions = [(); 2].map(|()| message(&mut client).1["stream_version"].clone());
     assert_eq!(versions, [3, 4].map(serde_json::Value::from));
     assert_eq!(client.call("ESVER s"), Value::Integer(4), "RESP3 has no subscriber mode");
@@ -79,8 +78,7 @@ fn a_channel_with_a_window_accepts_acknowledgements_from_any_connection() {
 
 #[test]
 fn patterns_match_the_names_of_channels() {
-    let server = TestServer::start();
-    let mut client = server.resp3();
+    let (server, mut client) = connected();
     let joined = client.call("PSUBSCRIBE es:stream:user-* es:partition:*");
     assert_eq!(words(&joined), ["psubscribe", "es:stream:user-*", "1"]);
     assert_eq!(words(&client.reply()), ["psubscribe", "es:partition:*", "2"]);
@@ -102,8 +100,7 @@ fn patterns_match_the_names_of_channels() {
 
 #[test]
 fn pubsub_lists_channels_and_counts_a_repeated_subscription_once() {
-    let server = TestServer::start();
-    let mut client = server.resp3();
+    let (server, mut client) = connected();
     client.send("SUBSCRIBE es:all es:partition:3 es:all");
     let counts: Vec<_> = (0..3).map(|_| integer(&items(&client.reply())[2])).collect();
     assert_eq!(counts, [1, 2, 2]);
@@ -125,15 +122,9 @@ fn pubsub_lists_channels_and_counts_a_repeated_subscription_once() {
 
 #[test]
 fn one_bad_channel_subscribes_to_nothing() {
-    let server = TestServer::start();
-    let mut client = server.resp3();
-    let refused = client.refused("SUBSCRIBE es:all news");
-    assert!(
-        refused.starts_with("ERR unknown channel 'news': expected es:stream:<id>"),
-        "{refused}"
-    );
-    let refused = client.refused("SUBSCRIBE es:all es:partition:99");
-    assert!(refused.starts_with("INVALIDARG partition 99 does not exist"), "{refused}");
+    let (server, mut client) = connected();
+    client.fails("SUBSCRIBE es:all news", "ERR unknown channel 'news': expected es:stream:<id>");
+    client.fails("SUBSCRIBE es:all es:partition:99", "INVALIDARG partition 99 does not exist");
     append(&mut server.resp3(), "s", 1);
     assert!(client.is_silent(QUIET));
     assert_eq!(client.call("ESVER s"), Value::Integer(0));
@@ -155,8 +146,7 @@ fn shutdown_closes_pubsub_connections_without_a_final_frame() {
 
 #[test]
 fn a_pattern_that_can_match_no_channel_is_refused_with_a_suggestion() {
-    let server = TestServer::start();
-    let mut client = server.resp3();
+    let (_server, mut client) = connected();
     assert_eq!(
         client.refused("PSUBSCRIBE es:all user-*"),
         "ERR pattern 'user-*' matches no channel: the channels are es:stream:<id>, es:partition:<n> \
@@ -173,8 +163,7 @@ fn a_pattern_that_can_match_no_channel_is_refused_with_a_suggestion() {
 
 #[test]
 fn a_pattern_with_from_0_delivers_stored_events() {
-    let server = TestServer::start();
-    let mut writer = server.resp3();
+    let (server, mut writer) = connected();
     append(&mut writer, "user-1", 2);
     append(&mut writer, "order-1", 1);
     let mut client = server.resp3();

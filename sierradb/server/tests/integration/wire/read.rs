@@ -2,7 +2,8 @@
 
 use sierradb_protocol::Value;
 
-use crate::wire::harness::{Client, TestServer, get, integer, items, ok, text};
+use crate::resp::{Client, Fields, get, items, text};
+use crate::wire::harness::{TestServer, connected, connected_with};
 
 const KEY: &str = "550e8400-e29b-41d4-a716-446655440000";
 
@@ -16,15 +17,14 @@ fn fill(client: &mut Client, stream: &str, count: usize) {
 }
 
 fn scanned(reply: &Value) -> (Vec<i64>, bool) {
-    let sequences = items(&get(reply, "events"));
-    let sequences = sequences.iter().map(|event| integer(&get(event, "partition_sequence")));
+    let sequences = reply.list("events");
+    let sequences = sequences.iter().map(|event| event.int("partition_sequence"));
     (sequences.collect(), get(reply, "has_more") == Value::Boolean(true))
 }
 
 #[test]
 fn an_event_has_all_eleven_fields_in_order() {
-    let server = TestServer::start();
-    let mut client = server.resp3();
+    let (_server, mut client) = connected();
     client.call(&format!("EAPPEND s Name EVENT_ID {KEY} PAYLOAD p METADATA m TIMESTAMP 5"));
     let Value::Map(entries) = client.call(&format!("EGET {KEY}")) else { panic!("no map") };
     let keys: Vec<String> = entries.iter().map(|(key, _)| text(key)).collect();
@@ -51,8 +51,7 @@ fn an_event_has_all_eleven_fields_in_order() {
 
 #[test]
 fn both_ends_of_a_scan_are_inclusive_and_has_more_is_exact() {
-    let server = TestServer::start();
-    let mut client = server.resp3();
+    let (_server, mut client) = connected();
     fill(&mut client, "s", 10);
     for (line, expected) in [
         ("EPSCAN 25 2 2", (vec![2], false)),
@@ -91,8 +90,7 @@ fn rows_follow_the_order_of_the_request_in_both_protocols() {
 
 #[test]
 fn rows_have_the_same_values_and_pages_as_maps() {
-    let server = TestServer::with("[network]\nreply_max_bytes = 10000");
-    let mut client = server.resp3();
+    let (_server, mut client) = connected_with("[network]\nreply_max_bytes = 10000");
     fill(&mut client, "s", 90);
     let names = "payload metadata event_name stream_id timestamp stream_version \
                  partition_sequence transaction_id partition_id partition_key event_id";
@@ -101,37 +99,35 @@ fn rows_have_the_same_values_and_pages_as_maps() {
         let maps = client.call(&scan);
         let rows = client.call(&format!("{scan} FIELDS 11 {names}"));
         let row = |map: &Value| Value::Array(names.split(' ').map(|name| get(map, name)).collect());
-        let expected: Vec<_> = items(&get(&maps, "events")).iter().map(row).collect();
-        assert_eq!(items(&get(&rows, "events")), expected, "{scan}");
+        let expected: Vec<_> = maps.list("events").iter().map(row).collect();
+        assert_eq!(rows.list("events"), expected, "{scan}");
         assert_eq!(get(&rows, "has_more"), get(&maps, "has_more"), "{scan}");
     }
     let beyond = client.call(&format!("ESCAN s 99 + PARTITION_KEY {KEY} FIELDS 1 payload"));
-    assert_eq!(integer(&get(&beyond, "ahead")), 90);
+    assert_eq!(beyond.int("ahead"), 90);
 }
 
 #[test]
 fn a_scan_with_fields_is_checked_and_logged_like_one_without() {
-    let server = TestServer::start();
-    let mut owner = server.resp3();
-    assert_eq!(owner.call("CONFIG SET slowlog-log-slower-than 0"), ok());
+    let (server, mut owner) = connected();
+    owner.ok("CONFIG SET slowlog-log-slower-than 0");
     owner.call("ESCAN order-1 FIELDS 1 payload");
     let newest = items(&owner.call("SLOWLOG GET 1")).remove(0);
     let words: Vec<_> = items(&items(&newest)[3]).iter().map(text).collect();
     assert_eq!(words, ["ESCAN", "order-1"]);
 
-    assert_eq!(owner.call("ACL SETUSER board on >hush %R~order-* +@read +@connection"), ok());
-    let mut board = server.resp3();
-    assert_eq!(board.call("AUTH board hush"), ok());
-    assert!(items(&get(&board.call("ESCAN order-1 FIELDS 1 payload"), "events")).is_empty());
+    owner.ok("ACL SETUSER board on >hush %R~order-* +@read +@connection");
+    let mut board = server.login("board hush");
+    assert!(board.call("ESCAN order-1 FIELDS 1 payload").list("events").is_empty());
     assert_eq!(
         board.refused("ESCAN salary-1 FIELDS 1 payload"),
         "NOPERM User board has no permissions to read the stream 'salary-1'"
     );
 
     let [plain, with_fields] = ["ESCAN s", "ESCAN s FIELDS 1 payload"].map(|line| {
-        assert_eq!(owner.call("MULTI"), ok());
+        owner.ok("MULTI");
         let error = owner.refused(line);
-        assert_eq!(owner.call("DISCARD"), ok());
+        owner.ok("DISCARD");
         error
     });
     assert_eq!(with_fields, plain);
@@ -160,8 +156,7 @@ fn missing_streams_read_as_empty_and_invalid_ranges_are_refused() {
 
 #[test]
 fn a_reply_stops_before_its_byte_limit_but_holds_an_event() {
-    let server = TestServer::with("[network]\nreply_max_bytes = 1000");
-    let mut client = server.resp3();
+    let (_server, mut client) = connected_with("[network]\nreply_max_bytes = 1000");
     for _ in 0..4 {
         client.call(&format!("EAPPEND s A PAYLOAD {}", "x".repeat(2_000)));
     }
@@ -173,8 +168,7 @@ fn a_reply_stops_before_its_byte_limit_but_holds_an_event() {
 
 #[test]
 fn everything_is_still_there_after_a_restart() {
-    let mut server = TestServer::start();
-    let mut client = server.resp3();
+    let (mut server, mut client) = connected();
     fill(&mut client, "s", 50);
     let before = client.call(&format!("ESCAN s - + PARTITION_KEY {KEY}"));
     server.restart();

@@ -1,11 +1,11 @@
 //! `EERASE`, `ETRIM` and `ERETAIN` on a single server.
 
-use std::time::{Duration, Instant};
-
 use sierradb_protocol::Value;
 use sierradb_protocol::reply::{Erased, GroupBatch, ListedRule, RetentionEstimate};
 
-use crate::wire::harness::{Client, TestServer, get, integer, items, ok, text};
+use crate::process::until;
+use crate::resp::{Client, Fields, integer, text};
+use crate::wire::harness::{TestServer, connected_with};
 
 const ID: &str = "550e8400-e29b-41d4-a716-446655440000";
 const KEY: &str = "550e8400-e29b-41d4-a710-046655440000";
@@ -16,9 +16,7 @@ const SMALL_STEPS: &str = "[append]\nmax_transaction_bytes = 1024\n";
 const SHORT_GRACE: &str = "[trim]\ngrace_ms = 100\n";
 
 fn start(settings: &[&str]) -> (TestServer, Client) {
-    let server = TestServer::with(&settings.concat());
-    let client = server.resp3();
-    (server, client)
+    connected_with(&settings.concat())
 }
 
 /// Appends events of ten bytes to each of `streams` in turn, and returns their ids.
@@ -26,24 +24,15 @@ fn append(client: &mut Client, streams: &[&str], rounds: usize) -> Vec<String> {
     let all = streams.repeat(rounds);
     all.iter()
         .for_each(|it| client.send(&format!("EAPPEND {it} E TIMESTAMP 1 PAYLOAD 0123456789")));
-    all.iter().map(|_| text(&get(&client.reply(), "event_id"))).collect()
+    all.iter().map(|_| client.reply().string("event_id")).collect()
 }
 
 fn events(client: &mut Client, stream: &str) -> Vec<Value> {
-    items(&get(&client.call(&format!("ESCAN {stream} - + COUNT 1000")), "events"))
+    client.call(&format!("ESCAN {stream} - + COUNT 1000")).list("events")
 }
 
 fn versions(client: &mut Client, stream: &str) -> Vec<i64> {
-    events(client, stream).iter().map(|it| integer(&get(it, "stream_version"))).collect()
-}
-
-#[track_caller]
-fn until(mut is_so: impl FnMut() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(60);
-    while !is_so() {
-        assert!(Instant::now() < deadline, "timed out");
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    events(client, stream).iter().map(|it| it.int("stream_version")).collect()
 }
 
 /// Repeats an erasure until no node is pending.
@@ -62,11 +51,6 @@ fn dry_run(client: &mut Client, rule: &str) -> (u64, u64) {
 
 fn rules(client: &mut Client) -> Vec<ListedRule> {
     ListedRule::read_all(&client.call("ERETAIN LIST")).unwrap()
-}
-
-fn is_refused(client: &mut Client, request: &str, start: &str) {
-    let error = client.refused(request);
-    assert!(error.starts_with(start), "{request}: {error}");
 }
 
 #[test]
@@ -92,12 +76,12 @@ fn a_wrong_command_removes_nothing_and_enables_no_feature() {
         ("ERETAIN DELETE s", "NOTFOUND there is no retention rule"),
         ("ERETAIN DELETE s UNDO", "NOTFOUND there is no retention rule"),
     ] {
-        is_refused(&mut client, request, error);
+        client.fails(request, error);
     }
     for request in ["EERASE STREAM s", "ETRIM s BEFORE 1", "ERETAIN SET s COUNT 1"] {
         client.call("MULTI");
-        is_refused(&mut client, request, "INVALIDARG MULTI accepts only");
-        is_refused(&mut client, "EXEC", "EXECABORT");
+        client.fails(request, "INVALIDARG MULTI accepts only");
+        client.fails("EXEC", "EXECABORT");
     }
     assert_eq!(["ETRIM s BEFORE 0", "ETRIM s UNDO"].map(|it| integer(&client.call(it))), [0, 0]);
     assert_eq!(dry_run(&mut client, "s COUNT 1"), (1, 10));
@@ -108,7 +92,7 @@ fn a_wrong_command_removes_nothing_and_enables_no_feature() {
     erase(&mut client, &format!("{ID} {ID} PARTITION_KEY {KEY}"), 1);
     let payloads = [ID, KEY].map(|key| {
         let scan = client.call(&format!("ESCAN twin - + PARTITION_KEY {key}"));
-        text(&get(&items(&get(&scan, "events"))[0], "payload"))
+        scan.list("events")[0].string("payload")
     });
     assert_eq!(payloads, ["kept", ""]);
 }
@@ -120,17 +104,17 @@ fn removing_needs_the_command_and_the_permission_to_append() {
     client.call("ACL SETUSER app on nopass ~* +@write +@read +@stream");
     client.call("ACL SETUSER officer on nopass ~own-* %R~* +@read +eerase +etrim +eretain");
     for (user, stream) in [("app", "own-1"), ("officer", "other")] {
-        assert_eq!(client.call(&format!("AUTH {user} any")), ok());
+        client.ok(&format!("AUTH {user} any"));
         for request in
             ["EERASE STREAM _", "ETRIM _ BEFORE 1", "ERETAIN SET _ AGE 1", "ERETAIN DELETE _"]
         {
-            is_refused(&mut client, &request.replace('_', stream), "NOPERM");
+            client.fails(&request.replace('_', stream), "NOPERM");
         }
-        is_refused(&mut client, &format!("EERASE {}", ids.join(" ")), "NOPERM");
+        client.fails(&format!("EERASE {}", ids.join(" ")), "NOPERM");
     }
-    is_refused(&mut client, "ERETAIN SET own COUNT 1", "NOPERM");
-    assert_eq!(text(&get(&events(&mut client, "own-1")[0], "payload")), "0123456789");
-    assert_eq!(client.call("ERETAIN SET own- COUNT 1"), ok());
+    client.fails("ERETAIN SET own COUNT 1", "NOPERM");
+    assert_eq!(events(&mut client, "own-1")[0].string("payload"), "0123456789");
+    client.ok("ERETAIN SET own- COUNT 1");
     erase(&mut client, &ids[0], 1);
 }
 
@@ -144,11 +128,11 @@ fn an_erasure_reaches_trimmed_events_and_lists_each_id_once() {
     erase(&mut client, &ids.join(" "), 100);
     assert_eq!(integer(&client.call("ETRIM user-{7} UNDO")), 0);
     let erased = events(&mut client, "user-{7}");
-    assert_eq!(erased.iter().filter(|it| text(&get(it, "payload")).is_empty()).count(), 100);
+    assert_eq!(erased.iter().filter(|it| it.string("payload").is_empty()).count(), 100);
 
-    let notices = items(&get(&client.call("EREAD KEY 7 FROM 0 NAME sierradb.erased"), "events"));
+    let notices = client.call("EREAD KEY 7 FROM 0 NAME sierradb.erased").list("events");
     let listed = notices.iter().flat_map(|event| {
-        let json: serde_json::Value = serde_json::from_str(&text(&get(event, "payload"))).unwrap();
+        let json: serde_json::Value = serde_json::from_str(&event.string("payload")).unwrap();
         json["event_ids"].as_array().unwrap().clone()
     });
     assert_eq!(listed.collect::<Vec<_>>(), ids);
@@ -159,7 +143,7 @@ fn a_pipelined_erasure_affects_only_earlier_appends() {
     let (_server, mut client) = start(&[]);
     client.raw(b"EAPPEND s E PAYLOAD before\r\nEERASE STREAM s\r\nEAPPEND s E PAYLOAD after\r\nESCAN s - +\r\n");
     let [.., scan] = [(); 4].map(|()| client.reply());
-    let payloads = items(&get(&scan, "events")).into_iter().map(|it| text(&get(&it, "payload")));
+    let payloads = scan.list("events").into_iter().map(|it| it.string("payload"));
     assert_eq!(payloads.collect::<Vec<_>>(), ["", "after"]);
 }
 
@@ -189,13 +173,13 @@ fn an_undo_by_prefix_restores_only_its_streams_after_a_restart() {
         assert_eq!(integer(&client.call(&format!("ETRIM {stream} BEFORE 59"))), 59);
     }
     assert_eq!(integer(&client.call("ETRIM t-1 BEFORE 5")), 59);
-    assert_eq!(client.call("ERETAIN SET t- COUNT 1"), ok());
+    client.ok("ERETAIN SET t- COUNT 1");
     server.restart();
     let mut client = server.resp3();
     assert_eq!(rules(&mut client)[0].rule.count, Some(1));
-    assert_eq!(client.call("ERETAIN DELETE t- UNDO"), ok());
+    client.ok("ERETAIN DELETE t- UNDO");
     assert_eq!(["t-1", "t-2", "other"].map(|it| events(&mut client, it).len()), [60, 60, 1]);
-    is_refused(&mut client, "ERETAIN DELETE t- UNDO", "NOTFOUND");
+    client.fails("ERETAIN DELETE t- UNDO", "NOTFOUND");
 }
 
 #[test]
@@ -211,7 +195,7 @@ fn rules_trim_what_their_dry_runs_count_and_follow_new_events() {
         ("both- COUNT 2 BYTES 30", 97),
     ] {
         until(|| dry_run(&mut client, rule) == (events, 10 * events));
-        assert_eq!(client.call(&format!("ERETAIN SET {rule}")), ok());
+        client.ok(&format!("ERETAIN SET {rule}"));
     }
     until(|| streams.map(|it| events(&mut client, it).len()) == [0, 2, 3, 40, 40, 1, 2, 50]);
 
@@ -238,14 +222,14 @@ fn a_rule_waits_for_groups_and_parked_streams() {
         for group in
             ["g FROM 0 LEASE 3600000 PREFIX t-1", "rare FROM 0 NAME Rare", "other FROM 0 PREFIX u-"]
         {
-            assert_eq!(client.call(&format!("EGROUP CREATE {group}")), ok());
+            client.ok(&format!("EGROUP CREATE {group}"));
         }
-        assert_eq!(client.call(&format!("ERETAIN SET t- {limit}")), ok());
+        client.ok(&format!("ERETAIN SET t- {limit}"));
         until(|| rules(&mut client)[0].held_by == ["g", "rare"]);
         let finish = |client: &mut Client, verb: &str, rest: &str| {
             let batch = GroupBatch::read(&client.call("EGROUP READ g w BLOCK 0")).unwrap().unwrap();
             let number = batch.delivery.number;
-            assert_eq!(client.call(&format!("EGROUP {verb} g 0 {number} {rest}")), ok());
+            client.ok(&format!("EGROUP {verb} g 0 {number} {rest}"));
             batch.events.len()
         };
         assert_eq!(finish(&mut client, "PARK", "2 why"), 5);

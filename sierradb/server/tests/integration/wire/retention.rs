@@ -1,10 +1,10 @@
 //! Tests trims and retention rules on corrupt events, and the logs and metrics of retention.
 
 use std::path::Path;
-use std::time::{Duration, Instant};
 
-use crate::wire::harness::{Client, TestServer, get, integer, items, ok, text};
-use crate::wire::process::Process;
+use crate::process::{Process, TestDir, until};
+use crate::resp::{Client, Fields, integer};
+use crate::wire::harness::{TestServer, connected};
 
 const SETTINGS: &str = "[bucket]\ncount = 1\n[partition]\ncount = 1\n\
                         [segment]\nsize_bytes = 131072\npreallocate = 'reserve'\n";
@@ -13,23 +13,11 @@ const KEY: &str = "PARTITION_KEY 550e8400-e29b-41d4-a710-046655440000";
 /// The payload of the events whose frames are made corrupt.
 const ROTTEN: &str = "rottenbyte";
 
-#[track_caller]
-fn until(mut is_so: impl FnMut() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(60);
-    while !is_so() {
-        assert!(Instant::now() < deadline, "timed out");
-        std::thread::sleep(Duration::from_millis(20));
-    }
-}
-
 /// Appends one transaction with an event of ten bytes for each of `streams`.
 fn write(client: &mut Client, streams: &[&str], payload: &str) {
     let events: String =
         streams.iter().map(|it| format!(" EVENT {it} E PAYLOAD {payload}")).collect();
-    assert_eq!(
-        items(&get(&client.call(&format!("EWRITE * {KEY}{events}")), "events")).len(),
-        streams.len()
-    );
+    assert_eq!(client.call(&format!("EWRITE * {KEY}{events}")).list("events").len(), streams.len());
 }
 
 fn write_rounds(client: &mut Client, streams: &[&str], rounds: usize) {
@@ -69,22 +57,21 @@ fn start_with_corrupt(rotten: &[&str]) -> (TestServer, Client) {
 }
 
 fn persistence(client: &mut Client, field: &str) -> u64 {
-    let info = text(&client.call("INFO persistence"));
-    info.lines().find_map(|it| it.strip_prefix(field)?.strip_prefix(':')).unwrap().parse().unwrap()
+    client.counter("persistence", field)
 }
 
 fn versions(client: &mut Client, stream: &str) -> Vec<i64> {
     let scan = client.call(&format!("ESCAN {stream} - + {KEY}"));
-    items(&get(&scan, "events")).iter().map(|it| integer(&get(it, "stream_version"))).collect()
+    scan.list("events").iter().map(|it| it.int("stream_version")).collect()
 }
 
 /// Applies a rule, and waits until it has trimmed `events` and a later pass has trimmed no more.
 #[track_caller]
 fn assert_trims(client: &mut Client, rule: &str, events: u64) {
-    assert_eq!(client.call("CONFIG SET trim.grace_ms 100"), ok());
-    assert_eq!(client.call(&format!("ERETAIN SET {rule}")), ok());
+    client.ok("CONFIG SET trim.grace_ms 100");
+    client.ok(&format!("ERETAIN SET {rule}"));
     until(|| persistence(client, "trimmed_events") >= events);
-    assert_eq!(client.call("ERETAIN SET witness AGE 1"), ok());
+    client.ok("ERETAIN SET witness AGE 1");
     for _ in 0..2 {
         write(client, &["witness"], "0123456789");
         until(|| versions(client, "witness").is_empty());
@@ -97,7 +84,7 @@ fn a_rule_trims_a_corrupt_event_that_precedes_an_expired_one() {
     for (limit, kept) in [("AGE 1", 0), ("COUNT 2", 2), ("BYTES 90", 3)] {
         let (_server, mut client) = start_with_corrupt(&["t-1", "t-1"]);
         let estimate = client.call(&format!("ERETAIN SET t- {limit} DRYRUN"));
-        assert_eq!(integer(&get(&estimate, "events")), 30 - 3 * kept);
+        assert_eq!(estimate.int("events"), 30 - 3 * kept);
         assert_trims(&mut client, &format!("t- {limit}"), 32 - 3 * kept.unsigned_abs());
         assert_eq!(versions(&mut client, "t-1"), Vec::from_iter(12 - kept..12));
     }
@@ -123,7 +110,7 @@ fn a_corrupt_transaction_of_several_streams_is_trimmed_only_as_a_whole() {
     for (limit, events) in [("AGE 1", 25), ("COUNT 2", 21), ("BYTES 60", 21)] {
         let (mut server, mut client) = start_with_corrupt(&["t-1", "order"]);
         assert_trims(&mut client, &format!("t- {limit}"), events);
-        assert!(client.refused(&format!("ETRIM t-1 BEFORE 9 {KEY}")).starts_with("READERR"));
+        client.fails(&format!("ETRIM t-1 BEFORE 9 {KEY}"), "READERR");
         server.restart_after(|dir| replace(dir, "ROTTENBYTE", ROTTEN));
         assert_eq!(versions(&mut server.resp3(), "order"), Vec::from_iter(0..11));
     }
@@ -158,8 +145,8 @@ fn etrim_and_undo_work_across_a_corrupt_event() {
         assert_eq!(persistence(&mut client, "trimmed_events"), 0);
 
         client.call(&trim);
-        assert_eq!(client.call("ERETAIN SET t- COUNT 100"), ok());
-        assert_eq!(client.call("ERETAIN DELETE t- UNDO"), ok());
+        client.ok("ERETAIN SET t- COUNT 100");
+        client.ok("ERETAIN DELETE t- UNDO");
         assert_eq!(persistence(&mut client, "trimmed_events"), 0);
     }
 }
@@ -174,8 +161,8 @@ fn an_undo_restores_the_other_events_before_it_reports_a_corrupt_one() {
     for stream in ["t-1", "t-2"] {
         assert_eq!(integer(&client.call(&format!("ETRIM {stream} BEFORE 3 {KEY}"))), 3);
     }
-    assert_eq!(client.call("ERETAIN SET t- COUNT 100"), ok());
-    assert!(client.refused("ERETAIN DELETE t- UNDO").starts_with("READERR"));
+    client.ok("ERETAIN SET t- COUNT 100");
+    client.fails("ERETAIN DELETE t- UNDO", "READERR");
     assert_eq!(
         [versions(&mut client, "t-1"), versions(&mut client, "t-2")],
         [vec![1, 2], vec![0, 1, 2]]
@@ -184,23 +171,16 @@ fn an_undo_restores_the_other_events_before_it_reports_a_corrupt_one() {
 
 #[test]
 fn only_an_administrator_can_change_the_grace_period() {
-    let server = TestServer::start();
-    let mut client = server.resp3();
+    let (_server, mut client) = connected();
     client.call("ACL SETUSER tuner on nopass ~* +config +etrim +eretain");
     client.call("ACL SETUSER admin on nopass +@admin");
-    assert_eq!(client.call("AUTH tuner any"), ok());
-    assert!(client.refused("CONFIG SET slowlog-max-len 7 trim.grace_ms 0").starts_with("NOPERM"));
-    assert_eq!(text(&get(&client.call("CONFIG GET slowlog-max-len"), "slowlog-max-len")), "128");
-    assert_eq!(client.call("AUTH admin any"), ok());
+    client.ok("AUTH tuner any");
+    client.fails("CONFIG SET slowlog-max-len 7 trim.grace_ms 0", "NOPERM");
+    assert_eq!(client.call("CONFIG GET slowlog-max-len").string("slowlog-max-len"), "128");
+    client.ok("AUTH admin any");
     assert!(client.refused("CONFIG SET trim.grace_ms 315360000001").ends_with("inclusive"));
-    assert_eq!(client.call("CONFIG SET trim.grace_ms 5"), ok());
-    assert_eq!(text(&get(&client.call("CONFIG GET trim.*"), "trim.grace_ms")), "5");
-}
-
-/// Stops the server, and returns its log.
-fn log_of(server: Process) -> Vec<String> {
-    server.signal("TERM");
-    server.end().0
+    client.ok("CONFIG SET trim.grace_ms 5");
+    assert_eq!(client.call("CONFIG GET trim.*").string("trim.grace_ms"), "5");
 }
 
 fn count_lines(log: &[String], words: &[&str]) -> usize {
@@ -209,20 +189,20 @@ fn count_lines(log: &[String], words: &[&str]) -> usize {
 
 #[test]
 fn trims_and_undos_are_logged_with_their_user_and_their_effect() {
-    let dir = tempfile::tempdir().unwrap();
-    let server = Process::start(dir.path(), &[]);
+    let dir = &TestDir::new();
+    let server = Process::start(dir, &[]);
     let mut client = server.resp3();
     write_rounds(&mut client, &["t-1"], 3);
     for is_final in [false, true] {
         assert_eq!(integer(&client.call(&format!("ETRIM t-1 BEFORE 2 {KEY}"))), 2);
-        assert_eq!(client.call("ERETAIN SET t- COUNT 9"), ok());
+        client.ok("ERETAIN SET t- COUNT 9");
         if is_final {
-            assert_eq!(client.call("CONFIG SET trim.grace_ms 0"), ok());
+            client.ok("CONFIG SET trim.grace_ms 0");
             until(|| persistence(&mut client, "undoable_events") == 0);
         }
-        assert_eq!(client.call("ERETAIN DELETE t- UNDO"), ok());
+        client.ok("ERETAIN DELETE t- UNDO");
     }
-    let log = log_of(server);
+    let log = server.stop();
     for (message, field, count) in [
         ("trimmed a stream", "before=2", 2),
         ("undid the trims of a retention rule", "events=2", 1),
@@ -238,13 +218,13 @@ fn trims_and_undos_are_logged_with_their_user_and_their_effect() {
 fn a_group_that_holds_a_rule_back_shows_in_the_log_and_in_the_metrics() {
     use crate::wire::http::{start, values};
 
-    let dir = tempfile::tempdir().unwrap();
-    let server = start(dir.path(), "[trim]\ngrace_ms = 100");
+    let dir = &TestDir::new();
+    let server = start(dir, "[trim]\ngrace_ms = 100");
     let mut client = server.resp3();
     write_rounds(&mut client, &["t-1", "q\\-1"], 2);
     for request in ["EGROUP CREATE idle FROM 0", "ERETAIN SET t- AGE 1", "ERETAIN SET q\\- COUNT 1"]
     {
-        assert_eq!(client.call(request), ok());
+        client.ok(request);
     }
     let lag = |server: &Process| values(server, "sierradb_retention_lag_seconds{");
     until(|| lag(&server).iter().filter(|it| **it > 2.0).count() == 2);
@@ -257,5 +237,5 @@ fn a_group_that_holds_a_rule_back_shows_in_the_log_and_in_the_metrics() {
     assert_eq!(integer(&client.call("EGROUP DELETE idle")), 1);
     until(|| lag(&server) == [0.0; 2] && values(&server, "sierradb_retention_held{").is_empty());
     assert_eq!(persistence(&mut client, "trimmed_events"), 3);
-    assert_eq!(count_lines(&log_of(server), &["WARN", "holds a retention rule back", "idle"]), 2);
+    assert_eq!(count_lines(&server.stop(), &["WARN", "holds a retention rule back", "idle"]), 2);
 }

@@ -1,15 +1,12 @@
 //! The pace of retention and the grace period. The machine is simulated, so that times are exact and hours cost nothing.
 
-use std::path::Path;
 use std::time::Duration;
 
 use sierradb_io::sim::{Latency, SimConfig, SimHost, run, run_with};
-use sierradb_io::{Io, Stream};
 use sierradb_protocol::Value;
-use sierradb_server::Server;
 
-use crate::wire::clock_jump::{call, count_events};
-use crate::wire::harness::{integer, launch_on, ok, text};
+use crate::resp::{integer, ok};
+use crate::simulated::{SimClient, SimServer};
 
 const ONE_PARTITION: &str = "[bucket]\ncount = 1\n[partition]\ncount = 1\n";
 
@@ -21,18 +18,14 @@ const DISK_BYTES: u64 = 1 << 30;
 const HISTORY_EVENTS: u64 = 3_000;
 
 struct Running {
-    io: Io,
-    server: Server,
-    client: Box<dyn Stream>,
+    server: SimServer,
+    client: SimClient,
 }
 
 impl Running {
     async fn start(host: &SimHost, settings: &str) -> Self {
-        let io = host.boot();
-        let server =
-            launch_on(io.clone(), Path::new("/"), &format!("{ONE_PARTITION}{settings}")).await;
-        let client = io.net().connect("127.0.0.1", server.local_addr().port()).await.unwrap();
-        Self { io, server, client }
+        let server = SimServer::start(host, &format!("{ONE_PARTITION}{settings}")).await;
+        Self { client: server.connect().await, server }
     }
 
     /// Starts a server whose stream `a-1` has a long history.
@@ -47,38 +40,33 @@ impl Running {
     async fn append_five(&mut self, stream: &str) {
         let events = format!(" {stream} E").repeat(5);
         let request = format!("EMAPPEND 550e8400-e29b-41d4-a710-046655440000{events}");
-        let reply = call(&mut self.client, &request).await;
+        let reply = self.client.call(&request).await;
         assert!(!matches!(reply, Value::Error { .. }), "{reply:?}");
     }
 
     async fn order(&mut self, request: &str) {
-        assert_eq!(call(&mut self.client, request).await, ok());
+        assert_eq!(self.client.call(request).await, ok());
     }
 
     async fn persistence(&mut self, field: &str) -> u64 {
-        let info = text(&call(&mut self.client, "INFO persistence").await);
-        info.lines()
-            .find_map(|it| it.strip_prefix(field)?.strip_prefix(':'))
-            .unwrap()
-            .parse()
-            .unwrap()
+        self.client.counter("persistence", field).await
     }
 
     /// Waits until a number of events is trimmed, and returns the time that it took.
     async fn until_trimmed(&mut self, events: u64, appends: Option<&str>) -> Duration {
-        let began = self.io.clock().now();
+        let began = self.server.io.clock().now();
         while self.persistence("trimmed_events").await < events {
             match appends {
                 Some(stream) => self.append_five(stream).await,
-                None => self.io.sleep(Duration::from_millis(20)).await,
+                None => self.server.io.sleep(Duration::from_millis(20)).await,
             }
         }
-        self.io.clock().now().since(began)
+        self.server.io.clock().now().since(began)
     }
 
     async fn trim_one_event(&mut self) {
-        call(&mut self.client, "EAPPEND s E").await;
-        assert_eq!(integer(&call(&mut self.client, "ETRIM s BEFORE 1").await), 1);
+        self.client.call("EAPPEND s E").await;
+        assert_eq!(integer(&self.client.call("ETRIM s BEFORE 1").await), 1);
     }
 }
 
@@ -98,12 +86,12 @@ fn a_rule_does_not_wait_for_the_long_pass_of_another() {
         run_with(1, slow_disk(), |host| async move {
             let mut running = Running::with_history(&host, "[trim]\ngrace_ms = 100\n").await;
             running.order(&format!("ERETAIN SET a- {limit}")).await;
-            running.io.sleep(Duration::from_millis(300)).await;
+            running.server.io.sleep(Duration::from_millis(300)).await;
             running.order("ERETAIN SET b- AGE 1").await;
             for _ in 0..2 {
-                call(&mut running.client, "EAPPEND b-1 E").await;
-                running.io.sleep(Duration::from_millis(900)).await;
-                assert_eq!(count_events(&mut running.client, "b-1").await, 0);
+                running.client.call("EAPPEND b-1 E").await;
+                running.server.io.sleep(Duration::from_millis(900)).await;
+                assert_eq!(running.client.count_events("b-1").await, 0);
             }
             assert!(running.persistence("trimmed_events").await < HISTORY_EVENTS);
             running.server.stop().await;
@@ -137,11 +125,11 @@ fn a_new_grace_period_takes_effect_at_once() {
     run(1, |host| async move {
         let mut running = Running::start(&host, "").await;
         running.trim_one_event().await;
-        call(&mut running.client, "EAPPEND t-1 E").await;
+        running.client.call("EAPPEND t-1 E").await;
         running.order("ERETAIN SET t- AGE 1").await;
-        running.io.sleep(Duration::from_secs(5)).await;
+        running.server.io.sleep(Duration::from_secs(5)).await;
         running.order("CONFIG SET trim.grace_ms 0").await;
-        running.io.sleep(Duration::from_millis(1_500)).await;
+        running.server.io.sleep(Duration::from_millis(1_500)).await;
         assert_eq!(running.persistence("trimmed_events").await, 2);
         assert_eq!(running.persistence("undoable_events").await, 0);
         running.server.stop().await;
@@ -156,7 +144,7 @@ fn the_grace_period_ends_although_the_server_is_killed_again_and_again() {
             if life == 0 {
                 running.trim_one_event().await;
             }
-            running.io.sleep(Duration::from_millis(9_900)).await;
+            running.server.io.sleep(Duration::from_millis(9_900)).await;
             assert_eq!(running.persistence("undoable_events").await, u64::from(life < 6), "{life}");
             host.kill();
         }
@@ -173,12 +161,12 @@ fn a_shutdown_saves_the_progress_of_the_grace_period() {
             if life == 0 {
                 running.trim_one_event().await;
             }
-            running.io.sleep(Duration::from_secs(60)).await;
+            running.server.io.sleep(Duration::from_secs(60)).await;
             running.server.stop().await;
         }
         let mut running = Running::start(&host, "[trim]\ngrace_ms = 130000\n").await;
         for (seconds, undoable) in [(8, 1), (4, 0)] {
-            running.io.sleep(Duration::from_secs(seconds)).await;
+            running.server.io.sleep(Duration::from_secs(seconds)).await;
             assert_eq!(running.persistence("undoable_events").await, undoable);
         }
         running.server.stop().await;

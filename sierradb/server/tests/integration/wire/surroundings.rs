@@ -1,20 +1,18 @@
 //! Tests the server's integration with Linux: POSIX ACLs, other Unix users, Docker, systemd and OpenTelemetry.
 
-use std::io::{BufRead, BufReader, Write};
 use std::os::linux::net::SocketAddrExt;
-use std::os::unix::fs::{PermissionsExt, chown, symlink};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, symlink};
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
 
 use rustix::fs::{XattrFlags, getxattr, setxattr};
 
-use crate::wire::harness::{TestServer, ok};
-use crate::wire::process::{Process, command};
+use crate::process::{BINARY, Outcome, Process, TestDir, skip};
+use crate::wire::harness::{TestServer, connected_with};
 
-const FLAGS: [&str; 4] = ["--dir", "data", "--client-address", "127.0.0.1:0"];
 const ACCESS: &str = "system.posix_acl_access";
 
 /// Two Unix users, each with a group of the same number.
@@ -53,18 +51,17 @@ fn acl_of(path: &Path) -> Option<Vec<u8>> {
 
 #[test]
 fn a_change_of_users_does_not_widen_access_to_their_file() {
-    let dir = tempfile::tempdir().unwrap();
-    let [with_acl, plain] = ["with.acl", "plain.acl"].map(|name| dir.path().join(name));
+    let dir = &TestDir::new();
+    let [with_acl, plain] = ["with.acl", "plain.acl"].map(|name| dir.join(name));
     [&with_acl, &plain].into_iter().for_each(|it| std::fs::write(it, "# Users.\n").unwrap());
     setxattr(&with_acl, ACCESS, &acl_for(ANN, 6), XattrFlags::empty()).unwrap();
     set_mode(&plain, 0o640);
     // New files inherit the directory's default ACL.
-    setxattr(dir.path(), "system.posix_acl_default", &acl_for(BOB, 7), XattrFlags::empty())
-        .unwrap();
+    setxattr(&**dir, "system.posix_acl_default", &acl_for(BOB, 7), XattrFlags::empty()).unwrap();
     for file in [&with_acl, &plain] {
         let before = (mode_of(file), acl_of(file));
         let server = TestServer::with(&format!("auth.users_file = {file:?}"));
-        assert_eq!(server.connect().call("ACL SETUSER ann on"), ok());
+        server.connect().ok("ACL SETUSER ann on");
         assert_eq!((mode_of(file), acl_of(file)), before, "{file:?}");
     }
 }
@@ -73,17 +70,16 @@ fn a_change_of_users_does_not_widen_access_to_their_file() {
 fn servers_of_different_unix_users_share_a_users_file() {
     const SHARED_GROUP: u32 = 4400;
     if !rustix::process::geteuid().is_root() {
-        return; // nobody else can start processes of other users
+        return skip("a test that needs root to start processes of other users");
     }
     for by_acl in [false, true] {
-        let dir = tempfile::tempdir().unwrap();
-        let (dir, file) = (dir.path(), dir.path().join("users.acl"));
+        let dir = &TestDir::new();
+        let file = dir.join("users.acl");
         set_mode(dir, 0o777);
         // The other users may not be able to reach the build directory.
         let binary = dir.join("sierradb");
-        if std::fs::hard_link(env!("CARGO_BIN_EXE_sierradb"), &binary).is_err() {
-            let copied =
-                Command::new("cp").arg(env!("CARGO_BIN_EXE_sierradb")).arg(&binary).status();
+        if std::fs::hard_link(BINARY, &binary).is_err() {
+            let copied = Command::new("cp").arg(BINARY).arg(&binary).status();
             assert!(copied.unwrap().success());
         }
         std::fs::write(&file, "# Users.\n").unwrap();
@@ -100,21 +96,13 @@ fn servers_of_different_unix_users_share_a_users_file() {
         }
         let servers = [ANN, BOB].map(|user| {
             let mut server = Command::new(&binary);
-            server
-                .env_clear()
-                .env("SIERRA_AUTH_USERS_FILE", &file)
-                .current_dir(dir)
-                .stdout(Stdio::piped());
+            server.env_clear().env("SIERRA_AUTH_USERS_FILE", &file).current_dir(&**dir);
             server.args(["--dir", &format!("data-{user}"), "--client-address", "127.0.0.1:0"]);
             server.uid(user).gid(if by_acl { user } else { SHARED_GROUP });
-            Process::launch(server)
+            Process::spawn(&mut server).ready()
         });
         for (number, server) in servers.iter().rev().cycle().take(4).enumerate() {
-            assert_eq!(
-                server.connect().call(&format!("ACL SETUSER user-{number} on")),
-                ok(),
-                "{by_acl}"
-            );
+            server.connect().ok(&format!("ACL SETUSER user-{number} on"));
         }
         assert_eq!(std::fs::read_to_string(&file).unwrap().matches("user user-").count(), 4);
         assert_eq!(mode_of(&file), 0o660);
@@ -130,31 +118,26 @@ fn docker_file(name: &str) -> String {
 
 #[test]
 fn the_entrypoint_of_the_image_follows_no_link_in_the_data_directory() {
-    use std::os::unix::fs::MetadataExt;
-
-    if !rustix::process::geteuid().is_root() {
-        return; // the script changes owners only as root
-    }
-    let dir = tempfile::tempdir().unwrap();
-    let at = |name: &str| dir.path().join(name);
-    std::fs::create_dir(at("volume")).unwrap();
-    ["outside", "volume/inside"].into_iter().for_each(|it| std::fs::write(at(it), "").unwrap());
-    symlink("../outside", at("volume/users.acl")).unwrap();
-    symlink("volume", at("data")).unwrap();
-    // This machine has neither the image's user nor its binary.
-    let script = docker_file("entrypoint.sh")
+    // Stub out the image's user and binary. Without root, the script can only give files to their current owner.
+    let own = rustix::process::geteuid().as_raw();
+    let owner = if own == 0 { ANN } else { own };
+    let script = format!("id() {{ echo 0; }}\n{}", docker_file("entrypoint.sh"))
         .replace("exec setpriv", "exec true")
+        .replace("sierradb:sierradb", &owner.to_string())
         .replace("sierradb", &ANN.to_string());
-    assert!(
-        Command::new("sh")
-            .args(["-c", &script])
-            .env("SIERRA_DIR", at("data"))
-            .status()
-            .unwrap()
-            .success()
-    );
-    let owners = ["outside", "volume", "volume/inside"].map(|it| at(it).metadata().unwrap().uid());
-    assert_eq!(owners, [0, ANN, ANN]);
+    for data in ["volume", "link-to-volume"] {
+        let dir = &TestDir::new();
+        std::fs::create_dir(dir.join("volume")).unwrap();
+        ["outside", "volume/inside"].into_iter().for_each(|it| dir.write(it, ""));
+        symlink("volume", dir.join("link-to-volume")).unwrap();
+        symlink("../outside", dir.join("volume/users.acl")).unwrap();
+        // Following a dangling link makes `chown` fail, with or without root.
+        symlink("../missing", dir.join("volume/dangling")).unwrap();
+        Outcome::of(Command::new("sh").args(["-c", &script]).env("SIERRA_DIR", dir.join(data)))
+            .exits(0);
+        let owner_of = |name| dir.join(name).metadata().unwrap().uid();
+        assert_eq!(["outside", "volume", "volume/inside"].map(owner_of), [own, owner, owner]);
+    }
 }
 
 #[test]
@@ -169,13 +152,13 @@ fn the_compose_file_publishes_its_ports_only_on_loopback() {
 
 #[test]
 fn readiness_is_sent_to_an_abstract_notify_socket() {
-    let dir = tempfile::tempdir().unwrap();
-    let name = dir.path().join("notify").display().to_string();
+    let dir = &TestDir::new();
+    let name = dir.join("notify").display().to_string();
     let socket = UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(&name).unwrap()).unwrap();
     socket.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
-    let mut service = command(dir.path(), &FLAGS);
-    service.env("NOTIFY_SOCKET", format!("@{name}"));
-    let (_server, mut told) = (Process::launch(service), [0; 64]);
+
+    let (_server, mut told) =
+        (Process::start(dir, &[("NOTIFY_SOCKET", &format!("@{name}"))]), [0; 64]);
     let len = socket.recv(&mut told).unwrap();
     assert_eq!(&told[..len], b"READY=1\n");
 }
@@ -186,9 +169,8 @@ fn the_span_of_a_refused_request_has_an_error_status() {
     use serde_json::json;
 
     let collector = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let server =
-        TestServer::with(&format!("traces.address = '{}'", collector.local_addr().unwrap()));
-    let mut client = server.resp3();
+    let (_server, mut client) =
+        connected_with(&format!("traces.address = '{}'", collector.local_addr().unwrap()));
     for line in
         ["CONFIG SET slowlog-log-slower-than 0", "EAPPEND s A", "EAPPEND s A EXPECTED_VERSION 7"]
     {
@@ -196,13 +178,9 @@ fn the_span_of_a_refused_request_has_an_error_status() {
     }
     let mut appends = Vec::new();
     while appends.len() < 2 {
-        let mut stream = BufReader::new(collector.accept().unwrap().0);
-        (&mut stream).lines().find(|line| line.as_ref().unwrap().is_empty()).unwrap().unwrap();
-        let body: serde_json::Value =
-            serde_json::Deserializer::from_reader(&mut stream).into_iter().next().unwrap().unwrap();
-        stream.get_mut().write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n").unwrap();
-        let spans = body["resourceSpans"][0]["scopeSpans"][0]["spans"].as_array().unwrap();
-        appends.extend(spans.iter().filter(|span| span["name"] == "EAPPEND").cloned());
+        let spans = crate::wire::http::exported(&collector);
+        appends
+            .extend(spans.as_array().unwrap().iter().filter(|it| it["name"] == "EAPPEND").cloned());
     }
     assert_eq!(
         [&appends[0]["status"], &appends[1]["status"]],

@@ -2,7 +2,8 @@
 
 use sierradb_protocol::command::{Spec, table::COMMANDS};
 
-use crate::wire::harness::{TestServer, text};
+use crate::resp::text;
+use crate::wire::harness::TestServer;
 
 /// Returns a command's examples, and a minimal request for the command and for each subcommand.
 fn requests(spec: &Spec) -> Vec<String> {

@@ -2,7 +2,8 @@
 
 use sierradb_protocol::Value;
 
-use crate::wire::harness::{Client, TestServer, integer};
+use crate::resp::{Client, integer, ok, text};
+use crate::wire::harness::TestServer;
 
 const WRITERS: usize = 6;
 const APPENDS: usize = 420;
@@ -27,14 +28,14 @@ fn writers_and_subscribers_are_woken_across_threads() {
         for window in ["", "", " WINDOW 5"] {
             let mut follower = server.resp3();
             follower.send(&format!("EPSUB * FROM 0{window}"));
-            let id = crate::wire::harness::text(&follower.reply());
+            let id = text(&follower.reply());
             follower.reply();
             scope.spawn(move || {
                 for cursor in 0..i64::try_from(WRITERS * APPENDS).unwrap() {
                     assert_eq!(follower.frame().cursor, cursor);
                     if !window.is_empty() && cursor % 5 == 4 {
                         follower.send(&format!("EACK {id} {cursor}"));
-                        assert_eq!(follower.reply(), crate::wire::harness::ok());
+                        assert_eq!(follower.reply(), ok());
                     }
                 }
             });

@@ -10,8 +10,8 @@ use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, 
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 use sierradb_protocol::Value;
 
-use crate::wire::harness::request;
-use crate::wire::process::{Process, command, refused};
+use crate::process::{Process, SERVE, TestDir, refused, run};
+use crate::resp::request;
 
 const FILES: &str = "[tls]\ncertificate_file = 'server.crt'\nkey_file = 'server.key'\n";
 
@@ -70,32 +70,31 @@ fn pongs(stream: &mut (impl Read + Write)) -> bool {
 /// Runs `sierradb ping`, and returns its stderr if it fails.
 pub(super) fn ping(dir: &Path, server: &Process, flags: &str) -> Result<(), String> {
     let line = format!("ping --timeout 20 --server {} {flags}", server.addr);
-    let output = command(dir, &line.split_whitespace().collect::<Vec<_>>()).output().unwrap();
-    output.status.success().then_some(()).ok_or_else(|| String::from_utf8(output.stderr).unwrap())
+    let outcome = run(dir, &line);
+    if outcome.code == 0 { Ok(()) } else { Err(outcome.stderr) }
 }
 
 #[test]
 fn one_port_serves_tls_and_local_plaintext_clients() {
-    let dir = tempfile::tempdir().unwrap();
-    let authority = Authority::new(dir.path(), "ca");
-    authority.sign(dir.path(), "server");
-    let server = start(dir.path(), "");
+    let dir = &TestDir::new();
+    let authority = Authority::new(dir, "ca");
+    authority.sign(dir, "server");
+    let server = start(dir, "");
     let (_silent, mut halfway) = (server.connect(), server.connect());
     halfway.raw(&[0x16, 3]);
     assert!(pongs(&mut authority.connect(&server)));
     assert_eq!(server.connect().call("PING"), Value::Simple("PONG".to_owned()));
-    assert!(!pongs(&mut Authority::new(dir.path(), "other").connect(&server)));
-    server.signal("TERM");
-    let (log, status) = server.end();
-    assert!(status.success() && !log.concat().contains("closing"), "nobody is waited for: {log:?}");
+    assert!(!pongs(&mut Authority::new(dir, "other").connect(&server)));
+    let log = server.stop();
+    assert!(!log.concat().contains("closing"), "nobody is waited for: {log:?}");
 }
 
 #[test]
 fn long_replies_reach_a_client_that_has_stopped_sending() {
-    let dir = tempfile::tempdir().unwrap();
-    let authority = Authority::new(dir.path(), "ca");
-    authority.sign(dir.path(), "server");
-    let server = start(dir.path(), "");
+    let dir = &TestDir::new();
+    let authority = Authority::new(dir, "ca");
+    authority.sign(dir, "server");
+    let server = start(dir, "");
     let mut client = authority.connect(&server);
     let text: Vec<u8> = (0..=250).cycle().take(6_000_000).collect();
     client.write_all(&request(&[b"ECHO", &text])).unwrap();
@@ -109,8 +108,8 @@ fn long_replies_reach_a_client_that_has_stopped_sending() {
 
 #[test]
 fn a_client_ca_makes_client_certificates_mandatory() {
-    let dir = tempfile::tempdir().unwrap();
-    let (dir, authority) = (dir.path(), Authority::new(dir.path(), "ca"));
+    let dir = &TestDir::new();
+    let authority = Authority::new(dir, "ca");
     ["server", "client"].into_iter().for_each(|name| authority.sign(dir, name));
     Authority::new(dir, "other").sign(dir, "stranger");
     let server = start(dir, "client_ca_file = 'ca.crt'\nallow_plain = 'nobody'\n");
@@ -131,8 +130,8 @@ fn a_client_ca_makes_client_certificates_mandatory() {
 
 #[test]
 fn a_new_certificate_is_loaded_without_dropping_connections() {
-    let dir = tempfile::tempdir().unwrap();
-    let (dir, first) = (dir.path(), Authority::new(dir.path(), "first"));
+    let dir = &TestDir::new();
+    let first = Authority::new(dir, "first");
     first.sign(dir, "server");
     let mut server = start(dir, "");
     let mut old = first.connect(&server);
@@ -151,12 +150,12 @@ fn a_new_certificate_is_loaded_without_dropping_connections() {
 
 #[test]
 fn key_files_may_have_a_bom_and_crlf_and_invalid_ones_are_explained() {
-    let dir = tempfile::tempdir().unwrap();
-    let (dir, authority) = (dir.path(), Authority::new(dir.path(), "ca"));
+    let dir = &TestDir::new();
+    let authority = Authority::new(dir, "ca");
     ["server", "another"].into_iter().for_each(|name| authority.sign(dir, name));
     let read = |name: &str| std::fs::read_to_string(dir.join(name)).unwrap();
     let key = read("server.key");
-    std::fs::write(dir.join("sierra.toml"), FILES).unwrap();
+    dir.write("sierra.toml", FILES);
     for (bytes, cause) in [
         (read("another.key").into_bytes(), "does not belong to any certificate in server.crt"),
         (read("server.crt").into_bytes(), "are two files swapped?"),
@@ -165,25 +164,24 @@ fn key_files_may_have_a_bom_and_crlf_and_invalid_ones_are_explained() {
         (key.as_bytes()[..100].to_vec(), "truncated or corrupt"),
         (vec![0x30, 0x81], "it is not PEM"),
     ] {
-        std::fs::write(dir.join("server.key"), bytes).unwrap();
-        let (code, line) = refused(dir, &["--dir", "data", "--client-address", "127.0.0.1:0"], &[]);
+        dir.write("server.key", bytes);
+        let (code, line) = refused(dir, &SERVE, &[]);
         assert!(code == 1 && line.contains("server.key") && line.contains(cause), "{line}");
         assert!(!dir.join("data").exists(), "it leaves no trace");
     }
-    std::fs::write(dir.join("server.key"), format!("\u{feff}{}", key.replace('\n', "\r\n")))
-        .unwrap();
+    dir.write("server.key", format!("\u{feff}{}", key.replace('\n', "\r\n")));
     assert!(pongs(&mut authority.connect(&start(dir, ""))));
 }
 
 #[test]
 fn a_valid_certificate_is_not_replaced_by_an_invalid_one() {
-    let dir = tempfile::tempdir().unwrap();
-    let (dir, authority) = (dir.path(), Authority::new(dir.path(), "ca"));
+    let dir = &TestDir::new();
+    let authority = Authority::new(dir, "ca");
     authority.sign_for_years(dir, "server", 2000..2001);
     let http = if cfg!(feature = "http") { "[http]\naddress = '127.0.0.1:0'" } else { "" };
     let mut server = start(dir, http);
     let expired = "a certificate in server.crt expired at 2001-01-01T00:00:00Z";
-    assert!(server.log.iter().any(|it| it.starts_with("WARN") && it.contains(expired)));
+    assert!(server.start_log().iter().any(|it| it.starts_with("WARN") && it.contains(expired)));
     assert!(ping(dir, &server, "--cacert ca.crt").unwrap_err().contains("expired at 2001-01-01"));
     let kept = "keeping the previous ones: a certificate in server.crt";
     for (years, line) in [
@@ -215,8 +213,7 @@ pub(super) fn openssl(dir: &Path, lines: &[&str]) {
 
 #[test]
 fn a_self_signed_certificate_is_trusted_as_its_own_ca() {
-    let dir = tempfile::tempdir().unwrap();
-    let dir = dir.path();
+    let dir = &TestDir::new();
     openssl(
         dir,
         &[
@@ -251,8 +248,7 @@ fn follow_advice(dir: &Path, message: &str) {
 
 #[test]
 fn certificates_without_extensions_work_if_the_ca_has_signed_them() {
-    let dir = tempfile::tempdir().unwrap();
-    let dir = dir.path();
+    let dir = &TestDir::new();
     // OpenSSL before 3.2 signs these as version 1 certificates. The two CAs have the same name.
     openssl(
         dir,
@@ -274,15 +270,14 @@ fn certificates_without_extensions_work_if_the_ca_has_signed_them() {
 
 #[test]
 fn an_unsupported_key_gets_working_advice_and_concatenated_pem_files_load() {
-    let dir = tempfile::tempdir().unwrap();
-    let dir = dir.path();
+    let dir = &TestDir::new();
     let key = "-nodes -newkey ec -pkeyopt ec_paramgen_curve:P-521";
     openssl(
         dir,
         &[&format!("req -x509 {key} -subj /CN=localhost -keyout server.key -out server.crt")],
     );
-    std::fs::write(dir.join("sierra.toml"), FILES).unwrap();
-    let (_, line) = refused(dir, &["--dir", "data", "--client-address", "127.0.0.1:0"], &[]);
+    dir.write("sierra.toml", FILES);
+    let (_, line) = refused(dir, &SERVE, &[]);
     assert!(line.contains("server.key") && line.contains("P-521"), "{line}");
     follow_advice(dir, &line);
 
@@ -290,7 +285,7 @@ fn an_unsupported_key_gets_working_advice_and_concatenated_pem_files_load() {
     Authority::new(dir, "ca");
     let read = |name| std::fs::read_to_string(dir.join(name)).unwrap().trim_end().to_owned();
     let joined = ["ca.crt", "server.key", "server.crt"].map(read).concat();
-    std::fs::write(dir.join("server.crt"), &joined).unwrap();
-    std::fs::write(dir.join("server.key"), &joined).unwrap();
+    dir.write("server.crt", &joined);
+    dir.write("server.key", &joined);
     assert_eq!(ping(dir, &start(dir, ""), "--cacert server.crt"), Ok(()));
 }

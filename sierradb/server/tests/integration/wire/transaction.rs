@@ -1,10 +1,11 @@
 //! MULTI … EXEC: one transaction, all or nothing.
 
-use std::time::{Duration, Instant};
-
 use sierradb_protocol::Value;
 
-use crate::wire::harness::{Client, TestServer, get, integer, items, ok, request, text};
+use crate::process::until;
+use crate::resp::{Client, Fields, items, ok, text};
+use crate::simulated::assert_shares_syncs;
+use crate::wire::harness::{TestServer, connected, connected_with};
 
 const KEY: &str = "550e8400-e29b-41d4-a716-446655440000";
 const OTHER: &str = "550e8400-e29b-41d4-a716-446655440001";
@@ -44,22 +45,19 @@ fn appends_between_multi_and_exec_are_one_transaction_with_a_reply_each() {
         let (replies, done) = execute(&mut client, &[&single, &several, &last]);
         assert_eq!(replies, [queued(), queued(), queued()]);
         let [first, second, third] = &items(&done)[..] else { panic!("{done:?}") };
-        let start = integer(&get(first, "partition_sequence"));
-        assert_eq!(integer(&get(first, "stream_version")), 0);
-        assert_eq!(integer(&get(second, "first_partition_sequence")), start + 1);
-        assert_eq!(integer(&get(second, "last_partition_sequence")), start + 2);
-        let events = items(&get(second, "events"));
-        let versions: Vec<_> =
-            events.iter().map(|it| integer(&get(it, "stream_version"))).collect();
+        let start = first.int("partition_sequence");
+        assert_eq!(first.int("stream_version"), 0);
+        assert_eq!(second.int("first_partition_sequence"), start + 1);
+        assert_eq!(second.int("last_partition_sequence"), start + 2);
+        let events = second.list("events");
+        let versions: Vec<_> = events.iter().map(|it| it.int("stream_version")).collect();
         assert_eq!(versions, [1, 0]);
-        assert_eq!(text(&get(&events[1], "stream_id")), format!("x{stream}"));
-        assert_eq!(integer(&get(third, "partition_sequence")), start + 3);
-        assert_eq!(integer(&get(third, "stream_version")), 2);
+        assert_eq!(events[1].string("stream_id"), format!("x{stream}"));
+        assert_eq!(third.int("partition_sequence"), start + 3);
+        assert_eq!(third.int("stream_version"), 2);
         let read = client.call(&format!("EPSCAN {KEY} {start} +"));
-        let ids: Vec<_> = items(&get(&read, "events"))
-            .iter()
-            .map(|it| text(&get(it, "transaction_id")))
-            .collect();
+        let ids: Vec<_> =
+            read.list("events").iter().map(|it| it.string("transaction_id")).collect();
         assert_eq!(ids.len(), 4);
         assert!(ids.iter().all(|id| *id == ids[0]), "{ids:?}");
     }
@@ -69,16 +67,14 @@ fn appends_between_multi_and_exec_are_one_transaction_with_a_reply_each() {
 fn events_of_one_stream_need_no_key() {
     let server = TestServer::start();
     let (_, done) = execute(&mut server.resp3(), &["EAPPEND a A", "EAPPEND a B PAYLOAD x"]);
-    let versions: Vec<_> =
-        items(&done).iter().map(|it| integer(&get(it, "stream_version"))).collect();
+    let versions: Vec<_> = items(&done).iter().map(|it| it.int("stream_version")).collect();
     assert_eq!(versions, [0, 1]);
     assert_eq!(server.resp3().call("ESVER a"), Value::Integer(1));
 }
 
 #[test]
 fn a_transaction_that_is_refused_leaves_no_trace() {
-    let server = TestServer::start();
-    let mut client = server.resp3();
+    let (_server, mut client) = connected();
     let (replies, done) = execute(&mut client, &["EAPPEND a A", "EAPPEND a B EXPECTED_VERSION 7"]);
     assert_eq!(replies, [queued(), queued()]);
     assert!(error(&done).starts_with("WRONGVER current stream version is 0 but expected 7"));
@@ -124,7 +120,7 @@ fn multi_exec_and_discard_handle_edge_cases_like_redis() {
     let mut client = server.connect();
     assert_eq!(client.refused("EXEC"), "ERR EXEC without MULTI");
     assert_eq!(client.refused("DISCARD"), "ERR DISCARD without MULTI");
-    assert_eq!(client.call("UNWATCH"), ok());
+    client.ok("UNWATCH");
     let no_watch = "ERR WATCH is not supported: give the append an EXPECTED_VERSION instead";
     assert_eq!(client.refused("WATCH a"), no_watch);
     assert_eq!(execute(&mut client, &[]).1, Value::Array(vec![]));
@@ -138,13 +134,13 @@ fn multi_exec_and_discard_handle_edge_cases_like_redis() {
     let listed = text(&server.connect().call("CLIENT LIST"));
     assert!(listed.contains(" flags=x ") && listed.contains(" multi=4 "), "{listed}");
     let done = items(&client.call("EXEC"));
-    assert_eq!(integer(&get(&done[0], "stream_version")), 0);
+    assert_eq!(done[0].int("stream_version"), 0);
     assert_eq!(done[1..], [Value::Simple("PONG".into()), ok(), Value::Bulk("x".into())]);
     assert!(text(&client.call("CLIENT INFO")).contains(" flags=N "));
 
     client.call("MULTI");
     assert_eq!(client.call("EAPPEND a B"), queued());
-    assert_eq!(client.call("DISCARD"), ok());
+    client.ok("DISCARD");
     client.call("MULTI");
     assert_eq!(client.call("EAPPEND a B"), queued());
     assert_eq!(client.call("RESET"), Value::Simple("RESET".into()));
@@ -157,31 +153,26 @@ fn multi_exec_and_discard_handle_edge_cases_like_redis() {
     assert_eq!(client.refused("DISCARD"), "ERR DISCARD without MULTI");
     client.call("MULTI");
     assert_eq!(client.call("EAPPEND a B"), queued());
-    assert_eq!(client.call("QUIT"), ok());
+    client.ok("QUIT");
     assert!(client.rest().is_empty());
     assert_eq!(server.resp3().call("ESVER a"), Value::Integer(0));
 }
 
 #[test]
 fn a_connection_lost_before_exec_leaves_no_trace() {
-    let server = TestServer::start();
-    let mut client = server.resp3();
+    let (server, mut client) = connected();
     client.call("MULTI");
     assert_eq!(client.call("EAPPEND a A"), queued());
     drop(client);
     let mut other = server.resp3();
-    let deadline = Instant::now() + Duration::from_secs(10);
-    while text(&other.call("CLIENT LIST")).contains(" flags=x ") {
-        assert!(Instant::now() < deadline, "the connection is still there");
-    }
+    until(|| !text(&other.call("CLIENT LIST")).contains(" flags=x "));
     assert_eq!(other.call("ESVER a"), Value::Null);
-    assert_eq!(integer(&get(&other.call("EAPPEND a B"), "partition_sequence")), 0);
+    assert_eq!(other.call("EAPPEND a B").int("partition_sequence"), 0);
 }
 
 #[test]
 fn multi_refuses_appends_beyond_the_transaction_size_limit() {
-    let server = TestServer::with("[append]\nmax_transaction_bytes = 65536");
-    let mut client = server.resp3();
+    let (_server, mut client) = connected_with("[append]\nmax_transaction_bytes = 65536");
     let payload = vec![b'x'; 30_000];
     let append: &[&[u8]] = &[b"EAPPEND", b"s", b"A", b"PAYLOAD", &payload];
     client.call("MULTI");
@@ -202,21 +193,14 @@ fn multi_refuses_appends_beyond_the_transaction_size_limit() {
 
 #[test]
 fn transactions_of_a_pipeline_share_syncs_and_are_counted_as_with_redis() {
-    let server = TestServer::start();
-    let mut client = server.resp3();
-    let mut bytes = Vec::new();
-    for _ in 0..500 {
-        for words in [&[&b"MULTI"[..]][..], &[b"EAPPEND", b"s", b"A"], &[b"EXEC"]] {
-            bytes.extend_from_slice(&request(words));
-        }
-    }
-    let before = Instant::now();
-    client.raw(&bytes);
+    let (_server, mut client) = connected();
+    let transaction = "MULTI\r\nEAPPEND s A\r\nEXEC\r\n";
+    assert_shares_syncs(transaction, 500);
+    client.raw(transaction.repeat(500).as_bytes());
     for version in 0..500 {
         assert_eq!([client.reply(), client.reply()], [ok(), queued()]);
-        assert_eq!(integer(&get(&items(&client.reply())[0], "stream_version")), version);
+        assert_eq!(items(&client.reply())[0].int("stream_version"), version);
     }
-    assert!(before.elapsed() < Duration::from_secs(2), "{:?}", before.elapsed());
     execute(&mut client, &["EAPPEND s A", "DISCARD"]);
     let info = text(&client.call("INFO commandstats"));
     for counted in
@@ -228,8 +212,7 @@ fn transactions_of_a_pipeline_share_syncs_and_are_counted_as_with_redis() {
 
 #[test]
 fn a_refused_exec_or_discard_ends_the_transaction() {
-    let server = TestServer::start();
-    let mut client = server.resp3();
+    let (_server, mut client) = connected();
     client.call("ACL SETUSER ann on nopass ~* +@all -exec -discard");
     client.call("AUTH ann any");
     let endings = [
@@ -241,10 +224,10 @@ fn a_refused_exec_or_discard_ends_the_transaction() {
         ("DISCARD now", "ERR wrong number of arguments for 'discard' command"),
     ];
     for ((ending, error), version) in endings.into_iter().zip(0..) {
-        assert_eq!(client.call("MULTI"), ok());
+        client.ok("MULTI");
         client.call("EAPPEND s Queued");
         assert_eq!(client.refused(ending), error);
-        assert_eq!(integer(&get(&client.call("EAPPEND s Plain"), "stream_version")), version);
+        assert_eq!(client.call("EAPPEND s Plain").int("stream_version"), version);
     }
     assert!(client.refused("EXEC").starts_with("NOPERM "), "no transaction was discarded");
 }

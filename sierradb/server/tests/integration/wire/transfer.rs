@@ -4,24 +4,24 @@ use std::io::Write;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Instant;
 
 use serde_json::{Value as Json, json};
 use sierradb_protocol::Value;
 
-use crate::wire::harness::{Client, TestServer, get, integer, items, text};
-use crate::wire::process::{Process, command};
+use crate::kill::rot::flip_bit;
+use crate::process::{Outcome, Process, TestDir, command};
+use crate::resp::{Client, Fields, integer, text};
+use crate::simulated::simulate;
+use crate::wire::harness::{TestServer, connected};
 
 /// Returns a command that runs a tool against `server`.
 pub(crate) fn tool(server: &TestServer, dir: &Path, words: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_sierradb"));
-    let address = server.addr().to_string();
-    command.env_clear().current_dir(dir).args(words).args(["--server", &address]);
-    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    command
+    let mut tool = command(dir, words);
+    tool.args(["--server", &server.addr().to_string()]).stdin(Stdio::piped());
+    tool
 }
 
-fn run(mut command: Command, input: &str) -> Output {
+fn run(mut command: Command, input: &str) -> Outcome {
     let mut child = command.spawn().unwrap();
     let mut stdin = child.stdin.take().unwrap();
     let input = input.to_owned();
@@ -29,41 +29,41 @@ fn run(mut command: Command, input: &str) -> Output {
     let writer = std::thread::spawn(move || drop(stdin.write_all(input.as_bytes())));
     let output = child.wait_with_output().unwrap();
     writer.join().unwrap();
-    output
+    ended(output)
 }
 
-/// Exit code and stderr of an import of stdin, without the warning that all events without ids get.
-pub(crate) fn import(server: &TestServer, input: &str, more: &[&str]) -> (i32, String) {
-    let (code, said) = try_import(server, input, more);
-    let lines = said.split_inclusive('\n');
-    (code, lines.filter(|line| !line.contains("gets a hash of its line as its id")).collect())
+/// Imports `input` from stdin, and omits the warning that all events without ids get.
+pub(crate) fn import(server: &TestServer, input: &str, more: &[&str]) -> Outcome {
+    let is_id_warning = |line: &str| line.contains("gets a hash of its line as its id");
+    without_lines(try_import(server, input, more), is_id_warning)
 }
 
-/// Exit code and stderr of an import of stdin.
-pub(crate) fn try_import(server: &TestServer, input: &str, more: &[&str]) -> (i32, String) {
+/// Imports `input` from stdin.
+pub(crate) fn try_import(server: &TestServer, input: &str, more: &[&str]) -> Outcome {
     let words = [&["import", "-"], more].concat();
-    ended(&run(tool(server, Path::new("/"), &words), input))
+    run(tool(server, Path::new("/"), &words), input)
 }
 
-/// Returns the exit code and stderr, without progress lines.
-fn ended(output: &Output) -> (i32, String) {
-    let said = String::from_utf8_lossy(&output.stderr);
-    let lines = said.split_inclusive('\n').filter(|line| !line.starts_with("so far, "));
-    (output.status.code().unwrap(), lines.collect())
+/// Converts a tool's output, without the progress lines in stderr.
+fn ended(output: Output) -> Outcome {
+    without_lines(Outcome::new(output), |line| line.starts_with("so far, "))
+}
+
+fn without_lines(outcome: Outcome, is_noise: fn(&str) -> bool) -> Outcome {
+    let stderr = outcome.stderr.split_inclusive('\n').filter(|line| !is_noise(line)).collect();
+    Outcome { stderr, ..outcome }
 }
 
 /// The output of a dump that must succeed without a warning.
 pub(crate) fn dump(server: &TestServer, more: &[&str]) -> String {
-    let (code, dumped, said) = try_dump(server, more);
-    assert_eq!((code, said), (0, String::new()));
-    dumped
+    let outcome = try_dump(server, more).exits(0);
+    assert_eq!(outcome.stderr, "");
+    outcome.stdout
 }
 
-/// Exit code, stdout and stderr of a dump.
-pub(crate) fn try_dump(server: &TestServer, more: &[&str]) -> (i32, String, String) {
-    let output = run(tool(server, Path::new("/"), &[&["dump"], more].concat()), "");
-    let (code, said) = ended(&output);
-    (code, String::from_utf8(output.stdout).unwrap(), said)
+/// Runs a dump that may fail or warn.
+pub(crate) fn try_dump(server: &TestServer, more: &[&str]) -> Outcome {
+    run(tool(server, Path::new("/"), &[&["dump"], more].concat()), "")
 }
 
 /// Parses a dump, and replaces transaction ids with ordinals, because an import assigns new ids.
@@ -84,7 +84,7 @@ pub(crate) fn history(dump: &str) -> Vec<Json> {
 
 fn payloads(client: &mut Client, stream: &str) -> Vec<String> {
     let reply = client.call(&format!("ESCAN {stream} - + COUNT 100000"));
-    items(&get(&reply, "events")).iter().map(|event| text(&get(event, "payload"))).collect()
+    reply.list("events").iter().map(|event| event.string("payload")).collect()
 }
 
 /// Generates import lines without versions or ids. `place` maps a line number to its stream and payload.
@@ -113,25 +113,16 @@ fn importing_a_dump_reproduces_the_history() {
     let dumped = dump(&old, &[]);
     assert_eq!(dumped.lines().count(), 1_201);
 
-    let (code, said) = import(&new, &dumped, &[]);
-    assert_eq!(
-        (code, said.as_str()),
-        (0, "1,201 events are stored: 1,201 new, 0 already present\n")
-    );
+    let said = import(&new, &dumped, &[]).exits(0).stderr;
+    assert_eq!(said, "1,201 events are stored: 1,201 new, 0 already present\n");
     assert_eq!(history(&dump(&new, &[])), history(&dumped));
     // Repeating the import stores nothing, even if reordered lines split the transactions.
-    let (code, said) = import(&new, &dumped, &[]);
-    assert_eq!(
-        (code, said.as_str()),
-        (0, "1,201 events are stored: 0 new, 1,201 already present\n")
-    );
+    let said = import(&new, &dumped, &[]).exits(0).stderr;
+    assert_eq!(said, "1,201 events are stored: 0 new, 1,201 already present\n");
     let mut sorted: Vec<_> = dumped.lines().collect();
     sorted.sort_by_key(|line| line.find("\"stream_id\":\"order").is_some());
-    let (code, said) = import(&new, &sorted.join("\n"), &[]);
-    assert_eq!(
-        (code, said.as_str()),
-        (0, "1,201 events are stored: 0 new, 1,201 already present\n")
-    );
+    let said = import(&new, &sorted.join("\n"), &[]).exits(0).stderr;
+    assert_eq!(said, "1,201 events are stored: 0 new, 1,201 already present\n");
     assert_eq!(history(&dump(&new, &[])), history(&dumped));
 }
 
@@ -148,9 +139,9 @@ fn importing_a_later_dump_after_an_earlier_one_keeps_partition_order() {
     };
     let earlier = add(&[0, 1]);
     let later = add(&[0, 2, 1, 3, 2, 0]);
-    assert_eq!(import(&new, &earlier, &[]).0, 0);
-    let (code, said) = import(&new, &later, &[]);
-    assert_eq!((code, said.as_str()), (0, "8 events are stored: 6 new, 2 already present\n"));
+    import(&new, &earlier, &[]).exits(0);
+    let said = import(&new, &later, &[]).exits(0).stderr;
+    assert_eq!(said, "8 events are stored: 6 new, 2 already present\n");
     assert_eq!(history(&dump(&new, &[])), history(&later));
 }
 
@@ -164,7 +155,7 @@ fn import_sorts_nearby_lines_by_stream_version() {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(file.path(), reversed.join("\n")).unwrap();
     let words = ["import", file.path().to_str().unwrap()];
-    let (code, said) = ended(&run(tool(&new, Path::new("/"), &words), ""));
+    let Outcome { code, stderr: said, .. } = run(tool(&new, Path::new("/"), &words), "");
     assert_eq!((code, said.as_str()), (0, "300 events are stored: 300 new, 0 already present\n"));
     assert_eq!(payloads(&mut new.resp3(), "s1"), payloads(&mut client, "s1"));
 }
@@ -177,8 +168,7 @@ fn import_checks_stream_versions_unless_it_renumbers() {
     let dumped = dump(&old, &[]);
     let last = dumped.lines().last().unwrap();
 
-    let (code, said) = import(&new, last, &[]);
-    assert_eq!(code, 3);
+    let said = import(&new, last, &[]).exits(3).stderr;
     assert!(
         said.contains("line 1: WRONGVER current stream version is empty but expected 1"),
         "{said}"
@@ -186,32 +176,29 @@ fn import_checks_stream_versions_unless_it_renumbers() {
     assert!(said.contains("--renumber") && said.contains("0 events are stored"), "{said}");
     assert_eq!(new.resp3().call("ESVER s"), Value::Null);
 
-    assert_eq!(import(&new, last, &["--renumber"]).0, 0);
+    import(&new, last, &["--renumber"]).exits(0);
     assert_eq!(payloads(&mut new.resp3(), "s"), ["2"]);
-    let (code, said) = import(&new, &dumped, &[]);
-    assert_eq!(code, 3);
-    assert!(
-        said.contains("line 1: WRONGVER current stream version is 0 but expected empty"),
-        "{said}"
-    );
-    assert_eq!(import(&new, &dumped, &["--renumber"]).0, 0);
+    import(&new, &dumped, &[])
+        .exits(3)
+        .reports("line 1: WRONGVER current stream version is 0 but expected empty");
+    import(&new, &dumped, &["--renumber"]).exits(0);
     assert_eq!(payloads(&mut new.resp3(), "s"), ["2", "0", "1"]);
 }
 
 #[test]
 fn import_deduplicates_events_without_ids_by_content_and_position() {
     let server = TestServer::start();
-    let dir = tempfile::tempdir().unwrap();
+    let dir = &TestDir::new();
     let line = |stream: &str| format!("{{\"stream_id\":\"{stream}\",\"event_name\":\"E\"}}\n");
     let write = |name: &str, text: &str| {
-        let path = dir.path().join(name);
+        let path = dir.join(name);
         std::fs::create_dir_all(path.parent().unwrap()).unwrap();
         std::fs::write(path, text).unwrap();
     };
     write("x/a.jsonl", &[line("x"), line("both"), line("both")].concat());
     write("y/a.jsonl", &[line("y"), line("both"), line("both")].concat());
     let import = |file: &str, more: &[&str]| {
-        ended(&run(tool(&server, dir.path(), &[&["import", file], more].concat()), ""))
+        run(tool(&server, dir, &[&["import", file], more].concat()), "")
     };
     let stored = |new, before| {
         format!("{} events are stored: {new} new, {before} already present\n", new + before)
@@ -220,26 +207,26 @@ fn import_deduplicates_events_without_ids_by_content_and_position() {
         let mut client = server.resp3();
         move || ["x", "y", "both"].map(|stream| client.call(&format!("ESVER {stream}")))
     };
-    assert_eq!(import("x/a.jsonl", &[]), (0, stored(3, 0)));
-    for again in ["./x/a.jsonl", "x/../x/a.jsonl", dir.path().join("x/a.jsonl").to_str().unwrap()] {
-        let (code, said) = import(again, &[]);
-        assert!(
-            code == 0 && said.starts_with(&stored(0, 3)) && said.contains("--source"),
-            "{said}"
-        );
+    assert_eq!(import("x/a.jsonl", &[]).exits(0).stderr, stored(3, 0));
+    for again in ["./x/a.jsonl", "x/../x/a.jsonl", dir.join("x/a.jsonl").to_str().unwrap()] {
+        let said = import(again, &[]).exits(0).stderr;
+        assert!(said.starts_with(&stored(0, 3)) && said.contains("--source"), "{said}");
     }
-    assert_eq!(import("y/a.jsonl", &[]), (0, stored(3, 0)), "another file with equal lines");
+    assert_eq!(
+        import("y/a.jsonl", &[]).exits(0).stderr,
+        stored(3, 0),
+        "another file with equal lines"
+    );
     write("x/a.jsonl", &[line("x"), line("both"), line("both"), line("x")].concat());
-    assert!(import("x/a.jsonl", &[]).1.starts_with(&stored(1, 3)), "a file that has grown");
+    assert!(import("x/a.jsonl", &[]).stderr.starts_with(&stored(1, 3)), "a file that has grown");
     let integers = [1, 0, 3].map(Value::Integer);
     assert_eq!(versions(), integers);
-    assert_eq!(import("x/a.jsonl", &["--source", "other"]), (0, stored(4, 0)));
+    assert_eq!(import("x/a.jsonl", &["--source", "other"]).exits(0).stderr, stored(4, 0));
 }
 
 #[test]
 fn streams_keep_their_order_whatever_the_order_of_lines() {
-    let server = TestServer::start();
-    let mut client = server.resp3();
+    let (server, mut client) = connected();
     for (source, streams, lines) in [
         ("one stream", 1, counted(5_000, 1, |nth| (0, nth))),
         ("in turns", 50, counted(5_000, 50, |nth| (nth % 50, nth / 50))),
@@ -248,12 +235,9 @@ fn streams_keep_their_order_whatever_the_order_of_lines() {
         // Import a prefix first, as an interrupted import would.
         let part: String = lines.split_inclusive('\n').take(2_345).collect();
         let before = integer_or(&client.call("ESVER s0"));
-        assert_eq!(import(&server, &part, &["--source", source]).0, 0);
-        let (code, said) = import(&server, &lines, &["--source", source]);
-        assert!(
-            code == 0 && said.starts_with("5,000 events are stored: 2,655 new, 2,345"),
-            "{said}"
-        );
+        import(&server, &part, &["--source", source]).exits(0);
+        let said = import(&server, &lines, &["--source", source]).exits(0).stderr;
+        assert!(said.starts_with("5,000 events are stored: 2,655 new, 2,345"), "{said}");
         let found = payloads(&mut client, "s0").split_off(before);
         let expected = (0..5_000 / streams).map(|number| number.to_string());
         assert_eq!(found, expected.collect::<Vec<_>>());
@@ -269,12 +253,13 @@ fn import_reports_an_invalid_line_and_resumes_there_when_repeated() {
     let server = TestServer::start();
     let lines = counted(100, 1, |nth| (0, nth));
     let broken = lines.replacen("\"payload\":57", "\"data\":57", 1);
-    let (code, said) = import(&server, &broken, &[]);
-    assert_eq!(code, 3);
+    let said = import(&server, &broken, &[]).exits(3).stderr;
     assert!(said.contains("line 58: unknown field 'data': did you mean payload?"), "{said}");
     assert!(said.contains("57 events are stored: 57 new"), "{said}");
     assert!(
-        import(&server, &lines, &[]).1.starts_with("100 events are stored: 43 new, 57 already")
+        import(&server, &lines, &[])
+            .stderr
+            .starts_with("100 events are stored: 43 new, 57 already")
     );
     let expected: Vec<_> = (0..100).map(|number: u64| number.to_string()).collect();
     assert_eq!(payloads(&mut server.resp3(), "s0"), expected);
@@ -283,20 +268,21 @@ fn import_reports_an_invalid_line_and_resumes_there_when_repeated() {
 #[test]
 fn import_does_not_retry_an_unreadable_file_or_an_unreachable_server() {
     let mut server = TestServer::start();
-    let begin = Instant::now();
-    let folder = ended(&run(tool(&server, Path::new("/"), &["import", "/tmp"]), ""));
-    assert!(folder.0 == 3 && folder.1.contains("Is a directory"), "{folder:?}");
+    run(tool(&server, Path::new("/"), &["import", "/tmp"]), "").exits(3).reports("Is a directory");
     let absent = tool(&server, Path::new("/"), &["import", "-"]);
     server.stop();
-    let absent = ended(&run(absent, "{}"));
-    assert!(absent.0 == 3 && absent.1.contains("failed to connect to 127.0.0.1"), "{absent:?}");
-    assert!(begin.elapsed().as_secs() < 5, "{:?}", begin.elapsed());
+    run(absent, "{}").exits(3).reports("failed to connect to 127.0.0.1");
+    simulate("", async |server, _| {
+        server.host.put_file("/a.jsonl", b"{}");
+        for line in ["import / --server 127.0.0.1:7", "import /a.jsonl --server 127.0.0.1:7"] {
+            assert_eq!(server.within(1_000, server.run(line)).await, 3);
+        }
+    });
 }
 
 #[test]
 fn a_dump_filters_by_time_and_can_skip_corruption() {
-    let mut server = TestServer::start();
-    let mut client = server.resp3();
+    let (mut server, mut client) = connected();
     for nth in 0..20_u64 {
         client.call(&format!(
             "EAPPEND user-123 E PAYLOAD {nth} TIMESTAMP {}",
@@ -309,40 +295,28 @@ fn a_dump_filters_by_time_and_can_skip_corruption() {
     assert_eq!(versions, [15, 16, 17]);
     let asked = text(&client.call("INFO commandstats"));
     assert!(asked.contains("cmdstat_epseek:"), "what is older is not read: {asked}");
-    let seconds = run(tool(&server, Path::new("/"), &["dump", "--until", "1729247400"]), "");
-    let (code, said) = ended(&seconds);
-    assert!(code == 2 && said.contains("looks like seconds"), "{said}");
+    let seconds = try_dump(&server, &["--until", "1729247400"]);
+    seconds.exits(2).reports("looks like seconds");
 
     // Corrupt the first frame. The checkpoint covers it, so startup does not read it.
     server.restart_after(|dir| {
-        let path = dir.join("buckets/00001/0000000001.seg");
-        let mut bytes = std::fs::read(&path).unwrap();
-        bytes[4096 + 100] ^= 1;
-        std::fs::write(&path, bytes).unwrap();
+        flip_bit(&dir.join("buckets/00001/0000000001.seg"), 4096 + 100);
     });
     server.resp3().call("EAPPEND user-1 E");
-    let (code, said) = ended(&run(tool(&server, Path::new("/"), &["dump"]), ""));
-    assert!(code == 3 && said.contains("READERR") && said.contains("--skip-damaged"), "{said}");
-    let rest = run(tool(&server, Path::new("/"), &["dump", "--skip-damaged"]), "");
-    let (code, said) = ended(&rest);
-    assert!(
-        code == 2 && said.contains("skipped partition 21, sequences 0 to 0: READERR"),
-        "{said}"
-    );
-    assert_eq!(String::from_utf8(rest.stdout).unwrap().lines().count(), 20);
+    try_dump(&server, &[]).exits(3).reports("READERR").reports("--skip-damaged");
+    let rest = try_dump(&server, &["--skip-damaged"]);
+    let rest = rest.exits(2).reports("skipped partition 21, sequences 0 to 0: READERR");
+    assert_eq!(rest.stdout.lines().count(), 20);
 }
 
 #[test]
 fn an_import_resumes_after_the_tool_or_the_server_is_killed() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = &TestDir::new();
     let lines = counted(8_000, 1, |nth| (0, nth));
-    std::fs::write(dir.path().join("a.jsonl"), &lines).unwrap();
-    let server = Process::start(dir.path(), &[]);
+    dir.write("a.jsonl", &lines);
+    let server = Process::start(dir, &[]);
     let address = server.addr.to_string();
-    let import = || {
-        let mut command = command(dir.path(), &["import", "a.jsonl", "--server", &address]);
-        command.spawn().unwrap()
-    };
+    let import = || command(dir, &["import", "a.jsonl", "--server", &address]).spawn().unwrap();
     let wait_for = |server: &Process, events| {
         let mut client = server.resp3();
         while integer_or(&client.call("ESVER s0")) < events {}
@@ -353,20 +327,17 @@ fn an_import_resumes_after_the_tool_or_the_server_is_killed() {
     killed.wait().unwrap();
     let child = import();
     wait_for(&server, 3_000);
-    server.signal("KILL");
-    server.end();
+    server.kill();
     let again = ["--dir", "./data", "--client-address", &address];
-    let server = Process::launch(command(dir.path(), &again));
-    let (code, said) = ended(&child.wait_with_output().unwrap());
-    assert!(code == 0 && said.contains("8,000 events are stored"), "{said}");
+    let server = Process::spawn(&mut command(dir, &again)).ready();
+    ended(child.wait_with_output().unwrap()).exits(0).reports("8,000 events are stored");
     let expected: Vec<_> = (0..8_000).map(|number: u64| number.to_string()).collect();
     assert!(payloads(&mut server.resp3(), "s0") == expected);
 }
 
 #[test]
 fn a_dump_ends_all_partitions_at_the_same_point_in_time() {
-    let server = TestServer::start();
-    let mut client = server.resp3();
+    let (server, mut client) = connected();
     // Fill a partition between those of the two streams (6 and 31), so that the dump reaches them at different times.
     let payload = "x".repeat(1_000);
     (0..10_000).for_each(|_| client.send(&format!("EAPPEND s1 E PAYLOAD {payload}")));
@@ -399,20 +370,19 @@ fn a_dump_marks_erased_events_and_needs_new_versions_after_a_trim() {
     client.call("EWRITE * EVENT s A PAYLOAD secret EVENT s B PAYLOAD secret");
     let before = dump(&old, &[]);
     client.call("EERASE STREAM s");
-    assert_eq!(import(&old, before.lines().next().unwrap(), &[]).0, 0);
+    import(&old, before.lines().next().unwrap(), &[]).exits(0);
     client.call("ETRIM s BEFORE 1");
-    let (code, dumped, said) = try_dump(&old, &["--stream", "s"]);
+    let Outcome { code, stdout: dumped, stderr: said } = try_dump(&old, &["--stream", "s"]);
     assert!(
         code == 0 && said.contains("has trimmed events") && said.contains("--trimmed"),
         "{said}"
     );
     assert_eq!(history(&dumped)[0]["erased"], true);
 
-    let (code, said) = import(&new, &dumped, &[]);
-    assert!(code == 3 && said.contains("--renumber"), "{said}");
-    let (code, said) =
-        import(&new, &dumped.replace(r#""payload":"""#, r#""payload":"x""#), &["--renumber"]);
-    assert!(code == 3 && said.contains("an erased event cannot have"), "{said}");
-    assert_eq!(import(&new, &dumped, &["--renumber"]).0, 0);
+    import(&new, &dumped, &[]).exits(3).reports("--renumber");
+    import(&new, &dumped.replace(r#""payload":"""#, r#""payload":"x""#), &["--renumber"])
+        .exits(3)
+        .reports("an erased event cannot have");
+    import(&new, &dumped, &["--renumber"]).exits(0);
     assert_eq!(payloads(&mut new.resp3(), "s"), [""]);
 }

@@ -2,7 +2,8 @@
 
 use sierradb_protocol::Value;
 
-use crate::wire::harness::TestServer;
+use crate::process::Outcome;
+use crate::wire::harness::{TestServer, connected};
 use crate::wire::keys::BRACES;
 use crate::wire::transfer::{dump, import, try_dump, try_import};
 
@@ -15,31 +16,29 @@ fn lines(fields: impl IntoIterator<Item = String>) -> String {
 fn an_import_warns_once_if_streams_are_newest_first() {
     let server = TestServer::start();
     let versions = |order: [u8; 3]| lines(order.map(|it| format!("\"stream_version\":{it}")));
-    let (_, said) = import(&server, &versions([9, 8, 7]), &["--renumber"]);
+    let said = import(&server, &versions([9, 8, 7]), &["--renumber"]).stderr;
     assert!(
         said.starts_with("warning: line 2: stream_version falls from 9 to 8 in stream s"),
         "{said}"
     );
     assert_eq!(said.matches("warning").count(), 1, "{said}");
-    let (code, said) = import(&server, &versions([4, 6, 6]), &["--renumber"]);
-    assert!(code == 0 && !said.contains("warning"), "{said}");
-    let (_, said) = import(&server, &lines([2, 1].map(|it| format!("\"timestamp\":{it}"))), &[]);
+    let said = import(&server, &versions([4, 6, 6]), &["--renumber"]).exits(0).stderr;
+    assert!(!said.contains("warning"), "{said}");
+    let said = import(&server, &lines([2, 1].map(|it| format!("\"timestamp\":{it}"))), &[]).stderr;
     assert!(said.starts_with("warning: line 2: timestamp falls from 2 to 1"), "{said}");
 }
 
 #[test]
 fn an_import_warns_that_an_id_from_a_hash_reveals_erased_content() {
     let server = TestServer::start();
-    let (code, said) =
-        try_import(&server, &lines([1, 2].map(|it| format!("\"payload\":{it}"))), &[]);
-    assert!(
-        code == 0 && said.starts_with("warning: line 1: an event without event_id gets a hash"),
-        "{said}"
-    );
+    let said = try_import(&server, &lines([1, 2].map(|it| format!("\"payload\":{it}"))), &[])
+        .exits(0)
+        .stderr;
+    assert!(said.starts_with("warning: line 1: an event without event_id gets a hash"), "{said}");
     assert_eq!(said.matches("warning").count(), 1, "{said}");
     // Release 0.6.0 has stored the first line with this id.
     assert_ne!(server.resp3().call("EGET c3a01147-ecd8-8233-bc2f-a13020e2bb13"), Value::Null);
-    assert!(!try_import(&TestServer::start(), &dump(&server, &[]), &[]).1.contains("warning"));
+    assert!(!try_import(&TestServer::start(), &dump(&server, &[]), &[]).stderr.contains("warning"));
 }
 
 #[test]
@@ -48,22 +47,18 @@ fn keys_that_an_application_has_chosen_get_no_advice_to_rekey() {
     old.resp3().call("EWRITE * KEY Bank EVENT events:{Bank}:7 Opened");
     for flags in [&[][..], &["--rekey"]] {
         let new = TestServer::start();
-        let stored = (0, "1 event is stored: 1 new, 0 already present\n".to_owned());
-        assert_eq!(import(&new, &dump(&old, &[]), flags), stored);
+        let stored = "1 event is stored: 1 new, 0 already present\n";
+        assert_eq!(import(&new, &dump(&old, &[]), flags).exits(0).stderr, stored);
     }
     old.resp3().call("EWRITE * KEY 7 EVENT order-{7} Placed");
-    let (code, said) = import(&TestServer::start(), &dump(&old, &[]), &[]);
-    assert!(
-        code == 0 && said.contains("nothing needs to change") && !said.contains("rekey"),
-        "{said}"
-    );
-    assert!(!import(&TestServer::with(BRACES), &dump(&old, &[]), &[]).1.contains("warning"));
+    let said = import(&TestServer::start(), &dump(&old, &[]), &[]).exits(0).stderr;
+    assert!(said.contains("nothing needs to change") && !said.contains("rekey"), "{said}");
+    assert!(!import(&TestServer::with(BRACES), &dump(&old, &[]), &[]).stderr.contains("warning"));
 }
 
 #[test]
 fn a_filtered_dump_warns_of_trimmed_events() {
-    let server = TestServer::start();
-    let mut client = server.resp3();
+    let (server, mut client) = connected();
     client.call("EWRITE * EVENT order-1 A TAG customer:7 EVENT order-1 B");
     dump(&server, &["--tag", "customer:7"]);
     client.call("ETRIM order-1 BEFORE 1");
@@ -75,8 +70,8 @@ fn a_filtered_dump_warns_of_trimmed_events() {
         "--stream order-1",
         "--since 2024-10-18",
     ] {
-        let (code, _, said) = try_dump(&server, &flags.split(' ').collect::<Vec<_>>());
-        assert!(code == 0 && said.contains("has trimmed events"), "{flags}: {said}");
+        let said = try_dump(&server, &flags.split(' ').collect::<Vec<_>>()).exits(0).stderr;
+        assert!(said.contains("has trimmed events"), "{flags}: {said}");
         assert!(said.contains("EERASURE FIND TAG"), "{flags}: {said}");
     }
 }
@@ -86,11 +81,10 @@ fn a_dump_warns_of_patterns() {
     let server = TestServer::start();
     server.resp3().call("EAPPEND order-1 Placed");
     for flag in ["--prefix", "--stream"] {
-        let (_, dumped, said) = try_dump(&server, &[flag, "order-*"]);
+        let Outcome { stdout: dumped, stderr: said, .. } = try_dump(&server, &[flag, "order-*"]);
         assert!(dumped.is_empty() && said.contains("did you mean --prefix 'order-'?"), "{said}");
     }
-    let (code, _, said) = try_dump(&server, &["--name", "Pla*"]);
-    assert!(code == 0 && said.contains("--name 'Pla*' is literal text"), "{said}");
+    try_dump(&server, &["--name", "Pla*"]).exits(0).reports("--name 'Pla*' is literal text");
 }
 
 #[test]
@@ -123,15 +117,13 @@ fn the_exports_of_other_programs_get_hints_that_name_the_cause() {
         ("   row_to_json   \n-----------------\n {}\n(1 row)\n", "psql -At"),
         (r#"{"events":[{"stream_id":"s","event_name":"E"}]}"#, "wrapped in the field 'events'"),
     ] {
-        let (code, said) = import(&server, file, &[]);
-        assert!(code == 3 && said.contains(hint), "{file}: {said}");
+        import(&server, file, &[]).exits(3).reports(hint);
     }
     assert_eq!(server.resp3().call("ESVER s"), Value::Null);
     for (payload, warning) in
         [(r#""\\x7b7d""#, "bytea"), (r#"{"a":"1\\n2"}"#, "backslashes are doubled")]
     {
-        let (code, said) = import(&server, &lines([format!("\"payload\":{payload}")]), &[]);
-        assert!(code == 0 && said.contains(warning), "{said}");
+        import(&server, &lines([format!("\"payload\":{payload}")]), &[]).exits(0).reports(warning);
     }
 }
 
@@ -141,6 +133,5 @@ fn streams_that_share_an_id_and_a_partition_are_explained() {
         (TestServer::start(), TestServer::with("[partition]\ncount = 1\n[bucket]\ncount = 1"));
     old.resp3().call("EWRITE * KEY user-1 EVENT customer-7 A");
     old.resp3().call("EWRITE * KEY user-2 EVENT customer-7 A");
-    let (code, said) = import(&new, &dump(&old, &[]), &[]);
-    assert!(code == 3 && said.contains("another partition.count"), "{said}");
+    import(&new, &dump(&old, &[]), &[]).exits(3).reports("another partition.count");
 }

@@ -11,7 +11,9 @@ use sierradb_io::sim::search_size;
 use sierradb_protocol::Value;
 use sierradb_protocol::reply::{FoundPage, StreamInfo, StreamPage, read_first_version};
 
-use crate::wire::harness::{Client, TestServer, get, integer, items, text};
+use crate::process::Outcome;
+use crate::resp::{Client, Fields, get, integer};
+use crate::wire::harness::{TestServer, connected};
 use crate::wire::transfer::{dump, history, import, tool, try_dump};
 
 const MANUAL: &str = include_str!("../../../../docs/operate/export.md");
@@ -28,9 +30,7 @@ fn recipe(server: &TestServer) -> String {
 
 /// Imports `dumped`, which must succeed, and returns the tool's stderr.
 fn imported(server: &TestServer, dumped: &str, flags: &[&str]) -> String {
-    let (code, said) = import(server, dumped, flags);
-    assert_eq!(code, 0, "{said}");
-    said
+    import(server, dumped, flags).exits(0).stderr
 }
 
 /// Sends a request that must succeed.
@@ -41,8 +41,7 @@ fn send(client: &mut Client, line: &str) -> Value {
 }
 
 fn features(server: &TestServer) -> String {
-    let info = text(&server.resp3().call("INFO server"));
-    info.lines().find_map(|line| line.strip_prefix("features:")).unwrap().to_owned()
+    server.resp3().info("server", "features")
 }
 
 /// The data that moving a database must preserve. It is read with commands, not with `dump`.
@@ -138,9 +137,8 @@ fn build(server: &TestServer, steps: &[Step]) -> Vec<(String, Vec<String>)> {
     let (mut client, loader) = (server.resp3(), connect(server));
     let (mut ids, mut writes) = (Vec::new(), Vec::new());
     let choose = |client: &mut Client, nth: u8| {
-        let streams = items(&get(&client.call("ESTREAMS 0 COUNT 1000"), "streams"));
-        let streams =
-            streams.iter().map(|it| ["stream_id", "partition_key"].map(|f| text(&get(it, f))));
+        let streams = client.call("ESTREAMS 0 COUNT 1000").list("streams");
+        let streams = streams.iter().map(|it| ["stream_id", "partition_key"].map(|f| it.string(f)));
         let streams: Vec<_> = streams.filter(|[id, _]| !id.starts_with(NOTICE)).collect();
         streams.get(usize::from(nth) % streams.len().max(1)).cloned()
     };
@@ -149,7 +147,7 @@ fn build(server: &TestServer, steps: &[Step]) -> Vec<(String, Vec<String>)> {
             Step::Append(account) => {
                 let reply =
                     send(&mut client, &format!("EAPPEND account-{account} Paid PAYLOAD {n}"));
-                ids.push(text(&get(&reply, "event_id")));
+                ids.push(reply.string("event_id"));
             }
             Step::Write { key, tags, has_write_id } => {
                 let write_id = if has_write_id { format!("w{n}") } else { "*".to_owned() };
@@ -157,8 +155,8 @@ fn build(server: &TestServer, steps: &[Step]) -> Vec<(String, Vec<String>)> {
                 let request = format!(
                     "EWRITE {write_id} KEY k{key} EVENT order-{key} Placed{tags} PAYLOAD o{n} EVENT stock-{key} Taken METADATA m{n}"
                 );
-                let events = items(&get(&send(&mut client, &request), "events"));
-                let written: Vec<_> = events.iter().map(|it| text(&get(it, "event_id"))).collect();
+                let events = send(&mut client, &request).list("events");
+                let written: Vec<_> = events.iter().map(|it| it.string("event_id")).collect();
                 ids.extend(written.clone());
                 writes.extend(has_write_id.then_some((request, written)));
             }
@@ -267,7 +265,7 @@ fn versions_and_trims_survive_a_move() {
     imported(&small, &dump(&old, &["--trimmed", "--prefix", "m", "--prefix", "meta"]), &[]);
     assert_eq!(Vec::from_iter(contents(&small).streams.into_values()), [(2_500, 2_499)]);
 
-    let (_, plain, said) = try_dump(&old, &[]);
+    let Outcome { stdout: plain, stderr: said, .. } = try_dump(&old, &[]);
     assert!(said.contains("Add --trimmed") && !plain.contains("trimmed"), "{said}");
     let said = imported(&TestServer::start(), &plain, &["--renumber"]);
     assert!(said.contains("warning: stream versions have changed"), "{said}");
@@ -342,8 +340,10 @@ fn an_ordered_import_stores_nothing_after_a_refused_line() {
         send(&mut old.resp3(), &format!("EAPPEND {stream} E"));
     }
     send(&mut new.resp3(), "ACL SETUSER u on nopass %R~* ~user-* ~orders +@all");
-    let (code, said) = import(&new, &recipe(&old), &["--user", "u"]);
-    assert!(code == 3 && said.contains("line 2: NOPERM") && said.contains("1 new"), "{said}");
+    import(&new, &recipe(&old), &["--user", "u"])
+        .exits(3)
+        .reports("line 2: NOPERM")
+        .reports("1 new");
     imported(&new, &recipe(&old), &[]);
     assert_eq!(contents(&new), contents(&old));
 }
@@ -372,11 +372,10 @@ fn a_user_who_may_not_trim_stores_nothing_and_one_who_may_not_erase_is_warned() 
     let (dumped, mut admin) = (recipe(&old), new.resp3());
 
     send(&mut admin, "ACL SETUSER u on nopass ~* +@read +@write");
-    let (code, said) = import(&new, &dumped, &["--user", "u"]);
-    assert!(
-        code == 3 && said.contains("NOPERM") && said.contains("permission for ETRIM"),
-        "{said}"
-    );
+    import(&new, &dumped, &["--user", "u"])
+        .exits(3)
+        .reports("NOPERM")
+        .reports("permission for ETRIM");
     assert_eq!(admin.call("ESVER s"), Value::Null);
     assert!(!features(&new).contains("trim"));
 
@@ -398,12 +397,12 @@ fn an_import_removes_no_content_and_its_advice_works() {
     send(&mut client, "EWRITE * EVENT s C EVENT s D");
     send(&mut new.resp3(), "EAPPEND other E");
     send(&mut client, "ETRIM s BEFORE 1");
-    let second = &history(&try_dump(&old, &[]).1)[0]["event_id"];
+    let second = &history(&try_dump(&old, &[]).stdout)[0]["event_id"];
     send(&mut client, &format!("EERASE {}", second.as_str().unwrap()));
     let dumped = recipe(&old);
     for remedy in ["ETRIM", "EERASE"] {
         let before = contents(&new);
-        let (code, said) = import(&new, &dumped, &[]);
+        let Outcome { code, stderr: said, .. } = import(&new, &dumped, &[]);
         assert_eq!((code, contents(&new)), (3, before), "{said}");
         let advice = said.lines().find_map(|line| line.split_once(", send ")).unwrap().1;
         assert!(advice.starts_with(remedy), "{said}");
@@ -418,8 +417,7 @@ fn an_import_removes_no_content_and_its_advice_works() {
 
 #[test]
 fn an_archive_counts_as_trimmed_in_the_database_that_has_trimmed_it() {
-    let server = TestServer::start();
-    let mut client = server.resp3();
+    let (server, mut client) = connected();
     send(&mut client, "EAPPEND sensor A PAYLOAD 1");
     send(&mut client, "EWRITE * EVENT sensor B EVENT sensor C EVENT sensor D");
     let archive = dump(&server, &["--stream", "sensor"]);
@@ -431,15 +429,14 @@ fn an_archive_counts_as_trimmed_in_the_database_that_has_trimmed_it() {
         assert!(imported(&server, &recipe(&server), flags).contains("0 new, 1 already present"));
         assert_eq!(contents(&server), before);
     }
-    let (code, said) =
-        import(&server, r#"{"stream_id":"sensor","event_name":"Other","stream_version":0}"#, &[]);
-    assert!(code == 3 && said.contains("this version is trimmed"), "{said}");
+    import(&server, r#"{"stream_id":"sensor","event_name":"Other","stream_version":0}"#, &[])
+        .exits(3)
+        .reports("this version is trimmed");
 }
 
 #[test]
 fn a_dump_fails_if_a_stream_is_trimmed_while_it_runs() {
-    let server = TestServer::start();
-    let mut client = server.resp3();
+    let (server, mut client) = connected();
     let event = format!(" EVENT s E PAYLOAD {}", "x".repeat(400));
     send(&mut client, &format!("EWRITE *{}", event.repeat(1_000)));
     send(&mut client, "ETRIM s BEFORE 1");
@@ -448,10 +445,5 @@ fn a_dump_fails_if_a_stream_is_trimmed_while_it_runs() {
     // The dump is larger than the pipe, so it waits until the rest is read.
     std::io::Read::read_exact(child.stdout.as_mut().unwrap(), &mut [0]).unwrap();
     send(&mut client, "ETRIM s BEFORE 900");
-    let output = child.wait_with_output().unwrap();
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(
-        output.status.code() == Some(3) && said.contains("trimmed or restored while"),
-        "{said}"
-    );
+    Outcome::new(child.wait_with_output().unwrap()).exits(3).reports("trimmed or restored while");
 }

@@ -3,7 +3,9 @@
 use serde_json::json;
 use sierradb_protocol::Value;
 
-use crate::wire::harness::{TestServer, integer};
+use crate::process::Outcome;
+use crate::resp::integer;
+use crate::wire::harness::{TestServer, connected};
 use crate::wire::keys::BRACES;
 use crate::wire::transfer::{dump, history, import};
 
@@ -18,22 +20,20 @@ fn tags_survive_a_dump_and_an_import() {
     assert_eq!(tags, [Some(json!(["z", "é\""])), None, Some(json!(["t"]))]);
     for counts in ["3 new, 0", "0 new, 3"] {
         let expected = format!("3 events are stored: {counts} already present\n");
-        assert_eq!(import(&new, &dumped, &[]), (0, expected));
+        assert_eq!(import(&new, &dumped, &[]).exits(0).stderr, expected);
         assert_eq!(history(&dump(&new, &[])), history(&dumped));
     }
     for other in [r#"["u"]"#, "[]"] {
-        let (code, said) = import(&new, &dumped.replace(r#"["t"]"#, other), &[]);
-        assert!(
-            code == 3 && said.contains("line 3: ") && said.contains("different set of tags"),
-            "{said}"
-        );
+        import(&new, &dumped.replace(r#"["t"]"#, other), &[])
+            .exits(3)
+            .reports("line 3: ")
+            .reports("different set of tags");
     }
 }
 
 #[test]
 fn a_dump_selects_by_name_prefix_and_tag() {
-    let server = TestServer::start();
-    let mut client = server.resp3();
+    let (server, mut client) = connected();
     // One partition has more matches than fit into a page.
     for n in 0..1_300 {
         let stream = if n % 10 == 0 { format!("user-{n}") } else { "order-1".to_owned() };
@@ -68,16 +68,16 @@ fn an_import_keeps_keys_of_the_other_rule_unless_it_is_told_to_convert_them() {
     let version = |server: &TestServer, stream| server.resp3().call(&format!("ESVER {stream}"));
 
     let kept = TestServer::with(BRACES);
-    let (code, said) = import(&kept, &dumped, &[]);
+    let Outcome { code, stderr: said, .. } = import(&kept, &dumped, &[]);
     assert_eq!((code, said.matches("warning: ").count()), (0, 1), "{said}");
     assert!(said.contains("order-{7}") && said.contains("--rekey"), "{said}");
     assert_eq!(history(&dump(&kept, &[])), history(&dumped));
-    assert_eq!(import(&kept, r#"{"stream_id":"new-{9}","event_name":"A"}"#, &[]).0, 0);
+    import(&kept, r#"{"stream_id":"new-{9}","event_name":"A"}"#, &[]).exits(0);
     assert_eq!(version(&kept, "new-{9}"), Value::Integer(0));
 
     let (converted, back) = (TestServer::with(BRACES), TestServer::start());
     let convert = |server: &TestServer, dumped: &str| {
-        let (code, said) = import(server, dumped, &["--rekey"]);
+        let Outcome { code, stderr: said, .. } = import(server, dumped, &["--rekey"]);
         let expected =
             "3 events are stored: 3 new, 0 already present\nwarning: positions have changed";
         assert!(code == 0 && said.starts_with(expected) && said.lines().count() == 2, "{said}");
@@ -93,7 +93,7 @@ fn an_import_keeps_keys_of_the_other_rule_unless_it_is_told_to_convert_them() {
 fn rekey_refuses_to_split_a_transaction() {
     let (old, new) = (TestServer::with(BRACES), TestServer::start());
     old.resp3().call("EWRITE * EVENT order-{7} A EVENT payment-{7} B");
-    let (code, said) = import(&new, &dump(&old, &[]), &["--rekey"]);
+    let Outcome { code, stderr: said, .. } = import(&new, &dump(&old, &[]), &["--rekey"]);
     let expected = "error: line 2: streams order-{7} and payment-{7} are in one transaction";
     assert!(code == 3 && said.starts_with(expected), "{said}");
     assert_eq!(integer(&new.resp3().call("DBSIZE")), 0);

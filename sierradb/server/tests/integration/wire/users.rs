@@ -4,18 +4,11 @@ use std::os::unix::fs::PermissionsExt;
 
 use sierradb_protocol::Value;
 
-use crate::wire::harness::{Client, TestServer, get, integer, items, ok, text};
-use crate::wire::process::{Process, command, refused};
-
-const FLAGS: [&str; 4] = ["--dir", "./data", "--client-address", "127.0.0.1:0"];
+use crate::process::{Process, SERVE, TestDir, refused};
+use crate::resp::{Client, Fields, items, ok, text};
+use crate::wire::harness::{TestServer, connected, connected_with};
 
 const ID: &str = "550e8400-e29b-41d4-a716-446655440000";
-
-fn logged_in(server: &TestServer, login: &str) -> Client {
-    let mut client = server.resp3();
-    assert_eq!(client.call(&format!("AUTH {login}")), ok());
-    client
-}
 
 fn lines(value: &Value) -> Vec<String> {
     items(value).iter().map(text).collect()
@@ -24,10 +17,7 @@ fn lines(value: &Value) -> Vec<String> {
 #[test]
 fn a_user_outlives_a_restart_and_its_password_is_stored_nowhere() {
     let mut server = TestServer::start();
-    assert_eq!(
-        server.resp3().call("ACL SETUSER board on >hush %R~order-* +@read +@connection"),
-        ok()
-    );
+    server.resp3().ok("ACL SETUSER board on >hush %R~order-* +@read +@connection");
     let file = std::fs::read_to_string(server.dir().join("users.acl")).unwrap();
     assert!(!file.contains("hush"), "{file}");
     assert_eq!(file.contains(" #$argon2id$"), cfg!(feature = "argon2"), "{file}");
@@ -44,13 +34,12 @@ fn a_user_outlives_a_restart_and_its_password_is_stored_nowhere() {
         "NOPERM User board has no permissions to run the 'eappend' command"
     );
     assert!(board.refused("CLIENT KILL ID 1").contains("'client|kill'"));
-    assert!(board.refused("ESVER salary-1").starts_with("NOPERM "));
+    board.fails("ESVER salary-1", "NOPERM ");
 
     let mut owner = server.resp3();
     let told = |entry: &Value| {
-        let [reason, object, user] =
-            ["reason", "object", "username"].map(|key| text(&get(entry, key)));
-        format!("{} {reason} {object} {user}", integer(&get(entry, "count")))
+        let [reason, object, user] = ["reason", "object", "username"].map(|key| entry.string(key));
+        format!("{} {reason} {object} {user}", entry.int("count"))
     };
     let log: Vec<_> = items(&owner.call("ACL LOG")).iter().map(told).collect();
     assert_eq!(
@@ -62,7 +51,7 @@ fn a_user_outlives_a_restart_and_its_password_is_stored_nowhere() {
             "1 auth AUTH board"
         ]
     );
-    assert_eq!(text(&get(&owner.call("ACL GETUSER board"), "keys")), "%R~order-*");
+    assert_eq!(owner.call("ACL GETUSER board").string("keys"), "%R~order-*");
     assert!(text(&owner.call("CLIENT LIST")).contains(" user=board "));
     assert_eq!(owner.call("ACL DELUSER board nobody"), Value::Integer(1));
     assert_eq!(board.rest(), b"");
@@ -74,8 +63,8 @@ fn a_refused_acl_change_has_no_effect() {
     let server =
         TestServer::with("[auth]\npassword = 'one'\nusers = 'user fixed on >two allkeys +ping'");
     let mut owner = server.connect();
-    assert!(owner.refused("ACL LIST").starts_with("NOAUTH "));
-    assert_eq!(owner.call("AUTH one"), ok());
+    owner.fails("ACL LIST", "NOAUTH ");
+    owner.ok("AUTH one");
     let wrong = [
         ("ACL SETUSER ann on hunter2", "rule 2: unknown rule"),
         ("ACL SETUSER 'a b' on", "a user name must be"),
@@ -91,16 +80,15 @@ fn a_refused_acl_change_has_no_effect() {
     assert_eq!(lines(&owner.call("ACL USERS")), ["default", "fixed"]);
     assert!(!server.dir().join("users.acl").exists());
     assert!(!format!("{:?}", owner.call("CONFIG GET auth*")).contains("two"));
-    assert_eq!(server.connect().call("AUTH fixed two"), ok());
+    server.connect().ok("AUTH fixed two");
 }
 
 #[test]
 fn errors_channels_and_transactions_do_not_bypass_stream_permissions() {
-    let server = TestServer::start();
-    let mut owner = server.resp3();
+    let (server, mut owner) = connected();
     owner.call(&format!("EAPPEND salary-1 Paid EVENT_ID {ID} PARTITION_KEY {ID}"));
     owner.call("ACL SETUSER shop on nopass ~order-* +@all -@admin");
-    let mut shop = logged_in(&server, "shop any");
+    let mut shop = server.login("shop any");
     let taken = shop.refused(&format!("EAPPEND order-1 Placed EVENT_ID {ID} PARTITION_KEY {ID}"));
     assert!(taken.starts_with("DUPEVENT ") && !taken.contains("salary"), "{taken}");
     for line in [
@@ -110,28 +98,26 @@ fn errors_channels_and_transactions_do_not_bypass_stream_permissions() {
         "EPSUB *",
         "PUBSUB CHANNELS",
     ] {
-        assert!(shop.refused(line).starts_with("NOPERM "), "{line}");
+        shop.fails(line, "NOPERM ");
     }
     shop.call("MULTI");
     shop.call(&format!("EAPPEND order-1 Placed PARTITION_KEY {ID}"));
-    assert!(
-        shop.refused(&format!("EAPPEND salary-1 Paid PARTITION_KEY {ID}")).starts_with("NOPERM ")
-    );
-    assert!(shop.refused("EXEC").starts_with("EXECABORT "));
+    shop.fails(&format!("EAPPEND salary-1 Paid PARTITION_KEY {ID}"), "NOPERM ");
+    shop.fails("EXEC", "EXECABORT ");
 
     shop.call("SUBSCRIBE es:stream:order-1");
-    assert_eq!(owner.call("ACL SETUSER shop ~stock-*"), ok());
+    owner.ok("ACL SETUSER shop ~stock-*");
     assert_eq!(shop.call("AUTH default any"), ok(), "who gains a right stays connected");
-    assert_eq!(owner.call("ACL SETUSER shop resetkeys"), ok());
+    owner.ok("ACL SETUSER shop resetkeys");
     assert_eq!(shop.rest(), b"", "another login does not save what was begun as shop");
 }
 
 #[test]
 fn users_files_may_have_a_bom_and_crlf_and_invalid_ones_are_explained() {
-    let dir = tempfile::tempdir().unwrap();
-    let (dir, file) = (dir.path(), dir.path().join("my.acl"));
+    let dir = &TestDir::new();
+    let file = dir.join("my.acl");
     let named = [("SIERRA_AUTH_USERS_FILE", "my.acl")];
-    assert!(refused(dir, &FLAGS, &named).1.contains("my.acl: not found"));
+    assert!(refused(dir, &SERVE, &named).1.contains("my.acl: not found"));
     let wrong: [(&[u8], &str); 5] = [
         (b"", "is empty"),
         (b"# no comment goes on behind CR\ruser", "line 2"),
@@ -141,7 +127,7 @@ fn users_files_may_have_a_bom_and_crlf_and_invalid_ones_are_explained() {
     ];
     for (bytes, cause) in wrong {
         std::fs::write(&file, bytes).unwrap();
-        let (_, log) = refused(dir, &FLAGS, &named);
+        let (_, log) = refused(dir, &SERVE, &named);
         assert!(log.contains(cause) && !log.contains("secret"), "{log}");
     }
     assert!(!dir.join("data").exists());
@@ -150,48 +136,45 @@ fn users_files_may_have_a_bom_and_crlf_and_invalid_ones_are_explained() {
         "\u{feff}# ours\r\nuser default off\r\n\r\n USER\troot ON >pw AllKeys +@ALL\r\n",
     )
     .unwrap();
-    let mut server = command(dir, &FLAGS);
-    server.envs(named);
-    let server = Process::launch(server);
+    let server = Process::start(dir, &named);
     let mut root = server.connect();
-    assert!(root.refused("PING").starts_with("NOAUTH "));
-    assert_eq!(root.call("AUTH root pw"), ok());
+    root.fails("PING", "NOAUTH ");
+    root.ok("AUTH root pw");
     std::fs::write(&file, "user root on >pw +nothing").unwrap();
     assert!(root.refused("ACL LOAD").contains("line 1"));
     std::fs::write(&file, "user root on >pw +acl").unwrap();
-    assert_eq!(root.call("ACL LOAD"), ok());
-    assert!(root.refused("PING").starts_with("NOPERM "));
+    root.ok("ACL LOAD");
+    root.fails("PING", "NOPERM ");
 }
 
 #[test]
 fn permissions_of_a_queued_request_are_checked_when_it_starts() {
-    let server = TestServer::start();
-    let mut owner = server.resp3();
+    let (server, mut owner) = connected();
     owner.call("ACL SETUSER ann on nopass ~* +@all");
-    let mut ann = logged_in(&server, "ann any");
+    let mut ann = server.login("ann any");
     ann.raw(b"EREAD STREAMS s FROM 0 BLOCK 0\r\nACL SETUSER ann +@all\r\n");
     while !text(&owner.call("INFO clients")).contains("blocked_clients:1") {}
     owner.call("ACL SETUSER ann -@admin");
     owner.call("EAPPEND s A");
     ann.rest();
-    assert_eq!(text(&get(&owner.call("ACL GETUSER ann"), "commands")), "+@all -@admin");
+    assert_eq!(owner.call("ACL GETUSER ann").string("commands"), "+@all -@admin");
 
     // Repeat the check with a request queued behind a throttled login, on a connection that has never blocked on a
     // read.
     owner.call("ACL SETUSER ann +@all");
-    let mut ann = logged_in(&server, "ann any");
+    let mut ann = server.login("ann any");
     (0..4).for_each(|_| drop(owner.refused("AUTH nobody wrong")));
     ann.raw(b"AUTH nobody wrong\r\nACL SETUSER ann +@all\r\n");
     while !text(&owner.call("INFO stats")).contains("acl_access_denied_auth:5") {}
     owner.call("ACL SETUSER ann -@admin");
     drop((ann.reply(), ann.reply()));
-    assert_eq!(text(&get(&owner.call("ACL GETUSER ann"), "commands")), "+@all -@admin");
+    assert_eq!(owner.call("ACL GETUSER ann").string("commands"), "+@all -@admin");
 }
 
 #[test]
 fn servers_that_share_a_file_keep_each_others_changes_and_edits_by_hand() {
-    let dir = tempfile::tempdir().unwrap();
-    let (file, link) = (dir.path().join("real.acl"), dir.path().join("link.acl"));
+    let dir = &TestDir::new();
+    let (file, link) = (dir.join("real.acl"), dir.join("link.acl"));
     std::fs::write(&file, "# Ask Ann first.\nuser bob on nopass\nuser cy on >hush\n").unwrap();
     std::fs::set_permissions(&file, std::fs::Permissions::from_mode(0o640)).unwrap();
     std::os::unix::fs::symlink("real.acl", &link).unwrap();
@@ -226,51 +209,50 @@ fn servers_that_share_a_file_keep_each_others_changes_and_edits_by_hand() {
 
 #[test]
 fn losing_the_users_file_does_not_grant_everyone_access() {
-    let dir = tempfile::tempdir().unwrap();
-    let (dir, file) = (dir.path(), dir.path().join("data/users.acl"));
+    let dir = &TestDir::new();
+    let file = dir.join("data/users.acl");
     let server = Process::start(dir, &[]);
     let mut owner = server.resp3();
-    assert_eq!(owner.call("ACL SETUSER default off"), ok());
+    owner.ok("ACL SETUSER default off");
     std::fs::write(&file, "# cut short\n").unwrap();
     for line in ["ACL LOAD", "ACL SAVE", "ACL SETUSER ann on"] {
         assert!(owner.refused(line).contains("anyone would get full access"), "{line}");
     }
     std::fs::remove_file(&file).unwrap();
-    assert_eq!(owner.call("ACL SAVE"), ok());
+    owner.ok("ACL SAVE");
     drop(server);
 
     // A directory from an older release has no `users.required` marker.
     std::fs::remove_file(dir.join("data/users.required")).unwrap();
     assert!(Process::start(dir, &[]).connect().refused("PING").starts_with("NOAUTH "));
     std::fs::remove_file(&file).unwrap();
-    let (_, log) = refused(dir, &FLAGS, &[]);
+    let (_, log) = refused(dir, &SERVE, &[]);
     let (_, advised) = log.split_once("add this line to that file: ").expect(&log);
     std::fs::write(&file, advised).unwrap();
     let server = Process::start(dir, &[]);
     assert_eq!(text(&server.connect().call("PING")), "PONG");
 
     // The server also refuses to lose a `default` user that has no password but restricted permissions.
-    assert_eq!(server.resp3().call("ACL SETUSER default resetkeys ~public-*"), ok());
+    server.resp3().ok("ACL SETUSER default resetkeys ~public-*");
     drop(server);
     std::fs::remove_file(&file).unwrap();
-    assert!(refused(dir, &FLAGS, &[]).1.contains("anyone would get full access"));
+    assert!(refused(dir, &SERVE, &[]).1.contains("anyone would get full access"));
 }
 
 #[test]
 fn revoking_read_denies_subscriptions_but_granting_it_does_not_allow_them() {
-    let server = TestServer::with(
+    let (server, mut owner) = connected_with(
         "auth.users = \"user reader on nopass ~* ~old-* +@read\\nuser follower on nopass ~* +@pubsub\"",
     );
-    let mut owner = server.resp3();
-    assert_eq!(owner.call("ACL SETUSER blind on nopass ~* +@all -@read resetchannels"), ok());
+    owner.ok("ACL SETUSER blind on nopass ~* +@all -@read resetchannels");
     for line in ["ESUB s FROM 0", "EPSUB * FROM 0", "SUBSCRIBE es:all?from=0", "PSUBSCRIBE es:*"] {
         for user in ["blind any", "reader any"] {
-            assert!(logged_in(&server, user).refused(line).starts_with("NOPERM "), "{line}");
+            server.login(user).fails(line, "NOPERM ");
         }
-        let reply = logged_in(&server, "follower any").call(line);
+        let reply = server.login("follower any").call(line);
         assert!(!matches!(reply, Value::Error { .. }), "{line}: {reply:?}");
     }
-    let backup = logged_in(&server, "blind any").refused("EBACKUP READ 0 1 4096 1");
+    let backup = server.login("blind any").refused("EBACKUP READ 0 1 4096 1");
     assert!(backup.starts_with("NOPERM "), "{backup}");
     assert!(lines(&owner.call("ACL CAT read")).contains(&"esub".to_owned()));
     assert_eq!(lines(&owner.call("ACL CAT blocking")), ["egroup|read", "egroup|wait", "eread"]);
@@ -279,8 +261,7 @@ fn revoking_read_denies_subscriptions_but_granting_it_does_not_allow_them() {
 
 #[test]
 fn eget_and_the_logs_reveal_only_streams_that_the_user_may_read() {
-    let mut server = TestServer::start();
-    let mut owner = server.resp3();
+    let (mut server, mut owner) = connected();
     let mut partitions = std::collections::BTreeSet::new();
     for name in ["ann", "bob", "cy", "dee"] {
         owner.call(&format!("ACL SETUSER {name} on nopass ~{name}-* +@all"));
@@ -290,18 +271,18 @@ fn eget_and_the_logs_reveal_only_streams_that_the_user_may_read() {
         owner.call(&format!("EAPPEND {name}-1 First {key}"));
         let appended =
             owner.call(&format!("EAPPEND {name}-1 Own EVENT_ID {ID} PAYLOAD {name} {key}"));
-        assert!(partitions.insert(integer(&get(&appended, "partition_id"))));
+        assert!(partitions.insert(appended.int("partition_id")));
     }
     server.restart();
     for name in ["ann", "bob", "cy"] {
-        let event = logged_in(&server, &format!("{name} any")).call(&format!("EGET {ID}"));
-        assert_eq!(text(&get(&event, "payload")), name);
+        let event = server.login(&format!("{name} any")).call(&format!("EGET {ID}"));
+        assert_eq!(event.string("payload"), name);
     }
-    let mut dee = logged_in(&server, "dee any");
+    let mut dee = server.login("dee any");
     assert_eq!(dee.call(&format!("EGET {ID}")), Value::Null);
 
-    assert_eq!(dee.call("CONFIG SET slowlog-log-slower-than 0"), ok());
-    let mut ann = logged_in(&server, "ann any");
+    dee.ok("CONFIG SET slowlog-log-slower-than 0");
+    let mut ann = server.login("ann any");
     drop((ann.call("ESVER ann-1"), ann.refused("ESVER bob-1"), dee.call("ESVER dee-1")));
     let logs =
         |client: &mut Client| format!("{:?}", ["SLOWLOG GET", "ACL LOG"].map(|it| client.call(it)));
@@ -313,8 +294,7 @@ fn eget_and_the_logs_reveal_only_streams_that_the_user_may_read() {
 
 #[test]
 fn dryrun_genpass_and_the_log_reply_as_in_redis() {
-    let server = TestServer::start();
-    let mut owner = server.resp3();
+    let (server, mut owner) = connected();
     owner.call("ACL SETUSER ann on nopass ~order-* +@write +@transaction");
     let verdicts = [
         ("EAPPEND order-1 A", "OK"),
@@ -348,45 +328,34 @@ fn dryrun_genpass_and_the_log_reply_as_in_redis() {
         assert!(owner.refused(&format!("ACL GENPASS {bits}")).ends_with("up to 4096"));
     }
 
-    let mut ann = logged_in(&server, "ann any");
+    let mut ann = server.login("ann any");
     for line in ["MULTI", "PING", "DISCARD", "PING", "HELLO 3 AUTH bob wrong"] {
         ann.call(line);
     }
     let log = items(&owner.call("ACL LOG"));
-    let told = |entry| ["context", "object"].map(|key| text(&get(entry, key))).join(" ");
+    let told = |entry: &Value| ["context", "object"].map(|key| entry.string(key)).join(" ");
     assert_eq!(
         log.iter().map(told).collect::<Vec<_>>(),
         ["toplevel HELLO", "toplevel ping", "multi ping"]
     );
-    assert!(text(&get(&log[1], "client-info")).contains(" cmd=ping "));
+    assert!(log[1].string("client-info").contains(" cmd=ping "));
     assert_eq!(owner.call("ACL LOG -1"), Value::Array(vec![]));
 }
 
 #[test]
 #[cfg(feature = "argon2")]
 fn a_correct_login_does_not_wait_for_all_queued_wrong_passwords() {
-    use std::time::Duration;
-
-    use crate::wire::harness::timed;
-
-    let mut server = TestServer::start();
-    assert_eq!(server.resp3().call("ACL SETUSER ann on >right +info"), ok());
-    server.restart();
-    let guess = |nth| {
-        let mut client = server.connect();
-        client.send(&format!("AUTH ann wrong-{nth}"));
-        client
-    };
-    let mut owner = server.resp3();
-    let mut refused_so_far = || {
-        let info = text(&owner.call("INFO stats"));
-        let count = info.lines().find_map(|line| line.strip_prefix("acl_access_denied_auth:"));
-        count.unwrap().parse::<u64>().unwrap()
-    };
-    let _waiting: Vec<_> = (0..200).map(guess).collect();
-    // Hashes are the clock of this test. The right login waits for about 3 of them, and not for 200.
-    let before = refused_so_far();
-    let ((), five_hashes) = timed(|| while refused_so_far() < (before + 6).min(200) {});
-    let (_, login) = timed(|| logged_in(&server, "ann right"));
-    assert!(login < five_hashes * 6 + Duration::from_secs(1), "{login:?}, {five_hashes:?}");
+    let dir = &TestDir::new();
+    Process::start(dir, &[]).connect().ok("ACL SETUSER ann on >right +info");
+    let server = Process::start(dir, &[]);
+    let (mut owner, mut guessers) = (server.resp3(), [(); 200].map(|()| server.connect()));
+    guessers.iter_mut().zip(0..).for_each(|(it, nth)| it.send(&format!("AUTH ann wrong-{nth}")));
+    // The server's CPU time measures hashes. The correct login waits for about 3 of them, not for 200.
+    let mut failures = || owner.counter("stats", "acl_access_denied_auth");
+    let (before, start) = (failures(), server.cpu_ticks());
+    crate::process::until(|| failures() >= (before + 6).min(200));
+    let five_hashes = server.cpu_ticks() - start;
+    server.connect().ok("AUTH ann right");
+    let login = server.cpu_ticks() - start - five_hashes;
+    assert!(login < five_hashes * 6 + 100, "{login} and {five_hashes} ticks");
 }
