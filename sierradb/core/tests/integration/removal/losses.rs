@@ -227,7 +227,8 @@ fn the_repair_of_an_outdated_backup_file_keeps_no_erased_content() {
 fn all_reads_agree_if_compacted_events_lie_between_visible_ones() {
     simulated(5, async |mut world| {
         append_singles(&mut world, 200, 1000, 1000).await;
-        world.remove(Removal::Trim, |it| it.partition_sequence == 0).await;
+        // A stream scan bisects for its first visible event only if version 0 is trimmed.
+        world.remove(Removal::Trim, |it| it.stream_version == 0).await;
         let (old, _) = back_up(&world).await;
         trim_all_but_stream_0(&mut world).await;
         assert!(world.host.remove_file(FIRST.replace("1.seg", "2.seg")));
@@ -235,7 +236,7 @@ fn all_reads_agree_if_compacted_events_lie_between_visible_ones() {
         lose_database(&world).await;
         let lacking = restore(&mut world, Some(old), false).await.trimmed_later;
         assert!(lacking > 40, "{lacking}");
-        assert_eq!(visible(&world).await.len() as u64, 199 - lacking);
+        assert_eq!(visible(&world).await.len() as u64, 197 - lacking);
     });
 }
 

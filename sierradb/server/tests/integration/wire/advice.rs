@@ -173,3 +173,33 @@ fn a_wait_for_a_group_delays_the_later_replies_of_its_connection() {
     worker.ok(&format!("EGROUP ACK g {partition} {number} 1"));
     assert_eq!((integer(&client.reply()), text(&client.reply())), (1, "PONG".to_owned()));
 }
+
+/// Returns the text of all pages of the guide.
+fn guide() -> String {
+    let pages = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/guide")).unwrap();
+    pages.filter_map(|page| std::fs::read_to_string(page.unwrap().path()).ok()).collect()
+}
+
+#[test]
+fn the_guide_warns_of_known_pitfalls() {
+    // The terms of each warning must appear in one paragraph, which is one line.
+    let warnings = [
+        ["erased", "write id", "repeated: true"],
+        ["insufficient funds", "repeat", "EGET"],
+        ["order", "clock", "change of leader"],
+        ["EGROUP WAIT", "BLOCK", "timeout"],
+        ["batch", "inside a transaction", "worker"],
+    ];
+    let guide = guide();
+    let is_missing =
+        |terms: &[&str; 3]| !guide.lines().any(|line| terms.iter().all(|it| line.contains(it)));
+    let missing = Vec::from_iter(warnings.into_iter().filter(is_missing));
+    assert!(missing.is_empty(), "the guide lacks warnings with the terms {missing:?}");
+}
+
+#[test]
+fn the_guides_examples_do_not_derive_write_ids_from_user_ids() {
+    for example in ["EWRITE signup-", "\"signup-"] {
+        assert!(!guide().contains(example), "an erased user could not sign up again: {example}");
+    }
+}
