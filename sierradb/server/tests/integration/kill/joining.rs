@@ -3,8 +3,9 @@
 use std::net::TcpListener;
 
 use crate::kill::fleet::{Unit, upgraded};
-use crate::kill::raw::Reply;
+use crate::kill::raw::{Connection, Reply};
 use crate::process::{READY, until};
+use crate::resp::Client;
 
 const SECRET: (&str, &str) = ("SIERRA_CLUSTER_SECRET", "sixteen letters!");
 
@@ -76,4 +77,24 @@ fn a_rolling_restart_sets_a_secret_and_nodes_without_logins_are_reported() {
     let status = format!("{:?}", units[1].tool(&[], "status"));
     assert!(status.contains("the users of node 0 differ from those of node 1"), "{status}");
     assert!(status.contains("a login on node 0, but not on nodes 1 and 2"), "{status}");
+}
+
+#[test]
+fn a_node_can_be_drained_as_soon_as_its_replacement_accepts_clients() {
+    // Without shared users to wait for, a new node accepts clients sooner.
+    let mut units = Vec::from(upgraded(&[("SIERRA_BUCKET_COUNT", "1")]));
+    // A new node serves clients up to 200 ms before it is marked active. Each round starts with three active nodes, and is
+    // another chance to hit that window.
+    for old in 1..=5 {
+        let mut new = Unit::joining(&units[0], &[]);
+        new.start();
+        let mut operator = Client::connect(units[0].client);
+        // The port is bound before the join, so this returns as soon as the node serves its first client.
+        until(|| Connection::open(new.client).is_ok());
+        // The tool often starts too slowly to hit the window, so send its request directly first.
+        operator.ok(&format!("ECLUSTER DRAIN {old}"));
+        units[0].orders(&[], &format!("drain {old}"));
+        assert_eq!(units[0].nodes(&[])[old].text("state"), "draining");
+        units.push(new);
+    }
 }
