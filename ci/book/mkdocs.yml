@@ -47,23 +47,36 @@ nav:
       - Glossary: guide/glossary.md
   - Operating:
       - Production checklist: operate/checklist.md
-      - Installing, monitoring and upgrading: operate/operations.md
-      - The web console: operate/console.md
+      - Install a server: operate/install.md
       - Sizing: operate/sizing.md
-      - Backups: operate/backup.md
-      - Clusters: operate/cluster.md
-      - Adding and removing nodes: operate/members.md
       - Security: operate/security.md
+      - Monitor a server: operate/monitor.md
+      - The web console: operate/console.md
+      - Backup and restore: operate/backup.md
+      - Export and import events: operate/export.md
+      - Run a cluster: operate/cluster.md
+      - Change a cluster: operate/members.md
+      - Upgrade: operate/upgrade.md
       - Troubleshooting: operate/troubleshooting.md
       - Performance: operate/performance.md
   - Reference:
       - Commands: reference/commands.md
+      - Appends: reference/appends.md
+      - Reads: reference/reads.md
+      - Subscriptions and channels: reference/subscriptions.md
+      - Consumer groups: reference/groups.md
+      - Erasure and retention: reference/removal.md
+      - Connections: reference/connections.md
+      - Users and permissions: reference/acl.md
+      - Server and cluster: reference/server.md
       - Errors: reference/errors.md
+      - Protocol: reference/wire.md
       - Configuration: reference/configuration.md
       - Command line: reference/command-line.md
+      - Server process: reference/process.md
       - Metrics: reference/metrics.md
-      - INFO: reference/info.md
-      - Protocol: reference/wire.md
+      - INFO fields: reference/info.md
+      - Debug bundles: reference/bundles.md
       - Changelog: CHANGELOG.md
   - Internals:
       - Contributing: CONTRIBUTING.md
@@ -72,10 +85,10 @@ nav:
       - Threads, queues and errors: internals/runtime.md
       - Design decisions: internals/decisions.md
       - Storage: internals/storage.md
+      - File formats: internals/formats.md
       - Replication: internals/replication.md
       - Consumer groups: internals/groups.md
       - Shared users: internals/users.md
       - Erasure and compaction: internals/removal.md
-      - Placement: internals/placement.md
       - Simulation: internals/simulation.md
       - Style: internals/style.md

@@ -1,7 +1,7 @@
 //! Errors in the RESP framing of a request.
 
 /// Input that is not a valid request. The server replies to all earlier requests, sends this error and closes the
-/// connection. `docs/reference/errors.md` lists the texts.
+/// connection. `docs/reference/errors.md` lists the texts that need a remedy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ProtocolError {
     /// An argument has an unsupported type.

@@ -1,5 +1,5 @@
 #![deny(clippy::wildcard_enum_match_arm)]
-//! Errors for requests with an unknown command or invalid arguments. `docs/reference/errors.md` lists the texts.
+//! Errors for requests with an unknown command or invalid arguments. `docs/reference/errors.md` lists the texts that need a remedy.
 
 pub(crate) mod misplaced;
 

@@ -2,7 +2,7 @@
 //! Errors for requests that were parsed successfully but are refused or fail.
 //!
 //! Invalid arguments are a [`ParseError`](crate::ParseError), and the decoder reports errors in the RESP framing.
-//! `docs/reference/errors.md` lists the texts of all three, and `cargo ci tidy` checks that list.
+//! `docs/reference/errors.md` lists the texts that need a remedy, and `cargo ci tidy` checks that list.
 
 use uuid::Uuid;
 

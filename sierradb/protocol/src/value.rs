@@ -28,7 +28,7 @@ pub trait Sink {
     /// An array of `len` values follows.
     fn array(&mut self, len: usize);
 
-    /// An out-of-band frame of `len` values follows (for RESP2 see section 4.3 of `wire.md`).
+    /// An out-of-band frame of `len` values follows (for RESP2 see `subscriptions.md`).
     fn push(&mut self, len: usize);
 
     /// Writes a simple string. The encoder replaces control characters, so `text` may be untrusted.

@@ -8,7 +8,7 @@
 //! Invariants:
 //! - No client is served before recovery has finished, so clients never see a loading state.
 //! - The HTTP port is open from before recovery until the store is closed, so `/livez` also answers during a long startup.
-//! - The log lines and startup errors that section 9.3 of `wire.md` shows keep their exact text.
+//! - The log lines and startup errors that `process.md` shows keep their exact text.
 
 use std::fmt::Write;
 use std::net::SocketAddr;
@@ -282,7 +282,7 @@ impl Server {
             expect(clippy::drop_non_drop, reason = "there is no port")
         )]
         drop(self.http);
-        // Section 9.3 of `wire.md` promises this line: it tells scripts that the shutdown was clean.
+        // `process.md` promises this line: it tells scripts that the shutdown was clean.
         tracing::info!(target: "sierradb", "goodbye :)");
     }
 }
@@ -389,7 +389,7 @@ fn no_identity(dir: &Path, error: &IdentityError) -> StartError {
     StartError::Identity { dir: dir.to_owned(), cause: error.to_string() }
 }
 
-/// Logs the startup lines that section 9.3 of `wire.md` promises word for word.
+/// Logs the startup lines that `process.md` promises word for word.
 ///
 /// The lines about partition assignments and the peer id repeat the startup log of SierraDB 0.3.1, because scripts may wait
 /// for them. A single-node server has all partitions and recalculates nothing. Do not reword these lines.

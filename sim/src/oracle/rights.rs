@@ -4,8 +4,7 @@
 //! history lists, in order, the user tables that may have been in effect. A reply is correct if it matches a table in
 //! effect at some time between the request and the reply.
 //!
-//! - [`user`], [`rules`], [`needs`] and [`categories`] define what one user may do. They are written from section 5.7
-//!   of `wire.md`.
+//! - [`user`], [`rules`], [`needs`] and [`categories`] define what one user may do. They are written from `acl.md`.
 //! - [`file`](mod@file) predicts the reply to a change and the next content of the users file, as `security.md`
 //!   describes them.
 //! - `history` tracks changes, restarts and new disks. After a restart, the users come from the file on the simulated

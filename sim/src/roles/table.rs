@@ -11,7 +11,7 @@ use sierradb_protocol::command::{AnyCommand, Argument, ArgumentKind, Spec};
 /// The most repetitions of an argument that may be repeated.
 const MOST_REPETITIONS: u64 = 3;
 
-/// The keys of the event map, from section 3 of `wire.md`.
+/// The keys of the event map, from `reads.md`.
 const FIELD_NAMES: [&str; 12] = [
     "event_id",
     "partition_key",

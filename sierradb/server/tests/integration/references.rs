@@ -150,7 +150,7 @@ fn the_reference_of_metrics_is_current() {
 
     let mut text = format!(
         "# Metrics\n\nThe server exposes these Prometheus metrics at `/metrics` when [`http.address` is \
-         set](../operate/operations.md#prometheus). Counters start at 0 when the server starts, and `CONFIG RESETSTAT` \
+         set](../operate/monitor.md#prometheus). Counters start at 0 when the server starts, and `CONFIG RESETSTAT` \
          resets those for commands, errors, traffic and subscriptions. Consumer lag is reported for up to \
          {LAG_SUBSCRIPTIONS} subscriptions, labelled by subscription id.\n\n\
          | Metric | Type | Labels | Description |\n|---|---|---|---|\n",

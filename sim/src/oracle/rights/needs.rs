@@ -1,4 +1,4 @@
-//! The permissions that a request needs, from the tables in section 5.7 of `wire.md`, and the error for a missing one.
+//! The permissions that a request needs, from the tables in `acl.md`, and the error for a missing one.
 
 use bytes::Bytes;
 use sierradb_protocol::command::{

@@ -1,4 +1,4 @@
-//! A user as section 5.7 of `wire.md` describes it: what it may do, and how `ACL LIST` shows it.
+//! A user as `acl.md` describes it: what it may do, and how `ACL LIST` shows it.
 
 use std::collections::BTreeSet;
 

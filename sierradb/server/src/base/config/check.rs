@@ -179,7 +179,7 @@ pub struct NetworkConfig {
 }
 
 impl Config {
-    /// The warning for a server that other machines can use without a password. Section 9.3 of `wire.md` promises its text.
+    /// The warning for a server that other machines can use without a password. `process.md` promises its text.
     pub fn openness(password: Option<&str>, address: SocketAddr) -> Option<String> {
         let is_open = password.is_none() && !address.ip().is_loopback();
         is_open.then(|| {

@@ -1,4 +1,4 @@
-//! Starts and stops the sandbox server, and checks the startup errors that `wire.md` lists.
+//! Starts and stops the sandbox server, and checks the startup errors that `process.md` lists.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
