@@ -135,7 +135,7 @@ pub(super) struct Slice {
     /// The size of the older events that were fetched through stream reads.
     older_bytes: usize,
     /// For each unreadable frame of several streams, by its first sequence, the stream of each event that has expired.
-    service: BTreeMap<u64, Vec<Bytes>>,
+    shared: BTreeMap<u64, Vec<Bytes>>,
 }
 
 /// The outcome of adding a stream's older expired events to a slice.
@@ -448,7 +448,7 @@ impl<'a> Scan<'a> {
             cursor.leave_out(*sequence);
         }
         let expired = oldest.next_version..before.min(frame.versions.end);
-        let streams = slice.service.entry(frame.sequences.start).or_default();
+        let streams = slice.shared.entry(frame.sequences.start).or_default();
         streams.extend(expired.map(|_| event.stream_id.clone()));
         let is_added = frame.sequences.end <= floor && self.add_shared(slice, &frame);
         Ok(if is_added { Older::Unblocked } else { Older::Blocked })
@@ -456,7 +456,7 @@ impl<'a> Scan<'a> {
 
     /// Adds an unreadable frame of several streams if they have as many expired versions in it as it has events.
     fn add_shared(&self, slice: &mut Slice, frame: &FrameOutline) -> bool {
-        let streams = slice.service.get(&frame.sequences.start).map_or(&[][..], Vec::as_slice);
+        let streams = slice.shared.get(&frame.sequences.start).map_or(&[][..], Vec::as_slice);
         let is_proven = streams.len() as u64 == frame.sequences.end - frame.sequences.start;
         let is_added = is_proven && slice.expired.len() + streams.len() <= self.capacity;
         if is_added {
