@@ -35,7 +35,8 @@ pub(crate) fn step_in(
 pub(crate) fn logged(
     dir: &Path,
     environment: &[(&str, &str)],
-    (program, arguments): (&str, &[&str]),
+    program: &str,
+    arguments: &[&str],
     log: &Path,
 ) -> Result<(), Failure> {
     let command = line(program, arguments);

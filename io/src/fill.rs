@@ -21,7 +21,7 @@ pub(crate) fn fill<E>(
 
 /// Returns whether a read of `count` bytes at `offset` is complete: it got all `wanted` bytes, or reached the file
 /// length `len`.
-pub(crate) fn is_all((count, wanted): (usize, usize), offset: u64, len: u64) -> bool {
+pub(crate) fn is_all(count: usize, wanted: usize, offset: u64, len: u64) -> bool {
     count >= wanted || behind(offset, count) >= len
 }
 
@@ -55,10 +55,10 @@ mod tests {
 
     #[test]
     fn a_short_read_is_complete_only_at_the_end_of_the_file() {
-        assert!(is_all((10, 10), 0, 100));
-        assert!(!is_all((0, 10), 0, 100));
-        assert!(!is_all((9, 10), 90, 100));
-        assert!(is_all((10, 20), 90, 100));
-        assert!(is_all((0, 20), 300, 100));
+        assert!(is_all(10, 10, 0, 100));
+        assert!(!is_all(0, 10, 0, 100));
+        assert!(!is_all(9, 10, 90, 100));
+        assert!(is_all(10, 20, 90, 100));
+        assert!(is_all(0, 20, 300, 100));
     }
 }

@@ -184,7 +184,7 @@ impl Disks {
         }
         match self.changes.borrow_mut().as_mut() {
             Some(Changes { members, hosts, .. }) => {
-                members.require_quorum(hosts, (place, id), members.unsound)
+                members.require_quorum(hosts, place, id, members.unsound)
             }
             None => Ok(()),
         }

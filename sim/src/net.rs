@@ -44,7 +44,7 @@ impl WorldNet {
         let number = self.streams.fetch_add(1, Ordering::Relaxed);
         let draw = Prng::new(self.seed ^ (number << 20) ^ 0x736f_636b);
         // Do not split writes: each becomes a message, and turmoil scans all queued messages on every send.
-        Ok(Pieces::new(stream, self.chunk_bytes, draw, (local, peer)).writing_whole())
+        Ok(Pieces::new(stream, self.chunk_bytes, draw, local, peer).writing_whole())
     }
 
     /// Connects to `host` and `port`. Simulated clients use this too.

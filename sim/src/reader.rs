@@ -144,7 +144,8 @@ fn unwrap_file<'a>(magic: &[u8], file: &'a [u8]) -> Option<&'a [u8]> {
 /// Reads from a segment file, or from its `expanded` bytes.
 fn read(
     image: &impl Image,
-    (file, expanded): (&str, Option<&Bytes>),
+    file: &str,
+    expanded: Option<&Bytes>,
     offset: u64,
     buf: &mut [u8],
 ) -> Option<u64> {
@@ -282,8 +283,8 @@ impl LogReader {
     fn frame(&mut self, image: &impl Image) -> Result<StoredFrame, End> {
         let mut header = [0; FRAME_HEADER_LEN];
         let name = segment_name(self.segment);
-        let file = (name.as_str(), self.expanded.as_ref());
-        let file_len = read(image, file, self.offset, &mut header).ok_or(End::Nothing)?;
+        let file_len = read(image, name.as_str(), self.expanded.as_ref(), self.offset, &mut header)
+            .ok_or(End::Nothing)?;
         if header.get(..4) != Some(b"SFR1") || le32(&header, 4) != crc(&header, 8, 64) {
             return Err(End::Nothing);
         }
@@ -294,7 +295,7 @@ impl LogReader {
             return Err(End::Nothing);
         }
         let mut body = vec![0; usize::try_from(padded).unwrap_or_default()];
-        read(image, file, self.offset + 64, &mut body);
+        read(image, name.as_str(), self.expanded.as_ref(), self.offset + 64, &mut body);
         let body =
             verified_body(image, (self.segment, self.offset), &header, body).ok_or(End::Nothing)?;
         let (index, term) = (le::<8>(&header, 40), le::<8>(&header, 48));
@@ -304,7 +305,7 @@ impl LogReader {
             return Err(End::Wrong(detail));
         }
         let events = if header[62] == 2 { events(&header, &body)? } else { Vec::new() };
-        let change = (header[62] == 3).then(|| Arc::new(change((index, term), &body)));
+        let change = (header[62] == 3).then(|| Arc::new(change(index, term, &body)));
         self.change = change.clone().or(self.change.take());
         let frame = StoredFrame {
             segment: self.segment,
@@ -379,7 +380,7 @@ fn state_slot(image: &impl Image) -> Option<Vec<u8>> {
     slots.chunks(SLOT_LEN).filter(holds).max_by_key(|slot| le::<8>(slot, 16)).map(<[u8]>::to_vec)
 }
 
-fn change((index, term): (u64, u64), body: &[u8]) -> Change {
+fn change(index: u64, term: u64, body: &[u8]) -> Change {
     let [voters, learners] = [28, 30].map(|at| usize::from(le16(body, at)));
     let ids = |range: Range<usize>| range.map(|nth| le::<8>(body, 32 + 8 * nth)).collect();
     let (number, changed_voter) = (le::<4>(body, 24), le::<8>(body, 16));

@@ -102,7 +102,7 @@ impl Trace {
 
     /// Records a network message that was in flight from `sent_us` to `t_us`. Messages are recorded only on request,
     /// and are not hashed.
-    pub fn message(&mut self, (sent_us, t_us): (u64, u64), (from, to): (Actor, Actor), bytes: u64) {
+    pub fn message(&mut self, sent_us: u64, t_us: u64, from: Actor, to: Actor, bytes: u64) {
         let fields = format!("to={} sent_us={sent_us} bytes={bytes}", to.name());
         let (who, kind) = (from.name(), "net.message".to_owned());
         self.events.push(Event { id: 0, t_us, who, kind, fields });

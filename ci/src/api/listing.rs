@@ -42,7 +42,7 @@ pub(super) fn list(crates: &[Value], promised: usize) -> BTreeSet<String> {
     }
     for (home, description) in crates.iter().enumerate() {
         let root = lister.item(home, get(description, "root"));
-        lister.walk((home, root), text(root, "name"), (home, home < promised));
+        lister.walk((home, root), text(root, "name"), home, home < promised);
     }
     let mut listed = BTreeSet::new();
     while let Some(key) = lister.reached.pop() {
@@ -81,7 +81,8 @@ impl<'a> Lister<'a> {
         &mut self,
         (home, module): (usize, &'a Value),
         path: &str,
-        (exporter, is_promised): (usize, bool),
+        exporter: usize,
+        is_promised: bool,
     ) {
         for id in each(tagged(get(module, "inner")).1, "items") {
             let item = self.item(home, id);
@@ -93,7 +94,7 @@ impl<'a> Lister<'a> {
             let key = self.resolve(home, id);
             let target = key.map(|(home, id)| (home, self.item(home, &id.into())));
             if let Some(module) = target.filter(|it| tagged(get(it.1, "inner")).0 == "module") {
-                self.walk(module, &path, (exporter, is_promised));
+                self.walk(module, &path, exporter, is_promised);
                 continue;
             }
             match key.filter(|(home, _)| *home == exporter) {

@@ -56,8 +56,8 @@ pub(super) fn measure(bench: &Bench<'_>) -> Result<(String, usize), Failure> {
         [RATE_ROUNDS, LATENCY_ROUNDS].map(|it| bench.options.round_count(it));
     let nodes = start_cluster(binary, &dir.join("cluster"), NODES)?;
     let alone = Server::start(Kind::SierraDb, binary, &dir.join("alone"))?;
-    let many = compare(&alone, &nodes, (64, 16), (rate_rounds, measured))?;
-    let one = compare(&alone, &nodes, (1, 1), (rounds, measured))?;
+    let many = compare(&alone, &nodes, 64, 16, rate_rounds, measured)?;
+    let one = compare(&alone, &nodes, 1, 1, rounds, measured)?;
     let idle = idle(&nodes)?;
     let ratio = median_rate(&many.cluster) / median_rate(&many.alone).max(1e-9);
     let [lowest, middle, highest] = many.ratios();
@@ -89,8 +89,10 @@ pub(super) fn measure(bench: &Bench<'_>) -> Result<(String, usize), Failure> {
 fn compare(
     alone: &Server,
     nodes: &[Server],
-    (clients, pipeline): (usize, usize),
-    (rounds, measured): (usize, Duration),
+    clients: usize,
+    pipeline: usize,
+    rounds: usize,
+    measured: Duration,
 ) -> Result<Compared, Failure> {
     let load = Load { clients, pipeline, until: Until::after(measured) };
     let mut compared = Compared { alone: Vec::new(), cluster: Vec::new() };

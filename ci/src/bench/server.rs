@@ -47,13 +47,13 @@ impl Server {
         variables: &[(&str, &str)],
     ) -> Result<Self, Failure> {
         std::fs::create_dir_all(dir).map_err(Failure::file(dir))?;
-        Starting::with(binary, dir, (ANY_PORT, &[]), variables)?.ready()
+        Starting::with(binary, dir, ANY_PORT, &[], variables)?.ready()
     }
 
     /// Starts a SierraDB server on a fixed local port.
     pub(crate) fn start_at(binary: &Path, dir: &Path, port: u16) -> Result<Self, Failure> {
         std::fs::create_dir_all(dir).map_err(Failure::file(dir))?;
-        Starting::with(binary, dir, (port, &[]), &[])?.ready()
+        Starting::with(binary, dir, port, &[], &[])?.ready()
     }
 
     /// Returns a numeric field from a section of `INFO`.
@@ -137,13 +137,14 @@ struct Starting {
 
 impl Starting {
     fn new(binary: &Path, dir: &Path, more: &[&str]) -> Result<Self, Failure> {
-        Self::with(binary, dir, (ANY_PORT, more), &[])
+        Self::with(binary, dir, ANY_PORT, more, &[])
     }
 
     fn with(
         binary: &Path,
         dir: &Path,
-        (port, more): (u16, &[&str]),
+        port: u16,
+        more: &[&str],
         variables: &[(&str, &str)],
     ) -> Result<Self, Failure> {
         let mut command = Command::new(binary);

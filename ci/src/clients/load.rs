@@ -47,7 +47,8 @@ client.destroy();",
 /// Checks each program that `is_wanted` selects.
 pub(super) fn check(
     root: &Path,
-    (work, kits): (&Path, &mut Kits),
+    work: &Path,
+    kits: &mut Kits,
     host: &Host,
     is_wanted: impl Fn(&str) -> bool,
 ) -> Result<(), Failure> {

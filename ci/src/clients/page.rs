@@ -14,7 +14,8 @@ use std::path::Path;
 /// Tests each program that `is_wanted` selects, and returns one result row per program.
 pub(super) fn try_programs(
     root: &Path,
-    (work, kits): (&Path, &mut Kits),
+    work: &Path,
+    kits: &mut Kits,
     binary: &Path,
     is_wanted: impl Fn(&str) -> bool,
 ) -> Result<Vec<Row>, Failure> {

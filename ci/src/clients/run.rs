@@ -80,14 +80,14 @@ pub(crate) fn try_all(root: &Path, options: &Options) -> Result<(), Failure> {
     for (number, client) in wanted.enumerate() {
         let kit = kits.entry(client.kit).or_insert_with(|| install(root, &work, client.kit));
         let row = match kit {
-            Ok(kit) => attempt(root, client, kit, (&mut servers, number)),
+            Ok(kit) => attempt(root, client, kit, &mut servers, number),
             Err(missing) => Row::missing(client.name, missing),
         };
         println!("{}", row.line());
         rows.push(row);
     }
-    load::check(root, (&work, &mut kits), &servers.open, is_wanted)?;
-    let programs = page::try_programs(root, (&work, &mut kits), &binary, is_wanted)?;
+    load::check(root, &work, &mut kits, &servers.open, is_wanted)?;
+    let programs = page::try_programs(root, &work, &mut kits, &binary, is_wanted)?;
     let tables = [report::clients(&rows), report::programs(&programs)];
     if options.record {
         report::record(root, &tables)?;
@@ -106,12 +106,7 @@ pub(super) fn target(root: &Path) -> PathBuf {
 }
 
 /// Runs a client's test script. The script may request a restart of the `open` server.
-fn attempt(
-    root: &Path,
-    client: &Client,
-    kit: &Path,
-    (servers, number): (&mut Servers, usize),
-) -> Row {
+fn attempt(root: &Path, client: &Client, kit: &Path, servers: &mut Servers, number: usize) -> Row {
     let scripts = root.join("ci/clients");
     let fill = |word: &&str| {
         word.replace("{kit}", &kit.display().to_string())

@@ -93,7 +93,7 @@ impl Measurement<'_> {
             &budget,
         ];
         let environment = [("LLVM_PROFILE_FILE", profile.as_str())];
-        shell::logged(self.root, &environment, (&self.simulator, &arguments), &log)?;
+        shell::logged(self.root, &environment, &self.simulator, &arguments, &log)?;
         Ok(Process { log, profile })
     }
 

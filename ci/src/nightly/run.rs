@@ -97,7 +97,7 @@ impl Search<'_> {
     ) -> Result<String, Failure> {
         let log = self.out.join(format!("{name}.log"));
         let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
-        shell::logged(self.root, environment, ("cargo", &arguments), &log)?;
+        shell::logged(self.root, environment, "cargo", &arguments, &log)?;
         let bytes = std::fs::read(&log).map_err(Failure::file(&log))?;
         Ok(String::from_utf8_lossy(&bytes).into_owned())
     }

@@ -87,7 +87,7 @@ pub(crate) fn check(workspace: &Workspace, findings: &mut Vec<Finding>) {
             findings.push(Finding::new("dependency", package, 0, text));
         }
         for (name, kind) in dependencies {
-            check_arrow(workspace, package, (name, kind), findings);
+            check_arrow(workspace, package, name, kind, findings);
             check_outside(package, name, findings);
         }
         let wanted = !NOT_DEFAULT.contains(&package.as_str());
@@ -108,7 +108,8 @@ pub(crate) fn check(workspace: &Workspace, findings: &mut Vec<Finding>) {
 fn check_arrow(
     workspace: &Workspace,
     package: &str,
-    (name, kind): (&str, &str),
+    name: &str,
+    kind: &str,
     findings: &mut Vec<Finding>,
 ) {
     let ours = workspace.packages.contains_key(name);

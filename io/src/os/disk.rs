@@ -56,7 +56,8 @@ impl OsDisk {
     /// Runs a read-only operation on `path`: inline if this thread may block, or else on a reader thread.
     async fn look<T: Send + 'static>(
         &self,
-        (op, path): (DiskOp, &Path),
+        op: DiskOp,
+        path: &Path,
         work: impl FnOnce(&Path) -> Result<T, DiskError> + Send + 'static,
     ) -> Result<T, DiskError> {
         let (held_dirs, path) = (Arc::clone(&self.held_dirs), path.to_owned());
@@ -67,7 +68,8 @@ impl OsDisk {
     /// Runs an operation that modifies `path`. Panics if this thread must not block.
     fn change(
         &self,
-        (op, path): (DiskOp, &Path),
+        op: DiskOp,
+        path: &Path,
         work: impl FnOnce() -> io::Result<()>,
     ) -> Result<(), DiskError> {
         assert_may_block(op, path);
@@ -86,7 +88,7 @@ impl Disk for OsDisk {
     fn open<'a>(&'a self, path: &'a Path, options: OpenOptions) -> DiskFut<'a, Arc<dyn File>> {
         Box::pin(async move {
             let opened = if options.mode == OpenMode::Existing && !options.write {
-                self.look((DiskOp::Open, path), move |path| open(path, options)).await?
+                self.look(DiskOp::Open, path, move |path| open(path, options)).await?
             } else {
                 assert_may_block(DiskOp::Open, path);
                 self.held_dirs.check(DiskOp::Open, path)?;
@@ -108,13 +110,13 @@ impl Disk for OsDisk {
         Box::pin(async move {
             let listed =
                 |dir: &Path| list(dir).map_err(|e| disk_error(DiskOp::List, dir, None, &e));
-            self.look((DiskOp::List, dir), listed).await
+            self.look(DiskOp::List, dir, listed).await
         })
     }
 
     fn create_dir<'a>(&'a self, dir: &'a Path) -> DiskFut<'a, ()> {
         Box::pin(async move {
-            self.change((DiskOp::CreateDir, dir), || {
+            self.change(DiskOp::CreateDir, dir, || {
                 fs::DirBuilder::new().mode(DIR_MODE).create(dir)?;
                 hand_over(dir, |owner, group| lchown(dir, owner, group))
             })
@@ -122,19 +124,19 @@ impl Disk for OsDisk {
     }
 
     fn sync_dir<'a>(&'a self, dir: &'a Path) -> DiskFut<'a, ()> {
-        Box::pin(async move { self.change((DiskOp::SyncDir, dir), || sync_dir(dir)) })
+        Box::pin(async move { self.change(DiskOp::SyncDir, dir, || sync_dir(dir)) })
     }
 
     fn rename<'a>(&'a self, from: &'a Path, to: &'a Path) -> DiskFut<'a, ()> {
-        Box::pin(async move { self.change((DiskOp::Rename, from), || fs::rename(from, to)) })
+        Box::pin(async move { self.change(DiskOp::Rename, from, || fs::rename(from, to)) })
     }
 
     fn remove<'a>(&'a self, path: &'a Path) -> DiskFut<'a, ()> {
-        Box::pin(async move { self.change((DiskOp::Remove, path), || remove(path)) })
+        Box::pin(async move { self.change(DiskOp::Remove, path, || remove(path)) })
     }
 
     fn space<'a>(&'a self, path: &'a Path) -> DiskFut<'a, Space> {
-        Box::pin(async move { self.look((DiskOp::Space, path), space).await })
+        Box::pin(async move { self.look(DiskOp::Space, path, space).await })
     }
 
     fn read_link<'a>(&'a self, path: &'a Path) -> DiskFut<'a, Option<PathBuf>> {
@@ -142,11 +144,11 @@ impl Disk for OsDisk {
             Ok(target) => Ok(target),
             Err(cause) => Err(disk_error(DiskOp::Open, path, None, &cause)),
         };
-        Box::pin(self.look((DiskOp::Open, path), read))
+        Box::pin(self.look(DiskOp::Open, path, read))
     }
 
     fn copy_permissions<'a>(&'a self, from: &'a Path, to: &'a Path) -> DiskFut<'a, ()> {
-        Box::pin(async move { self.change((DiskOp::Write, to), || copy_permissions(from, to)) })
+        Box::pin(async move { self.change(DiskOp::Write, to, || copy_permissions(from, to)) })
     }
 
     fn lock<'a>(&'a self, path: &'a Path) -> DiskFut<'a, DirLock> {

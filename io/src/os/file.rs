@@ -182,7 +182,7 @@ impl Inner {
                 count.map_err(|errno| self.error(DiskOp::Read, Some(at), &errno.into()))
             })?;
             done += count;
-            if self.has_all((done, buf.len()), offset)? {
+            if self.has_all(done, buf.len(), offset)? {
                 return Ok(done);
             }
             // Retry, because the file may have just grown. Two empty reads in a row before its end are an I/O error.
@@ -193,12 +193,12 @@ impl Inner {
     }
 
     /// Returns whether a read of `count` bytes at `offset` got all `wanted` bytes or reached the end of the file.
-    fn has_all(&self, (count, wanted): (usize, usize), offset: u64) -> Result<bool, DiskError> {
+    fn has_all(&self, count: usize, wanted: usize, offset: u64) -> Result<bool, DiskError> {
         if count >= wanted {
             return Ok(true);
         }
         let found = self.file.metadata().map_err(|error| self.error(DiskOp::Len, None, &error))?;
-        Ok(is_all((count, wanted), offset, found.len()))
+        Ok(is_all(count, wanted, offset, found.len()))
     }
 
     /// Asks the kernel to drop clean pages, so that the next read comes from the device. After a failed sync, pages can
@@ -233,7 +233,7 @@ impl Inner {
     ) -> Result<Option<usize>, DiskError> {
         let read = |rest: &mut [u8], at| read(&self.file, rest, at).map_err(|errno| (errno, at));
         match fill(buf, offset, read) {
-            Ok(count) => Ok(self.has_all((count, buf.len()), offset)?.then_some(count)),
+            Ok(count) => Ok(self.has_all(count, buf.len(), offset)?.then_some(count)),
             Err((Errno::AGAIN, _)) => Ok(None),
             Err((Errno::OPNOTSUPP | Errno::NOSYS, _)) => {
                 self.always_waits.store(true, Ordering::Relaxed);

@@ -188,7 +188,7 @@ impl<'a> Talk<'a> {
                     is_unconfirmed || peer.lanes.get(&class).is_some_and(|lane| lane.left > 0)
                 };
                 while is_due(peer) {
-                    match say(&*self.link, (*node, class), peer, self.round) {
+                    match say(&*self.link, *node, class, peer, self.round) {
                         Ok(()) => {}
                         Err(SendError::Full) => {
                             full = Some((*node, class));
@@ -249,7 +249,7 @@ impl<'a> Talk<'a> {
             if let Some(node) = partner.filter(|_| talks)
                 && let Some(peer) = self.peers.get_mut(&node)
             {
-                let said = say(&*self.link, (node, Class::Rpc), peer, self.round);
+                let said = say(&*self.link, node, Class::Rpc, peer, self.round);
                 said.map_err(|error| format!("send on an idle link failed: {error}"))?;
             }
             let next = clock.now() + CHAT_INTERVAL;
@@ -277,7 +277,8 @@ impl<'a> Talk<'a> {
 /// Sends the next frame of a class.
 fn say(
     link: &dyn ClusterLink,
-    (node, class): (NodeId, Class),
+    node: NodeId,
+    class: Class,
     peer: &mut Peer,
     round: u64,
 ) -> Result<(), SendError> {

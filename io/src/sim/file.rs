@@ -73,7 +73,8 @@ impl SimFile {
     async fn change(
         &self,
         op: DiskOp,
-        (offset, end): (u64, u64),
+        offset: u64,
+        end: u64,
         apply: impl FnOnce(&mut Inode, u64),
     ) -> Result<(), DiskError> {
         let at = Some(offset);
@@ -129,7 +130,7 @@ impl SimFile {
             Some(OpFault::BitRot) => {
                 let at = (offset + below(plan.key, len)) / sector_len * sector_len;
                 let bits = u32::try_from(1 + below(mix(plan.key, 1), 8)).unwrap_or(1);
-                rot_sector(file, at, sector_len, (plan.key, bits));
+                rot_sector(file, at, sector_len, plan.key, bits);
             }
             _ => {}
         }
@@ -227,7 +228,7 @@ fn missed(file: &Inode, buf: &mut [u8], offset: u64, draw: u64) -> Option<usize>
         Ok::<_, Infallible>(rest.get_mut(..part).map_or(0, |part| file.read(at, part)))
     });
     let count = count.unwrap_or(0);
-    is_all((count, buf.len()), offset, file.len()).then_some(count)
+    is_all(count, buf.len(), offset, file.len()).then_some(count)
 }
 
 /// Rounds the length `part` of a write at `offset` down, possibly to 0, so that it ends on a sector boundary. The
@@ -323,13 +324,13 @@ impl File for SimFile {
     }
 
     fn allocate(&self, len: u64) -> DiskFut<'_, ()> {
-        Box::pin(self.change(DiskOp::Allocate, (0, len), move |file, seq| file.allocate(seq, len)))
+        Box::pin(self.change(DiskOp::Allocate, 0, len, move |file, seq| file.allocate(seq, len)))
     }
 
     fn zero_range(&self, offset: u64, len: u64) -> DiskFut<'_, ()> {
         let end = offset.saturating_add(len);
         Box::pin(
-            self.change(DiskOp::Zero, (offset, end), move |file, seq| file.zero(seq, offset, len)),
+            self.change(DiskOp::Zero, offset, end, move |file, seq| file.zero(seq, offset, len)),
         )
     }
 
@@ -341,7 +342,7 @@ impl File for SimFile {
     }
 
     fn set_len(&self, len: u64) -> DiskFut<'_, ()> {
-        Box::pin(self.change(DiskOp::SetLen, (len, 0), move |file, seq| file.set_len(seq, len)))
+        Box::pin(self.change(DiskOp::SetLen, len, 0, move |file, seq| file.set_len(seq, len)))
     }
 }
 

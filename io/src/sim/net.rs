@@ -64,7 +64,7 @@ impl Sockets {
         let (near, far) = tokio::io::duplex(SIM_STREAM_BYTES);
         let end = |inner, local, peer, side| {
             let draw = Prng::new(mix(mix(self.root, number), side));
-            Pieces::new(inner, self.chunk_bytes, draw, (local, peer))
+            Pieces::new(inner, self.chunk_bytes, draw, local, peer)
         };
         (end(near, client, server, 0), end(far, server, client, 1))
     }

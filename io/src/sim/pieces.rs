@@ -29,7 +29,8 @@ impl<S> Pieces<S> {
         inner: S,
         chunk_bytes: u32,
         draw: Prng,
-        (local, peer): (SocketAddr, SocketAddr),
+        local: SocketAddr,
+        peer: SocketAddr,
     ) -> Self {
         let chunk_bytes = u64::from(chunk_bytes);
         Self { inner, chunk_bytes, writes_whole: false, draw, local, peer }

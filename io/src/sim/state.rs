@@ -211,7 +211,7 @@ impl DiskState {
         let key = mix(mix(self.key, 0x726f), offset);
         let sector_len = u64::from(self.config.sector_bytes);
         if let Some(file) = self.durable_file(path) {
-            rot_sector(file, offset / sector_len * sector_len, sector_len, (key, bits));
+            rot_sector(file, offset / sector_len * sector_len, sector_len, key, bits);
         }
     }
 
@@ -391,7 +391,7 @@ impl DiskState {
 const UNLIMITED: u64 = 1 << 40;
 
 /// Flips up to `bits` random bits in the sector at `offset`.
-pub(crate) fn rot_sector(file: &mut Inode, offset: u64, len: u64, (key, bits): (u64, u32)) {
+pub(crate) fn rot_sector(file: &mut Inode, offset: u64, len: u64, key: u64, bits: u32) {
     let len = len.min(file.durable().len().saturating_sub(offset));
     for number in 0..u64::from(bits.clamp(1, 8)) {
         let draw = mix(key, number);

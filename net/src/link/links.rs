@@ -302,7 +302,7 @@ impl Shared {
         let greeted = self.io.timeout(LINK_DIAL_TIMEOUT, self.greet(&mut wire, maker)).await;
         let greeted = greeted.ok_or_else(|| "the peer sent no greeting in time".to_owned())??;
         let Some((peer, way)) = greeted else { return Ok(()) };
-        let Some(ticket) = self.admit(&mut wire.stream, (peer, way)).await? else {
+        let Some(ticket) = self.admit(&mut wire.stream, peer, way).await? else {
             self.io.mark(site!("link.second_connection"));
             return Ok(());
         };
@@ -310,7 +310,7 @@ impl Shared {
         let ended = tokio::select! {
             biased; // stop at once if this connection was replaced
             () = ticket.end.cancelled() => "replaced by another connection".to_owned(),
-            ended = session::run(self, wire.stream, (peer.node, &ticket)) => ended,
+            ended = session::run(self, wire.stream, peer.node, &ticket) => ended,
         };
         tracing::debug!(node = peer.node.0.saturating_sub(1), %ended, "link down");
         self.lock().leave(peer.node, ticket.epoch);
@@ -328,12 +328,7 @@ impl Shared {
     }
 
     /// Queues a received frame, waiting while the receive queue is full.
-    pub(super) async fn receive(
-        &self,
-        (peer, epoch): (NodeId, LinkEpoch),
-        class: Class,
-        body: Bytes,
-    ) {
+    pub(super) async fn receive(&self, peer: NodeId, epoch: LinkEpoch, class: Class, body: Bytes) {
         loop {
             let room = self.room.notified();
             {

@@ -24,7 +24,8 @@ impl Shared {
     pub(super) async fn admit(
         &self,
         stream: &mut Box<dyn Stream>,
-        (peer, way): (Hello, Way),
+        peer: Hello,
+        way: Way,
     ) -> Result<Option<Ticket>, Ended> {
         let taken = || format!("node {} is already running", peer.node.0.saturating_sub(1));
         let place = self.rivals.try_acquire();
@@ -46,7 +47,7 @@ impl Shared {
                     if activity
                         .is_some_and(|before: (_, u64)| before.0 == epoch && before.1 < reads)
                     {
-                        self.turn_away(stream, (peer, &way), holder).await;
+                        self.turn_away(stream, peer, &way, holder).await;
                         return Err(taken());
                     }
                     activity = Some(holder.activity);
@@ -85,7 +86,8 @@ impl Shared {
     async fn turn_away(
         &self,
         stream: &mut Box<dyn Stream>,
-        (peer, way): (Hello, &Way),
+        peer: Hello,
+        way: &Way,
         mut holder: Holder,
     ) {
         self.io.mark(site!("link.number_taken"));

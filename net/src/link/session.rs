@@ -43,21 +43,23 @@ pub(super) async fn meet(stream: &mut Box<dyn Stream>) -> Result<Hello, Ended> {
 pub(super) async fn run(
     shared: &Shared,
     stream: Box<dyn Stream>,
-    (peer, ticket): (NodeId, &Ticket),
+    peer: NodeId,
+    ticket: &Ticket,
 ) -> Ended {
     stream.set_nodelay(true);
     let (incoming, outgoing) = tokio::io::split(stream);
     tokio::select! {
         biased; // when either direction ends, so does the connection
-        ended = read(shared, incoming, (peer, ticket)) => ended,
-        ended = write(shared, outgoing, (peer, ticket)) => ended,
+        ended = read(shared, incoming, peer, ticket) => ended,
+        ended = write(shared, outgoing, peer, ticket) => ended,
     }
 }
 
 async fn read(
     shared: &Shared,
     mut incoming: ReadHalf<Box<dyn Stream>>,
-    (peer, ticket): (NodeId, &Ticket),
+    peer: NodeId,
+    ticket: &Ticket,
 ) -> Ended {
     let mut bytes = BytesMut::new();
     let (mut usual_len, mut piece_len) = (0, 0);
@@ -69,7 +71,7 @@ async fn read(
                     // Copy small frames, so that a long-lived one does not keep the whole read buffer alive.
                     let is_small = body.len() < piece_len / LINK_PIECE_PART;
                     let body = if is_small { Bytes::copy_from_slice(&body) } else { body };
-                    shared.receive((peer, ticket.epoch), class, body).await;
+                    shared.receive(peer, ticket.epoch, class, body).await;
                 }
                 Ok(Some((Kind::Introduction, body))) => shared.introduced(&body),
                 Ok(Some(_)) => {}
@@ -96,7 +98,8 @@ async fn read(
 async fn write(
     shared: &Shared,
     mut outgoing: WriteHalf<Box<dyn Stream>>,
-    (peer, ticket): (NodeId, &Ticket),
+    peer: NodeId,
+    ticket: &Ticket,
 ) -> Ended {
     // Without vectored writes, copying all bodies is cheaper than one write per chunk.
     let copied_below = if outgoing.is_write_vectored() { LINK_COPY_BYTES } else { usize::MAX };

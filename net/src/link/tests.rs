@@ -75,7 +75,7 @@ fn links_over_tcp_keep_their_contract() {
 
 #[cfg(feature = "libp2p")]
 fn by_libp2p(io: Io, listen: SocketAddr, options: LinkOptions) -> Fut<'static, Links> {
-    Box::pin(with_secrets(io, listen, options, (None, None)))
+    Box::pin(with_secrets(io, listen, options, None, None))
 }
 
 #[cfg(feature = "libp2p")]
@@ -83,7 +83,8 @@ async fn with_secrets(
     io: Io,
     listen: SocketAddr,
     options: LinkOptions,
-    (password, previous): (Option<&str>, Option<Option<&str>>),
+    password: Option<&str>,
+    previous: Option<Option<&str>>,
 ) -> Links {
     let p2p = super::P2pOptions {
         secret: [u8::try_from(options.node.0).unwrap(); 32],
@@ -406,11 +407,13 @@ fn a_node_with_two_secrets_accepts_either_in_both_directions() {
     let io = Io::os();
     os::wait(async {
         let any = SocketAddr::from(([127, 0, 0, 1], 0));
-        let node = |number, secrets| with_secrets(io.clone(), any, options(number), secrets);
-        let both = node(1, (Some("new"), Some(None))).await;
+        let node = |number, password, previous| {
+            with_secrets(io.clone(), any, options(number), password, previous)
+        };
+        let both = node(1, Some("new"), Some(None)).await;
         let address = |links: &Links| super::multiaddr(links.listens().unwrap());
         for (secret, meets) in [(Some("new"), true), (None, true), (Some("other"), false)] {
-            let other = node(2, (secret, None)).await;
+            let other = node(2, secret, None).await;
             assert_eq!(both.probe(&address(&other), 7).await.is_ok(), meets, "{secret:?}");
             assert_eq!(other.probe(&address(&both), 7).await.is_ok(), meets, "{secret:?}");
         }

@@ -92,7 +92,8 @@ impl Trust {
     /// Checks everything except the name. `standard` is the check of rustls, which explains why a chain is refused.
     fn verify(
         &self,
-        (der, intermediates): (&CertificateDer<'_>, &[CertificateDer<'_>]),
+        der: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
         role: Role,
         now: UnixTime,
         standard: impl FnOnce() -> Result<(), Error>,
@@ -248,7 +249,7 @@ impl ServerCertVerifier for Trust {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        self.verify((der, intermediates), Role::Server, now, || {
+        self.verify(der, intermediates, Role::Server, now, || {
             let (parsed, algorithms) = (ParsedCertificate::try_from(der)?, self.algorithms.all);
             verify_server_cert_signed_by_trust_anchor(
                 &parsed,
@@ -319,7 +320,7 @@ impl ClientCertVerifier for ClientTrust {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         let standard = || self.standard.verify_client_cert(der, intermediates, now).map(drop);
-        self.trust.verify((der, intermediates), Role::Client, now, standard)?;
+        self.trust.verify(der, intermediates, Role::Client, now, standard)?;
         Ok(ClientCertVerified::assertion())
     }
 

@@ -56,7 +56,8 @@ impl Account {
 async fn record(
     client: &SierraClient,
     id: &str,
-    (name, amount): (&str, i64),
+    name: &str,
+    amount: i64,
     options: EAppendOptions,
 ) -> Result<(), ClientError> {
     let payload = json!({ "amount": amount }).to_string();
@@ -72,7 +73,7 @@ async fn withdraw(client: &SierraClient, id: &str, amount: i64) -> Result<bool, 
             return Ok(false);
         }
         let options = options.clone().expected_version(account.expected());
-        match record(client, id, ("Withdrawn", amount), options).await {
+        match record(client, id, "Withdrawn", amount, options).await {
             Ok(()) => return Ok(true),
             Err(error) if error.code() == Some(ErrorCode::WrongVer) => {} // reload and retry
             Err(error) => return Err(error.into()),
@@ -86,7 +87,7 @@ async fn main() -> Result<(), Failure> {
     let client = SierraClient::connect(&url).await?;
     let id = "account-7";
     let options = EAppendOptions::new().event_id(Uuid::new_v4());
-    record(&client, id, ("Deposited", 100), options).await?;
+    record(&client, id, "Deposited", 100, options).await?;
     let before = Account::load(&client, id).await?.balance;
 
     // Run ten concurrent withdrawals of 30 each.

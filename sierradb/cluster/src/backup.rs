@@ -15,6 +15,7 @@ use sierradb_io::{Class, NodeId, mutant, site};
 use crate::limits::{CALL_TIMEOUT, HOLD_TIMEOUT, HOLDS};
 use crate::message::rpc::{Content, Envelope};
 use crate::node::{Node, Shared};
+use crate::rpc::calls::CallId;
 
 impl Origin for Node {
     async fn moment(&mut self) -> Result<Moment, BackupError> {
@@ -158,19 +159,19 @@ impl Shared {
 }
 
 /// Handles another node's request to count the events of a bucket.
-pub(crate) fn answer_count(shared: &Arc<Shared>, (peer, number): (NodeId, u64), bucket_id: u16) {
+pub(crate) fn answer_count(shared: &Arc<Shared>, id: CallId, bucket_id: u16) {
     let node = Arc::clone(shared);
-    shared.serve("count", peer, async move {
+    shared.serve("count", id.peer, async move {
         let count = node.count_here(bucket_id).await.ok();
-        node.calls.answer(peer, number, Content::Counted(count));
+        node.calls.answer(id, Content::Counted(count));
     });
 }
 
 /// Handles another node's request for log frames to back up.
-pub(crate) fn answer_copy(shared: &Arc<Shared>, (peer, number): (NodeId, u64), place: LogPlace) {
+pub(crate) fn answer_copy(shared: &Arc<Shared>, id: CallId, place: LogPlace) {
     let node = Arc::clone(shared);
-    shared.serve("copy", peer, async move {
+    shared.serve("copy", id.peer, async move {
         let frames = node.frames_here(place).await.ok().map(|it| (it.segment, it.bytes));
-        node.calls.answer(peer, number, Content::Copied(frames));
+        node.calls.answer(id, Content::Copied(frames));
     });
 }

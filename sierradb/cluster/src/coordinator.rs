@@ -20,6 +20,7 @@ use crate::membership::table::Row;
 use crate::message::rpc::Content;
 use crate::node::{Node, Shared};
 use crate::replication::handle::ReplicaHandle;
+use crate::rpc::calls::CallId;
 
 /// The part of a server that acts for the buckets which its node leads.
 pub trait Coordinator: Send + Sync {
@@ -125,13 +126,13 @@ impl Shared {
 }
 
 /// Passes the request of another node to the coordinator.
-pub(crate) fn answer(shared: &Arc<Shared>, (peer, number): (NodeId, u64), request: Bytes) {
+pub(crate) fn answer(shared: &Arc<Shared>, id: CallId, request: Bytes) {
     let node = Arc::clone(shared);
-    shared.serve("coordinate", peer, async move {
+    shared.serve("coordinate", id.peer, async move {
         let reply = match node.coordinator() {
             Some(coordinator) => Some(coordinator.answer(request).await),
             None => None,
         };
-        node.calls.answer(peer, number, Content::Coordinated(reply));
+        node.calls.answer(id, Content::Coordinated(reply));
     });
 }

@@ -111,8 +111,10 @@ impl Node {
     pub(crate) fn run(
         io: Io,
         link: Arc<dyn ClusterLink>,
-        (database, logs): (Database, Vec<ReplicaLog>),
-        (trust, options): (Trust, &NodeOptions),
+        database: Database,
+        logs: Vec<ReplicaLog>,
+        trust: Trust,
+        options: &NodeOptions,
     ) -> Self {
         let (own, layout) = (link.local(), Layout::new(trust.table().clone()));
         let buckets = 0..database.bucket_count();

@@ -186,7 +186,8 @@ impl Node {
     pub async fn prepare(
         io: &Io,
         dir: &Path,
-        (options, incarnation): (DatabaseOptions, Uuid),
+        options: DatabaseOptions,
+        incarnation: Uuid,
     ) -> Result<(), StartError> {
         let database = open_empty(io, dir, options).await?;
         let stored = match load(io, dir).await {
@@ -208,11 +209,11 @@ impl Node {
         let configured = options.charter(&io);
         let member = found.as_ref().filter(|record| record.is_formed());
         if let Some(record) = member {
-            check_member(record, own, (&options, &configured))?;
+            check_member(record, own, &options, &configured)?;
         }
         let table = member.and_then(|record| record.table.as_ref());
         let charter = table.map_or(configured, |table| table.charter.clone());
-        let members = first_replicas(own, table, (&options, &charter));
+        let members = first_replicas(own, table, &options, &charter);
         let settings = options.database.clone();
         let (database, logs) =
             Database::open_all_replicas(io.clone(), dir, settings, members).await?;
@@ -273,7 +274,7 @@ impl OpenNode {
         let Self { io, options, database, logs, record, .. } = self;
         let mut trust = Trust::new(io.clone(), options.dir.clone(), record, trusted);
         trust.is_table_noted = !is_table_derived;
-        Ok(Node::run(io, link, (database, logs), (trust, &options)))
+        Ok(Node::run(io, link, database, logs, trust, &options))
     }
 
     /// Records this startup, and adopts a node table if one is available without contacting peers. Durable on return.
@@ -442,7 +443,8 @@ async fn load(io: &Io, dir: &Path) -> Result<Option<Record>, JoinError> {
 fn check_member(
     record: &Record,
     own: NodeId,
-    (options, configured): (&NodeOptions, &Charter),
+    options: &NodeOptions,
+    configured: &Charter,
 ) -> Result<(), JoinError> {
     let (dir, node) = (options.dir.clone(), index_of(NodeId(record.node)));
     if record.node != own.0 {
@@ -464,7 +466,8 @@ fn check_member(
 fn first_replicas(
     own: NodeId,
     table: Option<&Table>,
-    (options, charter): (&NodeOptions, &Charter),
+    options: &NodeOptions,
+    charter: &Charter,
 ) -> Members {
     let is_fixed = |holders: &Vec<NodeId>| match table {
         Some(table) => table.version == 0 && *holders == [own],

@@ -166,17 +166,28 @@ impl Store {
             writers.extend(writer);
         }
         let notes = Arc::new(Notes::new(&io, &dir, ends));
-        let sources = (buckets.clone(), recovery.sources_changed.clone());
-        let indexes = Indexes::new(io.clone(), sources, cache.clone(), options.min_free_bytes);
+        let indexes = Indexes::new(
+            io.clone(),
+            buckets.clone(),
+            recovery.sources_changed.clone(),
+            cache.clone(),
+            options.min_free_bytes,
+        );
         let maintenance = Maintenance::new(
-            (io.clone(), notes.clone()),
+            io.clone(),
+            notes.clone(),
             buckets.clone(),
             cache.clone(),
             maintain_wake,
         );
         let scrub = Scrub::new(io.clone(), dir.clone(), buckets.clone());
-        let logs = (buckets.clone(), recovery.space_wanted.clone());
-        let space = SpaceWatch::new(io.clone(), logs, dir, reserve.clone());
+        let space = SpaceWatch::new(
+            io.clone(),
+            buckets.clone(),
+            recovery.space_wanted.clone(),
+            dir,
+            reserve.clone(),
+        );
         let mut helpers = Vec::new();
         let dedicated = |role, body| io.spawner().dedicated(TaskName { role, key: 0 }, body);
         helpers.push(dedicated("maintain", locked(&lock, maintenance.run(stop.clone()))));
@@ -428,7 +439,7 @@ async fn prepare(
     let ends = Ends::load(&io, &dir, &held).await?;
     let is_sole = |members: &Members, id| members.voters.get(&id).is_some_and(|it| it.len() <= 1);
     let is_alone = |id: &u16| members.as_ref().is_none_or(|members| is_sole(members, *id));
-    log_ends::check(&io, (&dir, &ends), held.iter().copied().filter(is_alone)).await?;
+    log_ends::check(&io, &dir, &ends, held.iter().copied().filter(is_alone)).await?;
     make_missing(&io, &dir, &held).await?;
     let lock = Arc::new(data_dir::hold_buckets(&io, &dir, lock).await?);
     let shared = Arc::new(RecoverySettings {

@@ -100,7 +100,7 @@ impl Server {
             None => None,
         };
         let port = ClientPort::new(&io, address, &config.network.client_address);
-        let opened = open_store(&io, &mut config, (&port, &users)).await;
+        let opened = open_store(&io, &mut config, &port, &users).await;
         let (database, peer_id) = match opened {
             Ok(opened) => opened,
             Err(error) => return Err(host::explain(&io, &config, error).await),
@@ -128,13 +128,14 @@ impl Server {
         users.mark_directory().await;
         announce(&database, &peer_id);
         let fork = Fork::load(&io, &config.dir).await;
-        Ok(Self::serve(io, config, (database, fork), peer_id, Ports { listener, users, tls, http }))
+        Ok(Self::serve(io, config, database, fork, peer_id, Ports { listener, users, tls, http }))
     }
 
     fn serve(
         io: Io,
         config: Config,
-        (database, fork): (Store, Option<Fork>),
+        database: Store,
+        fork: Option<Fork>,
         peer_id: String,
         ports: Ports,
     ) -> Self {
@@ -331,7 +332,8 @@ pub(crate) async fn run_and_tell(
 async fn open_store(
     io: &Io,
     config: &mut Config,
-    (port, users): (&ClientPort, &Arc<Users>),
+    port: &ClientPort,
+    users: &Arc<Users>,
 ) -> Result<(Store, String), StartError> {
     let (store, peer_id) = match member::start(io, config, port).await? {
         Some((node, peer_id)) => (node.into(), peer_id),
@@ -340,7 +342,7 @@ async fn open_store(
     let settled = async {
         users::follow::settle(users, &store).await?;
         let Some(node) = store.node() else { return Ok(()) };
-        users::access::check_access(io, config, (node, users)).await
+        users::access::check_access(io, config, node, users).await
     };
     if let Err(error) = settled.await {
         store.close().await;

@@ -50,7 +50,7 @@ pub fn spec(record: &Record, options: &DatabaseOptions) -> Option<RunSpec> {
     let plan = |asked| ClientPlan { steps: steps(asked, &pace), ..ClientPlan::default() };
     let clients = connections.into_iter().map(plan).collect();
     let faults_ms = (pace.at_ms(record.ops.last()?.t_us) + 1_000).min(MOST_MS);
-    let settings = settings(options, &places, (trouble(&record.notes), faults_ms));
+    let settings = settings(options, &places, trouble(&record.notes), faults_ms);
     let nemesis = nemesis(record, &pace, faults_ms);
     Some(RunSpec {
         seed: 0,
@@ -297,7 +297,8 @@ fn trouble(notes: &[Note]) -> Trouble {
 fn settings(
     options: &DatabaseOptions,
     places: &Places,
-    (trouble, faults_ms): (Trouble, u64),
+    trouble: Trouble,
+    faults_ms: u64,
 ) -> Settings {
     let streams = places.streams.iter().map(Vec::len).max().unwrap_or(1);
     Settings {

@@ -151,7 +151,7 @@ impl Insight for RefCell<Book> {
         self.borrow_mut().next_leader = u32::try_from(to + 1).ok().map(NodeId);
     }
 
-    fn rot(&self, (number, machine): (usize, &SimHost), back: u64, (byte, bit): (u64, u8)) {
+    fn rot(&self, number: usize, machine: &SimHost, back: u64, byte: u64, bit: u8) {
         let dir = format!("{DIR}/buckets/00000");
         let frames = frames_of(machine, &dir);
         let back = usize::try_from(back).unwrap_or(0);
@@ -211,7 +211,7 @@ fn carry_out(spec: &ReplicaSpec, sizes: &Sizes) -> Outcome {
     let outcome = replica::run(
         spec,
         &book,
-        |seat| live(seat, sizes, &book, (seed, lives.replace(lives.get() + 1))),
+        |seat| live(seat, sizes, &book, seed, lives.replace(lives.get() + 1)),
         |machines| {
             let book = book.borrow();
             book.violation.clone().map_or(Ok(()), Err)?;
@@ -228,12 +228,12 @@ fn carry_out(spec: &ReplicaSpec, sizes: &Sizes) -> Outcome {
 }
 
 /// Runs a node and its clients for one boot.
-async fn live(seat: Seat, sizes: &Sizes, book: &RefCell<Book>, (seed, life): (u64, u64)) {
+async fn live(seat: Seat, sizes: &Sizes, book: &RefCell<Book>, seed: u64, life: u64) {
     let nodes = u16::try_from(seat.nodes.len()).unwrap_or(u16::MAX);
     let beginning =
         Beginning::Together { nodes, factor: sizes.factor, cluster: u128::from(seed) << 64 };
     let options = NodeOptions::new(DIR.into(), sizes.database(), beginning);
-    loss::strike(&seat, sizes.victim, book, (seed, life));
+    loss::strike(&seat, sizes.victim, book, seed, life);
     // A node with a wiped disk waits for an operator, and this lane has none.
     let start = Node::start(seat.io.clone(), seat.link.clone(), options);
     let Some(started) = seat.stop.run_until_cancelled(start).await else { return };
@@ -261,16 +261,18 @@ async fn live(seat: Seat, sizes: &Sizes, book: &RefCell<Book>, (seed, life): (u6
         biased; // check for shutdown first
         () = seat.stop.cancelled() => node.close().await,
         () = watch(&seat, &node, sizes, book) => {}
-        () = clients((&seat, &node), sizes, book, (seed, life)) => seat.stop.cancelled().await,
+        () = clients(&seat, &node, sizes, book, seed, life) => seat.stop.cancelled().await,
     }
 }
 
 /// Runs the clients of a node for one boot.
 async fn clients(
-    (seat, node): (&Seat, &Node),
+    seat: &Seat,
+    node: &Node,
     sizes: &Sizes,
     book: &RefCell<Book>,
-    (seed, life): (u64, u64),
+    seed: u64,
+    life: u64,
 ) {
     let clients = (0..sizes.clients.0).map(|number| {
         let key = (life << 8) | number;
@@ -403,20 +405,19 @@ impl Client<'_> {
         let (shortest, longest) = self.sizes.payload_bytes;
         let len = usize::try_from(shortest + self.draw.below(longest - shortest)).unwrap_or(0);
         let is_given = self.draw.chance(1, 3);
-        let appended = (stream_id.clone(), key, expected);
-        let first = self.begin(event_id, appended, (len, is_given));
+        let first = self.begin(event_id, stream_id.clone(), key, expected, len, is_given);
         if expected != ExpectedVersion::Exists || self.ops.is_multiple_of(2) {
-            return self.judge(event_id.as_u128(), (expected, stream_id, told), first.await);
+            return self.judge(event_id.as_u128(), expected, stream_id, told, first.await);
         }
         // Pipeline a second append that creates the stream. It must not overtake the first.
         let (behind, any) =
             (Uuid::from_u64_pair(self.key | BEHIND, self.ops), ExpectedVersion::Any);
-        let second = self.begin(behind, (stream_id.clone(), key, any), (len, is_given));
+        let second = self.begin(behind, stream_id.clone(), key, any, len, is_given);
         let (first, second) = futures_util::future::join(first, second).await;
         let [sequence, next] = [&first, &second]
             .map(|answer| answer.as_ref().ok().map(|appended| appended.first_partition_sequence));
-        self.judge(event_id.as_u128(), (expected, stream_id.clone(), told), first)?;
-        self.judge(behind.as_u128(), (any, stream_id, told), second)?;
+        self.judge(event_id.as_u128(), expected, stream_id.clone(), told, first)?;
+        self.judge(behind.as_u128(), any, stream_id, told, second)?;
         let is_reversed = sequence.zip(next).is_some_and(|(sequence, next)| sequence > next);
         require(!is_reversed, "version-lin", "order", || {
             format!("{event_id} got sequence {sequence:?}, but a later append got {next:?}")
@@ -427,8 +428,11 @@ impl Client<'_> {
     fn begin(
         &self,
         event_id: Uuid,
-        (stream_id, key, expected): (StreamId, Uuid, ExpectedVersion),
-        (len, is_given): (usize, bool),
+        stream_id: StreamId,
+        key: Uuid,
+        expected: ExpectedVersion,
+        len: usize,
+        is_given: bool,
     ) -> PendingAppend {
         let draft = EventDraft {
             event_id,
@@ -451,7 +455,9 @@ impl Client<'_> {
     fn judge(
         &mut self,
         id: u128,
-        (expected, stream_id, told): (ExpectedVersion, StreamId, Option<u64>),
+        expected: ExpectedVersion,
+        stream_id: StreamId,
+        told: Option<u64>,
         answer: Result<AppendResult, AppendError>,
     ) -> Checked {
         let mut book = self.book.borrow_mut();
@@ -478,7 +484,7 @@ impl Client<'_> {
                 let logs = Logs::new(&self.seat.machines, DIR, book.holders.clone()).trusting(lost);
                 let Book { members, bookmarks, .. } = &mut *book;
                 let checked = match members {
-                    Some(members) => members.require_quorum(&self.seat.machines, (place, id), lost),
+                    Some(members) => members.require_quorum(&self.seat.machines, place, id, lost),
                     None => logs.require_quorum(bookmarks, place, id),
                 };
                 if checked.is_err() && book.is_mending(&self.seat.machines) {

@@ -125,7 +125,7 @@ pub trait Insight {
     fn hand_over(&self, to: usize);
 
     /// Flips a bit of a stored frame, as in [`Act::Rot`].
-    fn rot(&self, numbered: (usize, &SimHost), back: u64, byte_and_bit: (u64, u8));
+    fn rot(&self, number: usize, machine: &SimHost, back: u64, byte: u64, bit: u8);
 
     /// Returns whether the programs have finished their background work. The run waits up to a minute for this.
     fn is_settled(&self) -> bool {
@@ -141,7 +141,7 @@ impl Insight for () {
 
     fn hand_over(&self, _: usize) {}
 
-    fn rot(&self, _: (usize, &SimHost), _: u64, _: (u64, u8)) {}
+    fn rot(&self, _: usize, _: &SimHost, _: u64, _: u64, _: u8) {}
 }
 
 /// Runs `program` on every machine of `spec` through the fault phase and the fault-free phase, then calls `check` on
@@ -154,7 +154,7 @@ pub fn run<F: Future<Output = ()>>(
 ) -> Outcome {
     let run = || {
         run_with(spec.seed, SimConfig::default(), |world| async move {
-            course(spec, insight, (world, &program), check).await
+            course(spec, insight, world, &program, check).await
         })
     };
     catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|payload| {
@@ -167,7 +167,8 @@ pub fn run<F: Future<Output = ()>>(
 async fn course<F: Future<Output = ()>>(
     spec: &ReplicaSpec,
     insight: &impl Insight,
-    (world, program): (SimHost, &impl Fn(Seat) -> F),
+    world: SimHost,
+    program: &impl Fn(Seat) -> F,
     check: impl FnOnce(&[SimHost]) -> Checked,
 ) -> Outcome {
     let board = Switchboard::new(spec.seed, world.clone(), spec.weather);
@@ -175,8 +176,7 @@ async fn course<F: Future<Output = ()>>(
     let ids: Vec<NodeId> = nodes.iter().map(|node| node.id).collect();
     let (hours, machines) = (Hours::default(), nodes.iter().map(|node| node.host.clone()));
     let machines: Vec<SimHost> = machines.collect();
-    let lives =
-        nodes.iter().map(|node| node.live(&board, (&ids, &machines), hours.clone(), program));
+    let lives = nodes.iter().map(|node| node.live(&board, &ids, &machines, hours.clone(), program));
     let stage = Stage {
         nodes: &nodes,
         board: &board,
@@ -240,7 +240,8 @@ impl Node {
     async fn live<F: Future<Output = ()>>(
         &self,
         board: &Arc<Switchboard>,
-        (nodes, machines): (&[NodeId], &[SimHost]),
+        nodes: &[NodeId],
+        machines: &[SimHost],
         Hours { calm, rest }: Hours,
         program: &impl Fn(Seat) -> F,
     ) {
@@ -311,7 +312,7 @@ impl<I: Insight> Stage<'_, I> {
                 machine::strike(&node.host, act);
             }
             Act::Rot { back, byte, bit, .. } => {
-                self.insight.rot((at, &node.host), *back, (*byte, *bit));
+                self.insight.rot(at, &node.host, *back, *byte, *bit);
             }
             _ => machine::strike(&node.host, act),
         }

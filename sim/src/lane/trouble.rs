@@ -110,7 +110,7 @@ impl Run<'_> {
         let far = self.draw.below(4);
         let after = self.draw.below(4 << far);
         if self.draw.chance(2, 3) {
-            self.strike((op, fault), (suffix, after));
+            self.strike((op, fault), suffix, after);
         }
     }
 
@@ -129,7 +129,7 @@ impl Run<'_> {
             };
             let first = draw.below(2);
             for after in first..first + draw.between(1, 4) {
-                self.strike(failure.clone(), (".idx", after));
+                self.strike(failure.clone(), ".idx", after);
             }
         }
     }
@@ -140,12 +140,12 @@ impl Run<'_> {
         if self.draw.chance(2, 3) {
             let count = if self.draw.chance(1, 4) { 1 } else { LIES };
             for _ in 0..count {
-                self.strike((DiskOp::Sync, OpFault::LyingFlush), (".seg", after));
+                self.strike((DiskOp::Sync, OpFault::LyingFlush), ".seg", after);
             }
         }
     }
 
-    fn strike(&self, (op, fault): (DiskOp, OpFault), (suffix, after): (&str, u64)) {
+    fn strike(&self, (op, fault): (DiskOp, OpFault), suffix: &str, after: u64) {
         let target = Target::Suffix(suffix.to_owned());
         self.world.host.inject(Fault::On { op, target, after, fault });
     }

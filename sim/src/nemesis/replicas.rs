@@ -33,14 +33,14 @@ impl Script {
         self.acts.push(Scheduled { at_ms: self.begins_ms + after_ms, act });
     }
 
-    fn part(&mut self, after_ms: u64, (node, peer): (u8, u8), how: Parted, for_ms: u64) {
+    fn part(&mut self, after_ms: u64, node: u8, peer: u8, how: Parted, for_ms: u64) {
         self.at(after_ms, Act::Part { node, peer, how, for_ms });
     }
 
     /// Isolates the leader-relative node `part` from all others.
     fn isolate(&mut self, after_ms: u64, part: u8, nodes: u8, for_ms: u64) {
         for peer in (PARTS..PARTS + nodes).filter(|peer| *peer != part) {
-            self.part(after_ms, (part, peer), Parted::Both, for_ms);
+            self.part(after_ms, part, peer, Parted::Both, for_ms);
         }
     }
 
@@ -83,7 +83,7 @@ pub fn rotten_play(draw: &mut Prng, nodes: u8, copies: u16) -> Vec<Scheduled> {
             let lost_ms = draw.between(300, 800);
             for peer in THIRD..PARTS + nodes {
                 let for_ms = if peer == THIRD { lost_ms + 3_000 } else { PLAY_MS };
-                script.part(0, (FIRST, peer), Parted::LateEntries, for_ms);
+                script.part(0, FIRST, peer, Parted::LateEntries, for_ms);
             }
             script.at(lost_ms, Act::Power { node: SECOND, down_ms: 20 });
             script.at(lost_ms + 10, rot(SECOND, 0));
@@ -98,8 +98,8 @@ pub fn rotten_play(draw: &mut Prng, nodes: u8, copies: u16) -> Vec<Scheduled> {
         // A corrupt replica can only reach a leader that was deposed while paused.
         1 => {
             script.at(0, Act::Pause { node: FIRST, for_ms: WAKES_MS });
-            script.part(0, (SECOND, FIRST), Parted::Both, PLAY_MS);
-            script.part(0, (THIRD, FIRST), Parted::OneWay, ELECTED_MS);
+            script.part(0, SECOND, FIRST, Parted::Both, PLAY_MS);
+            script.part(0, THIRD, FIRST, Parted::OneWay, ELECTED_MS);
             script.isolate(ELECTED_MS, SECOND, nodes, PLAY_MS - ELECTED_MS);
             script.at(ELECTED_MS, Act::Power { node: THIRD, down_ms: 100 });
             script.at(ELECTED_MS + 50, rot(THIRD, 1));
@@ -139,14 +139,14 @@ fn stale_leader(script: &mut Script, nodes: u8, draw: &mut Prng) {
 fn late_entries(script: &mut Script, nodes: u8, draw: &mut Prng) {
     let for_ms = draw.between(4_000, 6_000);
     for peer in PARTS + 1..PARTS + nodes {
-        script.part(0, (FIRST, peer), Parted::LateEntries, for_ms);
+        script.part(0, FIRST, peer, Parted::LateEntries, for_ms);
     }
 }
 
 /// Delayed requests reach a leader after it has lost and regained leadership, and after the interim leader has answered
 /// their retries.
 fn late_letters(script: &mut Script) {
-    script.part(0, (THIRD, FIRST), Parted::LateRequests, 4_000);
+    script.part(0, THIRD, FIRST, Parted::LateRequests, 4_000);
     script.at(1_000, Act::HandOver { node: SECOND });
     script.at(2_500, Act::HandOver { node: FIRST });
 }
@@ -156,7 +156,7 @@ fn overtaken_letters(script: &mut Script, nodes: u8, draw: &mut Prng) {
     for after_ms in [0, PLAY_MS / 2] {
         for peer in PARTS + 1..PARTS + nodes {
             let for_ms = draw.between(3_000, PLAY_MS / 2);
-            script.part(after_ms, (peer, FIRST), Parted::SomeLateRequests, for_ms);
+            script.part(after_ms, peer, FIRST, Parted::SomeLateRequests, for_ms);
         }
     }
 }
@@ -168,7 +168,7 @@ fn short_lives(script: &mut Script, nodes: u8, draw: &mut Prng) {
         let life_ms = draw.between(500, 1_500);
         script.at(after_ms, Act::Cast);
         for peer in PARTS + 1..PARTS + nodes {
-            script.part(after_ms, (FIRST, peer), Parted::LateEntries, 2 * life_ms);
+            script.part(after_ms, FIRST, peer, Parted::LateEntries, 2 * life_ms);
         }
         script.at(after_ms, Act::Kill { node: SECOND, down_ms: 20 });
         script.at(after_ms + life_ms, Act::Kill { node: SECOND, down_ms: 1 });
@@ -179,7 +179,7 @@ fn short_lives(script: &mut Script, nodes: u8, draw: &mut Prng) {
 fn cut_back(script: &mut Script, nodes: u8, draw: &mut Prng) {
     let alone_ms = draw.between(1_200, 1_800);
     for peer in PARTS + 1..PARTS + nodes {
-        script.part(0, (FIRST, peer), Parted::Held, alone_ms);
+        script.part(0, FIRST, peer, Parted::Held, alone_ms);
     }
     let (point, power) = (mark("replica.cut_written_over"), draw.chance(1, 2));
     script.at(1, Act::Crash { node: FIRST, point, power, down_ms: draw.between(1, 500) });

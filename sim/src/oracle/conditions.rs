@@ -68,7 +68,7 @@ fn number_after(text: &str, marker: &str) -> Option<u64> {
 }
 
 /// The number of events of a stream before a sequence.
-fn stream_len(ghost: &Ghost, (partition, stream): (u16, &[u8]), end: u64) -> u64 {
+fn stream_len(ghost: &Ghost, partition: u16, stream: &[u8], end: u64) -> u64 {
     let is_before = |id: &u128| ghost.events().get(id).is_some_and(|it| it.sequence < end);
     ghost.ids_of(partition, Some(&Bytes::copy_from_slice(stream))).partition_point(is_before) as u64
 }
@@ -76,10 +76,8 @@ fn stream_len(ghost: &Ghost, (partition, stream): (u16, &[u8]), end: u64) -> u64
 /// Whether `condition` holds just before `first`, the first event of its write.
 fn holds(ghost: &Ghost, condition: &Condition, first: &Seen) -> bool {
     match condition {
-        Condition::Stream { stream_id, expected: version } => {
-            let stream = (first.partition, stream_id.as_bytes());
-            expected(*version).is_met_by(stream_len(ghost, stream, first.sequence))
-        }
+        Condition::Stream { stream_id, expected: version } => expected(*version)
+            .is_met_by(stream_len(ghost, first.partition, stream_id.as_bytes(), first.sequence)),
         Condition::Absent { selector, from } => {
             let mut earlier = ghost
                 .events_from(first.partition, *from)
@@ -116,7 +114,8 @@ impl Conditional {
         &self,
         world: &World,
         floor: u64,
-        (code, text): (ErrorCode, &str),
+        code: ErrorCode,
+        text: &str,
     ) -> Result<bool, Violation> {
         world.advance()?;
         let submission = std::rc::Rc::clone(&world.ledger.borrow().op(self.op).submission);
@@ -130,7 +129,7 @@ impl Conditional {
         if let Some(Failure::WrongVersion { stream, next }) = answer::failure(code, text) {
             let is_unmet = |it: &Condition| match it {
                 Condition::Stream { stream_id, expected: version } => {
-                    let len = |end| stream_len(&ghost, (partition, stream_id.as_bytes()), end);
+                    let len = |end| stream_len(&ghost, partition, stream_id.as_bytes(), end);
                     // An error reply has spaces in place of control characters.
                     stream_id.as_str().replace(|it: char| it.is_ascii_control(), " ") == stream
                         && !expected(*version).is_met_by(next)

@@ -147,7 +147,8 @@ impl GroupModel {
         &mut self,
         ghost: &Ghost,
         batch: &Batch,
-        (consumer, sent_ms): (&str, u64),
+        consumer: &str,
+        sent_ms: u64,
     ) -> Checked {
         let (partition, number) = (batch.partition, batch.number);
         let mut later = self.leases.range((partition, number)..=(partition, u64::MAX));
@@ -318,7 +319,8 @@ impl GroupModel {
     pub fn check_position(
         &self,
         ghost: &Ghost,
-        (partition, next): (u16, u64),
+        partition: u16,
+        next: u64,
         parked: &[ParkedStream],
     ) -> Checked {
         let waits = |event: &Seen| {

@@ -67,12 +67,7 @@ impl Mandates {
         self.open.iter().chain(&self.ended).filter_map(prefix).collect()
     }
 
-    fn check_target(
-        &mut self,
-        stage: &Stage,
-        ghost: &Ghost,
-        (note, event): (&Note, &Seen),
-    ) -> Checked {
+    fn check_target(&mut self, stage: &Stage, ghost: &Ghost, note: &Note, event: &Seen) -> Checked {
         let explains = |mandate: &Mandate| match (mandate, note.effect) {
             (Mandate::Erase(ids), Effect::Erase) => ids.contains(&event.id),
             (Mandate::EraseStream(stream), Effect::Erase) => *stream == event.stream,
@@ -81,7 +76,7 @@ impl Mandates {
             }
             (Mandate::Undo(prefix), Effect::Restore) => event.stream.starts_with(prefix),
             (Mandate::Retain(rule), Effect::Trim) => {
-                retention::may_trim(stage, ghost, rule, (note, event))
+                retention::may_trim(stage, ghost, rule, note, event)
             }
             _ => false,
         };
@@ -137,7 +132,7 @@ pub fn check(stage: &Stage) -> Checked {
             let event = ghost.events_from(*partition, *sequence).next();
             let event =
                 event.ok_or_else(|| Violation::new("notes", "invalid", format!("{note:?}")))?;
-            mandates.check_target(stage, &ghost, (note, event))?;
+            mandates.check_target(stage, &ghost, note, event)?;
         }
     }
     mandates.last = (stage.era(), now_ms());

@@ -257,7 +257,8 @@ impl Members {
     pub fn require_quorum(
         &mut self,
         machines: &[SimHost],
-        (place, id): ((u16, u64), u128),
+        place: (u16, u64),
+        id: u128,
         lost: Option<usize>,
     ) -> Checked {
         let bucket = place.0 % self.buckets().end.max(1);

@@ -18,7 +18,8 @@ pub(super) fn may_trim(
     stage: &Stage,
     ghost: &Ghost,
     rule: &RetentionRule,
-    (note, event): (&Note, &Seen),
+    note: &Note,
+    event: &Seen,
 ) -> bool {
     let time_of = |id| ghost.timeline().time_of(id).unwrap_or(0);
     let has_prefix = |it: &&Seen| it.stream.starts_with(rule.prefix.as_bytes());

@@ -156,7 +156,8 @@ pub fn near_wall_clock(stage: &Stage, sent_ms: u64, time_ns: u64) -> Checked {
 pub fn found(
     ghost: &Ghost,
     searched: &Searched,
-    (time_ms, floor): (u64, u64),
+    time_ms: u64,
+    floor: u64,
     answer: Option<u64>,
     may_read: impl Fn(&[u8]) -> Option<bool>,
 ) -> Checked {

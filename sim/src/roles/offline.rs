@@ -119,9 +119,7 @@ pub(super) async fn play(seat: &Seat, script: &[Timed<Step>]) -> Checked {
             Step::Drill { seed, stops, rounds } => {
                 let nodes = copy_some(seat, &mut Prng::new(seed), stops).await;
                 let older = older.as_slice();
-                on_bench(seat, seed, async |bench| {
-                    drill::run(bench, (&nodes, older), rounds).await
-                })?;
+                on_bench(seat, seed, async |bench| drill::run(bench, &nodes, older, rounds).await)?;
             }
             Step::Recover { seed } => recover_cluster(seat, seed).await?,
         }

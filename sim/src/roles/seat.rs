@@ -236,7 +236,7 @@ impl Seat {
     ) -> Result<Option<Value>, Violation> {
         let (world, step) = (&self.stage.world, self.appends.replace(self.appends.get() + 1));
         let plan = EventPlan { stream, expect: Expect::Any, len: 30 };
-        let (command, awaited) = single_append(world, (self.number, step), key, plan)?;
+        let (command, awaited) = single_append(world, self.number, step, key, plan)?;
         let Awaited::Append { attempt, .. } = awaited else { return Ok(None) };
         let reply = link.ask(command.to_args()).await;
         let attempt = crate::workload::judge::Attempt { boot: world.disks.boots(), ..attempt };

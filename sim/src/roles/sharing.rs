@@ -121,7 +121,7 @@ pub(super) async fn play(seat: &Seat, script: &[Timed<Step>]) -> Checked {
                 if seat.stage.is_quiet() {
                     break;
                 }
-                changes::send_drawn(seat, (member, user), &mut Prng::new(step.seed)).await?;
+                changes::send_drawn(seat, member, user, &mut Prng::new(step.seed)).await?;
             }
         }
         Ok::<_, Violation>(())

@@ -168,7 +168,7 @@ pub fn take(stage: &Stage, client: usize, awaited: Awaited, value: &Value) -> Ch
             stage.acks.set(stage.acks.get() + 1);
             // With a disk that lies about syncs, a sequence may be assigned twice.
             if !is_duplicate && world.trouble != Trouble::Lying {
-                stage.in_order((client, partition), first)?;
+                stage.in_order(client, partition, first)?;
             }
             world.appended(attempt, partition, &acked)
         }
@@ -184,7 +184,7 @@ pub fn take(stage: &Stage, client: usize, awaited: Awaited, value: &Value) -> Ch
         Awaited::Partition(mut scan) => {
             // Pipelined requests must behave as if they ran sequentially, so the scan must see the client's earlier
             // appends.
-            let own = stage.own_end((client, scan.partition));
+            let own = stage.own_end(client, scan.partition);
             scan.floor = scan.floor.max(scan.last.map_or(own, |last| own.min(last + 1)));
             let (events, has_more) = batch(value, scan.is_backward)?;
             world.partition_scanned(&scan, &events, has_more).map(drop)
@@ -206,11 +206,11 @@ pub fn take(stage: &Stage, client: usize, awaited: Awaited, value: &Value) -> Ch
         }
         Awaited::PartitionSequence(partition, floor) => {
             let next = read_position(value).map_err(fault)?.map_or(0, |last| last + 1);
-            world.partition_ends(partition, next, floor.max(stage.own_end((client, partition))))
+            world.partition_ends(partition, next, floor.max(stage.own_end(client, partition)))
         }
-        Awaited::Found(searched, asked) => {
+        Awaited::Found(searched, (time_ms, floor)) => {
             let found = read_position(value).map_err(fault)?;
-            world.sought(&searched, asked, found, |_| Some(true))
+            world.sought(&searched, time_ms, floor, found, |_| Some(true))
         }
         Awaited::Description(stream, floor) => {
             let info = StreamInfo::read(value).map_err(fault)?;

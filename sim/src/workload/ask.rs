@@ -55,7 +55,7 @@ pub(super) fn prepare(session: &mut Session, step: u32, nth: u32, request: &Requ
         Origin { client: session.number as u64, step: u64::from(step), nth: u64::from(nth) };
     match request {
         Request::Append { key, events, is_queued, more } => {
-            let submission = submission(world, origin, *key, (events, *more));
+            let submission = submission(world, origin, *key, events, *more);
             let op = world.ledger.borrow_mut().submit(submission);
             append(session, world, op, *is_queued)
         }
@@ -88,12 +88,13 @@ pub(super) fn prepare(session: &mut Session, step: u32, nth: u32, request: &Requ
 /// If the run has an invalid stream name.
 pub fn single_append(
     world: &World,
-    (client, step): (usize, u32),
+    client: usize,
+    step: u32,
     key: u32,
     plan: EventPlan,
 ) -> Result<(Command, Awaited), Violation> {
     let origin = Origin { client: client as u64, step: step.into(), nth: 0 };
-    let submission = submission(world, origin, key, (&[plan], 0));
+    let submission = submission(world, origin, key, &[plan], 0);
     let (partition, partition_key) = (submission.partition, submission.partition_key);
     let events = submission.events.iter().map(event).collect::<Result<Vec<_>, _>>()?;
     let event =
@@ -151,7 +152,8 @@ fn submission(
     world: &World,
     origin: Origin,
     key: u32,
-    (events, more): (&[EventPlan], u32),
+    events: &[EventPlan],
+    more: u32,
 ) -> Submission {
     let home = world.places.home_at(key);
     let ledger = world.ledger.borrow();

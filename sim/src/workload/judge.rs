@@ -443,7 +443,8 @@ impl World {
     pub fn sought(
         &self,
         searched: &Searched,
-        asked: (u64, u64),
+        time_ms: u64,
+        floor: u64,
         found: Option<u64>,
         may_read: impl Fn(&[u8]) -> Option<bool>,
     ) -> Checked {
@@ -452,7 +453,7 @@ impl World {
         }
         let mut ghost = self.ghost.borrow_mut();
         ghost.advance(&self.disks, &self.ledger.borrow())?;
-        times::found(&ghost, searched, asked, found, may_read)
+        times::found(&ghost, searched, time_ms, floor, found, may_read)
     }
 
     /// Checks an `ESINFO` reply. `floor` is the stream's end observed before the request.

@@ -96,7 +96,7 @@ impl Stage {
     ///
     /// # Errors
     /// Fails if it is not after the client's previous append to that partition.
-    pub fn in_order(&self, (client, partition): (usize, u16), first: u64) -> Checked {
+    pub fn in_order(&self, client: usize, partition: u16, first: u64) -> Checked {
         let before = self.last_appends.borrow_mut().insert((client, partition), first);
         require(before.is_none_or(|before| before < first), "version-lin", "order", || {
             format!("partition {partition}: an append got {first}, an earlier one {before:?}")
@@ -104,7 +104,7 @@ impl Stage {
     }
 
     /// Returns one more than the first sequence of the client's last acknowledged append to `partition`, or 0.
-    pub fn own_end(&self, (client, partition): (usize, u16)) -> u64 {
+    pub fn own_end(&self, client: usize, partition: u16) -> u64 {
         self.last_appends.borrow().get(&(client, partition)).map_or(0, |first| first + 1)
     }
 

@@ -21,7 +21,8 @@ const SOON: Duration = Duration::from_millis(500);
 pub(crate) async fn append(
     node: &Node,
     io: &Io,
-    (number, len): (u64, usize),
+    number: u64,
+    len: usize,
 ) -> Result<AppendResult, AppendError> {
     let event = new_event(Uuid::from_u64_pair(1, number + 1), "orders", len);
     let key = Uuid::from_u128(1);
@@ -51,7 +52,7 @@ async fn course(seat: Seat, appended: &Cell<u64>, done: &Cell<u64>) {
         Node::start(io.clone(), seat.link.clone(), options(&seat, 0)).await.expect("it starts");
     if own == 2 {
         for number in 0..EVENTS {
-            append(&node, &io, (number, 10_000)).await.expect("the others have room");
+            append(&node, &io, number, 10_000).await.expect("the others have room");
             appended.set(number + 1);
             io.sleep(Duration::from_millis(10)).await;
         }
@@ -109,7 +110,7 @@ async fn succession(seat: Seat, stage: &Cell<u64>) {
             io.sleep(Duration::from_millis(10)).await;
         }
         let begun = io.clock().now();
-        while let Err(error) = append(&node, &io, (1, 10)).await {
+        while let Err(error) = append(&node, &io, 1, 10).await {
             let waited = io.clock().now().since(begun);
             assert!(waited < Duration::from_secs(5), "{error} after {waited:?}");
             io.sleep(Duration::from_millis(10)).await;

@@ -25,11 +25,11 @@ const SOURCES: [&str; 5] = [
 const ROOT: &str = "..";
 
 /// Collects the text between each `call` and the next `end` in the sources below `dir`.
-fn places(dir: &Path, (call, end): (&str, &str), found: &mut BTreeSet<String>) {
+fn places(dir: &Path, call: &str, end: &str, found: &mut BTreeSet<String>) {
     for entry in std::fs::read_dir(dir).expect("sources lie beside this package") {
         let path = entry.expect("an entry of a folder").path();
         if path.is_dir() {
-            places(&path, (call, end), found);
+            places(&path, call, end, found);
         } else if path.extension().is_some_and(|extension| extension == "rs") {
             let text = std::fs::read_to_string(&path).expect("sources are text");
             let arguments = text.split(call).skip(1).filter_map(|it| it.split(end).next());
@@ -41,7 +41,7 @@ fn places(dir: &Path, (call, end): (&str, &str), found: &mut BTreeSet<String>) {
 fn all(call: &str, end: &str) -> BTreeSet<String> {
     let mut found = BTreeSet::new();
     for dir in SOURCES {
-        places(&Path::new(env!("CARGO_MANIFEST_DIR")).join(dir), (call, end), &mut found);
+        places(&Path::new(env!("CARGO_MANIFEST_DIR")).join(dir), call, end, &mut found);
     }
     found
 }

@@ -43,7 +43,7 @@ async fn fill(node: &Node, io: &Io) -> u64 {
     }
     let mut stored = 0;
     while stored < EVENTS {
-        match append(node, io, (stored, PAYLOAD_BYTES)).await {
+        match append(node, io, stored, PAYLOAD_BYTES).await {
             Ok(_) => stored += 1,
             Err(AppendError::DiskFull { .. }) => break,
             Err(_) => io.sleep(POLL).await,
@@ -95,7 +95,7 @@ async fn no_majority_with_room(seat: Seat, small: u32, stage: &Cell<u64>) {
         stage.set(1);
         expire(&node, io, stored).await;
         stage.set(2);
-        while append(&node, io, (EVENTS, PAYLOAD_BYTES)).await.is_err() {
+        while append(&node, io, EVENTS, PAYLOAD_BYTES).await.is_err() {
             io.sleep(POLL).await;
         }
         until_caught_up(&node, io).await;

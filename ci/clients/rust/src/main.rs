@@ -211,13 +211,13 @@ async fn ours(stream: &str) -> Outcome {
     let is_right = message.event.event_name == "Later" && pulled.events == [message.event];
     report("resume", require(is_right, "other events"));
     for fault in ["stop", "kill"] {
-        report(fault, outlast(&client, &mut subscription, (stream, fault)).await);
+        report(fault, outlast(&client, &mut subscription, stream, fault).await);
     }
     Ok(())
 }
 
 /// Appends and subscribes across a server restart. Fails if an event is lost, duplicated or reordered.
-async fn outlast(client: &SierraClient, subscription: &mut Subscription, (stream, fault): (&str, &str)) -> Outcome {
+async fn outlast(client: &SierraClient, subscription: &mut Subscription, stream: &str, fault: &str) -> Outcome {
     const COUNT: usize = 500;
     let before = client.read_stream(stream, 0).await?.len();
     let (writer, name) = (client.clone(), stream.to_owned());

@@ -30,7 +30,7 @@ use crate::message::rpc::{Appended, Content, Refused};
 use crate::message::transactions::{self, DraftError};
 use crate::node::{Node, Shared};
 use crate::replication::handle::ReplicaHandle;
-use crate::rpc::calls::Calls;
+use crate::rpc::calls::{CallId, Calls};
 
 /// A batch that is being forwarded, with its retry state.
 pub(crate) struct ForwardedAppend {
@@ -98,7 +98,7 @@ impl Node {
             return PendingAppend::elsewhere(Box::pin(async { Err(AppendError::Closing) }));
         };
         let partition = transaction.partition_among(shared.database.partition_count());
-        let (claim, is_new) = line.put((partition, transaction), arrival);
+        let (claim, is_new) = line.put(partition, transaction, arrival);
         if is_new {
             let (shared, line) = (Arc::clone(shared), Arc::clone(line));
             let name = TaskName { role: "forwarded", key: bucket_id.into() };
@@ -242,9 +242,9 @@ impl Shared {
             {
                 self.replicas.hint(forwarded.bucket_id, leader);
             }
-            let Some(leader) = self.who_plans(forwarded.bucket_id) else { continue };
+            let Some(leader @ (node, term)) = self.who_plans(forwarded.bucket_id) else { continue };
             if forwarded.was_sent && forwarded.looked_back != Some(leader) {
-                if !self.look_back(&mut forwarded, leader).await {
+                if !self.look_back(&mut forwarded, node, term).await {
                     continue;
                 }
                 forwarded.looked_back = Some(leader);
@@ -330,7 +330,7 @@ impl Shared {
             return Some(Attempt { leader, outcomes: Box::pin(outcomes) });
         }
         let begin = |after| {
-            let request = match transactions::request((term, after), transactions, is_again) {
+            let request = match transactions::request(term, after, transactions, is_again) {
                 Content::AppendIf { transactions, .. }
                     if mutant!(self.io, forwarded_conditions_dropped) =>
                 {
@@ -343,7 +343,7 @@ impl Shared {
         let told = forwarded.place.set_out(leader, begin)?;
         self.io.mark(site!("append.passed_on"));
         let outcomes =
-            Arc::clone(self).outcomes_elsewhere((bucket_id, term), forwarded.left.len(), told);
+            Arc::clone(self).outcomes_elsewhere(bucket_id, term, forwarded.left.len(), told);
         Some(Attempt { leader, outcomes: Box::pin(outcomes) })
     }
 
@@ -389,7 +389,8 @@ impl Shared {
     /// Awaits the outcomes of an attempt that was sent to another node.
     async fn outcomes_elsewhere(
         self: Arc<Self>,
-        (bucket_id, term): (u16, u64),
+        bucket_id: u16,
+        term: u64,
         count: usize,
         told: oneshot::Receiver<Content>,
     ) -> Vec<Outcome> {
@@ -477,8 +478,9 @@ impl Outcome {
 /// Appends a batch that another node has forwarded, and replies once it is committed.
 pub(crate) fn answer(
     shared: &Arc<Shared>,
-    (peer, number): (NodeId, u64),
-    (term, after): (u64, u64),
+    id: CallId,
+    term: u64,
+    after: u64,
     transactions: Result<Vec<Transaction>, DraftError>,
 ) {
     let clock = shared.io.clock();
@@ -486,14 +488,14 @@ pub(crate) fn answer(
     let transactions = match transactions {
         Ok(transactions) => transactions,
         Err(error) => {
-            tracing::warn!(node = peer.0.saturating_sub(1), %error, "failed to decode an append forwarded by another node; it was not stored. Check that the nodes run compatible versions");
+            tracing::warn!(node = id.peer.0.saturating_sub(1), %error, "failed to decode an append forwarded by another node; it was not stored. Check that the nodes run compatible versions");
             return;
         }
     };
     let Some(bucket_id) = transactions.first().map(|first| shared.bucket_of(first)) else { return };
     let refuse = |error: Refused| {
         let answers = transactions.iter().map(|_| Err(error.clone())).collect();
-        shared.calls.answer(peer, number, Content::Appended(answers));
+        shared.calls.answer(id, Content::Appended(answers));
     };
     let handle = shared.replicas.handle(bucket_id);
     let Some((leads_in, handle)) = handle.and_then(|it| Some((it.status().planning?, it))) else {
@@ -501,7 +503,7 @@ pub(crate) fn answer(
         shared.io.mark(site!("append.before_lead"));
         return refuse(Refused::NotLeader { bucket_id });
     };
-    if !shared.calls.is_in_line((peer, number), bucket_id, after) {
+    if !shared.calls.is_in_line(id, bucket_id, after) {
         shared.io.mark(site!("append.out_of_line"));
         return refuse(Refused::NotLeader { bucket_id });
     }
@@ -510,15 +512,15 @@ pub(crate) fn answer(
     }
     // Plan before spawning the task, so that batches are planned in arrival order.
     let pending = shared.begin_here(term, transactions.into_iter(), arrival);
-    let in_work = Calls::begin_work(shared, peer, bucket_id);
+    let in_work = Calls::begin_work(shared, id.peer, bucket_id);
     let shared = Arc::clone(shared);
-    let name = TaskName { role: "forwarded", key: peer.0.into() };
+    let name = TaskName { role: "forwarded", key: id.peer.0.into() };
     let io = shared.io.clone();
     let body = async move {
         let answers = shared.answers_here(&handle, term, pending).await.into_iter();
-        let refused = |it| Refused::new(it, bucket_id).for_protocol(shared.protocol_of(peer));
+        let refused = |it| Refused::new(it, bucket_id).for_protocol(shared.protocol_of(id.peer));
         let answer = |it: Answer| it.map(Appended::from).map_err(refused);
-        shared.calls.answer(peer, number, Content::Appended(answers.map(answer).collect()));
+        shared.calls.answer(id, Content::Appended(answers.map(answer).collect()));
         drop(in_work);
     };
     io.spawner().spawn(name, Box::pin(body));
@@ -558,7 +560,7 @@ mod tests {
         let (queue, arrival) =
             (Arc::new(AppendQueue::default()), Arrival { now: Mono(0), wall_ns: 0 });
         let claims = [checked.clone(), checked, transaction()]
-            .map(|it| queue.put((PartitionId::new(3), it), arrival).0);
+            .map(|it| queue.put(PartitionId::new(3), it, arrival).0);
         let mut forwarded = ForwardedAppend::new(0, queue.take().unwrap(), CALL_TIMEOUT);
         forwarded.settle(vec![Outcome::Open(AppendError::Closing)], |_| 3);
         forwarded.end_conditional(Mono(0));
@@ -571,9 +573,10 @@ mod tests {
 
     /// Returns the result of an append whose leader hit corruption, after `end` has run on its batch.
     fn after_damage(end: impl FnOnce(&mut ForwardedAppend)) -> Poll<Answer> {
-        let append = (PartitionId::new(3), transaction());
+        let partition = PartitionId::new(3);
+        let append = transaction();
         let queue = Arc::new(AppendQueue::default());
-        let (claim, _) = queue.put(append, Arrival { now: Mono(0), wall_ns: 0 });
+        let (claim, _) = queue.put(partition, append, Arrival { now: Mono(0), wall_ns: 0 });
         let mut forwarded = ForwardedAppend::new(0, queue.take().unwrap(), CALL_TIMEOUT);
         let damage =
             ReadError::Damaged { bucket_id: 0, segment: 1, offset: 0, cause: String::new() };

@@ -19,6 +19,7 @@ use crate::append::forward::ForwardedAppend;
 use crate::limits::CALL_TIMEOUT;
 use crate::message::rpc::Content;
 use crate::node::Shared;
+use crate::rpc::calls::CallId;
 
 impl Shared {
     /// Fails the appends of `forwarded` that a later append has overtaken. Returns `false` if `leader`, a node and its
@@ -26,13 +27,15 @@ impl Shared {
     pub(crate) async fn look_back(
         self: &Arc<Self>,
         forwarded: &mut ForwardedAppend,
-        leader: (NodeId, u64),
+        leader: NodeId,
+        term: u64,
     ) -> bool {
         if mutant!(self.io, retry_outruns) {
             return true;
         }
         let marks = forwarded.place.marks();
-        let Some(stored) = self.ask_stored(leader, forwarded.bucket_id, marks.clone()).await else {
+        let Some(stored) = self.ask_stored(leader, term, forwarded.bucket_id, marks.clone()).await
+        else {
             return false;
         };
         let is_outrun = |number: usize| {
@@ -55,13 +58,14 @@ impl Shared {
 
     async fn ask_stored(
         self: &Arc<Self>,
-        (node, term): (NodeId, u64),
+        node: NodeId,
+        term: u64,
         bucket_id: u16,
         marks: Vec<Mark>,
     ) -> Option<Vec<bool>> {
         let count = marks.len();
         let stored = if node == self.id() {
-            self.find_stored(node, (bucket_id, term), marks).await?
+            self.find_stored(node, bucket_id, term, marks).await?
         } else {
             let told = self.calls.ask(node, Content::Stored { bucket_id, term, marks }).ok()?;
             let told = tokio::select! {
@@ -82,7 +86,8 @@ impl Shared {
     async fn find_stored(
         self: &Arc<Self>,
         node: NodeId,
-        (bucket_id, term): (u16, u64),
+        bucket_id: u16,
+        term: u64,
         marks: Vec<Mark>,
     ) -> Option<Vec<bool>> {
         let handle = self.replicas.handle(bucket_id)?;
@@ -117,15 +122,16 @@ impl Shared {
 /// Tells another node which of its appends are stored.
 pub(crate) fn answer(
     shared: &Arc<Shared>,
-    (peer, number): (NodeId, u64),
-    (bucket_id, term): (u16, u64),
+    id: CallId,
+    bucket_id: u16,
+    term: u64,
     marks: Vec<Mark>,
 ) {
     let node = Arc::clone(shared);
     let body = async move {
         let shared = &node;
-        let stored = shared.find_stored(peer, (bucket_id, term), marks).await;
-        shared.calls.answer(peer, number, Content::StoredAre(stored));
+        let stored = shared.find_stored(id.peer, bucket_id, term, marks).await;
+        shared.calls.answer(id, Content::StoredAre(stored));
     };
-    shared.serve("look-back", peer, body);
+    shared.serve("look-back", id.peer, body);
 }

@@ -73,7 +73,8 @@ impl AppendQueue {
     /// then `take`.
     pub(crate) fn put(
         &self,
-        (partition, append): (PartitionId, Transaction),
+        partition: PartitionId,
+        append: Transaction,
         arrival: Arrival,
     ) -> (Claim, bool) {
         let mut state = self.lock();

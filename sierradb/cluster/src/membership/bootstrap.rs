@@ -138,7 +138,7 @@ impl Applicant<'_> {
                 LinkEvent::Frame { peer, epoch, class: Class::Rpc, body } => {
                     match Envelope::decode(&body).map(|envelope| envelope.content) {
                         Ok(Content::Greeting(greeting)) if greeting.members.is_empty() => {
-                            heard.note_newcomer((peer, epoch), greeting, &self.peers);
+                            heard.note_newcomer(peer, epoch, greeting, &self.peers);
                         }
                         Ok(Content::Greeting(greeting)) => {
                             if let Some(table) = self.hear(peer, &greeting).await? {
@@ -246,7 +246,8 @@ impl Heard {
     /// Records the greeting of a peer that has no cluster either.
     fn note_newcomer(
         &mut self,
-        (peer, epoch): (NodeId, LinkEpoch),
+        peer: NodeId,
+        epoch: LinkEpoch,
         greeting: Greeting,
         peers: &[NodeId],
     ) {

@@ -24,6 +24,7 @@ use super::trust::{FEATURE_UNSUPPORTED, Greeting, NOT_NOTED};
 use crate::limits::{CALL_TIMEOUT, ENABLE_ATTEMPTS};
 use crate::message::rpc::Content;
 use crate::node::{Node, Shared};
+use crate::rpc::calls::CallId;
 
 /// Why a feature could not be enabled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -188,13 +189,13 @@ impl Shared {
 }
 
 /// Enables a feature for another node, and confirms it.
-pub(crate) fn answer(shared: &Arc<Shared>, (peer, number): (NodeId, u64), feature: &str) {
+pub(crate) fn answer(shared: &Arc<Shared>, id: CallId, feature: &str) {
     let (node, feature) = (Arc::clone(shared), Feature::named(feature));
-    shared.serve("enable", peer, async move {
+    shared.serve("enable", id.peer, async move {
         let version = match feature {
             Some(feature) => node.enable_on(node.id(), feature).await,
             None => None,
         };
-        node.calls.answer(peer, number, Content::Enabled(version));
+        node.calls.answer(id, Content::Enabled(version));
     });
 }

@@ -19,6 +19,7 @@ use crate::message::rpc::Content;
 use crate::node::Shared;
 use crate::replica::{Progress, Proposal};
 use crate::replication::handle::ReplicaHandle;
+use crate::rpc::calls::CallId;
 
 /// The state of the reconciliation task.
 struct Reconciler {
@@ -130,7 +131,10 @@ impl Reconciler {
         for peer in peers.into_iter().filter(|peer| peer.node != shared.id()) {
             match peer.is_up {
                 true if peer.is_outdated => {}
-                true => shared.calls.answer(peer.node, *count, Content::Report(report.clone())),
+                true => shared.calls.answer(
+                    CallId { peer: peer.node, number: *count },
+                    Content::Report(report.clone()),
+                ),
                 // The peer's greeting may have arrived before this node knew it as a member.
                 false if is_due => shared.greet(peer.node),
                 false => {}
@@ -180,7 +184,7 @@ impl Leading {
             && is_planning
             && !is_held_up
         {
-            self.take(shared, look, (handle, members), step);
+            self.take(shared, look, handle, members, step);
         }
         handle.pace_learners(if table.is_paused { 0 } else { shared.copy_bytes_per_second });
         self.tell(bucket_id, stage);
@@ -203,7 +207,8 @@ impl Leading {
         &mut self,
         shared: &Shared,
         look: &Look,
-        (handle, members): (&ReplicaHandle, &Membership),
+        handle: &ReplicaHandle,
+        members: &Membership,
         mut step: Step,
     ) {
         match step {

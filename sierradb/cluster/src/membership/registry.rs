@@ -21,6 +21,7 @@ use crate::limits::{
 use crate::message::rpc::Content;
 use crate::node::{Node, Shared};
 use crate::replica::Proposal;
+use crate::rpc::calls::CallId;
 
 /// The bucket whose log keeps the table.
 const TABLE_BUCKET: u16 = 0;
@@ -275,7 +276,7 @@ impl Shared {
                 continue;
             }
             let advance = |row: &Row| {
-                let to = self.next_state(&layout.table, row, (now, &seen))?;
+                let to = self.next_state(&layout.table, row, now, &seen)?;
                 Some(Amendment::Advance { node: row.node().0, from: row.state, to })
             };
             if let Some(amendment) = layout.table.rows.iter().find_map(advance) {
@@ -290,7 +291,8 @@ impl Shared {
         &self,
         table: &Table,
         row: &Row,
-        (now, seen): (Mono, &BTreeMap<NodeId, Mono>),
+        now: Mono,
+        seen: &BTreeMap<NodeId, Mono>,
     ) -> Option<Option<NodeState>> {
         let is_up = |node: &NodeId| self.peers().get(node).is_some_and(|peer| peer.is_up);
         let away = now.since(*seen.get(&row.node())?);
@@ -329,11 +331,11 @@ impl Shared {
 }
 
 /// Amends the table for another node.
-pub(crate) fn answer(shared: &Arc<Shared>, (peer, number): (NodeId, u64), amendment: Amendment) {
+pub(crate) fn answer(shared: &Arc<Shared>, id: CallId, amendment: Amendment) {
     let node = Arc::clone(shared);
     let body = async move {
         let outcome = node.amend_here(amendment).await;
-        node.calls.answer(peer, number, Content::Amended(outcome));
+        node.calls.answer(id, Content::Amended(outcome));
     };
-    shared.serve("amend", peer, body);
+    shared.serve("amend", id.peer, body);
 }

@@ -284,7 +284,8 @@ impl Trust {
     /// Fails with the reason why the peer is refused.
     pub(crate) async fn hear(
         &mut self,
-        (peer, epoch): (NodeId, LinkEpoch),
+        peer: NodeId,
+        epoch: LinkEpoch,
         greeting: &Greeting,
         link: &dyn ClusterLink,
     ) -> Result<u64, &'static str> {
@@ -330,7 +331,8 @@ impl Trust {
     /// Withdraws the trust that [`Self::hear`] has just given.
     pub(crate) fn refuse(
         &mut self,
-        (peer, epoch): (NodeId, LinkEpoch),
+        peer: NodeId,
+        epoch: LinkEpoch,
         reason: &str,
         greeting: &Greeting,
     ) {
@@ -519,16 +521,16 @@ mod tests {
         sierradb_io::sim::run(1, |host| async move {
             let (io, peer) = (host.boot(), NodeId(2));
             host.make_dir("/data");
-            let (mut trust, link) = (trust(&io), (peer, LinkEpoch(1)));
+            let (mut trust, epoch) = (trust(&io), LinkEpoch(1));
             let second_start = greeting(2, &[10, 20]);
             host.inject(Fault::Fill { free_bytes: 0 });
             for _ in 0..3 {
-                assert_eq!(trust.hear(link, &second_start, &NoLink).await, Err(NOT_NOTED));
+                assert_eq!(trust.hear(peer, epoch, &second_start, &NoLink).await, Err(NOT_NOTED));
                 assert!(!trust.is_trusted(peer, LinkEpoch(1)));
                 io.sleep(NOTE_AGAIN).await;
             }
             host.inject(Fault::Free);
-            assert_eq!(trust.hear(link, &second_start, &NoLink).await, Ok(2));
+            assert_eq!(trust.hear(peer, epoch, &second_start, &NoLink).await, Ok(2));
             assert!(trust.is_trusted(peer, LinkEpoch(1)));
         });
     }
@@ -539,12 +541,12 @@ mod tests {
             let (io, peer, incarnation) = (host.boot(), NodeId(2), Uuid::from_u128(22));
             host.make_dir("/data");
             let (mut trust, old) = (trust(&io), greeting(1, &[10]));
-            assert_eq!(trust.hear((peer, LinkEpoch(1)), &old, &NoLink).await, Ok(1));
+            assert_eq!(trust.hear(peer, LinkEpoch(1), &old, &NoLink).await, Ok(1));
             let next = table(3, 3).amended(Amendment::Replace { node: 2, incarnation });
             let table = Table::decode(50, &next.unwrap().unwrap().encode());
             let new = Greeting { incarnation, sequel: Some(Sequel { table }), ..old.clone() };
-            assert_eq!(trust.hear((peer, LinkEpoch(2)), &new, &NoLink).await, Ok(1));
-            let refused = trust.hear((peer, LinkEpoch(3)), &old, &NoLink).await;
+            assert_eq!(trust.hear(peer, LinkEpoch(2), &new, &NoLink).await, Ok(1));
+            let refused = trust.hear(peer, LinkEpoch(3), &old, &NoLink).await;
             assert_eq!(refused, Err("INCARNATION_CHANGED"));
             assert!(![1, 3].into_iter().any(|epoch| trust.is_trusted(peer, LinkEpoch(epoch))));
         });

@@ -56,7 +56,8 @@ impl From<TryGetError> for DraftError {
 
 /// The request to append `transactions` in `term`, after the request with the number `after`.
 pub(crate) fn request<'a>(
-    (term, after): (u64, u64),
+    term: u64,
+    after: u64,
     transactions: impl Iterator<Item = &'a Transaction> + Clone,
     is_again: bool,
 ) -> Content {
@@ -243,9 +244,9 @@ mod tests {
         ];
         let checked = Transaction::from_drafts(key, key, vec![tagged]).unwrap();
         let sent = [plain, checked.with_conditions(&conditions).unwrap().with_key_name(&name)];
-        assert!(matches!(request((1, 0), sent[..1].iter(), false), Content::Append { .. }));
+        assert!(matches!(request(1, 0, sent[..1].iter(), false), Content::Append { .. }));
 
-        let frame = Envelope { number: 2, content: request((1, 0), sent.iter(), true) };
+        let frame = Envelope { number: 2, content: request(1, 0, sent.iter(), true) };
         let (received, clock_ns) =
             Envelope::decode_with_clock(&frame.encode_with_clock(5)).unwrap();
         let Content::AppendIf { conditions, transactions, .. } = received.content else {

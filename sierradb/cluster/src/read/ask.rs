@@ -13,6 +13,7 @@ use crate::message::read::{Found, Question};
 use crate::message::rpc::Content;
 use crate::node::{Node, Shared};
 use crate::read::{pieces, search};
+use crate::rpc::calls::CallId;
 
 impl Node {
     /// A linearizable [`Database::read_event`](sierradb::Database::read_event).
@@ -406,7 +407,7 @@ pub(super) fn nowhere(error: ReadError, cause: String) -> ReadError {
 }
 
 /// Handles a read that another node has forwarded.
-pub(crate) fn answer(shared: &Arc<Shared>, (peer, number): (NodeId, u64), question: Question) {
+pub(crate) fn answer(shared: &Arc<Shared>, id: CallId, question: Question) {
     let node = Arc::clone(shared);
     let body = async move {
         let shared = &node;
@@ -430,7 +431,7 @@ pub(crate) fn answer(shared: &Arc<Shared>, (peer, number): (NodeId, u64), questi
             ReadError::NoLeader { .. } | ReadError::NoSuchPartition { .. } => Found::NotNow,
             other => Found::Failed(other.to_string()),
         });
-        shared.calls.answer(peer, number, Content::Found(found));
+        shared.calls.answer(id, Content::Found(found));
     };
-    shared.serve("asked", peer, body);
+    shared.serve("asked", id.peer, body);
 }

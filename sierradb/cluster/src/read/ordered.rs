@@ -15,6 +15,7 @@ use crate::limits::{CALL_TIMEOUT, LEADER_WAIT};
 use crate::message::read::{Found, Question};
 use crate::message::rpc::Content;
 use crate::node::{Node, Shared};
+use crate::rpc::calls::CallId;
 
 impl Node {
     /// Closes the time of the newest committed event in all buckets. The feature `order` must be [enabled](Self::enable).
@@ -122,15 +123,10 @@ impl Shared {
 }
 
 /// Handles another node's `Close` request.
-pub(crate) fn answer(
-    shared: &Arc<Shared>,
-    (peer, number): (NodeId, u64),
-    bucket_id: u16,
-    time_ns: u64,
-) {
+pub(crate) fn answer(shared: &Arc<Shared>, id: CallId, bucket_id: u16, time_ns: u64) {
     let node = Arc::clone(shared);
-    shared.serve("close", peer, async move {
+    shared.serve("close", id.peer, async move {
         let closed = node.close_here(bucket_id, time_ns).await.map(|it| (it.newest_ns, it.ends));
-        node.calls.answer(peer, number, Content::Closed(closed));
+        node.calls.answer(id, Content::Closed(closed));
     });
 }

@@ -3,12 +3,13 @@
 use std::sync::Arc;
 
 use sierradb::PartitionId;
-use sierradb_io::{NodeId, site};
+use sierradb_io::site;
 
 use crate::limits::{CALL_TIMEOUT, LEADER_WAIT, WATCH_TIMEOUT};
 use crate::message::rpc::Content;
 use crate::node::Shared;
 use crate::replication::handle::{ReplicaHandle, Status};
+use crate::rpc::calls::CallId;
 
 impl Shared {
     /// The partitions of a bucket, ascending.
@@ -79,18 +80,13 @@ impl Shared {
 }
 
 /// Handles a `Watch` request. Replies once a watermark exceeds `known`, or after `WATCH_TIMEOUT`.
-pub(crate) fn answer(
-    shared: &Arc<Shared>,
-    (peer, number): (NodeId, u64),
-    bucket_id: u16,
-    known: Vec<u64>,
-) {
+pub(crate) fn answer(shared: &Arc<Shared>, id: CallId, bucket_id: u16, known: Vec<u64>) {
     let node = Arc::clone(shared);
     let body = async move {
         let shared = &node;
         let is_held = shared.replicas.active(bucket_id).is_some();
         if !is_held || !shared.may_serve_locally(PartitionId::new(bucket_id)).await {
-            return shared.calls.answer(peer, number, Content::Watermarks(Vec::new()));
+            return shared.calls.answer(id, Content::Watermarks(Vec::new()));
         }
         let feed = shared.database.watch_all();
         let is_above = || shared.watermarks(bucket_id).iter().zip(&known).any(|(now, it)| now > it);
@@ -99,7 +95,7 @@ pub(crate) fn answer(
             tracing::trace!(bucket_id, "no new events for a watching node");
         }
         let marks = shared.watermarks(bucket_id);
-        shared.calls.answer(peer, number, Content::Watermarks(marks));
+        shared.calls.answer(id, Content::Watermarks(marks));
     };
-    shared.mind("watched", peer.0.into(), body);
+    shared.mind("watched", id.peer.0.into(), body);
 }

@@ -13,6 +13,7 @@ use crate::message::report::Stage;
 use crate::message::rpc::{Content, RepairCall};
 use crate::node::{Node, Shared};
 use crate::replication::handle::ReplicaHandle;
+use crate::rpc::calls::CallId;
 
 /// The latest reason why each bucket cannot be copied, with the time when it was reported.
 #[derive(Default)]
@@ -73,7 +74,7 @@ impl Shared {
         let peers: Vec<_> = self.greetings().keys().copied().collect();
         for peer in peers.into_iter().filter(|peer| self.protocol_of(*peer) >= 1) {
             let call = RepairCall::Blocked { bucket_id, reason: reason.clone() };
-            self.calls.answer(peer, 0, Content::Repair(call));
+            self.calls.answer(CallId { peer, number: 0 }, Content::Repair(call));
         }
         self.note_blockage(bucket_id, reason);
     }

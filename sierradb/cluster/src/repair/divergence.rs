@@ -28,6 +28,7 @@ use crate::node::{Node, Shared};
 use crate::replica::Leadership;
 use crate::replication::handle::{ReplicaHandle, Status};
 use crate::replication::leader_check::{Checked, Verification};
+use crate::rpc::calls::CallId;
 
 /// The index of the first entry of any log.
 const FIRST_INDEX: u64 = 2;
@@ -85,7 +86,7 @@ struct Remote<'a> {
 }
 
 impl<'a> Remote<'a> {
-    fn new(shared: &'a Shared, (node, bucket_id): (NodeId, u16), authority: Authority) -> Self {
+    fn new(shared: &'a Shared, node: NodeId, bucket_id: u16, authority: Authority) -> Self {
         let (last_index, is_gone) = (AtomicU64::new(u64::MAX), AtomicBool::new(false));
         Self { shared, node, bucket_id, authority, last_index, is_gone }
     }
@@ -160,7 +161,7 @@ impl Shared {
             handle.until(|status| status.unchecked.is_some()).await;
             let status = handle.status();
             let Some(leader) = status.unchecked else { continue };
-            let compared = self.compare_with(handle, (leader, &status), disputed_range(&status));
+            let compared = self.compare_with(handle, leader, &status, disputed_range(&status));
             let checked = tokio::select! {
                 biased; // a result for a leader that was replaced is of no use
                 () = handle.until(|status| status.unchecked != Some(leader)) => continue,
@@ -183,7 +184,7 @@ impl Shared {
             let leader = status.leadership;
             if ![0, handle.id].contains(&leader.leader)
                 && let checked @ Checked::Differs(_) =
-                    self.compare_with(handle, (leader, &status), Some(range)).await
+                    self.compare_with(handle, leader, &status, Some(range)).await
             {
                 self.conclude(handle, leader, checked);
             }
@@ -223,7 +224,8 @@ impl Shared {
     async fn compare_with(
         &self,
         handle: &ReplicaHandle,
-        (leader, status): (Leadership, &Status),
+        leader: Leadership,
+        status: &Status,
         suspect: Option<RangeInclusive<u64>>,
     ) -> Checked {
         let (node, committed) = (node_of(leader.leader), status.applied);
@@ -237,8 +239,8 @@ impl Shared {
         if self.protocol_of(node) == 0 {
             return Checked::Passed; // an earlier release cannot be asked
         }
-        let place = (node, handle.log.bucket_id());
-        let remote = Remote::new(self, place, Authority::Leader { term: leader.term });
+        let bucket_id = handle.log.bucket_id();
+        let remote = Remote::new(self, node, bucket_id, Authority::Leader { term: leader.term });
         let logs = Pair(&handle.log, &remote);
         let suspect = suspect.map(|range| *range.start()..=committed.min(*range.end()));
         let ranges = suspect.into_iter().chain([committed..=committed]);
@@ -283,16 +285,16 @@ impl Shared {
     async fn is_outvoted(&self, handle: &ReplicaHandle) -> bool {
         let (status, bucket_id) = (handle.status(), handle.log.bucket_id());
         let Verification::Disputed { leader, .. } = status.verification else { return false };
-        let remote = Remote::new(self, (node_of(leader), bucket_id), Authority::Majority);
+        let remote = Remote::new(self, node_of(leader), bucket_id, Authority::Majority);
         let Some(LogSample { term, .. }) = remote.ask(0, 0).await else { return false };
         let leader = Leadership { term, leader };
-        let checked = self.compare_with(handle, (leader, &status), disputed_range(&status)).await;
+        let checked = self.compare_with(handle, leader, &status, disputed_range(&status)).await;
         let Checked::Differs(index) = checked else { return false };
         // The other voters may follow this leader only because their scrub has not come to that entry yet.
         let voters = self.replicas.holders(bucket_id);
         let mut agreeing = usize::from(voters.contains(&self.id()));
         for node in self.replicas.others(bucket_id) {
-            let remote = Remote::new(self, (node, bucket_id), Authority::Committed);
+            let remote = Remote::new(self, node, bucket_id, Authority::Committed);
             let compared = Pair(&handle.log, &remote).committed(index..=index).await;
             agreeing += usize::from(compared == Comparison::Equal);
         }
@@ -326,7 +328,8 @@ impl Shared {
         &self,
         handle: &ReplicaHandle,
         authority: Authority,
-        (first, count): (u64, usize),
+        first: u64,
+        count: usize,
     ) -> Option<LogSample> {
         if authority == Authority::Majority {
             self.io.timeout(CALL_TIMEOUT, handle.committed()).await.filter(|is_known| *is_known)?;
@@ -341,7 +344,7 @@ impl Shared {
             };
             (has_authority && status.takes_part).then_some(status)
         };
-        sample_when_durable(&self.io, &handle.log, (first, count), status).await
+        sample_when_durable(&self.io, &handle.log, first, count, status).await
     }
 }
 
@@ -351,7 +354,8 @@ impl Shared {
 async fn sample_when_durable(
     io: &Io,
     log: &impl Fingerprints,
-    (first, count): (u64, usize),
+    first: u64,
+    count: usize,
     status: impl Fn() -> Option<Status>,
 ) -> Option<LogSample> {
     loop {
@@ -375,20 +379,22 @@ fn disputed_range(status: &Status) -> Option<RangeInclusive<u64>> {
 /// Handles another replica's request for log fingerprints.
 pub(super) fn answer(
     shared: &Arc<Shared>,
-    (peer, number): (NodeId, u64),
-    (bucket_id, authority): (u16, Authority),
-    (first, count): (u64, u32),
+    id: CallId,
+    bucket_id: u16,
+    authority: Authority,
+    first: u64,
+    count: u32,
 ) {
     let node = Arc::clone(shared);
     let count = usize::try_from(count).unwrap_or(usize::MAX).min(COMPARED_ENTRIES);
     let body = async move {
         let sample = match node.replicas.handle(bucket_id) {
-            Some(handle) => node.sample(&handle, authority, (first, count)).await,
+            Some(handle) => node.sample(&handle, authority, first, count).await,
             None => None,
         };
-        node.calls.answer(peer, number, Content::Repair(RepairCall::Sampled(sample)));
+        node.calls.answer(id, Content::Repair(RepairCall::Sampled(sample)));
     };
-    shared.serve("sample", peer, body);
+    shared.serve("sample", id.peer, body);
 }
 
 #[cfg(test)]
@@ -415,7 +421,7 @@ mod tests {
             let log = SlowLog { io: io.clone(), durable_at: io.clock().now() + LEADER_WAIT };
             let status = || Some(Status { applied: 4, last_index: 5, ..Status::default() });
             for (index, expected) in [(4, vec![]), (6, vec![]), (5, vec![(1, 2, 3)])] {
-                let sample = sample_when_durable(&io, &log, (index, 1), status);
+                let sample = sample_when_durable(&io, &log, index, 1, status);
                 let sample = io.timeout(CALL_TIMEOUT, sample).await.flatten().unwrap();
                 assert_eq!(sample.entries, expected, "entry {index}");
             }

@@ -11,6 +11,7 @@ use crate::membership::ids::node_of;
 use crate::message::rpc::{Content, EntryParts};
 use crate::node::Shared;
 use crate::replication::handle::ReplicaHandle;
+use crate::rpc::calls::CallId;
 
 impl Shared {
     /// Repairs the corrupt entries that reads detect, using copies from other nodes. Runs until the future is dropped.
@@ -88,12 +89,7 @@ impl Shared {
 }
 
 /// Sends a committed entry to a node whose own copy is corrupt.
-pub(crate) fn answer(
-    shared: &Arc<Shared>,
-    (peer, number): (NodeId, u64),
-    bucket_id: u16,
-    index: u64,
-) {
+pub(crate) fn answer(shared: &Arc<Shared>, id: CallId, bucket_id: u16, index: u64) {
     let node = Arc::clone(shared);
     let body = async move {
         let shared = &node;
@@ -107,7 +103,7 @@ pub(crate) fn answer(
         };
         let parts = |it: ReplicaEntry| -> EntryParts { (it.index, it.term, it.into_frame()) };
         let found = found.into_iter().next().map(parts);
-        shared.calls.answer(peer, number, Content::EntryIs(found));
+        shared.calls.answer(id, Content::EntryIs(found));
     };
-    shared.serve("entry", peer, body);
+    shared.serve("entry", id.peer, body);
 }

@@ -14,6 +14,7 @@ use sierradb_io::{Io, NodeId, TaskName};
 use crate::limits::{CALL_TIMEOUT, HISTORY_AGAIN, LEADER_WAIT};
 use crate::message::rpc::{Content, RepairCall};
 use crate::node::{Node, Shared};
+use crate::rpc::calls::CallId;
 
 /// The cached file `history`, which describes the database that this one was restored or recovered from.
 pub(crate) struct History {
@@ -119,12 +120,12 @@ impl Shared {
 }
 
 /// Handles another node's request for the file `history`.
-pub(super) fn answer(shared: &Arc<Shared>, (peer, number): (NodeId, u64)) {
+pub(super) fn answer(shared: &Arc<Shared>, id: CallId) {
     let node = Arc::clone(shared);
     let body = async move {
         let history =
             node.repairs.history.load(&node.io).await.map(|it| (it.parent, it.next_sequences));
-        node.calls.answer(peer, number, Content::Repair(RepairCall::HistoryIs(history)));
+        node.calls.answer(id, Content::Repair(RepairCall::HistoryIs(history)));
     };
-    shared.serve("history", peer, body);
+    shared.serve("history", id.peer, body);
 }

@@ -75,7 +75,8 @@ pub(super) enum Scanned {
 /// Scans a segment and gives `mender` an intact copy of each corrupt entry. `start` is the log's state when it was
 /// opened.
 pub(super) async fn scan_segment(
-    (mut mender, start): (Mender, &LogStart),
+    mut mender: Mender,
+    start: &LogStart,
     bucket: u16,
     others: &[Input],
 ) -> Result<Scanned, RecoveryError> {
@@ -86,7 +87,7 @@ pub(super) async fn scan_segment(
         let entry = loop {
             let Some(copy) = copies.next() else { return Ok(Scanned::Unrepairable(offset)) };
             if let Some(entry) =
-                find_entry(copy, (index, term_of(start, index)), (mender.segment(), offset)).await
+                find_entry(copy, index, term_of(start, index), mender.segment(), offset).await
             {
                 break entry;
             }
@@ -106,8 +107,10 @@ pub(super) async fn scan_segment(
 /// Looks in another copy of a log for a committed entry. One that the copy does not know to be committed must have `term`.
 async fn find_entry(
     (log, start): &(ReplicaLog, LogStart),
-    (index, term): (u64, Option<u64>),
-    (segment, offset): (u64, u64),
+    index: u64,
+    term: Option<u64>,
+    segment: u64,
+    offset: u64,
 ) -> Option<ReplicaEntry> {
     if index > start.committed {
         return start.open.iter().find(|it| it.index == index && Some(it.term) == term).cloned();
@@ -122,8 +125,10 @@ async fn find_entry(
 /// comes from one of `others`. `own` is the log that is being recovered.
 pub(super) async fn fetch_committed(
     source: &Input,
-    (bucket, next): (u16, u64),
-    (own, others): (Option<&ReplicaLog>, &[Input]),
+    bucket: u16,
+    next: u64,
+    own: Option<&ReplicaLog>,
+    others: &[Input],
 ) -> Result<Vec<ReplicaEntry>, RecoveryError> {
     let copies = others.iter().filter_map(|other| Some(&other.log(bucket)?.0));
     let copies: Vec<_> = own.into_iter().chain(copies).collect();

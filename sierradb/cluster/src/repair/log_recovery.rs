@@ -8,13 +8,14 @@
 use std::sync::Arc;
 
 use sierradb::replica::{LogStart, Order, ReplicaEntry, Standing};
-use sierradb_io::{NodeId, mutant, site};
+use sierradb_io::{mutant, site};
 use tokio::sync::oneshot;
 
 use crate::limits::{CALL_TIMEOUT, FETCH_BYTES, REFILL_AGAIN};
 use crate::message::rpc::{Content, Refill};
 use crate::node::Shared;
 use crate::replication::handle::ReplicaHandle;
+use crate::rpc::calls::CallId;
 
 /// The entries of a leader's log that are not applied yet.
 pub(crate) struct OpenEntries {
@@ -150,12 +151,7 @@ impl Shared {
 }
 
 /// Answers a replica that has lost entries.
-pub(crate) fn answer(
-    shared: &Arc<Shared>,
-    (peer, number): (NodeId, u64),
-    bucket_id: u16,
-    from: u64,
-) {
+pub(crate) fn answer(shared: &Arc<Shared>, id: CallId, bucket_id: u16, from: u64) {
     let node = Arc::clone(shared);
     let body = async move {
         let shared = &node;
@@ -163,7 +159,7 @@ pub(crate) fn answer(
             Some(handle) => shared.entries_from(&handle, from).await,
             None => None,
         };
-        shared.calls.answer(peer, number, Content::Refilled(refill));
+        shared.calls.answer(id, Content::Refilled(refill));
     };
-    shared.serve("refill", peer, body);
+    shared.serve("refill", id.peer, body);
 }

@@ -181,7 +181,7 @@ impl Recovery {
                 for segment in log.segments() {
                     let scanned = match log.mender(segment).await {
                         Some(mender) => {
-                            scan_segment((mender.dry_run(), start), bucket, others).await?
+                            scan_segment(mender.dry_run(), start, bucket, others).await?
                         }
                         None => Scanned::Unrepairable(0),
                     };
@@ -198,8 +198,8 @@ impl Recovery {
             }
             let Some(source) = self.source(bucket) else { continue };
             while source.log(bucket).is_some_and(|(_, whole)| next <= whole.committed) {
-                let logs = (own.log(bucket).map(|(log, _)| log), others);
-                let entries = fetch_committed(source, (bucket, next), logs).await?;
+                let own = own.log(bucket).map(|(log, _)| log);
+                let entries = fetch_committed(source, bucket, next, own, others).await?;
                 next = entries.last().map_or(next, |last| last.index + 1);
                 meter.add(entries.iter().map(ReplicaEntry::stored_len).sum());
             }
@@ -315,7 +315,7 @@ impl Recovery {
             let log = own.database.add_replica(bucket, 1, members).await?;
             let start = log.take_start().ok_or(OpenError::Interrupted)?;
             match best.and_then(|at| others.get(at.checked_sub(1)?)) {
-                Some(source) => copy((source, others), (&log, &start), &mut meter).await?,
+                Some(source) => copy(source, others, &log, &start, &mut meter).await?,
                 None => log.commit(start.last.0),
             }
         }
@@ -328,7 +328,7 @@ async fn repair(own: &Input, others: &[Input], integrity: &Integrity) -> Result<
     for place in integrity.repairable.iter().chain(&integrity.unrepairable) {
         let Some((log, start)) = own.log(place.bucket) else { continue };
         let scanned = match log.mender(place.segment).await {
-            Some(mender) => scan_segment((mender, start), place.bucket, others).await?,
+            Some(mender) => scan_segment(mender, start, place.bucket, others).await?,
             None => Scanned::Unrepairable(0),
         };
         if matches!(scanned, Scanned::Unrepairable(_)) && integrity.repairable.contains(place) {
@@ -340,8 +340,10 @@ async fn repair(own: &Input, others: &[Input], integrity: &Integrity) -> Result<
 
 /// Copies all entries after the commit index of `log` from the more advanced `source`. Durable on return.
 async fn copy(
-    (source, others): (&Input, &[Input]),
-    (log, start): (&ReplicaLog, &LogStart),
+    source: &Input,
+    others: &[Input],
+    log: &ReplicaLog,
+    start: &LogStart,
     meter: &mut Meter<'_>,
 ) -> Result<(), RecoveryError> {
     let bucket = log.bucket_id();
@@ -355,7 +357,7 @@ async fn copy(
     };
     for ticket in 1.. {
         let entries: Vec<ReplicaEntry> = match next <= whole.committed {
-            true => fetch_committed(source, (bucket, next), (Some(log), others)).await?,
+            true => fetch_committed(source, bucket, next, Some(log), others).await?,
             false => whole.open.iter().filter(|entry| entry.index >= next).cloned().collect(),
         };
         let is_last = next > whole.committed;

@@ -13,6 +13,7 @@ use super::history::{self, History};
 use crate::message::rpc::{Content, RepairCall};
 use crate::node::Shared;
 use crate::replication::handle::ReplicaHandle;
+use crate::rpc::calls::CallId;
 
 /// The node-wide state of the repair modules.
 pub(crate) struct Repairs {
@@ -54,19 +55,15 @@ impl Shared {
     }
 
     /// Dispatches a repair message from another node.
-    pub(crate) fn take_repair_call(
-        self: &Arc<Self>,
-        (peer, number): (NodeId, u64),
-        call: RepairCall,
-    ) {
+    pub(crate) fn take_repair_call(self: &Arc<Self>, id: CallId, call: RepairCall) {
         match call {
             RepairCall::Sample { bucket_id, authority, first, count } => {
-                divergence::answer(self, (peer, number), (bucket_id, authority), (first, count));
+                divergence::answer(self, id, bucket_id, authority, first, count);
             }
-            RepairCall::History => history::answer(self, (peer, number)),
+            RepairCall::History => history::answer(self, id),
             RepairCall::Blocked { bucket_id, reason } => self.note_blockage(bucket_id, reason),
             RepairCall::Sampled(_) | RepairCall::HistoryIs(_) => {
-                self.calls.answered(peer, number, Content::Repair(call));
+                self.calls.answered(id, Content::Repair(call));
             }
         }
     }

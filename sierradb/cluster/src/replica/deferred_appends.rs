@@ -108,7 +108,7 @@ mod tests {
     const NOW: Mono = Mono(5_000_000_000);
 
     /// Entries `first..=last` of `len` bytes each for replica `to`.
-    fn round(to: u64, (first, last): (u64, u64), len: usize) -> Message {
+    fn round(to: u64, first: u64, last: u64, len: usize) -> Message {
         let entry = |index| Entry { index, term: 3, data: vec![7; len].into(), ..Entry::default() };
         let entries: Vec<Entry> = (first..=last).map(entry).collect();
         let msg_type = MessageType::MsgAppend;
@@ -132,18 +132,14 @@ mod tests {
     #[test]
     fn deferred_rounds_are_merged_into_one_message() {
         let mut deferred = DeferredAppends::default();
-        assert_eq!(
-            pass(&mut deferred, round(2, (1, 9), 1)),
-            [(2, 0, 9, 0)],
-            "nobody is spared yet"
-        );
+        assert_eq!(pass(&mut deferred, round(2, 1, 9, 1)), [(2, 0, 9, 0)], "nobody is spared yet");
         assert!(deferred.spare(Some(2)).is_none());
-        assert_eq!(pass(&mut deferred, round(3, (10, 20), 1)), [(3, 9, 11, 9)]);
-        assert_eq!(pass(&mut deferred, round(2, (10, 20), 1)), []);
+        assert_eq!(pass(&mut deferred, round(3, 10, 20, 1)), [(3, 9, 11, 9)]);
+        assert_eq!(pass(&mut deferred, round(2, 10, 20, 1)), []);
         assert_eq!(deferred.due(), Some(NOW + OWED_TIME));
-        assert_eq!(pass(&mut deferred, round(2, (21, 40), 1)), []);
-        assert_eq!(pass(&mut deferred, round(2, (41, 45), 1)), []);
-        assert_eq!(pass(&mut deferred, round(2, (46, 60), 1)), [(2, 9, 51, 45)]);
+        assert_eq!(pass(&mut deferred, round(2, 21, 40, 1)), []);
+        assert_eq!(pass(&mut deferred, round(2, 41, 45, 1)), []);
+        assert_eq!(pass(&mut deferred, round(2, 46, 60, 1)), [(2, 9, 51, 45)]);
         assert_eq!((deferred.due(), deferred.flush()), (None, None));
     }
 
@@ -151,7 +147,7 @@ mod tests {
     fn messages_other_than_heartbeats_flush_deferred_appends_first() {
         let mut deferred = DeferredAppends::default();
         deferred.spare(Some(2));
-        pass(&mut deferred, round(2, (10, 20), 1));
+        pass(&mut deferred, round(2, 10, 20, 1));
         let word = |msg_type| Message { msg_type, to: 2, ..Message::default() };
         assert_eq!(pass(&mut deferred, word(MessageType::MsgHeartbeat)), [(2, 0, 0, 0)]);
         let may_read = word(MessageType::MsgReadIndexResp);
@@ -162,11 +158,11 @@ mod tests {
     fn a_non_consecutive_or_large_append_causes_a_flush() {
         let mut deferred = DeferredAppends::default();
         deferred.spare(Some(2));
-        pass(&mut deferred, round(2, (10, 20), 1));
-        assert_eq!(pass(&mut deferred, round(2, (10, 30), 1)), [(2, 9, 11, 9)], "sent again");
+        pass(&mut deferred, round(2, 10, 20, 1));
+        assert_eq!(pass(&mut deferred, round(2, 10, 30, 1)), [(2, 9, 11, 9)], "sent again");
         let half = usize::try_from(MAX_MESSAGE_BYTES / 2).unwrap();
-        assert_eq!(pass(&mut deferred, round(2, (31, 32), half)), [(2, 9, 21, 9), (2, 30, 2, 30)]);
-        pass(&mut deferred, round(2, (33, 50), 1));
+        assert_eq!(pass(&mut deferred, round(2, 31, 32, half)), [(2, 9, 21, 9), (2, 30, 2, 30)]);
+        pass(&mut deferred, round(2, 33, 50, 1));
         let paid = deferred.spare(Some(3)).map(|it| it.index);
         assert_eq!(paid, Some(32), "another one is spared");
     }

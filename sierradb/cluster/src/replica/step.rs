@@ -98,7 +98,8 @@ impl Replica {
         start: &LogStart,
         members: Membership,
         group: u64,
-        (seed, nonce): (u64, u64),
+        seed: u64,
+        nonce: u64,
     ) -> Self {
         let config = Config {
             id: start.replica,
@@ -278,7 +279,7 @@ impl Replica {
             let told = self.told_commits.entry(peer).or_default();
             if *told < commit {
                 *told = commit;
-                effects.push(Effect::Send(notice((raft.id, peer), raft.term, commit)));
+                effects.push(Effect::Send(notice(raft.id, peer, raft.term, commit)));
             }
         }
     }
@@ -503,7 +504,7 @@ impl Replica {
 
 /// Builds a heartbeat that only announces the commit index and needs no reply. It is marked by `reject`, which normal
 /// heartbeats never set.
-fn notice((from, to): (u64, u64), term: u64, commit: u64) -> Message {
+fn notice(from: u64, to: u64, term: u64, commit: u64) -> Message {
     let msg_type = MessageType::MsgHeartbeat;
     Message { msg_type, from, to, term, commit, reject: true, ..Message::default() }
 }

@@ -58,7 +58,7 @@ fn replica() -> Replica {
         terms: vec![(1, 1)],
         standing: Standing::Sound,
     };
-    Replica::new(&start, Membership::first(start.voters.clone()), 1, (1, 1))
+    Replica::new(&start, Membership::first(start.voters.clone()), 1, 1, 1)
 }
 
 /// Returns an append from the leader of term 2 that follows index `before`, with one entry or none.

@@ -107,7 +107,7 @@ impl Driver {
         let nonce = io.entropy().stream("replica", u64::from(group)).next_u64();
         let members = handle.members();
         let (applied, is_voter) = (start.committed, members.voters.contains(&handle.id));
-        let mut replica = Replica::new(start, members, u64::from(group), (seed, nonce));
+        let mut replica = Replica::new(start, members, u64::from(group), seed, nonce);
         replica.bugs = Bugs {
             acks_early: mutant_flag!(io, follower_acks_early),
             counts_early: mutant_flag!(io, leader_counts_early),
@@ -191,9 +191,15 @@ impl Driver {
                     let term = self.status.planning.unwrap_or_default();
                     let entries = self.handle.log.take_planned(term);
                     if let Some(last) = entries.last() {
-                        let round = (last.index, entries.len());
-                        let others = (self.replica.others(), self.handle.log.bucket_id());
-                        let spared = self.pace.begin(io.clock().now(), round, others);
+                        let others = self.replica.others();
+                        let turn = self.handle.log.bucket_id();
+                        let spared = self.pace.begin(
+                            io.clock().now(),
+                            last.index,
+                            entries.len(),
+                            others,
+                            turn,
+                        );
                         if spared.is_some() {
                             io.mark(site!("replica.spared"));
                         }

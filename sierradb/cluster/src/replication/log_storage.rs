@@ -155,7 +155,8 @@ impl LogStorage {
     /// Returns entries in `low..high` if the first of them is in memory.
     fn in_memory(
         &self,
-        (low, high): (u64, u64),
+        low: u64,
+        high: u64,
         max_bytes: Option<u64>,
         copy: fn(&Entry) -> Entry,
     ) -> Option<Vec<Entry>> {
@@ -238,7 +239,7 @@ impl Storage for LogStorage {
         // Only entries for other replicas need their data. For all other uses, Raft needs just the index and term.
         let copy = if context.can_async() { Entry::clone } else { place_of };
         let max_bytes = max_size.into().map(|most| most.min(most_bytes(&context)));
-        if let Some(found) = self.in_memory((low, high), max_bytes, copy) {
+        if let Some(found) = self.in_memory(low, high, max_bytes, copy) {
             return Ok(found);
         }
         if !context.can_async() {

@@ -66,8 +66,10 @@ impl Pace {
     pub(crate) fn begin(
         &mut self,
         now: Mono,
-        (last, count): (u64, usize),
-        (others, turn): (Vec<u64>, u16),
+        last: u64,
+        count: usize,
+        others: Vec<u64>,
+        turn: u16,
     ) -> Option<u64> {
         self.slow.extend(std::mem::take(&mut self.behind));
         (self.begun, self.last, self.committed_in) = (now, last, None);
@@ -150,12 +152,12 @@ mod tests {
     /// Starts a round of `count` entries, with `start` as both its time and its last index. Returns the deferred
     /// follower.
     fn begin(pace: &mut Pace, start: u64, count: usize) -> Option<u64> {
-        pace.begin(at(start), (start, count), (vec![2, 3, 4], 2))
+        pace.begin(at(start), start, count, vec![2, 3, 4], 2)
     }
 
     /// Reports that `replicas` have stored round `start` after `millis` ms. Returns whether the leader still waits for
     /// others.
-    fn have(pace: &mut Pace, (start, millis): (u64, u64), replicas: &[u64]) -> bool {
+    fn have(pace: &mut Pace, start: u64, millis: u64, replicas: &[u64]) -> bool {
         let matched = |replica| if replicas.contains(&replica) { start } else { 0 };
         pace.look(at(start + millis), start, matched);
         pace.is_awaiting()
@@ -165,24 +167,24 @@ mod tests {
     fn a_round_waits_for_all_followers_but_one() {
         let mut pace = Pace::new(at(0), FEW_ENTRIES);
         assert_eq!(begin(&mut pace, 100, MANY), Some(4));
-        assert!(have(&mut pace, (100, 4), &[2]));
-        assert!(!have(&mut pace, (100, 7), &[2, 3]));
+        assert!(have(&mut pace, 100, 4, &[2]));
+        assert!(!have(&mut pace, 100, 7, &[2, 3]));
         assert_eq!(begin(&mut pace, 200, 8), None, "few go to all");
-        assert_eq!(pace.begin(at(300), (300, MANY), (vec![2], 0)), None, "it is needed");
+        assert_eq!(pace.begin(at(300), 300, MANY, vec![2], 0), None, "it is needed");
     }
 
     #[test]
     fn appends_are_deferred_for_one_slow_follower_but_not_for_two() {
         let mut pace = Pace::new(at(0), FEW_ENTRIES);
         begin(&mut pace, 100, MANY);
-        have(&mut pace, (100, 4), &[2]);
-        have(&mut pace, (100, 9), &[2, 3]);
+        have(&mut pace, 100, 4, &[2]);
+        have(&mut pace, 100, 9, &[2, 3]);
         assert_eq!(begin(&mut pace, 200, MANY), Some(3));
-        assert!(have(&mut pace, (200, 4), &[2]));
-        assert!(!have(&mut pace, (200, 9), &[2, 4]));
+        assert!(have(&mut pace, 200, 4, &[2]));
+        assert!(!have(&mut pace, 200, 9, &[2, 4]));
         assert_eq!(begin(&mut pace, 300, MANY), None);
-        assert!(!have(&mut pace, (300, 4), &[2]), "nobody waits for a slow one");
-        have(&mut pace, (300, 8), &[2, 3, 4]);
+        assert!(!have(&mut pace, 300, 4, &[2]), "nobody waits for a slow one");
+        have(&mut pace, 300, 8, &[2, 3, 4]);
         assert_eq!(begin(&mut pace, 400, MANY), Some(4), "they are quick again");
     }
 
@@ -206,11 +208,11 @@ mod tests {
     fn a_tick_or_a_small_round_ends_the_wait_for_followers() {
         let mut pace = Pace::new(at(0), FEW_ENTRIES);
         begin(&mut pace, 100, MANY);
-        assert!(have(&mut pace, (100, 4), &[2]));
+        assert!(have(&mut pace, 100, 4, &[2]));
         pace.tick();
         assert!(!pace.is_awaiting());
         assert_eq!(begin(&mut pace, 200, MANY), Some(3), "it did not have the round before");
-        assert!(!have(&mut pace, (200, 4), &[2, 4]));
+        assert!(!have(&mut pace, 200, 4, &[2, 4]));
         begin(&mut pace, 300, 8);
         assert!(!pace.is_awaiting());
     }

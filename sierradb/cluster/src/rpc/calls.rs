@@ -10,6 +10,13 @@ use tokio::sync::{Notify, oneshot};
 use crate::message::rpc::{Content, Envelope};
 use crate::node::Shared;
 
+/// Identifies a request between this node and `peer`. The reply repeats its number.
+#[derive(Clone, Copy)]
+pub(crate) struct CallId {
+    pub(crate) peer: NodeId,
+    pub(crate) number: u64,
+}
+
 /// Tracks a node's outgoing requests and the order of incoming ones.
 pub(crate) struct Calls {
     link: Arc<dyn ClusterLink>,
@@ -107,22 +114,22 @@ impl Calls {
     }
 
     /// Replies to request `number` of `peer`. If sending fails, the peer will retry.
-    pub(crate) fn answer(&self, peer: NodeId, number: u64, content: Content) {
-        let envelope = Envelope { number, content };
+    pub(crate) fn answer(&self, id: CallId, content: Content) {
+        let envelope = Envelope { number: id.number, content };
         if let Err(error) = self.link.try_send(
-            peer,
+            id.peer,
             Class::Rpc,
             envelope.encode_with_clock(self.database.order_clock_ns()),
         ) {
-            tracing::debug!(node = peer.0.saturating_sub(1), %error, "failed to send a reply");
+            tracing::debug!(node = id.peer.0.saturating_sub(1), %error, "failed to send a reply");
         }
     }
 
     /// Delivers a reply to the caller that is waiting for it.
-    pub(crate) fn answered(&self, peer: NodeId, number: u64, content: Content) {
+    pub(crate) fn answered(&self, id: CallId, content: Content) {
         let mut state = self.lock();
-        let is_asked = state.waiting.get(&number).is_some_and(|(asked, _)| *asked == peer);
-        if is_asked && let Some((_, tell)) = state.waiting.remove(&number) {
+        let is_asked = state.waiting.get(&id.number).is_some_and(|(asked, _)| *asked == id.peer);
+        if is_asked && let Some((_, tell)) = state.waiting.remove(&id.number) {
             tell.send(content).unwrap_or_default(); // the caller may have given up
         }
     }
@@ -142,17 +149,12 @@ impl Calls {
 
     /// Whether append request `number` directly follows its predecessor `after` (0 for none). If so, records it as the
     /// latest.
-    pub(crate) fn is_in_line(
-        &self,
-        (peer, number): (NodeId, u64),
-        bucket_id: u16,
-        after: u64,
-    ) -> bool {
+    pub(crate) fn is_in_line(&self, id: CallId, bucket_id: u16, after: u64) -> bool {
         let mut state = self.lock();
-        let last = state.appends.entry((peer, bucket_id)).or_default();
+        let last = state.appends.entry((id.peer, bucket_id)).or_default();
         let is_in_line = after == 0 || after == *last;
         if is_in_line {
-            *last = number;
+            *last = id.number;
         }
         is_in_line
     }

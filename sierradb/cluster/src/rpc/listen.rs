@@ -16,6 +16,7 @@ use crate::message::transactions::{take_all, take_conditional};
 use crate::node::Shared;
 use crate::read::{ask, ordered, watermarks};
 use crate::repair::{entry_repair, log_recovery};
+use crate::rpc::calls::CallId;
 use crate::{backup, coordinator};
 
 impl Shared {
@@ -60,9 +61,9 @@ impl Shared {
                     }
                 }
                 LinkEvent::Frame { peer, epoch, body, .. } => {
-                    match self.open(&trust, (peer, epoch), &body) {
+                    match self.open(&trust, peer, epoch, &body) {
                         Ok(Envelope { content: Content::Greeting(greeting), .. }) => {
-                            self.hear_greeting(&mut trust, (peer, epoch), greeting).await;
+                            self.hear_greeting(&mut trust, peer, epoch, greeting).await;
                         }
                         Ok(Envelope { content: Content::Dismissed { reason }, .. })
                             if trust.is_trusted(peer, epoch)
@@ -75,7 +76,7 @@ impl Shared {
                             self.outrun.cancel();
                         }
                         Ok(envelope) if trust.is_trusted(peer, epoch) => {
-                            self.take_call((peer, epoch), envelope);
+                            self.take_call(peer, epoch, envelope);
                         }
                         Ok(_) => self.greet(peer), // the peer's greeting was lost or not sent yet
                         Err(error) => {
@@ -91,7 +92,8 @@ impl Shared {
     fn open(
         &self,
         trust: &Trust,
-        (peer, epoch): (NodeId, LinkEpoch),
+        peer: NodeId,
+        epoch: LinkEpoch,
         body: &bytes::Bytes,
     ) -> Result<Envelope, postcard::Error> {
         let (envelope, clock_ns) = Envelope::decode_with_clock(body)?;
@@ -104,15 +106,16 @@ impl Shared {
     async fn hear_greeting(
         &self,
         trust: &mut Trust,
-        (peer, epoch): (NodeId, LinkEpoch),
+        peer: NodeId,
+        epoch: LinkEpoch,
         greeting: Greeting,
     ) {
         let before: Vec<NodeId> = trust.peers().collect();
-        let mut heard = trust.hear((peer, epoch), &greeting, self.link.as_ref()).await;
+        let mut heard = trust.hear(peer, epoch, &greeting, self.link.as_ref()).await;
         if heard.is_ok()
             && let Err(reason) = self.share_features(&greeting).await
         {
-            trust.refuse((peer, epoch), reason, &greeting);
+            trust.refuse(peer, epoch, reason, &greeting);
             heard = Err(reason);
         }
         self.follow_table(trust, &before);
@@ -227,7 +230,7 @@ impl Shared {
     }
 
     /// Whether a forwarded append is handled. It is not if a later request of its sender has overtaken it.
-    fn takes_append(&self, (peer, epoch): (NodeId, LinkEpoch), number: u64) -> bool {
+    fn takes_append(&self, peer: NodeId, epoch: LinkEpoch, number: u64) -> bool {
         let is_next = self.calls.is_next(peer, epoch, number);
         if !is_next {
             self.io.mark(site!("append.overtaken"));
@@ -237,61 +240,63 @@ impl Shared {
 
     fn take_call(
         self: &Arc<Self>,
-        (peer, epoch): (NodeId, LinkEpoch),
+        peer: NodeId,
+        epoch: LinkEpoch,
         Envelope { number, content }: Envelope,
     ) {
+        let id = CallId { peer, number };
         match content {
             Content::Append { term, after, transactions } => {
-                if self.takes_append((peer, epoch), number) {
-                    forward::answer(self, (peer, number), (term, after), take_all(transactions));
+                if self.takes_append(peer, epoch, number) {
+                    forward::answer(self, id, term, after, take_all(transactions));
                 }
             }
             Content::AppendIf { term, after, conditions, transactions } => {
-                if self.takes_append((peer, epoch), number) {
+                if self.takes_append(peer, epoch, number) {
                     let transactions = take_conditional(transactions, conditions);
-                    forward::answer(self, (peer, number), (term, after), transactions);
+                    forward::answer(self, id, term, after, transactions);
                 }
             }
             Content::Stored { bucket_id, term, marks } => {
                 // This advances the request order, so an earlier append that arrives late is ignored.
                 if self.calls.is_next(peer, epoch, number) {
-                    look_back::answer(self, (peer, number), (bucket_id, term), marks);
+                    look_back::answer(self, id, bucket_id, term, marks);
                 }
             }
             Content::WhoLeads { bucket_id } => {
                 let (leader, term) = self.replicas.leader(bucket_id).unwrap_or((NodeId(0), 0));
                 let content = Content::Leads { leader: leader.0.into(), term };
-                self.calls.answer(peer, number, content);
+                self.calls.answer(id, content);
             }
             Content::HandOver { bucket_id, to } => self.hand_over(bucket_id, node_of(to)),
             Content::Refill { bucket_id, from } => {
-                log_recovery::answer(self, (peer, number), bucket_id, from);
+                log_recovery::answer(self, id, bucket_id, from);
             }
-            Content::Read(question) => ask::answer(self, (peer, number), question),
+            Content::Read(question) => ask::answer(self, id, question),
             Content::Entry { bucket_id, index } => {
-                entry_repair::answer(self, (peer, number), bucket_id, index);
+                entry_repair::answer(self, id, bucket_id, index);
             }
             Content::Watch { bucket_id, known } => {
-                watermarks::answer(self, (peer, number), bucket_id, known);
+                watermarks::answer(self, id, bucket_id, known);
             }
             Content::Report(report) => self.hear_report(peer, (epoch, number), report),
             Content::Amend(amendment) => {
                 // A reordered amendment could undo a later decision of an operator.
                 if self.calls.is_next(peer, epoch, number) {
-                    registry::answer(self, (peer, number), amendment);
+                    registry::answer(self, id, amendment);
                 }
             }
-            Content::Repair(call) => self.take_repair_call((peer, number), call),
-            Content::Enable { feature } => features::answer(self, (peer, number), &feature),
+            Content::Repair(call) => self.take_repair_call(id, call),
+            Content::Enable { feature } => features::answer(self, id, &feature),
             Content::Close { bucket_id, time_ns } => {
-                ordered::answer(self, (peer, number), bucket_id, time_ns);
+                ordered::answer(self, id, bucket_id, time_ns);
             }
-            Content::Coordinate(request) => coordinator::answer(self, (peer, number), request),
+            Content::Coordinate(request) => coordinator::answer(self, id, request),
             Content::Hold { is_on } => self.gate.set(&self.io, is_on),
-            Content::Count { bucket_id } => backup::answer_count(self, (peer, number), bucket_id),
+            Content::Count { bucket_id } => backup::answer_count(self, id, bucket_id),
             Content::Copy { bucket_id, segment, offset, index } => {
                 let place = LogPlace { bucket_id, segment, offset, index };
-                backup::answer_copy(self, (peer, number), place);
+                backup::answer_copy(self, id, place);
             }
             Content::Appended(_)
             | Content::Enabled(_)
@@ -306,7 +311,7 @@ impl Shared {
             | Content::Watermarks(_)
             | Content::EntryIs(_)
             | Content::StoredAre(_) => {
-                self.calls.answered(peer, number, content);
+                self.calls.answered(id, content);
             }
             Content::Dismissed { reason } => self.dismissed_by(peer, &reason),
             Content::Greeting(_) => {} // already handled in `listen`

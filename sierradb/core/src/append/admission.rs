@@ -226,11 +226,11 @@ impl Admission {
         if !self.has_room() {
             return self.wait(job, None, view);
         }
-        match self.planner.plan((&job.transaction, job.partition), None, view, now_ns) {
+        match self.planner.plan(&job.transaction, job.partition, None, view, now_ns) {
             Ok(planned) => {
                 let result = planned.result(&job.transaction.events);
-                let (commits, entry) = (Arc::clone(&self.commits), (planned.index, job.begun));
-                let pending = PendingAppend::planned(commits, entry, result);
+                let commits = Arc::clone(&self.commits);
+                let pending = PendingAppend::planned(commits, planned.index, job.begun, result);
                 (pending, self.launch(planned, job.transaction))
             }
             Err(Verdict::Answered(answer)) => (PendingAppend::ready(answer), Wakes::default()),

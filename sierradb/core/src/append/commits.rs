@@ -88,7 +88,8 @@ impl Commits {
     /// when the entry commits or fails.
     pub(crate) fn poll(
         &self,
-        (index, begun): (u64, Mono),
+        index: u64,
+        begun: Mono,
         context: &Context<'_>,
     ) -> Poll<Result<(), AppendError>> {
         if self.has(index) {

@@ -251,7 +251,8 @@ impl Planner {
     /// Returns a [`Verdict`] if the transaction was not planned.
     pub(crate) fn plan(
         &mut self,
-        (transaction, partition): (&Transaction, PartitionId),
+        transaction: &Transaction,
+        partition: PartitionId,
         facts: Option<&Facts>,
         view: &dyn View,
         now_ns: u64,
@@ -285,7 +286,8 @@ impl Planner {
     /// Predicts the disk reads that `transaction` will need while it is still queued behind other appends.
     pub(crate) fn foresee(
         &self,
-        (transaction, partition): (&Transaction, PartitionId),
+        transaction: &Transaction,
+        partition: PartitionId,
         view: &dyn View,
     ) -> Option<ColdNeed> {
         let mut attempt = Attempt { transaction, partition, facts: None, view, need: None };
@@ -394,7 +396,7 @@ impl Planner {
         stream: &Judged,
     ) -> Result<PlannedEvent, Verdict> {
         check_key(transaction, &draft.stream_id, stream)?;
-        check_version(transaction, (&draft.stream_id, draft.expected), stream.standing)?;
+        check_version(transaction, &draft.stream_id, draft.expected, stream.standing)?;
         Ok(PlannedEvent {
             id_hash: live_hash(event_id_hash(self.hash_seed, &draft.event_id)),
             version: stream.standing.next,
@@ -531,7 +533,8 @@ fn check_key(
 
 fn check_version(
     transaction: &Transaction,
-    (stream_id, expected): (&StreamId, ExpectedVersion),
+    stream_id: &StreamId,
+    expected: ExpectedVersion,
     standing: Standing,
 ) -> Result<(), Verdict> {
     let partition_key = transaction.partition_key;
@@ -586,7 +589,7 @@ impl Planner {
             }
         }
         let (first_sequence, hint) = (self.take_sequences(partition, count), self.committed_index);
-        let terms = terms_of(self.hash_seed, (transaction, partition), append_time_ns);
+        let terms = terms_of(self.hash_seed, transaction, partition, append_time_ns);
         for (hash, position) in &terms.tags {
             self.overlay.add_tag(*hash, first_sequence + u64::from(*position));
         }
@@ -620,7 +623,8 @@ impl Planner {
 
 fn terms_of(
     seed: u64,
-    (transaction, partition): (&Transaction, PartitionId),
+    transaction: &Transaction,
+    partition: PartitionId,
     append_time_ns: u64,
 ) -> Terms {
     let Transaction { partition_key: key, events, .. } = transaction;
@@ -632,7 +636,7 @@ fn terms_of(
         extensions: &draft.extensions,
         timestamp_ns: draft.timestamp_ns.unwrap_or(append_time_ns),
     });
-    Terms::new(seed, partition.get(), (*key, is_default), indexed)
+    Terms::new(seed, partition.get(), *key, is_default, indexed)
 }
 
 #[cfg(test)]

@@ -145,7 +145,8 @@ impl PendingAppend {
     /// Creates an append that resolves to `result` once entry `index` commits.
     pub(crate) fn planned(
         commits: Arc<Commits>,
-        (index, begun): (u64, Mono),
+        index: u64,
+        begun: Mono,
         result: AppendResult,
     ) -> Self {
         Self(Pending::Planned { commits, index, begun, result: Some(result) })
@@ -161,7 +162,7 @@ impl Future for PendingAppend {
                 if result.is_none() {
                     return Poll::Pending; // polled again after completion
                 }
-                let ended = ready!(commits.poll((*index, *begun), context));
+                let ended = ready!(commits.poll(*index, *begun, context));
                 let result = result.take();
                 Poll::Ready(ended.map(|()| result.expect("it was there a moment ago")))
             }

@@ -244,7 +244,7 @@ impl Catalog {
         dir: &Path,
         name: &str,
     ) -> Result<Result<Option<Self>, String>, BackupError> {
-        let bytes = match lines::read(io, (dir, name), MAX_CATALOG_BYTES).await {
+        let bytes = match lines::read(io, dir, name, MAX_CATALOG_BYTES).await {
             Err(error) if error.is_unreadable() => return Ok(Err(error.kind.to_string())),
             read => read?,
         };

@@ -155,7 +155,7 @@ impl<'a> LogWriter<'a> {
         };
         if log.has_frames() {
             // An interrupted run may have filled and compacted this segment.
-            let file = open_expanded(io, (&writer.dir, last)).await?;
+            let file = open_expanded(io, &writer.dir, last).await?;
             file.set_len(log.place().offset).await?;
             writer.file = Some(FileWriter { io, file, unsynced_bytes: 0 });
         }
@@ -217,7 +217,7 @@ impl<'a> LogWriter<'a> {
     /// Compacts the segment that the last append has completed, if it has enough removed events.
     pub(super) async fn compact(&mut self) -> Result<(), BackupError> {
         match self.to_compact.take() {
-            Some(number) => compact_segment(self.io, (&self.dir, number), &self.removed).await,
+            Some(number) => compact_segment(self.io, &self.dir, number, &self.removed).await,
             None => Ok(()),
         }
     }

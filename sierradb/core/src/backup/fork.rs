@@ -26,7 +26,7 @@ impl Fork {
     /// Loads the fork of the data directory `dir`, or returns `None` if it was not restored. An unreadable file logs a
     /// warning and also gives `None`, so that positions from the parent database are rejected.
     pub async fn load(io: &Io, dir: &Path) -> Option<Self> {
-        let read = lines::read(io, (dir, HISTORY_NAME), MAX_CATALOG_BYTES).await.transpose()?;
+        let read = lines::read(io, dir, HISTORY_NAME, MAX_CATALOG_BYTES).await.transpose()?;
         let fork = read.ok().and_then(|bytes| {
             let fields = lines::decode(&bytes).ok().filter(|it| it.get("format") == Some(&"1"))?;
             Some(Self {

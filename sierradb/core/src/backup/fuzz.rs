@@ -50,7 +50,7 @@ async fn load(io: &Io, dir: &Path, file: Bytes) -> Option<Catalog> {
 async fn store(io: &Io, dir: &Path, catalog: &Catalog) -> Vec<u8> {
     catalog.store(io, dir).await.expect("the disk works");
     assert_eq!(Catalog::load(io, dir).await.ok().flatten().as_ref(), Some(catalog));
-    let file = lines::read(io, (dir, CATALOG_NAME), usize::MAX).await;
+    let file = lines::read(io, dir, CATALOG_NAME, usize::MAX).await;
     file.expect("the disk works").expect("the file was just written").to_vec()
 }
 

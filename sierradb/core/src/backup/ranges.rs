@@ -64,8 +64,7 @@ impl Ranges {
 
     /// Reads the file of a segment, if it has a valid one.
     pub(super) async fn load(log: &LogFiles<'_>, number: u64) -> Option<Self> {
-        let bytes =
-            lines::read(log.io, (&log.dir, &name(number)), MAX_RANGES_BYTES).await.ok()??;
+        let bytes = lines::read(log.io, &log.dir, &name(number), MAX_RANGES_BYTES).await.ok()??;
         let (ranges, end) = Self::decode(&bytes)?;
         (log.goal_of(number).await.ok()?? == end).then_some(ranges)
     }

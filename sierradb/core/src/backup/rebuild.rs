@@ -44,8 +44,10 @@ impl Rebuilt {
     /// Fails with [`BackupError::NoFrame`] if neither source has a frame or the result does not end at `goal`. Also
     /// fails on disk and origin errors.
     pub(super) async fn write(
-        (files, origin): (&LogFiles<'_>, &mut Paced<'_, impl Origin>),
-        (start, goal): (ActiveSegment, Option<Goal>),
+        files: &LogFiles<'_>,
+        origin: &mut Paced<'_, impl Origin>,
+        start: ActiveSegment,
+        goal: Option<Goal>,
         guide: Guide,
         file: &mut FileWriter<'_>,
     ) -> Result<Self, BackupError> {

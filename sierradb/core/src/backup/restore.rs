@@ -133,8 +133,8 @@ pub async fn restore_with(
     let moment = mirror.catalog.moments().rfind(is_early_enough);
     let moment = moment.ok_or(BackupError::TooEarly { first_ms })?;
     let restored = match staging::is_committed(&io, dir).await? {
-        true => finish_committed(&io, dir, (&mirror, moment), on_report).await?,
-        false => build(&io, (&mirror, moment), dir, options, on_report).await?,
+        true => finish_committed(&io, dir, &mirror, moment, on_report).await?,
+        false => build(&io, &mirror, moment, dir, options, on_report).await?,
     };
     disk.report(on_report);
     Ok(restored)
@@ -142,7 +142,8 @@ pub async fn restore_with(
 
 async fn build(
     io: &Io,
-    (mirror, moment): (&Mirror<'_>, Moment),
+    mirror: &Mirror<'_>,
+    moment: Moment,
     target: &Path,
     options: RestoreOptions,
     on_report: OnReport<'_>,
@@ -156,7 +157,7 @@ async fn build(
     let mut progress = Progress { total_events: moment.event_count(), ..Progress::default() };
     on_report(Report::Copying(progress));
     let (mut corrupt_buckets, mut needs) = (Vec::new(), mirror.catalog.needs);
-    let removals = read_removals((mirror, &moment), options, on_report).await?;
+    let removals = read_removals(mirror, &moment, options, on_report).await?;
     let (may_miss_erasures, trimmed_later) = summarize(&removals);
     let logs = mirror.logs().into_iter().zip(moment.events.clone());
     for ((source, events), (unapplied, trims)) in logs.zip(removals) {
@@ -165,8 +166,7 @@ async fn build(
         let has_trims = trims.is_some();
         writer.removed = trims.unwrap_or_default().state;
         let copied =
-            copy((&source, &unapplied.targets), &mut writer, events, &mut progress, on_report)
-                .await;
+            copy(&source, &unapplied.targets, &mut writer, events, &mut progress, on_report).await;
         needs.unite(unapplied.needs);
         needs.unite(writer.needs);
         let end = match copied {
@@ -175,9 +175,10 @@ async fn build(
                 let (good, removed) = (writer.log, std::mem::take(&mut writer.removed));
                 drop(writer);
                 let end = salvage::copy_rest(
-                    (mirror, &source),
+                    mirror,
+                    &source,
                     dir,
-                    (good, events),
+                    salvage::Rest { good, events },
                     has_trims.then_some(&removed),
                     &mut progress,
                     on_report,
@@ -188,7 +189,7 @@ async fn build(
             }
             Err(error) => return Err(source.blame(mirror.dir, error)),
         };
-        store_state(io, dir, (&end, &manifest)).await?;
+        store_state(io, dir, &end, &manifest).await?;
     }
     let mut database = open_indexed(io, dir, &moment, on_report).await?;
     let (mut holes, mut removal_losses) = (Vec::new(), Vec::new());
@@ -207,7 +208,7 @@ async fn build(
                 salvage::fill_holes(io, dir, bucket_id).await?
             {
                 end = repaired;
-                store_state(io, dir, (&end, &manifest)).await?;
+                store_state(io, dir, &end, &manifest).await?;
                 holes.push(loss);
                 removal_losses.push(removals);
             }
@@ -242,7 +243,8 @@ async fn build(
 
 /// Reads the unapplied tombstones of each log, and its trims in the snapshot if the mirror may have any.
 async fn read_removals(
-    (mirror, moment): (&Mirror<'_>, &Moment),
+    mirror: &Mirror<'_>,
+    moment: &Moment,
     options: RestoreOptions,
     on_report: OnReport<'_>,
 ) -> Result<Vec<(Tombstones, Option<Trims>)>, BackupError> {
@@ -253,16 +255,16 @@ async fn read_removals(
     for (log, events) in logs.iter().zip(moment.events.clone()) {
         let (unapplied, mut trims) = (mirror.unapplied(log.end).await?, None);
         if mirror.catalog.needs.removals.union(unapplied.needs.removals).contains(Feature::Trim) {
-            let range = (Copied::nothing(moment, log.end.place().bucket_id), events);
+            let start = Copied::nothing(moment, log.end.place().bucket_id);
             let on_read = &mut |place| {
                 on_report(Report::Verifying {
                     bytes: done_bytes + bytes_before(place),
                     total_bytes,
                 });
             };
-            trims = Some(match Trims::read(log, range, on_read).await {
+            trims = Some(match Trims::read(log, start, events, on_read).await {
                 Err(BackupError::NoFrame { .. }) if options.accept_holes => {
-                    Trims::read_past_holes(log, range).await?
+                    Trims::read_past_holes(log, start, events).await?
                 }
                 read => read.map_err(|error| log.blame(mirror.dir, error))?,
             });
@@ -281,7 +283,8 @@ fn summarize(removals: &[(Tombstones, Option<Trims>)]) -> (bool, u64) {
 
 /// Copies one log until it has `events`, without the content of the `erased` ones. Durable on return.
 async fn copy(
-    (source, erased): (&LogFiles<'_>, &EventSet),
+    source: &LogFiles<'_>,
+    erased: &EventSet,
     writer: &mut LogWriter<'_>,
     events: u64,
     progress: &mut Progress,
@@ -308,7 +311,8 @@ async fn copy(
 async fn finish_committed(
     io: &Io,
     dir: &Path,
-    (mirror, moment): (&Mirror<'_>, Moment),
+    mirror: &Mirror<'_>,
+    moment: Moment,
     on_report: OnReport<'_>,
 ) -> Result<Restored, BackupError> {
     let not_empty = || BackupError::NotEmpty { dir: dir.to_owned(), name: MANIFEST_NAME.into() };
@@ -323,7 +327,7 @@ async fn finish_committed(
         return Err(not_empty());
     }
     let options = RestoreOptions { accept_holes: true, ..RestoreOptions::default() };
-    let removals = read_removals((mirror, &restored.moment), options, on_report).await?;
+    let removals = read_removals(mirror, &restored.moment, options, on_report).await?;
     (restored.may_miss_erasures, restored.trimmed_later) = summarize(&removals);
     staging::finish(io, dir).await;
     Ok(restored)
@@ -397,7 +401,8 @@ fn fork_of(database: &Database, moment: &Moment) -> Fork {
 async fn store_state(
     io: &Io,
     dir: &Path,
-    (last, manifest): (&ActiveSegment, &Manifest),
+    last: &ActiveSegment,
+    manifest: &Manifest,
 ) -> Result<(), BackupError> {
     let (group, end) = (last.header().group, last.end());
     let (dir, last_index) = (bucket_dir(dir, group - 1), end.next_index - 1);

@@ -98,7 +98,7 @@ impl Batch<'_> {
 async fn write(log: &LogFiles<'_>, journal: Journal) -> Result<(), BackupError> {
     let path = log.path(journal.segment);
     let file = log.io.disk().open(&path, OpenOptions::WRITE).await?;
-    let view = view_of(log.io, (&log.dir, journal.segment), file, Unreadable::Fails).await?;
+    let view = view_of(log.io, &log.dir, journal.segment, file, Unreadable::Fails).await?;
     log.io.mark(site!("backup.segment_redacted"));
     overwrite(log.io, &log.dir, &view, journal).await.map_err(|error| match error {
         OverwriteError::Disk(error) | OverwriteError::Segment(error) => error.into(),
@@ -110,12 +110,13 @@ async fn write(log: &LogFiles<'_>, journal: Journal) -> Result<(), BackupError> 
 /// `removed`. This is durable on return.
 pub(super) async fn compact_segment(
     io: &Io,
-    (dir, number): (&Path, u64),
+    dir: &Path,
+    number: u64,
     removed: &RemovalState,
 ) -> Result<(), BackupError> {
     let name = SegmentFile::Log.name(number);
     let flags_of = |partition, sequence| removed.final_flags(partition, sequence);
-    let outcome = compact_file(io, (dir, &name), number, flags_of).await;
+    let outcome = compact_file(io, dir, &name, number, flags_of).await;
     io.mark(site!("backup.segment_compacted"));
     outcome.map_err(|error| failure(&dir.join(name), error))
 }

@@ -44,12 +44,21 @@ struct Step {
     events: u64,
 }
 
+/// The part of a log that remains to be restored after corruption was found.
+pub(super) struct Rest {
+    /// The end of the intact frames.
+    pub(super) good: Copied,
+    /// The number of events in the restored log.
+    pub(super) events: u64,
+}
+
 /// Copies `source` from the segment where `good` ends into the data directory `dir`, corruption included, until the log has
 /// `events`. Returns where that is. If the log has trims, its intact segments are compacted with `removed`. Durable on return.
 pub(super) async fn copy_rest(
-    (mirror, source): (&Mirror<'_>, &LogFiles<'_>),
+    mirror: &Mirror<'_>,
+    source: &LogFiles<'_>,
     dir: &Path,
-    (good, events): (Copied, u64),
+    Rest { good, events }: Rest,
     removed: Option<&RemovalState>,
     progress: &mut Progress,
     on_report: OnReport<'_>,
@@ -84,7 +93,7 @@ pub(super) async fn copy_rest(
         file.sync().await?;
         drop(file);
         if let Some(removed) = removed.filter(|_| number < last) {
-            match compact_segment(io, (&dir, number), removed).await {
+            match compact_segment(io, &dir, number, removed).await {
                 Ok(()) | Err(BackupError::Compaction { .. }) => {} // a corrupt segment stays plain
                 Err(error) => return Err(error),
             }

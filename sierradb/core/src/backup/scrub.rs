@@ -120,7 +120,7 @@ impl<O: Origin> Run<'_, O> {
         }
         let (mut bytes, total_bytes) = (0, jobs.iter().map(|job| job.len).sum());
         for job in jobs {
-            self.verify(job, (bytes, total_bytes)).await?;
+            self.verify(job, bytes, total_bytes).await?;
             bytes += job.len;
             if job.is_in_turn {
                 self.catalog.last_reread = (job.log.place().bucket_id, job.number);
@@ -137,7 +137,8 @@ impl<O: Origin> Run<'_, O> {
     async fn verify(
         &mut self,
         job: Job,
-        (done_bytes, total_bytes): (u64, u64),
+        done_bytes: u64,
+        total_bytes: u64,
     ) -> Result<(), BackupError> {
         let files = LogFiles::new(self.io, self.dir, job.log);
         let mut number = job.number;
@@ -163,7 +164,7 @@ impl<O: Origin> Run<'_, O> {
                 fault = Some(files.fault(number, place.offset, TOO_SHORT));
             }
             if let Some(fault) = fault {
-                end = self.repair(&files, (start, goal), fault).await?;
+                end = self.repair(&files, start, goal, fault).await?;
             }
             files.unmark(number).await?;
             if number < job.log.last_segment() {
@@ -189,7 +190,8 @@ impl<O: Origin> Run<'_, O> {
     async fn repair(
         &mut self,
         files: &LogFiles<'_>,
-        (start, goal): (ActiveSegment, Option<Goal>),
+        start: ActiveSegment,
+        goal: Option<Goal>,
         fault: Corruption,
     ) -> Result<ActiveSegment, BackupError> {
         let (io, number) = (self.io, start.header().number);
@@ -201,7 +203,7 @@ impl<O: Origin> Run<'_, O> {
         let written = loop {
             io.remove_if_present(&temporary).await?;
             let mut file = FileWriter::create(io, &temporary).await?;
-            match Rebuilt::write((files, &mut self.origin), (start, goal), guide, &mut file).await {
+            match Rebuilt::write(files, &mut self.origin, start, goal, guide, &mut file).await {
                 Err(BackupError::NoFrame { .. }) if guide == Guide::Mirror => guide = Guide::Origin,
                 written => break written.map(|rebuilt| (rebuilt, file)),
             }
@@ -229,7 +231,7 @@ impl<O: Origin> Run<'_, O> {
             (self.on_report)(Report::FetchedWithoutContent { path, events: compacted_events });
         }
         if number < files.end.last_segment() && waste.is_worth_trying(end.end().end_offset) {
-            compact_segment(io, (&files.dir, number), &RemovalState::default()).await?;
+            compact_segment(io, &files.dir, number, &RemovalState::default()).await?;
         }
         Ok(end)
     }

@@ -48,7 +48,8 @@ impl Trims {
     /// Fails with [`BackupError::NoFrame`] if that part of the log is corrupt, or with a disk error.
     pub(super) async fn read(
         log: &LogFiles<'_>,
-        (start, events): (Copied, u64),
+        start: Copied,
+        events: u64,
         on_read: &mut (dyn FnMut(LogPlace) + Send),
     ) -> Result<Self, BackupError> {
         let (mut trims, mut segment, mut reader) = (Self::default(), start.segment, log.reader());
@@ -75,7 +76,8 @@ impl Trims {
     /// Fails on a disk error.
     pub(super) async fn read_past_holes(
         log: &LogFiles<'_>,
-        (start, events): (Copied, u64),
+        start: Copied,
+        events: u64,
     ) -> Result<Self, BackupError> {
         let mut trims = Self::default();
         let Some(end) = find_end(log, start, events).await? else { return Ok(trims) };

@@ -59,7 +59,8 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<BTreeMap<&str, &str>, LinesError> {
 /// Fails on a disk error.
 pub(crate) async fn read(
     io: &Io,
-    (dir, name): (&Path, &str),
+    dir: &Path,
+    name: &str,
     max_len: usize,
 ) -> Result<Option<Bytes>, DiskError> {
     let file = match io.disk().open(&dir.join(name), OpenOptions::READ).await {

@@ -58,7 +58,8 @@ impl Matcher {
     /// Whether any selector matches the event. Only selectors for whose index `counts` returns `true` are considered.
     pub(crate) fn matches<'a>(
         &self,
-        (stream_id, name): (&[u8], &[u8]),
+        stream_id: &[u8],
+        name: &[u8],
         tags: impl Iterator<Item = &'a [u8]>,
         counts: impl Fn(usize) -> bool,
     ) -> bool {
@@ -178,7 +179,7 @@ mod tests {
             let matcher = Matcher::new(&selectors);
             for (nth, selector) in selectors.iter().enumerate() {
                 let expected = selector.matches(&stream_id, &name, |tag| tags.iter().any(|it| it == tag));
-                let found = matcher.matches((&stream_id, &name), tags.iter().map(|it| &**it), |it| it == nth);
+                let found = matcher.matches(&stream_id, &name, tags.iter().map(|it| &**it), |it| it == nth);
                 prop_assert_eq!(found, expected, "{:?}", selector);
             }
         }
@@ -192,7 +193,7 @@ mod tests {
         };
         let matcher = Matcher::new(&Vec::from_iter((0..MATCHER_WIDTH).map(selector)));
         let tags = Vec::from_iter((0..64).map(|it| format!("63.{it}.")));
-        assert!(matcher.matches((b"63.63.x", b"E"), tags.iter().map(String::as_bytes), |_| true));
+        assert!(matcher.matches(b"63.63.x", b"E", tags.iter().map(String::as_bytes), |_| true));
         let Matcher { names, prefixes, tags, .. } = &matcher;
         let counts = [names, prefixes, tags].map(|it| it.comparisons.load(Ordering::Relaxed));
         assert!(counts[0] <= 14 && counts[1] <= 14 && counts[2] <= 64 * 14, "{counts:?}");

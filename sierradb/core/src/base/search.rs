@@ -104,7 +104,7 @@ impl Search {
             let counts =
                 |nth| self.start_of(chunk * MATCHER_WIDTH + nth) <= event.partition_sequence;
             let tags = extension::tags(event.extensions);
-            matcher.matches((event.stream_id, event.event_name), tags, counts)
+            matcher.matches(event.stream_id, event.event_name, tags, counts)
         };
         let matchers = &self.query.matchers;
         self.partition_key.is_none_or(|key| key == event.partition_key)

@@ -110,7 +110,8 @@ impl Bucket {
             let mut notes: Vec<EventRecord> = Vec::new();
             let visited = visit_stream(
                 &self.segment_set,
-                (hidden, &stream_id),
+                hidden,
+                &stream_id,
                 range,
                 &Visibility::STORED,
                 &mut notes,

@@ -157,7 +157,8 @@ impl View for LiveView<'_> {
 impl Bucket {
     pub(crate) fn new(
         io: Io,
-        (segment_set, removals): (Arc<SegmentSet>, Removals),
+        segment_set: Arc<SegmentSet>,
+        removals: Removals,
         feed: Arc<Feed>,
         admission: Admission,
         maintain_wake: Arc<Notify>,

@@ -18,7 +18,8 @@ impl Bucket {
     /// As [`read::search::search`].
     pub(crate) async fn search(
         &self,
-        (partition, showing): (PartitionId, Showing),
+        partition: PartitionId,
+        showing: Showing,
         search: &Search,
         range: ReadRange,
         work: u64,
@@ -27,7 +28,8 @@ impl Bucket {
         loop {
             match read::search::search(
                 &self.segment_set,
-                (partition, &visibility),
+                partition,
+                &visibility,
                 search,
                 range,
                 work,
@@ -55,7 +57,7 @@ impl Bucket {
         let search = earliest.key.clone().into_iter().fold(search, Search::with_key);
         let work = self.io.knob(site!("search.condition_work"), CONDITION_WORK, 16);
         let range = ReadRange::from(earliest.start, 1);
-        let found = self.search((partition, Showing::Visible), &search, range, work).await?;
+        let found = self.search(partition, Showing::Visible, &search, range, work).await?;
         let result = |need: &SearchNeed| match found.events.first() {
             Some(event) if breaks(event, need) => Searched::Match(event.partition_sequence),
             Some(event) => Searched::ClearUntil(need.start.max(event.partition_sequence)),

@@ -33,7 +33,7 @@ pub async fn ask_secondary(io: &Io, dir: &Path, mut file: Vec<u8>) -> Option<usi
     draft.append(file.into()).await.ok()?;
     draft.finish(io.disk()).await.ok()?;
     let cache = Arc::new(BlockCache::new(CacheOptions::default()));
-    let file = SecondaryFile::open(io.disk(), dir, (span, identity), cache).await.ok()?;
+    let file = SecondaryFile::open(io.disk(), dir, span, identity, cache).await.ok()?;
     let mut succeeded = 0;
     for next in SEQUENCES {
         let query = RowQuery { names: vec![0], ..RowQuery::default() };
@@ -69,7 +69,7 @@ mod tests {
                 &Terms { classes, tags: vec![((sequence % 7) << 20, 0)], ..Terms::default() },
             );
         }
-        let real = pages_of(&index, (Span::single(1), Identity::of(&[]))).concat();
+        let real = pages_of(&index, Span::single(1), Identity::of(&[])).concat();
         run(1, |host| async move {
             let (io, mut draws) = (host.boot(), Prng::new(1));
             assert_eq!(ask_secondary(&io, Path::new("/"), real.clone()).await, Some(10));

@@ -23,7 +23,8 @@ const COPY_SUFFIX: &str = ".copy.bin";
 pub(crate) async fn keep_copy(
     io: &Io,
     dir: &Path,
-    (segment, file): (u64, &Arc<dyn File>),
+    segment: u64,
+    file: &Arc<dyn File>,
     range: Range<u64>,
 ) -> Result<(), DiskError> {
     let offset = range.start;

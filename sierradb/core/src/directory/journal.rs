@@ -84,7 +84,7 @@ impl Journal {
         dir: &Path,
         unreadable: Unreadable,
     ) -> Result<Option<Self>, DiskError> {
-        match lines::read(io, (dir, JOURNAL_NAME), MAX_JOURNAL_BYTES).await {
+        match lines::read(io, dir, JOURNAL_NAME, MAX_JOURNAL_BYTES).await {
             Err(error) if error.is_unreadable() && unreadable == Unreadable::IsDamage => Ok(None),
             bytes => Ok(bytes?.and_then(|bytes| Self::decode(&bytes))),
         }

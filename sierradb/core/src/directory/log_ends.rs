@@ -75,7 +75,7 @@ impl Ends {
     /// # Errors
     /// Fails if a bucket directory cannot be listed.
     pub(crate) async fn load(io: &Io, dir: &Path, held: &[u16]) -> Result<Self, DiskError> {
-        let read = lines::read(io, (dir, ENDS_NAME), MAX_NOTE_BYTES).await;
+        let read = lines::read(io, dir, ENDS_NAME, MAX_NOTE_BYTES).await;
         let decoded = match &read {
             Ok(Some(bytes)) => Self::decode(bytes).map_err(|error| error.to_string()),
             Ok(None) => Ok(Self::default()),
@@ -192,7 +192,7 @@ impl Ends {
 /// # Errors
 /// Fails on a disk error.
 pub(crate) async fn has_notes(io: &Io, dir: &Path) -> Result<bool, DiskError> {
-    let bytes = lines::read(io, (dir, ENDS_NAME), MAX_NOTE_BYTES).await?;
+    let bytes = lines::read(io, dir, ENDS_NAME, MAX_NOTE_BYTES).await?;
     let ends = bytes.and_then(|bytes| Ends::decode(&bytes).ok());
     Ok(ends.is_some_and(|ends| !ends.by_bucket.is_empty()))
 }
@@ -202,7 +202,7 @@ pub(crate) async fn has_notes(io: &Io, dir: &Path) -> Result<bool, DiskError> {
 /// # Errors
 /// Fails on a disk error.
 pub(crate) async fn forget(io: &Io, dir: &Path, bucket_id: u16) -> Result<(), DiskError> {
-    let read = match lines::read(io, (dir, ENDS_NAME), MAX_NOTE_BYTES).await {
+    let read = match lines::read(io, dir, ENDS_NAME, MAX_NOTE_BYTES).await {
         // The file may become readable again, so it must not keep the old end.
         Err(error) if error.is_unreadable() => return Ends::default().store(io, dir).await,
         read => read?,
@@ -222,7 +222,8 @@ pub(crate) async fn forget(io: &Io, dir: &Path, bucket_id: u16) -> Result<(), Di
 /// Fails with [`OpenError::Incomplete`] or a disk error.
 pub(crate) async fn check(
     io: &Io,
-    (dir, ends): (&Path, &Ends),
+    dir: &Path,
+    ends: &Ends,
     alone: impl Iterator<Item = u16>,
 ) -> Result<(), OpenError> {
     for bucket_id in alone {

@@ -79,9 +79,11 @@ struct Progress {
 impl LogSpace {
     pub(crate) fn new(
         io: Io,
-        (dir, segment_size_bytes): (PathBuf, u64),
+        dir: PathBuf,
+        segment_size_bytes: u64,
         mode: Preallocate,
-        (active_number, active): (u64, SegmentSpace),
+        active_number: u64,
+        active: SegmentSpace,
         wanted: Arc<Notify>,
     ) -> Self {
         let stop = StopSign::default();
@@ -412,9 +414,16 @@ mod tests {
             let (io, dir) = (host.boot(), PathBuf::from("/log"));
             host.make_dir(&dir);
             let space = SegmentSpace::create(&io, &dir, 1, SEGMENT_SIZE_BYTES).await.unwrap();
-            let place = (dir.clone(), SEGMENT_SIZE_BYTES);
             let wanted = Arc::new(Notify::new());
-            let log_space = LogSpace::new(io.clone(), place, Preallocate::Zero, (1, space), wanted);
+            let log_space = LogSpace::new(
+                io.clone(),
+                dir.clone(),
+                SEGMENT_SIZE_BYTES,
+                Preallocate::Zero,
+                1,
+                space,
+                wanted,
+            );
             log_space.set_end(SEGMENT_SIZE_BYTES);
             log_space.stop();
             log_space.prepare().await.unwrap();
@@ -444,9 +453,16 @@ mod tests {
     async fn large_room(io: &Io, number: u64, segment_size_bytes: u64) -> LogSpace {
         let dir = PathBuf::from("/log");
         let space = SegmentSpace::create(io, &dir, number, segment_size_bytes).await.unwrap();
-        let place = (dir, segment_size_bytes);
         let wanted = Arc::new(Notify::new());
-        LogSpace::new(io.clone(), place, Preallocate::Reserve, (number, space), wanted)
+        LogSpace::new(
+            io.clone(),
+            dir,
+            segment_size_bytes,
+            Preallocate::Reserve,
+            number,
+            space,
+            wanted,
+        )
     }
 
     /// Runs idle preallocation to completion, and returns the preallocated bytes after `end_offset`.
@@ -487,13 +503,21 @@ mod tests {
     #[test]
     fn space_is_zeroed_in_small_steps_until_enough_is_preallocated() {
         let folder = tempfile::tempdir().unwrap();
-        let place = (folder.path().to_owned(), 32 * MIB);
+        let dir = folder.path().to_owned();
+        let segment_size_bytes = 32 * MIB;
         sierradb_io::os::wait(async move {
             let io = Io::os();
-            let space = SegmentSpace::create(&io, &place.0, 1, place.1).await.unwrap();
+            let space = SegmentSpace::create(&io, &dir, 1, segment_size_bytes).await.unwrap();
             let mark = space.mark();
-            let log_space =
-                LogSpace::new(io, place, Preallocate::Zero, (1, space), Arc::new(Notify::new()));
+            let log_space = LogSpace::new(
+                io,
+                dir,
+                segment_size_bytes,
+                Preallocate::Zero,
+                1,
+                space,
+                Arc::new(Notify::new()),
+            );
             log_space.spaces.lock().await.growth.since.at = Mono(u64::MAX); // disable the rate measurement
             for (end, steps) in [(0, &[2, 4, 6, 8][..]), (1, &[10]), (24, &[26, 28, 30, 32])] {
                 log_space.set_end(end * MIB);
@@ -535,7 +559,7 @@ mod tests {
             let space = SegmentSpace::create(&io, &dir, 1, MIB).await.unwrap();
             let (file, wanted) = (space.file().clone(), Arc::new(Notify::new()));
             let log_space =
-                LogSpace::new(io.clone(), (dir, MIB), Preallocate::Zero, (1, space), wanted);
+                LogSpace::new(io.clone(), dir, MIB, Preallocate::Zero, 1, space, wanted);
             let noise = || file.write_all_at(vec![Bytes::from(vec![7; 1 << 20])], 0);
             let first_zero = async || {
                 let (bytes, _) = file.read_at(bytes::BytesMut::zeroed(1 << 20), 0).await;
@@ -563,13 +587,8 @@ mod tests {
             let size = 3 * SPACE_STEP_BYTES;
             let space = SegmentSpace::create(&io, &dir, 1, size).await.unwrap();
             let file = space.file().clone();
-            let log_space = LogSpace::new(
-                io,
-                (dir, size),
-                Preallocate::Zero,
-                (1, space),
-                Arc::new(Notify::new()),
-            );
+            let log_space =
+                LogSpace::new(io, dir, size, Preallocate::Zero, 1, space, Arc::new(Notify::new()));
             log_space.reach(SPACE_STEP_BYTES).await.unwrap();
             log_space.set_end(SPACE_STEP_BYTES + 1);
             for step in [0, 1] {

@@ -180,7 +180,7 @@ impl Manifest {
     /// # Errors
     /// Fails with [`OpenError::Manifest`] if it is corrupt, or [`OpenError::Format`] if its format is unsupported.
     pub(crate) async fn load(io: &Io, dir: &Path) -> Result<Option<Self>, OpenError> {
-        let bytes = match lines::read(io, (dir, MANIFEST_NAME), MAX_MANIFEST_BYTES).await {
+        let bytes = match lines::read(io, dir, MANIFEST_NAME, MAX_MANIFEST_BYTES).await {
             Err(error) if error.is_unreadable() => {
                 return Err(OpenError::Manifest { dir: dir.to_owned(), cause: error.to_string() });
             }

@@ -31,12 +31,13 @@ pub(crate) async fn open_segment(
 /// The file is missing, or the disk fails.
 pub(crate) async fn open_expanded(
     io: &Io,
-    (dir, number): (&Path, u64),
+    dir: &Path,
+    number: u64,
 ) -> Result<Arc<SegmentView>, DiskError> {
     let path = dir.join(SegmentFile::Log.name(number));
     let view =
         with_retries(io, |unreadable| open_with(io, &path, OpenOptions::WRITE, unreadable)).await?;
-    expand(io, (dir, number), &view).await?;
+    expand(io, dir, number, &view).await?;
     Ok(view)
 }
 
@@ -46,7 +47,7 @@ pub(crate) async fn open_expanded(
 /// The disk fails.
 pub(crate) async fn finish_overwrite(io: &Io, dir: &Path) -> Result<(), DiskError> {
     let entries = files_of(io, dir).await?;
-    with_retries(io, |unreadable| finish(io, (dir, &entries), unreadable)).await
+    with_retries(io, |unreadable| finish(io, dir, &entries, unreadable)).await
 }
 
 async fn open_with(
@@ -61,7 +62,7 @@ async fn open_with(
         .file_name()
         .and_then(|name| SegmentFile::parse(name.to_str()?))
         .map_or(1, |(_, number)| number);
-    view_of(io, (path.parent().unwrap_or(path), number), file, unreadable).await
+    view_of(io, path.parent().unwrap_or(path), number, file, unreadable).await
 }
 
 /// Treats unreadable data as corrupt only if it stays unreadable.

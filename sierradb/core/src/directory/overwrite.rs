@@ -39,7 +39,7 @@ pub(crate) async fn overwrite(
 ) -> Result<(), OverwriteError> {
     if let Some(compacted) = view.compacted() {
         io.mark(site!("redaction.in_compacted"));
-        let outcome = match rewrite(io, (dir, journal.segment), &compacted, &journal.frames).await {
+        let outcome = match rewrite(io, dir, journal.segment, &compacted, &journal.frames).await {
             Ok(replacement) => replacement.install(view).await.map_err(Into::into),
             Err(error) => Err(error.into()),
         };
@@ -78,7 +78,8 @@ async fn write(io: &Io, file: &dyn File, frames: &[FramePatch]) -> Result<(), Di
 /// The disk fails.
 pub(crate) async fn finish(
     io: &Io,
-    (dir, entries): (&Path, &[Entry]),
+    dir: &Path,
+    entries: &[Entry],
     unreadable: Unreadable,
 ) -> Result<(), DiskError> {
     for entry in entries {
@@ -117,7 +118,8 @@ pub(crate) async fn finish(
 /// The disk fails.
 pub(crate) async fn view_of(
     io: &Io,
-    (dir, number): (&Path, u64),
+    dir: &Path,
+    number: u64,
     file: Arc<dyn File>,
     unreadable: Unreadable,
 ) -> Result<Arc<SegmentView>, DiskError> {

@@ -71,8 +71,10 @@ impl Rewriter {
     /// Fails on a disk error.
     pub(super) async fn open(
         file: Arc<dyn File>,
-        (base, end): (u64, u64),
-        (filler, erased): (Option<Filler>, Arc<EventSet>),
+        base: u64,
+        end: u64,
+        filler: Option<Filler>,
+        erased: Arc<EventSet>,
         last: Option<Link>,
         wanted: Links,
     ) -> Result<Self, DiskError> {

@@ -230,15 +230,18 @@ impl Export {
         let (name, len) = (job.file.clone(), end - offset);
         let mut part = ExportedPart { file: name, offset, len, file_len, is_complete };
         let links = std::mem::take(&mut self.links);
-        let (rewrites, hidden) = (self.rewrites_frames(), (self.filler, Arc::clone(&self.erased)));
+        let rewrites = self.rewrites_frames();
+        let erased = Arc::clone(&self.erased);
         let has_frames = matches!(job.take, Take::Frames | Take::Damaged { .. });
         self.plain_frames = (has_frames && !rewrites).then(|| self.dir.join(&job.file));
         self.body = match (rewrites, job.take) {
-            (true, Take::Frames) => {
-                Body::frames(Rewriter::open(file, (0, end), hidden, self.last, links).await?)
-            }
+            (true, Take::Frames) => Body::frames(
+                Rewriter::open(file, 0, end, self.filler, erased, self.last, links).await?,
+            ),
             (true, Take::Damaged { offset }) if !mutant!(self.io, export_leaks_copies) => {
-                Body::frames(Rewriter::open(file, (offset, end), hidden, None, links).await?)
+                Body::frames(
+                    Rewriter::open(file, offset, end, self.filler, erased, None, links).await?,
+                )
             }
             (true, Take::Index) if len >= page => {
                 let rest = self.footer(&job.file, file.as_ref(), file_len).await?;

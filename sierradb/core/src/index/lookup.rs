@@ -139,7 +139,8 @@ pub(crate) struct StreamEnd<'a> {
 impl SegmentSet {
     /// The segments of bucket `bucket_id` of `bucket_count`.
     pub(crate) fn new(
-        (bucket_id, bucket_count): (u16, u16),
+        bucket_id: u16,
+        bucket_count: u16,
         hash_seed: u64,
         feed: Arc<Feed>,
         segments: Segments,
@@ -373,7 +374,7 @@ impl SegmentSet {
                         continue;
                     }
                 };
-                if self.examine(&file, frame, (wanted, event_id), &mut found)? {
+                if self.examine(&file, frame, wanted, event_id, &mut found)? {
                     return Ok(found);
                 }
                 found.seen.push((file.number, offset));
@@ -416,7 +417,7 @@ impl SegmentSet {
                     continue;
                 }
             };
-            if self.examine(&segment.file, frame, (wanted, event_id), found)? {
+            if self.examine(&segment.file, frame, wanted, event_id, found)? {
                 return Ok(true);
             }
         }
@@ -428,7 +429,8 @@ impl SegmentSet {
         &self,
         file: &DataFile,
         frame: ReadFrame,
-        (wanted, event_id): (WantedPartition, Uuid),
+        wanted: WantedPartition,
+        event_id: Uuid,
         found: &mut Found,
     ) -> Result<bool, ReadError> {
         let offset = frame.offset;

@@ -42,7 +42,8 @@ pub(crate) struct Indexes {
 impl Indexes {
     pub(crate) fn new(
         io: Io,
-        (buckets, changed): (Arc<OpenBuckets>, Arc<Notify>),
+        buckets: Arc<OpenBuckets>,
+        changed: Arc<Notify>,
         cache: Arc<BlockCache>,
         min_free_bytes: u64,
     ) -> Arc<Self> {

@@ -86,8 +86,7 @@ async fn restore(
     });
     let Some((file, used_len)) = begun else { return Ok(()) };
     let (io, seed) = (&bucket.io, bucket.segment_set.hash_seed());
-    let saved =
-        unsealed::load(io, (dir, Arc::clone(&indexes.cache)), (&file, used_len), seed).await;
+    let saved = unsealed::load(io, dir, Arc::clone(&indexes.cache), &file, used_len, seed).await;
     let saved_len = saved.as_ref().map_or(0, |(_, end)| end.end_offset);
     if saved.is_some() {
         io.mark(site!("secondary.loaded"));

@@ -92,7 +92,7 @@ fn end_of(bucket: &Bucket) -> Option<End> {
 pub(super) async fn look_again(bucket: &Bucket) {
     let damages = &bucket.segment_set.damages;
     let Some((segment, offset)) = damages.next_to_read() else { return };
-    if is_sound(&bucket.segment_set, (segment, offset)).await {
+    if is_sound(&bucket.segment_set, segment, offset).await {
         bucket.io.mark(site!("damage.sound_again"));
         tracing::info!(
             bucket = bucket.id,
@@ -104,7 +104,7 @@ pub(super) async fn look_again(bucket: &Bucket) {
     }
 }
 
-async fn is_sound(segment_set: &SegmentSet, (segment, offset): (u64, u64)) -> bool {
+async fn is_sound(segment_set: &SegmentSet, segment: u64, offset: u64) -> bool {
     let file = {
         let segments = segment_set.read();
         let live = segments.live.iter().map(|it| &it.file);

@@ -67,7 +67,8 @@ enum Sealing {
 
 impl Maintenance {
     pub(crate) fn new(
-        (io, notes): (Io, Arc<Notes>),
+        io: Io,
+        notes: Arc<Notes>,
         open: Arc<OpenBuckets>,
         cache: Arc<BlockCache>,
         wake: Arc<Notify>,

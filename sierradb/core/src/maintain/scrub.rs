@@ -349,7 +349,7 @@ impl Scrub {
 
     /// Restores the saved position. If it is missing or unreadable, a new pass starts.
     async fn recall(&self) {
-        let bytes = lines::read(&self.io, (&self.dir, SCRUB_NAME), MAX_NOTE_BYTES).await;
+        let bytes = lines::read(&self.io, &self.dir, SCRUB_NAME, MAX_NOTE_BYTES).await;
         let noted = bytes.ok().flatten().and_then(|bytes| Position::decode(&bytes));
         self.state().next = noted.unwrap_or_default();
     }

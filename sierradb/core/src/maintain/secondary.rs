@@ -157,7 +157,7 @@ impl Builder<'_> {
         self.merger.check_space(expected_bytes, 0).await?;
         let draft = Draft::create(bucket.io.disk(), dir, &file_name(span)).await?;
         let mut output = Paced { merger: &self.merger, draft, expected_bytes, synced_len: 0 };
-        let merged = merge(&inputs, (span, identity), &mut output).await;
+        let merged = merge(&inputs, span, identity, &mut output).await;
         if let Err(MergeError::Input { span, source }) = &merged {
             self.files.failed(*span, source);
         }

@@ -45,7 +45,8 @@ impl Quiet {
 impl SpaceWatch {
     pub(crate) fn new(
         io: Io,
-        (buckets, grown): (Arc<OpenBuckets>, Arc<Notify>),
+        buckets: Arc<OpenBuckets>,
+        grown: Arc<Notify>,
         dir: std::path::PathBuf,
         reserve: Arc<Reserve>,
     ) -> Self {

@@ -25,7 +25,8 @@ pub enum Immediate {
 /// Visits all events of a read, or none.
 pub(crate) fn try_visit_stream(
     segment_set: &SegmentSet,
-    (partition, stream_id): (PartitionId, &StreamId),
+    partition: PartitionId,
+    stream_id: &StreamId,
     range: ReadRange,
     visibility: &Visibility,
     visitor: &mut dyn EventVisitor,

@@ -118,12 +118,12 @@ impl<'a> Candidates<'a> {
 
     /// Returns whether to read or skip from `position`, and how far. `position` must be committed.
     pub(super) async fn step(&mut self, position: u64, work: &mut Work) -> Step {
-        let place = (self.segment_set, self.partition.get());
+        let partition = self.partition.get();
         let mut key_end = u64::MAX;
         if position < self.key_start {
             key_end = self.key_start;
         } else if let Some((postings, own_stream)) = &mut self.key {
-            let mut step = postings.step(place, position, work).await;
+            let mut step = postings.step(self.segment_set, partition, position, work).await;
             if let Some(own_stream) = own_stream {
                 step = step.or(own_stream.step(position, work).await);
             }
@@ -137,7 +137,7 @@ impl<'a> Candidates<'a> {
             let mut all = Step::of(&(*start..key_end), position);
             for probe in probes {
                 let Step::Read(end) = all else { break };
-                all = match probe.step(place, position, work).await {
+                all = match probe.step(self.segment_set, partition, position, work).await {
                     Step::Read(own) => Step::Read(own.min(end)),
                     skip @ Step::Skip(_) => skip,
                 };
@@ -177,9 +177,15 @@ impl Probe {
         Self { question, known: 0..0 }
     }
 
-    async fn step(&mut self, place: (&SegmentSet, u16), position: u64, work: &mut Work) -> Step {
+    async fn step(
+        &mut self,
+        segment_set: &SegmentSet,
+        partition: u16,
+        position: u64,
+        work: &mut Work,
+    ) -> Step {
         if position >= self.known.end {
-            self.known = self.question.look_up(place, position).await;
+            self.known = self.question.look_up(segment_set, partition, position).await;
             work.add(1).await;
         }
         Step::of(&self.known, position)
@@ -187,11 +193,7 @@ impl Probe {
 }
 
 impl Question {
-    async fn look_up(
-        &self,
-        (segment_set, partition): (&SegmentSet, u16),
-        position: u64,
-    ) -> Range<u64> {
+    async fn look_up(&self, segment_set: &SegmentSet, partition: u16, position: u64) -> Range<u64> {
         let bugs = &segment_set.bugs;
         let unless =
             |bug: MutantFlag, it: Range<u64>| if bug.is_on() { it.end..it.end } else { it };

@@ -32,7 +32,7 @@ pub(crate) fn extend_streams(segment_set: &SegmentSet, frame: &Frame, starts_str
             fill = is_wanted.then(|| Fill::new(cache, name));
         }
         if let Some(fill) = &mut fill {
-            fill.add(&event_ref(frame, (partition_key, transaction), &event));
+            fill.add(&event_ref(frame, partition_key, transaction, &event));
         }
     }
 }
@@ -40,7 +40,8 @@ pub(crate) fn extend_streams(segment_set: &SegmentSet, frame: &Frame, starts_str
 /// As [`extend_streams`] for a frame of a replica. Its body is copied only if a cached stream continues in it.
 pub(crate) fn extend_streams_of_replica(
     segment_set: &SegmentSet,
-    (header, offset): (FrameHeader, u64),
+    header: FrameHeader,
+    offset: u64,
     body: &[u8],
 ) {
     let is_awaited = |event: EventKeys<'_>| {

@@ -99,7 +99,8 @@ impl<'a> OwnStream<'a> {
         let mut numbers = Numbers(Vec::new());
         let visit = visit_stream(
             self.segment_set,
-            (self.partition, self.stream_id),
+            self.partition,
+            self.stream_id,
             range,
             &Visibility::POSITIONS,
             &mut numbers,

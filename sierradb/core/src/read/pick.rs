@@ -64,8 +64,7 @@ impl<'a> Picked<'a> {
             Self::Walked(walked) => walked.at(position),
             Self::Opened { source, opened, transaction_id } => {
                 let event = find(*source, opened, position)?;
-                let ids = (opened.partition_key, *transaction_id);
-                Some(event_ref(&opened.frame, ids, &event))
+                Some(event_ref(&opened.frame, opened.partition_key, *transaction_id, &event))
             }
         }
     }
@@ -139,13 +138,14 @@ impl<'a> Walked<'a> {
     fn at(&self, position: u64) -> Option<EventRef<'a>> {
         let nth = usize::try_from(position.checked_sub(self.first_position)?).ok()?;
         let event = self.events.get(nth)?;
-        Some(event_ref(self.frame, (self.partition_key, self.transaction_id), event))
+        Some(event_ref(self.frame, self.partition_key, self.transaction_id, event))
     }
 }
 
 pub(super) fn event_ref<'a>(
     frame: &'a Frame,
-    (partition_key, transaction_id): (Uuid, Uuid),
+    partition_key: Uuid,
+    transaction_id: Uuid,
     event: &EventKeys<'a>,
 ) -> EventRef<'a> {
     let stored = EventRef {
@@ -189,8 +189,10 @@ pub(crate) fn record_of(
             return Ok(None);
         };
         readable(&event)?;
-        let ids = (opened.partition_key, transaction_id(frame, &first));
-        return Ok(visibility.show(&event_ref(frame, ids, &event)).map(|it| it.to_record()));
+        let transaction_id = transaction_id(frame, &first);
+        return Ok(visibility
+            .show(&event_ref(frame, opened.partition_key, transaction_id, &event))
+            .map(|it| it.to_record()));
     }
     let (partition_key, events) = event_keys(frame)?;
     let mut first = None;
@@ -201,8 +203,10 @@ pub(crate) fn record_of(
             continue;
         }
         readable(&event)?;
-        let ids = (partition_key, transaction_id(frame, &first));
-        return Ok(visibility.show(&event_ref(frame, ids, &event)).map(|it| it.to_record()));
+        let transaction_id = transaction_id(frame, &first);
+        return Ok(visibility
+            .show(&event_ref(frame, partition_key, transaction_id, &event))
+            .map(|it| it.to_record()));
     }
     Ok(None)
 }

@@ -24,7 +24,8 @@ use crate::read::locate;
 /// Visits the events of a stream by version. If it fails, no event was visited.
 pub(crate) async fn visit_stream(
     segment_set: &SegmentSet,
-    (partition, stream_id): (PartitionId, &StreamId),
+    partition: PartitionId,
+    stream_id: &StreamId,
     range: ReadRange,
     visibility: &Visibility,
     visitor: &mut dyn EventVisitor,
@@ -74,7 +75,7 @@ async fn scan(
             narrow_partition(removed, window)
         }
         (Some(window), Some(removed), Source::Stream(stream)) => {
-            Box::pin(narrow_stream(segment_set, (stream, removed), window, range)).await
+            Box::pin(narrow_stream(segment_set, stream, removed, window, range)).await
         }
         (window, ..) => window,
     };
@@ -88,7 +89,7 @@ async fn scan(
         (None, None) => return Ok(Visited { events: 0, has_more: false }),
     };
     let mut out = Outlet::new(range, window, visibility, visitor);
-    match read_window(segment_set, (source, name), window, &mut out).await {
+    match read_window(segment_set, source, name, window, &mut out).await {
         Err(error) if out.events == 0 => return Err(error),
         Err(_) => return Ok(Visited { events: out.events, has_more: true }),
         Ok(()) => {}
@@ -106,7 +107,8 @@ async fn scan(
 /// Reads `window` until `out` is full. The stream cache is used if the source has a `name` in it.
 async fn read_window(
     segment_set: &SegmentSet,
-    (source, name): (Source<'_>, Option<StreamName<'_>>),
+    source: Source<'_>,
+    name: Option<StreamName<'_>>,
     window: Window,
     out: &mut Outlet<'_>,
 ) -> Result<(), ReadError> {
@@ -122,7 +124,7 @@ async fn read_window(
             continue;
         }
         let chunk = window.take(out.room().min(SCAN_CHUNK_EVENTS), range.direction);
-        let read = read_chunk(segment_set, source, chunk, (out, fill.as_mut())).await?;
+        let read = read_chunk(segment_set, source, chunk, out, fill.as_mut()).await?;
         left = window.skip(read, range.direction);
         if let (Source::Partition { .. }, Some(removed)) = (source, out.visibility.trims()) {
             left = left.and_then(|left| narrow_partition(removed, left));
@@ -136,7 +138,8 @@ async fn read_chunk(
     segment_set: &SegmentSet,
     source: Source<'_>,
     chunk: Window,
-    (out, mut fill): (&mut Outlet<'_>, Option<&mut Fill<'_>>),
+    out: &mut Outlet<'_>,
+    mut fill: Option<&mut Fill<'_>>,
 ) -> Result<u64, ReadError> {
     let keep = if fill.is_some() { Keep::No } else { Keep::Yes };
     if fill.is_some() {
@@ -175,7 +178,7 @@ async fn read_chunk(
                 && !out.is_full
             {
                 let Some(mut event) = picked.at(next.position) else {
-                    return Err(misplaced(segment_set, source, file, (offset, next.position)));
+                    return Err(misplaced(segment_set, source, file, offset, next.position));
                 };
                 if segment_set.bugs.shows_salt.is_on() {
                     let salt = event.body.windows(SALT_LEN).find(|it| it.starts_with(&SALT_HEADER));
@@ -262,7 +265,8 @@ fn misplaced(
     segment_set: &SegmentSet,
     source: Source<'_>,
     file: &DataFile,
-    (offset, position): (u64, u64),
+    offset: u64,
+    position: u64,
 ) -> ReadError {
     let cause = format!("the frame does not hold position {position} of {}", describe(source));
     segment_set.note_damage(file.number, offset, &cause);

@@ -22,7 +22,8 @@ use crate::segment::event_codec::append_time_of_body;
 /// [`ReadError`] if the first sequence cannot be read or ruled out.
 pub(crate) async fn search(
     segment_set: &SegmentSet,
-    (partition, visibility): (PartitionId, &Visibility),
+    partition: PartitionId,
+    visibility: &Visibility,
     search: &Search,
     range: ReadRange,
     work: u64,
@@ -44,7 +45,7 @@ pub(crate) async fn search(
         let (run, after) =
             next_run(&mut candidates, found.matches.next..end, run_events as u64, &mut work).await;
         found.matches.next = run.start;
-        match read_run((segment_set, partition, visibility), run.end, &mut found, &mut work).await {
+        match read_run(segment_set, partition, visibility, run.end, &mut found, &mut work).await {
             Ok(()) if found.matches.next == run.end => found.matches.next = after,
             Err(error) if found.matches.next == first => return Err(error),
             Ok(()) | Err(_) => break,
@@ -89,7 +90,9 @@ async fn next_run(
 
 /// Checks the events before `end`, until the page is full or the work is spent.
 async fn read_run(
-    (segment_set, partition, visibility): (&SegmentSet, PartitionId, &Visibility),
+    segment_set: &SegmentSet,
+    partition: PartitionId,
+    visibility: &Visibility,
     end: u64,
     found: &mut Collector<'_>,
     work: &mut Work,

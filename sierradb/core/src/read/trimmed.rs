@@ -23,7 +23,8 @@ pub(super) fn narrow_partition(removed: &Removed, window: Window) -> Option<Wind
 /// between visible ones, and so can a replica that lacks their notes.
 pub(super) async fn narrow_stream(
     segment_set: &SegmentSet,
-    (stream, removed): (&Wanted<'_>, &Removed),
+    stream: &Wanted<'_>,
+    removed: &Removed,
     window: Window,
     range: ReadRange,
 ) -> Option<Window> {

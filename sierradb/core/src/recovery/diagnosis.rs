@@ -73,7 +73,8 @@ pub(crate) struct Before {
 /// As [`recover`](super::open::recover).
 pub(crate) async fn before_damage(
     io: &Io,
-    (bucket_id, passed): (u16, Option<Damage>),
+    bucket_id: u16,
+    passed: Option<Damage>,
     settings: &RecoverySettings,
 ) -> Result<Option<Before>, OpenError> {
     let (state, mut walk) = look(io, bucket_id, settings).await?;
@@ -95,8 +96,13 @@ pub(crate) async fn before_damage(
     let shelf_of = |live, sealed| {
         let (recent, damage) = (RecentFrames::default(), None);
         let segments = Segments { live, sealed: Arc::new(Sealed::new(sealed)), recent, damage };
-        let names = (bucket_id, settings.manifest.bucket_count);
-        SegmentSet::new(names, settings.manifest.hash_seed, settings.feed.clone(), segments)
+        SegmentSet::new(
+            bucket_id,
+            settings.manifest.bucket_count,
+            settings.manifest.hash_seed,
+            settings.feed.clone(),
+            segments,
+        )
     };
     let sealed = shelf_of(Vec::new(), walk.sealed.clone());
     walk.sealed.retain(|sealed| sealed.file.number < damage.segment);
@@ -130,9 +136,9 @@ async fn look<'a>(
         }
     };
     let state = if state.is_sole_voter() { state } else { alone(state, bucket_id, settings)? };
-    let how = (Mode::LookOnly, Unreadable::IsDamage);
-    let mut walk = Replay::new(io, bucket_id, settings, &state, how);
-    let candidates = list_segments(io, (bucket_id, settings), how.1).await?;
+    let mut walk =
+        Replay::new(io, bucket_id, settings, &state, Mode::LookOnly, Unreadable::IsDamage);
+    let candidates = list_segments(io, bucket_id, settings, Unreadable::IsDamage).await?;
     walk.run(candidates, state.first_segment).await?;
     if walk.sealed.is_empty()
         && walk.live.is_empty()

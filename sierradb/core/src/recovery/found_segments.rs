@@ -56,7 +56,8 @@ pub(crate) enum Purpose {
 /// Fails on a disk error.
 pub(crate) async fn find_segments(
     io: &Io,
-    (dir, entries): (&Path, &[Entry]),
+    dir: &Path,
+    entries: &[Entry],
     purpose: Purpose,
     unreadable: Unreadable,
 ) -> Result<Vec<FoundSegment>, DiskError> {
@@ -94,7 +95,7 @@ pub(crate) async fn find_segments(
             FoundSegment { number, file, scanned, view: None, len: entry.len, header, has_index };
         // A compacted file with a corrupt head has a copy of it.
         if is_compacted || has_journal || (segment.header.is_err() && has_successor) {
-            let view = view_of(io, (dir, number), segment.file, unreadable).await?;
+            let view = view_of(io, dir, number, segment.file, unreadable).await?;
             segment.file = view.clone();
             (segment.scanned, segment.len) = (segment.file.clone(), view.len().await?);
             (segment.header, segment.view) =
@@ -150,7 +151,8 @@ impl Evidence<'_> {
     pub(crate) async fn judge(
         &self,
         io: &Io,
-        (segment, expected): (&FoundSegment, LogEnd),
+        segment: &FoundSegment,
+        expected: LogEnd,
         later: &[FoundSegment],
     ) -> Result<(Verdict, TailScan), DiskError> {
         let mut tail_scan = inspect(segment.scanned.clone(), expected, self.unreadable).await?;
@@ -188,9 +190,11 @@ impl Evidence<'_> {
 /// the highest index that the checkpoint proves durable.
 pub(crate) async fn recall_without_header(
     io: &Io,
-    (dir, bucket_id): (&Path, u16),
+    dir: &Path,
+    bucket_id: u16,
     manifest: &Manifest,
-    (number, first_index): (u64, u64),
+    number: u64,
+    first_index: u64,
 ) -> (Recalled, u64) {
     let first = manifest.first_header(bucket_id);
     let lost = SegmentHeader { number, first_index, ..first };

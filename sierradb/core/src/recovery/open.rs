@@ -146,11 +146,11 @@ async fn recover_once(
     unreadable: Unreadable,
 ) -> Result<Recovered, OpenError> {
     let dir = bucket_dir(&settings.dir, bucket_id);
-    let state = read_state(io, &dir, (bucket_id, unreadable), settings).await?;
-    let mut walk = Replay::new(io, bucket_id, settings, &state, (Mode::Repair, unreadable));
+    let state = read_state(io, &dir, bucket_id, unreadable, settings).await?;
+    let mut walk = Replay::new(io, bucket_id, settings, &state, Mode::Repair, unreadable);
     let entries = files_of(io, &dir).await?;
-    overwrite::finish(io, (&dir, &entries), unreadable).await?;
-    let candidates = list_segments(io, (bucket_id, settings), unreadable).await?;
+    overwrite::finish(io, &dir, &entries, unreadable).await?;
+    let candidates = list_segments(io, bucket_id, settings, unreadable).await?;
     walk.run(candidates, state.first_segment).await?;
     if walk.active.is_none() {
         walk.begin(&state).await?;
@@ -165,7 +165,8 @@ async fn recover_once(
 async fn read_state(
     io: &Io,
     dir: &Path,
-    (bucket_id, unreadable): (u16, Unreadable),
+    bucket_id: u16,
+    unreadable: Unreadable,
     settings: &RecoverySettings,
 ) -> Result<State, OpenError> {
     let mut fresh = State::solo(bucket_id + 1, settings.manifest.incarnation);
@@ -267,7 +268,8 @@ pub(super) fn alone(
 /// Lists the segments of a bucket. Fails if a repair of the bucket was interrupted.
 pub(super) async fn list_segments(
     io: &Io,
-    (bucket_id, settings): (u16, &RecoverySettings),
+    bucket_id: u16,
+    settings: &RecoverySettings,
     unreadable: Unreadable,
 ) -> Result<Vec<FoundSegment>, OpenError> {
     let dir = bucket_dir(&settings.dir, bucket_id);
@@ -275,7 +277,7 @@ pub(super) async fn list_segments(
     if entries.iter().any(|entry| entry.name == REPLACING_NAME) && !mutant!(io, half_repair_opens) {
         return Err(OpenError::Repairing { dir: settings.dir.clone(), bucket_id });
     }
-    Ok(find_segments(io, (&dir, &entries), Purpose::Serve, unreadable).await?)
+    Ok(find_segments(io, &dir, &entries, Purpose::Serve, unreadable).await?)
 }
 
 impl Replay<'_> {
@@ -395,8 +397,8 @@ impl Replay<'_> {
         let space = SegmentSpace::open(io, &self.dir, number, size).await?;
         let mode = settings.preallocate;
         let wanted = settings.space_wanted.clone();
-        let place = (self.dir.clone(), size);
-        let log_space = LogSpace::new(io.clone(), place, mode, (number, space), wanted);
+        let log_space =
+            LogSpace::new(io.clone(), self.dir.clone(), size, mode, number, space, wanted);
         let mut slots = Slots::open(io, &self.dir, state).await?;
         if slots.current().has_change_behind(active.end().next_index - 1) {
             io.mark(site!("recovery.change_taken_back"));
@@ -409,9 +411,13 @@ impl Replay<'_> {
             recent: RecentFrames::default(),
             damage: self.damage.take(),
         };
-        let names = (bucket_id, manifest.bucket_count);
-        let mut segment_set =
-            SegmentSet::new(names, manifest.hash_seed, settings.feed.clone(), segments);
+        let mut segment_set = SegmentSet::new(
+            bucket_id,
+            manifest.bucket_count,
+            manifest.hash_seed,
+            settings.feed.clone(),
+            segments,
+        );
         segment_set.tune(io);
         segment_set.sources_changed = Arc::clone(&settings.sources_changed);
         let (cache, changed) = (settings.cache.clone(), settings.sources_changed.clone());

@@ -33,7 +33,7 @@ impl Replay<'_> {
     }
 
     async fn saved_state(&self, hidden: u16) -> Result<Option<RemovalState>, DiskError> {
-        let bytes = lines::read(self.io, (&self.dir, REMOVALS_NAME), usize::MAX).await;
+        let bytes = lines::read(self.io, &self.dir, REMOVALS_NAME, usize::MAX).await;
         let state = bytes.ok().flatten().and_then(|bytes| RemovalState::decode(&bytes));
         // The saved notes were committed. If the tail of a replica has their sequences, it has those very notes.
         let tail = self.tail.iter().flat_map(|tail| tail.runs()).flat_map(|run| &run.frames);

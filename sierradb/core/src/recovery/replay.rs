@@ -96,7 +96,8 @@ impl<'a> Replay<'a> {
         bucket_id: u16,
         settings: &'a RecoverySettings,
         state: &State,
-        (mode, unreadable): (Mode, Unreadable),
+        mode: Mode,
+        unreadable: Unreadable,
     ) -> Self {
         Self {
             io,
@@ -398,10 +399,12 @@ impl<'a> Replay<'a> {
                     if let Some(unproven) = &mut self.unproven {
                         let is_alone = self.tail.is_none();
                         let hint = if is_alone { frame.header.commit_hint } else { 0 };
-                        let bytes = (frame.header.index, reader.bytes_of(&frame));
-                        unproven.pass(bytes, self.durable_index.max(hint)).await?;
+                        let bytes = reader.bytes_of(&frame);
+                        unproven
+                            .pass(frame.header.index, bytes, self.durable_index.max(hint))
+                            .await?;
                     }
-                    if let Err(cause) = self.take_frame(frame, (&segment, term_before), live) {
+                    if let Err(cause) = self.take_frame(frame, &segment, term_before, live) {
                         self.damaged(candidate.number, offset, &cause.to_string());
                         return Ok((*reader.segment(), None));
                     }
@@ -438,7 +441,7 @@ impl<'a> Replay<'a> {
             noted,
             unreadable: self.unreadable,
         };
-        let (verdict, tail_scan) = evidence.judge(self.io, (candidate, expected), later).await?;
+        let (verdict, tail_scan) = evidence.judge(self.io, candidate, expected, later).await?;
         tracing::debug!(
             bucket = self.bucket_id, segment = candidate.number, offset = expected.end_offset,
             ?verdict, nature = ?tail_scan.nature, "classified the end of the log"
@@ -458,7 +461,7 @@ impl<'a> Replay<'a> {
     /// Expands a segment if it is compacted, because the log may continue in it.
     async fn make_writable(&self, segment: &FoundSegment) -> Result<(), OpenError> {
         if let Some(view) = segment.view.as_ref().filter(|_| self.mode == Mode::Repair) {
-            expand(self.io, (&self.dir, segment.number), view).await?;
+            expand(self.io, &self.dir, segment.number, view).await?;
         }
         Ok(())
     }
@@ -471,9 +474,16 @@ impl<'a> Replay<'a> {
 impl Replay<'_> {
     /// Raises `durable_index` from the checkpoint of a segment that has lost its header.
     pub(super) async fn recall_marker(&mut self, number: u64, first_index: u64) {
-        let (place, manifest) = ((self.dir.as_path(), self.bucket_id), &self.settings.manifest);
-        let (recalled, durable_index) =
-            recall_without_header(self.io, place, manifest, (number, first_index)).await;
+        let manifest = &self.settings.manifest;
+        let (recalled, durable_index) = recall_without_header(
+            self.io,
+            &self.dir,
+            self.bucket_id,
+            manifest,
+            number,
+            first_index,
+        )
+        .await;
         self.durable_index = self.durable_index.max(durable_index);
         if self.mode == Mode::LookOnly && recalled.end.is_some() {
             self.unused.push(recalled.index);
@@ -497,7 +507,7 @@ impl Replay<'_> {
             offset,
             "discarding an incomplete write at the end of the log; this node never acknowledged it"
         );
-        damaged::keep_copy(self.io, &self.dir, (candidate.number, &candidate.file), torn).await?;
+        damaged::keep_copy(self.io, &self.dir, candidate.number, &candidate.file, torn).await?;
         self.clear(candidate, offset).await
     }
 

@@ -158,7 +158,7 @@ pub async fn finish_repair(io: &Io, dir: &Path, bucket_id: u16) -> Result<bool, 
 
 async fn before(io: &Io, dir: &Path, bucket_id: u16) -> Result<(Before, Manifest), RepairError> {
     let settings = tail::settings(io, dir, bucket_id).await?;
-    let mut before = diagnosis::before_damage(io, (bucket_id, None), &settings).await?;
+    let mut before = diagnosis::before_damage(io, bucket_id, None, &settings).await?;
     let is_enough = match &before {
         // An earlier hole may hide removal notes, which only this repair can still take from the file `removals`.
         Some(_) if settings.manifest.requires.allow_removals() => false,
@@ -172,7 +172,7 @@ async fn before(io: &Io, dir: &Path, bucket_id: u16) -> Result<(Before, Manifest
     {
         let Hole { segment, offset, cause, .. } = hole;
         let passed = Some(Damage { segment, offset, cause });
-        before = diagnosis::before_damage(io, (bucket_id, passed), &settings).await?;
+        before = diagnosis::before_damage(io, bucket_id, passed, &settings).await?;
     }
     let before = before.ok_or(RepairError::LogSound { bucket_id })?;
     let unindexed = {
@@ -316,10 +316,10 @@ impl<'a> Case<'a> {
             return Err(RepairError::Changed); // more frames have become unreadable
         }
         let bucket_id = self.before.segment_set.bucket_id();
-        let plan = replays.finish((io, bucket_id), &mut self.ledger.gaps);
+        let plan = replays.finish(io, bucket_id, &mut self.ledger.gaps);
         let time_ns = self.ledger.last_time_ns.max(self.before.last_append_time_ns);
         let entry = |(nth, removal)| {
-            let body = note_body(io, (bucket_id, plan.first_version + nth), removal, time_ns);
+            let body = note_body(io, bucket_id, plan.first_version + nth, removal, time_ns);
             LogEntry::transaction(hidden, 1, next_sequence + nth, 0, body)
         };
         Ok((plan.loss, (0_u64..).zip(plan.notes).map(entry).collect()))
@@ -390,8 +390,7 @@ impl<'a> Case<'a> {
         // Append times must not decrease, and the last known time may belong to a kept event after the placeholders.
         let last = self.before.last_append_time_ns;
         let time_ns = self.ledger.first_time_ns.map_or(last, |first| first.min(last));
-        let start = (self.before.segment, time_ns);
-        let mut log = NewLog::create(io, &self.dir, start).await?;
+        let mut log = NewLog::create(io, &self.dir, self.before.segment, time_ns).await?;
         let mut gaps = self.ledger.gaps.iter().peekable();
         let mut kept_events = 0;
         let mut remains = self.remains();
@@ -418,12 +417,12 @@ impl<'a> Case<'a> {
         }
         log.compact().await?;
         let rest = match self.intact {
-            Some((rest, _)) => rest.step((io, &self.dir), &mut log, ending).await?,
+            Some((rest, _)) => rest.step(io, &self.dir, &mut log, ending).await?,
             None => log.finish(ending, self.before.members_index).await.map(|()| None)?,
         };
         log.compact().await?;
         if rest.is_some() {
-            relink::store_ending((io, &self.dir), ending).await?;
+            relink::store_ending(io, &self.dir, ending).await?;
         }
         Ok((log.number(), rest))
     }

@@ -528,7 +528,7 @@ mod tests {
             recent: RecentFrames::default(),
             damage: None,
         };
-        let segment_set = SegmentSet::new((0, 1), 7, feed, segments);
+        let segment_set = SegmentSet::new(0, 1, 7, feed, segments);
         let mut ledger = Ledger::new(&segment_set, 1, &[(0, 0)]);
         let mut log = TestSegment::first(1 << 20);
         let mut takes = |first_sequence, versions| {

@@ -45,8 +45,10 @@ pub(super) async fn make_dir(io: &Io, dir: &Path) -> Result<PathBuf, DiskError> 
 pub(super) async fn copy(
     io: &Io,
     dir: &Path,
-    (segment, file): (u64, &Arc<dyn File>),
-    (from, to): (u64, u64),
+    segment: u64,
+    file: &Arc<dyn File>,
+    from: u64,
+    to: u64,
 ) -> Result<(), DiskError> {
     let place = free_place(io, dir, &format!("{segment:010}-{from}.bin")).await?;
     let copy = io.disk().open(&place, OpenOptions::CREATE_NEW).await?;

@@ -58,7 +58,8 @@ impl<'a> NewLog<'a> {
     pub(super) async fn create(
         io: &'a Io,
         dir: &'a Path,
-        (segment, append_time_ns): (ActiveSegment, u64),
+        segment: ActiveSegment,
+        append_time_ns: u64,
     ) -> Result<Self, DiskError> {
         let file = create(io, dir, &segment).await?;
         let pending = segment.header().encode().to_vec();
@@ -81,7 +82,8 @@ impl<'a> NewLog<'a> {
     pub(super) async fn reopen(
         io: &'a Io,
         dir: &'a Path,
-        (number, len): (u64, u64),
+        number: u64,
+        len: u64,
     ) -> Result<Self, RepairError> {
         let path = dir.join(new_name(number));
         let file = io.disk().open(&path, OpenOptions::WRITE).await?;
@@ -205,7 +207,7 @@ impl<'a> NewLog<'a> {
     pub(super) async fn compact(&mut self) -> Result<(), DiskError> {
         for number in std::mem::take(&mut self.to_compact) {
             let name = new_name(number);
-            match compact_file(self.io, (self.dir, &name), number, |_, _| EventFlags::NONE).await {
+            match compact_file(self.io, self.dir, &name, number, |_, _| EventFlags::NONE).await {
                 Ok(()) => {}
                 Err(CompactError::Disk(error)) => return Err(error),
                 Err(error) => {
@@ -217,7 +219,7 @@ impl<'a> NewLog<'a> {
     }
 
     fn stand_ins_at_once(&self, run: &LostRun) -> u64 {
-        let one = stand_in(run, &content_of(run), 0, (Uuid::nil(), 0)).encoded_len();
+        let one = stand_in(run, &content_of(run), 0, Uuid::nil(), 0).encoded_len();
         let room = MAX_STAND_INS_BYTES.min(self.active.header().segment_size_bytes / 4);
         (room / u64::try_from(one).unwrap_or(u64::MAX)).max(1)
     }
@@ -276,7 +278,8 @@ pub(super) fn unknown_run(io: &Io, partition: u16, count: u64) -> LostRun {
 /// The body of a transaction with one removal note of a bucket.
 pub(super) fn note_body(
     io: &Io,
-    (bucket_id, version): (u16, u64),
+    bucket_id: u16,
+    version: u64,
     removal: Removal,
     time_ns: u64,
 ) -> Bytes {
@@ -292,7 +295,7 @@ fn content_of(run: &LostRun) -> (&'static str, Bytes) {
 fn stand_ins(io: &Io, run: &LostRun, versions: std::ops::Range<u64>, time_ns: u64) -> Bytes {
     let (hash, content) = (uuid_to_partition_hash(run.partition_key), content_of(run));
     let event = |version| {
-        stand_in(run, &content, version, (uuid_v7_with_partition_hash_in(io, hash), time_ns))
+        stand_in(run, &content, version, uuid_v7_with_partition_hash_in(io, hash), time_ns)
     };
     let events: Vec<_> = versions.map(event).collect();
     encode_transaction(run.partition_key, time_ns, &events)
@@ -302,7 +305,8 @@ fn stand_in<'a>(
     run: &'a LostRun,
     (name, payload): &'a (&'static str, Bytes),
     version: u64,
-    (event_id, time_ns): (Uuid, u64),
+    event_id: Uuid,
+    time_ns: u64,
 ) -> NewEventRef<'a> {
     NewEventRef {
         event_id,

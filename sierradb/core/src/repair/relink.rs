@@ -46,7 +46,8 @@ impl Rest {
     /// Fails if a frame is no longer readable, or on a disk error.
     pub(super) async fn step(
         mut self,
-        (io, dir): (&Io, &Path),
+        io: &Io,
+        dir: &Path,
         log: &mut NewLog<'_>,
         ending: &[LogEntry],
     ) -> Result<Option<Self>, RepairError> {
@@ -84,7 +85,8 @@ impl Rest {
     /// Fails on a disk error.
     pub(super) async fn delete_before(
         self,
-        (io, dir): (&Io, &Path),
+        io: &Io,
+        dir: &Path,
         end: u64,
     ) -> Result<(), RepairError> {
         for number in segments_from(io, dir, self.first_segment).await? {
@@ -101,7 +103,8 @@ impl Rest {
 /// # Errors
 /// Fails on a disk error.
 pub(super) async fn store_ending(
-    (io, dir): (&Io, &Path),
+    io: &Io,
+    dir: &Path,
     ending: &[LogEntry],
 ) -> Result<(), DiskError> {
     let place = FramePlace { index: 2, term: 1, prev_crc: 0, offset: FIRST_FRAME_OFFSET };
@@ -115,8 +118,8 @@ pub(super) async fn store_ending(
 ///
 /// # Errors
 /// The file is missing or corrupt, or the disk fails.
-pub(super) async fn load_ending((io, dir): (&Io, &Path)) -> Result<Vec<LogEntry>, RepairError> {
-    let file = lines::read(io, (dir, ENDING_NAME), usize::MAX).await?.unwrap_or_default();
+pub(super) async fn load_ending(io: &Io, dir: &Path) -> Result<Vec<LogEntry>, RepairError> {
+    let file = lines::read(io, dir, ENDING_NAME, usize::MAX).await?.unwrap_or_default();
     let frames = envelope::open(ENDING_MAGIC, &file).map(Bytes::copy_from_slice);
     let frames = frames.ok_or_else(|| RepairError::Unreadable { path: dir.join(ENDING_NAME) })?;
     Ok(frame::all(&frames).map(|it| it.entry()).collect())

@@ -85,7 +85,7 @@ impl<'a> Replays<'a> {
     }
 
     /// Chooses the replacements for the lost events and notes of `gaps`, and the notes to append to the log.
-    pub(super) fn finish(mut self, (io, bucket_id): (&Io, u16), gaps: &mut [Gap]) -> Plan {
+    pub(super) fn finish(mut self, io: &Io, bucket_id: u16, gaps: &mut [Gap]) -> Plan {
         let (manifest, stream_id) = (self.manifest, NoteStream::Removals.id());
         let is_hidden = |gap: &Gap| gap.partition >= manifest.partition_count;
         let is_of_removals = |run: &LostRun| run.stream_id == stream_id.as_bytes();

@@ -120,15 +120,15 @@ impl Replacement {
 
     /// Completes the new segments, and deletes each intact old one as soon as they have its frames.
     async fn copy_rest(&mut self, io: &Io, dir: &Path) -> Result<(), RepairError> {
-        let (Some(rest), place) = (self.rest, (io, dir)) else { return Ok(()) };
-        let ending = relink::load_ending(place).await?;
-        let mut log = NewLog::reopen(io, dir, (self.last, rest.new_len)).await?;
+        let Some(rest) = self.rest else { return Ok(()) };
+        let ending = relink::load_ending(io, dir).await?;
+        let mut log = NewLog::reopen(io, dir, self.last, rest.new_len).await?;
         loop {
             // The marker no longer refers to the files that these two steps delete and replace.
-            rest.delete_before(place, self.rest.map_or(u64::MAX, |it| it.segment)).await?;
+            rest.delete_before(io, dir, self.rest.map_or(u64::MAX, |it| it.segment)).await?;
             log.compact().await?;
             let Some(left) = self.rest else { return Ok(()) };
-            self.rest = left.step(place, &mut log, &ending).await?;
+            self.rest = left.step(io, dir, &mut log, &ending).await?;
             self.last = log.number();
             io.mark(site!("repair.copied"));
             self.begin(io, dir).await?;
@@ -152,7 +152,7 @@ impl Replacement {
             }
         }
         damage_notes::forget_from(io, dir, (self.first, 0)).await?;
-        delete_tag_indexes(io, (root, bucket_id), self.first).await?;
+        delete_tag_indexes(io, root, bucket_id, self.first).await?;
         // Startup applies all notes again, so it also redacts the frames that the repair has corrected.
         io.remove_if_present(&dir.join(REMOVALS_NAME)).await?;
         for entry in files_of(io, dir).await? {
@@ -228,7 +228,8 @@ pub(super) async fn clear_new(io: &Io, dir: &Path) -> Result<(), DiskError> {
 /// Fails on a disk error.
 pub(super) async fn delete_tag_indexes(
     io: &Io,
-    (root, bucket_id): (&Path, u16),
+    root: &Path,
+    bucket_id: u16,
     first: u64,
 ) -> Result<(), RepairError> {
     if Manifest::load(io, root).await?.is_some_and(|it| it.requires.allow_removals()) {

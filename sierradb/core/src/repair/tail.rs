@@ -259,16 +259,16 @@ async fn cut(io: &Io, root: &Path, case: &Case) -> Result<(), RepairError> {
         create_dirs(io, dir).await?; // the bucket's directory may be missing too
     }
     finish_overwrite(io, dir).await?;
-    delete_tag_indexes(io, (root, loss.bucket_id), loss.segment).await?;
+    delete_tag_indexes(io, root, loss.bucket_id, loss.segment).await?;
     damage_notes::forget_from(io, dir, (loss.segment, loss.offset)).await?;
     let file: Option<Arc<dyn File>> = match nonzero_end {
-        Some(_) => Some(open_expanded(io, (dir, loss.segment)).await?),
+        Some(_) => Some(open_expanded(io, dir, loss.segment).await?),
         None => None,
     };
     if let (Some(file), Some(end)) = (&file, nonzero_end)
         && !mutant!(io, repair_keeps_no_copy)
     {
-        keep::copy(io, dir, (loss.segment, file), (loss.offset, *end)).await?;
+        keep::copy(io, dir, loss.segment, file, loss.offset, *end).await?;
     }
     for segment in loss.later_segments.iter().rev() {
         keep::put_aside(io, dir, &SegmentFile::Log.name(*segment)).await?;

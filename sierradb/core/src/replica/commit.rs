@@ -75,7 +75,7 @@ impl Shared {
         }
         if bucket.segment_set.streams.is_used() {
             for (it, body) in &frames {
-                extend_streams_of_replica(&bucket.segment_set, (it.header, it.offset), body);
+                extend_streams_of_replica(&bucket.segment_set, it.header, it.offset, body);
             }
         }
         self.note(runs, last_append_time_ns);

@@ -96,9 +96,12 @@ pub(crate) struct Mark {
 impl ReplicaLog {
     pub(crate) fn new(
         files: Arc<OpenBucket>,
-        (tail, end): (Tail, ActiveSegment),
+        tail: Tail,
+        end: ActiveSegment,
         marks: Vec<Mark>,
-        (start, members, last_append_time_ns): (LogStart, Membership, u64),
+        start: LogStart,
+        members: Membership,
+        last_append_time_ns: u64,
     ) -> Self {
         let bucket = Arc::clone(&files.bucket);
         if members.replicas().count() > 1 {

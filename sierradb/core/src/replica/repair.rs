@@ -202,11 +202,11 @@ impl Mender {
         // The targets of a note that cannot be read are redacted after its own repair.
         shared.bucket.load_removals().await.unwrap_or_default();
         let _turn = self.file.rewrite_turn().await;
-        expand(io, (&shared.files.dir, self.file.number), &self.file.view).await?;
+        expand(io, &shared.files.dir, self.file.number, &self.file.view).await?;
         if !start.is_multiple_of(PAGE_BYTES) {
             read(file.as_ref(), start - 1, 1).await?; // a partly written page must be readable
         }
-        keep_copy(io, &shared.files.dir, (self.file.number, file), start..end).await?;
+        keep_copy(io, &shared.files.dir, self.file.number, file, start..end).await?;
         // The other node may have redacted fewer of these events than this one, or more.
         let mut frames = Bytes::from(std::mem::take(&mut self.pending));
         if !mutant!(io, mend_restores_content) {

@@ -200,7 +200,7 @@ impl ReplicaWriter {
                     }
                     batch = self.new_batch();
                 }
-                self.place(&mut batch, &mut run, (index, term, len));
+                self.place(&mut batch, &mut run, index, term, len);
             }
             batch.add(run.end());
             completed = Some(ticket);
@@ -225,7 +225,7 @@ impl ReplicaWriter {
 
     /// Adds the next entry of `run` to the end of the log in `batch`. A frame that was encoded for another position is
     /// re-encoded.
-    fn place(&mut self, batch: &mut Batch, run: &mut Run, (index, term, len): (u64, u64, usize)) {
+    fn place(&mut self, batch: &mut Batch, run: &mut Run, index: u64, term: u64, len: usize) {
         let place = self.writer.log.active.place(term);
         assert_eq!(place.index, index, "entries are stored in order");
         let term_before = self.writer.log.active.end().last_term;
@@ -290,7 +290,7 @@ impl ReplicaWriter {
         let start =
             if self.writer.log.has_header { self.writer.log.active.end().end_offset } else { 0 };
         let len = self.writer.log.file.len().await?;
-        keep_copy(&self.io, &dir, (number, &self.writer.log.file), start..len).await?;
+        keep_copy(&self.io, &dir, number, &self.writer.log.file, start..len).await?;
         // Whole pages: the last one may be unreadable.
         let end = len.max(start).next_multiple_of(PAGE_BYTES);
         self.writer.log.file.zero_range(start, end - start).await?;

@@ -56,7 +56,7 @@ impl Around {
         match file.read_at(buffer, offset).await {
             (buffer, Err(error)) if error.is_unreadable() => {
                 tracing::warn!(%error, "failed to read part of a file; retrying page by page and skipping unreadable pages. Check the disk");
-                let (found, read) = self.by_pages(file, (buffer, len), offset).await;
+                let (found, read) = self.by_pages(file, buffer, len, offset).await;
                 let read = if self.has_read { read } else { Err(error) };
                 (found, read)
             }
@@ -70,7 +70,8 @@ impl Around {
     async fn by_pages(
         &mut self,
         file: &dyn File,
-        (mut found, len): (BytesMut, usize),
+        mut found: BytesMut,
+        len: usize,
         offset: u64,
     ) -> (BytesMut, Result<usize, DiskError>) {
         found.clear();

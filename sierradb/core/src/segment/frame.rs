@@ -181,7 +181,7 @@ pub(crate) fn close(
     if !matches!(mask, mask::NO_MASK | mask::NONE_HELPS) {
         mask::apply(mask, body);
     }
-    let header_crc = put_header(header, fields, (body_crc, body_len, mask), place);
+    let header_crc = put_header(header, fields, body_crc, body_len, mask, place);
     Appended { header_crc, body_crc, mask }
 }
 
@@ -189,7 +189,9 @@ pub(crate) fn close(
 fn put_header(
     header: &mut [u8; FRAME_HEADER_LEN],
     fields: &EntryFields,
-    (body_crc, body_len, mask): (u32, u32, u8),
+    body_crc: u32,
+    body_len: u32,
+    mask: u8,
     place: FramePlace,
 ) -> u32 {
     assert!(place.offset.is_multiple_of(FRAME_ALIGN), "frame at offset {}", place.offset);
@@ -245,7 +247,7 @@ pub(crate) fn relink_damaged(
 ) -> u32 {
     let header = header.first_chunk_mut().expect("a header that was decoded");
     let wrong_crc = !crc32c::crc32c(&unmasked(fields, stored));
-    put_header(header, &fields.fields(), (wrong_crc, fields.body_len, fields.mask), place)
+    put_header(header, &fields.fields(), wrong_crc, fields.body_len, fields.mask, place)
 }
 
 /// A verified frame header: its checksum matches and all fields are valid.
@@ -379,7 +381,7 @@ impl Frame {
         let FrameHeader { body_crc, body_len, mask, index, term, prev_crc, .. } = self.header;
         let (mut header, place) =
             ([0; FRAME_HEADER_LEN], FramePlace { index, term, prev_crc, offset: self.offset });
-        put_header(&mut header, &self.header.fields(), (body_crc, body_len, mask), place);
+        put_header(&mut header, &self.header.fields(), body_crc, body_len, mask, place);
         // Masking and unmasking are the same operation.
         let parts = [&header, &*unmasked(&self.header, &self.body), pad_for(self.body.len())];
         out.reserve(parts.iter().map(|part| part.len()).sum());

@@ -240,7 +240,8 @@ impl Database {
         loop {
             match scan::visit_stream(
                 &bucket.segment_set,
-                (partition, stream_id),
+                partition,
+                stream_id,
                 range,
                 &visibility,
                 visitor,
@@ -547,7 +548,8 @@ impl Database {
         };
         cached::try_visit_stream(
             &bucket.segment_set,
-            (partition, stream_id),
+            partition,
+            stream_id,
             range,
             &visibility,
             visitor,

@@ -62,7 +62,7 @@ impl Launcher {
         let (feed, wake) = (self.feed.clone(), self.maintain_wake.clone());
         let reserve = Arc::clone(&self.reserve);
         let mut bucket =
-            Bucket::new(io.clone(), (segment_set, removals), feed, admission, wake, reserve);
+            Bucket::new(io.clone(), segment_set, removals, feed, admission, wake, reserve);
         bucket.times = Times::new(self.settings.partition_count, last_append_time_ns);
         let bucket = Arc::new(bucket);
         let open = Arc::new(OpenBucket {
@@ -81,8 +81,15 @@ impl Launcher {
             self.buckets.insert(open);
             return (running, Some(Writer::new(bucket, log, self.active.clone())));
         };
-        let begun = (start, members, last_append_time_ns);
-        let replica = ReplicaLog::new(Arc::clone(&open), (tail, log.active), marks, begun);
+        let replica = ReplicaLog::new(
+            Arc::clone(&open),
+            tail,
+            log.active,
+            marks,
+            start,
+            members,
+            last_append_time_ns,
+        );
         replica.follow();
         self.buckets.insert(open);
         self.maintain_wake.notify_one();

@@ -24,8 +24,6 @@ impl Database {
         range: ReadRange,
     ) -> Result<Matches, ReadError> {
         let work = self.store.io.knob(site!("search.work"), SEARCH_WORK, 4);
-        self.bucket_or_error(partition)?
-            .search((partition, self.showing), search, range, work)
-            .await
+        self.bucket_or_error(partition)?.search(partition, self.showing, search, range, work).await
     }
 }

@@ -76,8 +76,10 @@ pub(super) struct BucketCheck<'a> {
 impl<'a> BucketCheck<'a> {
     pub(super) fn new(
         io: &'a Io,
-        (dir, manifest): (&Path, &'a Manifest),
-        (bucket_id, depth): (u16, VerifyDepth),
+        dir: &Path,
+        manifest: &'a Manifest,
+        bucket_id: u16,
+        depth: VerifyDepth,
         findings: &'a mut Findings,
         budget: usize,
     ) -> Self {
@@ -149,12 +151,13 @@ impl<'a> BucketCheck<'a> {
 
     async fn list(&mut self) -> Result<Vec<FoundSegment>, DiskError> {
         let entries = files_of(self.io, &self.dir).await?;
-        let place = (self.dir.as_path(), entries.as_slice());
-        let list = find_segments(self.io, place, Purpose::Check, Unreadable::IsDamage).await?;
+        let list =
+            find_segments(self.io, &self.dir, &entries, Purpose::Check, Unreadable::IsDamage)
+                .await?;
         if !list.is_empty() && entries.iter().all(|entry| entry.name != STATE_NAME) {
             self.findings.repairable(Place::BUCKET, Problem::MissingState);
         }
-        removals::check(self.io, place, &list, self.findings).await?;
+        removals::check(self.io, &self.dir, &entries, &list, self.findings).await?;
         Ok(list)
     }
 
@@ -239,13 +242,18 @@ impl<'a> BucketCheck<'a> {
             before.unwrap_or(LogEnd { next_index: 0, last_term: 0, chain: 0, end_offset: 0 });
         let start = LogEnd { end_offset: 0, ..before };
         if let Some(expected) = expected {
-            let (place, lost) = ((self.dir.as_path(), self.report.bucket_id), expected.first_index);
-            let lost = (segment.number, lost);
-            let (_, durable_index) =
-                recall_without_header(self.io, place, self.manifest, lost).await;
+            let (_, durable_index) = recall_without_header(
+                self.io,
+                &self.dir,
+                self.report.bucket_id,
+                self.manifest,
+                segment.number,
+                expected.first_index,
+            )
+            .await;
             self.durable_index = self.durable_index.max(durable_index);
         }
-        let (verdict, tail_scan) = self.judge((segment, start), later).await?;
+        let (verdict, tail_scan) = self.judge(segment, start, later).await?;
         let place = Place::at(segment.number, 0);
         match verdict {
             Verdict::CleanEnd => {}
@@ -344,7 +352,7 @@ impl<'a> BucketCheck<'a> {
         };
         let place = Place::segment(segment.number);
         let opened =
-            indexes::open(self.io, &self.dir, (segment.number, self.manifest.hash_seed), end).await;
+            indexes::open(self.io, &self.dir, segment.number, self.manifest.hash_seed, end).await;
         let index = match opened {
             Ok(index) => index,
             Err(cause) => {
@@ -378,9 +386,18 @@ impl<'a> BucketCheck<'a> {
             let (expected, found) = (end.end_offset, segment.len);
             self.findings.repairable(place, Problem::Length { expected, found });
         }
-        let request = (self.io, self.dir.as_path(), self.manifest.hash_seed);
         let file = segment.file.clone();
-        match indexes::compare(request, file, (header, end), self.is_redacted).await {
+        match indexes::compare(
+            self.io,
+            &self.dir,
+            self.manifest.hash_seed,
+            file,
+            header,
+            end,
+            self.is_redacted,
+        )
+        .await
+        {
             Ok(None) => {}
             Ok(Some(page)) => self.findings.repairable(place, Problem::IndexContent { page }),
             Err(cause) => self.findings.repairable(place, Problem::Index { cause }),
@@ -403,7 +420,7 @@ impl<'a> BucketCheck<'a> {
             if end.end_offset < self.checkpointed {
                 self.durable_index = self.durable_index.max(end.next_index);
             }
-            let (verdict, tail_scan) = self.judge((segment, end), later).await?;
+            let (verdict, tail_scan) = self.judge(segment, end, later).await?;
             let place = Place::at(segment.number, end.end_offset);
             match verdict {
                 Verdict::CleanEnd => {
@@ -509,7 +526,8 @@ impl<'a> BucketCheck<'a> {
     /// Scans and classifies the position where the valid frames of a segment end.
     async fn judge(
         &self,
-        found: (&FoundSegment, LogEnd),
+        segment: &FoundSegment,
+        expected: LogEnd,
         later: &[FoundSegment],
     ) -> Result<(Verdict, TailScan), DiskError> {
         let evidence = Evidence {
@@ -519,6 +537,6 @@ impl<'a> BucketCheck<'a> {
             noted: self.noted,
             unreadable: Unreadable::IsDamage,
         };
-        evidence.judge(self.io, found, later).await
+        evidence.judge(self.io, segment, expected, later).await
     }
 }

@@ -78,7 +78,7 @@ impl Continuity {
         findings: &mut Findings,
     ) {
         let (partition, next) = (part.partition_id, part.last_sequence + 1);
-        self.check_sequences((partition, part.first_sequence, part.events), next, place, findings);
+        self.check_sequences(partition, part.first_sequence, part.events, next, place, findings);
         self.has_all_events = false;
     }
 
@@ -115,7 +115,7 @@ impl Continuity {
                 findings.damage(place, unreadable(cause));
             }
             if self.has_all_events {
-                self.take_event(frame.header.partition, partition_key, &event, (place, findings));
+                self.take_event(frame.header.partition, partition_key, &event, place, findings);
             }
         }
         count
@@ -134,12 +134,14 @@ impl Continuity {
         self.last_append_ns = self.last_append_ns.max(time);
         let count = u64::from(frame.header.event_count);
         let next = frame.header.next_sequence();
-        self.check_sequences((partition, first, count), next, place, findings);
+        self.check_sequences(partition, first, count, next, place, findings);
     }
 
     fn check_sequences(
         &mut self,
-        (partition, first, count): (u16, u64, u64),
+        partition: u16,
+        first: u64,
+        count: u64,
         next: u64,
         place: Place,
         findings: &mut Findings,
@@ -165,7 +167,8 @@ impl Continuity {
         partition: u16,
         partition_key: Uuid,
         event: &EventKeys<'_>,
-        (place, findings): (Place, &mut Findings),
+        place: Place,
+        findings: &mut Findings,
     ) {
         if self.is_mine(xxh3_64(event.event_id.as_bytes())) {
             self.ids.push((partition, *event.event_id.as_bytes()));
@@ -181,7 +184,7 @@ impl Continuity {
         if self.is_mine(low_half(hash)) {
             let found = StreamEnd { next_version: event.stream_version + 1, partition_key };
             let before = self.streams.insert(hash, found);
-            check_stream(partition, event, (before, found), (place, findings));
+            check_stream(partition, event, before, found, place, findings);
         }
         if self.streams.len() + self.ids.len() + self.keys.len() > self.budget {
             self.split();
@@ -233,8 +236,10 @@ impl Continuity {
 fn check_stream(
     partition_id: u16,
     event: &EventKeys<'_>,
-    (before, found): (Option<StreamEnd>, StreamEnd),
-    (place, findings): (Place, &mut Findings),
+    before: Option<StreamEnd>,
+    found: StreamEnd,
+    place: Place,
+    findings: &mut Findings,
 ) {
     let stream_id = || String::from_utf8_lossy(event.stream_id).into_owned();
     let expected = before.map_or(0, |before| before.next_version);

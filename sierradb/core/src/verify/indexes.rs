@@ -24,7 +24,8 @@ pub(super) fn frame_bytes(used_len: u64) -> u64 {
 pub(super) async fn open(
     io: &Io,
     dir: &Path,
-    (number, hash_seed): (u64, u64),
+    number: u64,
+    hash_seed: u64,
     end: LogEnd,
 ) -> Result<SealedIndex, String> {
     let expect = Expect {
@@ -60,13 +61,16 @@ pub(super) fn partition(index: &SealedIndex, partition_id: u16) -> Option<Partit
 /// # Errors
 /// Returns a message that explains why the file is unusable.
 pub(super) async fn compare(
-    (io, dir, hash_seed): (&Io, &Path, u64),
+    io: &Io,
+    dir: &Path,
+    hash_seed: u64,
     file: Arc<dyn File>,
-    (header, end): (SegmentHeader, LogEnd),
+    header: SegmentHeader,
+    end: LogEnd,
     is_redacted: bool,
 ) -> Result<Option<u64>, String> {
     let number = header.number;
-    let index = open(io, dir, (number, hash_seed), end).await?;
+    let index = open(io, dir, number, hash_seed, end).await?;
     index.check().await.map_err(with_causes)?;
     let used_len = Some(end.end_offset);
     let request =

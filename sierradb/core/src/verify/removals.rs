@@ -14,7 +14,8 @@ use crate::segment::around::Unreadable;
 /// Reports an interrupted overwrite, and corruption that loses no events.
 pub(super) async fn check(
     io: &Io,
-    (dir, entries): (&Path, &[Entry]),
+    dir: &Path,
+    entries: &[Entry],
     found: &[FoundSegment],
     findings: &mut Findings,
 ) -> Result<(), DiskError> {

@@ -45,13 +45,14 @@ pub async fn verify(
     };
     let budget = io.knob(site!("verify.entries_per_pass"), VERIFY_ENTRIES_PER_PASS as u64, 100);
     let budget = usize::try_from(budget).unwrap_or(usize::MAX);
-    verify_with_budget(io, (dir, &manifest), options, on_progress, budget).await
+    verify_with_budget(io, dir, &manifest, options, on_progress, budget).await
 }
 
 /// Like `verify`, for an already locked directory, with at most `budget` ids and streams in memory.
 pub(super) async fn verify_with_budget(
     io: &Io,
-    (dir, manifest): (&Path, &Manifest),
+    dir: &Path,
+    manifest: &Manifest,
     options: VerifyOptions,
     on_progress: OnProgress<'_>,
     budget: usize,
@@ -69,11 +70,11 @@ pub(super) async fn verify_with_budget(
     let (mut buckets, mut partitions) = (Vec::new(), Vec::new());
     for bucket_id in bucket_ids {
         findings.enter_bucket(bucket_id);
-        let bucket = (bucket_id, options.depth);
-        let check = BucketCheck::new(io, (dir, manifest), bucket, &mut findings, budget);
+        let check =
+            BucketCheck::new(io, dir, manifest, bucket_id, options.depth, &mut findings, budget);
         let (mut report, seen) = check.with_end(ends.of(bucket_id)).run(on_progress).await?;
         if report.ending == LogEnding::Damaged
-            && is_passed(io, (dir, manifest), (bucket_id, &ends)).await?
+            && is_passed(io, dir, manifest, bucket_id, &ends).await?
         {
             report.ending = LogEnding::Holed;
         }
@@ -89,8 +90,10 @@ pub(super) async fn verify_with_budget(
 /// Returns whether recovery would open the bucket without detecting its corruption.
 async fn is_passed(
     io: &Io,
-    (dir, manifest): (&Path, &Manifest),
-    (bucket_id, ends): (u16, &Ends),
+    dir: &Path,
+    manifest: &Manifest,
+    bucket_id: u16,
+    ends: &Ends,
 ) -> Result<bool, VerifyError> {
     let settings = RecoverySettings::to_look(dir, manifest.clone(), ends.clone());
     match diagnosis::diagnose(io, bucket_id, &settings).await {

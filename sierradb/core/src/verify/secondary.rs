@@ -53,7 +53,7 @@ async fn open(
     span: Span,
 ) -> Result<SecondaryFile, IndexError> {
     let identity = Identity::of(sealed.segments_of(span).unwrap_or_default());
-    SecondaryFile::open(io.disk(), dir, (span, identity), no_cache()).await
+    SecondaryFile::open(io.disk(), dir, span, identity, no_cache()).await
 }
 
 async fn compare(io: &Io, dir: &Path, sealed: &Sealed, span: Span) -> Result<(), MergeError> {
@@ -61,7 +61,7 @@ async fn compare(io: &Io, dir: &Path, sealed: &Sealed, span: Span) -> Result<(),
     for page in 0..stored.page_count() {
         stored.check_page(page).await?;
     }
-    let named = (span, Identity::of(sealed));
+    let identity = Identity::of(sealed);
     let mut output =
         Compared::new(io.disk().open(&dir.join(file_name(span)), OpenOptions::READ).await?);
     if let [segment] = &**sealed {
@@ -70,7 +70,7 @@ async fn compare(io: &Io, dir: &Path, sealed: &Sealed, span: Span) -> Result<(),
         let Ok(index) = scan(&segment.file.raw, footer.used_len, footer.hash_seed).await else {
             return Ok(());
         };
-        for pages in pages_of(&index, named) {
+        for pages in pages_of(&index, span, identity) {
             output.put(pages).await?;
         }
         return Ok(());
@@ -80,5 +80,5 @@ async fn compare(io: &Io, dir: &Path, sealed: &Sealed, span: Span) -> Result<(),
         let file = open(io, dir, sealed, span).await;
         files.push(Arc::new(file.map_err(|source| MergeError::Input { span, source })?));
     }
-    merge(&files, named, &mut output).await
+    merge(&files, span, identity, &mut output).await
 }

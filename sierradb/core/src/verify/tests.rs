@@ -360,9 +360,16 @@ fn multiple_passes_give_the_same_report_as_one() {
         let manifest = Manifest::load(&io, Path::new(DIR)).await.unwrap().unwrap();
         let all = VerifyOptions::default();
         let mut passes = 0;
-        let place = (Path::new(DIR), &manifest);
-        let report =
-            verify_with_budget(&io, place, all, &mut |at| passes = passes.max(at.pass), 100).await;
+        let dir = Path::new(DIR);
+        let report = verify_with_budget(
+            &io,
+            dir,
+            &manifest,
+            all,
+            &mut |at| passes = passes.max(at.pass),
+            100,
+        )
+        .await;
         assert_eq!(report.unwrap(), check(&io, VerifyDepth::Full).await);
         assert!(passes >= 6, "{passes} passes");
     });

@@ -29,7 +29,8 @@ pub struct GroupBatch<E = TaggedEvent> {
 pub fn write_group_batch_head<S: Sink + ?Sized>(
     sink: &mut S,
     delivery: Delivery,
-    (next, tries): (u64, u32),
+    next: u64,
+    tries: u32,
     events: usize,
 ) {
     sink.map(5);

@@ -116,7 +116,8 @@ pub fn read_ahead(value: &Value) -> Result<Vec<(Bytes, u64)>, ReplyError> {
 /// Writes the start of the reply to `ESTREAMS`. The caller must then write the [streams](write_listed_stream).
 pub fn write_stream_page_head<S: Sink + ?Sized>(
     sink: &mut S,
-    (cursor, has_more): (&Cursor, bool),
+    cursor: &Cursor,
+    has_more: bool,
     streams: usize,
 ) {
     sink.map(3);
@@ -307,7 +308,7 @@ mod tests {
         let page =
             StreamPage { cursor: Cursor { turn: 1, next: vec![3] }, has_more: true, streams };
         let value = Value::collect(|sink| {
-            write_stream_page_head(sink, (&page.cursor, page.has_more), page.streams.len());
+            write_stream_page_head(sink, &page.cursor, page.has_more, page.streams.len());
             write_listed_stream(sink, b"a", partition_key);
         });
         assert_eq!(StreamPage::read(&value).as_ref(), Ok(&page));

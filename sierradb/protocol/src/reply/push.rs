@@ -123,7 +123,8 @@ pub fn write_end<S: Sink + ?Sized>(
     end: FrameEnd,
     subscription_id: Uuid,
     next_cursor: u64,
-    (code, text): (ErrorCode, &str),
+    code: ErrorCode,
+    text: &str,
 ) {
     sink.push(4);
     sink.word(end.as_str());
@@ -226,11 +227,18 @@ mod tests {
         let value = Value::collect(|sink| write_subscribed(sink, ID, 1));
         assert_eq!(Frame::read(&value), Ok(Frame::Subscribed { subscription_id: ID, count: 1 }));
         for end in [FrameEnd::Error, FrameEnd::End] {
-            let why = (ErrorCode::TryAgain, "server is shutting down");
-            let value = Value::collect(|sink| write_end(sink, end, ID, 12, why));
-            let text = why.1.to_owned();
+            let text = "server is shutting down";
+            let value =
+                Value::collect(|sink| write_end(sink, end, ID, 12, ErrorCode::TryAgain, text));
+            let text = text.to_owned();
             let subscription_id = ID;
-            let frame = Frame::Ended { end, subscription_id, next_cursor: 12, code: why.0, text };
+            let frame = Frame::Ended {
+                end,
+                subscription_id,
+                next_cursor: 12,
+                code: ErrorCode::TryAgain,
+                text,
+            };
             assert_eq!(Frame::read(&value), Ok(frame));
             let Value::Push(items) = value else { panic!("a push") };
             assert_eq!(items[3], Value::Bulk("TRYAGAIN server is shutting down".into()));

@@ -62,14 +62,23 @@ struct Inner {
     worst_millis: u64,
 }
 
+/// What a request asked for, and how it ended.
+#[derive(Clone, Copy)]
+pub(crate) struct RequestSummary<'a> {
+    pub(crate) command: &'static str,
+    pub(crate) stream_id: Option<&'a StreamId>,
+    pub(crate) error: Option<ErrorCode>,
+}
+
 impl Slow {
     /// Adds a request to the slow log, which keeps at most `kept` entries. The oldest entry's memory is reused, because
     /// under heavy load every request may be slow and logging must not make that worse.
     pub(crate) fn keep(
         &self,
         client: &Client,
-        (command, stream_id, error): (&'static str, Option<&StreamId>, Option<ErrorCode>),
-        (at_ns, micros): (u64, u64),
+        RequestSummary { command, stream_id, error }: RequestSummary<'_>,
+        at_ns: u64,
+        micros: u64,
         kept: usize,
     ) {
         let name = client.named(|named| named.name.clone());

@@ -63,7 +63,7 @@ pub(crate) async fn start(
             text: "cluster.seeds requires node.count above 1".to_owned(),
         });
     }
-    let port = match Port::bind(io, (config, &cluster)).await {
+    let port = match Port::bind(io, config, &cluster).await {
         Ok(port) => port,
         Err(error) if is_node => return Err(error),
         Err(_) => return Ok(None), // a single server does not need that port
@@ -72,7 +72,7 @@ pub(crate) async fn start(
         client_port.open().await?; // a node that cannot serve should not wait for the others first
     }
     let started = loop {
-        match start_on(io, (config, &mut cluster), (&port, client_port)).await {
+        match start_on(io, config, &mut cluster, &port, client_port).await {
             // The member that this directory was to replace has been removed, so retry as a new node.
             Err(StartError::Join(JoinError::NoPlace { .. }))
                 if cluster.join.is_some() && cluster.index.is_none() =>
@@ -88,16 +88,16 @@ pub(crate) async fn start(
 
 async fn start_on(
     io: &Io,
-    (config, cluster): (&mut Config, &mut ClusterConfig),
-    (port, client_port): (&Port, &ClientPort),
+    config: &mut Config,
+    cluster: &mut ClusterConfig,
+    port: &Port,
+    client_port: &ClientPort,
 ) -> Result<Option<(Node, String)>, StartError> {
     let known = Node::belonging(io, &config.dir).await?;
     let member = known.as_ref().filter(|known| known.is_member);
     let welcome = match member {
         None => {
-            Seeker::new(io, (config, cluster), (port, client_port), known.as_ref())
-                .find_place()
-                .await?
+            Seeker::new(io, config, cluster, port, client_port, known.as_ref()).find_place().await?
         }
         Some(_) => None,
     };
@@ -151,7 +151,7 @@ async fn start_on(
     mark_if_new(io, &config.dir, opened.database()).await?;
     let is_new = is_new(io, &config.dir).await?;
     let (secret, peer_id) = identity(io, &config.dir).await?;
-    let links = port.links_of_node(cluster, (own, opened.cluster()), secret)?;
+    let links = port.links_of_node(cluster, own, opened.cluster(), secret)?;
     let node = opened.join(Arc::new(links)).await?;
     key_rule::settle_node(config, &node, has_own_rule).await?;
     if is_new && node.is_founder() {

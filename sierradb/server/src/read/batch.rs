@@ -27,7 +27,8 @@ pub(crate) async fn find_on(
     reader: &Reader,
     source: &Source,
     search: Option<&Search>,
-    (max_events, max_bytes): (usize, usize),
+    max_events: usize,
+    max_bytes: usize,
 ) -> Result<Found, ReadError> {
     let range = ReadRange { max_bytes, ..ReadRange::from(source.next, max_events) };
     let Some(search) = search else {

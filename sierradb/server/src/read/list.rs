@@ -127,5 +127,5 @@ pub(crate) async fn list(
     let cursor = Cursor::sealed(turn.unwrap_or(0), next, reader.database.identity());
     let has_more = listing.stopped_at.is_some();
     drop(listing);
-    Ok(page.prepend(|sink, streams| write_stream_page_head(sink, (&cursor, has_more), streams)))
+    Ok(page.prepend(|sink, streams| write_stream_page_head(sink, &cursor, has_more, streams)))
 }

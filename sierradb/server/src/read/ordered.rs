@@ -66,7 +66,7 @@ impl Ordered<'_> {
             let held_bytes = reader.reply_max_bytes;
             let mut merge = Merge::new(&horizon, sources.iter().map(|it| it.next), held_bytes);
             let mut passed = Passed::default();
-            let filled = self.fill((&mut merge, &mut passed), &mut page, meter).await;
+            let filled = self.fill(&mut merge, &mut passed, &mut page, meter).await;
             let (next, has_more) = merge.finish();
             if meter.is_short() {
                 break (next, has_more);
@@ -76,7 +76,7 @@ impl Ordered<'_> {
                 filled.map_err(errors::of_read)?;
             }
             page.trimmed += self
-                .count_trimmed((&sources, &next), page.items(), passed)
+                .count_trimmed(&sources, &next, page.items(), passed)
                 .await
                 .map_err(errors::of_read)?;
             if page.items() > 0
@@ -93,7 +93,8 @@ impl Ordered<'_> {
     /// Counts the trimmed events of a merge that has moved from `sources` to `next` and returned this many `events`.
     async fn count_trimmed(
         &self,
-        (sources, next): (&Sources, &[u64]),
+        sources: &Sources,
+        next: &[u64],
         events: usize,
         mut passed: Passed,
     ) -> Result<u64, ReadError> {
@@ -103,7 +104,7 @@ impl Ordered<'_> {
             return Ok(positions.saturating_sub(events as u64));
         };
         for (source, next) in moves {
-            passed.settle((&self.reader.database, search), source.partition, *next).await?;
+            passed.settle(&self.reader.database, search, source.partition, *next).await?;
         }
         Ok(passed.trimmed)
     }
@@ -144,7 +145,8 @@ impl Ordered<'_> {
     /// Writes events to `page` until it is full, the merge ends, or the search time is used up.
     async fn fill(
         &self,
-        (merge, passed): (&mut Merge, &mut Passed),
+        merge: &mut Merge,
+        passed: &mut Passed,
         page: &mut Page,
         meter: &mut Meter,
     ) -> Result<(), ReadError> {
@@ -180,7 +182,7 @@ impl Ordered<'_> {
                 return Ok(());
             }
             page.take_turn().await;
-            if !self.read_for((merge, passed), reads, time).await? {
+            if !self.read_for(merge, passed, reads, time).await? {
                 return Ok(());
             }
         }
@@ -189,13 +191,14 @@ impl Ordered<'_> {
     /// Adds the results of `reads` to `merge`. Returns false if the search time ran out, which ends the merge.
     async fn read_for(
         &self,
-        (merge, passed): (&mut Merge, &mut Passed),
+        merge: &mut Merge,
+        passed: &mut Passed,
         reads: Vec<(PartitionId, ReadRange)>,
         time: Option<SearchTime>,
     ) -> Result<bool, ReadError> {
         if let Some(search) = self.plan.search.as_deref() {
             for (partition, range) in &reads {
-                passed.settle((&self.reader.database, search), *partition, range.start).await?;
+                passed.settle(&self.reader.database, search, *partition, range.start).await?;
             }
         }
         // The future of a read is large. Without a box, the stream would copy it several times.

@@ -32,7 +32,8 @@ impl Passed {
     /// Counts the part of the last search that lies before `next`. An error changes nothing.
     pub(super) async fn settle(
         &mut self,
-        (store, search): (&Store, &Search),
+        store: &Store,
+        search: &Search,
         partition: PartitionId,
         next: u64,
     ) -> Result<(), ReadError> {

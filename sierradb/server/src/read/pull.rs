@@ -141,7 +141,7 @@ impl Pull<'_> {
             let Some(source) = sources.next_behind(&end_of) else { return };
             let (end, events) =
                 (end_of(source.partition), events_left.min(SUBSCRIPTION_BATCH_EVENTS));
-            let batch = match find_on(reader, source, search, (events, bytes_left)).await {
+            let batch = match find_on(reader, source, search, events, bytes_left).await {
                 Ok(batch) => batch,
                 Err(error) => {
                     source.cut();

@@ -90,7 +90,7 @@ impl Scan {
         let (range, dialect) = (*range, *dialect);
         let mut bytes = BytesMut::new();
         let is_stream = matches!(source, Source::Stream(..));
-        let mut writer = Writer::new(&mut bytes, (*fields, dialect), is_stream, meter);
+        let mut writer = Writer::new(&mut bytes, *fields, dialect, is_stream, meter);
         // Trimmed events after the last visible one are counted up to an end that was known before the read. A stream has
         // such events only if it has no visible ones, so most scans of streams save that lookup.
         let (mut needs_end, mut end) = (!is_stream && database.may_have_trims(), 0);
@@ -130,9 +130,11 @@ impl Scan {
 /// Otherwise returns the number of events to expect.
 pub(crate) fn from_cache(
     reader: &Reader,
-    (partition, stream_id): (PartitionId, &StreamId),
+    partition: PartitionId,
+    stream_id: &StreamId,
     range: ReadRange,
-    (fields, dialect): (Option<FieldList>, Dialect),
+    fields: Option<FieldList>,
+    dialect: Dialect,
     meter: &mut Meter,
 ) -> Result<BytesMut, u64> {
     let most = range.max_events as u64;
@@ -143,7 +145,7 @@ pub(crate) fn from_cache(
     }
 
     let mut bytes = BytesMut::new();
-    let mut writer = Writer::new(&mut bytes, (fields, dialect), true, meter);
+    let mut writer = Writer::new(&mut bytes, fields, dialect, true, meter);
     match reader.database.local().try_visit_stream(partition, stream_id, range, &mut writer) {
         // A start beyond the end of the stream gets a different reply, and so does a range of trimmed events.
         Immediate::Done(visited)
@@ -196,7 +198,8 @@ impl<'a> Writer<'a> {
     #[inline]
     fn new(
         bytes: &'a mut BytesMut,
-        (fields, dialect): (Option<FieldList>, Dialect),
+        fields: Option<FieldList>,
+        dialect: Dialect,
         is_stream: bool,
         meter: &'a mut Meter,
     ) -> Self {

@@ -176,7 +176,7 @@ fn unread(why: String) -> Violation {
 }
 
 /// A scan from `start` to the end.
-fn whole(what: &str, partition: u16, (start, floor): (u64, u64)) -> Scan {
+fn whole(what: &str, partition: u16, start: u64, floor: u64) -> Scan {
     Scan { what: what.to_owned(), partition, start, floor, is_backward: false, last: None }
 }
 
@@ -280,7 +280,7 @@ impl<'a> Reader<'a> {
             let count = Some(SCAN_COUNT);
             let command = EPScan { partition: selector, range, is_reversed: false, count };
             let value = self.ask(Command::EPScan(command)).await?;
-            let scan = whole(&what, partition, (start, floor));
+            let scan = whole(&what, partition, start, floor);
             if let Value::Error { .. } = value {
                 return answer::take(
                     self.stage,
@@ -323,7 +323,7 @@ impl<'a> Reader<'a> {
             let is_reversed = false;
             let command = EScan { stream_id, range, is_reversed, partition_key, count };
             let value = self.ask(Command::EScan(command)).await?;
-            let scan = whole(&what, partition, (start, floor));
+            let scan = whole(&what, partition, start, floor);
             if let Value::Error { .. } = value {
                 return answer::take(self.stage, usize::from(AUDIT), Awaited::Stream(scan), &value);
             }

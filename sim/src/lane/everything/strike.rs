@@ -58,13 +58,13 @@ impl Nemesis {
             let kind = format!("fault.{}", next.act.name());
             stage.trace.borrow_mut().record(now_ms * 1_000, Actor::World, &kind, &fields);
             self.struck += 1;
-            self.record(node, stage, (now_ms, &next.act));
-            self.strike(sim, node, stage, (now_ms, &next.act));
+            self.record(node, stage, now_ms, &next.act);
+            self.strike(sim, node, stage, now_ms, &next.act);
         }
     }
 
     /// Records, for the roles, how long a fault affects its machine or link.
-    fn record(&self, node: &Node, stage: &Stage, (now_ms, act): (u64, &Act)) {
+    fn record(&self, node: &Node, stage: &Stage, now_ms: u64, act: &Act) {
         let (fleet, machine) = (&stage.fleet, node.machine());
         let extend = |until_ms: &mut u64| *until_ms = (now_ms + act.lasts_ms()).max(*until_ms);
         match act {
@@ -173,7 +173,8 @@ impl Nemesis {
         sim: &mut Sim<'_>,
         node: &mut Node,
         stage: &Stage,
-        (now_ms, act): (u64, &Act),
+        now_ms: u64,
+        act: &Act,
     ) {
         let kind = |power: bool| if power { CrashKind::Power } else { CrashKind::Kill };
         match act {
@@ -184,20 +185,20 @@ impl Nemesis {
                 node.armed = (kind(*power), *down_ms);
                 machine::strike(&node.host, act);
             }
-            Act::Rot { back, byte, bit, .. } => rot(node, stage, *back, (*byte, *bit)),
+            Act::Rot { back, byte, bit, .. } => rot(node, stage, *back, *byte, *bit),
             Act::Pause { .. }
             | Act::Cut { .. }
             | Act::Hold { .. }
             | Act::Part { .. }
             | Act::Fill { .. } => {
-                self.begin(sim, node, stage, (now_ms, act));
+                self.begin(sim, node, stage, now_ms, act);
             }
             _ => machine::strike(&node.host, act),
         }
     }
 
     /// Starts a temporary fault and schedules its end.
-    fn begin(&mut self, sim: &Sim<'_>, node: &Node, stage: &Stage, (now_ms, act): (u64, &Act)) {
+    fn begin(&mut self, sim: &Sim<'_>, node: &Node, stage: &Stage, now_ms: u64, act: &Act) {
         let name = node.name.as_str();
         let ends = match act {
             Act::Pause { node: number, .. } => {
@@ -243,7 +244,7 @@ fn peer_name(nodes: usize, peer: u8) -> String {
     format!("n{}", usize::from(peer) % nodes.max(1) + 1)
 }
 
-fn rot(node: &Node, stage: &Stage, back: u64, (byte, bit): (u64, u8)) {
+fn rot(node: &Node, stage: &Stage, back: u64, byte: u64, bit: u8) {
     let ghost = stage.world.ghost.borrow();
     let frames = ghost.frames();
     let back = usize::try_from(back).unwrap_or(usize::MAX);

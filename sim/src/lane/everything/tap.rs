@@ -38,7 +38,7 @@ impl Tap {
         });
         for ((from, to, _), (sent_us, bytes)) in std::mem::replace(&mut self.sent, under_way) {
             let actor = |addr: SocketAddr| names.get(&addr.ip()).copied().unwrap_or(Actor::World);
-            trace.message((sent_us, now_us), (actor(from), actor(to)), bytes);
+            trace.message(sent_us, now_us, actor(from), actor(to), bytes);
         }
     }
 }

@@ -43,7 +43,8 @@ pub(super) fn strike(
     seat: &Seat,
     victim: Option<(u8, Loss)>,
     book: &RefCell<Book>,
-    (seed, life): (u64, u64),
+    seed: u64,
+    life: u64,
 ) {
     let number = seat.link.local().0 - 1;
     let Some((victim, loss)) = victim.filter(|(victim, _)| u32::from(*victim) == number) else {

@@ -27,8 +27,10 @@ impl Client<'_> {
         for _ in 0..TRAIL {
             self.ops += 1;
             let event_id = Uuid::from_u64_pair(self.key, self.ops);
-            let appended = (stream_id.clone(), key, expected);
-            trail.push((event_id, self.begin(event_id, appended, (len, false))));
+            trail.push((
+                event_id,
+                self.begin(event_id, stream_id.clone(), key, expected, len, false),
+            ));
             let pause = Duration::from_millis(self.draw.below(PAUSE_MS));
             self.seat.io.sleep(pause).await;
         }
@@ -36,7 +38,7 @@ impl Client<'_> {
         for (event_id, answer) in trail {
             let answer = answer.await;
             let sequence = answer.as_ref().ok().map(|appended| appended.first_partition_sequence);
-            self.judge(event_id.as_u128(), (expected, stream_id.clone(), told), answer)?;
+            self.judge(event_id.as_u128(), expected, stream_id.clone(), told, answer)?;
             let is_behind = sequence.is_none_or(|it| last.is_none_or(|last| last < it));
             require(is_behind, "version-lin", "order", || {
                 format!("{event_id} got sequence {sequence:?}, but an earlier append got {last:?}")

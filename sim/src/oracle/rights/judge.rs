@@ -149,7 +149,8 @@ impl Rights {
         &self,
         stage: &Stage,
         watch: Watch,
-        (name, password): (Option<&str>, &str),
+        name: Option<&str>,
+        password: &str,
         reply: &Value,
     ) -> Checked {
         let Some(tables) = self.candidates(stage, watch) else { return Ok(()) };

@@ -55,7 +55,7 @@ impl Operator<'_> {
             patience_ms: (!before.start.was_calm && draw.chance(49, 50)).then_some(PATIENCE_MS),
         };
         let tool = async |io: &Io, console: &Capture| run_backup_on(io, &args, console).await;
-        let run = machine::run((seat, &mirror), conditions, draw, tool).await?;
+        let run = machine::run(seat, &mirror, conditions, draw, tool).await?;
         let (output, is_same_era) = (&run.output, before.start.era == seat.stage.era());
         self.extend_reference()?;
         self.check_nothing_lost(&before, &run)?;
@@ -195,13 +195,7 @@ impl Operator<'_> {
         snapshot::check(world, reference, &counts, &before.start)?;
         reference.events(&counts).try_for_each(|seen| snapshot::pin(world, seen))?;
         if is_synced {
-            erasures::check(
-                &self.seat.stage,
-                ("mirror", &mirror),
-                reference,
-                &catalog.logs,
-                false,
-            )?;
+            erasures::check(&self.seat.stage, "mirror", &mirror, reference, &catalog.logs, false)?;
         }
         let has_warned = output.has_report(|it| *it == Report::DirectoriesNotSynced);
         output.require(has_warned != is_synced, "warning", || format!("synced: {is_synced}"))?;

@@ -35,7 +35,7 @@ impl Operator<'_> {
         let mishap = if mishap == Mishap::NoDirectorySync { Mishap::None } else { mishap };
         let conditions = Conditions { mishap, operations: 40, ..Conditions::default() };
         let tool = async |io: &Io, console: &Capture| run_backup_on(io, &args, console).await;
-        let run = machine::run((self.seat, mirror), conditions, draw, tool).await?;
+        let run = machine::run(self.seat, mirror, conditions, draw, tool).await?;
         let output = &run.output;
         let is_corrupt = !survey.corrupt.is_empty() || survey.catalogs.is_spare;
         if run.is_disturbed() && !(output.is_success() && is_corrupt) {
@@ -45,7 +45,7 @@ impl Operator<'_> {
             return require_no_backup(&survey, output);
         };
         self.seat.stage.count("backup checks");
-        let named = self.check_listing((&survey, catalog), output)?;
+        let named = self.check_listing(&survey, catalog, output)?;
         self.check_marks(contents, &named, output)?;
         let reference = self.reference(&catalog.database);
         let (mut frame_bytes, mut total_bytes) = (0, 0);
@@ -63,7 +63,8 @@ impl Operator<'_> {
     /// Checks the output, and returns the corrupt segments that it names.
     fn check_listing(
         &self,
-        (survey, catalog): (&Survey, &Catalog),
+        survey: &Survey,
+        catalog: &Catalog,
         output: &Output,
     ) -> Result<Vec<PathBuf>, crate::violation::Violation> {
         let (reference, mut lines) =

@@ -162,7 +162,7 @@ impl Output {
             (stage, last) = (name, *at);
             if *at >= due {
                 due = *at + Duration::from_secs(5);
-                expected += &progress_line((name, bytes), (done, total), at.saturating_sub(began));
+                expected += &progress_line(name, bytes, done, total, at.saturating_sub(began));
             }
         }
         let lines: String =
@@ -171,11 +171,7 @@ impl Output {
     }
 }
 
-fn progress_line(
-    (stage, bytes): (&str, u64),
-    (done, total): (u64, u64),
-    elapsed: Duration,
-) -> String {
+fn progress_line(stage: &str, bytes: u64, done: u64, total: u64, elapsed: Duration) -> String {
     let elapsed_ms = u64::try_from(elapsed.as_millis()).unwrap_or(0);
     let left = (elapsed_ms * (total - done)).checked_div(done).map(Duration::from_millis);
     let left = left.map_or("unknown time".to_owned(), |left| HumanDuration(left).to_string());

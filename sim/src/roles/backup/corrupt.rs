@@ -61,11 +61,12 @@ impl Change {
     pub(super) fn apply(
         self,
         mirror: &View,
-        (catalog, reference): (&Catalog, &Reference),
+        catalog: &Catalog,
+        reference: &Reference,
         draw: &mut Prng,
     ) {
         let host = &mirror.host;
-        let place = draw_place(mirror, (catalog, reference), draw);
+        let place = draw_place(mirror, catalog, reference, draw);
         match (self, place) {
             (Self::Flip, Some((path, offset))) => {
                 host.flip_bit(path, offset, u8::try_from(draw.below(8)).unwrap_or(0));
@@ -134,7 +135,8 @@ impl Change {
 /// Draws a segment and an offset in it. Headers and frame boundaries are more likely than their share of the bytes.
 fn draw_place(
     mirror: &View,
-    (catalog, reference): (&Catalog, &Reference),
+    catalog: &Catalog,
+    reference: &Reference,
     draw: &mut Prng,
 ) -> Option<(PathBuf, u64)> {
     // The offsets of the reference do not apply to a compacted file.

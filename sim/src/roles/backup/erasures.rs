@@ -14,7 +14,8 @@ use crate::workload::stage::Stage;
 /// the tool has warned of that.
 pub(super) fn check(
     stage: &Stage,
-    (code, dir): (&str, &View),
+    code: &str,
+    dir: &View,
     reference: &Reference,
     ends: &[Position],
     may_remain: bool,

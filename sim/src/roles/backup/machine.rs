@@ -133,7 +133,8 @@ impl Run {
 
 /// Runs `tool` as a new process. Afterwards the machine is healthy again, but may have unsynced data.
 pub(super) async fn run(
-    (seat, mirror): (&Seat, &View),
+    seat: &Seat,
+    mirror: &View,
     conditions: Conditions,
     draw: &mut Prng,
     tool: impl AsyncFnOnce(&Io, &Capture) -> std::io::Result<u8>,

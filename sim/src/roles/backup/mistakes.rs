@@ -49,7 +49,8 @@ impl Mistake {
     fn prepare(
         self,
         dir: &View,
-        (mirror, catalog): (&View, &Catalog),
+        mirror: &View,
+        catalog: &Catalog,
         draw: &mut Prng,
     ) -> Option<&'static str> {
         let mut fields = catalog.fields.clone();
@@ -102,7 +103,7 @@ impl Operator<'_> {
         let Some(catalog) = survey.sound().filter(|it| self.is_current(it)) else { return Ok(()) };
         let (dir, mistake) =
             (self.new_directory("other"), *draw.pick(&Mistake::ALL).unwrap_or(&Mistake::Locked));
-        let Some(error) = mistake.prepare(&dir, (&self.mirror, catalog), draw) else {
+        let Some(error) = mistake.prepare(&dir, &self.mirror, catalog, draw) else {
             return Ok(());
         };
         let is_restore =
@@ -119,7 +120,7 @@ impl Operator<'_> {
         };
         let conditions = Conditions { patience_ms: Some(PATIENCE_MS), ..Conditions::default() };
         let start = Start::now(seat);
-        let output = machine::run((seat, &dir), conditions, draw, tool).await?.output;
+        let output = machine::run(seat, &dir, conditions, draw, tool).await?.output;
         let is_excused = output.code.is_none()
             || start.era != seat.stage.era()
             || start.explains_failure(seat, &output);
@@ -150,7 +151,7 @@ impl Operator<'_> {
             Ok(0)
         };
         let conditions = Conditions { patience_ms: Some(PATIENCE_MS), ..Conditions::default() };
-        machine::run((seat, &mirror), conditions, draw, tools).await?;
+        machine::run(seat, &mirror, conditions, draw, tools).await?;
         self.extend_reference()?;
         if start.era != seat.stage.era() {
             self.replace_mirror();

@@ -200,7 +200,7 @@ impl<'a> Operator<'a> {
     pub(super) fn change(&self, change: Change, draw: &mut Prng) {
         self.seat.host.power_loss();
         if let Some(catalog) = Catalogs::read(&self.mirror).usable {
-            change.apply(&self.mirror, (&catalog, self.reference(&catalog.database)), draw);
+            change.apply(&self.mirror, &catalog, self.reference(&catalog.database), draw);
         }
     }
 }

@@ -90,7 +90,7 @@ impl Log {
     /// A segment of a copy of this log, without the differences that compaction and redaction cause.
     pub(super) fn comparable(&self, files: &View, number: u64) -> Option<Vec<u8>> {
         let mut bytes = files.segment(number)?;
-        self.ignore_redactions(files, (number, 0), &mut bytes);
+        self.ignore_redactions(files, number, 0, &mut bytes);
         Some(bytes)
     }
 
@@ -98,7 +98,8 @@ impl Log {
     pub(super) fn ignore_redactions(
         &self,
         files: &View,
-        (number, offset): (u64, u64),
+        number: u64,
+        offset: u64,
         bytes: &mut [u8],
     ) {
         let frames =

@@ -49,13 +49,13 @@ impl Operator<'_> {
         // A database cannot be built where no directory can be synced.
         let mishap = if mishap == Mishap::NoDirectorySync { Mishap::Kill } else { mishap };
         let foreign = target.contents();
-        let is_complete = self.restore_until_done(&args, &target, (mishap, draw)).await?;
+        let is_complete = self.restore_until_done(&args, &target, mishap, draw).await?;
         let kept = FOREIGN.iter().filter(|name| target.has(name)).count();
         require(kept == foreign.len(), "backup", "foreign-files", || {
             format!("{:?}", target.names())
         })?;
         if is_complete && survey.corrupt.is_empty() && draw.chance(1, 3) {
-            self.restore_over(args, (&target, snapshots), draw).await?;
+            self.restore_over(args, &target, snapshots, draw).await?;
         }
         target.remove_files();
         Ok(())
@@ -73,7 +73,7 @@ impl Operator<'_> {
         }
         let target = self.new_directory("restored");
         let args = self.restore_args(&target, until);
-        self.restore_until_done(&args, &target, (Mishap::None, draw)).await?;
+        self.restore_until_done(&args, &target, Mishap::None, draw).await?;
         target.remove_files();
         Ok(())
     }
@@ -86,7 +86,7 @@ impl Operator<'_> {
         };
         let target = self.new_directory("restored");
         let args = self.restore_args(&target, None);
-        if !self.restore_until_done(&args, &target, (Mishap::None, draw)).await? {
+        if !self.restore_until_done(&args, &target, Mishap::None, draw).await? {
             return Ok(());
         }
         let Some(halted) = seat.halt_all().await? else { return Ok(()) };
@@ -110,8 +110,7 @@ impl Operator<'_> {
         let conditions =
             Conditions { mishap, operations: self.operations.1, ..Conditions::default() };
         let tool = async |io: &Io, console: &Capture| run_restore_on(io, args, console).await;
-        machine::run((self.seat, &View::new(&self.seat.host, "/none")), conditions, draw, tool)
-            .await
+        machine::run(self.seat, &View::new(&self.seat.host, "/none"), conditions, draw, tool).await
     }
 
     /// Runs a restore, and repeats it if the mishap interrupts it. Returns whether the target is complete.
@@ -119,7 +118,8 @@ impl Operator<'_> {
         &mut self,
         args: &RestoreArgs,
         target: &View,
-        (mut mishap, draw): (Mishap, &mut Prng),
+        mut mishap: Mishap,
+        draw: &mut Prng,
     ) -> Result<bool, Violation> {
         loop {
             let (survey, contents) = (self.survey(&self.mirror), self.mirror.contents());
@@ -231,14 +231,15 @@ impl Operator<'_> {
         })?;
         erasures::check(
             &self.seat.stage,
-            ("restored", &target),
+            "restored",
+            &target,
             reference,
             &catalog.logs,
             is_warned,
         )?;
         let mut loss = if is_bad {
             self.seat.stage.count("salvages");
-            salvage::check(job, (&self.mirror, &target), reference)?
+            salvage::check(job, &self.mirror, &target, reference)?
         } else {
             check_logs(job, &target, reference)?;
             salvage::Loss::none(job, reference)
@@ -318,7 +319,8 @@ impl Operator<'_> {
     async fn restore_over(
         &self,
         mut args: RestoreArgs,
-        (target, snapshots): (&View, &[Snapshot]),
+        target: &View,
+        snapshots: &[Snapshot],
         draw: &mut Prng,
     ) -> Checked {
         let chosen = |until: Option<u64>| {

@@ -89,7 +89,8 @@ pub(super) fn may_be_unlocatable(job: &Job<'_>, reference: &Reference) -> bool {
 /// Compares the restored logs with the snapshot and with what was readable in the mirror.
 pub(super) fn check(
     job: &Job<'_>,
-    (mirror, target): (&View, &View),
+    mirror: &View,
+    target: &View,
     reference: &Reference,
 ) -> Result<Loss, Violation> {
     let place = |seen: &Seen| (seen.partition, seen.sequence);

@@ -147,7 +147,7 @@ impl Operator<'_> {
                     |offset, index| format!("EBACKUP READ {bucket} {segment} {offset} {index}");
                 let request = read(offset, frame.at.next_index - 1);
                 if let Some(reply) = ask(seat, &mut link, &request).await {
-                    has_frames(&reply, (log, &self.mirror), frame)
+                    has_frames(&reply, log, &self.mirror, frame)
                         .then_some(())
                         .ok_or_else(|| wrong(&request, &reply))?;
                 }
@@ -184,10 +184,10 @@ fn may_lack_replicas(seat: &Seat) -> bool {
 }
 
 /// Returns whether a reply consists of whole frames of `log`, starting at `first`. Only known frames are compared.
-fn has_frames(reply: &Value, (log, mirror): (&Log, &View), first: &Frame) -> bool {
+fn has_frames(reply: &Value, log: &Log, mirror: &View, first: &Frame) -> bool {
     let Ok([segment, Value::Bulk(bytes)]) = reply.items() else { return false };
     let bytes = &mut bytes.to_vec();
-    log.ignore_redactions(mirror, (first.at.segment, first.at.start), bytes);
+    log.ignore_redactions(mirror, first.at.segment, first.at.start, bytes);
     let start = narrow(first.at.start);
     let known = log.segment(first.at.segment).get(start..).unwrap_or_default();
     let end = (first.at.segment, first.at.start + bytes.len() as u64);

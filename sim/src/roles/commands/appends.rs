@@ -273,7 +273,7 @@ impl Client<'_> {
         };
         world.appended(append.ended(world), partition, &acked)?;
         if !acked.is_duplicate {
-            self.seat.stage.in_order((self.seat.number, partition), first)?;
+            self.seat.stage.in_order(self.seat.number, partition, first)?;
         }
         // `WRONGVER` reports the committed version, which does not count earlier appends that are still in flight.
         for later in self.pending.iter_mut().filter(|it| it.append.is_none()) {
@@ -343,7 +343,7 @@ impl Client<'_> {
         {
             let partition = PartitionId::of_key(append.key, self.world.partitions).get();
             let floor = pending.floors.get(&partition).copied().unwrap_or(0);
-            if append.model().explains(self.world, floor, (code, text))? {
+            if append.model().explains(self.world, floor, code, text)? {
                 return Ok(Some(Failure::Busy));
             }
         }

@@ -54,7 +54,7 @@ impl Client<'_> {
             bytes: command.bytes,
             trimmed: reply.trimmed(),
         };
-        self.check_found(&wanted, (&starts, &bounds), &found)?;
+        self.check_found(&wanted, &starts, &bounds, &found)?;
         self.check_waited(
             pending,
             command.block_ms.filter(|_| found.must_wait()),
@@ -83,7 +83,7 @@ impl Client<'_> {
             bytes: command.bytes,
             trimmed: reply.trimmed(),
         };
-        let spans = self.check_found(&wanted, (&starts, &bounds), &found)?;
+        let spans = self.check_found(&wanted, &starts, &bounds, &found)?;
         if command.is_ordered {
             wanted.check_order(self.world, &spans, &found.events)?;
         }
@@ -94,7 +94,8 @@ impl Client<'_> {
     fn check_found(
         &self,
         wanted: &Wanted,
-        (starts, bounds): (&Starts, &Bounds),
+        starts: &Starts,
+        bounds: &Bounds,
         found: &FilteredReply,
     ) -> Result<Vec<Span>, Violation> {
         let FilteredReply { events, next, has_more, count, .. } = found;

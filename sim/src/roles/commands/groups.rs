@@ -20,7 +20,7 @@ impl Client<'_> {
         let is_right = match (command, value) {
             (EGroup::Help, _) => return self.judge_unmodelled(pending, reply),
             _ if self.is_excused(pending, reply)? => true,
-            (_, Value::Error { code, text }) => self.may_refuse(pending, command, (*code, text)),
+            (_, Value::Error { code, text }) => self.may_refuse(pending, command, *code, text),
             (EGroup::List, Value::Array(names)) => {
                 names.iter().map(|it| it.text().ok()).is_sorted()
                     && (names.is_empty() || self.seat.spec().has_groups())
@@ -57,12 +57,7 @@ impl Client<'_> {
         }
     }
 
-    fn may_refuse(
-        &self,
-        pending: &Pending,
-        command: &EGroup,
-        (code, text): (ErrorCode, &str),
-    ) -> bool {
+    fn may_refuse(&self, pending: &Pending, command: &EGroup, code: ErrorCode, text: &str) -> bool {
         match code {
             ErrorCode::NotFound => {
                 !matches!(command, EGroup::Create(_) | EGroup::Delete(_) | EGroup::List)

@@ -55,7 +55,8 @@ impl Client<'_> {
         &self,
         starts: &Starts,
         next: &[u64],
-        (events, trimmed): (&[Seen], u64),
+        events: &[Seen],
+        trimmed: u64,
         bounds: &Bounds,
     ) -> Result<bool, Violation> {
         let (mut total, mut has_all, mut passed, mut unknown) = (0, true, 0, 0);
@@ -139,7 +140,7 @@ impl Client<'_> {
         };
         let ((events, field), bounds) = (reply.events(self.world)?, self.bounds(pending)?);
         let (next, ahead) = reply.pulled(&starts, field, None)?;
-        let has_all = self.check_progress(&starts, &next, (&events, reply.trimmed()), &bounds)?;
+        let has_all = self.check_progress(&starts, &next, &events, reply.trimmed(), &bounds)?;
         let is_full = self.is_full(
             &starts,
             &next,
@@ -243,7 +244,7 @@ impl Client<'_> {
         };
         let (events, field) = reply.events(self.world)?;
         let (Cursor { next, .. }, has_more) = self.read_page(reply, |_, _| ("events", field))?;
-        let has_all = self.check_progress(&starts, &next, (&events, reply.trimmed()), &bounds)?;
+        let has_all = self.check_progress(&starts, &next, &events, reply.trimmed(), &bounds)?;
         let is_full = self.is_full(&starts, &next, &events, command.count(), self.reply_limit())?;
         let has_rest =
             starts.iter().zip(&next).any(|(it, next)| *next < bounds.of(self.world, &it.0).1);

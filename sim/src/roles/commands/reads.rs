@@ -75,7 +75,8 @@ impl Client<'_> {
                 );
                 return world.sought(
                     &Searched::Partition(source.partition),
-                    (it.timestamp_ms, floor),
+                    it.timestamp_ms,
+                    floor,
                     found,
                     |stream| self.may_read(stream),
                 );
@@ -170,7 +171,7 @@ impl Client<'_> {
         reply: Reply<'_>,
     ) -> Checked {
         let (events, field) = match scan.fields {
-            Some(fields) => self.events_of_rows(source, (scan, fields), bounds, reply)?,
+            Some(fields) => self.events_of_rows(source, scan, fields, bounds, reply)?,
             None => reply.events(self.world)?,
         };
         let has_more = reply.read("has_more", Value::boolean)?;
@@ -181,7 +182,7 @@ impl Client<'_> {
         let found =
             (events.iter().map(|it| source.position(it).unwrap_or(u64::MAX)).collect(), has_more);
         let (least, most) = bounds.of(self.world, source);
-        let is_right = |end| self.page(source, scan, end, (events.len(), has_more)) == found;
+        let is_right = |end| self.page(source, scan, end, events.len(), has_more) == found;
         let is_right = if source.has_removals(self.world) {
             let (range, is_reversed) =
                 (scan.range.first()..scan.range.last().saturating_add(1), scan.is_reversed);
@@ -216,7 +217,8 @@ impl Client<'_> {
     fn events_of_rows(
         &self,
         source: &Source,
-        (scan, fields): (Scan, FieldList),
+        scan: Scan,
+        fields: FieldList,
         bounds: &Bounds,
         reply: Reply<'_>,
     ) -> Result<(Vec<Seen>, Value), Violation> {
@@ -226,7 +228,7 @@ impl Client<'_> {
             event_of_row(source.at(self.world, position)?, row, fields)
         };
         let events_until = |end: u64| -> Option<Vec<Seen>> {
-            let (positions, is_cut) = self.page(source, scan, end, (rows.len(), has_more));
+            let (positions, is_cut) = self.page(source, scan, end, rows.len(), has_more);
             if positions.len() != rows.len() || is_cut != has_more {
                 return None;
             }
@@ -253,7 +255,8 @@ impl Client<'_> {
         source: &Source,
         scan: Scan,
         end: u64,
-        (len, has_more): (usize, bool),
+        len: usize,
+        has_more: bool,
     ) -> (Vec<u64>, bool) {
         let (mut positions, is_cut) = self.scanned(source, scan, end);
         let has_rot = self.seat.fleet().machines.iter().any(|it| it.has_rot.get());

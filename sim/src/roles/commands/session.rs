@@ -128,7 +128,7 @@ impl Client<'_> {
             AnyCommand::EReadFiltered(it) => self.judge_search(pending, it, reply)?,
             AnyCommand::EPSubFiltered(it) => {
                 let command = Command::EPSub(it.subscription.clone());
-                self.judge_subscribe(pending, (&command, it.filter.clone()), reply)?
+                self.judge_subscribe(pending, &command, it.filter.clone(), reply)?
             }
             AnyCommand::EWrite(it) => self.judge_write(pending, it, reply)?,
             AnyCommand::EGroup(it) => self.judge_group(pending, it, reply)?,
@@ -276,7 +276,7 @@ impl Client<'_> {
             Command::EAll(all) => self.judge_all(pending, all, reply).map(drop),
             Command::EStreams(streams) => self.judge_streams(pending, streams, reply),
             Command::ESub(_) | Command::EPSub(_) => {
-                self.judge_subscribe(pending, (command, Filter::default()), reply)
+                self.judge_subscribe(pending, command, Filter::default(), reply)
             }
             Command::EAck(ack) => self.judge_ack(*ack, pending.received, reply),
             Command::EUnsub(it) => self.judge_unsubscribe(it.subscription_id, reply),

@@ -62,7 +62,8 @@ fn partitions(spans: &[Span]) -> EPSub {
 fn request(
     form: &Form,
     wanted: &Wanted,
-    (spans, turn): (&[Span], u16),
+    spans: &[Span],
+    turn: u16,
     draw: &mut Prng,
 ) -> (AnyCommand, u64) {
     let (filter, count) = (wanted.filter.clone(), pick(draw, &[1, 3, 20, 20, 100]));
@@ -112,7 +113,7 @@ pub(super) async fn read(words: &Vocabulary<'_>, machine: usize, draw: &mut Prng
     for _ in 0..MOST.0 {
         let floors: Vec<u64> = spans.iter().map(|it| words.floor(it.partition)).collect();
         let ((command, count), since_ms) =
-            (request(&form, &wanted, (&spans, turn), draw), words.seat.healthy_since_ms());
+            (request(&form, &wanted, &spans, turn, draw), words.seat.healthy_since_ms());
         let Some(reply) = link.ask(command.to_args()).await else { return Ok(()) };
         if let Value::Error { code, text } = &reply {
             return words.excuse(since_ms, *code, text);

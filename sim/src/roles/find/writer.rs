@@ -120,7 +120,7 @@ impl<'a> Writer<'a> {
                             .and(world.refused(sent.attempt, &Failure::Unknown, "no reply"))
                     }
                     Some(Value::Error { code, text }) => self.judge_error(&sent, *code, text),
-                    Some(reply) => self.judge_stored(&sent, (reply, is_single), &mut sequences),
+                    Some(reply) => self.judge_stored(&sent, reply, is_single, &mut sequences),
                 };
             let context = || format!("to n{}, {:?}", link.machine + 1, request(&sent));
             judged.map_err(|it| it.during(format!("{:.900}", context())))?;
@@ -231,7 +231,8 @@ impl<'a> Writer<'a> {
     fn judge_stored(
         &self,
         Sent { write, attempt, is_first, .. }: &Sent,
-        (reply, is_single): (&Value, bool),
+        reply: &Value,
+        is_single: bool,
         sequences: &mut BTreeMap<u16, u64>,
     ) -> Checked {
         let (stage, world) = (&self.words.seat.stage, &self.words.seat.stage.world);
@@ -267,7 +268,7 @@ impl<'a> Writer<'a> {
         if matches!(code, ErrorCode::WrongVer | ErrorCode::InvalidArg) {
             let is_known = attempt.was_stored || write.is_conflict;
             require(!is_known, "conditions", "repeat-refused", detail)?;
-            if write.model.explains(world, *floor, (code, text))? {
+            if write.model.explains(world, *floor, code, text)? {
                 stage.count("find: refusals");
                 return world.refused(*attempt, &Failure::Busy, text);
             }

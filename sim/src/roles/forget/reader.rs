@@ -111,7 +111,7 @@ impl Client<'_> {
                 All | Ordered | Tagged => false,
                 Rows | Get | Info | Seek => true,
             };
-            let mut query = self.query(form, (stream, is_stream), pick(draw, &events));
+            let mut query = self.query(form, stream, is_stream, pick(draw, &events));
             query.range.start = query.range.start.saturating_sub(pick(draw, &[0, 0, 1, 5]));
             query.range.end = query.range.start + pick(draw, &[2, 6, 1_000_000]);
             query.count = pick(draw, &[1, 2, 3, 12]);
@@ -125,17 +125,12 @@ impl Client<'_> {
     pub(super) async fn read_whole(&mut self, stream: &Stream) -> Checked {
         let Some(first) = stream.committed(self.world).into_iter().next() else { return Ok(()) };
         self.run(
-            &[Form::Scan, Form::Info].map(|form| self.query(form, (stream, true), first.clone())),
+            &[Form::Scan, Form::Info].map(|form| self.query(form, stream, true, first.clone())),
         )
         .await
     }
 
-    fn query<'s>(
-        &self,
-        form: Form,
-        (stream, is_stream): (&'s Stream, bool),
-        event: Seen,
-    ) -> Query<'s> {
+    fn query<'s>(&self, form: Form, stream: &'s Stream, is_stream: bool, event: Seen) -> Query<'s> {
         let floor = |partition| self.world.ledger.borrow().sequence_floor(partition);
         let position = |it| if it == stream.partition { event.sequence } else { floor(it) };
         let (start, least) = match is_stream {

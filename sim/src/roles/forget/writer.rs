@@ -159,7 +159,7 @@ impl Client<'_> {
             let reply = self.next().await;
             let attempt = Attempt { boot: world.disks.boots(), ..attempt };
             match reply {
-                Some(reply) => self.judge_write((write, attempt), &floors, &reply)?,
+                Some(reply) => self.judge_write(write, attempt, &floors, &reply)?,
                 None => world.refused(attempt, &Failure::Unknown, "no reply")?,
             }
         }
@@ -168,7 +168,8 @@ impl Client<'_> {
 
     fn judge_write(
         &self,
-        (write, attempt): (&Write, Attempt),
+        write: &Write,
+        attempt: Attempt,
         floors: &Floors,
         reply: &Value,
     ) -> Checked {

@@ -33,14 +33,14 @@ impl Client<'_> {
                     self.retry(None, None).await?;
                 }
                 if batches == MOST_BATCHES {
-                    return self.is_drained((&ends, false), since_ms, &mut places).await.map(drop);
+                    return self.is_drained(&ends, false, since_ms, &mut places).await.map(drop);
                 }
                 if let Some(batch) = self.read(IDS_ONLY).await? {
                     if self.finish("ACK", &batch, batch.next, draw).await? {
                         (progress_ms, batches) = (now_ms(), batches + 1);
                         continue;
                     }
-                } else if self.is_drained((&ends, retries), since_ms, &mut places).await? {
+                } else if self.is_drained(&ends, retries, since_ms, &mut places).await? {
                     self.seat.stage.count("groups: drained");
                     return Ok(());
                 }
@@ -67,7 +67,8 @@ impl Client<'_> {
     /// streams.
     async fn is_drained(
         &mut self,
-        (ends, retries): (&[u64], bool),
+        ends: &[u64],
+        retries: bool,
         since_ms: u64,
         places: &mut Vec<u64>,
     ) -> Result<bool, Violation> {
@@ -82,9 +83,9 @@ impl Client<'_> {
         if self.seat.healthy_since_ms() != Some(since_ms) {
             return Ok(false);
         }
-        for position in (0..).zip(positions.iter().copied()) {
+        for (partition, next) in (0..).zip(positions.iter().copied()) {
             let ghost = self.seat.stage.world.ghost.borrow();
-            self.group.model.borrow().check_position(&ghost, position, &parked)?;
+            self.group.model.borrow().check_position(&ghost, partition, next, &parked)?;
         }
         if positions.iter().zip(ends).any(|(next, end)| next < end) {
             return Ok(false);

@@ -69,7 +69,7 @@ impl Client<'_> {
         self.seat.stage.count("groups: batches");
         world.advance()?;
         let mut model = self.group.model.borrow_mut();
-        model.delivered(&world.ghost.borrow(), &batch, (&self.consumer, sent_ms))?;
+        model.delivered(&world.ghost.borrow(), &batch, &self.consumer, sent_ms)?;
         Ok(Some(batch))
     }
 

@@ -95,7 +95,7 @@ async fn check_old_client(
             Value::Error { code: ErrorCode::InvalidArg, text } => {
                 let (_, next) =
                     text.rsplit_once("go on from ").ok_or_else(|| fail("cursor-refused"))?;
-                if check_rewound(seat, &mut link, next, (positions, kept)).await?.is_none() {
+                if check_rewound(seat, &mut link, next, positions, kept).await?.is_none() {
                     return Ok(None);
                 }
             }
@@ -126,7 +126,8 @@ async fn check_rewound(
     seat: &Seat,
     link: &mut Link,
     cursor: &str,
-    (positions, kept): (&Positions, &Positions),
+    positions: &Positions,
+    kept: &Positions,
 ) -> Result<Option<()>, Violation> {
     let reply = link.ask_line(&format!("EALL {cursor} COUNT 50")).await;
     let is_unavailable =

@@ -73,14 +73,15 @@ pub(super) async fn send(operator: &mut Operator<'_>, orders: &[(usize, Verb, u8
     leaving().for_each(|machine| fleet.machine(machine).standing.set(Standing::Changing));
     let outcomes = join_all(lines.iter().map(|(via, line)| operator.insist(*via, line))).await;
     for (((machine, verb, _), (_, line)), outcome) in orders.iter().zip(&lines).zip(outcomes) {
-        record(operator, (*machine, *verb), line, is_safe, outcome?)?;
+        record(operator, *machine, *verb, line, is_safe, outcome?)?;
     }
     Ok(())
 }
 
 fn record(
     operator: &mut Operator<'_>,
-    (machine, verb): (usize, Verb),
+    machine: usize,
+    verb: Verb,
     line: &str,
     is_safe: Option<bool>,
     Outcome { refusal, is_in_doubt }: Outcome,

@@ -15,7 +15,8 @@ const SECTOR: u64 = 512;
 /// Returns a corrupt copy of `original`, and adds what was done to `actions`. Only the frames of `log` are corrupted.
 pub(super) fn corrupt(
     draw: &mut Prng,
-    (original, log): (&Directory, &Log),
+    original: &Directory,
+    log: &Log,
     actions: &mut Vec<String>,
 ) -> Directory {
     let mut copy = original.clone();

@@ -22,7 +22,8 @@ const MAX_BYTES: usize = 400 << 10;
 /// Tests the tools on copies of the servers' directories. `older` has earlier copies of the same directories.
 pub(super) async fn run(
     bench: &mut Bench,
-    (nodes, older): (&[Node], &[Directory]),
+    nodes: &[Node],
+    older: &[Directory],
     rounds: u8,
 ) -> Checked {
     let mut single = None;
@@ -101,22 +102,23 @@ async fn round(bench: &mut Bench, original: &Directory, logs: &[Log]) -> Checked
             forge::check(bench, &mut copy, log).await?;
             if bench.draw.chance(1, 3) { export::check(bench, &copy).await } else { Ok(()) }
         }
-        _ => corrupt_and_repair(bench, original, (logs, log)).await,
+        _ => corrupt_and_repair(bench, original, logs, log).await,
     }
 }
 
 async fn corrupt_and_repair(
     bench: &mut Bench,
     original: &Directory,
-    (logs, log): (&[Log], &Log),
+    logs: &[Log],
+    log: &Log,
 ) -> Checked {
-    let copy = corrupt(&mut bench.draw, (original, log), &mut bench.actions);
+    let copy = corrupt(&mut bench.draw, original, log, &mut bench.actions);
     let case = Case::new(original, &copy, log);
     if case.invites_miscorrection() {
         return Ok(());
     }
     bench.load(&copy);
-    verify::check(bench, (original, &copy), (logs, log.bucket)).await?;
+    verify::check(bench, original, &copy, logs, log.bucket).await?;
     let any = bench.draw.between(1, log.last_segment());
     verify::check_dump(bench, case, case.affected().next().map_or(any, |it| it.segment)).await?;
     if case.is_proven() {

@@ -73,7 +73,7 @@ pub(super) async fn check(bench: &mut Bench, source: &Directory) -> Checked {
     for (part, bytes) in parts.iter().filter(|(part, _)| !failed.contains(&part.file)) {
         let share = expected.remove(&part.file);
         ensure!(share.is_some(), "export/extra-file", "{part:?}");
-        check_part(source, (part, bytes), share.unwrap_or(Share::All), redaction)?;
+        check_part(source, part, bytes, share.unwrap_or(Share::All), redaction)?;
         if part.file.starts_with("buckets/00000/") && !users.is_empty() {
             let text = String::from_utf8_lossy(bytes);
             let mut payloads = users.iter().filter_map(|note| str::from_utf8(&note.payload).ok());
@@ -95,7 +95,7 @@ pub(super) async fn check(bench: &mut Bench, source: &Directory) -> Checked {
         && depth == ExportDepth::Full
         && source.unreadable.is_empty()
     {
-        true => check_redacted(bench, (source, &export), filler).await,
+        true => check_redacted(bench, source, &export, filler).await,
         false => Ok(()),
     }
 }
@@ -158,7 +158,8 @@ fn expected_files(source: &Directory, depth: ExportDepth) -> BTreeMap<String, Sh
 
 fn check_part(
     source: &Directory,
-    (part, bytes): (&ExportedPart, &[u8]),
+    part: &ExportedPart,
+    bytes: &[u8],
     share: Share,
     redaction: Redaction,
 ) -> Checked {
@@ -191,7 +192,8 @@ fn check_part(
 /// Compares a full redacted export with its source.
 async fn check_redacted(
     bench: &mut Bench,
-    (source, export): (&Directory, &Directory),
+    source: &Directory,
+    export: &Directory,
     filler: Option<Filler>,
 ) -> Checked {
     for bucket in 0..Sizes::of(source).buckets {
@@ -217,7 +219,7 @@ async fn check_redacted(
                     redacted,
                     &Seen { metadata: redacted.metadata.clone(), ..plain.clone() },
                 )?,
-                Some(filler) => check_event((plain, redacted), filler)?,
+                Some(filler) => check_event(plain, redacted, filler)?,
                 None if users.contains(&plain) => {
                     let payload = redacted.payload.clone();
                     same("export/event", redacted, &Seen { payload, ..plain.clone() })?;
@@ -282,7 +284,7 @@ fn comparable_parts(
     (findings, report.buckets, report.partitions)
 }
 
-fn check_event((plain, redacted): (&Seen, &Seen), filler: Filler) -> Checked {
+fn check_event(plain: &Seen, redacted: &Seen, filler: Filler) -> Checked {
     let (payload, metadata) = (redacted.payload.clone(), redacted.metadata.clone());
     let tags = redacted.tags.clone();
     same("export/event", redacted, &Seen { payload, metadata, tags, ..plain.clone() })?;

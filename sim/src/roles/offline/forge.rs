@@ -73,7 +73,7 @@ fn header(bench: &mut Bench, copy: &mut Directory, log: &Log) -> Option<Expected
     let name = segment_file(log.bucket, segment, "seg");
     let expected = number(copy.bytes(&name), at, len);
     // The second byte keeps every field within its valid range.
-    forge_header(copy, (log.bucket, segment), at + 1);
+    forge_header(copy, log.bucket, segment, at + 1);
     let problem = Problem::HeaderField { field, expected, found: expected ^ 0x100 };
     Some((Some(segment), Some(0), problem))
 }
@@ -94,8 +94,8 @@ fn index_page(bench: &mut Bench, copy: &mut Directory, log: &Log) -> Option<Expe
 /// Forges the last frame, which no other frame is chained to.
 fn last_frame(bench: &mut Bench, copy: &mut Directory, log: &Log) -> Option<Expected> {
     let (frame, earlier) = log.frames.split_last().filter(|(frame, _)| frame.mask == 0)?;
-    let (at, bytes, problem) = draw_change(bench, (copy, log.bucket), frame, earlier)?;
-    forge_frame(copy, (log.bucket, frame), (at, &bytes));
+    let (at, bytes, problem) = draw_change(bench, copy, log.bucket, frame, earlier)?;
+    forge_frame(copy, log.bucket, frame, at, &bytes);
     Some(match problem {
         Problem::RepeatedId { .. } => (None, None, problem),
         _ => (Some(frame.segment), Some(frame.offset), problem),
@@ -105,7 +105,8 @@ fn last_frame(bench: &mut Bench, copy: &mut Directory, log: &Log) -> Option<Expe
 /// Returns an offset in the frame, new bytes for it, and the problem that they cause.
 fn draw_change(
     bench: &mut Bench,
-    (copy, bucket): (&Directory, u16),
+    copy: &Directory,
+    bucket: u16,
     frame: &Frame,
     earlier: &[Frame],
 ) -> Option<(u64, Vec<u8>, Problem)> {

@@ -245,8 +245,10 @@ impl Checkpoint {
 /// Changes the bytes of a frame without a mask, and gives it correct checksums again.
 pub(super) fn forge_frame(
     directory: &mut Directory,
-    (bucket, frame): (u16, &Frame),
-    (at, new): (u64, &[u8]),
+    bucket: u16,
+    frame: &Frame,
+    at: u64,
+    new: &[u8],
 ) {
     directory.remove(|name| name == segment_file(bucket, frame.segment, "ckp"));
     directory.edit(&segment_file(bucket, frame.segment, "seg"), |file| {
@@ -259,7 +261,7 @@ pub(super) fn forge_frame(
 }
 
 /// Flips the lowest bit at `at` in a segment header, and gives it a correct checksum again.
-pub(super) fn forge_header(directory: &mut Directory, (bucket, segment): (u16, u64), at: u64) {
+pub(super) fn forge_header(directory: &mut Directory, bucket: u16, segment: u64, at: u64) {
     directory.edit(&segment_file(bucket, segment, "seg"), |file| {
         flip(file, at, 0);
         let checksum = crc32c::crc32c(span(file, 0, 60));

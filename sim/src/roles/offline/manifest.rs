@@ -108,7 +108,7 @@ async fn check_refused(bench: &Bench, copy: &Directory, sizes: Sizes) -> Checked
 /// Checks that no manifest is rebuilt from contradictory or unreadable segment headers.
 async fn check_contradiction(bench: &mut Bench, mut copy: Directory, logs: &[Log]) -> Checked {
     let Some(log) = bench.draw.pick(logs) else { return Ok(()) };
-    let place = (log.bucket, bench.draw.between(1, log.last_segment()));
+    let segment = bench.draw.between(1, log.last_segment());
     let has_others = logs.iter().map(Log::last_segment).sum::<u64>() > 1;
     let expected = match bench.draw.below(6) {
         0 if usize::from(log.bucket) + 1 < logs.len() => {
@@ -116,15 +116,15 @@ async fn check_contradiction(bench: &mut Bench, mut copy: Directory, logs: &[Log
             format!("the directory of bucket {} is missing", log.bucket)
         }
         1 if has_others => {
-            forge_header(&mut copy, place, 49);
+            forge_header(&mut copy, log.bucket, segment, 49);
             "disagree about the segment size".to_owned()
         }
         2 if has_others => {
-            forge_header(&mut copy, place, 57);
+            forge_header(&mut copy, log.bucket, segment, 57);
             "disagree about the number of partitions".to_owned()
         }
         3 => {
-            forge_header(&mut copy, place, 13);
+            forge_header(&mut copy, log.bucket, segment, 13);
             "disagree about the bucket".to_owned()
         }
         4 => {

@@ -137,7 +137,7 @@ async fn diverged(bench: &mut Bench, node: &Node) -> Checked {
     };
     let mut other = node.directory.clone();
     let name = FRAME_HEADER + 24 + 46 + wide(event.stream.len());
-    forge_frame(&mut other, (log.bucket, last), (name, b"~"));
+    forge_frame(&mut other, log.bucket, last, name, b"~");
     refused(bench, [&node.directory, &other], |error| {
         matches!(error, RecoveryError::Diverged { bucket, index, .. }
             if (*bucket, *index) == (log.bucket, last.index))

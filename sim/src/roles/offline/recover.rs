@@ -117,7 +117,7 @@ pub(super) async fn drill(
     if (is_complete || model.victim.is_none()) && bench.draw.chance(2, 3) {
         model.check_logs(&bench.snapshot(), &report)?;
         load(bench, &directories);
-        report.identity = interrupt(bench, (first, &others), operations).await?;
+        report.identity = interrupt(bench, first, &others, operations).await?;
         same("recover/history-differs", Fork::load(&bench.io, dir()).await, Some(fork))?;
     }
     for (nth, directory) in directories.iter().enumerate().skip(1) {
@@ -126,7 +126,7 @@ pub(super) async fn drill(
         let is_same = held.all(|it| Log::read(&after, it.log.bucket).is_later_copy_of(&it.log));
         ensure!(is_same && after.has("cluster"), "recover/input-changed", "{}", path(nth));
     }
-    let directory = check_result(bench, (&model, first), &report).await?;
+    let directory = check_result(bench, &model, first, &report).await?;
     bench.count("offline-recoveries");
     Ok(Some(directory))
 }
@@ -163,7 +163,8 @@ fn corrupt(bench: &mut Bench, model: &Model, directories: &mut [Directory]) -> O
 /// Interrupts a recovery and repeats it. Returns the new database id, if a run has printed it.
 async fn interrupt(
     bench: &mut Bench,
-    (first, others): (&Directory, &[PathBuf]),
+    first: &Directory,
+    others: &[PathBuf],
     operations: u64,
 ) -> Result<Option<Uuid>, Violation> {
     let fault = bench.draw.chance(1, 2).then(|| bench.disk_error());
@@ -200,7 +201,8 @@ async fn interrupt(
 /// Runs the repairs that `recover` has asked for, and checks the recovered directory as a database.
 async fn check_result(
     bench: &mut Bench,
-    (model, first): (&Model, &Directory),
+    model: &Model,
+    first: &Directory,
     report: &Report,
 ) -> Result<Directory, Violation> {
     let sizes = Sizes::of(first);

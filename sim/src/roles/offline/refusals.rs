@@ -58,9 +58,11 @@ async fn other_sizes(bench: &Bench, original: &Directory, sizes: Sizes) -> Check
 
 /// Requires that every repair of `bucket` fails with an error that `is_expected` accepts.
 async fn all_repairs_fail(
-    (io, dir): (&Io, &Path),
+    io: &Io,
+    dir: &Path,
     bucket: u16,
-    (code, is_expected): (&str, impl Fn(&RepairError) -> bool),
+    code: &str,
+    is_expected: impl Fn(&RepairError) -> bool,
 ) -> Checked {
     fails(code, find_tail_loss(io, dir, bucket).await, &is_expected)?;
     fails(code, find_holes(io, dir, bucket).await, &is_expected)?;
@@ -76,7 +78,7 @@ async fn locked(bench: &Bench, sizes: Sizes) -> Checked {
     let verified = verify(io, dir(), VerifyOptions::default(), &mut |_| {}).await;
     fails(code, verified, |it| matches!(it, VerifyError::Open(OpenError::Locked { .. })))?;
     let is_locked = |it: &RepairError| matches!(it, RepairError::Open(OpenError::Locked { .. }));
-    all_repairs_fail((io, dir()), 0, (code, is_locked)).await?;
+    all_repairs_fail(io, dir(), 0, code, is_locked).await?;
     fails(code, find_manifest(io, dir()).await, is_locked)?;
     fails(code, renew_identity(io, dir()).await, is_locked)?;
     // Startup waits a moment for a process that is about to end.
@@ -98,14 +100,14 @@ async fn wrong_arguments(bench: &Bench, original: &Directory, sizes: Sizes) -> C
         |error| matches!(error, VerifyError::NoSuchBucket { bucket_id, last } if (*bucket_id, *last) == expected),
     )?;
     let is_missing = |error: &RepairError| matches!(error, RepairError::NoSuchBucket { bucket_id, last } if (*bucket_id, *last) == expected);
-    all_repairs_fail((io, dir()), sizes.buckets, (code, is_missing)).await?;
+    all_repairs_fail(io, dir(), sizes.buckets, code, is_missing).await?;
 
     let (code, empty) = ("refusal/no-database", Path::new("/empty"));
     bench.host.make_dir(empty);
     let verified = verify(io, empty, VerifyOptions::default(), &mut |_| {}).await;
     fails(code, verified, |it| matches!(it, VerifyError::NoDatabase { .. }))?;
     let is_empty = |it: &RepairError| matches!(it, RepairError::NoDatabase { .. });
-    all_repairs_fail((io, empty), 0, (code, is_empty)).await?;
+    all_repairs_fail(io, empty, 0, code, is_empty).await?;
     fails(code, find_manifest(io, empty).await, is_empty)?;
     same(code, io.disk().list(empty).await, Ok(Vec::new()))?;
 

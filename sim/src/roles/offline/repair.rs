@@ -162,7 +162,7 @@ fn check_files(bench: &Bench, case: Case<'_>, operator: &Operator) -> Result<Dir
     let is_one_run = operator.cut.is_none() && !operator.is_interrupted;
     let is_proven = case.is_recorded() || (is_one_run && case.is_proven());
     let log = Log::read(&repaired, operator.bucket);
-    let placeholders = check_events(case, (operator, is_proven), &log)?;
+    let placeholders = check_events(case, operator, is_proven, &log)?;
     if !operator.is_interrupted {
         check_announced(operator, &placeholders)?;
     }
@@ -175,7 +175,8 @@ fn check_files(bench: &Bench, case: Case<'_>, operator: &Operator) -> Result<Dir
 /// Requires the right events at the right positions, and returns the new placeholder events.
 fn check_events<'a>(
     case: Case<'_>,
-    (operator, is_proven): (&Operator, bool),
+    operator: &Operator,
+    is_proven: bool,
     log: &'a Log,
 ) -> Result<Vec<&'a Seen>, Violation> {
     let cut = operator.cut.unwrap_or(u64::MAX);

@@ -45,8 +45,10 @@ pub(super) async fn run(bench: &Bench, options: VerifyOptions) -> Result<VerifyR
 /// Verifies the loaded `copy` of `original` with random options, and requires the predicted report.
 pub(super) async fn check(
     bench: &mut Bench,
-    (original, copy): (&Directory, &Directory),
-    (logs, bucket): (&[Log], u16),
+    original: &Directory,
+    copy: &Directory,
+    logs: &[Log],
+    bucket: u16,
 ) -> Checked {
     let depth = if bench.draw.chance(1, 3) { VerifyDepth::Quick } else { VerifyDepth::Full };
     let bucket_id = bench.draw.chance(1, 3).then_some(bucket);
@@ -57,7 +59,7 @@ pub(super) async fn check(
     let listed: Vec<u16> = report.buckets.iter().map(|it| it.bucket_id).collect();
     same("verify/buckets", listed, checked().map(|log| log.bucket).collect())?;
     for case in checked().map(|log| Case::new(original, copy, log)).filter(Case::is_proven) {
-        check_bucket(&report, (case, depth), logs.len())?;
+        check_bucket(&report, case, depth, logs.len())?;
         bench.count("offline-verified");
     }
     Ok(())
@@ -65,7 +67,8 @@ pub(super) async fn check(
 
 fn check_bucket(
     report: &VerifyReport,
-    (case, depth): (Case<'_>, VerifyDepth),
+    case: Case<'_>,
+    depth: VerifyDepth,
     buckets: usize,
 ) -> Checked {
     let (predicted, bucket) = (Prediction::of(case, depth), case.log.bucket);

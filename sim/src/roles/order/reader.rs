@@ -137,7 +137,7 @@ impl<'a> Reader<'a> {
         self.link = Some(link);
         let judged = match &reply {
             Value::Error { code, text } => self.judge_error(&sent, *code, text).map(|()| None),
-            page => self.judge_page(&sent, (cursor, count), page).map(Some),
+            page => self.judge_page(&sent, cursor, count, page).map(Some),
         };
         judged.map_err(|it| it.during(format!("{request} to n{} at {sent_ms} ms", machine + 1)))
     }
@@ -155,7 +155,8 @@ impl<'a> Reader<'a> {
     fn judge_page(
         &self,
         sent: &Sent,
-        (cursor, count): (&Cursor, usize),
+        cursor: &Cursor,
+        count: usize,
         reply: &Value,
     ) -> Result<FoundPage, Violation> {
         let (stage, world) = (&self.seat.stage, &self.seat.stage.world);

@@ -37,11 +37,7 @@ pub(super) fn via(seat: &Seat, machine: usize) -> Via {
 }
 
 /// Changes a user through a member, and sometimes looks at the result.
-pub(super) async fn send_drawn(
-    seat: &Seat,
-    (member, user): (u64, usize),
-    draw: &mut Prng,
-) -> Checked {
+pub(super) async fn send_drawn(seat: &Seat, member: u64, user: usize, draw: &mut Prng) -> Checked {
     let user = USERS.get(user).copied().unwrap_or(USERS[0]);
     // A deletion without a reply excuses the loss of any grant, so half of the users only gain grants.
     let kind = match draw.below(4) {
@@ -49,7 +45,7 @@ pub(super) async fn send_drawn(
         1 if user.starts_with("temp") => Kind::Delete,
         _ => Kind::Grant,
     };
-    let Some(mut link) = send(seat, seat.fleet().member(member), (user, kind)).await? else {
+    let Some(mut link) = send(seat, seat.fleet().member(member), user, kind).await? else {
         return Ok(());
     };
     match draw.below(12) {
@@ -67,7 +63,8 @@ pub(super) async fn send_drawn(
 pub(super) async fn send(
     seat: &Seat,
     machine: usize,
-    (user, kind): (&'static str, Kind),
+    user: &'static str,
+    kind: Kind,
 ) -> Result<Option<Link>, Violation> {
     let (history, server) = (&seat.stage.sharing, via(seat, machine));
     let link = seat.connect(machine).await.filter(|_| server == via(seat, machine));

@@ -26,7 +26,7 @@ pub(super) async fn run(seat: &Seat, upgrade: Option<Upgrade>, draw: &mut Prng) 
         return Ok(());
     }
     let members = seat.members();
-    let race = members.iter().map(|it| changes::send(seat, *it, (USERS[0], Kind::Grant)));
+    let race = members.iter().map(|it| changes::send(seat, *it, USERS[0], Kind::Grant));
     // A cluster that has lost a node before it began to share refuses all changes.
     if try_join_all(race).await?.iter().any(Option::is_none) {
         return Ok(());

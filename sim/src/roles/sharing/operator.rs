@@ -65,18 +65,14 @@ pub(super) async fn upgrade(seat: &Seat, draw: &mut Prng) -> Result<Option<Upgra
             locals.insert(machine, disk);
         }
     }
-    let is_shared = share(seat, (source, 0), &View::default()).await?;
+    let is_shared = share(seat, source, 0, &View::default()).await?;
     Ok(is_shared.then_some(Upgrade { source, locals }))
 }
 
 /// Sends `ACL SHARE` until it is acknowledged, and then begins the model with `view`. Returns whether it was.
 ///
 /// All attempts go to one node. A late attempt on another node could replace the users again.
-async fn share(
-    seat: &Seat,
-    (machine, era): (usize, usize),
-    view: &View,
-) -> Result<bool, Violation> {
+async fn share(seat: &Seat, machine: usize, era: usize, view: &View) -> Result<bool, Violation> {
     let until_ms = seat.spec().settings.faults_ms.max(now_ms()) + PATIENCE_MS;
     let own = seat.fleet().machine(machine);
     let (disk, is_same) = (own.disk_changes.get(), || seat.stage.era() == era);
@@ -120,6 +116,6 @@ impl Successor {
     /// Shares the users of the first node if that is needed.
     pub(in crate::roles) async fn share(&self, seat: &Seat) -> Checked {
         let Some(view) = &self.unshared else { return Ok(()) };
-        share(seat, (self.machine, seat.stage.era()), view).await.map(drop)
+        share(seat, self.machine, seat.stage.era(), view).await.map(drop)
     }
 }

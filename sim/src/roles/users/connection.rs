@@ -67,7 +67,7 @@ impl Connection {
         let hello = format!("HELLO 3{}", auth.unwrap_or_default());
         let reply = link.ask_within(&hello, PATIENCE_MS).await.ok_or(Stop::Interrupted)?;
         if let Some((user, password)) = login {
-            stage.rights.logged_in(stage, watch, (Some(user), password), &reply)?;
+            stage.rights.logged_in(stage, watch, Some(user), password, &reply)?;
         }
         let id = number(&reply, "id").filter(|_| host.boots() == boot).ok_or(Stop::Interrupted)?;
         Ok(Self {

@@ -92,7 +92,7 @@ impl<'a> Visitor<'a> {
         let (watch, sent_ms) = (stage.rights.watch(stage, machine), now_ms());
         let login = format!("{start} {password}");
         let reply = link.ask_within(&login, PATIENCE_MS).await.ok_or(Stop::Interrupted)?;
-        stage.rights.logged_in(stage, watch, (named, &password), &reply)?;
+        stage.rights.logged_in(stage, watch, named, &password, &reply)?;
         match reply {
             Value::Error { code: ErrorCode::WrongPass, .. } => {
                 self.check_delay(machine, boot, sent_ms)?
@@ -174,7 +174,8 @@ pub(super) async fn flood(admin: &Admin<'_>, draw: &mut Prng, machine: usize) ->
         return Ok(seat.stage.rights.logged_in(
             &seat.stage,
             watch,
-            (Some(OWN_USER), password.text),
+            Some(OWN_USER),
+            password.text,
             &reply,
         )?);
     }

@@ -72,9 +72,8 @@ impl Waiting {
             return false;
         }
         self.last_sealed = last_sealed;
-        let asked = (&self.job.transaction, self.job.partition);
         if self.facts.is_none()
-            && let Some(need) = planner.foresee(asked, view)
+            && let Some(need) = planner.foresee(&self.job.transaction, self.job.partition, view)
         {
             self.ask_for(need);
         }
@@ -92,7 +91,7 @@ impl Admission {
     /// Queues a job behind others of its partition and prefetches the data it needs, so that pipelined appends do not
     /// wait for the disk one at a time.
     pub(super) fn wait_behind(&mut self, job: Job, view: &dyn View) -> (PendingAppend, Wakes) {
-        let need = self.planner.foresee((&job.transaction, job.partition), view);
+        let need = self.planner.foresee(&job.transaction, job.partition, view);
         self.wait(job, need, view)
     }
 
@@ -173,8 +172,13 @@ impl Admission {
             answers.push(waiting.waiter, Err(refusal));
             return Ok(Wakes::default());
         }
-        let asked = (&job.transaction, job.partition);
-        let (index, answer) = match self.planner.plan(asked, waiting.facts.as_ref(), view, now_ns) {
+        let (index, answer) = match self.planner.plan(
+            &job.transaction,
+            job.partition,
+            waiting.facts.as_ref(),
+            view,
+            now_ns,
+        ) {
             Ok(planned) => {
                 let answer = Ok(planned.result(&job.transaction.events));
                 let Waiting { job, waiter, .. } = waiting;

@@ -17,7 +17,7 @@ impl Wake for Woken {
 
 fn poll(commits: &Commits, index: u64, woken: &Arc<Woken>) -> Poll<Result<(), AppendError>> {
     let waker = Waker::from(woken.clone());
-    commits.poll((index, Mono(index)), &Context::from_waker(&waker))
+    commits.poll(index, Mono(index), &Context::from_waker(&waker))
 }
 
 /// Calls the wakers that `work` collects, and returns their number.
@@ -146,7 +146,7 @@ fn woken(
 fn a_commit_on_another_thread_never_loses_a_wakeup() {
     const ROUNDS: u64 = 20_000;
     let poll =
-        |commits: &Commits, index, context: &Context<'_>| commits.poll((index, Mono(0)), context);
+        |commits: &Commits, index, context: &Context<'_>| commits.poll(index, Mono(0), context);
     assert_eq!(woken(ROUNDS, Duration::from_secs(10), poll), ROUNDS);
     // Control: a poll that does not check again under the lock does miss a wakeup.
     let hasty = |commits: &Commits, index, context: &Context<'_>| {

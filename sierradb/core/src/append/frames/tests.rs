@@ -18,7 +18,7 @@ use crate::segment::frame::{EntryFields, decode};
 
 /// Adds a single-event entry to `outbox` and returns its frame length. The payload is `payload_len` copies of `byte`,
 /// and the stream is already indexed in segment `known_in`.
-fn push(outbox: &mut Outbox, index: u64, (byte, payload_len): (u8, u64), known_in: u64) -> u64 {
+fn push(outbox: &mut Outbox, index: u64, byte: u8, payload_len: u64, known_in: u64) -> u64 {
     let drafts = [EventDraft {
         event_id: Uuid::nil(),
         id_origin: IdOrigin::Assigned,
@@ -60,7 +60,7 @@ fn made(lens: &[u64], has_header: bool) -> Made {
     let known_in = once(2).chain(std::iter::repeat(1));
     let entries = (before.end().next_index..).zip((1..).zip(lens)).zip(known_in);
     for ((index, (byte, len)), known_in) in entries {
-        push(&mut outbox, index, (byte, *len), known_in);
+        push(&mut outbox, index, byte, *len, known_in);
     }
     let batch = Batch::take(&mut outbox.take(), BatchPlace { before, has_header, term: 1 });
     assert_eq!(outbox.len(), 0);
@@ -74,8 +74,7 @@ fn a_batch_reuses_an_earlier_buffer_of_similar_size() {
     let mut batch_of_100 = |spare: Option<Vec<u8>>| {
         spare.into_iter().for_each(|spare| outbox.reuse(spare));
         let next = before.end().next_index;
-        let bytes: u64 =
-            (next..next + 100).map(|index| push(&mut outbox, index, (7, 500), 1)).sum();
+        let bytes: u64 = (next..next + 100).map(|index| push(&mut outbox, index, 7, 500, 1)).sum();
         let place = BatchPlace { before, has_header: true, term: 1 };
         let made = Batch::take(&mut outbox.take(), place).make();
         before = made.after;
@@ -139,7 +138,7 @@ fn a_batch_takes_the_frames_that_fit_and_predicts_its_size() {
                 let mut frame_lens = Vec::new();
                 for (index, (number, len)) in (first..).zip(lens.iter().enumerate()) {
                     let len = if number == at_long { long } else { *len };
-                    frame_lens.push(push(&mut outbox, index, (7, len), 1));
+                    frame_lens.push(push(&mut outbox, index, 7, len, 1));
                 }
                 let mut frames = outbox.take();
                 let batch = Batch::take(&mut frames, BatchPlace { before, has_header, term: 1 });
@@ -175,13 +174,13 @@ fn batches_respect_the_size_limits_that_recovery_assumes() {
     let mut outbox = Outbox::default();
     let count = MAX_BATCH_FRAMES + 5;
     for index in 1..=count {
-        push(&mut outbox, index, (1, 1), 1);
+        push(&mut outbox, index, 1, 1, 1);
     }
     assert_eq!(u64::try_from(outbox.len()).unwrap(), count);
     assert_eq!(u64::try_from(outbox.take().len()).unwrap(), MAX_BATCH_FRAMES);
     assert_eq!((outbox.take().len(), outbox.take().len()), (5, 0));
     for index in 1..=3 {
-        push(&mut outbox, index, (1, MAX_BATCH_BYTES / 2), 1);
+        push(&mut outbox, index, 1, MAX_BATCH_BYTES / 2, 1);
     }
     assert_eq!((outbox.take().len(), outbox.take().len(), outbox.len()), (2, 1, 0));
 }

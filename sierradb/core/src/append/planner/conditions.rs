@@ -66,7 +66,7 @@ impl Planner {
                     match self.head(attempt, stream_id, None) {
                         Some(stream) => {
                             check_key(transaction, stream_id, &stream)?;
-                            check_version(transaction, (stream_id, *expected), stream.standing)?;
+                            check_version(transaction, stream_id, *expected, stream.standing)?;
                         }
                         None => drop(attempt.need().streams.insert(stream_id.clone())),
                     }
@@ -79,7 +79,7 @@ impl Planner {
                             from: *from,
                         })));
                     }
-                    let start = self.check_committed(attempt, nth, (selector, *from))?;
+                    let start = self.check_committed(attempt, nth, selector, *from)?;
                     must_wait |= self.may_match_in_flight(attempt, selector, start);
                 }
             }
@@ -99,7 +99,7 @@ impl Planner {
                 }
                 Condition::Stream { .. } => {}
                 Condition::Absent { selector, from } => {
-                    drop(self.check_committed(attempt, nth, (selector, *from)))
+                    drop(self.check_committed(attempt, nth, selector, *from))
                 }
             }
         }
@@ -110,7 +110,8 @@ impl Planner {
         &self,
         attempt: &mut Attempt<'_>,
         nth: usize,
-        (selector, from): (&Selector, u64),
+        selector: &Selector,
+        from: u64,
     ) -> Result<u64, Verdict> {
         let (partition, bugs) = (attempt.partition, self.bugs.conditions);
         let end = attempt.view.committed_end(partition);

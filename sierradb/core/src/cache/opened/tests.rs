@@ -70,7 +70,7 @@ fn segment_set(events: u64) -> (SegmentSet, Arc<MemFile>) {
     feed.raise(PartitionId::new(0), events);
     let recent = RecentFrames::default();
     let segments = Segments { live: vec![live], sealed: Arc::default(), recent, damage: None };
-    (SegmentSet::new((0, 1), SEED, feed, segments), raw)
+    (SegmentSet::new(0, 1, SEED, feed, segments), raw)
 }
 
 /// Reads one page of `stream`, or of the whole partition if that is `None`.
@@ -83,7 +83,7 @@ fn page(segment_set: &SegmentSet, stream: Option<&[u8]>, range: ReadRange) -> Ve
         let visited = match stream {
             Some(id) => {
                 let id = StreamId::new(std::str::from_utf8(id).unwrap()).unwrap();
-                visit_stream(segment_set, (partition, &id), range, &visibility, &mut found).await
+                visit_stream(segment_set, partition, &id, range, &visibility, &mut found).await
             }
             None => visit_partition(segment_set, partition, range, &visibility, &mut found).await,
         };

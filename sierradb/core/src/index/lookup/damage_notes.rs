@@ -18,7 +18,7 @@ const FORMAT: &str = "1";
 
 /// Reads the list of the bucket in `dir`; an empty one if there is none that can be read.
 pub(crate) async fn load(io: &Io, dir: &Path) -> Vec<DamagedPlace> {
-    let cause = match lines::read(io, (dir, DAMAGE_LIST_NAME), MAX_NOTE_BYTES).await {
+    let cause = match lines::read(io, dir, DAMAGE_LIST_NAME, MAX_NOTE_BYTES).await {
         Ok(None) => return Vec::new(),
         Ok(Some(bytes)) => match decode(&bytes) {
             Some(places) => return places,

@@ -32,7 +32,7 @@ impl RemovalState {
     /// # Errors
     /// The disk fails.
     pub(crate) async fn load(io: &Io, dir: &Path) -> Result<Option<Self>, DiskError> {
-        match lines::read(io, (dir, REMOVALS_NAME), usize::MAX).await {
+        match lines::read(io, dir, REMOVALS_NAME, usize::MAX).await {
             Err(error) if error.is_unreadable() => Ok(None),
             bytes => Ok(bytes?.and_then(|bytes| Self::decode(&bytes))),
         }

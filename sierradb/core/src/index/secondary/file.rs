@@ -49,7 +49,8 @@ impl SecondaryFile {
     pub(crate) async fn open(
         disk: &dyn Disk,
         dir: &Path,
-        (span, identity): (Span, Identity),
+        span: Span,
+        identity: Identity,
         cache: Arc<BlockCache>,
     ) -> Result<Self, IndexError> {
         let file = Self::open_unchecked(disk, &dir.join(file_name(span)), span, cache).await?;

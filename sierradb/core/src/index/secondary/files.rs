@@ -152,8 +152,11 @@ impl SecondaryFiles {
         sealed: &Sealed,
         span: Span,
     ) -> Option<Result<SecondaryFile, IndexError>> {
-        let named = (span, Identity::of(sealed.segments_of(span)?));
-        Some(SecondaryFile::open(self.io.disk(), &self.dir, named, Arc::clone(&self.cache)).await)
+        let identity = Identity::of(sealed.segments_of(span)?);
+        Some(
+            SecondaryFile::open(self.io.disk(), &self.dir, span, identity, Arc::clone(&self.cache))
+                .await,
+        )
     }
 
     /// Keeps an old index for the rebuild of its segment's file, unless too many files are open for that.
@@ -234,7 +237,7 @@ impl SecondaryFiles {
     ) -> Result<(), DiskError> {
         let span = Span::single(segment.file.number);
         let mut draft = Draft::create(self.io.disk(), &self.dir, &file_name(span)).await?;
-        for pages in pages_of(index, (span, Identity::of(std::slice::from_ref(segment)))) {
+        for pages in pages_of(index, span, Identity::of(std::slice::from_ref(segment))) {
             draft.append(pages).await?;
         }
         draft.finish(self.io.disk()).await?;

@@ -64,14 +64,15 @@ impl Terms {
     pub(crate) fn of_stored(seed: u64, partition: u16, key: Uuid, events: &[Indexed<'_>]) -> Self {
         let is_default = may_be_default(key)
             && events.first().is_some_and(|it| default_partition_key(it.stream_id) == key);
-        Self::new(seed, partition, (key, is_default), events.iter().copied())
+        Self::new(seed, partition, key, is_default, events.iter().copied())
     }
 
     /// The terms of `events`. `is_default` says whether `key` is the default key of the first event's stream.
     pub(crate) fn new<'a>(
         seed: u64,
         partition: u16,
-        (key, mut is_default): (Uuid, bool),
+        key: Uuid,
+        mut is_default: bool,
         events: impl Iterator<Item = Indexed<'a>>,
     ) -> Self {
         let (mut terms, mut first_stream) = (Self::default(), None);

@@ -29,7 +29,7 @@ pub(super) const FILE_NAME: &str = "unsealed.sdx";
 
 /// The file for an index that covers segment `number` up to `end`.
 pub(crate) fn encode(index: &MemoryIndex, number: u64, end: LogPosition, seed: u64) -> Vec<Bytes> {
-    pages_of(index, (Span::single(number), Identity::up_to(end, seed)))
+    pages_of(index, Span::single(number), Identity::up_to(end, seed))
 }
 
 /// Replaces the file in `dir`.
@@ -56,8 +56,10 @@ pub(crate) async fn store(disk: &dyn Disk, dir: &Path, pages: Vec<Bytes>) -> Res
 /// `used_len`.
 pub(crate) async fn load(
     io: &Io,
-    (dir, cache): (&Path, Arc<BlockCache>),
-    (segment, used_len): (&DataFile, u64),
+    dir: &Path,
+    cache: Arc<BlockCache>,
+    segment: &DataFile,
+    used_len: u64,
     seed: u64,
 ) -> Option<(MemoryIndex, LogEnd)> {
     let (path, span) = (dir.join(FILE_NAME), Span::single(segment.number));

@@ -67,7 +67,7 @@ impl Writer {
 }
 
 /// The pages of the file for the one segment that `index` covers.
-pub(crate) fn pages_of(index: &MemoryIndex, (span, identity): (Span, Identity)) -> Vec<Bytes> {
+pub(crate) fn pages_of(index: &MemoryIndex, span: Span, identity: Identity) -> Vec<Bytes> {
     let mut writer = Writer::new(span);
     for (key, count) in &index.postings {
         writer.posting(*key, *count);
@@ -111,7 +111,8 @@ impl Input<'_> {
 /// [`MergeError`]. The output is incomplete then.
 pub(crate) async fn merge(
     files: &[Arc<SecondaryFile>],
-    (span, identity): (Span, Identity),
+    span: Span,
+    identity: Identity,
     output: &mut impl Output,
 ) -> Result<(), MergeError> {
     let (mut writer, mut inputs, mut heads) = (Writer::new(span), Vec::new(), BinaryHeap::new());

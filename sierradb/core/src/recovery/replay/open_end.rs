@@ -16,7 +16,8 @@ impl Replay<'_> {
     pub(super) fn take_frame(
         &mut self,
         frame: Frame,
-        (segment, term_before): (&Arc<TailSegment>, u64),
+        segment: &Arc<TailSegment>,
+        term_before: u64,
         live: &mut LiveSegment,
     ) -> Result<(), EventError> {
         let Some(tail) = &mut self.tail else {

@@ -60,14 +60,15 @@ impl Replay<'_> {
         if self.mode == Mode::LookOnly || ((may_stay || is_open) && !is_sealed_later) {
             return Ok(None);
         }
-        self.rebuilt(candidate, (header, end)).await
+        self.rebuilt(candidate, header, end).await
     }
 
     /// Rebuilds the index file of a segment, and then loads the segment as sealed.
     async fn rebuilt(
         &mut self,
         candidate: &FoundSegment,
-        (header, mut end): (SegmentHeader, LogEnd),
+        header: SegmentHeader,
+        mut end: LogEnd,
     ) -> Result<Option<LogEnd>, OpenError> {
         self.io.mark(site!("recovery.index_rebuilt"));
         tracing::info!(bucket = self.bucket_id, segment = candidate.number, "rebuilding the index");

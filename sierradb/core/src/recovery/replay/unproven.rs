@@ -52,7 +52,8 @@ impl Unproven {
     /// Fails on a disk error.
     pub(super) async fn pass(
         &mut self,
-        (index, frame): (u64, Bytes),
+        index: u64,
+        frame: Bytes,
         durable_index: u64,
     ) -> Result<(), DiskError> {
         self.add(index, frame);

@@ -40,7 +40,8 @@ impl Waste {
 /// The file is corrupt, or the disk fails. The file then still has all its frames.
 pub(crate) async fn compact_file(
     io: &Io,
-    (dir, name): (&Path, &str),
+    dir: &Path,
+    name: &str,
     number: u64,
     flags_of: impl Fn(u16, u64) -> EventFlags + Copy,
 ) -> Result<(), CompactError> {

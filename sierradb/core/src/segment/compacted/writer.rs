@@ -266,7 +266,8 @@ impl<'a> Compactor<'a> {
 /// A patched block is corrupt, or the disk fails.
 pub(crate) async fn rewrite<'a>(
     io: &'a Io,
-    (dir, number): (&'a Path, u64),
+    dir: &'a Path,
+    number: u64,
     old: &CompactedFile,
     patches: &[FramePatch],
 ) -> Result<Replacement<'a>, CompactError> {
@@ -303,7 +304,8 @@ pub(crate) async fn rewrite<'a>(
 /// The disk fails.
 pub(crate) async fn expand(
     io: &Io,
-    (dir, number): (&Path, u64),
+    dir: &Path,
+    number: u64,
     view: &SegmentView,
 ) -> Result<(), DiskError> {
     let Some(old) = view.compacted() else { return Ok(()) };

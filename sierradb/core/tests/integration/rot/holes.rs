@@ -60,7 +60,7 @@ async fn all_events(db: &Database) -> Vec<Vec<EventRecord>> {
 }
 
 /// Corrupts a random range between `from` and `to`, and returns that range.
-fn damage(host: &SimHost, dice: &mut Dice, path: &Path, (from, to): (u64, u64)) -> Range<u64> {
+fn damage(host: &SimHost, dice: &mut Dice, path: &Path, from: u64, to: u64) -> Range<u64> {
     let at = from + dice.below(to - from);
     match dice.below(4) {
         0 => {
@@ -157,7 +157,7 @@ async fn damage_and_accept(host: &SimHost, dice: &mut Dice, before: &[Vec<EventR
         let number = 1 + dice.below(last);
         let end = log.iter().rfind(|frame| frame.segment == number).unwrap().bytes.end;
         let start = if dice.below(8) == 0 { 0 } else { 4096 };
-        damaged.push((number, damage(host, dice, &segment(number), (start, end - 9))));
+        damaged.push((number, damage(host, dice, &segment(number), start, end - 9)));
     }
     let mut is_uncounted = false;
     let mut attempts = 0;

@@ -25,7 +25,8 @@ pub(super) struct Port {
 impl Port {
     pub(super) async fn bind(
         io: &Io,
-        (config, cluster): (&Config, &ClusterConfig),
+        config: &Config,
+        cluster: &ClusterConfig,
     ) -> Result<Self, StartError> {
         let failed = |source| StartError::Listen { address: multiaddr(cluster.listen), source };
         Ok(Self {
@@ -47,7 +48,8 @@ impl Port {
     pub(super) fn links_of_node(
         &self,
         settings: &ClusterConfig,
-        (node, cluster): (NodeId, u128),
+        node: NodeId,
+        cluster: u128,
         key: [u8; 32],
     ) -> Result<Links, StartError> {
         tracing::info!(target: "sierradb_net", "listening for other nodes on {}", multiaddr(self.port.local_addr()));

@@ -40,8 +40,10 @@ pub(super) struct Seeker<'a> {
 impl<'a> Seeker<'a> {
     pub(super) fn new(
         io: &'a Io,
-        (config, cluster): (&'a Config, &'a ClusterConfig),
-        (port, client_port): (&'a Port, &'a ClientPort),
+        config: &'a Config,
+        cluster: &'a ClusterConfig,
+        port: &'a Port,
+        client_port: &'a ClientPort,
         known: Option<&'a Belonging>,
     ) -> Self {
         let incarnation = known.map_or_else(|| new_name(io), |known| known.incarnation);
@@ -171,7 +173,7 @@ impl<'a> Seeker<'a> {
             Err(refused) => return Ok(Err(refused)),
         };
         let options = with_sizes(&self.config.database, preview.welcome.charter());
-        Node::prepare(self.io, &self.config.dir, (options, self.incarnation)).await?;
+        Node::prepare(self.io, &self.config.dir, options, self.incarnation).await?;
         self.client_port.hold().await?;
         let welcome = host.ask(self.incarnation, number).await;
         if !welcome.as_ref().is_ok_and(Welcome::is_admitted) {

@@ -208,7 +208,7 @@ impl ConnectionTask {
         // Behind a waiting request only a little is read ahead, so the missing bytes do not count yet.
         let bytes = decoder.buffered() + if is_due { decoder.missing() } else { 0 };
         let had_place = self.upload.has_place();
-        let place = self.upload.poll((&self.shared.io, &self.shared.uploads), bytes, context);
+        let place = self.upload.poll(&self.shared.io, &self.shared.uploads, bytes, context);
         if had_place || self.upload.has_place() {
             self.client.received(self.received, self.upload.has_place());
         }

@@ -60,18 +60,20 @@ pub(crate) fn one(
     if large::is_large(std::slice::from_ref(&command.event)) {
         return large::append(
             caller,
-            (key.clone(), partition),
+            key.clone(),
+            partition,
             vec![command.event],
             Some(Answer::One),
         );
     }
     let given = Given::of(
-        (caller.shared, caller.state.user.as_ref()),
+        caller.shared,
+        caller.state.user.as_ref(),
         key.partition_key(),
         std::slice::from_ref(&command.event),
     );
     match transaction(caller, key, std::iter::once(command.event)) {
-        Ok(transaction) => queue(caller, partition, transaction, (Answer::One, given)),
+        Ok(transaction) => queue(caller, partition, transaction, Answer::One, given),
         Err(refusal) => Work::Done(refusal.into()),
     }
 }
@@ -80,16 +82,17 @@ pub(crate) fn one(
 pub(crate) fn many(caller: &mut Caller<'_>, partition: PartitionId, command: EMAppend) -> Work {
     let key = AppendKey::Chosen(command.partition_key);
     if large::is_large(&command.events) {
-        return large::append(caller, (key, partition), command.events, None);
+        return large::append(caller, key, partition, command.events, None);
     }
     let streams = command.events.iter().map(|event| event.stream_id.detached()).collect();
     let given = Given::of(
-        (caller.shared, caller.state.user.as_ref()),
+        caller.shared,
+        caller.state.user.as_ref(),
         command.partition_key,
         &command.events,
     );
     match transaction(caller, &key, command.events.into_iter()) {
-        Ok(transaction) => queue(caller, partition, transaction, (Answer::Many(streams), given)),
+        Ok(transaction) => queue(caller, partition, transaction, Answer::Many(streams), given),
         Err(refusal) => Work::Done(refusal.into()),
     }
 }
@@ -99,7 +102,8 @@ pub(crate) fn queue(
     caller: &mut Caller<'_>,
     partition: PartitionId,
     transaction: Transaction,
-    (answer, given): (Answer, Option<Box<Given>>),
+    answer: Answer,
+    given: Option<Box<Given>>,
 ) -> Work {
     let size_bytes = usize::try_from(transaction.size_bytes()).unwrap_or(usize::MAX);
     let arrival = caller.arrival();

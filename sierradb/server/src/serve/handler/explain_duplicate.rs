@@ -28,19 +28,21 @@ pub(crate) struct Given {
 impl Given {
     /// Returns `None` if the client supplied no event id, because then no duplicate is possible.
     pub(super) fn of(
-        (shared, user): (&Arc<Shared>, Option<&Arc<User>>),
+        shared: &Arc<Shared>,
+        user: Option<&Arc<User>>,
         partition_key: Uuid,
         events: &[AppendEvent],
     ) -> Option<Box<Self>> {
         let given = || events.iter().filter(|event| event.event_id.is_some());
         given().next()?;
         let events = given().map(|event| WriteEvent::new(event.clone(), Vec::new())).collect();
-        Self::of_write((shared, user), partition_key, events)
+        Self::of_write(shared, user, partition_key, events)
     }
 
     /// As [`Given::of`], for events with tags.
     pub(super) fn of_write(
-        (shared, user): (&Arc<Shared>, Option<&Arc<User>>),
+        shared: &Arc<Shared>,
+        user: Option<&Arc<User>>,
         partition_key: Uuid,
         events: Vec<WriteEvent>,
     ) -> Option<Box<Self>> {

@@ -104,7 +104,7 @@ impl Request {
                 Ok(self.encoded(|sink| sink.integer(count)))
             }
             EGroup::Wait { partition, sequence, timeout_ms, .. } => {
-                let is_done = Box::pin(route.wait((*partition, *sequence), *timeout_ms)).await?;
+                let is_done = Box::pin(route.wait(*partition, *sequence, *timeout_ms)).await?;
                 Ok(self.encoded(|sink| sink.integer(is_done.into())))
             }
             EGroup::Info(_) => {

@@ -27,7 +27,8 @@ pub(crate) fn is_large(events: &[AppendEvent]) -> bool {
 /// Queues a large append on its partition. If `answer` is `None`, the reply has the format of `EMAPPEND`.
 pub(crate) fn append(
     caller: &mut Caller<'_>,
-    (key, partition): (AppendKey, PartitionId),
+    key: AppendKey,
+    partition: PartitionId,
     events: Vec<AppendEvent>,
     answer: Option<Answer>,
 ) -> Work {
@@ -38,7 +39,7 @@ pub(crate) fn append(
     start(caller, partition, size_bytes, move || {
         let streams = || events.iter().map(|event| event.stream_id.detached()).collect();
         let answer = answer.unwrap_or_else(|| Answer::Many(streams()));
-        let given = Given::of((&shared, user.as_ref()), key.partition_key(), &events);
+        let given = Given::of(&shared, user.as_ref(), key.partition_key(), &events);
         let transaction = drafting.transaction(&key, events.into_iter(), next_id)?;
         let pending = shared.database.begin_append(transaction, drafting.arrival());
         Ok(Begun { pending, answer, given })

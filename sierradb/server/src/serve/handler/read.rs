@@ -118,10 +118,18 @@ pub(crate) fn stream(
     {
         fields = FieldList::of(EventField::ALL.iter().copied().filter(|it| list.contains(*it)));
     }
-    let range = range_of(caller, (command.range, command.is_reversed), command.count());
-    let (stream, form) = ((partition, &command.stream_id), (fields, caller.state.dialect));
+    let range = range_of(caller, command.range, command.is_reversed, command.count());
+    let dialect = caller.state.dialect;
     let mut meter = Meter::new(caller.shared.output.clone(), None);
-    match from_cache(&caller.shared.reader, stream, range, form, &mut meter) {
+    match from_cache(
+        &caller.shared.reader,
+        partition,
+        &command.stream_id,
+        range,
+        fields,
+        dialect,
+        &mut meter,
+    ) {
         Ok(bytes) => Work::Done(finish(meter, Reply::Encoded(bytes))),
         Err(most) => {
             scan(caller, Source::Stream(partition, command.stream_id), range, most, fields)
@@ -131,11 +139,11 @@ pub(crate) fn stream(
 
 /// Starts an `EPSCAN`.
 pub(crate) fn partition(caller: &Caller<'_>, partition: PartitionId, command: EPScan) -> Work {
-    let range = range_of(caller, (command.range, command.is_reversed), command.count());
+    let range = range_of(caller, command.range, command.is_reversed, command.count());
     scan(caller, Source::Partition(partition), range, command.count(), None)
 }
 
-fn range_of(caller: &Caller<'_>, (range, is_reversed): (Range, bool), count: u64) -> ReadRange {
+fn range_of(caller: &Caller<'_>, range: Range, is_reversed: bool, count: u64) -> ReadRange {
     ReadRange {
         start: range.first(),
         end: if mutant!(caller.shared.io, range_end_ignored) { u64::MAX } else { range.last() },

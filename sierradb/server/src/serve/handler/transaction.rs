@@ -72,14 +72,14 @@ pub(crate) fn execute(
     };
     let events = std::mem::take(&mut multi.events);
     if is_large(&events) {
-        let place = (AppendKey::Chosen(key), partition);
-        return large::append(caller, place, events, Some(Answer::Parts(parts)));
+        let key = AppendKey::Chosen(key);
+        return large::append(caller, key, partition, events, Some(Answer::Parts(parts)));
     }
-    let given = Given::of((caller.shared, caller.state.user.as_ref()), key, &events);
+    let given = Given::of(caller.shared, caller.state.user.as_ref(), key, &events);
     let key = AppendKey::Chosen(key);
-    let answer = (Answer::Parts(parts), given);
+    let answer = Answer::Parts(parts);
     match transaction(caller, &key, events.into_iter()) {
-        Ok(transaction) => queue(caller, partition, transaction, answer),
+        Ok(transaction) => queue(caller, partition, transaction, answer, given),
         Err(refusal) => Work::Done(refusal.into()),
     }
 }

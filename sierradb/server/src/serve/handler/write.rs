@@ -84,7 +84,7 @@ impl Write {
         let transaction = self.transaction(shared.database.key_rule(), next_id)?;
         let answer =
             Answer::Written(written_streams(&self.command).map(StreamId::detached).collect());
-        let given = Given::of_write((shared, user), key, self.command.events);
+        let given = Given::of_write(shared, user, key, self.command.events);
         let pending = shared.database.begin_append(transaction, self.drafting.arrival());
         Ok(Begun { pending, answer, given })
     }

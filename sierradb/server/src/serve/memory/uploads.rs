@@ -88,7 +88,8 @@ impl Upload {
     /// when a slot is free.
     pub(crate) fn poll(
         &mut self,
-        (io, uploads): (&Io, &Uploads),
+        io: &Io,
+        uploads: &Uploads,
         bytes: usize,
         context: &mut Context<'_>,
     ) -> Poll<()> {
@@ -156,7 +157,7 @@ mod tests {
     impl Asking {
         fn ready(&self, upload: &mut Upload, bytes: usize) -> bool {
             let mut context = Context::from_waker(Waker::noop());
-            upload.poll((&self.1, &self.0), bytes, &mut context).is_ready()
+            upload.poll(&self.1, &self.0, bytes, &mut context).is_ready()
         }
     }
 

@@ -24,6 +24,7 @@ use crate::base::debug::line::Line;
 use crate::base::ids::Ids;
 use crate::base::limits::LONG_REQUEST_WORDS;
 use crate::base::metrics::{Ended, Outcome, Tally};
+use crate::base::slow::RequestSummary;
 use crate::serve::handler::{self, Caller, Target};
 use crate::serve::pubsub::form::of_channels;
 use crate::serve::session::journal::{self, Journal};
@@ -470,7 +471,7 @@ impl Session {
             if self.shared.tuning.is_noted(now.0.saturating_sub(started.0))
                 && let Some(command) = command.filter(|_| !may_block)
             {
-                self.note_slow(command, stream_id, reply.ended(), (started, now));
+                self.note_slow(command, stream_id, reply.ended(), started, now);
             }
             let is_lost =
                 mutant!(self.shared.io, refusal_lost) && matches!(reply, Reply::Failed(..));
@@ -530,7 +531,8 @@ impl Session {
         command: &'static Spec,
         stream_id: Option<StreamId>,
         ended: Ended,
-        (started, now): (Mono, Mono),
+        started: Mono,
+        now: Mono,
     ) {
         let Shared { tuning, slow, io, .. } = &*self.shared;
         let took = now.since(started);
@@ -540,11 +542,11 @@ impl Session {
                 Ended::Well => None,
                 Ended::Failed(code) | Ended::Rejected(code) => Some(code),
             };
-            let about = (command.name, stream_id.as_ref(), error);
             slow.keep(
                 &self.client,
-                about,
-                (io.clock().wall_ns(), took_ns / 1_000),
+                RequestSummary { command: command.name, stream_id: stream_id.as_ref(), error },
+                io.clock().wall_ns(),
+                took_ns / 1_000,
                 tuning.slowlog_len(),
             );
         }
@@ -575,7 +577,8 @@ impl Session {
             Arc::clone(&self.shared),
             subscription,
             Arc::clone(&self.client),
-            (sources, search),
+            sources,
+            search,
             count,
         );
         self.shared.io.spawner().spawn(name, Box::pin(body));

@@ -31,11 +31,12 @@ pub(crate) async fn follow(
     shared: Arc<Shared>,
     subscription: Arc<Subscription>,
     client: Arc<Client>,
-    (sources, search): (Sources, Option<HeldSearch>),
+    sources: Sources,
+    search: Option<HeldSearch>,
     count: u64,
 ) {
     let position = Position::enter(&shared, &subscription, client, &sources);
-    follow_to_the_end(&shared, &subscription, (sources, search.as_deref()), position, count).await;
+    follow_to_the_end(&shared, &subscription, sources, search.as_deref(), position, count).await;
     if subscription.form.channel().is_some() {
         shared.bridge.leave(subscription.id);
     }
@@ -44,14 +45,15 @@ pub(crate) async fn follow(
 async fn follow_to_the_end(
     shared: &Shared,
     subscription: &Subscription,
-    (mut sources, search): (Sources, Option<&Search>),
+    mut sources: Sources,
+    search: Option<&Search>,
     position: Option<Position<'_>>,
     count: u64,
 ) {
     let ended = tokio::select! {
         biased; // check for cancellation first, to avoid a useless read
         () = subscription.ends.cancelled() => Ended::ByServer(Refusal::ShuttingDown),
-        ended = run(shared, subscription, (&mut sources, search), position, count) => ended,
+        ended = run(shared, subscription, &mut sources, search, position, count) => ended,
     };
     if subscription.form.channel().is_some() {
         return end_channel(shared, subscription, ended).await;
@@ -64,7 +66,7 @@ async fn follow_to_the_end(
     };
     let text = reason.to_string();
     let last = encode(subscription, text.len(), |sink| {
-        write_end(sink, end, subscription.id, next, (reason.code(), &text));
+        write_end(sink, end, subscription.id, next, reason.code(), &text);
     });
     if subscription.sender.send(last, None).await.is_err() {
         shared.io.mark(site!("subscription.last_frame_unread"));
@@ -126,11 +128,12 @@ impl From<ReadError> for Ended {
 async fn run(
     shared: &Shared,
     subscription: &Subscription,
-    followed: (&mut Sources, Option<&Search>),
+    sources: &mut Sources,
+    search: Option<&Search>,
     position: Option<Position<'_>>,
     count: u64,
 ) -> Ended {
-    match deliver(shared, subscription, followed, position, count).await {
+    match deliver(shared, subscription, sources, search, position, count).await {
         Ok(never) => match never {},
         Err(ended) => ended,
     }
@@ -139,7 +142,8 @@ async fn run(
 async fn deliver(
     shared: &Shared,
     subscription: &Subscription,
-    (sources, search): (&mut Sources, Option<&Search>),
+    sources: &mut Sources,
+    search: Option<&Search>,
     position: Option<Position<'_>>,
     count: u64,
 ) -> Result<std::convert::Infallible, Ended> {
@@ -309,7 +313,7 @@ async fn read(
         let room = usize::try_from(subscription.room()).unwrap_or(usize::MAX);
         let events = room.min(events);
         shared.turns.next().await;
-        match find_on(&shared.reader, source, search, (events, bytes)).await {
+        match find_on(&shared.reader, source, search, events, bytes).await {
             Err(ReadError::NoLeader { .. }) => shared.io.sleep(LEADER_WAIT).await,
             other => return other,
         }

@@ -101,7 +101,8 @@ pub(super) struct Lease {
 impl Lease {
     /// A lease from `now` on. If it `repeats` another one, it keeps the time of that first delivery.
     pub(super) fn new(
-        (number, consumer): (u64, &str),
+        number: u64,
+        consumer: &str,
         batch: Batch,
         now: Mono,
         repeats: Option<&Self>,
@@ -206,7 +207,9 @@ impl Cursor {
     pub(super) fn park(
         &mut self,
         batch: &Batch,
-        (stream, version, sequence): (&str, u64, u64),
+        stream: &str,
+        version: u64,
+        sequence: u64,
         reason: String,
     ) {
         if batch.retry.is_none() {

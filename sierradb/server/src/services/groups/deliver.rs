@@ -50,13 +50,14 @@ struct Found {
 /// Delivers a batch, or returns [`Outcome::NotYet`], possibly after advancing the position in one partition.
 pub(super) async fn take(
     service: &Groups,
-    (lead, group): (&Lead, &Definition),
+    lead: &Lead,
+    group: &Definition,
     read: &GroupRead,
     dialect: Dialect,
 ) -> Result<Outcome, Fault> {
     lead.claim(service, group).await?;
-    let plan = lead
-        .with_group(service, group, |state, now| plan(service, (lead, group), read, state, now));
+    let plan =
+        lead.with_group(service, group, |state, now| plan(service, lead, group, read, state, now));
     let Some(plan) = plan? else { return Ok(Outcome::NotYet) };
     let mut found = match plan.find().await {
         Ok(found) => found,
@@ -73,13 +74,14 @@ pub(super) async fn take(
     let (delivery, tries) =
         (Delivery { partition: plan.partition, number }, plan.position.failures.saturating_add(1));
     drop(plan);
-    Ok(Outcome::Batch(encode(read, dialect, (delivery, tries), &found)))
+    Ok(Outcome::Batch(encode(read, dialect, delivery, tries, &found)))
 }
 
 /// Reserves the partition in which the consumer has a delivery, or else the next one with work.
 fn plan<'a>(
     service: &'a Groups,
-    (lead, group): (&'a Lead, &'a Definition),
+    lead: &'a Lead,
+    group: &'a Definition,
     read: &GroupRead,
     state: &mut GroupState,
     now: Mono,
@@ -176,7 +178,7 @@ impl Plan<'_> {
         }
         let number = epoch << 32 | u64::from(counter);
         cursor.lease =
-            Some(Lease::new((number, consumer), found.batch.clone(), now, self.repeats.as_ref()));
+            Some(Lease::new(number, consumer, found.batch.clone(), now, self.repeats.as_ref()));
         state.progress.counter = counter;
         Ok(Some(number))
     }
@@ -194,8 +196,14 @@ impl Plan<'_> {
     fn pass(&self, cursor: &mut Cursor, found: &Found) -> bool {
         let Found { events, batch, is_complete } = found;
         if let Some(event) = events.first() {
-            let place = (stream_of(event), event.stream_version, event.partition_sequence);
-            cursor.park(batch, place, format!("failed {} tries", self.position.failures));
+            let stream = stream_of(event);
+            cursor.park(
+                batch,
+                stream,
+                event.stream_version,
+                event.partition_sequence,
+                format!("failed {} tries", self.position.failures),
+            );
             return true;
         }
         cursor.advance(batch, batch.end);
@@ -256,13 +264,14 @@ impl EventVisitor for Waiting<'_> {
 fn encode(
     read: &GroupRead,
     dialect: Dialect,
-    (delivery, tries): (Delivery, u32),
+    delivery: Delivery,
+    tries: u32,
     found: &Found,
 ) -> Bytes {
     let size: usize = found.events.iter().map(|it| it.data_len() + EVENT_OVERHEAD_BYTES).sum();
     let mut bytes = BytesMut::with_capacity(size);
     let mut sink = Encoder::new(&mut bytes, dialect);
-    write_group_batch_head(&mut sink, delivery, (found.batch.end, tries), found.events.len());
+    write_group_batch_head(&mut sink, delivery, found.batch.end, tries, found.events.len());
     for event in &found.events {
         view(event).write(read.fields, &mut sink);
     }

@@ -167,7 +167,8 @@ impl Lead {
     pub(super) fn change_cursor<T>(
         &self,
         service: &Groups,
-        (group, partition): (&Definition, PartitionId),
+        group: &Definition,
+        partition: PartitionId,
         change: impl FnOnce(&mut Cursor, Mono) -> Result<T, Refusal>,
     ) -> Result<T, Fault> {
         let mut state = self.state();

@@ -49,7 +49,7 @@ pub(super) async fn peek(
         leads.rotate_left(first);
         for lead in leads {
             let looked = match lead.load(service).await {
-                Ok(()) => look(service, (&lead, group, consumer), &mut peeked, &mut awaited),
+                Ok(()) => look(service, &lead, group, consumer, &mut peeked, &mut awaited),
                 Err(fault) => Err(fault),
             };
             match looked {
@@ -81,7 +81,9 @@ pub(super) fn spread(turn: usize, count: usize) -> usize {
 
 fn look(
     service: &Groups,
-    (lead, group, consumer): (&Lead, &Definition, &str),
+    lead: &Lead,
+    group: &Definition,
+    consumer: &str,
     peeked: &mut Peeked,
     awaited: &mut Awaited,
 ) -> Result<(), Fault> {

@@ -67,7 +67,8 @@ impl Route<'_> {
     /// Runs `WAIT`, and returns whether the event is done.
     pub(crate) async fn wait(
         self,
-        (partition, sequence): (PartitionId, u64),
+        partition: PartitionId,
+        sequence: u64,
         timeout_ms: u64,
     ) -> Result<bool, Refusal> {
         let (bucket_id, clock) = (self.bucket_of(partition)?, self.service.io.clock());
@@ -242,7 +243,7 @@ impl Route<'_> {
         command: &EGroup,
     ) -> Result<Outcome, Fault> {
         let Some(peer) = node else {
-            return serve::run(self.service, (self.group, bucket_id), command, self.dialect).await;
+            return serve::run(self.service, self.group, bucket_id, command, self.dialect).await;
         };
         let args = AnyCommand::from(command.clone()).to_args();
         let is_resp3 = self.dialect == Dialect::Resp3;
@@ -292,7 +293,7 @@ async fn run_encoded(service: &Groups, request: &[u8]) -> Result<Outcome, Fault>
                 return Err(errors::internal("the leader does not understand this request").into());
             };
             let dialect = if is_resp3 { Dialect::Resp3 } else { Dialect::Resp2 };
-            serve::run(service, (&*find(group).await?, bucket_id), &command, dialect).await
+            serve::run(service, &*find(group).await?, bucket_id, &command, dialect).await
         }
     }
 }

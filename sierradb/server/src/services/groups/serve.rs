@@ -20,7 +20,8 @@ use crate::base::limits::{GROUP_TICK, PARK_REASON_MAX_BYTES, PARKED_LISTED_MAX, 
 /// Runs `command` in one bucket. Its partition must belong to that bucket.
 pub(super) async fn run(
     service: &Groups,
-    (group, bucket_id): (&Definition, u16),
+    group: &Definition,
+    bucket_id: u16,
     command: &EGroup,
     dialect: Dialect,
 ) -> Result<Outcome, Fault> {
@@ -28,7 +29,7 @@ pub(super) async fn run(
     lead.load(service).await?;
     let here = Leader { service, lead: &lead, group };
     let outcome = match command {
-        EGroup::Read(read) => deliver::take(service, (&lead, group), read, dialect).await,
+        EGroup::Read(read) => deliver::take(service, &lead, group, read, dialect).await,
         EGroup::Ack { delivery, next, .. } => here.acknowledge(*delivery, *next, false),
         EGroup::Release { delivery, next, .. } => here.acknowledge(*delivery, *next, true),
         EGroup::Park { delivery, sequence, reason, .. } => {
@@ -94,7 +95,7 @@ impl Leader<'_> {
         next: u64,
         is_release: bool,
     ) -> Result<Outcome, Fault> {
-        self.lead.change_cursor(self.service, (self.group, delivery.partition), |cursor, now| {
+        self.lead.change_cursor(self.service, self.group, delivery.partition, |cursor, now| {
             if cursor.ended.is_some_and(|(number, done)| number == delivery.number && next <= done)
             {
                 return Ok(Outcome::Done);
@@ -156,7 +157,7 @@ impl Leader<'_> {
             String::from_utf8_lossy(reason.get(..PARK_REASON_MAX_BYTES).unwrap_or(reason))
                 .into_owned();
         reason.truncate(reason.floor_char_boundary(PARK_REASON_MAX_BYTES));
-        self.lead.change_cursor(self.service, (self.group, partition), |cursor, _| {
+        self.lead.change_cursor(self.service, self.group, partition, |cursor, _| {
             let park = event.as_ref().and_then(|it| cursor.parks.get(stream_of(it)));
             let is_parked = park.is_some();
             if cursor.ended == Some((number, sequence))
@@ -174,7 +175,7 @@ impl Leader<'_> {
             if !is_parked && cursor.parks.len() >= PARKED_MAX {
                 return Err(Refusal::TooManyParked { partition, limit: PARKED_MAX });
             }
-            cursor.park(&batch, (stream_of(event), event.stream_version, sequence), reason);
+            cursor.park(&batch, stream_of(event), event.stream_version, sequence, reason);
             (cursor.lease, cursor.ended) = (None, Some((number, sequence)));
             Ok(())
         })?;
@@ -195,7 +196,7 @@ impl Leader<'_> {
     }
 
     fn retry_partition(self, partition: PartitionId) -> Result<u64, Fault> {
-        self.lead.change_cursor(self.service, (self.group, partition), |cursor, _| {
+        self.lead.change_cursor(self.service, self.group, partition, |cursor, _| {
             for stream in cursor.parks.keys().cloned().collect::<Vec<_>>() {
                 cursor.park_mut(&stream).into_iter().for_each(|park| park.is_retrying = true);
             }
@@ -218,7 +219,7 @@ impl Leader<'_> {
                 .map_err(errors::of_read)?;
             skipped = events.pop();
         }
-        self.lead.change_cursor(self.service, (self.group, *partition), |cursor, _| {
+        self.lead.change_cursor(self.service, self.group, *partition, |cursor, _| {
             let Some(park) = cursor.park_mut(stream_id.as_str()) else { return Ok(false) };
             // If the request is repeated, the running retry may already be past its `FROM` version.
             let first = if park.is_retrying { 0 } else { park.version };

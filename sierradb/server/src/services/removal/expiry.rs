@@ -349,7 +349,7 @@ impl<'a> Scan<'a> {
                     return Ok(slice);
                 }
                 match self
-                    .add_older(&mut slice, cursor, (&event, event.stream_version), floor)
+                    .add_older(&mut slice, cursor, &event, event.stream_version, floor)
                     .await?
                 {
                     Older::Complete => {}
@@ -392,7 +392,7 @@ impl<'a> Scan<'a> {
             let mut older = Older::Complete;
             if is_first {
                 let before = kept_from.min(event.stream_version);
-                older = self.add_older(&mut slice, cursor, (&event, before), floor).await?;
+                older = self.add_older(&mut slice, cursor, &event, before, floor).await?;
             }
             let is_expired = older == Older::Complete && event.stream_version < kept_from;
             if is_expired && event.partition_sequence >= floor {
@@ -426,7 +426,8 @@ impl<'a> Scan<'a> {
         &self,
         slice: &mut Slice,
         cursor: &mut Cursor,
-        (event, before): (&EventRecord, u64),
+        event: &EventRecord,
+        before: u64,
         floor: u64,
     ) -> Result<Older, Fault> {
         tokio::task::consume_budget().await;

@@ -162,8 +162,8 @@ fn run<'a>(leader: Leader<'a>, step: &'a Step) -> Fut<'a, Result<Outcome, Fault>
             Box::pin(trim::restore_step(leader, stream, audit))
         }
         Step::RestorePrefix { partition, prefix, before, audit } => {
-            let end = (PartitionId::new(*partition), *before);
-            Box::pin(trim::restore_prefix_step(leader, prefix, end, audit))
+            let partition = PartitionId::new(*partition);
+            Box::pin(trim::restore_prefix_step(leader, prefix, partition, *before, audit))
         }
         Step::Settle => Box::pin(async move { Ok(Outcome::Mark(leader.turn().await?.mark())) }),
         Step::DryRun { partition, rule, run } => {

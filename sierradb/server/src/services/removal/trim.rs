@@ -91,11 +91,10 @@ pub(super) async fn restore_prefix(
 ) -> Result<Option<u64>, Refusal> {
     let (mut events, mut failure) = (Some(0), None);
     for partition in service.database.partitions_of(bucket_id) {
-        let mut skipped =
-            restore_partition(service, partition, (prefix, audit), &mut events).await?;
+        let mut skipped = restore_partition(service, partition, prefix, audit, &mut events).await?;
         // An unreadable event is restored together with its predecessor, so only a second round shows whether it remains.
         if skipped.is_some() {
-            skipped = restore_partition(service, partition, (prefix, audit), &mut events).await?;
+            skipped = restore_partition(service, partition, prefix, audit, &mut events).await?;
         }
         failure = failure.or(skipped);
     }
@@ -106,7 +105,8 @@ pub(super) async fn restore_prefix(
 async fn restore_partition(
     service: &Removals,
     partition: PartitionId,
-    (prefix, audit): (&str, &Bytes),
+    prefix: &str,
+    audit: &Bytes,
     events: &mut Option<u64>,
 ) -> Result<Option<String>, Refusal> {
     let (bucket_id, mut end, mut skipped) =
@@ -170,7 +170,8 @@ pub(super) async fn restore_step(
 pub(super) async fn restore_prefix_step(
     leader: Leader<'_>,
     prefix: &str,
-    (partition, before): (PartitionId, u64),
+    partition: PartitionId,
+    before: u64,
     audit: &Bytes,
 ) -> Result<Outcome, Fault> {
     let (mut turn, clock) = (leader.turn().await?, leader.service.io.clock());
@@ -198,8 +199,7 @@ pub(super) async fn restore_prefix_step(
                 if !streams.contains_key(&event.stream_id) {
                     let Some(is_newest) = is_newest_trimmed(leader, partition, &event).await?
                     else {
-                        let more =
-                            restore_unreadable(leader, &mut turn, (partition, &event), audit);
+                        let more = restore_unreadable(leader, &mut turn, partition, &event, audit);
                         restored.events = Box::pin(more).await?;
                         // The event may still be trimmed, so the next step looks at it again.
                         position += u64::from(restored.events > 0);
@@ -230,7 +230,8 @@ pub(super) async fn restore_prefix_step(
 async fn restore_unreadable(
     leader: Leader<'_>,
     turn: &mut Turn<'_>,
-    (partition, event): (PartitionId, &Outline),
+    partition: PartitionId,
+    event: &Outline,
     audit: &Bytes,
 ) -> Result<u64, Fault> {
     let id = stream_id(&event.stream_id)?;

@@ -52,7 +52,8 @@ enum Decision {
 pub(crate) async fn check_access(
     io: &Io,
     config: &Config,
-    (node, users): (&Node, &Arc<Users>),
+    node: &Node,
+    users: &Arc<Users>,
 ) -> Result<(), StartError> {
     let logins = Logins::of(config, users);
     // Founders wait for each other, so they must publish before they wait.
@@ -64,7 +65,7 @@ pub(crate) async fn check_access(
             let is_limited =
                 node.access_of(peer).is_some_and(|it| it.anonymous == Anonymous::Limited);
             let wanted = if is_limited { Anonymous::Limited } else { Anonymous::Refused };
-            close(config, users, (peer.0 - 1, wanted, lines)).await?;
+            close(config, users, peer.0 - 1, wanted, lines).await?;
         }
         node.access_checked();
     }
@@ -122,7 +123,9 @@ fn decide(own: Anonymous, peers: &[(NodeId, Option<Anonymous>)], waited: Duratio
 async fn close(
     config: &Config,
     users: &Arc<Users>,
-    (peer, wanted, lines): (u32, Anonymous, String),
+    peer: u32,
+    wanted: Anonymous,
+    lines: String,
 ) -> Result<(), StartError> {
     let refused = |cause: String| StartError::Config {
         text: format!(
@@ -247,8 +250,8 @@ mod tests {
             let settings = config::check(config::load(&sources).unwrap(), &machine).unwrap();
             let users = Arc::new(Users::load(&io, &settings).await.unwrap());
 
-            let peer = (1, Refused, "user default off\n".to_owned());
-            let error = close(&settings, &users, peer).await.unwrap_err().to_string();
+            let lines = "user default off\n".to_owned();
+            let error = close(&settings, &users, 1, Refused, lines).await.unwrap_err().to_string();
             assert!(error.ends_with("`user default off` to /shared/users.acl"), "{error}");
             assert_eq!(host.current_image("/shared/users.acl").unwrap(), USERS);
         });

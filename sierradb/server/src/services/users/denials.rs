@@ -49,29 +49,30 @@ pub(crate) enum Object {
 impl Denials {
     /// Records a wrong login as `user`, by the command `AUTH` or `HELLO`.
     pub(crate) fn login(&self, io: &Io, client: &Client, command: &str, user: &[u8]) {
-        let what = ("auth", Object::Command(command.to_owned()));
-        self.note(io, client, what, Quoted::new(user).as_str());
+        let reason = "auth";
+        let object = Object::Command(command.to_owned());
+        self.note(io, client, reason, object, Quoted::new(user).as_str());
     }
 
     /// Records the refusal of `command` if it is due to a missing permission.
     pub(crate) fn request(&self, io: &Io, client: &Client, command: &Spec, refusal: &Refusal) {
-        let (counter, what, user) = match refusal {
+        let (counter, reason, object, user) = match refusal {
             Refusal::CommandDenied { user, command } => {
-                (&self.commands, ("command", Object::Command(command.clone())), user)
+                (&self.commands, "command", Object::Command(command.clone()), user)
             }
             Refusal::StreamDenied { user, stream_id, .. } => {
-                (&self.streams, ("key", Object::Stream(stream_id.as_str().to_owned())), user)
+                (&self.streams, "key", Object::Stream(stream_id.as_str().to_owned()), user)
             }
             Refusal::StreamsDenied { user }
             | Refusal::EventDenied { user }
             | Refusal::EraseDenied { user, .. }
             | Refusal::PrefixDenied { user, .. } => {
-                (&self.streams, ("key", Object::Command(command.name.to_owned())), user)
+                (&self.streams, "key", Object::Command(command.name.to_owned()), user)
             }
             _ => return,
         };
         counter.add(1);
-        self.note(io, client, what, user);
+        self.note(io, client, reason, object, user);
     }
 
     /// Returns up to `count` entries, newest first.
@@ -83,7 +84,7 @@ impl Denials {
         self.lock().1.clear();
     }
 
-    fn note(&self, io: &Io, client: &Client, (reason, object): (&'static str, Object), user: &str) {
+    fn note(&self, io: &Io, client: &Client, reason: &'static str, object: Object, user: &str) {
         let context = if client.is_in_transaction() { "multi" } else { "toplevel" };
         let (now_ms, client) =
             (io.clock().wall().0, client.line(io.clock().now()).trim_end().to_owned());

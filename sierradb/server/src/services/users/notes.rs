@@ -125,7 +125,8 @@ impl Notes<'_> {
     /// Replaces the users. Durable on return.
     pub(super) async fn replace(
         self,
-        (lines, epoch): (Lines, u64),
+        lines: Lines,
+        epoch: u64,
         mut expected: ExpectedVersion,
     ) -> Result<Snapshot, AppendError> {
         let mut text = Bytes::from(lines.values().flat_map(|it| [it, "\n"]).collect::<String>());
@@ -135,7 +136,7 @@ impl Notes<'_> {
             expected = after(self.append((PART, part), expected, epoch).await?.version);
             parts += 1;
         }
-        let payload = join((epoch, parts), &text);
+        let payload = join(epoch, parts, &text);
         let position = self.append((REPLACED, payload), expected, epoch).await?;
         Ok(Snapshot { position, lines, start: position.version - 1 - parts })
     }
@@ -165,9 +166,9 @@ impl Notes<'_> {
         // A replacement now and then keeps the cost of a read in proportion to the number of users.
         let is_due = version - start > USERS_CHANGES_PER_REPLACEMENT.max(lines.len() as u64);
         if is_due || text.len() > self.note_bytes() {
-            return self.replace((lines, epoch), expected).await;
+            return self.replace(lines, epoch, expected).await;
         }
-        let payload = join((epoch, start), text.as_bytes());
+        let payload = join(epoch, start, text.as_bytes());
         Ok(Snapshot {
             position: self.append((CHANGED, payload), expected, epoch).await?,
             lines,
@@ -223,7 +224,7 @@ impl Reader {
     }
 }
 
-fn join((epoch, number): (u64, u64), text: &[u8]) -> Bytes {
+fn join(epoch: u64, number: u64, text: &[u8]) -> Bytes {
     [format!("{epoch} {number}\n").as_bytes(), text].concat().into()
 }
 

@@ -332,7 +332,7 @@ impl<'a> Sharing<'a> {
         // The clock orders this epoch after those whose notes were lost.
         let last = epoch.max(known.position().map_or(0, |it| it.epoch));
         let epoch = last.saturating_add(1).max(self.notes().io.clock().wall().0);
-        let shared = self.notes().replace((lines, epoch), expected).await.map_err(stop_of)?;
+        let shared = self.notes().replace(lines, epoch, expected).await.map_err(stop_of)?;
         Ok(self.published(shared, known).await?)
     }
 

@@ -174,7 +174,7 @@ impl Sources {
         let _lock = if may_be_shared { Some(file::lock(&self.io, &path).await?) } else { None };
         let old = file::read_if_present(&self.io, &path).await?;
         let is_skipped = matches!(edit, Edit::Save) && mutant!(self.io, users_not_saved);
-        let changed = self.edit(known, (&path, old.as_deref()), edit)?;
+        let changed = self.edit(known, &path, old.as_deref(), edit)?;
         if !is_skipped {
             file::replace(&self.io, &path, old.as_deref(), changed.stored.text()?).await?;
         }
@@ -191,7 +191,7 @@ impl Sources {
         let text = match change {
             Change::Write(edit) => {
                 let old = file::read_if_present(&self.io, &self.path).await?;
-                return self.edit(known, (&self.path, old.as_deref()), edit);
+                return self.edit(known, &self.path, old.as_deref(), edit);
             }
             Change::Reload if !self.is_named && known.users().next().is_none() => {
                 file::read_if_present(&self.io, &self.path).await?
@@ -209,7 +209,8 @@ impl Sources {
     fn edit(
         &self,
         known: &Document,
-        (path, old): (&Path, Option<&str>),
+        path: &Path,
+        old: Option<&str>,
         edit: Edit,
     ) -> Result<Changed, UsersError> {
         let is_save = matches!(edit, Edit::Save);

@@ -215,7 +215,7 @@ impl Campaign {
         *goal.lock().unwrap() = Some(all.clone());
         for (thread, addr) in following.into_iter().zip(self.cluster.addrs()) {
             let follower = thread.join().unwrap();
-            self.followers.push(see_all(follower, addr, (&goal, &all)));
+            self.followers.push(see_all(follower, addr, &goal, &all));
         }
     }
 
@@ -303,7 +303,7 @@ impl Campaign {
 }
 
 /// Resubscribes a subscriber that lost its connection, and waits until it has received all events.
-fn see_all(follower: Follower, addr: SocketAddr, (goal, all): (&Goal, &Events)) -> Follower {
+fn see_all(follower: Follower, addr: SocketAddr, goal: &Goal, all: &Events) -> Follower {
     if follower.has_all(all) {
         return follower;
     }

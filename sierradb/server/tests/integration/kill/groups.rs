@@ -10,7 +10,7 @@ fn read(unit: &Unit, request: &str) -> Reply {
     eventually(request, || Some(call(unit, &format!("EGROUP READ {request}"))).filter(is_batch))
 }
 
-fn end(unit: &Unit, (verb, group): (&str, &str), batch: &Reply, rest: &str) {
+fn end(unit: &Unit, verb: &str, group: &str, batch: &Reply, rest: &str) {
     let (partition, delivery) = (batch.number("partition"), batch.number("delivery"));
     let reply = call(unit, &format!("EGROUP {verb} {group} {partition} {delivery} {rest}"));
     assert_eq!(reply, Reply::Text(b"OK".into()));
@@ -29,13 +29,13 @@ fn a_delivery_survives_a_planned_stop_and_a_park_survives_a_kill() {
     let batch = read(&third, "slow w COUNT 1 BLOCK 500");
     first.signal("TERM");
     first.logs("goodbye");
-    end(&second, ("ACK", "slow"), &batch, "1");
+    end(&second, "ACK", "slow", &batch, "1");
     let next = read(&second, "slow other BLOCK 500");
     assert_eq!(next.list("events").len(), 2);
     assert!(next.number("delivery") > batch.number("delivery"));
 
     first.kill().start().logs(READY);
-    end(&first, ("PARK", "quick"), &read(&first, "quick w BLOCK 500"), "1 why");
+    end(&first, "PARK", "quick", &read(&first, "quick w BLOCK 500"), "1 why");
     let mut units = [first, second, third];
     for unit in &mut units {
         unit.kill();

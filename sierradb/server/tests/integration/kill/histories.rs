@@ -143,7 +143,7 @@ fn corruption_blocks_bucket_moves_and_recovery_until_it_is_repaired() {
     assert!(repaired == copied, "a learner that began before the repair has the same bytes");
 
     recover_from_corrupt_copies(&site);
-    follow_cursors_across_a_recovery(&site, (&before, &common, &undone));
+    follow_cursors_across_a_recovery(&site, &before, &common, &undone);
 }
 
 /// Tests `recover` on corrupt directories. Directory 3 is a copy of directory 0, and directory 1 is one event ahead of
@@ -170,7 +170,7 @@ fn recover_from_corrupt_copies(site: &Site) {
 
 /// Checks cursors after recovering directory 0. `common` is within its history, and `undone` is past an event that it
 /// lacks.
-fn follow_cursors_across_a_recovery(site: &Site, (before, common, undone): (&str, &str, &str)) {
+fn follow_cursors_across_a_recovery(site: &Site, before: &str, common: &str, undone: &str) {
     let printed = site.run("recover node0 --new-quorum").exits(0);
     let first = Node::start(site, 0, &[FIRST]);
     let id = first.database_id();

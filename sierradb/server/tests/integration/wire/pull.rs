@@ -207,7 +207,7 @@ fn a_stream_is_described_and_searched_by_time() {
 }
 
 /// Pages through `command` until it fails with `READERR`, and returns the field `name` of each item in `list`.
-fn until_refused(client: &mut Client, command: &str, (list, name): (&str, &str)) -> Vec<String> {
+fn until_refused(client: &mut Client, command: &str, list: &str, name: &str) -> Vec<String> {
     let (mut cursor, mut found) = ("0".to_owned(), Vec::new());
     loop {
         let reply = client.call(&format!("{command} {cursor} COUNT 7"));
@@ -247,12 +247,12 @@ fn reads_return_intact_events_before_reporting_corruption() {
     pushed.retain(|stream| stream != "s");
     pushed.sort();
     assert_eq!(pushed, sound, "by a subscription, too");
-    let mut found = until_refused(&mut client, "EALL", ("events", "stream_id"));
+    let mut found = until_refused(&mut client, "EALL", "events", "stream_id");
     let of_s = found.extract_if(.., |it| *it == "s").count();
     assert!((1..39).contains(&of_s), "{of_s} events came before the damage");
     found.sort();
     assert_eq!(found, sound);
-    let mut streams = until_refused(&mut client, "ESTREAMS", ("streams", "stream_id"));
+    let mut streams = until_refused(&mut client, "ESTREAMS", "streams", "stream_id");
     streams.sort();
     assert_eq!(streams, ["s".to_owned()].into_iter().chain(sound).collect::<Vec<_>>());
     client.fails(&format!("EREAD STREAMS sound-10 s FROM MAP sound-10=1 s={of_s}"), "READERR");

@@ -82,10 +82,10 @@ impl Insight for Course {
         self.book.hand_over(to);
     }
 
-    fn rot(&self, (number, machine): (usize, &SimHost), back: u64, place: (u64, u8)) {
+    fn rot(&self, number: usize, machine: &SimHost, back: u64, byte: u64, bit: u8) {
         if self.is_redundant(&self.machines.borrow()) {
             self.book.borrow_mut().members.iter_mut().for_each(|it| it.unsound = Some(number));
-            self.book.rot((number, machine), back, place);
+            self.book.rot(number, machine, back, byte, bit);
         }
     }
 
@@ -132,7 +132,7 @@ impl Course {
 
     /// Runs one boot of a machine.
     async fn live(&self, seat: Seat) {
-        let life = (self.story.spec.seed, self.lives.replace(self.lives.get() + 1));
+        let life = self.lives.replace(self.lives.get() + 1);
         self.machines.replace(seat.machines.clone());
         self.strike(&seat);
         let restart = async {
@@ -149,8 +149,8 @@ impl Course {
         }
     }
 
-    async fn serve(&self, seat: &Seat, life: (u64, u64)) {
-        let node = match seat.stop.run_until_cancelled(self.start(seat, life.1)).await {
+    async fn serve(&self, seat: &Seat, life: u64) {
+        let node = match seat.stop.run_until_cancelled(self.start(seat, life)).await {
             None => return,
             Some(Ok(node)) => node,
             Some(Err(StartError::Join(JoinError::Removed { .. } | JoinError::NoPlace { .. }))) => {
@@ -167,7 +167,7 @@ impl Course {
         let followed: Vec<Cell<u64>> = (0..sizes.partitions).map(|_| Cell::new(0)).collect();
         let followers = (0..).zip(&followed).map(|(it, next)| self.follow(seat, &node, it, next));
         let work = async {
-            clients((seat, &node), sizes, book, life).await;
+            clients(seat, &node, sizes, book, self.story.spec.seed, life).await;
             std::future::pending().await
         };
         let seen = Seen(self, seat);

@@ -182,14 +182,14 @@ impl Course {
         let fate = std::mem::take(&mut self.operator.borrow_mut().fate);
         let fate = match fate {
             Fate::Spared if is_member && self.may_strike(seat) => {
-                self.first_blow((number, machine), blow)
+                self.first_blow(number, machine, blow)
             }
             Fate::Replaced(old) => {
                 self.book.borrow_mut().count("returned");
-                Fate::Returned(now_ms(seat) + RETURN_MS, self.swap((number, machine), &old))
+                Fate::Returned(now_ms(seat) + RETURN_MS, self.swap(number, machine, &old))
             }
             Fate::Returned(_, new) => {
-                self.swap((number, machine), &new);
+                self.swap(number, machine, &new);
                 Fate::Over
             }
             fate => fate,
@@ -197,7 +197,7 @@ impl Course {
         self.operator.borrow_mut().fate = fate;
     }
 
-    fn first_blow(&self, (number, machine): (usize, &SimHost), blow: Blow) -> Fate {
+    fn first_blow(&self, number: usize, machine: &SimHost, blow: Blow) -> Fate {
         let mut book = self.book.borrow_mut();
         book.members.iter_mut().for_each(|members| members.unsound = Some(number));
         match blow {
@@ -221,14 +221,14 @@ impl Course {
             Blow::Disk | Blow::DiskReturns => {
                 book.count("disks lost");
                 drop(book);
-                let old = self.swap((number, machine), &Files::new());
+                let old = self.swap(number, machine, &Files::new());
                 Fate::Emptied((blow == Blow::DiskReturns).then_some(old))
             }
         }
     }
 
     /// Replaces a machine's disk with `files` and returns the old contents.
-    fn swap(&self, (number, machine): (usize, &SimHost), files: &Files) -> Files {
+    fn swap(&self, number: usize, machine: &SimHost, files: &Files) -> Files {
         let image = |(path, _): (PathBuf, u64)| machine.current_image(&path).map(|it| (path, it));
         let before = machine.files().into_iter().filter_map(image).collect();
         machine.wipe();

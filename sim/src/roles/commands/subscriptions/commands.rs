@@ -39,7 +39,8 @@ impl Client<'_> {
     pub(in crate::roles::commands) fn judge_subscribe(
         &mut self,
         pending: &Pending,
-        (command, filter): (&Command, Filter),
+        command: &Command,
+        filter: Filter,
         reply: Reply<'_>,
     ) -> Checked {
         let (starts, window, push) = match command {

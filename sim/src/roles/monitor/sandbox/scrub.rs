@@ -36,7 +36,8 @@ impl Sandbox {
     /// corrupt frame in it.
     async fn follow_segment(
         &mut self,
-        (at, segment): (usize, &Segment),
+        at: usize,
+        segment: &Segment,
         rot: Option<u64>,
         is_hurried: bool,
     ) -> Checked {
@@ -99,7 +100,7 @@ impl Sandbox {
                 // A second request must not restart the pass or add another one.
                 self.expect(CONTROL, "ECLUSTER SCRUB NOW", json!("OK")).await?;
             }
-            self.follow_segment((at, segment), offset, true).await?;
+            self.follow_segment(at, segment, offset, true).await?;
         }
         self.process.scrub_passes += 1;
         self.expect_scrub(0, false).await?;
@@ -140,7 +141,7 @@ impl Sandbox {
             self.advance(due_us - self.clock.now_us() - 1).await?;
             self.expect_scrub(shown, false).await?;
             self.advance(1).await?;
-            self.follow_segment((at, segment), None, false).await?;
+            self.follow_segment(at, segment, None, false).await?;
             self.process.scrub_passes += u64::from(at + 1 == segments.len());
             (due_us, shown) = (due_us + share_us, (at + 1) % segments.len());
             self.expect_scrub(shown, false).await?;

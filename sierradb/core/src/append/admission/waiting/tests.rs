@@ -64,7 +64,7 @@ fn admission(in_flight: usize) -> Admission {
 }
 
 /// Submits an append of event `id`, with a start time of `id` milliseconds.
-fn submit(admission: &mut Admission, view: &Sealed, (id, partition): (u128, u16)) -> PendingAppend {
+fn submit(admission: &mut Admission, view: &Sealed, id: u128, partition: u16) -> PendingAppend {
     let event = NewEvent {
         event_id: Uuid::from_u128(id),
         stream_id: StreamId::new("s").unwrap(),
@@ -103,7 +103,7 @@ fn read(admission: &mut Admission, view: &Sealed, hangs: u128) -> usize {
 #[test]
 fn appends_behind_a_stalled_read_are_prefetched_and_proceed_when_it_times_out() {
     let (mut admission, view) = (admission(10), view());
-    let appends = [1, 50, 99].map(|id| submit(&mut admission, &view, (id, 0)));
+    let appends = [1, 50, 99].map(|id| submit(&mut admission, &view, id, 0));
     assert_eq!(read(&mut admission, &view, 1), 3);
     assert_eq!(resume(&mut admission, &view), Wakes::default());
     assert_eq!(admission.in_flight_count(), 0, "the first one is missing");
@@ -118,7 +118,7 @@ fn appends_behind_a_stalled_read_are_prefetched_and_proceed_when_it_times_out() 
 #[test]
 fn finished_reads_are_repeated_after_a_segment_is_sealed() {
     let (mut admission, view) = (admission(10), view());
-    let appends = [1, 2, 3].map(|id| submit(&mut admission, &view, (id, 0)));
+    let appends = [1, 2, 3].map(|id| submit(&mut admission, &view, id, 0));
     assert_eq!(read(&mut admission, &view, 1), 3);
     view.last.set(2);
     assert!(resume(&mut admission, &view).reader);
@@ -129,7 +129,7 @@ fn finished_reads_are_repeated_after_a_segment_is_sealed() {
 #[test]
 fn reads_in_progress_while_a_segment_is_sealed_are_repeated() {
     let (mut admission, view) = (admission(10), view());
-    let appends = [1, 2, 3].map(|id| submit(&mut admission, &view, (id, 0)));
+    let appends = [1, 2, 3].map(|id| submit(&mut admission, &view, id, 0));
     let needs = admission.take_needs(10);
     view.last.set(2);
     assert!(!resume(&mut admission, &view).reader, "all are being read for");
@@ -147,7 +147,7 @@ fn reads_in_progress_while_a_segment_is_sealed_are_repeated() {
 #[test]
 fn a_retry_racing_with_the_original_commit_repeats_its_read_after_a_seal() {
     let (mut admission, view) = (admission(10), view());
-    let appends = [1, 1].map(|id| submit(&mut admission, &view, (id, 0)));
+    let appends = [1, 1].map(|id| submit(&mut admission, &view, id, 0));
     let mut needs = admission.take_needs(10);
     let late = needs.pop().unwrap();
     let facts = || {
@@ -172,7 +172,7 @@ fn a_retry_racing_with_the_original_commit_repeats_its_read_after_a_seal() {
 #[test]
 fn sealing_a_segment_can_make_a_queued_append_need_a_disk_read() {
     let (mut admission, view) = (admission(10), view());
-    let appends = [1, 101, 102].map(|id| submit(&mut admission, &view, (id, 0)));
+    let appends = [1, 101, 102].map(|id| submit(&mut admission, &view, id, 0));
     assert_eq!(read(&mut admission, &view, 1), 1);
     view.last.set(2);
     assert!(resume(&mut admission, &view).reader);
@@ -183,9 +183,9 @@ fn sealing_a_segment_can_make_a_queued_append_need_a_disk_read() {
 #[test]
 fn a_disk_read_blocks_only_its_own_partition() {
     let (mut admission, view) = (admission(10), view());
-    let cold = submit(&mut admission, &view, (1, 0));
-    let behind = submit(&mut admission, &view, (101, 0)); // needs no read
-    let other = submit(&mut admission, &view, (102, 1));
+    let cold = submit(&mut admission, &view, 1, 0);
+    let behind = submit(&mut admission, &view, 101, 0); // needs no read
+    let other = submit(&mut admission, &view, 102, 1);
     assert_eq!((admission.waiting_count(), admission.in_flight_count()), (2, 1));
     drop((cold, behind, other));
 }
@@ -193,10 +193,10 @@ fn a_disk_read_blocks_only_its_own_partition() {
 #[test]
 fn new_appends_queue_behind_appends_waiting_for_capacity() {
     let (mut admission, view) = (admission(1), view());
-    let first = submit(&mut admission, &view, (101, 0));
-    let second = submit(&mut admission, &view, (102, 0));
+    let first = submit(&mut admission, &view, 101, 0);
+    let second = submit(&mut admission, &view, 102, 0);
     admission.limits.in_flight = 2;
-    let third = submit(&mut admission, &view, (103, 1));
+    let third = submit(&mut admission, &view, 103, 1);
     assert_eq!((admission.waiting_count(), admission.in_flight_count()), (2, 1));
     assert!(second.now_or_never().is_none());
     drop((first, third));

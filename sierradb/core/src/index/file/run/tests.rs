@@ -92,7 +92,7 @@ fn answers(samples: &[Sample], sealed: &Sealed, step: usize) -> Answers {
         recent: RecentFrames::default(),
         damage: None,
     };
-    let set = SegmentSet::new((0, 1), SEED, Arc::new(Feed::new(1)), none);
+    let set = SegmentSet::new(0, 1, SEED, Arc::new(Feed::new(1)), none);
     let (mut streams, mut ids) = Answers::default();
     for (frame, events) in samples.iter().flat_map(|sample| &sample.frames).step_by(step) {
         for event in events {

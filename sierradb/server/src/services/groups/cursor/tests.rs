@@ -6,20 +6,20 @@ fn at(seconds: u64) -> Mono {
     Mono(0) + Duration::from_secs(seconds)
 }
 
-fn deliver(cursor: &mut Cursor, (end, events): (u64, usize), now: Mono, repeats: Option<&Lease>) {
-    cursor.lease = Some(Lease::new((1, "w"), Batch { end, events, retry: None }, now, repeats));
+fn deliver(cursor: &mut Cursor, end: u64, events: usize, now: Mono, repeats: Option<&Lease>) {
+    cursor.lease = Some(Lease::new(1, "w", Batch { end, events, retry: None }, now, repeats));
 }
 
 #[test]
 fn failures_are_cleared_only_once_the_cursor_passes_the_failed_batch() {
     let mut cursor = Cursor::at(0);
-    deliver(&mut cursor, (3, 3), at(0), None);
+    deliver(&mut cursor, 3, 3, at(0), None);
     cursor.expire(at(9), LEASE);
     assert!(cursor.lease.is_some());
     cursor.expire(at(10), LEASE);
     assert_eq!((cursor.position.failures, cursor.position.has_failed_alone), (1, false));
 
-    deliver(&mut cursor, (1, 1), at(10), None);
+    deliver(&mut cursor, 1, 1, at(10), None);
     cursor.expire(at(20), LEASE);
     assert_eq!((cursor.position.failures, cursor.position.has_failed_alone), (2, true));
     cursor.position.advance(2);
@@ -31,9 +31,9 @@ fn failures_are_cleared_only_once_the_cursor_passes_the_failed_batch() {
 #[test]
 fn rereading_a_batch_counts_as_a_failure_only_after_a_full_lease() {
     let mut cursor = Cursor::at(0);
-    deliver(&mut cursor, (3, 3), at(0), None);
+    deliver(&mut cursor, 3, 3, at(0), None);
     let first = cursor.take_back(at(6), LEASE).unwrap();
-    deliver(&mut cursor, (3, 3), at(6), Some(&first));
+    deliver(&mut cursor, 3, 3, at(6), Some(&first));
     cursor.expire(at(12), LEASE);
     assert_eq!((cursor.lease.is_some(), cursor.position.failures), (true, 0));
     assert_eq!(cursor.take_back(at(12), LEASE), None);
@@ -43,7 +43,7 @@ fn rereading_a_batch_counts_as_a_failure_only_after_a_full_lease() {
 #[test]
 fn a_retry_advances_only_the_parked_streams_position() {
     let mut cursor = Cursor::at(0);
-    cursor.park(&Batch { end: 9, events: 9, retry: None }, ("s", 2, 4), "why".into());
+    cursor.park(&Batch { end: 9, events: 9, retry: None }, "s", 2, 4, "why".into());
     assert_eq!((cursor.position.next, cursor.retrying()), (5, None));
     cursor.position.advance(9);
     cursor.park_mut("s").unwrap().is_retrying = true;

@@ -24,7 +24,7 @@ impl Log {
 
     fn park(&mut self, sequence: u64) {
         let batch = Batch { end: sequence + 1, events: 1, retry: None };
-        self.change(|it| it.park(&batch, (&format!("s{sequence}"), 0, sequence), String::new()));
+        self.change(|it| it.park(&batch, &format!("s{sequence}"), 0, sequence, String::new()));
     }
 
     /// Writes one item per note.

@@ -28,7 +28,7 @@ pub async fn check_user_notes(io: &Io, dir: &Path, input: &[(&str, &[u8])]) {
         let changed = notes.change(found, &difference).await.expect("nothing else appends");
         assert_eq!(users(notes).await.map(|it| it.lines), Some(changed.lines));
     }
-    notes.replace((Lines::new(), 1), ExpectedVersion::Any).await.expect("the disk works");
+    notes.replace(Lines::new(), 1, ExpectedVersion::Any).await.expect("the disk works");
     assert_eq!(users(notes).await.map(|it| it.lines), Some(Lines::new()));
     store.close().await;
 }

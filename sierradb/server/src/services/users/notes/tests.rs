@@ -15,7 +15,7 @@ fn written_users_are_read_back_from_a_bounded_number_of_notes() {
         let (io, mut random) = (host.boot(), Prng::new(1));
         let notes = Notes { io: &io, store: &open(&io, "/data".as_ref()).await };
         let mut model = Lines::new();
-        let mut written = notes.replace((model.clone(), 1), after(0)).await.unwrap();
+        let mut written = notes.replace(model.clone(), 1, after(0)).await.unwrap();
         for round in 0..200 {
             // Round 150 makes a change that is too large for one transaction.
             let (name, text) =
@@ -38,7 +38,7 @@ fn an_outdated_change_is_refused() {
     run(0, |host| async move {
         let io = host.boot();
         let notes = Notes { io: &io, store: &open(&io, "/data".as_ref()).await };
-        let base = notes.replace(([line("ann", 0)].into(), 1), after(0)).await.unwrap();
+        let base = notes.replace([line("ann", 0)].into(), 1, after(0)).await.unwrap();
         let removal = Difference::from([("ann".to_owned(), None)]);
         notes.change(base.clone(), &removal).await.unwrap();
         let again = notes.change(base, &removal).await;
@@ -54,7 +54,7 @@ fn an_interrupted_replacement_has_no_effect() {
         let part = || notes.append((PART, "user eve on\n".into()), ExpectedVersion::Any, 0);
         part().await.unwrap();
         assert!(matches!(notes.read().await, Ok(Found::Nothing(1))));
-        notes.replace(([line("ann", 0)].into(), 1), after(1)).await.unwrap();
+        notes.replace([line("ann", 0)].into(), 1, after(1)).await.unwrap();
         part().await.unwrap();
         let (name, text) = line("bob", 0);
         notes.change(users(notes).await.unwrap(), &[(name, Some(text))].into()).await.unwrap();
@@ -77,12 +77,12 @@ fn a_note_that_cannot_be_understood_is_never_skipped() {
             let io = host.boot();
             let notes = Notes { io: &io, store: &open(&io, "/data".as_ref()).await };
             let append = |content| notes.append(content, ExpectedVersion::Any, 1);
-            notes.replace(([line("ann", 0)].into(), 1), after(0)).await.unwrap();
+            notes.replace([line("ann", 0)].into(), 1, after(0)).await.unwrap();
             append((name, payload.into())).await.unwrap();
             assert!(matches!(notes.read().await, Ok(Found::Damaged)), "{name} {payload}");
             append((CHANGED, "1 0\nuser bob on".into())).await.unwrap();
             assert!(matches!(notes.read().await, Ok(Found::Damaged)), "{name} {payload}");
-            notes.replace((Lines::new(), 2), ExpectedVersion::Any).await.unwrap();
+            notes.replace(Lines::new(), 2, ExpectedVersion::Any).await.unwrap();
             assert!(users(notes).await.unwrap().lines.is_empty());
         });
     }
