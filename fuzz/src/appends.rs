@@ -12,7 +12,7 @@ use sim::workload::judge::World;
 use sim::workload::payload::payload;
 
 use crate::disk_ops::pick;
-use crate::script::{Append, Event, Expectation, Place};
+use crate::script::{Append, Event, Expectation, StreamChoice};
 
 /// The maximum number of concurrent appends, and of events per append. The excess is ignored.
 const MAX_TOGETHER: usize = 64;
@@ -64,7 +64,7 @@ impl Appends<'_> {
     }
 
     /// Returns the stream that `place` selects.
-    pub(crate) fn stream(&self, place: Place) -> StreamKey {
+    pub(crate) fn stream(&self, place: StreamChoice) -> StreamKey {
         let home = self.home(place.home);
         (home.partition, pick(&home.streams, place.stream).cloned().unwrap_or_default())
     }

@@ -59,7 +59,7 @@ pub(crate) enum Step {
     /// Reads a range of a stream.
     ReadStream(Scan),
     /// Reads the latest partition sequence and stream version.
-    Ends(Place),
+    Ends(StreamChoice),
     /// Idles for this many times 10 ms, so that the store can seal segments and write checkpoints.
     Wait(u8),
     /// Arms a crash, which triggers later.
@@ -70,7 +70,7 @@ pub(crate) enum Step {
 
 /// Selects a partition key and one of its streams.
 #[derive(Debug, Clone, Copy, Arbitrary)]
-pub(crate) struct Place {
+pub(crate) struct StreamChoice {
     /// The index of the partition key.
     pub(crate) home: u8,
     /// The index of the stream within the partition key.
@@ -127,7 +127,7 @@ pub(crate) enum Expectation {
 #[derive(Debug, Clone, Copy, Arbitrary)]
 pub(crate) struct Scan {
     /// The stream or partition to read.
-    pub(crate) place: Place,
+    pub(crate) place: StreamChoice,
     /// The first version or sequence to read.
     pub(crate) start: u8,
     /// The maximum number of events.

@@ -30,7 +30,7 @@ pub(super) struct Beside {
 impl Beside {
     /// Runs `body` on the second thread if it has a free slot, or else on the polling thread.
     pub(super) fn run(&self, body: Fut<'static, ()>) -> Fut<'static, ()> {
-        let Some(place) = Place::take(&self.under_way) else { return body };
+        let Some(place) = JobSlot::take(&self.under_way) else { return body };
         self.run_there(Box::pin(async move {
             body.await;
             drop(place);
@@ -59,9 +59,9 @@ fn second_thread() -> Option<Runtime> {
 }
 
 /// A job slot on the second thread, released on drop.
-struct Place(Arc<AtomicUsize>);
+struct JobSlot(Arc<AtomicUsize>);
 
-impl Place {
+impl JobSlot {
     fn take(under_way: &Arc<AtomicUsize>) -> Option<Self> {
         // Relaxed: the number guards no other memory.
         let before = under_way.fetch_add(1, Ordering::Relaxed);
@@ -70,7 +70,7 @@ impl Place {
     }
 }
 
-impl Drop for Place {
+impl Drop for JobSlot {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }

@@ -195,12 +195,12 @@ fn assert_may_block(op: DiskOp, path: &Path) {
 }
 
 /// An open file, and whether opening it created it.
-struct Found {
+struct OpenOutcome {
     file: Opened,
     is_new: bool,
 }
 
-fn open(path: &Path, options: OpenOptions) -> Result<Found, DiskError> {
+fn open(path: &Path, options: OpenOptions) -> Result<OpenOutcome, DiskError> {
     let (file, is_new) =
         open_file(path, options).map_err(|cause| disk_error(DiskOp::Open, path, None, &cause))?;
     let metadata = file.metadata().map_err(|e| disk_error(DiskOp::Open, path, None, &e))?;
@@ -210,7 +210,10 @@ fn open(path: &Path, options: OpenOptions) -> Result<Found, DiskError> {
     let id: FileId = (metadata.dev(), metadata.ino());
     let can_write = options.write || options.mode != OpenMode::Existing;
     let is_direct = options.direct;
-    Ok(Found { file: Opened { file, path: path.to_owned(), id, can_write, is_direct }, is_new })
+    Ok(OpenOutcome {
+        file: Opened { file, path: path.to_owned(), id, can_write, is_direct },
+        is_new,
+    })
 }
 
 /// Opens without `O_CREAT` wherever the file may exist, so that we know whether it is new.

@@ -23,10 +23,10 @@ const MILLION: i128 = 1_000_000;
 
 /// The simulated time, together with this host's drift and wall-clock offset.
 #[derive(Debug)]
-pub(crate) struct WorldClock(Mutex<State>);
+pub(crate) struct WorldClock(Mutex<ClockState>);
 
 #[derive(Debug)]
-struct State {
+struct ClockState {
     /// The simulated time at `origin`.
     anchor_ns: u64,
     /// The runtime's instant that corresponds to `anchor_ns`. It is set by the first read inside a runtime.
@@ -49,7 +49,7 @@ struct State {
 impl WorldClock {
     pub(crate) fn new(config: &ClockConfig) -> Self {
         let wall = i128::from(config.epoch_ms) + i128::from(config.offset_ms);
-        Self(Mutex::new(State {
+        Self(Mutex::new(ClockState {
             anchor_ns: 0,
             origin: None,
             seen_ns: 0,
@@ -125,12 +125,12 @@ impl WorldClock {
         Duration::from_nanos(clamp((i128::from(local_ns) * MILLION).div_ceil_positive(rate)))
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, State> {
+    fn lock(&self) -> std::sync::MutexGuard<'_, ClockState> {
         self.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 }
 
-impl State {
+impl ClockState {
     fn world_ns(&mut self) -> u64 {
         if self.is_stopped || Handle::try_current().is_err() {
             return self.seen_ns;

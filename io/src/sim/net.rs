@@ -23,13 +23,13 @@ type Arrival = (MemStream, SocketAddr);
 /// Listeners of one machine.
 #[derive(Debug)]
 pub(crate) struct Sockets {
-    state: Mutex<State>,
+    state: Mutex<NetState>,
     root: u64,
     chunk_bytes: u32,
 }
 
 #[derive(Debug)]
-struct State {
+struct NetState {
     listeners: BTreeMap<u16, mpsc::Sender<Arrival>>,
     next_port: u16,
     streams: u64,
@@ -40,11 +40,11 @@ const FIRST_FREE_PORT: u16 = 49_152;
 
 impl Sockets {
     pub(crate) fn new(root: u64, chunk_bytes: u32) -> Arc<Self> {
-        let state = State { listeners: BTreeMap::new(), next_port: FIRST_FREE_PORT, streams: 0 };
+        let state = NetState { listeners: BTreeMap::new(), next_port: FIRST_FREE_PORT, streams: 0 };
         Arc::new(Self { state: Mutex::new(state), root: mix(root, 0x006e_6574), chunk_bytes })
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, NetState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -70,7 +70,7 @@ impl Sockets {
     }
 }
 
-impl State {
+impl NetState {
     fn free_port(&mut self) -> u16 {
         loop {
             let port = self.next_port;

@@ -30,10 +30,10 @@ pub struct TraceLine {
 #[derive(Debug)]
 pub(crate) struct HostProbe {
     disk_ops: bool,
-    state: Mutex<State>,
+    state: Mutex<ProbeState>,
 }
 
-struct State {
+struct ProbeState {
     marks: BTreeMap<Site, u64>,
     /// Hits of each chaos and knob site.
     hits: BTreeMap<Site, u64>,
@@ -43,15 +43,15 @@ struct State {
     keep: usize,
 }
 
-impl std::fmt::Debug for State {
+impl std::fmt::Debug for ProbeState {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("State").field("events", &self.events).finish_non_exhaustive()
+        f.debug_struct("ProbeState").field("events", &self.events).finish_non_exhaustive()
     }
 }
 
 impl HostProbe {
     pub(crate) fn new(config: &SimConfig) -> Self {
-        let state = State {
+        let state = ProbeState {
             marks: BTreeMap::new(),
             hits: BTreeMap::new(),
             hash: Xxh3::new(),
@@ -62,7 +62,7 @@ impl HostProbe {
         Self { disk_ops: config.trace == TraceLevel::Disk, state: Mutex::new(state) }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, ProbeState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

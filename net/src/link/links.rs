@@ -17,7 +17,7 @@ use super::frame::Kind;
 use super::handshake::{ANY_MEMBER, Hello, Refused};
 use super::introduction::address_of;
 use super::session;
-use super::state::{State, Way};
+use super::state::{LinkTable, Way};
 use super::wires::{LinkPort, Wire, Wires};
 use crate::limits::{LINK_DIAL_TIMEOUT, LINK_RETRY_MAX, LINK_RIVALS, LINK_STRANGERS};
 
@@ -43,7 +43,7 @@ pub(super) struct Shared {
     pub(super) wires: Arc<dyn Wires>,
     pub(super) own: Hello,
     is_waiting: AtomicBool,
-    state: Mutex<State>,
+    state: Mutex<LinkTable>,
     pub(super) known: Known,
     /// Limits the connections that wait for another process to release their node id.
     pub(super) rivals: Semaphore,
@@ -203,7 +203,7 @@ impl ClusterLink for Links {
 }
 
 impl Shared {
-    pub(super) fn lock(&self) -> MutexGuard<'_, State> {
+    pub(super) fn lock(&self) -> MutexGuard<'_, LinkTable> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

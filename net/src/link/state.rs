@@ -17,7 +17,7 @@ use crate::limits::{
 
 /// All links of a node.
 #[derive(Default)]
-pub(super) struct State {
+pub(super) struct LinkTable {
     connections: BTreeMap<NodeId, Connection>,
     events: VecDeque<LinkEvent>,
     epochs: u64,
@@ -114,7 +114,7 @@ pub(super) struct Way {
     pub(super) key: Option<String>,
 }
 
-/// A connection task's handle to its entry in `State`.
+/// A connection task's handle to its entry in `LinkTable`.
 #[derive(Clone)]
 pub(super) struct Ticket {
     pub(super) epoch: LinkEpoch,
@@ -151,7 +151,7 @@ impl Connection {
     }
 }
 
-impl State {
+impl LinkTable {
     /// Makes a connection the peer's link, unless a preferred one exists. If both sides dialed at once, the connection
     /// dialed by the lower node id is kept. Another process can take over only a [replaceable](Standing::Replaceable)
     /// link, and only if that process is neither waiting nor refused.
@@ -373,7 +373,7 @@ mod tests {
 
     #[test]
     fn both_sides_keep_the_same_connection_after_dialing_simultaneously() {
-        let (mut lower, mut higher) = (State::default(), State::default());
+        let (mut lower, mut higher) = (LinkTable::default(), LinkTable::default());
         // Node 1 and node 2 have connected to each other at the same time.
         let (one, two) = (hello(1, 10), hello(2, 20));
         assert!(lower.enter(OWN, two, way(one.node)).ticket().is_some());
@@ -385,7 +385,7 @@ mod tests {
 
     #[test]
     fn a_link_is_taken_over_only_from_a_refused_process() {
-        let mut state = State::default();
+        let mut state = LinkTable::default();
         let before = state.enter(OWN, hello(2, 20), way(OWN)).ticket().unwrap().epoch;
         assert!(
             state.enter(OWN, hello(2, 21), way(NodeId(2))).ticket().is_none(),
@@ -412,7 +412,7 @@ mod tests {
 
     #[test]
     fn a_process_waiting_for_a_node_id_does_not_displace_its_holder() {
-        let mut state = State::default();
+        let mut state = LinkTable::default();
         let (member, waiting) = (hello(2, 20), Hello { is_waiting: true, ..hello(2, 21) });
         let first = state.enter(OWN, waiting, way(NodeId(2))).ticket().unwrap();
         let second = state.enter(OWN, member, way(NodeId(2))).ticket().unwrap();
@@ -423,7 +423,7 @@ mod tests {
 
     #[test]
     fn frames_for_a_slow_peer_are_limited_in_bytes() {
-        let (mut state, peer) = (State::default(), NodeId(2));
+        let (mut state, peer) = (LinkTable::default(), NodeId(2));
         let epoch = state.enter(OWN, hello(2, 20), way(OWN)).ticket().unwrap().epoch;
         let frame = Bytes::from(vec![0; MAX_LINK_FRAME_BYTES]);
         while state.has_room(peer, Class::Bulk) {

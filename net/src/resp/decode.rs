@@ -8,7 +8,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use sierradb_protocol::Request;
 
 use crate::limits;
-use crate::resp::guard::{Bounds, Found, Guard};
+use crate::resp::guard::{Bounds, Guard, ScanOutcome};
 use crate::resp::{ProtocolError, inline};
 
 /// Whether the client may send requests of full size.
@@ -164,12 +164,12 @@ impl Decoder {
             };
             let found = self.guard.advance(bytes, &self.bounds)?;
             let len = match found {
-                Found::Incomplete if is_framed && self.unframe() => continue,
-                Found::Incomplete => {
+                ScanOutcome::Incomplete if is_framed && self.unframe() => continue,
+                ScanOutcome::Incomplete => {
                     self.forget_taken();
                     return Ok(Cut::None);
                 }
-                Found::Array { len } | Found::Inline { len, .. } => len,
+                ScanOutcome::Array { len } | ScanOutcome::Inline { len, .. } => len,
             };
             if !is_framed {
                 self.frame = self.take_from_buffer(len);
@@ -178,11 +178,11 @@ impl Decoder {
             let start = self.taken;
             self.taken += len;
             let cut = match found {
-                Found::Inline { text_end, .. } => {
+                ScanOutcome::Inline { text_end, .. } => {
                     self.take_line(start, text_end)?;
                     Cut::Inline
                 }
-                Found::Array { .. } | Found::Incomplete => Cut::Array(start),
+                ScanOutcome::Array { .. } | ScanOutcome::Incomplete => Cut::Array(start),
             };
             self.guard.rewind();
             if !self.guard.spans().is_empty() {

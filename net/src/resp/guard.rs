@@ -20,7 +20,7 @@ pub(super) struct Bounds {
 
 /// The result of scanning the input so far.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Found {
+pub(super) enum ScanOutcome {
     /// No complete request has arrived.
     Incomplete,
     /// An array of `len` bytes, whose arguments are the guard's spans.
@@ -92,7 +92,7 @@ impl Guard {
         &mut self,
         bytes: &[u8],
         bounds: &Bounds,
-    ) -> Result<Found, ProtocolError> {
+    ) -> Result<ScanOutcome, ProtocolError> {
         loop {
             let went_on = match self.stage {
                 Stage::Start => self.start(bytes, bounds),
@@ -109,10 +109,10 @@ impl Guard {
                 Stage::Content { len, skip } => self.content(bytes, len, skip)?,
             };
             if !went_on {
-                return Ok(Found::Incomplete);
+                return Ok(ScanOutcome::Incomplete);
             }
             if self.stage == Stage::Type && self.args_left == 0 {
-                return Ok(Found::Array { len: self.at });
+                return Ok(ScanOutcome::Array { len: self.at });
             }
         }
     }
@@ -135,12 +135,12 @@ impl Guard {
         true
     }
 
-    fn inline(&mut self, bytes: &[u8]) -> Result<Found, ProtocolError> {
+    fn inline(&mut self, bytes: &[u8]) -> Result<ScanOutcome, ProtocolError> {
         let Some(end) = self.line_feed(bytes, ProtocolError::InlineTooLong)? else {
-            return Ok(Found::Incomplete);
+            return Ok(ScanOutcome::Incomplete);
         };
         let text_end = end - usize::from(has_carriage_return(bytes, 0, end));
-        Ok(Found::Inline { len: end + 1, text_end })
+        Ok(ScanOutcome::Inline { len: end + 1, text_end })
     }
 
     fn count(&mut self, bytes: &[u8], bounds: &Bounds) -> Result<bool, ProtocolError> {

@@ -15,14 +15,14 @@ use sierradb_client::{ClientOptions, PartitionSet, SierraAsyncClientExt};
 use std::{collections::BTreeMap, error::Error, fs, io::ErrorKind, time::Duration};
 
 /// The balances, the positions, and the id of the database that they belong to.
-type State = (BTreeMap<String, i64>, BTreeMap<String, u64>, Option<String>);
+type Checkpoint = (BTreeMap<String, i64>, BTreeMap<String, u64>, Option<String>);
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     let url = std::env::args().nth(1).unwrap_or_else(|| "redis://localhost:9090".to_owned());
-    let (mut balances, mut next, stored_id): State = match fs::read("balances.json") {
+    let (mut balances, mut next, stored_id): Checkpoint = match fs::read("balances.json") {
         Ok(text) => serde_json::from_slice(&text)?,
-        Err(error) if error.kind() == ErrorKind::NotFound => State::default(),
+        Err(error) if error.kind() == ErrorKind::NotFound => Checkpoint::default(),
         Err(error) => return Err(error.into()),
     };
     let expected = stored_id.map(|id| id.parse()).transpose()?;

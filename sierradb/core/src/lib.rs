@@ -70,7 +70,7 @@ pub use base::options::{DatabaseOptions, Preallocate};
 pub use base::order::{ClosedBucket, Horizon};
 #[doc(hidden)]
 pub use base::removal;
-pub use base::search::{Matches, Search};
+pub use base::search_query::{Matches, Search};
 pub use base::stats::{
     BucketStats, CacheStats, DamagedPlace, IndexStats, ScrubStats, Stats, StreamCacheStats,
 };

@@ -50,12 +50,12 @@ use crate::replica::{Members, ReplicaLog};
 
 pub(crate) mod database;
 mod features;
+mod filtered_reads;
 pub(crate) mod folders;
 mod launcher;
 pub(crate) mod ordered;
 mod removal;
 mod replicas;
-mod search;
 mod stream_count;
 
 use folders::{create, create_dirs, lock, make_missing};

@@ -86,11 +86,11 @@ type Sent = (Class, LinkEpoch, Bytes);
 pub struct Switchboard {
     /// The host that provides the global simulated time.
     world: SimHost,
-    state: Mutex<State>,
+    state: Mutex<QueueState>,
     changed: Notify,
 }
 
-struct State {
+struct QueueState {
     draw: Prng,
     longest_notice_us: u64,
     weather: Weather,
@@ -128,7 +128,7 @@ impl Switchboard {
     /// Creates a switchboard without nodes.
     pub fn new(seed: u64, world: SimHost, weather: Weather) -> Arc<Self> {
         let mut draw = Prng::new(seed ^ 0x0071_7565_7565_7321);
-        let state = State {
+        let state = QueueState {
             longest_notice_us: draw.pick(&NOTICE_US.1).copied().unwrap_or(NOTICE_US.0),
             draw,
             weather,
@@ -209,7 +209,7 @@ impl Switchboard {
         self.state().traffic
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, QueueState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -217,7 +217,7 @@ impl Switchboard {
         u64::try_from(self.world.world_time().as_micros()).unwrap_or(u64::MAX)
     }
 
-    fn change<T>(&self, change: impl FnOnce(&mut State, u64) -> T) -> T {
+    fn change<T>(&self, change: impl FnOnce(&mut QueueState, u64) -> T) -> T {
         let now_us = self.now_us();
         let result = change(&mut self.state(), now_us);
         self.changed.notify_waiters();
@@ -225,7 +225,7 @@ impl Switchboard {
     }
 }
 
-impl State {
+impl QueueState {
     /// Ends the epoch of each disconnected pair, and starts a new one for each pair that can now connect.
     fn connect(&mut self, now_us: u64) {
         let wanted = self.nodes.iter().flat_map(|(node, (_, peers))| {
@@ -387,7 +387,7 @@ struct QueueLink {
 }
 
 impl QueueLink {
-    fn is_current(&self, state: &State) -> bool {
+    fn is_current(&self, state: &QueueState) -> bool {
         state.nodes.get(&self.node).is_some_and(|(life, _)| *life == self.life)
     }
 }

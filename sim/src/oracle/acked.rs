@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use super::idempotent;
 use super::invention;
-use super::ledger::{Ledger, OpId, Place};
+use super::ledger::{EventPosition, Ledger, OpId};
 use crate::history::{Acked, Seen, StreamKey};
 use crate::violation::{Checked, Violation, require};
 
@@ -42,7 +42,7 @@ pub fn acknowledged(ledger: &mut Ledger, op: OpId, acked: &Acked, was_stored: bo
         if let Some(known) = known {
             *known = Some(*timestamp_ns);
         }
-        let place = Place { partition, sequence, version: *version, op, nth };
+        let place = EventPosition { partition, sequence, version: *version, op, nth };
         ledger.pin(*id, place)?;
     }
     ledger.acks += 1;
@@ -84,7 +84,7 @@ pub fn seen(ledger: &mut Ledger, seen: &Seen) -> Result<OpId, Violation> {
             format!("events of submission {op} have transaction ids {before:032x} and {id:032x}")
         })?;
     }
-    let place = Place {
+    let place = EventPosition {
         partition: seen.partition,
         sequence: seen.sequence,
         version: seen.version,

@@ -10,7 +10,7 @@ use sierradb_io::sim::SimHost;
 use super::erased::{self, NOTICE};
 use super::gapless::Progress;
 use super::invention;
-use super::ledger::{Ledger, Place};
+use super::ledger::{EventPosition, Ledger};
 use super::notes::Notes;
 use super::removals::Removals;
 use super::times::{self, Timeline};
@@ -351,7 +351,7 @@ impl Ghost {
     ///
     /// # Errors
     /// Fails if the event is missing or at another position.
-    pub fn holds_place(&self, id: u128, place: &Place) -> Checked {
+    pub fn holds_place(&self, id: u128, place: &EventPosition) -> Checked {
         let found = self.events.get(&id).map(|seen| (seen.partition, seen.sequence, seen.version));
         let expected = (place.partition, place.sequence, place.version);
         require(found == Some(expected), "acked", "lost/device", || {

@@ -56,7 +56,7 @@ pub struct Op {
 
 /// The position and origin of a stored event.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Place {
+pub struct EventPosition {
     /// Partition.
     pub partition: u16,
     /// Sequence.
@@ -76,7 +76,7 @@ pub struct Ledger {
     /// Every submitted event id in order, including duplicates.
     ids: Vec<u128>,
     by_id: BTreeMap<u128, Vec<(OpId, usize)>>,
-    places: BTreeMap<u128, Place>,
+    places: BTreeMap<u128, EventPosition>,
     sequences: BTreeMap<(u16, u64), u128>,
     versions: BTreeMap<(StreamKey, u64), u128>,
     sequence_floors: BTreeMap<u16, u64>,
@@ -283,12 +283,12 @@ impl Ledger {
     }
 
     /// Where an event was seen or acknowledged.
-    pub fn place(&self, id: u128) -> Option<&Place> {
+    pub fn place(&self, id: u128) -> Option<&EventPosition> {
         self.places.get(&id)
     }
 
     /// All pinned events.
-    pub fn places(&self) -> impl Iterator<Item = (u128, &Place)> {
+    pub fn places(&self) -> impl Iterator<Item = (u128, &EventPosition)> {
         self.places.iter().map(|(id, place)| (*id, place))
     }
 
@@ -333,7 +333,7 @@ impl Ledger {
     ///
     /// # Errors
     /// Fails if the event has moved, or another event was observed at this position.
-    pub fn pin(&mut self, id: u128, place: Place) -> Checked {
+    pub fn pin(&mut self, id: u128, place: EventPosition) -> Checked {
         if let Some(before) = self.places.get(&id) {
             return require(*before == place, "acked", "moved", || {
                 format!("event {id:032x} moved from {before:?} to {place:?}")

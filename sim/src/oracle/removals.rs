@@ -53,7 +53,7 @@ pub struct Note {
 
 /// The state of an event after some number of notes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct State {
+pub struct EventState {
     /// Whether the event's content is erased.
     pub is_erased: bool,
     /// The version of the note that trimmed the event.
@@ -68,7 +68,7 @@ pub struct Removals {
     buckets: u16,
     notes: BTreeMap<u16, Vec<Note>>,
     /// The states of each event, with the number of notes after which each begins.
-    histories: BTreeMap<Position, Vec<(u64, State)>>,
+    histories: BTreeMap<Position, Vec<(u64, EventState)>>,
     /// The events that had no content on the disk when this era began. A restore or a recovery may have lost their notes.
     pub inherited: BTreeSet<Position>,
     /// The notes whose requests have been acknowledged.
@@ -172,7 +172,7 @@ impl Removals {
 
     /// The state of an event after the first `notes` notes of its bucket.
     #[must_use]
-    pub fn state(&self, position: Position, notes: u64) -> State {
+    pub fn state(&self, position: Position, notes: u64) -> EventState {
         let mut history = self.histories.get(&position).into_iter().flatten();
         history.rfind(|it| it.0 <= notes).map(|it| it.1).unwrap_or_default()
     }
@@ -190,7 +190,7 @@ impl Removals {
     }
 }
 
-impl State {
+impl EventState {
     /// Whether reads skip the event.
     #[must_use]
     pub fn is_trimmed(self) -> bool {
@@ -200,7 +200,7 @@ impl State {
 
 impl Window<'_> {
     /// Whether any possible state of an event has this property.
-    pub fn allows(self, position: Position, holds: impl Fn(State) -> bool) -> bool {
+    pub fn allows(self, position: Position, holds: impl Fn(EventState) -> bool) -> bool {
         let floor = self.floors.get(&(position.0 % self.removals.buckets)).copied().unwrap_or(0);
         let mut history = self.removals.histories.get(&position).into_iter().flatten();
         holds(self.removals.state(position, floor)) || history.any(|it| it.0 > floor && holds(it.1))
@@ -209,7 +209,7 @@ impl Window<'_> {
     /// Whether a read may skip an event.
     #[must_use]
     pub fn may_hide(self, position: Position) -> bool {
-        self.allows(position, State::is_trimmed)
+        self.allows(position, EventState::is_trimmed)
     }
 
     /// Whether a read may return an event.

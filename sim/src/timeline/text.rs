@@ -16,14 +16,14 @@ const WIDTH: usize = 100;
 
 /// The displayed state of a node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-struct State {
+struct NodeDisplay {
     /// `+` up, `-` down, `!` without power, `Z` paused.
     life: char,
     /// Bytes synced by bucket.
     synced: BTreeMap<String, String>,
 }
 
-impl State {
+impl NodeDisplay {
     fn cell(&self) -> String {
         let synced: Vec<String> =
             self.synced.iter().map(|(bucket, end)| format!("d{bucket}:{end}")).collect();
@@ -38,7 +38,7 @@ pub(crate) fn field<'a>(event: &'a Event, name: &str) -> Option<&'a str> {
 
 /// Renders the timeline as at most 40 lines of text.
 pub fn columns(repro: &Repro, events: &[Event]) -> Vec<String> {
-    let mut nodes: BTreeMap<String, State> = BTreeMap::new();
+    let mut nodes: BTreeMap<String, NodeDisplay> = BTreeMap::new();
     let mut rows: Vec<String> = Vec::new();
     for event in events.iter().filter(|event| event.t_us <= repro.violation.t_us) {
         let who = match event.kind.starts_with("fault.") {
@@ -63,7 +63,7 @@ pub fn columns(repro: &Repro, events: &[Event]) -> Vec<String> {
             _ => {}
         }
         if *state != before && (state.life != before.life || event.kind.starts_with("fault.")) {
-            let cells: Vec<String> = nodes.values().map(State::cell).collect();
+            let cells: Vec<String> = nodes.values().map(NodeDisplay::cell).collect();
             let what = format!("{} {}", event.kind, event.fields);
             rows.push(row(event.t_us, &cells.join(" | "), &what));
         }

@@ -12,7 +12,7 @@ mod plan;
 mod report;
 mod rows;
 mod run;
-mod search;
+mod secondary_index;
 mod sources;
 
 pub(super) use options::Growth;

@@ -4,7 +4,7 @@ use super::options::{Growth, Scale};
 use super::plan::{PIPELINE, Plan, Rare, Set};
 use super::report::{self, Compared, Filled, Footprint, Log, Results, Round, Searches};
 use super::rows::{ROWS, Row, Work};
-use super::search;
+use super::secondary_index;
 use super::sources::{EventId, Fill, LookUps, ToStreams};
 use crate::bench::load::{self, Load, Until};
 use crate::bench::options::Setting;
@@ -77,7 +77,7 @@ impl<'a> Run<'a> {
         let written_bytes = grown.server.process.figure("io", "wchar")?;
         let dirtied_bytes = grown.server.process.figure("io", "write_bytes")?;
         let live_events = grown.server.info_figure("segments", "live_events")?;
-        let index_bytes = search::index_bytes(&grown_dir)?;
+        let index_bytes = secondary_index::index_bytes(&grown_dir)?;
         let mut young = self.fill_anew("young", young_plan)?;
         let many_events = young_plan.events * MANY_PER_CENT / 100;
         let (mut compared, mut seed) = (Vec::new(), 0);
@@ -283,7 +283,7 @@ impl<'a> Run<'a> {
         settings.push(Setting::new("scrub.interval_hours", 0));
         let server = self.ours.start(dir, &settings)?;
         rest(&[&server.process])?;
-        let bytes = search::bytes_read(&server, rare, plan.rare_count())?;
+        let bytes = secondary_index::bytes_read(&server, rare, plan.rare_count())?;
         server.stop(End::Polite).map(|()| bytes)
     }
 

@@ -24,7 +24,7 @@ use sierradb_io::{Fut, Mono, NodeId, TaskName, mutant, site};
 use tokio::sync::oneshot;
 
 use crate::append::batch::{Answer, Answers, AppendBatch};
-use crate::append::queue::Place;
+use crate::append::queue::QueueSlot;
 use crate::limits::{CALL_TIMEOUT, LEADER_WAIT};
 use crate::message::rpc::{Appended, Content, Refused};
 use crate::message::transactions::{self, DraftError};
@@ -37,7 +37,7 @@ pub(crate) struct ForwardedAppend {
     pub(crate) bucket_id: u16,
     arrival: Arrival,
     deadline: Mono,
-    pub(crate) place: Place,
+    pub(crate) place: QueueSlot,
     answers: Answers,
     /// The unanswered appends, in order.
     left: Vec<Open>,
@@ -119,7 +119,7 @@ impl Node {
 }
 
 impl ForwardedAppend {
-    fn new(bucket_id: u16, (place, batch): (Place, AppendBatch), timeout: Duration) -> Self {
+    fn new(bucket_id: u16, (place, batch): (QueueSlot, AppendBatch), timeout: Duration) -> Self {
         let AppendBatch { arrival, transactions, answers, .. } = batch;
         let open = |(number, transaction)| Open {
             number,

@@ -23,10 +23,10 @@ use crate::limits::MARKS_BEHIND;
 
 /// The batches of one bucket that have no answer yet.
 #[derive(Default)]
-pub(crate) struct AppendQueue(Mutex<State>);
+pub(crate) struct AppendQueue(Mutex<QueueState>);
 
 #[derive(Default)]
-struct State {
+struct QueueState {
     next_number: u64,
     places: BTreeMap<u64, Standing>,
     /// Batches whose attempt ended without a result, and that have not been resent.
@@ -58,14 +58,14 @@ pub(crate) struct Way {
 }
 
 /// A batch's position in the queue. Dropping it removes the batch.
-pub(crate) struct Place {
+pub(crate) struct QueueSlot {
     line: Arc<AppendQueue>,
     number: u64,
     wake: Arc<Notify>,
 }
 
 impl AppendQueue {
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, QueueState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -89,7 +89,7 @@ impl AppendQueue {
     }
 
     /// Takes the oldest open batch, with its queue position.
-    pub(crate) fn take(self: &Arc<Self>) -> Option<(Place, AppendBatch)> {
+    pub(crate) fn take(self: &Arc<Self>) -> Option<(QueueSlot, AppendBatch)> {
         let (number, batch) = {
             let mut state = self.lock();
             let (number, mut batch) = state.open.pop_front()?;
@@ -102,14 +102,14 @@ impl AppendQueue {
         Some((self.place(number), batch))
     }
 
-    fn place(self: &Arc<Self>, number: u64) -> Place {
+    fn place(self: &Arc<Self>, number: u64) -> QueueSlot {
         let line = Arc::clone(self);
         let wake = self.lock().places.get(&number).map(|it| Arc::clone(&it.wake));
-        Place { line, number, wake: wake.unwrap_or_default() }
+        QueueSlot { line, number, wake: wake.unwrap_or_default() }
     }
 }
 
-impl State {
+impl QueueState {
     /// Adds an entry at the end of the queue and returns its number.
     fn join(&mut self) -> u64 {
         let number = self.next_number;
@@ -131,7 +131,7 @@ impl State {
     }
 }
 
-impl Place {
+impl QueueSlot {
     /// Sends the batch by calling `begin`, if all earlier batches are in flight to `leader`. `begin` receives the
     /// predecessor's request number (0 for none), and returns its own request number and a result. It must not block.
     pub(crate) fn set_out<T>(
@@ -204,7 +204,7 @@ impl Place {
     }
 }
 
-impl Drop for Place {
+impl Drop for QueueSlot {
     fn drop(&mut self) {
         let mut state = self.line.lock();
         state.places.remove(&self.number);
@@ -222,15 +222,15 @@ mod tests {
     const OLD: (NodeId, u64) = (NodeId(1), 2);
     const NEW: (NodeId, u64) = (NodeId(2), 3);
 
-    fn goes(place: &Place, to: (NodeId, u64), call: u64) -> Option<u64> {
+    fn goes(place: &QueueSlot, to: (NodeId, u64), call: u64) -> Option<u64> {
         place.set_out(to, |after| Some((call, after)))
     }
 
-    fn is_woken(place: &Place) -> bool {
+    fn is_woken(place: &QueueSlot) -> bool {
         pin!(place.woken()).poll(&mut Context::from_waker(Waker::noop())).is_ready()
     }
 
-    fn three() -> [Place; 3] {
+    fn three() -> [QueueSlot; 3] {
         let line = Arc::new(AppendQueue::default());
         [(); 3].map(|()| {
             let number = line.lock().join();

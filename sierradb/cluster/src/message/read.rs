@@ -70,7 +70,7 @@ pub(crate) struct Range {
 
 /// The reply to a forwarded read.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) enum Found {
+pub(crate) enum ReadReply {
     Events {
         events: Vec<Event>,
         has_more: bool,
@@ -172,7 +172,7 @@ impl From<Event> for EventRecord {
     }
 }
 
-impl From<EventBatch> for Found {
+impl From<EventBatch> for ReadReply {
     fn from(batch: EventBatch) -> Self {
         let events = batch.events.into_iter().map(Event::from).collect();
         Self::Events { events, has_more: batch.has_more }

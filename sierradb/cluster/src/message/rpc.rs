@@ -14,7 +14,7 @@ use smallvec::SmallVec;
 use uuid::Uuid;
 
 use super::filter::WireConditions;
-use super::read::{Found, Question};
+use super::read::{Question, ReadReply};
 use super::report::Report;
 use crate::append::batch::Mark;
 use crate::membership::table::{AmendError, Amendment, Table};
@@ -56,7 +56,7 @@ pub(crate) enum Content {
     /// Forwards a read to a node that holds the bucket.
     Read(Question),
     /// The reply to `Read`.
-    Found(Found),
+    Found(ReadReply),
     /// A long poll for the watermarks of a bucket's partitions, answered once one exceeds `known`.
     Watch { bucket_id: u16, known: Vec<u64> },
     /// The reply to `Watch`, which is also sent when the poll times out.

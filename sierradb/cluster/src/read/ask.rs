@@ -9,10 +9,10 @@ use sierradb_io::{NodeId, mutant, site};
 use uuid::Uuid;
 
 use crate::limits::{CALL_TIMEOUT, LEADER_WAIT};
-use crate::message::read::{Found, Question};
+use crate::message::read::{Question, ReadReply};
 use crate::message::rpc::Content;
 use crate::node::{Node, Shared};
-use crate::read::{pieces, search};
+use crate::read::{filtered, pieces};
 use crate::rpc::calls::CallId;
 
 impl Node {
@@ -209,7 +209,7 @@ impl Shared {
         let is_outdated = || self.peers().get(&node).is_some_and(|peer| peer.is_outdated);
         Some(match *question {
             Question::Search { partition, range, .. } if !self.knows_filters(node)? => {
-                search::unfiltered(partition, range)
+                filtered::unfiltered(partition, range)
             }
             Question::EventIn { event_id, .. } | Question::Places { event_id, .. }
                 if is_outdated() =>
@@ -267,7 +267,7 @@ impl Shared {
         &self,
         partition: PartitionId,
         question: Question,
-    ) -> Option<Found> {
+    ) -> Option<ReadReply> {
         let bucket_id = partition.get() % self.database.bucket_count();
         self.io.mark(site!("read.elsewhere"));
         let deadline = self.io.clock().now() + self.append_timeout;
@@ -286,11 +286,11 @@ impl Shared {
                     Some(Err(_)) | None => None,
                 };
                 match told {
-                    Some(Ok(Content::Found(answer @ Found::Failed(_)))) => {
+                    Some(Ok(Content::Found(answer @ ReadReply::Failed(_)))) => {
                         unable.push(node);
                         failed = Some(answer);
                     }
-                    Some(Ok(Content::Found(Found::NotNow))) => open.push(node),
+                    Some(Ok(Content::Found(ReadReply::NotNow))) => open.push(node),
                     Some(Ok(Content::Found(found))) => return Some(found),
                     _ => open.push(node),
                 }
@@ -312,10 +312,10 @@ impl Shared {
         error: ReadError,
     ) -> Result<EventBatch, ReadError> {
         match self.ask_others(partition, question).await {
-            Some(Found::Events { events, has_more }) => {
+            Some(ReadReply::Events { events, has_more }) => {
                 Ok(EventBatch { events: events.into_iter().map(Into::into).collect(), has_more })
             }
-            Some(Found::Failed(cause)) => Err(nowhere(error, cause)),
+            Some(ReadReply::Failed(cause)) => Err(nowhere(error, cause)),
             Some(_) | None => Err(error),
         }
     }
@@ -327,14 +327,14 @@ impl Shared {
         error: ReadError,
     ) -> Result<Option<u64>, ReadError> {
         match self.ask_others(partition, question).await {
-            Some(Found::Position(position)) => Ok(position),
-            Some(Found::Failed(cause)) => Err(nowhere(error, cause)),
+            Some(ReadReply::Position(position)) => Ok(position),
+            Some(ReadReply::Failed(cause)) => Err(nowhere(error, cause)),
             Some(_) | None => Err(error),
         }
     }
 
     /// Runs a forwarded read locally. It is never forwarded again.
-    async fn find(&self, question: Question) -> Result<Found, ReadError> {
+    async fn find(&self, question: Question) -> Result<ReadReply, ReadError> {
         let with_trimmed =
             matches!(question, Question::WithTrimmed { .. }).then(|| self.database.with_trimmed());
         let database = with_trimmed.as_ref().unwrap_or(&self.database);
@@ -377,7 +377,7 @@ impl Shared {
                 let partition = PartitionId::new(partition);
                 self.catch_up_for_another(partition).await?;
                 let events = database.read_timed(partition, range.into()).await?.into_iter();
-                Found::Timed(events.map(|(time_ns, event)| (time_ns, event.into())).collect())
+                ReadReply::Timed(events.map(|(time_ns, event)| (time_ns, event.into())).collect())
             }
             Question::Search { partition, search, range } => {
                 self.search_for_another(PartitionId::new(partition), search, range.into()).await?
@@ -385,12 +385,12 @@ impl Shared {
             Question::Version { partition, stream_id } => {
                 let partition = PartitionId::new(partition);
                 self.catch_up_for_another(partition).await?;
-                Found::Position(database.stream_version(partition, &stream(stream_id)?).await?)
+                ReadReply::Position(database.stream_version(partition, &stream(stream_id)?).await?)
             }
             Question::Sequence { partition } => {
                 let partition = PartitionId::new(partition);
                 self.catch_up_for_another(partition).await?;
-                Found::Position(database.partition_sequence(partition)?)
+                ReadReply::Position(database.partition_sequence(partition)?)
             }
         })
     }
@@ -428,8 +428,8 @@ pub(crate) fn answer(shared: &Arc<Shared>, id: CallId, question: Question) {
         };
         let found = found.unwrap_or_else(|error| match error {
             // `NoSuchPartition` means that the bucket has just moved off this node.
-            ReadError::NoLeader { .. } | ReadError::NoSuchPartition { .. } => Found::NotNow,
-            other => Found::Failed(other.to_string()),
+            ReadError::NoLeader { .. } | ReadError::NoSuchPartition { .. } => ReadReply::NotNow,
+            other => ReadReply::Failed(other.to_string()),
         });
         shared.calls.answer(id, Content::Found(found));
     };

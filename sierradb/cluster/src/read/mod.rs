@@ -12,9 +12,9 @@
 
 pub(crate) mod ask;
 pub(crate) mod committed;
+mod filtered;
 pub(crate) mod ordered;
 pub(crate) mod pieces;
 mod removed;
 mod same_id;
-mod search;
 pub(crate) mod watermarks;

@@ -12,7 +12,7 @@ use sierradb_io::{NodeId, site};
 
 use super::ask::nowhere;
 use crate::limits::{CALL_TIMEOUT, LEADER_WAIT};
-use crate::message::read::{Found, Question};
+use crate::message::read::{Question, ReadReply};
 use crate::message::rpc::Content;
 use crate::node::{Node, Shared};
 use crate::rpc::calls::CallId;
@@ -63,10 +63,10 @@ impl Node {
         let Err(error) = here else { return here };
         let question = Question::Timed { partition: partition.get(), range: range.into() };
         match shared.ask_others(partition, question).await {
-            Some(Found::Timed(events)) => {
+            Some(ReadReply::Timed(events)) => {
                 Ok(events.into_iter().map(|(time_ns, event)| (time_ns, event.into())).collect())
             }
-            Some(Found::Failed(cause)) => Err(nowhere(error, cause)),
+            Some(ReadReply::Failed(cause)) => Err(nowhere(error, cause)),
             Some(_) | None => Err(error),
         }
     }

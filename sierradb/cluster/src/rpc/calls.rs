@@ -22,13 +22,13 @@ pub(crate) struct Calls {
     link: Arc<dyn ClusterLink>,
     /// The source of the order clock.
     database: Database,
-    state: Mutex<State>,
+    state: Mutex<CallTable>,
     /// Notified when an in-flight append batch has been answered.
     worked: Notify,
 }
 
 #[derive(Default)]
-struct State {
+struct CallTable {
     last_number: u64,
     waiting: BTreeMap<u64, (NodeId, oneshot::Sender<Content>)>,
     /// The size of `waiting` at which abandoned requests are next removed.
@@ -65,11 +65,11 @@ impl Calls {
             true => 0,
             false => io.entropy().stream("calls", 0).next_u64() / 2,
         };
-        let state = Mutex::new(State { last_number, ..State::default() });
+        let state = Mutex::new(CallTable { last_number, ..CallTable::default() });
         Self { link, database, state, worked: Notify::new() }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, CallTable> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

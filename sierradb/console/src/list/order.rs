@@ -10,7 +10,7 @@ use std::time::UNIX_EPOCH;
 use sierradb_client::{Cursor, FoundPage, TaggedEvent};
 use sierradb_protocol::id::uuid_to_partition_hash;
 
-use super::scan::{Place, Ranks, Row};
+use super::scan::{ListPosition, Ranks, Row};
 use super::source::Source;
 use crate::error::{PageError, Result, if_permitted};
 use crate::limits::{CLOCK_TOLERANCE, READ_BYTES};
@@ -45,7 +45,7 @@ impl Appended {
 /// Ranks rows of partitions with an ordered read. The result is empty if that read is unnecessary or not available.
 pub(super) async fn rank(source: &Source, rows: &[&Row]) -> Result<Ranks> {
     let mut starts = BTreeMap::new();
-    for Place { track, position } in rows.iter().map(|row| row.place) {
+    for ListPosition { track, position } in rows.iter().map(|row| row.place) {
         starts.entry(track).and_modify(|it| *it = position.min(*it)).or_insert(position);
     }
     let is_needed = starts.len() > 1 && rows.iter().any(|row| !row.appended.is_certain);
@@ -69,7 +69,7 @@ async fn read_ordered(source: &Source, mut cursor: Cursor, count: usize) -> Resu
         let page = FoundPage::read(&source.call(&["EALL", &from, "ORDERED"], &options).await?)?;
         for event in &page.events {
             let track = usize::from(event.partition_id.get());
-            ranks.insert(Place { track, position: event.partition_sequence }, ranks.len());
+            ranks.insert(ListPosition { track, position: event.partition_sequence }, ranks.len());
         }
         if !page.has_more || ranks.len() >= count {
             return Ok(ranks);

@@ -17,7 +17,7 @@ use crate::visit::Progress;
 
 /// The position of an event in a list.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Place {
+pub(crate) struct ListPosition {
     pub(crate) track: usize,
     pub(crate) position: u64,
 }
@@ -25,7 +25,7 @@ pub(crate) struct Place {
 /// An event without its payload.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Row {
-    pub(crate) place: Place,
+    pub(crate) place: ListPosition,
     pub(crate) time_ms: u64,
     pub(crate) appended: Appended,
     pub(crate) stream: String,
@@ -47,11 +47,11 @@ pub(crate) struct Chunk {
 }
 
 /// Maps events to their rank in append order. Events without a rank were appended after all ranked ones.
-pub(crate) type Ranks = BTreeMap<Place, usize>;
+pub(crate) type Ranks = BTreeMap<ListPosition, usize>;
 
 pub(crate) trait Tracks: Sync {
     /// Reads up to `count` matches. It examines at least one position.
-    fn read(&self, from: Place, count: u64) -> BoxFuture<'_, Result<Chunk>>;
+    fn read(&self, from: ListPosition, count: u64) -> BoxFuture<'_, Result<Chunk>>;
 
     /// Ranks `rows` in append order. They must be consecutive matches within each track. The caller orders unranked
     /// rows by their estimated append times.
@@ -184,7 +184,7 @@ impl Track {
         };
         let count = self.span.min(end - from).min(READ_EVENTS);
         let Chunk { mut rows, next } =
-            source.read(Place { track: self.number, position: from }, count).await?;
+            source.read(ListPosition { track: self.number, position: from }, count).await?;
         rows.retain(|row| row.place.position < end);
         match self.direction {
             Direction::Newer => (self.unread.start, self.span) = (next.min(end), count * 2),
@@ -223,14 +223,15 @@ mod tests {
     }
 
     impl Tracks for Log {
-        fn read(&self, from: Place, count: u64) -> BoxFuture<'_, Result<Chunk>> {
+        fn read(&self, from: ListPosition, count: u64) -> BoxFuture<'_, Result<Chunk>> {
             let mut chunk = Chunk { rows: Vec::new(), next: from.position };
             while chunk.next < self.ends[from.track].min(from.position + self.effort)
                 && (chunk.rows.len() as u64) < count
             {
                 if (self.matches)(chunk.next) {
                     // Client-supplied timestamps need not be monotonic.
-                    let (place, time_ms) = (Place { position: chunk.next, ..from }, chunk.next ^ 5);
+                    let (place, time_ms) =
+                        (ListPosition { position: chunk.next, ..from }, chunk.next ^ 5);
                     let appended = Appended { time_ms, is_certain: false };
                     chunk.rows.push(Row { place, appended, ..Row::default() });
                 }

@@ -8,7 +8,7 @@ use sierradb_protocol::reply::{TaggedBatch, read_trimmed};
 use uuid::Uuid;
 
 use super::order::{self, Appended};
-use super::scan::{Chunk, Place, Ranks, Row, Tracks};
+use super::scan::{Chunk, ListPosition, Ranks, Row, Tracks};
 use crate::error::{PageError, Result};
 use crate::limits::{MAX_PARTITIONS, READ_BYTES};
 use crate::link::{Link, invalid};
@@ -128,7 +128,7 @@ impl Source {
     }
 
     /// Reads one event with its payload.
-    pub(crate) fn event(&self, place: Place) -> BoxFuture<'_, Result<TaggedEvent>> {
+    pub(crate) fn event(&self, place: ListPosition) -> BoxFuture<'_, Result<TaggedEvent>> {
         Box::pin(async move {
             let position = place.position.to_string();
             let (event, trimmed) = if let Kind::Stream(stream) = &self.kind {
@@ -171,7 +171,7 @@ impl Source {
 }
 
 impl Tracks for Source {
-    fn read(&self, from: Place, count: u64) -> BoxFuture<'_, Result<Chunk>> {
+    fn read(&self, from: ListPosition, count: u64) -> BoxFuture<'_, Result<Chunk>> {
         Box::pin(async move {
             let (position, count) = (from.position.to_string(), count.to_string());
             let chunk = if let Kind::Stream(stream) = &self.kind {
@@ -214,7 +214,7 @@ fn stream_row(stream: &str, fields: &Value) -> Result<Row> {
         return Err(fields.unexpected("six fields").into());
     };
     Ok(Row {
-        place: Place { track: 0, position: version.number()? },
+        place: ListPosition { track: 0, position: version.number()? },
         time_ms: time.number()?,
         appended: Appended::default(),
         stream: stream.to_owned(),
@@ -230,7 +230,7 @@ fn stream_row(stream: &str, fields: &Value) -> Result<Row> {
 
 fn found_row(track: usize, event: &TaggedEvent) -> Row {
     Row {
-        place: Place { track, position: event.partition_sequence },
+        place: ListPosition { track, position: event.partition_sequence },
         time_ms: event.timestamp_ms,
         appended: Appended::of(event),
         stream: lossy(&event.stream_id),

@@ -5,7 +5,7 @@
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 use super::bookmarks::Bookmarks;
-use super::scan::{Direction, Place, Row, Tracks, distance, scan};
+use super::scan::{Direction, ListPosition, Row, Tracks, distance, scan};
 use super::source::Source;
 use crate::error::{PageError, Result};
 use crate::limits::{
@@ -180,10 +180,10 @@ fn cursor(visit: &Visit, name: &str, ends: &[u64]) -> Result<Option<Vec<u64>>> {
     if fits { Ok(Some(cursor)) } else { Err(invalid(name)) }
 }
 
-pub(crate) fn parse_places(text: &str, ends: &[u64]) -> Result<Vec<Place>> {
+pub(crate) fn parse_places(text: &str, ends: &[u64]) -> Result<Vec<ListPosition>> {
     let place = |text: &str| {
         let (track, position) = text.split_once('-')?;
-        let place = Place { track: track.parse().ok()?, position: position.parse().ok()? };
+        let place = ListPosition { track: track.parse().ok()?, position: position.parse().ok()? };
         (place.position < *ends.get(place.track)?).then_some(place)
     };
     let places: Option<Vec<_>> = text.split_terminator('.').map(place).collect();
@@ -191,7 +191,7 @@ pub(crate) fn parse_places(text: &str, ends: &[u64]) -> Result<Vec<Place>> {
 }
 
 /// Rereads the rows at `places`. For a removed event the server returns a later one, which is dropped here.
-async fn rows_at(source: &Source, places: &[Place]) -> Result<Vec<Row>> {
+async fn rows_at(source: &Source, places: &[ListPosition]) -> Result<Vec<Row>> {
     let reads: Vec<_> = places.iter().map(|place| source.read(*place, 1)).collect();
     let chunks: Vec<_> = stream::iter(reads).buffered(REQUESTS_IN_FLIGHT).try_collect().await?;
     let rows = chunks.into_iter().zip(places);

@@ -6,7 +6,7 @@ use sierradb_client::TaggedEvent;
 use crate::error::{PageError, Result, if_permitted};
 use crate::limits::PAGE_ROWS;
 use crate::link::{Link, invalid};
-use crate::list::scan::{Direction, Place, scan};
+use crate::list::scan::{Direction, ListPosition, scan};
 use crate::list::source::Source;
 use crate::list::table;
 use crate::list::window::add_previews;
@@ -23,7 +23,7 @@ const COMMAND_MAX_BYTES: usize = 2_048;
 pub(crate) async fn read(visit: &mut Visit) -> Result<TaggedEvent> {
     let source = Source::stream(visit.server().await?, &visit.link)?;
     let position = visit.link.parsed("version")?.ok_or_else(|| invalid("version"))?;
-    source.event(Place { track: 0, position }).await
+    source.event(ListPosition { track: 0, position }).await
 }
 
 pub(super) async fn show(visit: &mut Visit) -> Result<Content> {

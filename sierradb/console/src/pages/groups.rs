@@ -7,7 +7,7 @@ use sierradb_client::{GroupInfo, ParkedStream};
 use crate::error::{PageError, Result};
 use crate::limits::REQUESTS_IN_FLIGHT;
 use crate::link::Link;
-use crate::list::scan::Place;
+use crate::list::scan::ListPosition;
 use crate::list::source::Source;
 use crate::server::{Server, lossy, text};
 use crate::view::format::{compact, count, micros, name, plural};
@@ -90,8 +90,9 @@ pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
     }
     if let Some((track, position)) = link.parsed("partition")?.zip(link.parsed("sequence")?) {
         // The server does not report the partition key of a parked stream, so read the parked event to find it.
-        let event =
-            Source::partitions(server, &Link::default())?.event(Place { track, position }).await?;
+        let event = Source::partitions(server, &Link::default())?
+            .event(ListPosition { track, position })
+            .await?;
         let link = Link::to_stream("event", &lossy(&event.stream_id), event.partition_key);
         return Ok(Content::Redirect(link.with("version", event.stream_version)));
     }

@@ -28,11 +28,11 @@ pub(crate) struct Commits {
     timeout: Duration,
     /// The last entry that is committed and visible.
     committed_index: AtomicU64,
-    state: Mutex<State>,
+    state: Mutex<CommitsState>,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct CommitsState {
     /// The waiting callers, keyed by the index of their entry.
     calls: BTreeMap<u64, Call>,
     /// Failures, each applying to all entries after its index. The first match wins.
@@ -76,7 +76,7 @@ impl Commits {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, CommitsState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -112,7 +112,7 @@ impl Commits {
         Poll::Pending
     }
 
-    fn end_of(&self, state: &State, index: u64, begun: Mono) -> Option<AppendError> {
+    fn end_of(&self, state: &CommitsState, index: u64, begun: Mono) -> Option<AppendError> {
         match state.endings.iter().find(|(after, _)| index > *after).map(|(_, ending)| ending) {
             Some(Ending::Poisoned { begun_index, cause, at }) if index <= *begun_index => {
                 Some(self.unknown(at.since(begun), cause))

@@ -25,7 +25,7 @@ use crate::base::stats::BucketStats;
 use crate::directory::data_dir::bucket_dir;
 use crate::directory::log_ends::files_of;
 use crate::directory::manifest::{MANIFEST_NAME, Manifest};
-use crate::directory::state_file::{STATE_NAME, Slots, State};
+use crate::directory::state_file::{STATE_NAME, SlotState, Slots};
 use crate::index::removed::EventSet;
 use crate::repair::{HoleLoss, RemovalLoss};
 use crate::replica::Membership;
@@ -406,11 +406,11 @@ async fn store_state(
 ) -> Result<(), BackupError> {
     let (group, end) = (last.header().group, last.end());
     let (dir, last_index) = (bucket_dir(dir, group - 1), end.next_index - 1);
-    let state = State {
+    let state = SlotState {
         term: end.last_term,
         durable_commit: last_index,
         members: Membership { index: last_index, ..Membership::first(vec![1]) },
-        ..State::solo(group, manifest.incarnation)
+        ..SlotState::solo(group, manifest.incarnation)
     };
     io.remove_if_present(&dir.join(STATE_NAME)).await?;
     Slots::open(io, &dir, state).await?.promise(|_| {}).await?;

@@ -35,7 +35,7 @@ pub mod note;
 pub(crate) mod options;
 pub(crate) mod order;
 pub mod removal;
-pub(crate) mod search;
+pub(crate) mod search_query;
 pub(crate) mod sorted;
 pub(crate) mod stats;
 pub(crate) mod transaction;

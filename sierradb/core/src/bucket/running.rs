@@ -39,7 +39,7 @@ use crate::base::transaction::{Arrival, Transaction};
 use crate::directory::reserve::Reserve;
 use crate::index::lookup::identify::Wanted;
 use crate::index::lookup::{
-    Found, FoundStream, Places, SegmentSet, Segments, WantedPartition, live_hash,
+    EventLookup, FoundStream, Places, SegmentSet, Segments, WantedPartition, live_hash,
 };
 use crate::index::removed::Removals;
 
@@ -354,7 +354,7 @@ impl Bucket {
         &self,
         wanted: WantedPartition,
         event_id: Uuid,
-    ) -> Result<Found, ReadError> {
+    ) -> Result<EventLookup, ReadError> {
         let mut attempts = 0;
         loop {
             match self.segment_set.find_event(wanted, event_id).await {

@@ -24,7 +24,7 @@ use crate::base::lines::{self, LinesError};
 use crate::directory::data_dir::REPLACING_NAME;
 use crate::directory::data_dir::bucket_dir;
 use crate::directory::manifest::Manifest;
-use crate::directory::state_file::{Found, STATE_NAME, Slots};
+use crate::directory::state_file::{STATE_NAME, Slots, SlotsRead};
 use crate::segment::around::Unreadable;
 use crate::segment::file::{FIRST_FRAME_OFFSET, SegmentFile};
 
@@ -98,7 +98,8 @@ impl Ends {
             let path = bucket_dir(dir, bucket_id);
             let has_state = files_of(io, &path).await?.iter().any(|it| it.name == STATE_NAME);
             if has_state
-                && let Found::State(state) = Slots::read(io, &path, Unreadable::IsDamage).await?
+                && let SlotsRead::State(state) =
+                    Slots::read(io, &path, Unreadable::IsDamage).await?
                 && !state.is_alone()
             {
                 return Self::load(io, dir, &[]).await; // buckets without files may be held elsewhere

@@ -48,7 +48,7 @@ pub(crate) const FLAG_SOLO: u16 = 4;
 
 /// One slot's content.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct State {
+pub(crate) struct SlotState {
     pub(crate) group: u16,
     pub(crate) flags: u16,
     pub(crate) generation: u64,
@@ -82,7 +82,7 @@ pub(crate) enum SlotError {
     Members { count: usize },
 }
 
-impl State {
+impl SlotState {
     /// The state of a new bucket with this process as its only voter.
     pub(crate) fn solo(group: u16, incarnation: Uuid) -> Self {
         Self {
@@ -237,15 +237,15 @@ pub(crate) struct Slots {
     file: Arc<dyn File>,
     path: PathBuf,
     /// The state in the newest valid slot.
-    current: State,
+    current: SlotState,
 }
 
 /// The result of reading both slots at startup.
-pub(crate) enum Found {
+pub(crate) enum SlotsRead {
     /// No state was ever written, so the bucket is new.
     Nothing,
     /// The state in the newest valid slot. The other slot may be corrupt.
-    State(State),
+    State(SlotState),
     /// Both slots were written once and neither is readable.
     BothDamaged,
     /// Reading one slot failed with an I/O error, and the other is not valid either.
@@ -261,10 +261,10 @@ impl Slots {
         io: &Io,
         dir: &Path,
         unreadable: Unreadable,
-    ) -> Result<Found, DiskError> {
+    ) -> Result<SlotsRead, DiskError> {
         let path = dir.join(STATE_NAME);
         let file = match io.disk().open(&path, OpenOptions::READ).await {
-            Err(error) if error.kind == DiskErrorKind::NotFound => return Ok(Found::Nothing),
+            Err(error) if error.kind == DiskErrorKind::NotFound => return Ok(SlotsRead::Nothing),
             file => file?,
         };
         let mut around = Around::again();
@@ -278,15 +278,15 @@ impl Slots {
         let (first, second) = bytes.split_at_checked(SLOT_LEN).unwrap_or((&bytes, &[]));
         let newest = [first, second]
             .into_iter()
-            .filter_map(|slot| State::decode(slot).ok())
+            .filter_map(|slot| SlotState::decode(slot).ok())
             .max_by_key(|state| state.generation);
         Ok(match newest {
-            Some(state) => Found::State(state),
+            Some(state) => SlotsRead::State(state),
             None if let Some(error) = around.error_in(0, u64::MAX) => {
-                Found::Unreadable(error.clone())
+                SlotsRead::Unreadable(error.clone())
             }
-            None if bytes.iter().all(|byte| *byte == 0) => Found::Nothing,
-            None => Found::BothDamaged,
+            None if bytes.iter().all(|byte| *byte == 0) => SlotsRead::Nothing,
+            None => SlotsRead::BothDamaged,
         })
     }
 
@@ -294,7 +294,7 @@ impl Slots {
     ///
     /// # Errors
     /// Fails on a disk error.
-    pub(crate) async fn open(io: &Io, dir: &Path, current: State) -> Result<Self, DiskError> {
+    pub(crate) async fn open(io: &Io, dir: &Path, current: SlotState) -> Result<Self, DiskError> {
         let path = dir.join(STATE_NAME);
         let file = io.disk().open(&path, OpenOptions::OPEN_OR_CREATE).await?;
         Ok(Self { file, path, current })
@@ -304,7 +304,10 @@ impl Slots {
     ///
     /// # Errors
     /// Fails on a disk error, leaving the current state unchanged.
-    pub(crate) async fn save(&mut self, change: impl FnOnce(&mut State)) -> Result<(), DiskError> {
+    pub(crate) async fn save(
+        &mut self,
+        change: impl FnOnce(&mut SlotState),
+    ) -> Result<(), DiskError> {
         let mut next = self.current.clone();
         change(&mut next);
         next.generation = self.current.generation.saturating_add(1);
@@ -322,14 +325,14 @@ impl Slots {
     /// Fails like [`Self::save`].
     pub(crate) async fn promise(
         &mut self,
-        change: impl FnOnce(&mut State),
+        change: impl FnOnce(&mut SlotState),
     ) -> Result<(), DiskError> {
         self.save(change).await?;
         self.save(|_| {}).await
     }
 
     /// Returns the state in the newest slot.
-    pub(crate) fn current(&self) -> &State {
+    pub(crate) fn current(&self) -> &SlotState {
         &self.current
     }
 }
@@ -346,8 +349,8 @@ mod tests {
 
     use super::*;
 
-    fn sample() -> State {
-        State {
+    fn sample() -> SlotState {
+        SlotState {
             vote: 3,
             generation: 9,
             members: Membership {
@@ -364,19 +367,19 @@ mod tests {
                 table_index: 33,
                 ..Membership::first(vec![1, 2, 3, 4])
             }),
-            ..State::solo(5, Uuid::from_u128(0x0102))
+            ..SlotState::solo(5, Uuid::from_u128(0x0102))
         }
     }
 
     #[test]
     fn a_state_slot_round_trips() {
-        assert_eq!(State::decode(&sample().encode()), Ok(sample()));
+        assert_eq!(SlotState::decode(&sample().encode()), Ok(sample()));
         assert_eq!(sample().encode().len(), SLOT_LEN);
     }
 
     #[test]
     fn the_state_slot_encoding_is_stable() {
-        let encoded = State::solo(5, Uuid::from_u128(0x0102)).encode();
+        let encoded = SlotState::solo(5, Uuid::from_u128(0x0102)).encode();
         let head: String = encoded[..120].iter().map(|byte| format!("{byte:02x}")).collect();
         assert_eq!(
             head,
@@ -392,12 +395,12 @@ mod tests {
         fn every_flipped_bit_is_noticed(bit in 0usize..SLOT_LEN * 8) {
             let mut bytes = sample().encode().to_vec();
             bytes[bit / 8] ^= 1 << (bit % 8);
-            prop_assert!(State::decode(&bytes).is_err());
+            prop_assert!(SlotState::decode(&bytes).is_err());
         }
 
         #[test]
         fn arbitrary_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..5000)) {
-            prop_assert!(State::decode(&bytes).is_err());
+            prop_assert!(SlotState::decode(&bytes).is_err());
         }
     }
 }

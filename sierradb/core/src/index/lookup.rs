@@ -18,12 +18,12 @@
 pub(crate) mod damage_notes;
 pub(crate) mod damages;
 pub(crate) mod data_file;
+pub(crate) mod file_search;
 pub(crate) mod heads;
 pub(crate) mod identify;
 pub(crate) mod new_streams;
 pub(crate) mod repairs;
 pub(crate) mod sealed_heads;
-pub(crate) mod search;
 pub(crate) mod segments;
 pub(crate) mod sources;
 
@@ -41,12 +41,13 @@ use super::file::pages::IndexError;
 use super::file::run::Run;
 use super::lookup::damages::DamageList;
 pub(crate) use super::lookup::data_file::DataFile;
+use super::lookup::file_search::Search;
 use super::lookup::heads::{HeadCache, StreamHead};
 use super::lookup::identify::Wanted;
 use super::lookup::repairs::IndexRepairs;
-use super::lookup::search::Search;
 pub(crate) use super::lookup::segments::{
-    Damage, FoundStream, LiveSegment, Place, Places, SealedSegment, Segments, StreamPlace, overlap,
+    Damage, EventLocation, FoundStream, LiveSegment, Places, SealedSegment, Segments, StreamPlace,
+    overlap,
 };
 use super::lookup::sources::Sealed;
 use super::secondary::files::SecondaryFiles;
@@ -352,13 +353,13 @@ impl SegmentSet {
         &self,
         wanted: WantedPartition,
         event_id: Uuid,
-    ) -> Result<Found, ReadError> {
+    ) -> Result<EventLookup, ReadError> {
         let hash = event_id_hash(self.hash_seed, &event_id);
         let (candidates, sealed, damage) = {
             let segments = self.read();
             (segments.candidates(live_hash(hash)), segments.sealed.clone(), segments.damage.clone())
         };
-        let mut found = Found { frame: None, places: Vec::new(), seen: Vec::new(), damage };
+        let mut found = EventLookup { frame: None, places: Vec::new(), seen: Vec::new(), damage };
         let mut unread = None;
         for Places { file, frames } in candidates {
             for place in frames {
@@ -406,7 +407,7 @@ impl SegmentSet {
         frames: &[(&SealedSegment, u64)],
         wanted: WantedPartition,
         event_id: Uuid,
-        found: &mut Found,
+        found: &mut EventLookup,
     ) -> Result<bool, ReadError> {
         let mut unread = None;
         for (segment, offset) in frames {
@@ -431,7 +432,7 @@ impl SegmentSet {
         frame: ReadFrame,
         wanted: WantedPartition,
         event_id: Uuid,
-        found: &mut Found,
+        found: &mut EventLookup,
     ) -> Result<bool, ReadError> {
         let offset = frame.offset;
         let malformed = |error| self.frame_error(file, offset, &error);
@@ -446,7 +447,7 @@ impl SegmentSet {
     pub(crate) async fn frame(
         &self,
         file: &DataFile,
-        place: Place,
+        place: EventLocation,
     ) -> Result<ReadFrame, ReadError> {
         match place.bytes.map(|bytes| self.decode(file, bytes, place.offset)) {
             Some(Ok(frame)) => Ok(frame),
@@ -465,7 +466,7 @@ impl SegmentSet {
         offset: u64,
     ) -> Result<ReadFrame, ReadError> {
         let bytes = file.data.frames(offset..=offset, Keep::Yes).await;
-        self.frame(file, Place { offset, position: 0, bytes }).await
+        self.frame(file, EventLocation { offset, position: 0, bytes }).await
     }
 
     /// Reads and verifies the frame at `offset` of a file, with the block around it.
@@ -593,7 +594,7 @@ impl SegmentSet {
 
 /// Result of a search for an event id.
 #[derive(Debug)]
-pub(crate) struct Found {
+pub(crate) struct EventLookup {
     pub(crate) frame: Option<ReadFrame>,
     /// The result for [`WantedPartition::Every`], which keeps no frame.
     pub(crate) places: Vec<EventPlace>,
@@ -614,7 +615,7 @@ pub(crate) enum WantedPartition {
     Every,
 }
 
-impl Found {
+impl EventLookup {
     /// Keeps `frame`, which holds the id, if it is the best match so far. Returns `true` if no better match is
     /// possible.
     fn is_enough(&mut self, frame: ReadFrame, wanted: WantedPartition) -> bool {

@@ -47,13 +47,13 @@ pub(crate) struct Scrub {
     io: Io,
     dir: PathBuf,
     buckets: Arc<OpenBuckets>,
-    state: Mutex<State>,
+    state: Mutex<ScrubState>,
     /// Notified when the pace changes or a pass is requested.
     changed: Notify,
 }
 
 #[derive(Debug)]
-struct State {
+struct ScrubState {
     /// The target duration of a pass. Zero disables automatic passes.
     interval: Duration,
     bytes_per_second: u64,
@@ -95,7 +95,7 @@ struct Target {
 
 impl Scrub {
     pub(crate) fn new(io: Io, dir: PathBuf, buckets: Arc<OpenBuckets>) -> Arc<Self> {
-        let state = Mutex::new(State {
+        let state = Mutex::new(ScrubState {
             interval: DEFAULT_SCRUB_INTERVAL,
             bytes_per_second: DEFAULT_SCRUB_BYTES_PER_SECOND,
             next: Position::default(),
@@ -126,7 +126,7 @@ impl Scrub {
     }
 
     pub(crate) fn stats(&self) -> ScrubStats {
-        let State { next, haste, passes, read_bytes, .. } = *self.state();
+        let ScrubState { next, haste, passes, read_bytes, .. } = *self.state();
         let next = if haste == Haste::Wanted { Position::default() } else { next };
         let (mut segments, mut segments_read) = (0, 0);
         for open in self.buckets.each() {
@@ -168,7 +168,7 @@ impl Scrub {
     /// Waits until one segment's share of the interval has passed since `begun`, or `longest`.
     async fn pause(&self, begun: Mono, longest: Duration) {
         loop {
-            let State { interval, haste, .. } = *self.state();
+            let ScrubState { interval, haste, .. } = *self.state();
             if haste != Haste::No {
                 return;
             }
@@ -363,7 +363,7 @@ impl Scrub {
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, ScrubState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -14,7 +14,7 @@ use bytes::Bytes;
 
 use super::pick::Source;
 use crate::cache::fetch::Keep;
-use crate::index::lookup::{DataFile, Place, Places};
+use crate::index::lookup::{DataFile, EventLocation, Places};
 use crate::segment::frame::unverified_frame_len;
 
 /// The size of a CPU cache line in bytes.
@@ -87,7 +87,7 @@ pub(super) fn fetch_ahead(
 }
 
 /// Reads the frame of the first of `places` together with its neighbours. After a disk error, their bytes stay unset.
-pub(super) async fn read_neighbours(file: &DataFile, places: &mut [Place], keep: Keep) {
+pub(super) async fn read_neighbours(file: &DataFile, places: &mut [EventLocation], keep: Keep) {
     if let Some((count, starts)) = neighbours(places)
         && let Some(bytes) = file.data.frames(starts.clone(), keep).await
     {
@@ -96,7 +96,11 @@ pub(super) async fn read_neighbours(file: &DataFile, places: &mut [Place], keep:
 }
 
 /// Reads or requests the frames of `places`. Returns how many it got through before no requests were left.
-fn take_frames(file: &DataFile, mut places: &mut [Place], allowance: &mut Allowance) -> usize {
+fn take_frames(
+    file: &DataFile,
+    mut places: &mut [EventLocation],
+    allowance: &mut Allowance,
+) -> usize {
     let count = places.len();
     while !places.is_empty() && allowance.requests > 0 {
         let (count, starts) = neighbours(places).unzip();
@@ -131,10 +135,10 @@ fn try_read(
 }
 
 /// Returns how many leading `places` are unread and close enough for one read, and the range of their frame offsets.
-fn neighbours(places: &[Place]) -> Option<(usize, RangeInclusive<u64>)> {
+fn neighbours(places: &[EventLocation]) -> Option<(usize, RangeInclusive<u64>)> {
     let first = places.first()?.offset;
     let (mut count, mut last) = (0, first);
-    for Place { offset, bytes, .. } in places {
+    for EventLocation { offset, bytes, .. } in places {
         let is_near =
             offset.abs_diff(last) <= NEAR_BYTES && offset.abs_diff(first) <= MAX_NEIGHBOURS_BYTES;
         if bytes.is_some() || !is_near {
@@ -146,7 +150,7 @@ fn neighbours(places: &[Place]) -> Option<(usize, RangeInclusive<u64>)> {
 }
 
 /// Assigns each place its slice of `bytes`, which begin at the file offset `start`.
-fn share(places: &mut [Place], start: u64, bytes: Bytes) {
+fn share(places: &mut [EventLocation], start: u64, bytes: Bytes) {
     if let [only] = places {
         only.bytes = Some(bytes);
         return;
@@ -158,8 +162,8 @@ fn share(places: &mut [Place], start: u64, bytes: Bytes) {
 }
 
 /// Returns the first place in each frame. All events of a frame are read from that place's bytes.
-fn firsts(places: &mut [Place]) -> impl Iterator<Item = &mut Place> {
-    places.chunk_by_mut(|a, b| a.offset == b.offset).filter_map(<[Place]>::first_mut)
+fn firsts(places: &mut [EventLocation]) -> impl Iterator<Item = &mut EventLocation> {
+    places.chunk_by_mut(|a, b| a.offset == b.offset).filter_map(<[EventLocation]>::first_mut)
 }
 
 /// Reads a byte of each cache line of a body. The length is not verified yet: it only bounds what is touched.

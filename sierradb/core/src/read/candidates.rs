@@ -12,7 +12,7 @@ use tokio::task::yield_now;
 use super::own_stream::OwnStream;
 use crate::base::hash::{Term, term_hash};
 use crate::base::limits::SEARCH_TURN_WORK;
-use crate::base::search::Search;
+use crate::base::search_query::Search;
 use crate::index::file::run::Span;
 use crate::index::lookup::SegmentSet;
 use crate::index::secondary::rows::{CHUNK_ROWS, RowQuery};

@@ -13,10 +13,10 @@ use std::sync::Arc;
 use crate::base::error::ReadError;
 use crate::base::event::Direction;
 use crate::base::limits::PREFETCHED_INDEX_PAGES;
+use crate::index::lookup::file_search::{Part, Search};
 use crate::index::lookup::identify::Wanted;
-use crate::index::lookup::search::{Part, Search};
 use crate::index::lookup::sources::Sealed;
-use crate::index::lookup::{DataFile, Place, Places, SealedSegment, SegmentSet, overlap};
+use crate::index::lookup::{DataFile, EventLocation, Places, SealedSegment, SegmentSet, overlap};
 
 /// The initial capacity for the parts of a stream, which usually avoids reallocation.
 const USUAL_PARTS: usize = 16;
@@ -186,7 +186,7 @@ async fn in_part(
 }
 
 fn sealed_places(segment: &SealedSegment, start: u64, offsets: &[u64]) -> Places {
-    let place = |(offset, position)| Place { offset, position, bytes: None };
+    let place = |(offset, position)| EventLocation { offset, position, bytes: None };
     let frames = offsets.iter().copied().zip(start..).map(place).collect();
     Places { file: Arc::clone(&segment.file), frames }
 }

@@ -17,7 +17,7 @@ use crate::cache::fetch::Keep;
 use crate::cache::opened::ReadFrame;
 use crate::cache::streams::{Fill, StreamName};
 use crate::index::lookup::identify::Wanted;
-use crate::index::lookup::{Damage, DataFile, Place, Places, SegmentSet, StreamEnd};
+use crate::index::lookup::{Damage, DataFile, EventLocation, Places, SegmentSet, StreamEnd};
 use crate::read::ahead::{Allowance, fetch_ahead, read_neighbours};
 use crate::read::locate;
 
@@ -160,12 +160,12 @@ async fn read_chunk(
         let mut left = frames.as_mut_slice();
         while !out.is_full {
             out.take_turn().await;
-            if let (Source::Stream(_), [Place { bytes: None, .. }, ..]) = (source, &*left) {
+            if let (Source::Stream(_), [EventLocation { bytes: None, .. }, ..]) = (source, &*left) {
                 read_neighbours(file, left, keep).await;
             }
             let Some(first) = left.first_mut() else { break };
-            let Place { offset, position, .. } = *first;
-            let place = Place { offset, position, bytes: first.bytes.take() };
+            let EventLocation { offset, position, .. } = *first;
+            let place = EventLocation { offset, position, bytes: first.bytes.take() };
             let is_trusted = segment_set.bugs.keeps_recent.is_on()
                 && place.bytes.is_some()
                 && !file.data.is_cacheable(offset);

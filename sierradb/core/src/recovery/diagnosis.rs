@@ -8,7 +8,7 @@ use super::open::{RecoverySettings, alone, list_segments};
 use super::replay::{Mode, Replay};
 use crate::base::error::OpenError;
 use crate::directory::data_dir::bucket_dir;
-use crate::directory::state_file::{Found, Slots, State};
+use crate::directory::state_file::{SlotState, Slots, SlotsRead};
 use crate::index::lookup::sources::Sealed;
 use crate::index::lookup::{Damage, SegmentSet, Segments};
 use crate::index::memory::live::LiveIndex;
@@ -19,7 +19,7 @@ use crate::segment::file::ActiveSegment;
 /// The state in which recovery would find a bucket.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Diagnosis {
-    pub(crate) state: State,
+    pub(crate) state: SlotState,
     /// The first corruption in the log, if any.
     pub(crate) damage: Option<Damage>,
     /// The index of the last valid frame before the corruption, or 1 if there is none.
@@ -127,12 +127,12 @@ async fn look<'a>(
     io: &'a Io,
     bucket_id: u16,
     settings: &'a RecoverySettings,
-) -> Result<(State, Replay<'a>), OpenError> {
+) -> Result<(SlotState, Replay<'a>), OpenError> {
     let dir = bucket_dir(&settings.dir, bucket_id);
     let state = match Slots::read(io, &dir, Unreadable::IsDamage).await? {
-        Found::State(state) => state,
-        Found::Nothing | Found::BothDamaged | Found::Unreadable(_) => {
-            State::solo(bucket_id + 1, settings.manifest.incarnation)
+        SlotsRead::State(state) => state,
+        SlotsRead::Nothing | SlotsRead::BothDamaged | SlotsRead::Unreadable(_) => {
+            SlotState::solo(bucket_id + 1, settings.manifest.incarnation)
         }
     };
     let state = if state.is_sole_voter() { state } else { alone(state, bucket_id, settings)? };

@@ -37,7 +37,7 @@ use crate::directory::log_ends::{Ends, files_of};
 use crate::directory::log_space::LogSpace;
 use crate::directory::manifest::Manifest;
 use crate::directory::overwrite;
-use crate::directory::state_file::{FLAG_QUARANTINED, FLAG_REPAIRING, Found, Slots, State};
+use crate::directory::state_file::{FLAG_QUARANTINED, FLAG_REPAIRING, SlotState, Slots, SlotsRead};
 use crate::index::lookup::sources::Sealed;
 use crate::index::lookup::{Damage, LiveSegment, SegmentSet, Segments};
 use crate::index::memory::recent::RecentFrames;
@@ -168,8 +168,8 @@ async fn read_state(
     bucket_id: u16,
     unreadable: Unreadable,
     settings: &RecoverySettings,
-) -> Result<State, OpenError> {
-    let mut fresh = State::solo(bucket_id + 1, settings.manifest.incarnation);
+) -> Result<SlotState, OpenError> {
+    let mut fresh = SlotState::solo(bucket_id + 1, settings.manifest.incarnation);
     let listed = settings.members.as_ref().map(|it| (it.own, it.voters.get(&bucket_id)));
     match listed {
         None => {}
@@ -189,22 +189,22 @@ async fn read_state(
         Ok::<_, DiskError>(settings.ends.of(bucket_id).is_some() || has_segments(io, dir).await?)
     };
     let found = match Slots::read(io, dir, unreadable).await? {
-        Found::BothDamaged if !has_begun().await? => Found::Nothing, // its first write was torn
+        SlotsRead::BothDamaged if !has_begun().await? => SlotsRead::Nothing, // its first write was torn
         found => found,
     };
     let state = match found {
-        Found::State(state) => {
+        SlotsRead::State(state) => {
             is_stored = true;
             state
         }
-        Found::Nothing if is_shared && has_begun().await? => {
+        SlotsRead::Nothing if is_shared && has_begun().await? => {
             tracing::error!(
                 bucket = bucket_id,
                 "the state file with this replica's votes is missing; the replica keeps its log and is suspended until the leader adds it back"
             );
-            State { flags: FLAG_QUARANTINED, ..fresh }
+            SlotState { flags: FLAG_QUARANTINED, ..fresh }
         }
-        Found::Nothing => {
+        SlotsRead::Nothing => {
             if has_segments(io, dir).await? {
                 tracing::warn!(
                     bucket = bucket_id,
@@ -217,8 +217,8 @@ async fn read_state(
             slots.current().clone()
         }
         // Fail rather than forget this replica's vote: the next startup may be able to read it.
-        Found::Unreadable(error) if is_shared => return Err(error.into()),
-        Found::BothDamaged | Found::Unreadable(_) => {
+        SlotsRead::Unreadable(error) if is_shared => return Err(error.into()),
+        SlotsRead::BothDamaged | SlotsRead::Unreadable(_) => {
             tracing::warn!(
                 bucket = bucket_id,
                 "both copies in the state file are corrupt; rebuilding it from the log. In a cluster, the replica is suspended until the leader adds it back"
@@ -254,10 +254,10 @@ async fn has_segments(io: &Io, dir: &Path) -> Result<bool, DiskError> {
 }
 
 pub(super) fn alone(
-    state: State,
+    state: SlotState,
     bucket_id: u16,
     settings: &RecoverySettings,
-) -> Result<State, OpenError> {
+) -> Result<SlotState, OpenError> {
     if !state.is_alone() {
         let (dir, voters) = (settings.dir.clone(), state.members.voters.len());
         return Err(OpenError::Clustered { dir, bucket_id, voters });
@@ -282,7 +282,7 @@ pub(super) async fn list_segments(
 
 impl Replay<'_> {
     /// Creates the first segment of an empty bucket. A bucket whose log ends in corruption gets no writable segment.
-    async fn begin(&mut self, state: &State) -> Result<(), OpenError> {
+    async fn begin(&mut self, state: &SlotState) -> Result<(), OpenError> {
         let header = self.settings.manifest.first_header(self.bucket_id);
         let last = self.sealed.last().map(|segment| segment.file.clone());
         let last = self.live.last().map(|segment| segment.file.clone()).or(last);
@@ -316,7 +316,7 @@ impl Replay<'_> {
     }
 
     /// Builds the replication state from the log as it was found, or returns `None` on a single node.
-    async fn replica(&mut self, state: &State) -> Result<Option<RecoveredReplica>, OpenError> {
+    async fn replica(&mut self, state: &SlotState) -> Result<Option<RecoveredReplica>, OpenError> {
         let (Some(tail), Some((active, file))) = (self.tail.take(), &self.active) else {
             return Ok(None);
         };
@@ -371,7 +371,11 @@ impl Replay<'_> {
         Ok(Some(RecoveredReplica { tail, marks, start, members, segment }))
     }
 
-    async fn finish(mut self, state: State, removals: Removals) -> Result<Recovered, OpenError> {
+    async fn finish(
+        mut self,
+        state: SlotState,
+        removals: Removals,
+    ) -> Result<Recovered, OpenError> {
         let replica = self.replica(&state).await?;
         let Self { settings, bucket_id, io, .. } = self;
         let manifest = &settings.manifest;
@@ -402,7 +406,7 @@ impl Replay<'_> {
         let mut slots = Slots::open(io, &self.dir, state).await?;
         if slots.current().has_change_behind(active.end().next_index - 1) {
             io.mark(site!("recovery.change_taken_back"));
-            slots.promise(State::take_change_back).await?;
+            slots.promise(SlotState::take_change_back).await?;
         }
         let term = slots.current().term.max(active.end().last_term);
         let segments = Segments {

@@ -34,7 +34,7 @@ use crate::checkpoint::delta::{DeltaBuilder, LogPosition};
 use crate::checkpoint::file::Recalled;
 use crate::directory::damaged;
 use crate::directory::data_dir::bucket_dir;
-use crate::directory::state_file::State;
+use crate::directory::state_file::SlotState;
 use crate::index::lookup::{Damage, DataFile, LiveSegment, SealedSegment};
 use crate::index::memory::live::LiveIndex;
 use crate::index::secondary::live::LiveSecondary;
@@ -95,7 +95,7 @@ impl<'a> Replay<'a> {
         io: &'a Io,
         bucket_id: u16,
         settings: &'a RecoverySettings,
-        state: &State,
+        state: &SlotState,
         mode: Mode,
         unreadable: Unreadable,
     ) -> Self {

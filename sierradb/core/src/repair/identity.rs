@@ -8,7 +8,7 @@ use uuid::Uuid;
 use super::error::{RepairError, lock};
 use crate::directory::data_dir::bucket_dir;
 use crate::directory::manifest::Manifest;
-use crate::directory::state_file::{Found, Slots};
+use crate::directory::state_file::{Slots, SlotsRead};
 use crate::segment::around::Unreadable;
 
 /// Gives the database in `dir` a new [id](crate::Database::identity) and returns it. This is for a database that may give
@@ -24,7 +24,7 @@ pub async fn renew_identity(io: &Io, dir: &Path) -> Result<Uuid, RepairError> {
     // A manifest that is rebuilt takes its id from the state files.
     for bucket_id in 0..old.bucket_count {
         let bucket = bucket_dir(dir, bucket_id);
-        if let Found::State(state) = Slots::read(io, &bucket, Unreadable::IsDamage).await? {
+        if let SlotsRead::State(state) = Slots::read(io, &bucket, Unreadable::IsDamage).await? {
             let mut slots = Slots::open(io, &bucket, state).await?;
             slots.promise(|state| state.incarnation = incarnation).await?;
         }

@@ -18,7 +18,7 @@ use crate::checkpoint::header::CheckpointHeader;
 use crate::directory::data_dir::{BUCKETS_NAME, bucket_dir};
 use crate::directory::manifest::{MANIFEST_NAME, Manifest};
 use crate::directory::offline::open_segment;
-use crate::directory::state_file::{Found, Slots};
+use crate::directory::state_file::{Slots, SlotsRead};
 use crate::index::file::sealed::SealedIndex;
 use crate::segment::around::Unreadable;
 use crate::segment::file::SegmentFile;
@@ -116,7 +116,7 @@ async fn find(io: &Io, dir: &Path) -> Result<ManifestPlan, RepairError> {
                 hash_seed = seed_of(io, &path, kind).await?;
             }
         }
-        if let (None, Found::State(state)) =
+        if let (None, SlotsRead::State(state)) =
             (incarnation, Slots::read(io, &bucket, Unreadable::IsDamage).await?)
         {
             incarnation = Some(state.incarnation);

@@ -19,7 +19,7 @@ use crate::cache::fetch::read;
 use crate::directory::data_dir::{REPLACING_NAME, bucket_dir};
 use crate::directory::log_ends::{self, files_of};
 use crate::directory::manifest::Manifest;
-use crate::directory::state_file::{Found, Slots, State};
+use crate::directory::state_file::{SlotState, Slots, SlotsRead};
 use crate::index::lookup::damage_notes;
 use crate::index::removed::file::REMOVALS_NAME;
 use crate::index::secondary::purge;
@@ -139,11 +139,11 @@ impl Replacement {
         let dir = &bucket_dir(root, bucket_id);
         log_ends::forget(io, root, bucket_id).await?; // the new log may be shorter
         // Neither the state file nor a checkpoint may refer to entries of the replaced log.
-        if let Found::State(state) = Slots::read(io, dir, Unreadable::IsDamage).await? {
+        if let SlotsRead::State(state) = Slots::read(io, dir, Unreadable::IsDamage).await? {
             let mut slots = Slots::open(io, dir, state).await?;
             for _ in 0..2 {
                 let kept = self.kept_index;
-                let change = |state: &mut State| {
+                let change = |state: &mut SlotState| {
                     state.durable_commit = state.durable_commit.min(kept);
                     // The last change of members may have no entry in the new log. The only voter has stored it, so it counts.
                     state.members_before = None;

@@ -14,7 +14,7 @@ use crate::directory::data_dir::bucket_dir;
 use crate::directory::log_ends::{self, Ends, files_of};
 use crate::directory::manifest::Manifest;
 use crate::directory::offline::{finish_overwrite, open_expanded, open_segment};
-use crate::directory::state_file::{Found, Slots};
+use crate::directory::state_file::{Slots, SlotsRead};
 use crate::index::lookup::damage_notes;
 use crate::index::removed::file::REMOVALS_NAME;
 use crate::recovery::diagnosis::{self, Diagnosis};
@@ -156,7 +156,7 @@ pub async fn is_sole_voter(io: &Io, dir: &Path, bucket_id: u16) -> Result<bool, 
     let _lock = lock(io, dir).await?;
     settings(io, dir, bucket_id).await?; // checks that the bucket exists
     let found = Slots::read(io, &bucket_dir(dir, bucket_id), Unreadable::IsDamage).await?;
-    Ok(matches!(found, Found::State(state) if state.is_sole_voter()))
+    Ok(matches!(found, SlotsRead::State(state) if state.is_sole_voter()))
 }
 
 /// Examines a bucket as recovery would.

@@ -57,7 +57,7 @@ pub(crate) struct Shared {
     pub(super) files: Arc<OpenBucket>,
     /// The membership at startup.
     members: Membership,
-    state: Mutex<State>,
+    state: Mutex<ReplicaLogState>,
     /// Notified when an order is queued.
     pub(super) ordered: Notify,
     /// Notified when an order has completed or the writer has failed.
@@ -65,7 +65,7 @@ pub(crate) struct Shared {
 }
 
 #[derive(Debug)]
-pub(super) struct State {
+pub(super) struct ReplicaLogState {
     /// The queued orders. The entries of each have been moved into its `Packed`.
     pub(super) orders: VecDeque<(Order, Packed)>,
     /// Ticket of the last order that was carried out.
@@ -107,7 +107,7 @@ impl ReplicaLog {
         if members.replicas().count() > 1 {
             bucket.segment_set.damages.expect_mender();
         }
-        let state = State {
+        let state = ReplicaLogState {
             orders: VecDeque::new(),
             stored: 0,
             failure: None,
@@ -293,7 +293,7 @@ impl ReplicaLog {
 }
 
 impl Shared {
-    pub(super) fn lock(&self) -> MutexGuard<'_, State> {
+    pub(super) fn lock(&self) -> MutexGuard<'_, ReplicaLogState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

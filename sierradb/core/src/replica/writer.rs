@@ -16,7 +16,7 @@ use crate::base::limits::{MARKER_PAUSE, MAX_BATCH_BYTES, MAX_BATCH_FRAMES};
 use crate::base::membership::Membership;
 use crate::bucket::log_writer::{Failure, Log, LogWriter, Patience};
 use crate::directory::damaged::keep_copy;
-use crate::directory::state_file::{FLAG_REPAIRING, State as SlotState};
+use crate::directory::state_file::{FLAG_REPAIRING, SlotState};
 use crate::segment::around::PAGE_BYTES;
 use crate::segment::file::{ActiveSegment, FIRST_FRAME_OFFSET, LogEnd, SegmentFile};
 use crate::segment::frame;

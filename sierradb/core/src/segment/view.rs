@@ -15,11 +15,11 @@ use super::patch::{FramePatch, overlapping};
 
 /// A segment with its original offsets.
 pub(crate) struct SegmentView {
-    state: RwLock<Arc<State>>,
+    state: RwLock<Arc<ViewState>>,
 }
 
 #[derive(Clone)]
-struct State {
+struct ViewState {
     file: Arc<dyn File>,
     /// The same file, if it is compacted.
     compacted: Option<Arc<CompactedFile>>,
@@ -29,7 +29,7 @@ struct State {
     generation: u64,
 }
 
-impl State {
+impl ViewState {
     fn patch(&self, bytes: &mut [u8], offset: u64) {
         for frame in overlapping(&self.patches, offset..offset.saturating_add(bytes.len() as u64)) {
             frame.apply(bytes, offset);
@@ -40,7 +40,7 @@ impl State {
 impl SegmentView {
     /// The view of a file that is not compacted.
     pub(crate) fn new(file: Arc<dyn File>) -> Arc<Self> {
-        let state = State { file, compacted: None, patches: Arc::default(), generation: 0 };
+        let state = ViewState { file, compacted: None, patches: Arc::default(), generation: 0 };
         Arc::new(Self { state: RwLock::new(Arc::new(state)) })
     }
 
@@ -67,16 +67,16 @@ impl SegmentView {
         self.change(|state| (state.compacted, state.file) = (None, file));
     }
 
-    fn change(&self, change: impl FnOnce(&mut State)) {
+    fn change(&self, change: impl FnOnce(&mut ViewState)) {
         let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
-        let mut new = State { generation: state.generation + 1, ..State::clone(&state) };
+        let mut new = ViewState { generation: state.generation + 1, ..ViewState::clone(&state) };
         change(&mut new);
         let old = std::mem::replace(&mut *state, Arc::new(new));
         drop(state);
         drop(old); // outside the lock, because closing a replaced file frees its blocks
     }
 
-    fn state(&self) -> Arc<State> {
+    fn state(&self) -> Arc<ViewState> {
         Arc::clone(&self.state.read().unwrap_or_else(PoisonError::into_inner))
     }
 }

@@ -11,7 +11,7 @@ use super::{Store, on_own_thread};
 use crate::base::error::OpenError;
 use crate::directory::data_dir::{REMOVED_NAME, bucket_dir};
 use crate::directory::log_ends::files_of;
-use crate::directory::state_file::{Found, STATE_NAME, Slots, State};
+use crate::directory::state_file::{STATE_NAME, SlotState, Slots, SlotsRead};
 use crate::recovery;
 use crate::replica::{Membership, ReplicaLog};
 use crate::segment::around::Unreadable;
@@ -38,8 +38,9 @@ impl Store {
             make_missing(&io, &settings.dir, &[bucket_id]).await?;
             finish_removal(&io, &dir).await?;
             notes.forget_end(bucket_id).await?;
-            let fresh = State::solo(bucket_id + 1, settings.manifest.incarnation);
-            renew_state(&io, &dir, State { replica_id: id, members, flags: 0, ..fresh }).await?;
+            let fresh = SlotState::solo(bucket_id + 1, settings.manifest.incarnation);
+            renew_state(&io, &dir, SlotState { replica_id: id, members, flags: 0, ..fresh })
+                .await?;
             let recovered = recovery::open::recover(&io, bucket_id, &settings).await;
             drop(held);
             recovered
@@ -155,8 +156,8 @@ pub(super) async fn has_replica(io: &Io, dir: &Path) -> Result<bool, DiskError> 
     // The state is durable before the first segment is created. Without either, the creation of a replica was interrupted,
     // and that replica has neither voted nor stored anything.
     Ok(match Slots::read(io, dir, Unreadable::IsDamage).await? {
-        Found::Nothing | Found::BothDamaged => false,
-        Found::State(_) | Found::Unreadable(_) => true,
+        SlotsRead::Nothing | SlotsRead::BothDamaged => false,
+        SlotsRead::State(_) | SlotsRead::Unreadable(_) => true,
     })
 }
 
@@ -207,8 +208,8 @@ async fn delete_files(io: &Io, dir: &Path) -> Result<(), DiskError> {
 }
 
 /// Durably replaces the state file, keeping the old term and durable commit index.
-async fn renew_state(io: &Io, dir: &Path, mut state: State) -> Result<(), DiskError> {
-    if let Found::State(old) = Slots::read(io, dir, Unreadable::IsDamage).await? {
+async fn renew_state(io: &Io, dir: &Path, mut state: SlotState) -> Result<(), DiskError> {
+    if let SlotsRead::State(old) = Slots::read(io, dir, Unreadable::IsDamage).await? {
         (state.term, state.durable_commit) = (old.term, old.durable_commit);
     }
     io.remove_if_present(&dir.join(STATE_NAME)).await?;

@@ -8,7 +8,8 @@ use sierradb_io::{DiskError, File, Io, mutant};
 use super::continuity::Continuity;
 use super::indexes;
 use super::report::{
-    BucketReport, Findings, LogEnding, PartitionReport, Place, Problem, VerifyDepth, VerifyProgress,
+    BucketReport, FindingLocation, Findings, LogEnding, PartitionReport, Problem, VerifyDepth,
+    VerifyProgress,
 };
 use super::run::OnProgress;
 use super::{removals, runs, slots};
@@ -131,7 +132,7 @@ impl<'a> BucketCheck<'a> {
         }
         if found.is_empty() && self.noted.is_none() && self.durable_index > BASE_INDEX {
             // Only the state file shows that the log had entries.
-            self.findings.damage(Place::segment(first_number), Problem::MissingSegment);
+            self.findings.damage(FindingLocation::segment(first_number), Problem::MissingSegment);
             self.end(LogEnding::Damaged);
         }
         if self.depth != VerifyDepth::Quick {
@@ -155,7 +156,7 @@ impl<'a> BucketCheck<'a> {
             find_segments(self.io, &self.dir, &entries, Purpose::Check, Unreadable::IsDamage)
                 .await?;
         if !list.is_empty() && entries.iter().all(|entry| entry.name != STATE_NAME) {
-            self.findings.repairable(Place::BUCKET, Problem::MissingState);
+            self.findings.repairable(FindingLocation::BUCKET, Problem::MissingState);
         }
         removals::check(self.io, &self.dir, &entries, &list, self.findings).await?;
         Ok(list)
@@ -177,7 +178,7 @@ impl<'a> BucketCheck<'a> {
         let mut left = found;
         while let Some((segment, later)) = left.split_first() {
             for missing in next_number..segment.number {
-                self.findings.damage(Place::segment(missing), Problem::MissingSegment);
+                self.findings.damage(FindingLocation::segment(missing), Problem::MissingSegment);
                 self.report.ending = LogEnding::Damaged;
                 expected = None;
             }
@@ -208,10 +209,10 @@ impl<'a> BucketCheck<'a> {
         // Ignore later files, which may be preallocated and unused.
         let last = found.iter().map(|found| found.number).filter(|number| *number <= segment).max();
         for missing in (last.unwrap_or(0) + 1..=segment).take(MAX_FINDINGS) {
-            self.findings.damage(Place::segment(missing), Problem::MissingSegment);
+            self.findings.damage(FindingLocation::segment(missing), Problem::MissingSegment);
         }
         let problem = Problem::Shortened { noted: noted.to_string() };
-        self.findings.damage(Place::BUCKET, problem);
+        self.findings.damage(FindingLocation::BUCKET, problem);
         self.end(LogEnding::Damaged);
     }
 
@@ -254,7 +255,7 @@ impl<'a> BucketCheck<'a> {
             self.durable_index = self.durable_index.max(durable_index);
         }
         let (verdict, tail_scan) = self.judge(segment, start, later).await?;
-        let place = Place::at(segment.number, 0);
+        let place = FindingLocation::at(segment.number, 0);
         match verdict {
             Verdict::CleanEnd => {}
             Verdict::Torn => {
@@ -289,7 +290,7 @@ impl<'a> BucketCheck<'a> {
         for (field, found, wanted) in fields {
             if found != wanted {
                 let problem = Problem::HeaderField { field, expected: wanted, found };
-                self.findings.damage(Place::at(expected.number, 0), problem);
+                self.findings.damage(FindingLocation::at(expected.number, 0), problem);
                 self.report.ending = LogEnding::Damaged;
             }
         }
@@ -330,7 +331,7 @@ impl<'a> BucketCheck<'a> {
                 true => self.check_index(segment, header, *end).await?,
                 false if is_recent => {}
                 false => {
-                    let place = Place::segment(segment.number);
+                    let place = FindingLocation::segment(segment.number);
                     self.findings.repairable(place, Problem::MissingIndex);
                 }
             }
@@ -350,7 +351,7 @@ impl<'a> BucketCheck<'a> {
             chain: next.chain,
             end_offset: segment.len,
         };
-        let place = Place::segment(segment.number);
+        let place = FindingLocation::segment(segment.number);
         let opened =
             indexes::open(self.io, &self.dir, segment.number, self.manifest.hash_seed, end).await;
         let index = match opened {
@@ -381,7 +382,7 @@ impl<'a> BucketCheck<'a> {
         header: SegmentHeader,
         end: LogEnd,
     ) -> Result<(), DiskError> {
-        let place = Place::segment(segment.number);
+        let place = FindingLocation::segment(segment.number);
         if segment.len != end.end_offset {
             let (expected, found) = (end.end_offset, segment.len);
             self.findings.repairable(place, Problem::Length { expected, found });
@@ -421,7 +422,7 @@ impl<'a> BucketCheck<'a> {
                 self.durable_index = self.durable_index.max(end.next_index);
             }
             let (verdict, tail_scan) = self.judge(segment, end, later).await?;
-            let place = Place::at(segment.number, end.end_offset);
+            let place = FindingLocation::at(segment.number, end.end_offset);
             match verdict {
                 Verdict::CleanEnd => {
                     if tail_scan.nonzero_end > end.end_offset {
@@ -481,7 +482,7 @@ impl<'a> BucketCheck<'a> {
                 told = frame.offset + PROGRESS_STEP;
                 self.tell(segment.number, frame.offset, on_progress);
             }
-            let place = Place::at(segment.number, frame.offset);
+            let place = FindingLocation::at(segment.number, frame.offset);
             self.report.events += self.continuity.take(&frame, place, self.findings);
             self.is_redacted = self.is_redacted || has_redacted(&frame);
             self.report.frames += 1;
@@ -515,7 +516,7 @@ impl<'a> BucketCheck<'a> {
                     // The frame was valid in the first pass. The next verification will report it.
                     Ok(None) | Err(ScanError::Bad(_)) => break,
                 };
-                let place = Place::at(run.number, frame.offset);
+                let place = FindingLocation::at(run.number, frame.offset);
                 self.continuity.take(&frame, place, self.findings);
             }
         }

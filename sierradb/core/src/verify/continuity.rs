@@ -10,7 +10,7 @@ use sierradb_io::{Map, map};
 use uuid::Uuid;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
-use super::report::{Findings, PartitionReport, Place, Problem};
+use super::report::{FindingLocation, Findings, PartitionReport, Problem};
 use crate::base::extension::{self, ExtensionError};
 use crate::directory::manifest::Manifest;
 use crate::segment::event_codec::{EventKeys, append_time_ns, event_keys};
@@ -74,7 +74,7 @@ impl Continuity {
     pub(super) fn count_partition(
         &mut self,
         part: PartitionReport,
-        place: Place,
+        place: FindingLocation,
         findings: &mut Findings,
     ) {
         let (partition, next) = (part.partition_id, part.last_sequence + 1);
@@ -83,7 +83,12 @@ impl Continuity {
     }
 
     /// Checks the next frame of the log, and returns its number of events.
-    pub(super) fn take(&mut self, frame: &Frame, place: Place, findings: &mut Findings) -> u64 {
+    pub(super) fn take(
+        &mut self,
+        frame: &Frame,
+        place: FindingLocation,
+        findings: &mut Findings,
+    ) -> u64 {
         match frame.header.kind {
             FrameKind::Transaction => {}
             FrameKind::NoOp | FrameKind::Membership | FrameKind::Control => return 0,
@@ -121,7 +126,7 @@ impl Continuity {
         count
     }
 
-    fn check_frame(&mut self, frame: &Frame, place: Place, findings: &mut Findings) {
+    fn check_frame(&mut self, frame: &Frame, place: FindingLocation, findings: &mut Findings) {
         let (partition, first) = (frame.header.partition, frame.header.first_sequence);
         if partition.checked_rem(self.bucket_count) != Some(self.bucket_id) {
             findings.damage(place, Problem::ForeignPartition { partition_id: partition });
@@ -143,7 +148,7 @@ impl Continuity {
         first: u64,
         count: u64,
         next: u64,
-        place: Place,
+        place: FindingLocation,
         findings: &mut Findings,
     ) {
         let entry = self.partitions.entry(partition);
@@ -167,7 +172,7 @@ impl Continuity {
         partition: u16,
         partition_key: Uuid,
         event: &EventKeys<'_>,
-        place: Place,
+        place: FindingLocation,
         findings: &mut Findings,
     ) {
         if self.is_mine(xxh3_64(event.event_id.as_bytes())) {
@@ -213,7 +218,10 @@ impl Continuity {
                 && (*partition_id, *id) == *second
             {
                 let (partition_id, event_id) = (*partition_id, Uuid::from_bytes(*id));
-                findings.damage(Place::BUCKET, Problem::RepeatedId { partition_id, event_id });
+                findings.damage(
+                    FindingLocation::BUCKET,
+                    Problem::RepeatedId { partition_id, event_id },
+                );
             }
         }
         self.keys.sort_unstable();
@@ -222,7 +230,7 @@ impl Continuity {
                 && first == second
             {
                 let problem = Problem::RepeatedKey { partition_id: first.0 };
-                findings.damage(Place::BUCKET, problem);
+                findings.damage(FindingLocation::BUCKET, problem);
             }
         }
         self.ids.clear();
@@ -238,7 +246,7 @@ fn check_stream(
     event: &EventKeys<'_>,
     before: Option<StreamEnd>,
     found: StreamEnd,
-    place: Place,
+    place: FindingLocation,
     findings: &mut Findings,
 ) {
     let stream_id = || String::from_utf8_lossy(event.stream_id).into_owned();

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use sierradb_io::{DiskError, Entry, Io};
 
-use super::report::{Findings, Place, Problem};
+use super::report::{FindingLocation, Findings, Problem};
 use crate::directory::journal::{JOURNAL_NAME, Journal};
 use crate::index::removed::RemovalState;
 use crate::index::removed::file::REMOVALS_NAME;
@@ -22,20 +22,22 @@ pub(super) async fn check(
     let has = |name| entries.iter().any(|entry| entry.name == name);
     if has(JOURNAL_NAME) {
         match Journal::load(io, dir, Unreadable::IsDamage).await? {
-            Some(journal) => {
-                findings.repairable(Place::segment(journal.segment), Problem::UnfinishedRedaction)
-            }
-            None => findings.repairable(Place::BUCKET, Problem::RemovalFile { file: JOURNAL_NAME }),
+            Some(journal) => findings.repairable(
+                FindingLocation::segment(journal.segment),
+                Problem::UnfinishedRedaction,
+            ),
+            None => findings
+                .repairable(FindingLocation::BUCKET, Problem::RemovalFile { file: JOURNAL_NAME }),
         }
     }
     if has(REMOVALS_NAME) && RemovalState::load(io, dir).await?.is_none() {
-        findings.repairable(Place::BUCKET, Problem::RemovalFile { file: REMOVALS_NAME });
+        findings.repairable(FindingLocation::BUCKET, Problem::RemovalFile { file: REMOVALS_NAME });
     }
     for segment in found {
         if let Some(compacted) = segment.view.as_ref().and_then(|view| view.compacted())
             && !compacted.has_intact_copies().await?
         {
-            findings.repairable(Place::segment(segment.number), Problem::BlockTable);
+            findings.repairable(FindingLocation::segment(segment.number), Problem::BlockTable);
         }
     }
     Ok(())

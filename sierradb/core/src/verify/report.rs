@@ -253,34 +253,34 @@ impl Findings {
     }
 
     /// Records a problem that startup repairs without data loss.
-    pub(super) fn repairable(&mut self, place: Place, problem: Problem) {
+    pub(super) fn repairable(&mut self, place: FindingLocation, problem: Problem) {
         self.push(Soundness::Repairable, place, problem);
     }
 
     /// Records a problem that may mean data loss.
-    pub(super) fn damage(&mut self, place: Place, problem: Problem) {
+    pub(super) fn damage(&mut self, place: FindingLocation, problem: Problem) {
         self.push(Soundness::Damaged, place, problem);
     }
 
-    fn push(&mut self, soundness: Soundness, place: Place, problem: Problem) {
+    fn push(&mut self, soundness: Soundness, place: FindingLocation, problem: Problem) {
         self.soundness = self.soundness.max(soundness);
         if self.listed.len() >= crate::base::limits::MAX_FINDINGS {
             self.unlisted += 1;
             return;
         }
-        let (bucket_id, Place { segment, offset }) = (self.bucket_id, place);
+        let (bucket_id, FindingLocation { segment, offset }) = (self.bucket_id, place);
         self.listed.push(Finding { soundness, bucket_id, segment, offset, problem });
     }
 }
 
 /// The location of a finding within a bucket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct FindingLocation {
     segment: Option<u64>,
     offset: Option<u64>,
 }
 
-impl Place {
+impl FindingLocation {
     pub(super) const BUCKET: Self = Self { segment: None, offset: None };
 
     pub(super) fn segment(number: u64) -> Self {

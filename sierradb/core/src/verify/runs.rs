@@ -7,7 +7,7 @@ use bytes::Bytes;
 use sierradb_io::{DiskError, File, Io, OpenOptions};
 
 use super::indexes::{no_cache, with_causes};
-use super::report::{Findings, Place, Problem};
+use super::report::{FindingLocation, Findings, Problem};
 use crate::cache::fetch::read;
 use crate::directory::log_ends::files_of;
 use crate::index::file::pages::IndexError;
@@ -39,7 +39,7 @@ pub(super) async fn check(
             | Err(MergeError::Input { .. } | MergeError::Output(IndexError::Mismatch { .. })) => {}
             Err(error) => {
                 let problem = Problem::MergedIndex { file: entry.name, cause: with_causes(error) };
-                findings.repairable(Place::BUCKET, problem);
+                findings.repairable(FindingLocation::BUCKET, problem);
             }
         }
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use sierradb_io::{DiskError, Io, OpenOptions};
 
 use super::indexes::{no_cache, with_causes};
-use super::report::{Findings, Place, Problem};
+use super::report::{FindingLocation, Findings, Problem};
 use super::runs::{Compared, inputs};
 use crate::directory::log_ends::files_of;
 use crate::index::file::pages::IndexError;
@@ -39,7 +39,7 @@ pub(super) async fn check(
             Err(error) => {
                 let problem =
                     Problem::SecondaryIndex { file: entry.name, cause: with_causes(error) };
-                findings.repairable(Place::BUCKET, problem);
+                findings.repairable(FindingLocation::BUCKET, problem);
             }
         }
     }

@@ -4,8 +4,8 @@ use std::path::Path;
 
 use sierradb_io::{DiskError, DiskErrorKind, Io, OpenOptions};
 
-use super::report::{Findings, Place, Problem};
-use crate::directory::state_file::{SLOT_LEN, STATE_NAME, State};
+use super::report::{FindingLocation, Findings, Problem};
+use crate::directory::state_file::{SLOT_LEN, STATE_NAME, SlotState};
 use crate::segment::around::Around;
 
 /// Checks both slots, and returns the state in the newer valid one, if any. An all-zero slot was never written, and is
@@ -14,17 +14,17 @@ pub(super) async fn check(
     io: &Io,
     dir: &Path,
     findings: &mut Findings,
-) -> Result<Option<State>, DiskError> {
+) -> Result<Option<SlotState>, DiskError> {
     let file = match io.disk().open(&dir.join(STATE_NAME), OpenOptions::READ).await {
         Ok(file) => file,
         Err(error) if error.kind == DiskErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(error),
     };
     let bytes = Around::again().bytes(file.as_ref(), 0, 2 * SLOT_LEN).await?;
-    let mut newest: Option<State> = None;
+    let mut newest: Option<SlotState> = None;
     let mut bad = Vec::new();
     for (slot, content) in (0_u8..).zip(bytes.chunks(SLOT_LEN)) {
-        match State::decode(content) {
+        match SlotState::decode(content) {
             Ok(state) if newest.as_ref().is_none_or(|best| best.generation < state.generation) => {
                 newest = Some(state);
             }
@@ -34,11 +34,11 @@ pub(super) async fn check(
         }
     }
     if newest.is_none() && !bad.is_empty() {
-        findings.repairable(Place::BUCKET, Problem::State);
+        findings.repairable(FindingLocation::BUCKET, Problem::State);
     } else {
         // A crash during a write can leave one slot invalid. The other slot is then used.
         for (slot, cause) in bad {
-            findings.repairable(Place::BUCKET, Problem::StateSlot { slot, cause });
+            findings.repairable(FindingLocation::BUCKET, Problem::StateSlot { slot, cause });
         }
     }
     Ok(newest)

@@ -415,7 +415,7 @@ fn judge_frames(budget: usize, rows: &[(u16, u64, u128, &str, u64)]) -> Vec<Stri
     let mut findings = Findings::new();
     loop {
         for frame in &frames {
-            assert_eq!(continuity.take(frame, Place::BUCKET, &mut findings), 1);
+            assert_eq!(continuity.take(frame, FindingLocation::BUCKET, &mut findings), 1);
         }
         if !continuity.end_pass(&mut findings) {
             break;

@@ -5,7 +5,7 @@ use uuid::Uuid;
 
 use crate::args::{Args, Upper, parse_number, set_once};
 use crate::command::spec::{Argument, ArgumentKind as Kind};
-use crate::command::suggest::{Place, unknown_option};
+use crate::command::suggest::{ArgPosition, unknown_option};
 use crate::command::words::Words;
 use crate::cursor::Cursor;
 use crate::id::parse_uuid;
@@ -185,7 +185,14 @@ pub(super) fn time_and_key(
                 let given = args.uuid("PARTITION_KEY", "partition key")?;
                 set_once(&mut key, "PARTITION_KEY", given)?;
             }
-            _ => return Err(unknown_option(args.command(), expected, &word, Place::Elsewhere)),
+            _ => {
+                return Err(unknown_option(
+                    args.command(),
+                    expected,
+                    &word,
+                    ArgPosition::Elsewhere,
+                ));
+            }
         }
     }
     Ok((time, key))

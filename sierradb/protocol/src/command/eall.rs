@@ -4,7 +4,7 @@ use crate::args::{Args, Upper, set_once};
 use crate::command::arguments::{BLOCK, BYTES, COUNT, CURSOR, ReadLimits, cursor};
 use crate::command::filter_options::{FILTER, FilterOptions, encode_filter};
 use crate::command::spec::{Argument, BASE, Flag, Spec};
-use crate::command::suggest::{Place, unknown_option};
+use crate::command::suggest::{ArgPosition, unknown_option};
 use crate::command::table::{AnyCommand, Command};
 use crate::command::words::Words;
 use crate::cursor::Cursor;
@@ -126,7 +126,12 @@ impl EAll {
                     "BYTES",
                     "BLOCK",
                 ];
-                return Err(unknown_option(args.command(), expected, &word, Place::Elsewhere));
+                return Err(unknown_option(
+                    args.command(),
+                    expected,
+                    &word,
+                    ArgPosition::Elsewhere,
+                ));
             }
         }
         let (ReadLimits { count, bytes, block_ms }, filter) = (limits, filter.finish()?);

@@ -8,7 +8,7 @@ use crate::command::arguments::{
 };
 use crate::command::event_options::{AppendEvent, EventOptions, Keyword, event_name};
 use crate::command::spec::{BASE, Flag, Spec};
-use crate::command::suggest::{Place, unknown_option};
+use crate::command::suggest::{ArgPosition, unknown_option};
 use crate::command::table::Command;
 use crate::command::words::Words;
 use crate::parse_error::ParseError;
@@ -57,7 +57,7 @@ impl EAppend {
         let event_name = event_name(args, &stream_id)?;
         let mut options = EventOptions::default();
         let mut partition_key = None;
-        let mut place = Place::BehindEventName(&stream_id, &event_name);
+        let mut place = ArgPosition::BehindEventName(&stream_id, &event_name);
         while let Some(word) = args.next_word() {
             match Keyword::of(&word) {
                 Some(Keyword::PartitionKey) => {
@@ -67,7 +67,7 @@ impl EAppend {
                 Some(Keyword::OfEvent(option)) => options.take(option, args)?,
                 None => return Err(unknown_option(args.command(), OPTIONS, &word, place)),
             }
-            place = Place::Elsewhere;
+            place = ArgPosition::Elsewhere;
         }
         let event = options.into_event(stream_id, event_name);
         Ok(Command::EAppend(Self { partition_key, event }))

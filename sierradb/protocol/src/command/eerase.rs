@@ -5,7 +5,7 @@ use uuid::Uuid;
 use crate::args::{Args, Upper, set_once};
 use crate::command::arguments::{PARTITION_KEY, STREAM_ID};
 use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, Spec};
-use crate::command::suggest::{Place, unknown_option};
+use crate::command::suggest::{ArgPosition, unknown_option};
 use crate::command::table::AnyCommand;
 use crate::command::words::Words;
 use crate::id::parse_uuid;
@@ -99,7 +99,7 @@ impl EErase {
                     set_once(&mut erase.partition_key, "PARTITION_KEY", key)?;
                 }
                 b"REASON" => set_once(&mut erase.reason, "REASON", reason(args)?)?,
-                _ => return Err(unknown_option(SPEC.name, OPTIONS, &word, Place::Elsewhere)),
+                _ => return Err(unknown_option(SPEC.name, OPTIONS, &word, ArgPosition::Elsewhere)),
             }
         }
         Ok(AnyCommand::EErase(erase))

@@ -15,7 +15,7 @@ use crate::command::epsub::map_partition;
 use crate::command::escan::{encode_fields, field_list};
 use crate::command::filter_options::{FilterOptions, encode_filter};
 use crate::command::follow_from::FollowFrom;
-use crate::command::suggest::{Place, unknown_option};
+use crate::command::suggest::{ArgPosition, unknown_option};
 use crate::command::table::AnyCommand;
 use crate::command::words::Words;
 use crate::field::FieldList;
@@ -238,7 +238,12 @@ impl EGroup {
         let mut from_version = None;
         while let Some(word) = args.next_word() {
             if !word.eq_ignore_ascii_case(b"FROM") {
-                return Err(unknown_option("EGROUP RETRY", &["FROM"], &word, Place::Elsewhere));
+                return Err(unknown_option(
+                    "EGROUP RETRY",
+                    &["FROM"],
+                    &word,
+                    ArgPosition::Elsewhere,
+                ));
             }
             set_once(&mut from_version, "FROM", position(args, "FROM")?)?;
         }
@@ -277,7 +282,14 @@ impl GroupCreate {
                     set_once(&mut tries, "TRIES", bounded(args, "TRIES", 1, u32::MAX.into())?)?;
                 }
                 option if filter.take(option, args)? => {}
-                _ => return Err(unknown_option("EGROUP CREATE", OPTIONS, &word, Place::Elsewhere)),
+                _ => {
+                    return Err(unknown_option(
+                        "EGROUP CREATE",
+                        OPTIONS,
+                        &word,
+                        ArgPosition::Elsewhere,
+                    ));
+                }
             }
         }
         let create = Self {
@@ -319,7 +331,12 @@ impl GroupRead {
                 b"FIELDS" => set_once(&mut read.fields, "FIELDS", field_list(args)?)?,
                 _ => {
                     let expected = &["COUNT", "BLOCK", "FIELDS"];
-                    return Err(unknown_option("EGROUP READ", expected, &word, Place::Elsewhere));
+                    return Err(unknown_option(
+                        "EGROUP READ",
+                        expected,
+                        &word,
+                        ArgPosition::Elsewhere,
+                    ));
                 }
             }
         }

@@ -4,7 +4,7 @@ use crate::args::{Args, Upper, set_once};
 use crate::command::arguments::{COUNT, PARTITION, REV, count, partition};
 use crate::command::event_range::{encode_range, range};
 use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, Spec};
-use crate::command::suggest::{Place, unknown_option};
+use crate::command::suggest::{ArgPosition, unknown_option};
 use crate::command::table::Command;
 use crate::command::words::Words;
 use crate::limits::SCAN_COUNT_DEFAULT;
@@ -66,7 +66,12 @@ impl EPScan {
                 b"REV" => set_once(&mut reversed, "REV", ())?,
                 _ => {
                     let expected = &["COUNT", "REV"];
-                    return Err(unknown_option(args.command(), expected, &word, Place::Elsewhere));
+                    return Err(unknown_option(
+                        args.command(),
+                        expected,
+                        &word,
+                        ArgPosition::Elsewhere,
+                    ));
                 }
             }
         }

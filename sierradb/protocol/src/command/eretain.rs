@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::args::{Args, Upper, set_once};
 use crate::command::arguments::{BYTES, COUNT, bounded};
 use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, HELP, Spec};
-use crate::command::suggest::{Place, unknown_option};
+use crate::command::suggest::{ArgPosition, unknown_option};
 use crate::command::table::AnyCommand;
 use crate::command::words::Words;
 use crate::limits::{POSITION_MAX, TIMESTAMP_MAX_MS};
@@ -155,7 +155,14 @@ impl ERetain {
                     set_once(&mut dry_run, "DRYRUN", ())?;
                     continue;
                 }
-                _ => return Err(unknown_option("ERETAIN SET", OPTIONS, &word, Place::Elsewhere)),
+                _ => {
+                    return Err(unknown_option(
+                        "ERETAIN SET",
+                        OPTIONS,
+                        &word,
+                        ArgPosition::Elsewhere,
+                    ));
+                }
             };
             let mut value = bounded(args, option, 1, max);
             if let Err(ParseError::OutOfRange { what: what @ "AGE", .. }) = &mut value {
@@ -171,7 +178,12 @@ impl ERetain {
         let (prefix, mut undo) = (prefix(args)?, None);
         while let Some(word) = args.next_word() {
             if !word.eq_ignore_ascii_case(b"UNDO") {
-                return Err(unknown_option("ERETAIN DELETE", &["UNDO"], &word, Place::Elsewhere));
+                return Err(unknown_option(
+                    "ERETAIN DELETE",
+                    &["UNDO"],
+                    &word,
+                    ArgPosition::Elsewhere,
+                ));
             }
             set_once(&mut undo, "UNDO", ())?;
         }

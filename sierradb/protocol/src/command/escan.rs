@@ -6,7 +6,7 @@ use crate::args::{Args, Upper, parse_number, set_once};
 use crate::command::arguments::{COUNT, PARTITION_KEY, REV, STREAM_ID, count};
 use crate::command::event_range::{encode_range, range};
 use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, Spec};
-use crate::command::suggest::{Place, unknown_option};
+use crate::command::suggest::{ArgPosition, unknown_option};
 use crate::command::table::{AnyCommand, Command};
 use crate::command::words::Words;
 use crate::field::{EventField, FIELD_COUNT, FieldList};
@@ -113,7 +113,12 @@ impl EScan {
                         });
                     }
                     let expected = &["PARTITION_KEY", "COUNT", "REV", "FIELDS"];
-                    return Err(unknown_option(args.command(), expected, &word, Place::Elsewhere));
+                    return Err(unknown_option(
+                        args.command(),
+                        expected,
+                        &word,
+                        ArgPosition::Elsewhere,
+                    ));
                 }
             }
         }

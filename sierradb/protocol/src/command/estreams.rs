@@ -5,7 +5,7 @@ use bytes::Bytes;
 use crate::args::{Args, Upper, set_once};
 use crate::command::arguments::{COUNT, CURSOR, count, cursor};
 use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, Spec};
-use crate::command::suggest::{Place, unknown_option};
+use crate::command::suggest::{ArgPosition, unknown_option};
 use crate::command::table::Command;
 use crate::command::words::Words;
 use crate::cursor::Cursor;
@@ -55,7 +55,12 @@ impl EStreams {
                 b"COUNT" => set_once(&mut count, "COUNT", self::count(args)?)?,
                 _ => {
                     let expected = &["PREFIX", "COUNT"];
-                    return Err(unknown_option(args.command(), expected, &word, Place::Elsewhere));
+                    return Err(unknown_option(
+                        args.command(),
+                        expected,
+                        &word,
+                        ArgPosition::Elsewhere,
+                    ));
                 }
             }
         }

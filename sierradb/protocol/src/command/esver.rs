@@ -5,7 +5,7 @@ use uuid::Uuid;
 use crate::args::{Args, Upper, set_once};
 use crate::command::arguments::{PARTITION_KEY, STREAM_ID};
 use crate::command::spec::{BASE, Flag, Spec};
-use crate::command::suggest::{Place, unknown_option};
+use crate::command::suggest::{ArgPosition, unknown_option};
 use crate::command::table::Command;
 use crate::command::words::Words;
 use crate::parse_error::ParseError;
@@ -45,7 +45,12 @@ impl ESVer {
                 }
                 _ => {
                     let expected = &["PARTITION_KEY"];
-                    return Err(unknown_option(args.command(), expected, &word, Place::Elsewhere));
+                    return Err(unknown_option(
+                        args.command(),
+                        expected,
+                        &word,
+                        ArgPosition::Elsewhere,
+                    ));
                 }
             }
         }

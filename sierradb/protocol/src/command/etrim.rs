@@ -5,7 +5,7 @@ use uuid::Uuid;
 use crate::args::{Args, Upper, set_once};
 use crate::command::arguments::{PARTITION_KEY, STREAM_ID, bounded};
 use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, Spec};
-use crate::command::suggest::{Place, unknown_option};
+use crate::command::suggest::{ArgPosition, unknown_option};
 use crate::command::table::AnyCommand;
 use crate::command::words::Words;
 use crate::limits::POSITION_MAX;
@@ -88,7 +88,7 @@ impl ETrim {
                     let key = args.uuid("PARTITION_KEY", "partition key")?;
                     set_once(&mut partition_key, "PARTITION_KEY", key)?;
                 }
-                _ => return Err(unknown_option(SPEC.name, OPTIONS, &word, Place::Elsewhere)),
+                _ => return Err(unknown_option(SPEC.name, OPTIONS, &word, ArgPosition::Elsewhere)),
             }
         }
         let action = action.ok_or(ParseError::TrimAction)?;

@@ -11,7 +11,7 @@ use crate::command::check::{CHECK, encode_condition, parse_condition};
 use crate::command::event_options::{AppendEvent, EventOptions, Keyword, event_name};
 use crate::command::filter_options::{TAG, take_value};
 use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, Spec};
-use crate::command::suggest::{Place, unknown_option};
+use crate::command::suggest::{ArgPosition, unknown_option};
 use crate::command::table::AnyCommand;
 use crate::command::words::Words;
 use crate::filter::{Condition, FilterError};
@@ -152,11 +152,11 @@ impl EWrite {
                     stream: Quoted::new(last.event.stream_id.as_bytes()),
                 }
             }
-            (Some(_), _) => unknown_option(SPEC.name, EVENT_OPTIONS, word, Place::Elsewhere),
+            (Some(_), _) => unknown_option(SPEC.name, EVENT_OPTIONS, word, ArgPosition::Elsewhere),
             (None, Some(id)) if is_one_of(CLAUSES, Upper::of(id).as_bytes()) => {
                 ParseError::MissingWriteId { word: Quoted::new(id) }
             }
-            (None, _) => unknown_option(SPEC.name, CLAUSES, word, Place::Elsewhere),
+            (None, _) => unknown_option(SPEC.name, CLAUSES, word, ArgPosition::Elsewhere),
         }
     }
 

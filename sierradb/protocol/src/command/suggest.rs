@@ -7,7 +7,7 @@ use crate::stream_id::{EventName, StreamId};
 
 /// The position of an unknown argument in its request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Place<'a> {
+pub(crate) enum ArgPosition<'a> {
     /// Directly after the stream id and event name. The user may have forgotten to quote a name with spaces, or passed
     /// two arguments for the stream.
     BehindEventName(&'a StreamId, &'a EventName),
@@ -20,21 +20,21 @@ pub(crate) fn unknown_option(
     command: &'static str,
     expected: &'static [&'static str],
     word: &[u8],
-    place: Place<'_>,
+    place: ArgPosition<'_>,
 ) -> ParseError {
     let note = match (nearest(word, expected.iter().copied()), place) {
         // The error message already says where this option belongs, which is a better hint.
         _ if misplaced::hint(command, word).is_some() => OptionNote::None,
         (Some(option), _) => OptionNote::DidYouMean(option),
-        (None, Place::BehindEventName(..)) if !could_be_name(word) => {
+        (None, ArgPosition::BehindEventName(..)) if !could_be_name(word) => {
             OptionNote::Payload(Quoted::new(word))
         }
-        (None, Place::BehindEventName(stream_id, event_name)) => {
+        (None, ArgPosition::BehindEventName(stream_id, event_name)) => {
             let [stream, name, word] =
                 [stream_id.as_bytes(), event_name.as_bytes(), word].map(Quoted::new);
             OptionNote::OneWordTooMany { stream, name, word }
         }
-        (None, Place::Elsewhere) => OptionNote::None,
+        (None, ArgPosition::Elsewhere) => OptionNote::None,
     };
     ParseError::UnknownOption { word: Quoted::new(word), command, expected, note }
 }

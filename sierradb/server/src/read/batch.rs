@@ -13,7 +13,7 @@ use super::plan::Reader;
 use crate::data::store::Store;
 
 /// The result of one read of a source, with or without a filter.
-pub(crate) struct Found {
+pub(crate) struct SourceBatch {
     pub(crate) events: Vec<EventRecord>,
     /// The position after the read. With a filter it can be far past the last returned event.
     pub(crate) next: u64,
@@ -29,7 +29,7 @@ pub(crate) async fn find_on(
     search: Option<&Search>,
     max_events: usize,
     max_bytes: usize,
-) -> Result<Found, ReadError> {
+) -> Result<SourceBatch, ReadError> {
     let range = ReadRange { max_bytes, ..ReadRange::from(source.next, max_events) };
     let Some(search) = search else {
         let batch = read_on(&reader.database, source, max_events, max_bytes).await?;
@@ -42,12 +42,12 @@ pub(crate) async fn find_on(
         let trimmed = (next - source.next).saturating_sub(batch.events.len() as u64);
         let trimmed =
             if trimmed > 0 && mutant!(reader.io, trimmed_not_reported) { 0 } else { trimmed };
-        return Ok(Found { events: batch.events, next, has_more: batch.has_more, trimmed });
+        return Ok(SourceBatch { events: batch.events, next, has_more: batch.has_more, trimmed });
     };
 
     let Matches { events, next, has_more, trimmed, .. } =
         Box::pin(search_partition(reader, source.partition, search, range)).await?;
-    Ok(Found { events, next, has_more, trimmed })
+    Ok(SourceBatch { events, next, has_more, trimmed })
 }
 
 /// Finds the position after an `empty` read, which may have passed trimmed events up to the end of the source.

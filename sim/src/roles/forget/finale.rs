@@ -13,7 +13,7 @@ use crate::history::Seen;
 use crate::lane::everything::fleet::Standing;
 use crate::nemesis::act::Act;
 use crate::oracle::quorum::Durable;
-use crate::oracle::removals::State;
+use crate::oracle::removals::EventState;
 use crate::oracle::retention::content_bytes;
 use crate::reader::{LogReader, compacted};
 use crate::roles::reply::field;
@@ -91,7 +91,7 @@ impl Client<'_> {
     }
 
     /// The durable events of this role whose latest state has this property.
-    fn events(&self, holds: impl Fn(State) -> bool) -> Vec<Seen> {
+    fn events(&self, holds: impl Fn(EventState) -> bool) -> Vec<Seen> {
         let ghost = self.world.ghost.borrow();
         let events = self.app.streams.iter().flat_map(|it| it.stored(self.world));
         events.filter(|it| holds(ghost.removals.state(it.position(), u64::MAX))).collect()

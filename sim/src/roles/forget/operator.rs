@@ -12,7 +12,7 @@ use crate::disks::DIR;
 use crate::history::Seen;
 use crate::oracle::erased::{self, NOTICE};
 use crate::oracle::mandates::Mandate;
-use crate::oracle::removals::{Floors, State};
+use crate::oracle::removals::{EventState, Floors};
 use crate::oracle::retention::content_bytes;
 use crate::reader::segment_name;
 use crate::roles::files::View;
@@ -132,7 +132,7 @@ impl Client<'_> {
         &self,
         events: &[Seen],
         floors: &Floors,
-        is_right: impl Fn(&Seen, State) -> bool,
+        is_right: impl Fn(&Seen, EventState) -> bool,
     ) -> bool {
         let Some(bucket) = events.first().map(|it| it.partition % self.world.buckets) else {
             return true;

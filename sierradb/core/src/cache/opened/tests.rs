@@ -13,7 +13,9 @@ use crate::read::visibility::Visibility;
 use crate::segment::view::SegmentView;
 
 use crate::cache::testing::MemFile;
-use crate::index::lookup::{DataFile, Found, LiveSegment, SegmentSet, Segments, WantedPartition};
+use crate::index::lookup::{
+    DataFile, EventLookup, LiveSegment, SegmentSet, Segments, WantedPartition,
+};
 use crate::index::memory::recent::RecentFrames;
 use crate::read::scan::{visit_partition, visit_stream};
 use crate::segment::event_codec::{EventFlags, NewEventRef, encode_transaction};
@@ -92,7 +94,7 @@ fn page(segment_set: &SegmentSet, stream: Option<&[u8]>, range: ReadRange) -> Ve
     found
 }
 
-fn find(segment_set: &SegmentSet, event_id: Uuid) -> Found {
+fn find(segment_set: &SegmentSet, event_id: Uuid) -> EventLookup {
     let found = segment_set.find_event(WantedPartition::Only(0), event_id);
     found.now_or_never().expect("all is in memory").unwrap()
 }

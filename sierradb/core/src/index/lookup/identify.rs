@@ -8,7 +8,7 @@
 use sierradb_protocol::StreamId;
 use uuid::Uuid;
 
-use super::search::Part;
+use super::file_search::Part;
 use super::{DataFile, SegmentSet};
 use crate::base::error::ReadError;
 use crate::base::hash::{check_word, second_hash, stream_hash};

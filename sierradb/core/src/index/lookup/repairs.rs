@@ -27,12 +27,12 @@ pub(crate) enum Outcome {
 /// Damaged index files of one bucket, by segment number.
 #[derive(Debug, Default)]
 pub(crate) struct IndexRepairs {
-    state: Mutex<State>,
+    state: Mutex<RepairsState>,
     changed: Notify,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct RepairsState {
     wanted: BTreeSet<u64>,
     /// The segments whose index has been rebuilt since startup.
     rebuilt: BTreeSet<u64>,
@@ -122,7 +122,7 @@ impl IndexRepairs {
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, RepairsState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -5,9 +5,9 @@ use sierradb_protocol::StreamId;
 use uuid::Uuid;
 
 use super::SegmentSet;
+use super::file_search::Search;
 use super::heads::StreamHead;
 use super::identify::Wanted;
-use super::search::Search;
 use super::sources::Sealed;
 use crate::base::error::ReadError;
 use crate::base::hash::{check_word, stream_hash};

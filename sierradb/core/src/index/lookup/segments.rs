@@ -87,12 +87,12 @@ pub(crate) struct FoundStream {
 #[derive(Debug)]
 pub(crate) struct Places {
     pub(crate) file: Arc<DataFile>,
-    pub(crate) frames: SmallVec<[Place; 1]>,
+    pub(crate) frames: SmallVec<[EventLocation; 1]>,
 }
 
 /// A frame to be read, and which event of it.
 #[derive(Debug)]
-pub(crate) struct Place {
+pub(crate) struct EventLocation {
     /// Where the frame starts.
     pub(crate) offset: u64,
     /// The version or sequence wanted.
@@ -210,7 +210,7 @@ impl Segments {
 
     fn places(&self, segment: &LiveSegment, found: impl Iterator<Item = EventAt>) -> Places {
         let file = &segment.file;
-        let place = |at: EventAt| Place {
+        let place = |at: EventAt| EventLocation {
             offset: at.offset,
             position: at.position,
             // Use the recent frames only for the last, still growing block. For all others the block cache is faster.

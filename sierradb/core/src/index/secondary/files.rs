@@ -37,11 +37,11 @@ pub(crate) struct SecondaryFiles {
     /// The number of files that are merged into one.
     fan_in: u64,
     max_open: u64,
-    state: Mutex<State>,
+    state: Mutex<FileCacheState>,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct FileCacheState {
     /// The open files, each with the value of `uses` at its last use.
     open: BTreeMap<Span, (Arc<SecondaryFile>, u64)>,
     uses: u64,
@@ -68,7 +68,7 @@ impl SecondaryFiles {
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, FileCacheState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -119,7 +119,7 @@ impl SecondaryFiles {
     /// The file for `span`, unless it is missing or cannot be opened now.
     pub(crate) async fn get(&self, sealed: &Sealed, span: Span) -> Option<Arc<SecondaryFile>> {
         {
-            let State { open, uses, missing, .. } = &mut *self.state();
+            let FileCacheState { open, uses, missing, .. } = &mut *self.state();
             *uses += 1;
             if let Some((file, used)) = open.get_mut(&span) {
                 *used = *uses;

@@ -23,9 +23,9 @@ type Counts = BTreeMap<u16, u64>;
 /// Purges the request log of a server. Disk I/O runs on a dedicated thread, which holds the lock until it finishes,
 /// even if the caller is cancelled.
 #[derive(Clone)]
-pub(crate) struct Purge(Arc<Mutex<State>>);
+pub(crate) struct Purge(Arc<Mutex<PurgeState>>);
 
-struct State {
+struct PurgeState {
     io: Io,
     dir: PathBuf,
     log: Option<Arc<OpLog>>,
@@ -41,7 +41,7 @@ impl Purge {
     /// `dir` is the directory of the rings.
     pub(super) fn new(io: &Io, dir: PathBuf, log: Option<Arc<OpLog>>) -> Self {
         let (io, purged) = (io.clone(), Counts::new());
-        let state = State {
+        let state = PurgeState {
             io,
             dir,
             log,
@@ -78,7 +78,7 @@ impl Purge {
         on_own_thread(&io, "purge", purge).await == Some(true)
     }
 
-    async fn loaded(&self) -> Option<OwnedMutexGuard<State>> {
+    async fn loaded(&self) -> Option<OwnedMutexGuard<PurgeState>> {
         let mut state = Arc::clone(&self.0).lock_owned().await;
         if state.is_loaded {
             return Some(state);
@@ -96,7 +96,7 @@ impl Purge {
     }
 }
 
-impl State {
+impl PurgeState {
     fn is_new(&mut self, bucket_id: u16, count: u64) -> bool {
         let purged = self.purged.get(&bucket_id).copied().unwrap_or(0);
         if count == purged {

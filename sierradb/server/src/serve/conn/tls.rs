@@ -24,12 +24,12 @@ const REFUSALS_TOLD: Duration = Duration::from_secs(60);
 pub(crate) struct Tls {
     io: Io,
     config: TlsConfig,
-    state: Mutex<State>,
+    state: Mutex<AcceptorState>,
     /// Handshakes that failed, and plain connections that were turned away.
     pub(crate) refused: Counter,
 }
 
-struct State {
+struct AcceptorState {
     /// The PEM data that `acceptor` was built from.
     pems: Pems,
     acceptor: Arc<TlsAcceptor>,
@@ -55,7 +55,7 @@ impl Tls {
             .warnings()
             .iter()
             .for_each(|warning| tracing::warn!(target: "sierradb", "{warning}"));
-        let state = Mutex::new(State { pems, acceptor, next_told: Mono(0), warned: None });
+        let state = Mutex::new(AcceptorState { pems, acceptor, next_told: Mono(0), warned: None });
         let tls =
             Self { io: io.clone(), config: config.clone(), state, refused: Counter::default() };
         // An invalid certificate does not stop the startup: local clients work, and a renewal needs no restart.
@@ -189,7 +189,7 @@ impl Tls {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, AcceptorState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -7,7 +7,7 @@ use sierradb_io::Mono;
 
 use crate::base::clients::Client;
 use crate::base::ids::Ids;
-use crate::serve::session::state::State;
+use crate::serve::session::state::SessionState;
 use crate::serve::shared::Shared;
 use crate::serve::subscription::registry::Subscriptions;
 use crate::services::users::Access;
@@ -16,7 +16,7 @@ use crate::services::users::Access;
 pub(crate) struct Caller<'a> {
     pub(crate) shared: &'a Arc<Shared>,
     pub(crate) client: &'a Arc<Client>,
-    pub(crate) state: &'a mut State,
+    pub(crate) state: &'a mut SessionState,
     pub(crate) ids: &'a mut Ids,
     pub(crate) subscriptions: &'a mut Subscriptions,
     pub(crate) now: Mono,

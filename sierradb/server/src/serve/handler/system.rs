@@ -10,7 +10,7 @@ use uuid::Uuid;
 
 use crate::base::config::DEFAULT_USER;
 use crate::serve::handler::Caller;
-use crate::serve::session::state::State;
+use crate::serve::session::state::SessionState;
 use crate::serve::session::{Reply, Work};
 use crate::services::users::Access;
 
@@ -128,7 +128,7 @@ pub(crate) fn reset(caller: &mut Caller<'_>) -> Reply {
     if !mutant!(caller.shared.io, reset_keeps_subscriptions) {
         caller.subscriptions.end_all();
     }
-    *caller.state = State::new(caller.shared);
+    *caller.state = SessionState::new(caller.shared);
     caller.subscriptions.lane().set_dialect(caller.state.dialect);
     let resp = caller.state.dialect.version();
     caller.client.named(|named| {

@@ -11,7 +11,7 @@ use crate::serve::handler::explain_duplicate::Given;
 use crate::serve::handler::large::{self, is_large};
 use crate::serve::handler::{Caller, Target, run};
 use crate::serve::session::multi::{Multi, What};
-use crate::serve::session::state::State;
+use crate::serve::session::state::SessionState;
 use crate::serve::session::{Answer, Part, Reply, Work};
 
 /// Runs `MULTI`, which starts queuing commands.
@@ -32,7 +32,7 @@ pub(crate) fn discard(caller: &mut Caller<'_>) -> Reply {
 }
 
 /// Returns the target of an `EXEC`. The transaction is removed from the connection even if it is refused.
-pub(crate) fn taken(state: &mut State) -> Target {
+pub(crate) fn taken(state: &mut SessionState) -> Target {
     let Some(mut multi) = state.multi.take() else {
         return Target::Refused(Refusal::WithoutMulti { command: "EXEC" });
     };

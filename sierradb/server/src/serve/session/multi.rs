@@ -29,7 +29,7 @@ pub(crate) struct Multi {
     pub(crate) queued: Vec<Queued>,
     /// The error that `EXEC` will return, if any.
     fault: Option<Refusal>,
-    place: Place,
+    place: QueueGuard,
 }
 
 /// A command queued for `EXEC`.
@@ -49,7 +49,7 @@ pub(crate) enum What {
 }
 
 /// A guard for the queue's share of the append budget and its length in `CLIENT LIST`. Dropping it clears both.
-struct Place {
+struct QueueGuard {
     shared: Arc<Shared>,
     client: Arc<Client>,
     bytes: usize,
@@ -60,7 +60,7 @@ impl Multi {
     pub(crate) fn new(shared: &Arc<Shared>, client: &Arc<Client>) -> Self {
         client.set_queued(Some(0));
         let (shared, client) = (Arc::clone(shared), Arc::clone(client));
-        let place = Place { shared, client, bytes: 0 };
+        let place = QueueGuard { shared, client, bytes: 0 };
         Self { key: None, events: Vec::new(), queued: Vec::new(), fault: None, place }
     }
 
@@ -144,7 +144,7 @@ impl Multi {
     }
 }
 
-impl Place {
+impl QueueGuard {
     /// Reserves `bytes` more, within the transaction size limit and the node's budget.
     fn take(&mut self, bytes: usize) -> Result<(), Refusal> {
         let limit_bytes = self.shared.database.local().max_transaction_bytes();
@@ -166,7 +166,7 @@ impl Place {
     }
 }
 
-impl Drop for Place {
+impl Drop for QueueGuard {
     fn drop(&mut self) {
         self.give_back();
         self.client.set_queued(None);

@@ -21,7 +21,7 @@ pub(crate) enum ReplyMode {
 }
 
 /// The protocol state of one connection.
-pub(crate) struct State {
+pub(crate) struct SessionState {
     /// The RESP dialect of replies and push frames.
     pub(crate) dialect: Dialect,
     /// The authenticated user, or `None` if a login is still required.
@@ -35,7 +35,7 @@ pub(crate) struct State {
     pub(crate) multi: Option<Box<Multi>>,
 }
 
-impl State {
+impl SessionState {
     /// Creates the state of a new connection.
     pub(crate) fn new(shared: &Shared) -> Self {
         let is_resp3 = shared.config.network.default_resp3;

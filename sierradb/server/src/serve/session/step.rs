@@ -29,7 +29,7 @@ use crate::serve::handler::{self, Caller, Target};
 use crate::serve::pubsub::form::of_channels;
 use crate::serve::session::journal::{self, Journal};
 use crate::serve::session::order::{Order, Ticket, Touches, Work};
-use crate::serve::session::state::{ReplyMode, State};
+use crate::serve::session::state::{ReplyMode, SessionState};
 use crate::serve::session::{Answer, Prepared, Reply};
 use crate::serve::shared::Shared;
 use crate::serve::subscription::handle::Subscription;
@@ -41,7 +41,7 @@ use crate::services::users::rights;
 pub(crate) struct Session {
     shared: Arc<Shared>,
     client: Arc<Client>,
-    state: State,
+    state: SessionState,
     ids: Ids,
     /// The cached arrival time of the last append.
     arrival: Option<Arrival>,
@@ -79,7 +79,7 @@ struct Waiting {
 impl Session {
     /// Creates the session of a new connection.
     pub(crate) fn new(shared: Arc<Shared>, client: Arc<Client>) -> Self {
-        let state = State::new(&shared);
+        let state = SessionState::new(&shared);
         client.named(|named| {
             (named.resp, named.user) = (state.dialect.version(), DEFAULT_USER.to_owned())
         });

@@ -16,7 +16,7 @@ use uuid::Uuid;
 
 use crate::base::clients::Client;
 use crate::base::limits::{LAG_SUBSCRIPTIONS, LAG_TIMEOUT};
-use crate::read::batch::{Found, read_on};
+use crate::read::batch::{SourceBatch, read_on};
 use crate::serve::shared::Shared;
 use crate::serve::subscription::handle::Subscription;
 
@@ -94,7 +94,7 @@ impl<'a> Position<'a> {
     }
 
     /// Records that the frames of `batch`, which was read from `source`, are queued.
-    pub(crate) fn advance(&self, source: &Source, batch: &Found) {
+    pub(crate) fn advance(&self, source: &Source, batch: &SourceBatch) {
         let subscription = &self.tracked.subscription;
         let (next_cursor, confirmed) = (subscription.next_cursor(), subscription.confirmed_next());
         let is_it =

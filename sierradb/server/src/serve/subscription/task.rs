@@ -18,7 +18,7 @@ use crate::base::event::view;
 use crate::base::filters::HeldSearch;
 use crate::base::limits::{BROKEN_CHANNEL_PAUSE, EXPLAIN_TIMEOUT};
 use crate::read::ahead::{self, Ahead};
-use crate::read::batch::{Found, find_on, read_on, wait_for_events};
+use crate::read::batch::{SourceBatch, find_on, read_on, wait_for_events};
 use crate::serve::pubsub::Form;
 use crate::serve::shared::Shared;
 use crate::serve::subscription::handle::Subscription;
@@ -308,7 +308,7 @@ async fn read(
     source: &Source,
     search: Option<&Search>,
     (events, bytes): (usize, usize),
-) -> Result<Found, ReadError> {
+) -> Result<SourceBatch, ReadError> {
     loop {
         let room = usize::try_from(subscription.room()).unwrap_or(usize::MAX);
         let events = room.min(events);

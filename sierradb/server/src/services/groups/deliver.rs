@@ -39,7 +39,7 @@ struct Plan<'a> {
 }
 
 /// The events that were read for a plan.
-struct Found {
+struct PlannedEvents {
     events: Vec<EventRecord>,
     /// The range that the read covered.
     batch: Batch,
@@ -116,7 +116,7 @@ fn plan<'a>(
 }
 
 impl Plan<'_> {
-    async fn find(&self) -> Result<Found, ReadError> {
+    async fn find(&self) -> Result<PlannedEvents, ReadError> {
         let (database, search) = (&self.service.database, &self.group.search);
         let max_bytes = GROUP_BATCH_MAX_BYTES.min(self.service.reply_max_bytes);
         let range = |start| ReadRange { max_bytes, ..ReadRange::from(start, self.max_events) };
@@ -125,23 +125,23 @@ impl Plan<'_> {
             let range = ReadRange { end: self.end - 1, ..range(next) };
             let matches = database.search(self.partition, search, range).await?;
             let batch = Batch { end: matches.next.min(self.end), events: 0, retry: None };
-            return Ok(Found { events: matches.events, batch, is_complete: false });
+            return Ok(PlannedEvents { events: matches.events, batch, is_complete: false });
         };
         let version = version + u64::from(mutant!(self.service.io, retry_skips_event));
         let batch = Batch { end: next, events: 0, retry: Some((stream.clone(), version)) };
-        let found = Found { events: Vec::new(), batch, is_complete: false };
+        let found = PlannedEvents { events: Vec::new(), batch, is_complete: false };
         let mut waiting = Waiting { search, sequences: next..self.end, found };
         let Ok(stream) = StreamId::new(stream.clone()) else {
-            return Ok(Found { is_complete: true, ..waiting.found });
+            return Ok(PlannedEvents { is_complete: true, ..waiting.found });
         };
         let visited = database.visit_stream(self.partition, &stream, range(version), &mut waiting);
         let has_more = visited.await?.has_more;
-        Ok(Found { is_complete: waiting.found.is_complete || !has_more, ..waiting.found })
+        Ok(PlannedEvents { is_complete: waiting.found.is_complete || !has_more, ..waiting.found })
     }
 
     /// Leases the events to a consumer, and returns the delivery number. If there are none, advances the position
     /// instead.
-    fn lease(&self, consumer: &str, found: &mut Found) -> Result<Option<u64>, Fault> {
+    fn lease(&self, consumer: &str, found: &mut PlannedEvents) -> Result<Option<u64>, Fault> {
         let Self { service, lead, group, partition, .. } = *self;
         let mut state = lead.state();
         if state.progress.counter == u32::MAX {
@@ -193,8 +193,8 @@ impl Plan<'_> {
 
     /// Advances the position without a delivery, or parks the stream of the found event if there is one. Returns
     /// whether the change should be saved.
-    fn pass(&self, cursor: &mut Cursor, found: &Found) -> bool {
-        let Found { events, batch, is_complete } = found;
+    fn pass(&self, cursor: &mut Cursor, found: &PlannedEvents) -> bool {
+        let PlannedEvents { events, batch, is_complete } = found;
         if let Some(event) = events.first() {
             let stream = stream_of(event);
             cursor.park(
@@ -239,7 +239,7 @@ pub(super) fn stream_of(event: &EventRecord) -> &str {
 struct Waiting<'a> {
     search: &'a Search,
     sequences: std::ops::Range<u64>,
-    found: Found,
+    found: PlannedEvents,
 }
 
 impl EventVisitor for Waiting<'_> {
@@ -266,7 +266,7 @@ fn encode(
     dialect: Dialect,
     delivery: Delivery,
     tries: u32,
-    found: &Found,
+    found: &PlannedEvents,
 ) -> Bytes {
     let size: usize = found.events.iter().map(|it| it.data_len() + EVENT_OVERHEAD_BYTES).sum();
     let mut bytes = BytesMut::with_capacity(size);

@@ -42,13 +42,13 @@ pub(super) struct Lead {
     /// No earlier leader has begun a lease after this time.
     pub(super) since: Mono,
     loaded: OnceCell<()>,
-    state: Mutex<State>,
+    state: Mutex<LeadState>,
     /// Serializes saves, so that their notes do not interleave.
     saving: tokio::sync::Mutex<()>,
 }
 
 #[derive(Default)]
-pub(super) struct State {
+pub(super) struct LeadState {
     pub(super) progress: Progress,
     /// Requests are refused until this time, because a leadership transfer is expected.
     pub(super) paused_until: Option<Mono>,
@@ -95,7 +95,7 @@ impl Groups {
 }
 
 impl Lead {
-    pub(super) fn state(&self) -> MutexGuard<'_, State> {
+    pub(super) fn state(&self) -> MutexGuard<'_, LeadState> {
         lock(&self.state)
     }
 
@@ -182,7 +182,7 @@ impl Lead {
     /// Returns a group's state and the current time. Creates the state if needed, and expires overdue leases.
     pub(super) fn group_in<'a>(
         &self,
-        state: &'a mut State,
+        state: &'a mut LeadState,
         service: &Groups,
         group: &Definition,
     ) -> Result<(&'a mut GroupState, Mono), Fault> {

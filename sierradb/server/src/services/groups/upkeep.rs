@@ -7,7 +7,7 @@ use sierradb::Feature;
 use sierradb_io::{Fut, Mono, TaskName, site};
 use sierradb_protocol::GroupName;
 
-use super::lead::{Lead, State};
+use super::lead::{Lead, LeadState};
 use super::{Groups, serve};
 use crate::base::limits::{GROUP_SAVE_INTERVAL, GROUP_TICK, GROUP_TRANSFER_PAUSE};
 
@@ -99,7 +99,7 @@ pub(crate) async fn stop(service: &Groups) {
 /// Stops delivering until `until`, and marks the open deliveries for saving. Returns whether anything is to be saved.
 fn close(service: &Groups, lead: &Lead, until: Mono) -> bool {
     let groups = service.definitions.all();
-    let State { progress, paused_until } = &mut *lead.state();
+    let LeadState { progress, paused_until } = &mut *lead.state();
     let now = service.io.clock().now();
     for group in groups {
         let Some(state) = progress.groups.get_mut(&group.id) else { continue };

@@ -126,12 +126,12 @@ fn if_there<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Uuid>, D::
 }
 
 /// A partition and a sequence. The search of a bucket goes through them in ascending order.
-pub(super) type Place = (u16, u64);
+pub(super) type BucketPosition = (u16, u64);
 
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct TagQuery {
     pub(super) tag: String,
-    pub(super) from: Place,
+    pub(super) from: BucketPosition,
 }
 
 /// The result of a [`TagQuery`].
@@ -139,14 +139,14 @@ pub(super) struct TagQuery {
 pub(super) struct Hits {
     pub(super) hits: Vec<Hit>,
     /// The first place that was not searched, or `None` at the end of the bucket.
-    pub(super) next: Option<Place>,
+    pub(super) next: Option<BucketPosition>,
     /// The bucket's total number of notes, or `None` if none of its trims is final.
     pub(super) noted: Option<u64>,
 }
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct Hit {
-    pub(super) place: Place,
+    pub(super) place: BucketPosition,
     /// `None` if the event is corrupt.
     pub(super) event: Option<Label>,
 }

@@ -6,7 +6,7 @@
 //!
 //! Invariants:
 //! - Parts have no effect until their `replaced` is committed.
-//! - A reader reports [`Found::Damaged`] rather than skip a note, because a skipped note may have revoked access.
+//! - A reader reports [`StoredUsers::Damaged`] rather than skip a note, because a skipped note may have revoked access.
 
 use std::collections::BTreeMap;
 
@@ -43,7 +43,7 @@ pub(super) struct Snapshot {
 }
 
 /// The result of reading the `users` note stream.
-pub(super) enum Found {
+pub(super) enum StoredUsers {
     /// No replacement was completed. The stream has this many notes.
     Nothing(u64),
     Users(Snapshot),
@@ -85,41 +85,43 @@ impl Notes<'_> {
     }
 
     /// Reads the users that are committed now.
-    pub(super) async fn read(self) -> Result<Found, Refusal> {
+    pub(super) async fn read(self) -> Result<StoredUsers, Refusal> {
         match self.try_read().await {
             Err(Refusal::Read { cause }) => {
                 tracing::debug!(target: "sierradb_server::users::notes", cause, "failed to read the shared users");
-                Ok(Found::Damaged)
+                Ok(StoredUsers::Damaged)
             }
             found => found,
         }
     }
 
-    async fn try_read(self) -> Result<Found, Refusal> {
-        let Some(newest) = self.newest().await? else { return Ok(Found::Nothing(0)) };
+    async fn try_read(self) -> Result<StoredUsers, Refusal> {
+        let Some(newest) = self.newest().await? else { return Ok(StoredUsers::Nothing(0)) };
         let (version, id) = (newest.stream_version + 1, newest.event_id);
         let mut last = newest;
         while last.event_name == PART {
             let Some(before) = last.stream_version.checked_sub(1) else {
-                return Ok(Found::Nothing(version));
+                return Ok(StoredUsers::Nothing(version));
             };
-            let Some(note) = self.newest_until(before).await? else { return Ok(Found::Damaged) };
+            let Some(note) = self.newest_until(before).await? else {
+                return Ok(StoredUsers::Damaged);
+            };
             last = note;
         }
-        let Some((epoch, start, _)) = split(&last) else { return Ok(Found::Damaged) };
+        let Some((epoch, start, _)) = split(&last) else { return Ok(StoredUsers::Damaged) };
         let (mut reader, mut next) = (Reader::default(), start);
         while next <= last.stream_version {
             let range = ReadRange { end: last.stream_version, ..ReadRange::from(next, usize::MAX) };
             let notes = self.store.read_notes(STREAM, range).await?.events;
             if notes.is_empty() || !notes.iter().all(|note| reader.add(note, start).is_some()) {
-                return Ok(Found::Damaged);
+                return Ok(StoredUsers::Damaged);
             }
             next += notes.len() as u64;
         }
         let position = Position { version, id, epoch };
-        Ok(reader
-            .lines
-            .map_or(Found::Damaged, |lines| Found::Users(Snapshot { position, lines, start })))
+        Ok(reader.lines.map_or(StoredUsers::Damaged, |lines| {
+            StoredUsers::Users(Snapshot { position, lines, start })
+        }))
     }
 
     /// Replaces the users. Durable on return.

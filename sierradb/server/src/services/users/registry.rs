@@ -12,7 +12,7 @@ use tokio::sync::OwnedMutexGuard;
 use super::document::{Document, Table, digest_of};
 use super::hasher::{Hasher, Login};
 use super::password::Guess;
-use super::sharing::State;
+use super::sharing::SharingState;
 use super::sources::{Change, Changed, Edit, Sources, Update};
 use super::user::User;
 use crate::base::clients::Client;
@@ -24,7 +24,7 @@ use crate::base::users_error::UsersError;
 /// The users of a server, from both the settings and the users file.
 pub(crate) struct Users {
     pub(super) sources: Arc<Sources>,
-    pub(super) sharing: State,
+    pub(super) sharing: SharingState,
     /// The file as it was last read or written. Held while it is changed.
     pub(super) stored: Arc<tokio::sync::Mutex<Document>>,
     /// The merged table of all users in effect.
@@ -40,7 +40,7 @@ impl Users {
         let sources = Sources::new(io, config)?;
         let (stored, has_file) = sources.read_first().await?;
         Ok(Self {
-            sharing: State::new(&sources, &stored, has_file).await,
+            sharing: SharingState::new(&sources, &stored, has_file).await,
             current: Mutex::new(sources.with(&stored)),
             stored: Arc::new(stored.into()),
             sources: Arc::new(sources),

@@ -19,7 +19,7 @@ use tokio::sync::{Mutex, MutexGuard};
 
 use super::apply::Effects;
 use super::document::Document;
-use super::notes::{Found, Lines, Notes, Snapshot, after};
+use super::notes::{Lines, Notes, Snapshot, StoredUsers, after};
 use super::registry::Users;
 use super::sources::{Change, Changed, Edit, Sources, Update};
 use super::stamp::Position;
@@ -31,7 +31,7 @@ use crate::data::marker::{self, has_events};
 use crate::data::store::Store;
 
 /// A node's state for synchronising its users with the log.
-pub(super) struct State {
+pub(super) struct SharingState {
     /// Held while the log is compared with the file, or either is changed.
     turn: Mutex<()>,
     /// The operator keeps the users file elsewhere, so the node does not share users.
@@ -46,7 +46,7 @@ pub(super) struct State {
     position: std::sync::Mutex<Option<Position>>,
 }
 
-impl State {
+impl SharingState {
     pub(super) async fn new(sources: &Sources, stored: &Document, has_file: bool) -> Self {
         let is_external = sources.is_external().await;
         Self {
@@ -134,7 +134,7 @@ pub(super) struct Sharing<'a> {
 }
 
 impl<'a> Sharing<'a> {
-    fn state(self) -> &'a State {
+    fn state(self) -> &'a SharingState {
         &self.users.sharing
     }
 
@@ -206,15 +206,15 @@ impl<'a> Sharing<'a> {
         self.store.enable(Feature::Users).await?;
         self.retry(|| async move {
             let replaced = match self.notes().read().await? {
-                Found::Users(shared) => {
+                StoredUsers::Users(shared) => {
                     // A node that merely lags must not undo the changes that it has missed.
                     if self.known().await.stamp.is_some() {
                         self.compare().await?;
                     }
                     self.replace(shared.position.epoch, after(shared.position.version)).await
                 }
-                Found::Nothing(count) => self.replace(0, after(count)).await,
-                Found::Damaged => self.replace(0, ExpectedVersion::Any).await,
+                StoredUsers::Nothing(count) => self.replace(0, after(count)).await,
+                StoredUsers::Damaged => self.replace(0, ExpectedVersion::Any).await,
             };
             replaced.map(drop)
         })
@@ -248,7 +248,7 @@ impl<'a> Sharing<'a> {
         for (_, peer) in peers {
             let PeerAccess::Told(access) = peer else { continue };
             let SharedUsers::Copy { version, id, epoch } = access.shared else { continue };
-            let Found::Users(shared) = &found else { return Ok(false) };
+            let StoredUsers::Users(shared) = &found else { return Ok(false) };
             if !self.notes().covers(shared, Position { version, id, epoch }).await? {
                 return Ok(false);
             }
@@ -259,22 +259,24 @@ impl<'a> Sharing<'a> {
     async fn compare(self) -> Result<Status, Stop> {
         let found = match self.is_enabled() {
             true => self.notes().read().await?,
-            false => Found::Nothing(0),
+            false => StoredUsers::Nothing(0),
         };
         let known = self.known().await;
         let is_single = self.store.node().is_none();
         let file_decides =
             self.state().has_file() && (is_single || (self.is_alone() && known.stamp.is_none()));
         let shared = match found {
-            Found::Users(shared) => shared,
-            Found::Nothing(count) if self.state().is_new() => {
+            StoredUsers::Users(shared) => shared,
+            StoredUsers::Nothing(count) if self.state().is_new() => {
                 return self.begin(&known, count).await;
             }
-            Found::Nothing(_) if is_single || known.stamp.is_none() => return Ok(Status::Local),
-            Found::Damaged if file_decides => {
+            StoredUsers::Nothing(_) if is_single || known.stamp.is_none() => {
+                return Ok(Status::Local);
+            }
+            StoredUsers::Damaged if file_decides => {
                 return self.replace(0, ExpectedVersion::Any).await.map(Status::Current);
             }
-            Found::Nothing(_) | Found::Damaged => return Ok(Status::Stranded),
+            StoredUsers::Nothing(_) | StoredUsers::Damaged => return Ok(Status::Stranded),
         };
         let position = known.position();
         // The first node of a new cluster that has users provides them.

@@ -15,7 +15,7 @@ use crate::index::file::entries::StreamEntry;
 use crate::index::file::footer::Format;
 use crate::index::file::page::{Keys, PAGE_LEN, PagePlace};
 use crate::index::file::pages::IndexError;
-use crate::index::lookup::search::Search;
+use crate::index::lookup::file_search::Search;
 use crate::index::lookup::sources::{Index, Sealed, Source};
 use crate::index::lookup::{DataFile, SealedSegment, SegmentSet, Segments};
 use crate::index::memory::recent::RecentFrames;

@@ -8,10 +8,10 @@ use crate::base::limits::{
     IMPORT_BATCH_APPENDS, IMPORT_BATCH_BYTES, IMPORT_MAX_BYTES, IMPORT_TRANSACTION_EVENTS,
 };
 use crate::cli::tool::import::keys::Keys;
-use crate::cli::tool::import::line::{Kind, Line, Place};
+use crate::cli::tool::import::line::{InputPosition, Kind, Line};
 use crate::cli::tool::import::source::Source;
 use crate::cli::tool::import::unpack::Unpack;
-use crate::cli::tool::import::values::{Fault, Found, Values};
+use crate::cli::tool::import::values::{Fault, RawObject, Values};
 use crate::cli::tool::import::warnings::Warnings;
 use crate::cli::tool::verdict::Versions;
 
@@ -159,12 +159,12 @@ impl Gatherer {
 
     /// Parses one object. Returns `None` for an erasure notice, because the server writes its own when the import
     /// erases the events.
-    fn parse(&mut self, found: &Found) -> Result<Option<Line>, String> {
-        let Found { line, nth, text } = found;
+    fn parse(&mut self, found: &RawObject) -> Result<Option<Line>, String> {
+        let RawObject { line, nth, text } = found;
         let Rules { name, keys, .. } = &mut self.rules;
         // By default, a file is identified by its first event, not by its name or path.
         let source = name.get_or_insert_with(|| text.to_vec());
-        let mut line = Line::parse(text, Place { source, line: *line, nth: *nth }, keys)?;
+        let mut line = Line::parse(text, InputPosition { source, line: *line, nth: *nth }, keys)?;
         if line.is_in_notice_stream() {
             if line.has_notice_name() || line.is_placeholder() {
                 self.batch.notices += u64::from(line.has_notice_name());

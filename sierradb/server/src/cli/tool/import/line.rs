@@ -59,7 +59,7 @@ pub(in crate::cli::tool) struct Line {
 
 /// The position of an object in the input, used to generate a missing event id.
 #[derive(Debug, Clone, Copy)]
-pub(in crate::cli::tool) struct Place<'a> {
+pub(in crate::cli::tool) struct InputPosition<'a> {
     /// The identity of the input: the `--source` name, or else the text of its first event.
     pub(in crate::cli::tool) source: &'a [u8],
     pub(in crate::cli::tool) line: u64,
@@ -75,7 +75,7 @@ impl Line {
     /// Fails with a message for the user if the object is not a valid event.
     pub(in crate::cli::tool) fn parse(
         text: &[u8],
-        place: Place<'_>,
+        place: InputPosition<'_>,
         keys: &Keys,
     ) -> Result<Self, String> {
         let text = std::str::from_utf8(text).map_err(|error| {
@@ -159,7 +159,7 @@ impl Line {
     }
 }
 
-impl Place<'_> {
+impl InputPosition<'_> {
     fn id(&self, text: &str) -> Uuid {
         let nth = if self.nth == 0 { &[][..] } else { &self.nth.to_le_bytes() };
         let line = self.line.to_le_bytes();
@@ -293,7 +293,7 @@ mod tests {
     use super::*;
     use crate::serve::pubsub::json;
 
-    const PLACE: Place<'_> = Place { source: b"a", line: 1, nth: 0 };
+    const PLACE: InputPosition<'_> = InputPosition { source: b"a", line: 1, nth: 0 };
     const KEYS: &Keys = &Keys { rule: Ok(KeyRule::WholeName), converts: false };
 
     fn parse(text: &str) -> Result<Line, String> {
@@ -356,9 +356,11 @@ mod tests {
         let line = parse(text).unwrap();
         assert_eq!(line.partition_key, default_partition_key(b"user-123"));
         assert_eq!(parse(text), Ok(line.clone()), "the same again");
-        for other in
-            [Place { line: 2, ..PLACE }, Place { nth: 1, ..PLACE }, Place { source: b"b", ..PLACE }]
-        {
+        for other in [
+            InputPosition { line: 2, ..PLACE },
+            InputPosition { nth: 1, ..PLACE },
+            InputPosition { source: b"b", ..PLACE },
+        ] {
             let other = Line::parse(text.as_bytes(), other, KEYS).unwrap();
             assert_ne!(other.event.event_id, line.event.event_id);
         }

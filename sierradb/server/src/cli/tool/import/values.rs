@@ -36,7 +36,7 @@ struct Open {
 
 /// The text of one JSON object, not yet validated.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Found {
+pub(super) struct RawObject {
     /// The 1-based line on which the object starts. `nth` counts the earlier objects on that line.
     pub(super) line: u64,
     pub(super) nth: u64,
@@ -56,7 +56,7 @@ impl Values {
     }
 
     /// Returns the next object, or `None` if more text is needed or the input has ended.
-    pub(super) fn next(&mut self, is_end: bool) -> Result<Option<Found>, Fault> {
+    pub(super) fn next(&mut self, is_end: bool) -> Result<Option<RawObject>, Fault> {
         if self.open.is_none() {
             self.open = self.skip(is_end)?;
         }
@@ -79,7 +79,7 @@ impl Values {
         let nth = if line == self.line { self.nth } else { 0 };
         self.nth = nth + 1;
         self.open = None;
-        Ok(Some(Found { line, nth, text: self.text.split_to(end) }))
+        Ok(Some(RawObject { line, nth, text: self.text.split_to(end) }))
     }
 
     /// Skips whitespace, commas and array brackets up to the next object.
@@ -182,7 +182,7 @@ mod tests {
             let pieces = text.as_bytes().chunks(piece).map(|piece| (piece, false));
             let result = pieces.chain([(&[][..], true)]).try_for_each(|(piece, is_end)| {
                 values.text.extend_from_slice(piece);
-                while let Some(Found { line, nth, text }) = values.next(is_end)? {
+                while let Some(RawObject { line, nth, text }) = values.next(is_end)? {
                     all.push((line, nth, String::from_utf8(text.to_vec()).unwrap()));
                 }
                 Ok(())

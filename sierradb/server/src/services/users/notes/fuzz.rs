@@ -6,7 +6,7 @@ use bytes::Bytes;
 use sierradb::{Database, DatabaseOptions, ExpectedVersion, Feature};
 use sierradb_io::Io;
 
-use super::{CHANGED, Found, Lines, Notes, PART, REPLACED, Snapshot};
+use super::{CHANGED, Lines, Notes, PART, REPLACED, Snapshot, StoredUsers};
 use crate::data::store::Store;
 
 /// Stores notes with these event names and payloads in a new database in `dir`, and reads the users.
@@ -50,7 +50,7 @@ pub(super) async fn open(io: &Io, dir: &Path) -> Store {
 
 pub(super) async fn users(notes: Notes<'_>) -> Option<Snapshot> {
     match notes.read().await.expect("the disk works") {
-        Found::Users(snapshot) => Some(snapshot),
-        Found::Nothing(_) | Found::Damaged => None,
+        StoredUsers::Users(snapshot) => Some(snapshot),
+        StoredUsers::Nothing(_) | StoredUsers::Damaged => None,
     }
 }

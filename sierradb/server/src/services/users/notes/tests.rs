@@ -53,7 +53,7 @@ fn an_interrupted_replacement_has_no_effect() {
         let notes = Notes { io: &io, store: &open(&io, "/data".as_ref()).await };
         let part = || notes.append((PART, "user eve on\n".into()), ExpectedVersion::Any, 0);
         part().await.unwrap();
-        assert!(matches!(notes.read().await, Ok(Found::Nothing(1))));
+        assert!(matches!(notes.read().await, Ok(StoredUsers::Nothing(1))));
         notes.replace([line("ann", 0)].into(), 1, after(1)).await.unwrap();
         part().await.unwrap();
         let (name, text) = line("bob", 0);
@@ -79,9 +79,9 @@ fn a_note_that_cannot_be_understood_is_never_skipped() {
             let append = |content| notes.append(content, ExpectedVersion::Any, 1);
             notes.replace([line("ann", 0)].into(), 1, after(0)).await.unwrap();
             append((name, payload.into())).await.unwrap();
-            assert!(matches!(notes.read().await, Ok(Found::Damaged)), "{name} {payload}");
+            assert!(matches!(notes.read().await, Ok(StoredUsers::Damaged)), "{name} {payload}");
             append((CHANGED, "1 0\nuser bob on".into())).await.unwrap();
-            assert!(matches!(notes.read().await, Ok(Found::Damaged)), "{name} {payload}");
+            assert!(matches!(notes.read().await, Ok(StoredUsers::Damaged)), "{name} {payload}");
             notes.replace(Lines::new(), 2, ExpectedVersion::Any).await.unwrap();
             assert!(users(notes).await.unwrap().lines.is_empty());
         });

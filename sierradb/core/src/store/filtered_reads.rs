@@ -7,7 +7,7 @@ use super::database::Database;
 use crate::base::error::ReadError;
 use crate::base::event::ReadRange;
 use crate::base::limits::SEARCH_WORK;
-use crate::base::search::{Matches, Search};
+use crate::base::search_query::{Matches, Search};
 
 impl Database {
     /// Reads the events of a partition that `search` looks for, oldest first. The direction of `range` is ignored.

@@ -12,7 +12,7 @@ use crate::base::event::{EventRef, EventVisitor, ReadRange};
 use crate::base::limits::{
     SCAN_CHUNK_EVENTS, SCAN_TURN_BYTES, SEARCH_GAP_EVENTS, SEARCH_UNIT_BYTES,
 };
-use crate::base::search::{Matches, Search};
+use crate::base::search_query::{Matches, Search};
 use crate::index::lookup::SegmentSet;
 use crate::segment::event_codec::append_time_of_body;
 

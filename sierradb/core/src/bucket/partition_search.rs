@@ -10,12 +10,12 @@ use crate::append::planner::conditions::{SearchNeed, Searched};
 use crate::base::error::ReadError;
 use crate::base::event::{EventRecord, ReadRange};
 use crate::base::limits::CONDITION_WORK;
-use crate::base::search::{Matches, Search};
+use crate::base::search_query::{Matches, Search};
 use crate::read;
 use crate::read::visibility::Showing;
 
 impl Bucket {
-    /// As [`read::search::search`].
+    /// As [`read::filtered_scan::search`].
     pub(crate) async fn search(
         &self,
         partition: PartitionId,
@@ -26,7 +26,7 @@ impl Bucket {
     ) -> Result<Matches, ReadError> {
         let (visibility, mut attempts) = (self.visibility(partition, showing).await?, 0);
         loop {
-            match read::search::search(
+            match read::filtered_scan::search(
                 &self.segment_set,
                 partition,
                 &visibility,

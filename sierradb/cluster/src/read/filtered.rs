@@ -11,7 +11,7 @@ use sierradb_io::site;
 use super::ask::nowhere;
 use crate::limits::{READ_WITHIN, SLOW_SEARCH_EVENTS, UNFILTERED_BYTES, UNFILTERED_EVENTS};
 use crate::message::filter::WireSearch;
-use crate::message::read::{Found, Question, Range};
+use crate::message::read::{Question, Range, ReadReply};
 use crate::node::{Node, Shared};
 
 impl Node {
@@ -38,19 +38,19 @@ impl Node {
             range: range.into(),
         };
         match shared.ask_others(partition, question).await {
-            Some(Found::Matches { events, next, has_more, trimmed }) => {
+            Some(ReadReply::Matches { events, next, has_more, trimmed }) => {
                 let mut matches = Matches::default();
                 (matches.append_times_ns, matches.events) =
                     events.into_iter().map(|(time_ns, event)| (time_ns, event.into())).unzip();
                 (matches.next, matches.has_more, matches.trimmed) = (next, has_more, trimmed);
                 Ok(matches)
             }
-            Some(Found::Events { events, has_more }) => {
+            Some(ReadReply::Events { events, has_more }) => {
                 shared.io.mark(site!("search.filtered_here"));
                 let events = events.into_iter().map(Into::into).collect();
                 Ok(filter(&EventBatch { events, has_more }, search, range))
             }
-            Some(Found::Failed(cause)) => Err(nowhere(error, cause)),
+            Some(ReadReply::Failed(cause)) => Err(nowhere(error, cause)),
             Some(_) | None => Err(error),
         }
     }
@@ -64,9 +64,9 @@ impl Shared {
         partition: PartitionId,
         search: WireSearch,
         range: ReadRange,
-    ) -> Result<Found, ReadError> {
+    ) -> Result<ReadReply, ReadError> {
         let Some(search) = search.into_search() else {
-            return Ok(Found::Failed("the search exceeds a limit".to_owned()));
+            return Ok(ReadReply::Failed("the search exceeds a limit".to_owned()));
         };
         self.caught_up(partition, false).await?;
         let whole = self.database.search(partition, &search, range);
@@ -83,7 +83,7 @@ impl Shared {
         };
         let Matches { events, append_times_ns, next, has_more, trimmed, .. } = matches;
         let events = append_times_ns.into_iter().zip(events.into_iter().map(Into::into));
-        Ok(Found::Matches { events: events.collect(), next, has_more, trimmed })
+        Ok(ReadReply::Matches { events: events.collect(), next, has_more, trimmed })
     }
 }
 
