@@ -71,7 +71,7 @@ pub(crate) struct Peer {
     stream: Box<dyn Stream>,
     address: String,
     requests: BytesMut,
-    replies: BytesMut,
+    pub(crate) replies: BytesMut,
     reply_timeout: Duration,
     max_reply_bytes: usize,
     /// How many partitions the database has.
