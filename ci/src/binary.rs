@@ -8,9 +8,9 @@ use std::path::Path;
 /// Features of package `sierradb-io` that only simulators may have.
 const SIMULATED: [&str; 2] = ["sim", "mutants"];
 
-/// Checks with `cargo tree` that neither usual way of building the server enables the simulator's features. This takes
-/// a second, whereas [`run`] builds and inspects the binaries. As a positive control, the simulator must have the
-/// features.
+/// Checks with `cargo tree` that building the server, with or without `--package`, enables no simulator features. This
+/// takes a second, whereas [`run`] builds and inspects the binaries. As a positive control, the features must be
+/// enabled for the simulator.
 pub(crate) fn check_features(root: &Path) -> Result<(), Failure> {
     let product: [&[&str]; 2] = [&[], &["--package", "sierradb-server"]];
     for way in product {
@@ -34,8 +34,8 @@ fn expect_features(root: &Path, way: &[&str], expected: &[&str]) -> Result<(), F
 /// Strings that must not occur in the server binary: the names of deliberate bugs, and the simulated disk's symbols.
 const FORBIDDEN: [&str; 2] = ["mutant/", "SimDisk"];
 
-/// Builds the server in both usual ways and searches it for the forbidden strings. As a positive control, the
-/// simulator's binary must contain them.
+/// Builds the server with `--bin` and with `--package`, and checks that it contains no `FORBIDDEN` string. As a
+/// positive control, the simulator's binary must contain these strings.
 pub(crate) fn run(root: &Path) -> Result<(), Failure> {
     let ways: [&[&str]; 2] = [
         &["build", "--release", "--bin", "sierradb"],

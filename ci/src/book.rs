@@ -7,10 +7,11 @@ use std::path::Path;
 /// The site generator. It is installed into a virtual environment under `target/book`.
 const GENERATOR: &str = "mkdocs-material>=9.6,<10";
 
-/// Do not add `--quiet`: it hides the warnings, and strict mode then has none to fail on.
+/// The command that builds the site. Do not add `--quiet`: it suppresses the warnings that make strict mode fail.
 const BUILD: &str = "target/book/python/bin/mkdocs build --config-file";
 
-/// Builds `target/book/site`, and fails on a broken link. A page with a broken link is built first, to prove that it does.
+/// Builds `target/book/site`, and fails on a broken link. First builds a page with a known broken link, to verify that
+/// the link check works.
 pub(crate) fn run(root: &Path) -> Result<(), Failure> {
     if !root.join("target/book/python/bin/mkdocs").exists() {
         shell::step(root, "python3", &["-m", "venv", "target/book/python"])?;

@@ -1,18 +1,19 @@
 //! `cargo ci dist`: builds the server for packages, with profile-guided optimization (PGO).
 //!
-//! The first build has counters. It runs a [training workload](crate::bench::train), and the second build uses the counts
-//! to inline and lay out the code. Both use the profile `dist`, because the counts are matched by symbol name.
+//! The first build is instrumented and runs a [training workload](crate::bench::train). The second build uses the
+//! recorded profile data to inline and lay out the code. Both use the Cargo profile `dist`, because profile data is
+//! matched by symbol name.
 
 use crate::error::Failure;
 use crate::{bench, llvm, shell};
 use std::path::{Path, PathBuf};
 
-/// The path of the finished server.
+/// Returns the path of the PGO-optimized server binary.
 pub(crate) fn binary(root: &Path) -> PathBuf {
     target_dir(root).join("dist/sierradb")
 }
 
-/// Builds the server twice, and copies the result to [`binary`].
+/// Builds an instrumented server, profiles it, rebuilds it with the profile data, and moves the result to [`binary`].
 pub(crate) fn run(root: &Path) -> Result<(), Failure> {
     let tools = llvm::find(root)?;
     let work = target_dir(root).join("pgo");
@@ -37,7 +38,7 @@ pub(crate) fn run(root: &Path) -> Result<(), Failure> {
 
 /// Builds the server in `dir` with `-Cprofile-<mode>=<path>`, and returns the path of its binary.
 fn build(root: &Path, dir: &Path, mode: &str, path: &str) -> Result<PathBuf, Failure> {
-    // With an explicit target, the flags do not apply to build scripts and procedural macros.
+    // With an explicit `--target`, the PGO flags do not apply to build scripts and procedural macros.
     let host = shell::output(root, "rustc", &["--print", "host-tuple"])?;
     let host = host.trim();
     // `--config` adds to the flags of `.cargo/config.toml`, which RUSTFLAGS would replace.

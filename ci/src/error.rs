@@ -1,4 +1,4 @@
-//! The errors of all stages.
+//! The error type shared by all `cargo ci` stages.
 
 use std::io;
 use std::net::SocketAddr;
@@ -40,25 +40,25 @@ pub(crate) enum Failure {
     /// The load generator hit a connection error or an unexpected reply.
     #[error("failed to send requests to {addresses:?}: {source}")]
     Load { addresses: Vec<SocketAddr>, source: io::Error },
-    /// A program of a benchmark's peer was not found, and could not be installed.
+    /// A Redis, Valkey or PostgreSQL binary for the benchmarks was not found and could not be installed.
     #[error(
         "failed to find {name}; put it on PATH, or install micromamba so that it can be downloaded"
     )]
     Peer { name: &'static str },
-    /// Root failed to create a PostgreSQL database as another user.
+    /// The benchmark runs as root, and creating a PostgreSQL database as the user `nobody` failed.
     #[error(
         "{source}; PostgreSQL refuses to run as root and was started as `nobody`, who must be able to reach its programs and target/bench"
     )]
     Unprivileged { source: Box<Failure> },
-    /// A server that was asked to shut down failed.
+    /// A server exited unsuccessfully during a graceful shutdown.
     #[error("a server failed during its shutdown, with {status}")]
     Shutdown { status: ExitStatus },
-    /// The options of a benchmark select nothing.
+    /// No benchmark matches `--only`.
     #[error(
         "no row of the selected groups contains the text of --only; run without it to see the names"
     )]
     NoRows,
-    /// A server completed no request in a turn of a benchmark.
+    /// A server completed no request during a benchmark round.
     #[error("{name} completed no request in its turn; raise --seconds")]
     NoReplies { name: String },
     /// Dropping files from the page cache had no effect.
@@ -75,7 +75,7 @@ pub(crate) enum Failure {
         "failed to find llvm-cov and llvm-profdata of LLVM {major}; install them with `rustup component add llvm-tools`"
     )]
     LlvmTools { major: u32 },
-    /// The simulator reaches too few lines.
+    /// The simulator's line coverage is below the required percentage.
     #[error("the simulator reaches {reached} of {lines} lines, which is less than {floor} %")]
     Coverage { reached: usize, lines: usize, floor: usize },
     /// Some benchmark results missed their limits.

@@ -24,7 +24,7 @@ pub(crate) struct Options {
     only: Vec<String>,
 }
 
-/// Runs one target after the other. The inputs of the targets that fail are in `fuzz/artifacts/` afterwards.
+/// Runs the selected fuzz targets sequentially. Failing inputs are saved in `fuzz/artifacts/`.
 pub(crate) fn run(root: &Path, options: &Options) -> Result<(), Failure> {
     let all = targets(root)?;
     if let Some(name) = options.only.iter().find(|name| !all.contains(name)) {

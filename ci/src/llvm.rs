@@ -1,4 +1,4 @@
-//! Finds `llvm-profdata` and `llvm-cov`. They can only read the counters if they have the major version of rustc's LLVM.
+//! Finds `llvm-profdata` and `llvm-cov`. To read rustc's profile data, they must match rustc's major LLVM version.
 
 use crate::error::Failure;
 use crate::{conda, shell};
@@ -7,14 +7,15 @@ use std::path::{Path, PathBuf};
 /// Where the tools are installed if they are missing. `.ci/run` installs cargo-deny there too.
 const PREFIX: &str = "target/ci-tools";
 
-/// The commands that start the two tools.
+/// The paths of `llvm-profdata` and `llvm-cov`.
 #[derive(Debug)]
 pub(crate) struct Tools {
     pub(crate) profdata: String,
     pub(crate) cov: String,
 }
 
-/// Looks on `PATH`, in rustup's component `llvm-tools` and in [`PREFIX`], and otherwise installs them from conda-forge.
+/// Finds the LLVM tools on `PATH`, in rustup's `llvm-tools` component or in [`PREFIX`], or else installs them from
+/// conda-forge.
 pub(crate) fn find(root: &Path) -> Result<Tools, Failure> {
     let major = llvm_major(&shell::output(root, "rustc", &["-vV"])?).ok_or_else(|| {
         Failure::Output { command: "rustc -vV".to_owned(), what: "no LLVM version".to_owned() }

@@ -1,4 +1,4 @@
-//! Starts other programs: one line per step with its duration, output passed through.
+//! Runs external commands, printing each command line and its duration, and forwarding or capturing its output.
 
 use crate::error::Failure;
 use std::path::{Path, PathBuf};

@@ -8,8 +8,8 @@ use sierradb_server::codecs::check_rules;
 ///
 /// # Panics
 ///
-/// Panics if a rejected rule changes the user, an accepted rule does not have its effect, or the `ACL LIST` line
-/// defines a different user.
+/// Panics if a rejected ACL rule changes the user, an accepted rule is not applied, or the user changes in a round trip
+/// through its `ACL LIST` line.
 pub fn acl_rules(bytes: &[u8]) {
     let mut words = bytes.split(|byte| *byte == b' ');
     let name = words.next().unwrap_or_default();

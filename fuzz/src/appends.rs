@@ -19,7 +19,7 @@ const MAX_TOGETHER: usize = 64;
 /// Wall time of the first event id, in milliseconds since 1970.
 const FIRST_ID_MS: u64 = 1_767_225_600_000;
 
-/// Makes appends through one client.
+/// Submits a fuzz script's appends through one simulated client.
 pub(crate) struct Appends<'a> {
     pub(crate) world: &'a World,
     pub(crate) client: &'a Client<'a>,

@@ -1,4 +1,4 @@
-//! Fuzzes debug bundles: each is rejected or gives a run that terminates.
+//! Fuzzes debug bundles. Each input must either be rejected or produce a simulation that terminates.
 
 use sierradb::DatabaseOptions;
 use sim::bundle::load::Bundle;

@@ -5,11 +5,12 @@ use std::path::Path;
 use sierradb::codecs::check_catalog;
 use sierradb_io::sim::run;
 
-/// Reads the bytes as a catalog, and once more with a valid checksum line.
+/// Decodes the input as a backup catalog, both unchanged and with a valid checksum line added.
 ///
 /// # Panics
 ///
-/// If an accepted catalog has invalid sizes or changes in a round trip, or if corruption goes unnoticed.
+/// Panics if an accepted catalog has invalid size settings or changes in a round trip, or if corruption is not
+/// detected.
 pub fn catalog_decode(bytes: &[u8]) {
     run(0, |host| async move {
         host.make_dir("/backup");

@@ -32,7 +32,7 @@ const DIR: &str = "/data";
 const MAX_LOSSES: usize = 8;
 /// The sector size, which is the unit of a lost write.
 const SECTOR_BYTES: u64 = 512;
-/// The number of attempts at the final read-back, which a crash that is still armed can interrupt.
+/// The maximum number of boots for the final verification of all events, which a pending injected crash can interrupt.
 const LAST_LIVES: u32 = 3;
 
 /// Decodes the input as a script and runs it.
@@ -62,7 +62,7 @@ fn panic_broken(violation: &Violation, script: &Script) -> ! {
     panic!("{violation}\n{script:#?}")
 }
 
-/// One script in progress.
+/// The simulation state and database options of a running fuzz script.
 struct Run {
     world: World,
     options: DatabaseOptions,
@@ -193,7 +193,8 @@ impl Run {
         Ok(())
     }
 
-    /// Checks the invariants that must hold whenever the machine is down.
+    /// Records the shutdown in the model, checks the durable log against the model, and checks that sealed segments
+    /// have their final length.
     fn boundary(&self) -> Checked {
         let World { host, ledger, ghost, .. } = &self.world;
         ledger.borrow_mut().crashed(host.boots());

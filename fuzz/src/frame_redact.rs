@@ -1,10 +1,11 @@
 //! Fuzzes the redaction of events.
 
-/// Reads the bytes as a transaction and two sets of its events, and redacts the sets in both orders.
+/// Interprets the input as a transaction and two subsets of its events, and redacts the subsets in both orders.
 ///
 /// # Panics
 ///
-/// If a checksum breaks, the order matters, content stays, or another event changes.
+/// Panics if a checksum becomes invalid, the two orders give different results, redacted content remains, or an
+/// unredacted event changes.
 pub fn frame_redact(bytes: &[u8]) {
     sierradb::codecs::check_redaction(bytes);
 }

@@ -86,7 +86,7 @@ impl Mutator {
         items.get(self.below(items.len().max(1)))
     }
 
-    /// A number below `bound`, which is at least 1.
+    /// Returns a pseudorandom number in `0..bound`, or 0 if `bound` is 0.
     fn below(&mut self, bound: usize) -> usize {
         let bound = u64::try_from(bound).unwrap_or(u64::MAX);
         usize::try_from(self.next() % bound.max(1)).unwrap_or(0)

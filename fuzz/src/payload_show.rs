@@ -1,10 +1,11 @@
-//! Fuzzes the decodings with which the console shows a payload.
+//! Fuzzes the decoders that the web console uses to display event payloads.
 
-/// Takes the bytes as a payload.
+/// Renders the input as an event payload in the web console.
 ///
 /// # Panics
 ///
-/// If the guessed decoding fails, the bytes become markup, or indenting changes the content of JSON.
+/// Panics if decoding in the detected format fails, the payload is not HTML-escaped, or pretty-printing changes the
+/// JSON content.
 pub fn payload_show(bytes: &[u8]) {
     sierradb_console::check_payload(bytes);
 }

@@ -1,4 +1,5 @@
-//! Fuzzes the cluster record of a data directory, the node table and the welcome of a new node.
+//! Fuzzes the decoders for a data directory's cluster record, the node table, and the welcome message to a joining
+//! node.
 
 use sierradb_cluster::codecs::{decode_record, decode_table, decode_welcome};
 

@@ -1,12 +1,12 @@
-//! Fuzzes repro files: each is rejected or gives a run that terminates.
+//! Fuzzes the simulator's repro files. Each input must either be rejected or produce a simulation that terminates.
 
 use sim::lane::everything::{self, Options};
 use sim::repro::Repro;
 use sim::spec::RunSpec;
 
-/// The longest fault phase of a run that is executed. Longer runs would only slow fuzzing down.
+/// Simulations that inject faults for longer than this are skipped, because they would slow fuzzing down.
 const MOST_FAULTS_MS: u64 = 1_000;
-/// The limits on the requests and clients of a run that is executed.
+/// Simulations with more than `MOST_REQUESTS` requests or `MOST_CLIENTS` clients are skipped.
 const MOST_REQUESTS: usize = 20;
 const MOST_CLIENTS: usize = 4;
 
@@ -17,7 +17,7 @@ pub fn repro_load(bytes: &[u8]) {
     }
 }
 
-/// Executes a small run twice and checks that the traces match. Skips larger runs.
+/// Runs a simulation twice and checks that the traces match. Skips simulations that exceed the `MOST_*` limits.
 pub(crate) fn run_small(run: &RunSpec) {
     let (_, requests) = run.size();
     let is_small = run.settings.faults_ms <= MOST_FAULTS_MS

@@ -60,7 +60,7 @@ pub(crate) enum Step {
     ReadStream(Scan),
     /// Reads the latest partition sequence and stream version.
     Ends(StreamChoice),
-    /// Idles for this many times 10 ms, so that the store can seal segments and write checkpoints.
+    /// Sleeps for the given number of 10 ms intervals, so that the store can seal segments and write checkpoints.
     Wait(u8),
     /// Arms a crash, which triggers later.
     CrashSoon(Crash),
@@ -119,7 +119,7 @@ pub(crate) enum Expectation {
     Exists,
     /// Expects an empty stream.
     Empty,
-    /// Expects a version that is this much higher than the next one.
+    /// Expects the stream's next version plus this offset, which is too high.
     Ahead(u8),
 }
 
@@ -157,7 +157,7 @@ pub(crate) enum Point {
     Roll,
     /// When a segment is sealed.
     Sealed,
-    /// When a checkpoint has grown.
+    /// After a checkpoint file has been extended.
     Checkpoint,
 }
 

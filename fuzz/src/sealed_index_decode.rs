@@ -19,16 +19,16 @@ const SECTOR_LEN: usize = 512;
 const MAX_PAGES: usize = 24;
 /// A real index file, in the form that `pack_index` produces.
 const REAL: &[u8] = include_bytes!("../corpus/sealed_index_decode/real");
-/// Some events of [`REAL`], and one that is not there.
+/// The event ids to look up: several that are in the index [`REAL`], and one that is missing from it.
 const EVENTS: [u128; 7] = [1, 2, 3, 40, 150, 299, 9_999];
-/// Streams of [`REAL`], each in the partition that has it and in one that does not.
+/// The `(partition, stream)` pairs to look up in [`REAL`]. Each stream is tried with the right and a wrong partition.
 const STREAMS: [(u16, &str); 6] = [(0, "a"), (1, "a"), (0, "b"), (1, "b"), (0, "e"), (1, "e")];
 
 /// Runs lookups on an index file that is built from the input. The first byte selects the mode.
 ///
-/// With 0, the rest describes corruption of a real index. Otherwise it holds the pages of a forged file, which get
-/// valid checksums. Each page is a two-byte length and that many bytes of content. The file is a run (a merged index)
-/// with 2, a secondary index with 3, and otherwise the index of one segment.
+/// In mode 0, the remaining bytes describe how to corrupt a real index. In all other modes they contain the pages of a
+/// forged file, which are given valid checksums. Each page is a two-byte length followed by its content. The forged
+/// file is read as a merged index in mode 2, as a secondary index in mode 3, and otherwise as the index of one segment.
 ///
 /// # Panics
 ///
@@ -114,7 +114,7 @@ fn do_damage(file: &mut Vec<u8>, damage: &[u8]) {
     }
 }
 
-/// Runs the same lookups on each file.
+/// Looks up `EVENTS` and `STREAMS` in each index file, and returns the results per file.
 fn ask<const N: usize>(files: [Vec<u8>; N]) -> [IndexAnswers; N] {
     let config = SimConfig { yields: Yields::Never, ..SimConfig::default() };
     run_with(1, config, |host| async move {

@@ -1,6 +1,6 @@
-//! Fuzzes the notes that hold the shared users.
+//! Fuzzes the internal log records (notes) that store the users shared by a cluster.
 //!
-//! The input is a series of notes with a `^` between them. Each has an event name, a space and a payload.
+//! The input is a series of notes separated by `^`. Each note is an event name, a space and a payload.
 
 use std::path::Path;
 
@@ -10,11 +10,12 @@ use sierradb_server::codecs::check_user_notes;
 /// The maximum number of notes per input.
 const MAX_NOTES: usize = 16;
 
-/// Stores the notes, and reads the users from them.
+/// Writes the input to the log as internal user records (notes), and loads the users from these records.
 ///
 /// # Panics
 ///
-/// If the reader invents a user, skips an unknown note, or does not find a later change or replacement.
+/// Panics if loading returns a user that no record defines, ignores an unknown record, or misses a later change or
+/// replacement of the users.
 pub fn user_notes(bytes: &[u8]) {
     let notes = bytes.splitn(MAX_NOTES, |byte| *byte == b'^').filter_map(|note| {
         let mut pieces = note.splitn(2, |byte| *byte == b' ');

@@ -1,18 +1,19 @@
-//! Fuzzes the users file.
+//! Fuzzes the loading of the users file.
 //!
-//! The input has up to four parts with a `^` between them: the file, a change, `auth.users` and `auth.password`.
+//! The input has up to four parts separated by `^`: the contents of the users file, an ACL change to apply, and the
+//! settings `auth.users` and `auth.password`.
 
 use std::path::Path;
 
 use sierradb_io::sim::run;
 use sierradb_server::codecs::{UsersInput, check_users_file};
 
-/// Loads the users that the input defines, and applies the input's change.
+/// Loads the users that the input defines, and applies the ACL change that the input contains.
 ///
 /// # Panics
 ///
-/// Panics if a byte order mark or CRLF changes the result, a change has the wrong effect, or losing the file disables
-/// authentication.
+/// Panics if a byte order mark or CRLF changes the loaded users, the ACL change has the wrong effect, or deleting the
+/// users file disables authentication.
 pub fn users_load(bytes: &[u8]) {
     let mut parts = bytes.splitn(4, |byte| *byte == b'^');
     let file = parts.next().unwrap_or_default();

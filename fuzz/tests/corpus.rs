@@ -5,7 +5,7 @@ use std::path::Path;
 use sierradb_fuzz::{Mutator, TARGETS};
 use sierradb_io::sim::search_size;
 
-/// Inputs that the long search derives from each corpus. The short search takes a tenth.
+/// The number of mutated inputs per fuzz target in a long test run. An ordinary test run uses a tenth as many.
 const DERIVED_INPUTS: usize = 2000;
 /// Replaces `DERIVED_INPUTS` for the targets in `RUNS`, where each input is a whole simulation.
 const DERIVED_RUNS: usize = 300;

@@ -86,9 +86,10 @@ pub trait Disk: Send + Sync {
         Box::pin(async { Ok(None) })
     }
 
-    /// Gives the file `to` the mode and POSIX ACL of `from`, and its owner and group as far as this process may.
+    /// Copies the mode and POSIX ACL of `from` to the file `to`, and also the owner and group if this process is
+    /// permitted to.
     ///
-    /// Does nothing where files have no modes, as in a simulation.
+    /// Does nothing on disks without file modes, such as the simulated disk.
     fn copy_permissions<'a>(&'a self, _from: &'a Path, _to: &'a Path) -> DiskFut<'a, ()> {
         Box::pin(async { Ok(()) })
     }
@@ -213,7 +214,7 @@ pub struct Space {
 
 /// An exclusive lock, which is released when it is dropped or its process ends.
 pub struct DirLock {
-    /// Released on drop.
+    /// The guard that releases the lock when it is dropped.
     _held: Box<dyn Send + Sync>,
 }
 
@@ -360,7 +361,7 @@ pub enum DiskErrorKind {
     ReadOnly,
     /// Another process holds the lock.
     Locked,
-    /// An earlier write or sync of this file failed; restart to read what the device holds.
+    /// An earlier write or sync of this file failed. Further writes and syncs fail until the process restarts.
     Poisoned,
     /// Anything else; see the errno.
     Other,

@@ -18,8 +18,8 @@ pub const SYNC_THREADS: usize = 8;
 /// is released when they finish.
 pub const LOCK_RELEASE_WAIT: Duration = Duration::from_secs(1);
 
-/// How long a log write waits for a blocked output. After that, lines are dropped immediately until the output accepts
-/// data again.
+/// How long the logger waits when its output is blocked. After this timeout, log lines are dropped without waiting
+/// until the output accepts data again.
 pub const LOG_PATIENCE: Duration = Duration::from_millis(100);
 
 /// The largest write that a pipe accepts atomically (`PIPE_BUF`).
@@ -31,16 +31,16 @@ pub const LISTEN_BACKLOG: u32 = 1_024;
 /// The idle time after which a socket sends TCP keepalive probes.
 pub const KEEPALIVE_SECS: u32 = 300;
 
-/// The maximum number of unsynced changes tracked per simulated file. Beyond it, the older half counts as written back
-/// by the kernel.
+/// The maximum number of unsynced changes tracked per simulated file. Above this limit, the older half of the changes
+/// becomes durable, as if the kernel had written it back.
 #[cfg(feature = "sim")]
 pub const SIM_PENDING_CHANGES: usize = 4_096;
 
-/// Connections waiting for `accept` on a listener of the in-memory network; beyond it `connect` is refused.
+/// The accept backlog of a simulated listener. When the backlog is full, `connect` is refused.
 #[cfg(feature = "sim")]
 pub const SIM_ACCEPT_QUEUE: usize = 128;
 
-/// Bytes in flight per direction of a stream of the in-memory network; beyond it a write waits.
+/// The buffer size of a simulated connection in each direction. Writes wait while the buffer is full.
 #[cfg(feature = "sim")]
 pub const SIM_STREAM_BYTES: usize = 65_536;
 

@@ -10,7 +10,7 @@ use crate::Fut;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeId(pub u32);
 
-/// Identifies one lifetime of a link. Each reconnection starts a new epoch.
+/// Identifies one connection to a peer. Each reconnection starts a new epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LinkEpoch(pub u64);
 
@@ -91,7 +91,8 @@ pub trait ClusterLink: Send + Sync {
     /// Returns the id of this node.
     fn local(&self) -> NodeId;
 
-    /// Sets the ids and addresses of all other members. An empty address keeps the previously known one.
+    /// Sets the ids and addresses of all other cluster members. A member given with an empty address keeps its known
+    /// address.
     fn set_peers(&self, peers: &[(NodeId, String)]);
 
     /// Queues a frame without waiting.
@@ -100,7 +101,7 @@ pub trait ClusterLink: Send + Sync {
     /// Fails with a [`SendError`] if the frame was not queued.
     fn try_send(&self, peer: NodeId, class: Class, body: Bytes) -> Result<(), SendError>;
 
-    /// Waits until the class' queue to `peer` has room.
+    /// Waits until the send queue for `peer` and the traffic class `class` has room.
     fn ready(&self, peer: NodeId, class: Class) -> Fut<'_, ()>;
 
     /// Waits for the next connection change or frame.
@@ -121,12 +122,12 @@ pub trait ClusterLink: Send + Sync {
         Proof::Nothing
     }
 
-    /// Sets whether this process is still waiting to take over its node id. While it is, its connections do not replace
-    /// those of another process with the same id.
+    /// Sets whether this process is still waiting to take over its node id from another process. The connections of a
+    /// waiting process do not replace the connections of the current holder of the id.
     fn set_waiting(&self, _is_waiting: bool) {}
 
-    /// Marks the peer of this epoch as trusted. While it stays alive, another process with the same node id gets no
-    /// link, and is sent `for_rivals` as frames of [`Class::Rpc`].
+    /// Marks the peer process connected in this epoch as trusted. While that process is alive, any other process that
+    /// claims the same node id is denied a link and is sent the messages in `for_rivals` as [`Class::Rpc`] frames.
     fn accept_peer(&self, _peer: NodeId, _epoch: LinkEpoch, _for_rivals: Vec<Bytes>) {}
 
     /// Marks the peer of this epoch as refused, so that another process with the same node id may take over the link.

@@ -60,7 +60,7 @@ pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {
     /// Sends keep-alive probes after this many idle seconds; best effort.
     fn set_keepalive_secs(&self, secs: u32);
 
-    /// Makes writes wait while about this many bytes are unsent; best effort.
+    /// Limits the socket's unsent data to about this many bytes, above which writes wait. Best effort.
     fn set_max_unsent_bytes(&self, _bytes: u32) {}
 }
 
@@ -83,7 +83,7 @@ pub struct NetError {
 pub enum NetErrorKind {
     /// Another socket has this address.
     AddressInUse,
-    /// The address is not one of this machine, or not permitted.
+    /// The address does not belong to this machine, or this process is not permitted to use it.
     AddressUnavailable,
     /// The connection was refused, because nothing listens at the address.
     Refused,

@@ -1,4 +1,4 @@
-//! Hooks for the simulator: coverage marks, chaos points, knobs, mutants and trace events.
+//! Hooks for the simulator: coverage marks, injected delays, randomized limits, deliberate bugs and trace events.
 
 use std::fmt;
 
@@ -26,7 +26,7 @@ impl fmt::Display for Site {
     }
 }
 
-/// Names a place in the code for marks, chaos and knobs: `io.mark(site!("segment.roll"))`.
+/// Names a code location for `Io::mark`, `Io::chaos` or `Io::knob`, as in `io.mark(site!("segment.roll"))`.
 #[macro_export]
 macro_rules! site {
     ($name:literal) => {
@@ -76,7 +76,7 @@ impl MutantFlag {
         }
     }
 
-    /// Whether the bug is switched on.
+    /// Returns whether the deliberate bug that this flag represents is enabled.
     #[inline]
     pub const fn is_on(self) -> bool {
         #[cfg(feature = "mutants")]

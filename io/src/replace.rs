@@ -26,12 +26,12 @@ impl Io {
         self.disk().sync_dir(dir).await
     }
 
-    /// The first step of [`Io::replace_file`], for callers that check something before they rename. Writes and syncs
-    /// the temporary file for `path`, and returns its path. Before it has content, the file gets the mode and owner
-    /// of `permissions_from`.
+    /// Writes and syncs the temporary file for `path`, and returns the temporary path. This is the first step of
+    /// [`Io::replace_file`], for callers that run a check before the rename. The mode and owner of `permissions_from`
+    /// are applied before any content is written.
     ///
     /// # Errors
-    /// Any error of the disk. `path` is unchanged.
+    /// Fails on any disk error. `path` is unchanged.
     pub async fn write_temporary(
         &self,
         path: &Path,
@@ -39,7 +39,7 @@ impl Io {
         permissions_from: Option<&Path>,
     ) -> Result<PathBuf, DiskError> {
         let temporary = path.with_added_extension("tmp");
-        // A leftover may be poisoned by a failed write, so it is never reused.
+        // Never reuse a leftover temporary file, because a failed write may have poisoned it.
         self.remove_if_present(&temporary).await?;
         let file = self.disk().open(&temporary, OpenOptions::CREATE_NEW).await?;
         if let Some(original) = permissions_from {

@@ -48,13 +48,14 @@ pub trait Spawner: Send + Sync {
         false
     }
 
-    /// Offloads the CPU-heavy `body` to a second thread, if all tasks share one thread and the second is available and
-    /// not busy. Otherwise `body` runs on the polling thread. Dropping the returned future cancels `body`.
+    /// Offloads the CPU-heavy `body` to a compute thread, if the runtime is single-threaded and the compute thread has
+    /// spare capacity. Otherwise `body` runs on the polling thread. Dropping the returned future cancels `body`.
     fn beside(&self, body: Fut<'static, ()>) -> Fut<'static, ()> {
         body
     }
 
-    /// Like `beside`, for work that never yields. It waits for a busy second thread instead of blocking the shared one.
+    /// Like `beside`, but for work that never yields. If the compute thread is busy, `body` waits for it instead of
+    /// blocking the runtime's thread.
     fn apart(&self, body: Fut<'static, ()>) -> Fut<'static, ()> {
         self.beside(body)
     }
@@ -77,7 +78,7 @@ pub trait TaskControl: Send + Sync {
 }
 
 impl Task {
-    /// Wraps an implementation's handle.
+    /// Creates a task handle from a spawner's `TaskControl` implementation.
     pub fn new(control: Arc<dyn TaskControl>) -> Self {
         Self(control)
     }

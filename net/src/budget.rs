@@ -1,14 +1,15 @@
 //! The output memory budget, shared by the unsent output of all connections and the data being read for them.
 //!
-//! Each connection may hold [`limits::OWN_OUTPUT_BYTES`] outside the budget, so a client that keeps reading always
-//! makes progress. Anything more needs a lease. Half of the budget, the open pool, is leased without waiting
+//! Each connection may use [`limits::OWN_OUTPUT_BYTES`] outside the budget, so a client that keeps reading always makes
+//! progress. More memory must be reserved with a lease. Half of the budget, the open pool, is leased without waiting
 //! ([`OutputBudget::try_take`]). The other half is leased in FIFO order when the open pool has no room
-//! ([`OutputBudget::take`]). Small leases have their own queue, so that they do not wait behind large ones.
+//! ([`OutputBudget::take`]). Small leases have their own queue, so that they do not wait behind large leases.
 //!
-//! # Progress
-//! A task may wait for a lease only if it then depends on nothing but its client: the oldest request of a connection,
-//! or an event of a subscription whose client has read all earlier events. So a lease ends as soon as the client reads
-//! or is disconnected. A lease that is larger than its pool is granted too, and takes the whole pool.
+//! # Avoiding deadlock
+//! A task may wait for a lease only if its output can be sent without waiting for any other task. That is true for the
+//! oldest request of a connection, and for a subscription whose client has read all earlier events. Such a lease is
+//! released as soon as the client reads or is disconnected. A lease that is larger than its pool is granted too, and
+//! occupies the whole pool.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -24,7 +25,7 @@ pub struct OutputBudget(Arc<Lines>);
 #[derive(Debug)]
 struct Lines {
     max_bytes: usize,
-    /// The pool that is leased without waiting.
+    /// The half of the budget from which `try_take` reserves memory without waiting.
     open: Line,
     /// The FIFO pool for leases of at most [`limits::SMALL_OUTPUT_BYTES`].
     small: Line,
@@ -41,7 +42,7 @@ struct Line {
 
 impl Line {
     fn new(bytes: usize) -> Self {
-        // A lease counts its semaphore permits in a `u32`.
+        // Cap the pool size, because a semaphore acquires its permits as a `u32`.
         let bytes = bytes.clamp(1, usize::try_from(u32::MAX >> 1).unwrap_or(usize::MAX));
         Self { bytes, free: Arc::new(Semaphore::new(bytes)) }
     }
@@ -89,7 +90,8 @@ impl OutputBudget {
         }))
     }
 
-    /// Leases `bytes` without waiting, if the open pool has room.
+    /// Reserves `bytes` of output memory without waiting. Returns `None` if the non-blocking half of the budget lacks
+    /// room.
     pub fn try_take(&self, bytes: usize) -> Option<OutputLease> {
         let line = &self.0.open;
         let count = u32::try_from(bytes).ok()?;
@@ -97,8 +99,8 @@ impl OutputBudget {
         Some(OutputLease { bytes, _places: Some(places) })
     }
 
-    /// Waits in FIFO order for a lease of `bytes`. The caller must depend only on its client; see the module
-    /// documentation.
+    /// Reserves `bytes` of output memory, waiting in FIFO order if necessary. To avoid deadlock, the caller must be
+    /// able to release the lease as soon as its client reads; see the module documentation.
     ///
     /// Cancel-safe: a cancelled call loses its place in the queue.
     pub async fn take(&self, bytes: usize) -> OutputLease {
@@ -117,19 +119,19 @@ impl OutputBudget {
         waiting_bytes <= self.0.open.free.available_permits() / limits::OUTPUT_QUEUE_PART
     }
 
-    /// The most that [`OutputBudget::try_take`] would give now.
+    /// Returns the largest number of bytes that [`OutputBudget::try_take`] could reserve right now.
     pub fn open_bytes(&self) -> usize {
         self.0.open.free.available_permits()
     }
 
-    /// Whether the open pool is nearly used up, or a task is waiting for a lease.
+    /// Returns whether output memory is low: little is left for `try_take`, or a task is waiting in `take`.
     pub fn is_short(&self) -> bool {
         let open = &self.0.open;
         open.free.available_permits() < open.bytes / limits::OUTPUT_SHORT_PART
             || self.0.waiting.is_anybody()
     }
 
-    /// Bytes leased.
+    /// Returns the total number of bytes currently reserved from the budget.
     pub fn used_bytes(&self) -> usize {
         let lines = &*self.0;
         lines.open.used() + lines.small.used() + lines.large.used()
@@ -181,7 +183,8 @@ impl Allowance {
         Self { budget, leases: Vec::new(), bytes: limits::OWN_OUTPUT_BYTES }
     }
 
-    /// Whether a buffer with `len` bytes of replies may take more. Leases more memory if that is needed and available.
+    /// Returns whether more replies may be added to a buffer of `len` bytes. Reserves more of the output budget if that
+    /// is necessary and possible.
     #[inline]
     pub(crate) fn covers(&mut self, len: usize) -> bool {
         len < self.bytes.min(limits::REPLY_BUDGET_BYTES) || self.grows_above(len)
@@ -197,7 +200,7 @@ impl Allowance {
         len < limits::REPLY_BUDGET_BYTES
     }
 
-    /// Takes over the lease of a reply that has moved into the buffer.
+    /// Adds a reply's memory lease to this allowance, after the reply has been moved into the connection's buffer.
     pub(crate) fn add(&mut self, lease: OutputLease) {
         self.bytes = self.bytes.saturating_add(lease.bytes);
         self.leases.push(lease);

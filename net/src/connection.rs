@@ -29,7 +29,7 @@ use crate::resp::Decoder;
 pub enum Reading {
     /// Read, unless too many replies are unsent.
     On,
-    /// Only write, because enough requests are in flight or no more are accepted.
+    /// Only write, because the connection has reached its limit of in-flight requests or accepts no more requests.
     Off,
 }
 
@@ -81,8 +81,8 @@ impl Connection {
         self
     }
 
-    /// Limits the socket's unsent data to about `bytes`, starting with the first push. Otherwise the kernel buffers
-    /// megabytes for a subscriber that does not read, and they look delivered.
+    /// Limits the socket's unsent data to about `bytes`, starting with the first push message. Otherwise the kernel
+    /// would buffer megabytes for a subscriber that does not read, and the server would consider that data delivered.
     pub fn limit_unsent_pushes(&mut self, bytes: u32) {
         self.max_unsent_bytes = Some(bytes);
     }
@@ -174,7 +174,8 @@ impl Connection {
         Poll::Pending
     }
 
-    /// Writes until the socket is full, the output is empty or the task has to yield. Arranges a wake-up in each case.
+    /// Writes until the socket is full, no output is left, or `WRITE_TURN_BYTES` have been written. In each case, the
+    /// task is woken when it can continue.
     fn poll_write(&mut self, context: &mut Context<'_>) -> io::Result<()> {
         let mut written_bytes = 0;
         while written_bytes < limits::WRITE_TURN_BYTES {

@@ -18,7 +18,7 @@ pub const BEFORE_AUTH_MAX_ARG_BYTES: usize = 16 << 10;
 /// Capacity for argument positions that the decoder keeps between requests. A larger allocation is freed.
 pub const KEPT_SPANS: usize = 1_024;
 
-/// Bytes of unsent replies beyond which no requests are read from their connection.
+/// A connection stops reading requests while its unsent replies exceed this many bytes.
 pub const REPLY_BUDGET_BYTES: usize = 8 << 20;
 
 /// Maximum size of a connection's queued pushes before its subscriptions wait. A single push may be larger.
@@ -33,13 +33,13 @@ pub const OWN_OUTPUT_BYTES: usize = 4 << 10;
 /// Memory for the output of all connections unless configured otherwise.
 pub const OUTPUT_BUDGET_BYTES: usize = 128 << 20;
 
-/// Largest lease that waits in the output budget's queue for small leases.
+/// Reservations of output memory up to this size wait in their own queue, separately from larger reservations.
 pub const SMALL_OUTPUT_BYTES: usize = 1 << 20;
 
-/// A connection that fills its reply allowance leases this multiple of the allowance in addition.
+/// When a connection has filled its reserved reply memory, it reserves this many times that amount in addition.
 pub const OUTPUT_GROWTH: usize = 3;
 
-/// A connection's queued pushes may take 1/N of the free output memory.
+/// A connection's queued push messages may use at most `1 / OUTPUT_QUEUE_PART` of the free output memory.
 pub const OUTPUT_QUEUE_PART: usize = 16;
 
 /// When less than 1/N of the output memory is free, subscriptions read smaller batches.
@@ -61,13 +61,15 @@ pub const READ_CHUNK_MAX_BYTES: usize = 256 << 10;
 /// Larger reads go straight into the decoder's buffer.
 pub const SMALL_READ_BYTES: usize = 16 << 10;
 
-/// A partial request up to this size is copied to a new buffer. A longer one stays in place.
+/// Before more input is received, a partial request up to this size is copied to a new buffer. A longer partial request
+/// stays in its buffer.
 pub const MOVED_REQUEST_BYTES: usize = 16 << 10;
 
 /// Minimum spare capacity for which an input buffer is kept for the next read.
 pub const WORTH_FILLING_BYTES: usize = 512;
 
-/// Maximum capacity that is preallocated for replies, based on earlier ones. The buffer can still grow beyond it.
+/// Maximum capacity that is preallocated for a reply buffer, based on the size of earlier replies. The buffer can still
+/// grow beyond this size.
 pub const REPLY_ROOM_MAX_BYTES: usize = 64 << 10;
 
 /// Pause after a failed `accept`, which means that the process ran out of file descriptors.
@@ -88,7 +90,7 @@ pub const LINK_EVENTS: usize = 4_096;
 /// Size of the buffers that are allocated for reads from a peer.
 pub const LINK_READ_BYTES: usize = 64 << 10;
 
-/// Read buffers grow for long frames, to hold a whole frame of up to this size plus a quarter.
+/// Largest frame size that a peer's read buffer adapts to. The buffer is sized for one whole frame plus 25 %.
 pub const LINK_READ_MAX_BYTES: usize = 512 << 10;
 
 /// A frame smaller than 1/N of its read buffer is copied into its own allocation.
@@ -127,7 +129,7 @@ pub const LINK_WATCH_INTERVAL: Duration = Duration::from_millis(100);
 /// Failed attempts after which a discovered address is dropped until it is discovered again.
 pub const LINK_SHORT_PATIENCE: u32 = 10;
 
-/// Maximum number of discovered addresses that are accepted at a time.
+/// Maximum number of node addresses from mDNS that are accepted at a time.
 pub const LINK_FOUND: usize = 64;
 
 /// After this long without a discovery, all discovered addresses are retried, because mDNS reports each only once.
@@ -136,17 +138,17 @@ pub const LINK_FOUND_AGAIN: Duration = Duration::from_secs(10);
 /// Interval between DNS lookups of a seed's host name.
 pub const LINK_LOOKUP_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Maximum number of nodes that are remembered from introductions by peers.
+/// Maximum number of nodes for which an address announced by a peer is remembered.
 pub const LINK_INTRODUCED: usize = 1_024;
 
 /// Maximum number of incoming connections that have not sent their greeting yet.
 pub const LINK_STRANGERS: usize = 64;
 
-/// Maximum number of connections that wait because another process has a link with the same node id. Further ones are
-/// closed.
+/// Maximum number of connections kept waiting because another process is already connected with the same node id.
+/// Connections beyond this limit are closed.
 pub const LINK_RIVALS: usize = 64;
 
-/// Maximum number of refused processes to remember. The oldest is evicted first.
+/// Maximum number of rejected peer processes that a node remembers. The oldest entry is evicted first.
 pub const LINK_REFUSED: usize = 64;
 
 /// How long a node with a new data directory listens for members of an existing cluster. A member redials within

@@ -28,8 +28,8 @@ pub struct Acceptor {
 pub struct ClientCounts {
     max_clients: u32,
     places: Arc<Semaphore>,
-    /// The number of open connections. It cannot be derived from the free permits, because [`ClientCounts::drained`]
-    /// takes them.
+    /// The number of open connections. It cannot be derived from the semaphore, because [`ClientCounts::drained`] also
+    /// acquires permits.
     open: AtomicUsize,
     accepted: AtomicU64,
     rejected: AtomicU64,
@@ -101,8 +101,8 @@ impl Acceptor {
         }
     }
 
-    /// Handles a failed `accept`, which usually means that file descriptors ran out. Sends the refusal to the waiting
-    /// client if possible.
+    /// Handles a failed `accept`, which usually means that file descriptors ran out. If possible, sends the "max number
+    /// of clients" error to the waiting client.
     async fn refuse_without_files(&self, error: &NetError) {
         if !self.is_told.swap(true, Ordering::Relaxed) {
             tracing::warn!(
@@ -151,7 +151,8 @@ impl ClientCounts {
     }
 }
 
-/// Sends the refusal without blocking. A new socket has room for one line, and other clients must not be delayed.
+/// Sends the "max number of clients" error without waiting, so that other clients are not delayed. The send buffer of a
+/// new socket has room for this one line.
 fn refuse(stream: &mut dyn Stream) {
     let mut context = Context::from_waker(Waker::noop());
     let mut stream = Pin::new(stream);

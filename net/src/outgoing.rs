@@ -1,9 +1,10 @@
-//! The output buffer of one connection: replies first, then pushes.
+//! The output buffer of one connection, for command replies and subscription push messages.
 //!
-//! Replies go ahead of queued pushes, but never into the middle of one. Each kind has its own byte budget: with too
-//! many unsent replies the connection stops reading requests, and with too many queued pushes the subscriptions wait in
-//! FIFO order. So a slow consumer costs a position in a log, not memory. Except for a small allowance, the memory is
-//! leased from the [budget of all connections](OutputBudget).
+//! Replies are written before queued pushes, but never interrupt a partly written push. Replies and pushes have
+//! separate byte budgets: with too many unsent replies the connection stops reading requests, and with too many queued
+//! pushes the subscriptions wait in FIFO order. So the server keeps only a log position for a slow consumer, and does
+//! not buffer its backlog. Except for a small allowance, the memory is leased from the [budget of all
+//! connections](OutputBudget).
 //!
 //! [`Outgoing`] belongs to the connection's task. Each subscription holds a [`PushSender`].
 //!
@@ -34,7 +35,7 @@ pub struct Outgoing {
     burst: usize,
     /// The size of the previous burst of replies, used to size the next buffer.
     last_burst: usize,
-    /// Frames taken from the shared queue.
+    /// The push frames that `collect` has taken from the senders' queue and that are not yet fully written.
     frames: VecDeque<Frame>,
     /// Bytes of the first frame already written.
     front_written: usize,
@@ -46,7 +47,7 @@ pub struct Outgoing {
 /// State shared between a connection and its push senders.
 #[derive(Debug)]
 struct Shared {
-    /// Bytes that pushes may still take.
+    /// The remaining capacity of the push queue, with one permit per byte.
     budget: Semaphore,
     /// Bytes charged to pushes that are queued and not yet written.
     queued: AtomicUsize,
@@ -62,7 +63,7 @@ struct Shared {
 #[derive(Debug, Default)]
 struct Waiting {
     frames: VecDeque<Frame>,
-    /// The waker of the connection's task, if it found no frames.
+    /// The waker of the connection's task, set while the task waits for a push frame.
     waker: Option<Waker>,
 }
 
@@ -112,15 +113,16 @@ impl Outgoing {
         }
     }
 
-    /// Writes the next reply: exactly one value.
+    /// Returns an encoder for the next reply. The caller must write exactly one RESP value.
     pub fn reply(&mut self, dialect: Dialect) -> Encoder<'_> {
         Encoder::new(&mut self.replies, dialect)
     }
 
-    /// Writes the next replies, each exactly one value.
+    /// Returns a writer for a batch of replies. Each reply must be exactly one RESP value.
     #[inline]
     pub fn replies(&mut self) -> Replies<'_> {
-        // Add some headroom, because the numbers in replies get longer.
+        // Preallocate slightly more than the last batch of replies used, because versions and sequences gain digits
+        // over time.
         let room = (self.last_burst + self.last_burst / 8).min(limits::REPLY_ROOM_MAX_BYTES);
         // The dialect is a placeholder: `Replies::to` sets it for each reply.
         let encoder = Encoder::with_room(&mut self.replies, Dialect::Resp2, room);
@@ -168,7 +170,7 @@ impl Outgoing {
         }
     }
 
-    /// The replies, if nothing else is to be written.
+    /// Returns the unsent reply bytes, or `None` if push frames are pending too.
     pub fn only_replies(&self) -> Option<&[u8]> {
         self.frames.is_empty().then_some(&self.replies)
     }
@@ -218,7 +220,7 @@ impl Outgoing {
         self.replies.is_empty() && self.frames.is_empty()
     }
 
-    /// Counts up to `count` bytes of the first frame as written; returns how many it took.
+    /// Marks up to `count` bytes of the first push frame as written, and returns the number of bytes marked.
     fn frame_written(&mut self, count: usize) -> usize {
         let Some(front) = self.frames.front() else { return 0 };
         let taken = count.min(front.bytes.len() - self.front_written);
@@ -233,8 +235,8 @@ impl Outgoing {
         taken
     }
 
-    /// Discards the frames of closed subscriptions. A partly written frame is kept, or the client could not parse the
-    /// rest.
+    /// Discards the frames of closed subscriptions. A partly written frame is kept, because truncating it would corrupt
+    /// the RESP stream.
     fn discard_void(&mut self) {
         let mut is_begun = self.front_written > 0;
         let shared = Arc::clone(&self.shared);
@@ -257,18 +259,18 @@ pub struct Replies<'a> {
 }
 
 impl<'a> Replies<'a> {
-    /// Writes the next reply in this dialect.
+    /// Returns the encoder for the next reply, set to `dialect`.
     pub fn to(&mut self, dialect: Dialect) -> &mut Encoder<'a> {
         self.encoder.set_dialect(dialect);
         &mut self.encoder
     }
 
-    /// Takes over the memory lease of the reply that was just written.
+    /// Keeps the memory lease of the reply that was just encoded until the reply has been sent.
     pub fn hold(&mut self, lease: OutputLease) {
         self.allowance.add(lease);
     }
 
-    /// As [`Outgoing::is_over_budget`].
+    /// Returns whether the unsent replies exceed their memory limit; see [`Outgoing::is_over_budget`].
     pub fn is_over_budget(&mut self) -> bool {
         !self.allowance.covers(self.encoder.total_len())
     }
@@ -390,13 +392,14 @@ impl PushSender {
         Ok(())
     }
 
-    /// Closes the sender. Its queued frames are discarded, except a partly written one, and later sends fail. None of
-    /// its frames follows a reply that is encoded after this call.
+    /// Closes the sender. Its queued frames are discarded, except for a partly written frame, and later sends fail. The
+    /// client receives no frame from this sender after any reply that is encoded after this call.
     pub fn close(&self) {
         let mut waiting = self.shared.waiting();
         self.origin.is_void.store(true, Ordering::Release);
         self.shared.has_closed.store(true, Ordering::Release);
-        // The waker is consumed below. The connection must register a new one, or it would miss other senders' pushes.
+        // Make the next `collect` register a new waker, because the current waker is consumed below. Otherwise the
+        // connection would miss pushes from other senders.
         self.shared.has_news.store(!self.leaves_no_waker.is_on(), Ordering::Release);
         let waker = waiting.waker.take();
         drop(waiting);

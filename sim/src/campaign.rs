@@ -67,7 +67,8 @@ pub struct Campaign {
     pub tick_ms: Option<u64>,
     /// Servers that a run of the lane `everything` starts with; drawn from the seed if `None`.
     pub nodes: Option<u8>,
-    /// The roles of every run of the lane `everything`; drawn from the seed if `None`.
+    /// The roles (simulated operators and specialised clients) to use in the lane `everything`; drawn from the seed if
+    /// `None`.
     pub roles: Option<Vec<RoleKind>>,
 }
 
@@ -76,7 +77,7 @@ pub struct Campaign {
 pub enum Repeats {
     /// Each seed runs once.
     Once,
-    /// Twice; the traces must be equal.
+    /// Each seed runs twice, and both traces must be equal.
     Twice,
 }
 
@@ -164,7 +165,7 @@ impl Campaign {
         }
     }
 
-    /// The run of `seed` in the lane `everything`.
+    /// Generates the simulation parameters for `seed` in the lane `everything`.
     pub fn spec(&self, seed: u64) -> RunSpec {
         let mut spec =
             RunSpec::draw_with(seed, &Choices { nodes: self.nodes, roles: self.roles.clone() });

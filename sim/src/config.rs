@@ -1,5 +1,5 @@
-//! Derives a run's sizes, machine and faults from its seed. All other choices come from keyed random streams during the
-//! run.
+//! Derives a simulation's storage and workload sizes, machine and fault class from its seed. All other random choices
+//! are made during the simulation, from keyed random streams.
 
 use std::collections::BTreeSet;
 
@@ -93,11 +93,12 @@ pub struct DiskSpec {
 const LOADS: [(u64, u64); 8] =
     [(16, 3), (40, 40), (200, 1), (200, 10), (600, 3), (1_500, 2), (4_200, 1), (4_200, 3)];
 
-/// Knobs whose minimum merges index files two at a time, because few simulations reach 16 segments.
+/// The tuning knobs that, at their minimum, make index files merge two at a time. The default is 16, and few
+/// simulations reach that many segments.
 pub const EARLY_MERGES: &[&str] = &["index.run_inputs", "secondary.fan_in"];
 
-/// Returns the knobs that the small lanes set to their minimum: [`EARLY_MERGES`] for three seeds out of four. Odd seeds
-/// also make replica repair take an extra step.
+/// Returns the tuning knobs that lanes other than `everything` set to their minimum: [`EARLY_MERGES`] for three seeds
+/// out of four, and for odd seeds `replica.whole_piece`, which adds a step to replica repair.
 pub fn least_knobs(seed: u64) -> &'static [&'static str] {
     match (Prng::new(seed ^ 0x6d65_7267_6573).chance(3, 4), seed % 2 == 1) {
         (true, true) => &["index.run_inputs", "secondary.fan_in", "replica.whole_piece"],
@@ -203,8 +204,8 @@ fn has_many_segments(seed: u64, trouble: Trouble) -> bool {
     }
 }
 
-/// Returns the segment sizes to choose from. Runs with lying disks mostly get large ones: they check that recovery
-/// reports nothing beyond the end of the log, which is only observable while no segment is sealed.
+/// Returns the segment sizes to choose from. `Trouble::Lying` mostly gets large segments, because its check that
+/// recovery reports no events beyond the end of the log works only while no segment is sealed.
 fn segment_sizes(trouble: Trouble) -> &'static [u64] {
     match trouble {
         Trouble::Lying => &[64 << 10, 256 << 10, 256 << 10, 256 << 10],

@@ -1,8 +1,8 @@
-//! A combined view of a run's disks: the log that counts as durable.
+//! Combines the simulated disks of all servers into the one log that the checkers treat as durable.
 //!
-//! While the members of a cluster are those that it started with, that log consists of the bytes on which a majority of the
-//! copies agree. Once members may change, it is the most up-to-date log of each bucket, and [`Members`] checks the quorum of
-//! each acknowledged event against the voters of its time.
+//! While a cluster has its initial members, that log consists of the bytes on which a majority of the replicas agree.
+//! Once members may change, it is the most up-to-date log of each bucket, and [`Members`] checks that each acknowledged
+//! event is on a quorum of the nodes that were voters at the time.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,15 +30,15 @@ pub trait Device {
         false
     }
 
-    /// Returns the expanded bytes of a segment that one of the replicas has compacted.
+    /// Returns the segment at `path` converted back to the uncompacted format, if a replica has compacted it.
     fn expanded_copy(&self, _path: &Path) -> Option<Vec<u8>> {
         None
     }
 
-    /// Prepares for reads. Returns false if the logs must not be read now.
+    /// Updates the view from the disks before logs are read. Returns false if reading is suspended.
     ///
     /// # Errors
-    /// Fails if the disks violate a rule of membership changes.
+    /// Fails if the disks violate an invariant of membership changes.
     fn refresh(&self) -> Result<bool, Violation> {
         Ok(true)
     }
@@ -55,7 +55,7 @@ pub struct Disks {
     machines: Vec<SimHost>,
     /// The machines that the database started on, in the order of their node numbers.
     founders: RefCell<Vec<usize>>,
-    /// How many of the founders hold each bucket.
+    /// The number of replicas of each bucket among the initial nodes.
     copies: Cell<usize>,
     changes: RefCell<Option<Changes>>,
     /// All servers are halted for a restore or a recovery.
@@ -74,7 +74,8 @@ struct Changes {
     joining: BTreeSet<usize>,
     /// The disk of each node. Nodes without a machine have an empty one.
     hosts: Vec<SimHost>,
-    /// The state of each machine when its disk was last read.
+    /// The `(completed disk operations, boots, is up)` of each machine when its disk was last read, for detecting
+    /// changes.
     seen: BTreeMap<usize, (u64, u64, bool)>,
 }
 
@@ -110,7 +111,7 @@ impl Disks {
         }
     }
 
-    /// Stops or resumes the reading of the logs.
+    /// Suspends or resumes the checkers' reads of the logs, around a restore or a recovery.
     pub fn freeze(&self, is_frozen: bool) {
         self.is_frozen.set(is_frozen);
     }
@@ -161,7 +162,7 @@ impl Disks {
         }
     }
 
-    /// The node number of `machine`, if its disk has shown one.
+    /// Returns the cluster node number of `machine`, or `None` if it is not known from the machine's disk yet.
     pub fn node_on(&self, machine: usize) -> Option<usize> {
         match self.changes.borrow().as_ref() {
             Some(changes) => changes.nodes.iter().find(|it| *it.1 == machine).map(|it| *it.0),

@@ -12,10 +12,10 @@ use crate::trace::Event;
 /// Maximum number of events shown. It applies separately to faults and restarts, and to other events.
 const MOST_EVENTS: usize = 20;
 
-/// The events that matter for a violation, besides faults and restarts.
+/// Selects the trace events that are relevant to a violation, in addition to faults and restarts.
 #[derive(Debug)]
 enum Topic {
-    /// All events of the role actors with these names.
+    /// All trace events of the named simulated clients, such as `c2`.
     Actors(Vec<String>),
     /// The events whose kind starts with one of these prefixes.
     Kinds(&'static [&'static str]),
@@ -23,7 +23,7 @@ enum Topic {
 
 impl Topic {
     fn of(checker: &str, run: &RunSpec) -> Self {
-        // Roles are numbered after the clients.
+        // Each role runs as a client, whose number follows those of the ordinary clients.
         let roles = run.roles.iter().zip(run.clients.len() + 1..);
         let names: Vec<String> = roles
             .filter(|(role, _)| checkers(role).contains(&checker))
@@ -40,7 +40,7 @@ impl Topic {
     }
 }
 
-/// The checkers that belong to a role.
+/// Returns the names of the checkers whose violations concern `role`.
 fn checkers(role: &Role) -> &'static [&'static str] {
     match role {
         Role::Commands(_) => &["commands"],
@@ -58,10 +58,11 @@ fn checkers(role: &Role) -> &'static [&'static str] {
     }
 }
 
-/// The prefixes of the kinds of event that matter for a checker of the clients or the disks.
+/// Returns the prefixes of the trace event kinds that are relevant to `checker`, which belongs to no role.
 fn kinds(checker: &str) -> &'static [&'static str] {
     match checker {
-        // These check the result of a read against stored data. The violation itself describes the read.
+        // These checkers compare a read's result with the stored data. The violation already describes the read, so no
+        // trace events are needed.
         "index-scan" | "damage" | "invention" => &[],
         "read-lin" => &["op.ack"],
         "subscription" => &["sub.", "op.ack", "op.connect", "op.broken", "op.hang_up"],
@@ -79,7 +80,8 @@ fn is_fault(event: &Event) -> bool {
     kinds.iter().any(|kind| event.kind.starts_with(kind))
 }
 
-/// The last faults and the last events of the topic up to `t_us`, oldest first, and the number of earlier ones.
+/// Returns the most recent faults and `topic` events up to time `t_us`, oldest first, and the number of earlier events
+/// omitted.
 fn select<'a>(events: &'a [Event], topic: &Topic, t_us: u64) -> (Vec<&'a Event>, usize) {
     let (faults, others): (Vec<&Event>, Vec<&Event>) = events
         .iter()

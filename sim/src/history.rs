@@ -93,7 +93,7 @@ pub struct Seen {
     pub payload: Bytes,
     /// Tags, in the order in which the reader saw them.
     pub tags: Vec<Bytes>,
-    /// Whether the reader saw it as erased, or found it redacted on a disk.
+    /// Whether a client received the event as erased, or the event was found redacted on disk.
     pub is_erased: bool,
 }
 
@@ -162,7 +162,8 @@ pub enum Failure {
     Duplicate,
     /// The stream has another partition key.
     KeyMismatch,
-    /// Too many appends are in flight, or the store is closing. Nothing was written. This is always allowed.
+    /// Too many appends are in flight, or the store is closing. Nothing was written. The checkers always accept this
+    /// failure.
     Busy,
     /// The disk is full or unhealthy. Nothing was written.
     Unavailable,

@@ -1,4 +1,4 @@
-//! Coverage marks that campaigns must hit: rare branches that are only tested if runs get there.
+//! The coverage marks that a campaign must hit, to show that its simulations reach rarely executed branches.
 
 use crate::campaign::{Lane, Summary};
 
@@ -29,7 +29,7 @@ const fn members(name: &'static str, seeds: u64) -> MustHit {
     MustHit { lane: Lane::Members, name, seeds }
 }
 
-/// Marks of all lanes.
+/// The required coverage marks of all lanes.
 pub const MUST_HIT: [MustHit; 64] = [
     disk("append.cold_read", 50),
     disk("append.group_commit", 200),
@@ -97,7 +97,7 @@ pub const MUST_HIT: [MustHit; 64] = [
     everything("subscription.window_full", 50),
 ];
 
-/// Marks that a campaign of this size had to hit and did not.
+/// Returns the coverage marks that the campaign missed although it ran enough seeds to require them.
 pub fn missed(lane: Lane, summary: &Summary) -> Vec<MustHit> {
     let is_hit = |name: &str| summary.marks.keys().any(|site| site.name() == name);
     let is_due = |mark: &&MustHit| mark.lane == lane && mark.seeds <= summary.seeds;

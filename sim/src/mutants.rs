@@ -18,7 +18,8 @@ pub struct Mutant {
     pub budget_seeds: u64,
     /// The initial number of servers, if the bug needs a specific one.
     pub nodes: Option<u8>,
-    /// The role that must catch the bug. The runs have no other role, except `beside`.
+    /// The role (simulated operator or specialised client) that must catch the bug. Only this role and `beside` are
+    /// enabled.
     pub role: Option<RoleKind>,
     /// A second role that is needed to trigger the bug.
     pub beside: Option<RoleKind>,
@@ -119,7 +120,8 @@ pub const REPLICA: [Mutant; 30] = [
     replica("late_call_taken", "a delayed append is executed although a retry has superseded it", 200),
 ];
 
-/// The bugs that the clients of the lane `everything` must catch. Each role lists its own.
+/// The deliberate bugs that the ordinary clients of the lane `everything` must catch. Bugs that need a role are listed
+/// with that role.
 #[rustfmt::skip]
 pub const SERVERS: [Mutant; 30] = [
     servers(1, "sync_skipped_rarely", "one fsync in a thousand is skipped", 200),
@@ -182,7 +184,7 @@ pub fn all() -> impl Iterator<Item = Mutant> {
     DISK.iter().chain(&REPLICA).chain(&MEMBERS).chain(&SERVERS).copied().chain(crate::roles::bugs())
 }
 
-/// Bugs that are allowed to survive their seed budget, each with the reason.
+/// The deliberate bugs that may go undetected within their seed budget, each with the reason.
 pub const HARD_TO_SEE: [(&str, &str); 2] = [
     (
         "skip_zero_fill",

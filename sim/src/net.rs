@@ -94,7 +94,7 @@ impl Net for WorldNet {
 
     fn resolve<'a>(&'a self, host: &'a str, port: u16) -> NetFut<'a, Vec<SocketAddr>> {
         Box::pin(async move {
-            // A name that turmoil does not know would end the run.
+            // Pass only simulated host names to turmoil, because an unknown name would abort the simulation.
             let found = match is_host_name(host) {
                 true => Ok(turmoil::lookup(host)),
                 false => host.parse(),

@@ -9,11 +9,11 @@ pub struct Promise {
     pub id: &'static str,
     /// The statement of the guarantee.
     pub text: &'static str,
-    /// Names of the checkers that verify it; at least one.
+    /// Names of the checkers that verify this promise; at least one.
     pub checkers: &'static [&'static str],
-    /// Letters of the faults under which it is checked, as explained in `simulation.md`.
+    /// The faults under which this promise is checked, as the letter codes explained in `simulation.md`.
     pub faults: &'static str,
-    /// The lanes that check it.
+    /// The simulation lanes that check this promise.
     pub lanes: &'static [Lane],
 }
 

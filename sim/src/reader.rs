@@ -22,7 +22,8 @@ pub trait Image {
     /// `None` if it does not exist.
     fn read(&self, file: &str, offset: u64, buf: &mut [u8]) -> Option<u64>;
 
-    /// Returns the expanded bytes of a segment that differs between replicas because one of them has compacted it.
+    /// Returns the decompressed bytes of a segment whose file differs between replicas because one replica has
+    /// compacted it.
     fn expanded_copy(&self, _file: &str) -> Option<Vec<u8>> {
         None
     }
@@ -78,11 +79,11 @@ pub struct Noted {
 /// The reason why no further frame can be read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum End {
-    /// Bytes that are not the next frame, and no next segment.
+    /// The next bytes are not a valid frame, and no later segment continues the log.
     Nothing,
     /// A frame or segment header with a valid checksum that is invalid at this position.
     Wrong(String),
-    /// A frame with a malformed salt, or with a redacted event that is not just filler.
+    /// A frame has a malformed salt, or a redacted event contains something other than filler bytes.
     Redaction(String),
 }
 
@@ -99,7 +100,7 @@ pub struct LogReader {
     partitions: u64,
     /// The last membership change that was read.
     change: Option<Arc<Change>>,
-    /// The plain bytes of `segment`, if it is compacted.
+    /// The decompressed bytes of `segment`, if it is compacted.
     expanded: Option<Bytes>,
 }
 
@@ -107,12 +108,12 @@ const HEADER_LEN: u64 = 4_096;
 const FRAME_HEADER_LEN: usize = 64;
 const SLOT_LEN: usize = 4_096;
 
-/// Flags of an event.
+/// Flag bits in an event's header.
 const REDACTED: u16 = 4;
 const COMPACTED: u16 = 8;
 const SALTED: u16 = 16;
 
-/// Types of extensions.
+/// Type codes of event extensions.
 const TAG: u16 = 1;
 const TRANSACTION_ID: u16 = 0x12;
 const SALT: u16 = 0x13;
@@ -135,7 +136,7 @@ fn whole_file(image: &impl Image, name: &str) -> Option<Vec<u8>> {
     image.read(name, 0, &mut bytes).map(|_| bytes)
 }
 
-/// The bytes between a magic and a valid checksum.
+/// Returns the content of `file` between `magic` and the trailing checksum, or `None` if either is wrong.
 fn unwrap_file<'a>(magic: &[u8], file: &'a [u8]) -> Option<&'a [u8]> {
     let (covered, checksum) = file.split_last_chunk()?;
     covered.strip_prefix(magic).filter(|_| crc32c::crc32c(covered) == u32::from_le_bytes(*checksum))
@@ -187,8 +188,8 @@ impl LogReader {
         }
     }
 
-    /// Creates a reader at the start of segment `number`, without checking earlier segments. Returns `None` if its
-    /// header is unreadable.
+    /// Creates a reader at the start of segment `number`, without checking earlier segments. Returns `None` if the
+    /// segment's header is unreadable.
     pub fn at_segment(bucket: u16, image: &impl Image, number: u64) -> Option<Self> {
         let mut header = [0; 64];
         image.read(&segment_name(number), 0, &mut header)?;
@@ -239,7 +240,7 @@ impl LogReader {
                 if entered.is_err() {
                     *self = before;
                 }
-                // The next segment appears discontinuous if this one was compacted while it was being read.
+                // The next segment appears discontinuous if the current segment was compacted while it was being read.
                 if matches!(entered, Err(End::Wrong(_)))
                     && self.expanded.is_none()
                     && let Some(expanded) = compacted::read(image, self.segment).or_else(|| {
@@ -323,7 +324,8 @@ impl LogReader {
     }
 }
 
-/// Unmasks and checks the stored body and pad of the frame at this segment and offset.
+/// Returns the unmasked body of the frame at `place` (segment and offset), or `None` if its padding or checksum is
+/// invalid.
 fn verified_body(
     image: &impl Image,
     place: (u64, u64),
@@ -343,13 +345,14 @@ fn verified_body(
     Some(body.into())
 }
 
-/// The events of the `stored` frame at this segment and offset, if its body is valid. Its header is not checked.
+/// Decodes the events of the frame `stored`, found at `place` (segment and offset). Returns `None` if the body is
+/// invalid. Does not verify the frame header.
 pub fn events_at(image: &impl Image, place: (u64, u64), stored: &[u8]) -> Option<Vec<Seen>> {
     let (header, body) = stored.split_first_chunk()?;
     events(header, &verified_body(image, place, header, body.to_vec())?).ok()
 }
 
-/// Checksum of the header of the frame that begins at `offset`, if one does.
+/// Returns the header checksum of the frame at `offset`, or `None` if no valid frame header starts there.
 pub fn frame_at(image: &impl Image, segment: u64, offset: u64) -> Option<u32> {
     let mut header = [0; FRAME_HEADER_LEN];
     image.read(&segment_name(segment), offset, &mut header)?;
@@ -426,7 +429,7 @@ fn take(left: &mut Bytes, len: usize) -> Option<Bytes> {
     (len <= left.len()).then(|| left.split_to(len))
 }
 
-/// The types and values of extensions.
+/// Parses an event's extensions into pairs of type code and value.
 fn entries(mut extensions: Bytes) -> Option<Vec<(u16, Bytes)>> {
     let mut entries = Vec::new();
     while !extensions.is_empty() {
@@ -437,7 +440,8 @@ fn entries(mut extensions: Bytes) -> Option<Vec<(u16, Bytes)>> {
 }
 
 /// Checks the salt and the redaction filler of an event, and drops the filler. `has_fix` tracks whether the frame's
-/// checksum correction bytes were already located. They are the salt, or else the end of the first redacted event.
+/// checksum correction bytes were already located. These bytes are stored in the salt or, in an unsalted frame, at the
+/// end of the first redacted event.
 fn without_filler(
     event: Seen,
     flags: u16,

@@ -16,7 +16,7 @@ pub const PATH: &str = "sim/results.json";
 /// Maximum size of the results file.
 const MAX_BYTES: usize = 4 << 20;
 
-/// All results.
+/// The contents of the results file.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Results {
@@ -32,9 +32,9 @@ pub struct Results {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct CampaignResult {
-    /// The lane that ran.
+    /// The simulation lane in which the campaign ran.
     pub lane: Lane,
-    /// The version that ran.
+    /// The simulator version that ran the campaign.
     pub version: String,
     /// Number of seeds.
     pub seeds: u64,
@@ -50,7 +50,7 @@ pub struct MutantResult {
     pub name: String,
     /// A description of the faulty behaviour.
     pub breaks: String,
-    /// The lane that ran.
+    /// The simulation lane in which the bug was tested.
     pub lane: Lane,
     /// Number of seeds needed to catch the bug, or `None` if it was not caught.
     pub seeds: Option<u64>,
@@ -80,8 +80,8 @@ impl Results {
         files::write(&root.join(PATH), &text)
     }
 
-    /// Records a campaign without failures. If it starts where the recorded one of the same version ended, the two are
-    /// merged, so long campaigns can run in parts.
+    /// Records a campaign without failures. If its seeds directly follow the lane's recorded campaign of the same
+    /// version, the two results are merged, so long campaigns can run in parts.
     pub fn ran(&mut self, campaign: &Campaign, summary: &Summary) {
         let lane = campaign.lane;
         let version = env!("CARGO_PKG_VERSION").to_owned();

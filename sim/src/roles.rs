@@ -38,7 +38,7 @@ use crate::mutants::Mutant;
 use crate::spec::RunSpec;
 use crate::violation::{Checked, Violation};
 
-/// A step and the time before which it does not start.
+/// A script step and its earliest start time.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Timed<T> {
@@ -174,9 +174,10 @@ roles! {
     Forget in forget,
 }
 
-/// Adds roles to a run: those of `only`, or else a random half.
+/// Adds roles to a run: the roles in `only` if given, and otherwise each role with probability one half.
 ///
-/// Runs whose faults can destroy the only copy of an event get no roles, because no exact model holds there.
+/// Runs whose faults can destroy the only copy of an event get no roles, because their results cannot be predicted
+/// exactly.
 pub fn draw(spec: &mut RunSpec, only: Option<&[RoleKind]>) {
     if !spec.is_lossless() {
         return;

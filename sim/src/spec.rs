@@ -14,7 +14,7 @@ use crate::roles::Role;
 use crate::workload::generate::PlacesSize;
 use crate::workload::plan::{ClientPlan, Request};
 
-/// The setting that decides which part of a stream id gives its default key.
+/// The setting that selects the part of a stream id from which the default partition key is derived.
 pub const KEY_RULE: &str = "partition.key_rule";
 
 /// The setting that decides how long a trim can be undone.
@@ -83,7 +83,8 @@ pub struct Settings {
     /// Further machines, on which no server runs until a role starts one.
     #[serde(default)]
     pub spares: u8,
-    /// Whether the first start also listens for members of an existing cluster, as every start on a new disk does.
+    /// Whether a node's first start waits to be contacted by members of an existing cluster, as later starts on a new
+    /// disk always do.
     #[serde(default)]
     pub listens_at_first: bool,
     /// Whether the founding nodes start on unused directories, and so enable shared users automatically. Otherwise they
@@ -133,7 +134,7 @@ pub struct Machine {
     pub has_chaos: bool,
     /// Whether internal tunables get unusual values.
     pub has_knobs: bool,
-    /// Tasks that sync share a thread with all others.
+    /// Whether tasks that call fsync run on the same thread as all other tasks.
     pub shares_thread: bool,
     /// Clock drift in parts per million.
     pub drift_ppm: i32,
@@ -307,7 +308,8 @@ impl RunSpec {
         }
     }
 
-    /// Whether any role creates consumer groups. Only runs with the role `groups` do, so that others keep logs without notes.
+    /// Returns whether the run has the role `groups`. Other runs create no consumer groups, so that logs without notes
+    /// are tested too.
     pub fn has_groups(&self) -> bool {
         self.roles.iter().any(|role| matches!(role, Role::Groups(_)))
     }

@@ -14,7 +14,7 @@ use crate::workload::draw;
 /// Duration of the fault phase.
 const FAULTS_MS: u64 = 12_000;
 
-/// The numbers of servers that runs start with.
+/// Choices for the initial number of servers. Repeated values are picked more often.
 const NODES: [u8; 16] = [1, 1, 1, 1, 1, 1, 1, 1, 2, 3, 3, 3, 3, 3, 4, 5];
 
 fn pick<T: Copy>(draw: &mut Prng, items: &[T]) -> T {
@@ -87,7 +87,7 @@ impl RunSpec {
         if !is_crowded || choices.roles.is_some() || draw.chance(1, 4) {
             roles::draw(&mut spec, choices.roles.as_deref());
         }
-        // Every host costs time in every step, so most runs with roles take long steps.
+        // Each role adds a host, and every host costs CPU time in every tick, so most runs with roles use 10 ms ticks.
         if !spec.roles.is_empty() && draw.chance(7, 8) {
             spec.settings.tick_ms = 10;
         }
@@ -121,7 +121,8 @@ fn shrink_disks(spec: &mut RunSpec) {
     }
 }
 
-/// Chooses the replication factor, usually 3. If a disk may lose data, two other replicas must have it.
+/// Chooses the replication factor, usually 3. If a disk may lose data, chooses at least 3, so that two other replicas
+/// keep that data.
 fn factor(seed: u64, nodes: u8, trouble: Trouble) -> u8 {
     let mut draw = Prng::new(seed ^ 0x0066_6163_746f_7221);
     let fewest = match trouble {
@@ -163,7 +164,7 @@ fn settings(draw: &mut Prng, trouble: Trouble) -> Settings {
     }
 }
 
-/// Sets some memory budgets so low that the little data of a run fills them.
+/// Randomly lowers the cache sizes, so that even the small data set of a simulation fills the caches.
 fn shrink_budgets(seed: u64, settings: &mut Settings) {
     let mut draw = Prng::new(seed ^ 0x0062_7564_6765_7473);
     for key in ["cache.head_bytes", "cache.filter_bytes"] {

@@ -35,7 +35,7 @@ impl Watch {
         self.heard().segment_bytes_read
     }
 
-    /// Whether a segment of this bucket failed.
+    /// Returns whether a write or sync of one of the bucket's segments has failed.
     pub fn is_poisoned(&self, bucket: u16) -> bool {
         self.heard().poison.has_segment_of(bucket)
     }
@@ -75,7 +75,7 @@ impl Watch {
     }
 }
 
-/// Returns whether durability depends on the file. It does not depend on index and checkpoint files.
+/// Returns whether the durability of events depends on this file, which is true for all but index and checkpoint files.
 fn is_promised(path: &Path) -> bool {
     path.extension().is_none_or(|ext| ext != "idx" && ext != "sdx" && ext != "ckp")
 }

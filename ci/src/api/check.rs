@@ -1,4 +1,4 @@
-//! Compares today's public API with the committed listing of the released one.
+//! Compares the current public API with the committed listing of the last release's API.
 
 use super::listing::{self, REQUIRED};
 use super::rustdoc;
@@ -6,7 +6,7 @@ use crate::error::Failure;
 use std::collections::BTreeSet;
 use std::path::Path;
 
-/// The listing of the released API, from the root of the workspace.
+/// The path of the released API's listing, relative to the workspace root.
 const RELEASED: &str = "ci/released-api.txt";
 
 /// The first line of the listing.
@@ -26,7 +26,7 @@ pub(crate) struct Options {
     release: bool,
 }
 
-/// Fails if today's crates break a program that compiles with the released ones.
+/// Fails if the current public API would break a program that compiles against the last release.
 pub(crate) fn run(root: &Path, options: &Options) -> Result<(), Failure> {
     println!("--- checking the public API against {RELEASED}");
     let crates = rustdoc::describe_packages(root, &[PROMISED, SUPPORTING].concat())?;
@@ -51,10 +51,10 @@ pub(crate) fn run(root: &Path, options: &Options) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Describes each change that can break a program.
+/// Returns a description of each breaking change between two API listings.
 ///
-/// Every released line must still be there. Required items of traits are the exception: a released trait may require
-/// fewer items, but no new one.
+/// Every line of `released` must also be in `today`. Lines that mark a trait item as required are the exception: a
+/// released trait may stop requiring an item, but must not require a new item.
 pub(super) fn breaking_changes(
     released: &BTreeSet<String>,
     today: &BTreeSet<String>,

@@ -8,13 +8,13 @@ use super::signature::{Printer, definition, each, get, is, short_name, tagged, t
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Ends the line of a trait item that implementations must provide.
+/// The suffix of the listing line for a trait item that has no default.
 pub(super) const REQUIRED: &str = " is required";
 
 /// The compiler implements these traits, and programs cannot name them.
 const UNSTABLE_TRAITS: [&str; 4] = ["Freeze", "StructuralPartialEq", "TrivialClone", "UnsafeUnpin"];
 
-/// An item: the position of its crate in the list, and its id there.
+/// Identifies an API item by the index of its crate in `Lister::crates` and its rustdoc id within that crate.
 type Key = (usize, u64);
 
 struct Lister<'a> {
@@ -23,12 +23,12 @@ struct Lister<'a> {
     defined: BTreeMap<(Vec<&'a str>, &'a str), Key>,
     /// The public paths of each item in the crate that defines it.
     paths: BTreeMap<Key, Vec<String>>,
-    /// Items that programs can reach and that may not be listed yet.
+    /// The work list of publicly reachable items that may still have to be added to the listing.
     reached: Vec<Key>,
     lines: BTreeSet<String>,
 }
 
-/// Lists everything that is public in the first `promised` crates, and what is reachable from there in the others.
+/// Lists all public items of the first `promised` crates, and the items of the remaining crates that they expose.
 pub(super) fn list(crates: &[Value], promised: usize) -> BTreeSet<String> {
     let (defined, paths) = (BTreeMap::new(), BTreeMap::new());
     let mut lister = Lister { crates, defined, paths, reached: Vec::new(), lines: BTreeSet::new() };
@@ -66,7 +66,7 @@ impl<'a> Lister<'a> {
         get(get(self.description(home), "index"), &id.to_string())
     }
 
-    /// The item that an id of the crate `home` refers to, if one of the listed crates defines it.
+    /// Resolves a rustdoc id used in the crate `home` to its item. Returns `None` if no listed crate defines the item.
     fn resolve(&self, home: usize, id: &Value) -> Option<Key> {
         let description = self.description(home);
         if get(self.item(home, id), "crate_id").as_u64() == Some(0) {
@@ -109,7 +109,7 @@ impl<'a> Lister<'a> {
         }
     }
 
-    /// Adds a line. The types that it mentions are reachable.
+    /// Adds a line to the listing, and queues the types that the line mentions to be listed too.
     fn add(&mut self, home: usize, path: &str, fact: impl FnOnce(&mut Printer<'a>) -> String) {
         let mut printer = Printer::new(self.description(home));
         self.lines.insert(format!("{path} {}", fact(&mut printer)));
@@ -233,7 +233,7 @@ impl<'a> Lister<'a> {
             return;
         }
         let name = short_name(&definition(self.description(home), get(implemented, "id")));
-        // Instances of blanket implementations follow from the other lines.
+        // Skip blanket implementations, because the impls that are listed imply them.
         let is_implied = !get(block, "blanket_impl").is_null();
         if is_implied || is(block, "is_negative") || UNSTABLE_TRAITS.contains(&name.as_str()) {
             return;

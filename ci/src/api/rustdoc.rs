@@ -12,7 +12,7 @@ use std::path::Path;
 /// The optional features that programs can turn on, by package. [`CLIPPY`] must turn them on too.
 const FEATURES: [(&str, &str); 1] = [("sierradb-client", "tls")];
 
-/// Describes the libraries of these workspace packages.
+/// Returns the rustdoc JSON for the library of each workspace package in `packages`.
 pub(super) fn describe_packages(root: &Path, packages: &[&str]) -> Result<Vec<Value>, Failure> {
     let mut clippy = CLIPPY.to_vec();
     clippy.splice(1..1, ["--quiet", "--message-format=json-render-diagnostics"]);
@@ -76,7 +76,7 @@ fn describe_package(root: &Path, package: &str, libraries: &[Library]) -> Result
     describe(root, &own.name, &own.source, &arguments)
 }
 
-/// Describes the crate `name` whose root is the file `source`. Items that are hidden from the docs are included.
+/// Returns the rustdoc JSON of the crate `name`, whose root file is `source`. Includes `#[doc(hidden)]` items.
 pub(super) fn describe(
     dir: &Path,
     name: &str,
@@ -86,7 +86,7 @@ pub(super) fn describe(
     let mut words = vec![source, "--crate-name", name, "--crate-type=lib", "--cap-lints=allow"];
     words.extend(["-Zunstable-options", "--output-format=json", "--document-hidden-items", "-o-"]);
     words.extend(arguments.iter().map(String::as_str));
-    // The crates read these two variables with `env!`. Their values are no part of the listing.
+    // The crates read the two `CARGO_PKG_*` variables with `env!`. The values do not affect the API listing.
     let environment =
         [("RUSTC_BOOTSTRAP", "1"), ("CARGO_PKG_NAME", name), ("CARGO_PKG_VERSION", "0")];
     let json = shell::output_in(dir, &environment, "rustdoc", &words)?;

@@ -1,13 +1,13 @@
-//! Prints the types and signatures of rustdoc's JSON in a form that only a change of the API changes.
+//! Prints the types and signatures of rustdoc's JSON in a normalized form that changes only when the API does.
 //!
-//! A type is printed as `crate::Name`, without its module, so that it can move. Function parameters have no names, and
+//! A type is printed as `crate::Name`, so that it can move to another module. Function parameters have no names, and
 //! generic parameters and lifetimes are numbered, so that they can be renamed.
 
 use serde_json::Value;
 
-/// Prints the parts of one line of the listing.
+/// Formats the types and signatures for one line of the API listing.
 pub(super) struct Printer<'a> {
-    /// The description of the crate that the line is from.
+    /// The rustdoc JSON of the crate that defines the item being printed.
     description: &'a Value,
     /// The type that `Self` stands for, inside an `impl` block.
     pub(super) own_type: Option<&'a Value>,
@@ -43,13 +43,13 @@ pub(super) fn tagged(value: &Value) -> (&str, &Value) {
     entry.map_or((value.as_str().unwrap_or_default(), &Value::Null), |(tag, it)| (tag, it))
 }
 
-/// Where the item with this id is defined: its crate, its modules and its name.
+/// Returns the path at which the item `id` is defined: crate, modules and item name.
 pub(super) fn definition<'a>(description: &'a Value, id: &Value) -> Vec<&'a str> {
     let summary = get(get(description, "paths"), &id.to_string());
     each(summary, "path").iter().filter_map(Value::as_str).collect()
 }
 
-/// The name of a definition without its modules.
+/// Shortens an item path to `crate::Name`, or to `Name` for an item of the standard library.
 pub(super) fn short_name(definition: &[&str]) -> String {
     match definition {
         ["std" | "core" | "alloc", .., name] => (*name).to_owned(),

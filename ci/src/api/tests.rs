@@ -1,4 +1,4 @@
-//! Runs the check on small crates, through the real rustdoc.
+//! Tests the API compatibility check on small crates, using the real rustdoc.
 
 use super::check::breaking_changes;
 use super::{listing, rustdoc};

@@ -1,4 +1,4 @@
-//! Draws the ratios as an SVG, with one bar for the rate and one for the CPU time of each row.
+//! Draws an SVG bar chart of SierraDB's throughput and CPU time in each benchmark, relative to the compared server.
 
 use super::rounds::Compared;
 
@@ -35,7 +35,7 @@ struct Panel {
     is_better: fn(f64) -> bool,
 }
 
-/// The chart has its own background, so that it is readable on light and dark pages.
+/// Renders the chart as SVG. The background is opaque, so that the chart is readable on light and dark pages.
 pub(super) fn svg(rows: &[Compared]) -> String {
     let bottom = TOP + rows.len() as f64 * STEP;
     let mut svg = format!(

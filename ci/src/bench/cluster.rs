@@ -48,7 +48,7 @@ impl Compared {
     }
 }
 
-/// Starts and measures a cluster and a single node. Returns the report and the number of missed limits.
+/// Benchmarks a cluster against a single node. Returns the report and the number of missed performance targets.
 pub(super) fn measure(bench: &Bench<'_>) -> Result<(String, usize), Failure> {
     let (binary, dir) = (&bench.ours()?.binary, &bench.dir);
     let measured = bench.options.round_time(ROUND_TIME);

@@ -1,11 +1,11 @@
-//! Measures loads from the disk.
+//! Benchmarks loading streams from disk with a cold page cache.
 //!
-//! Before each turn, the server is restarted, and then its files are dropped from the page cache. A turn loads one
-//! stream in a hundred, so that no load finds its events in a page that an earlier one has read. Index pages do get
-//! cached during a turn. The first load opens the connection and is not timed.
+//! Before each measurement, the server is restarted, and then its files are dropped from the page cache. A measurement
+//! loads one stream in a hundred, so that no load finds its events in a page that an earlier load has read. Index pages
+//! do get cached during a measurement. The first load opens the connection and is not timed.
 //!
-//! What a server reads into its own memory at startup stays there, and the host of a virtual machine may still cache
-//! the disk for both servers.
+//! Data that a server reads into its own memory at startup is not evicted, and the host of a virtual machine may still
+//! cache the disk for both servers.
 
 use super::load::{self, Load, Until};
 use super::options::Setting;
@@ -21,7 +21,7 @@ use rustix::fs::{Advice, fadvise};
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
-/// A turn loads one stream in this many.
+/// Each measurement loads one out of every `SAMPLE_STEP` streams.
 const SAMPLE_STEP: u64 = 100;
 /// With segments of this size, most events are in sealed segments, whose indexes are on the disk as in a large database.
 const SEGMENT_BYTES: u64 = 16 * 1024 * 1024;
@@ -41,7 +41,7 @@ struct Database<'a> {
     streams: u64,
 }
 
-/// Fills new databases for each row, with the same number of events, and measures it.
+/// Runs each selected cold-cache benchmark on new databases that are filled with the same number of events.
 pub(super) fn measure(bench: &Bench<'_>, results: &mut Results) -> Result<(), Failure> {
     let engines = engines(bench)?;
     // A scrub would read the files back into the page cache.

@@ -50,10 +50,10 @@ pub(super) const PAIRS: [Pair<Writer>; 4] = [
     },
 ];
 
-/// The way in which one side registers users.
+/// The kind of write with which a benchmarked server registers users.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Writer {
-    /// `EAPPEND`, which enforces no rule.
+    /// `EAPPEND`, which does not enforce uniqueness.
     Append,
     /// `EWRITE` with this many unique tags, and one `CHECK` for each.
     Write { tags: usize },
@@ -61,13 +61,13 @@ pub(super) enum Writer {
     Postgres,
 }
 
-/// The server of one side, with a database of its own.
+/// One of the two running servers in a comparison. Each has its own database.
 enum Running {
     SierraDb(Server, Registrations),
     Postgres(Postgres),
 }
 
-/// Requests for users that all have different ids.
+/// Generates registration requests, each with a new user id.
 struct Registrations {
     bytes: Vec<u8>,
     gap_offsets: Vec<usize>,
@@ -75,7 +75,7 @@ struct Registrations {
     count: u64,
 }
 
-/// Starts new servers for each row, and measures it.
+/// Runs each selected conditional-write benchmark on newly started servers.
 pub(super) fn measure(bench: &Bench<'_>, results: &mut Results) -> Result<(), Failure> {
     let time = bench.options.round_time(TURN_TIME);
     let rounds = bench.options.round_count(Group::Conditions.default_rounds());
@@ -129,7 +129,7 @@ fn start(
     Ok((name.to_owned(), Running::SierraDb(server, Registrations::new(&line))))
 }
 
-/// An `EWRITE` without a payload.
+/// Returns an `EWRITE` command, without its payload, that registers `user` with `tags` unique tags.
 fn write_line(user: &str, address: &str, tags: usize) -> String {
     let each = |words: &str| -> String {
         (0..tags).map(|nth| format!(" {words} mail{nth}:{address}")).collect()
@@ -138,8 +138,8 @@ fn write_line(user: &str, address: &str, tags: usize) -> String {
     format!("EWRITE signup-{user} KEY users{checks} EVENT user-{user} {EVENT_NAME}{tags}")
 }
 
-/// Fails unless the server refuses a second user with the same tags. The measured writes never conflict, so they would not
-/// show that the rule is enforced.
+/// Fails unless the server refuses a second user with the same tags. The measured writes never conflict, so they would
+/// not show that uniqueness is enforced.
 fn require_refusal(server: &Server, tags: usize) -> Result<(), Failure> {
     let register = |user| {
         let mut requests = Registrations::new(&write_line(user, "taken", tags));

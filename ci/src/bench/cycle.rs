@@ -26,7 +26,7 @@ pub(super) struct Cycles {
 }
 
 impl Cycles {
-    /// Cycles over `streams` streams, each of which has `row.events` events.
+    /// Creates a request generator for `streams` streams, each of which starts with `row.events` events.
     pub(super) fn new(kind: Kind, row: &Row, streams: u64) -> Self {
         assert!(streams > row.clients as u64, "each client needs a stream of its own");
         let weights = (1..=streams).scan(0.0, |sum, rank| {

@@ -11,10 +11,10 @@ use super::streams::{Order, Requests};
 use crate::error::Failure;
 use std::time::Duration;
 
-/// Large payloads make a large directory with few events.
+/// The payload size for the startup benchmark. It is large, so that few events produce a large data directory.
 const STARTUP_PAYLOAD_BYTES: usize = 4_096;
 
-/// Adds the figures that the options ask for.
+/// Measures memory per event and startup time, if the options enable them, and adds them to `results`.
 pub(super) fn measure(bench: &Bench<'_>, results: &mut Results) -> Result<(), Failure> {
     bench.clear()?;
     if bench.options.memory_events > 0 {

@@ -16,7 +16,7 @@ const EVENTS_MAX: usize = 1_024;
 /// The run fails if the server sends nothing for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 
-/// The concurrency and duration of a load.
+/// The concurrency and duration of a load generator run.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Load {
     pub(crate) clients: usize,
@@ -25,7 +25,7 @@ pub(crate) struct Load {
     pub(crate) until: Until,
 }
 
-/// The condition that ends a load.
+/// The condition that stops the load generator.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Until {
     /// Measures for `measured`, after an unmeasured warm-up.
@@ -48,13 +48,13 @@ pub(crate) trait Source {
     /// Returns the encoded request with the zero-based index `sent`, which `client` will send.
     fn request(&mut self, sent: u64, client: usize) -> &[u8];
 
-    /// A second request that the client sends when it has the reply to the first. The two count as one request, and the
-    /// second reply must hold no events. This needs a pipeline of 1.
+    /// Returns a follow-up request, if any, for the client to send once its first request is answered. The pair is
+    /// measured as one request, and the follow-up's reply must contain no events. Requires a pipeline depth of 1.
     fn follow_up(&mut self, _client: usize) -> Option<&[u8]> {
         None
     }
 
-    /// Events that each reply must hold, if that is to be checked.
+    /// Returns the number of events that each reply must contain, or `None` to skip the check.
     fn events_per_reply(&self) -> Option<usize> {
         None
     }
@@ -66,7 +66,7 @@ pub(crate) trait Source {
 /// The reply counts and latencies measured during a load.
 pub(crate) struct Measured {
     pub(crate) replies: u64,
-    /// All replies, including those outside the counted time.
+    /// The total number of replies, including replies received before or after the measured period.
     pub(crate) all_replies: u64,
     pub(crate) elapsed: Duration,
     pub(crate) latency: Histogram,
@@ -132,7 +132,7 @@ fn drive(addresses: &[SocketAddr], load: Load, requests: &mut impl Source) -> io
     Ok(progress.measured())
 }
 
-/// The clock and the counters of one load.
+/// The timing and request counters of one load generator run.
 struct Progress {
     load: Load,
     counting_from: Instant,
@@ -240,7 +240,7 @@ impl Client {
         })
     }
 
-    /// Sends the second request of a pair. Returns false if there is none, or if it was already sent.
+    /// Sends the follow-up to the request that was just answered. Returns false if there is no follow-up left to send.
     fn follow_up(&mut self, requests: &mut impl Source) -> io::Result<bool> {
         if self.has_followed_up {
             return Ok(false);

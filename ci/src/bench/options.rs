@@ -74,7 +74,7 @@ impl Options {
         if self.group.is_empty() { Group::value_variants() } else { &self.group }
     }
 
-    /// Returns the rows of `group` that match `--only`.
+    /// Returns the benchmarks in `group` whose name matches `--only`.
     pub(super) fn rows(&self, group: Group) -> Vec<&'static Row> {
         group.rows().into_iter().filter(|row| self.selects(row)).collect()
     }

@@ -1,6 +1,6 @@
-//! Writes Markdown tables and counts the figures in them that miss their limit.
+//! Writes benchmark results as Markdown tables, and counts the results that miss their performance target.
 
-/// A limit for a figure.
+/// A performance target: a lower or upper bound for a measured value.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Mark {
     AtLeast(f64),
@@ -11,13 +11,13 @@ pub(super) enum Mark {
 #[derive(Default)]
 pub(super) struct Page {
     pub(super) text: String,
-    /// The columns of the current table, without the first one.
+    /// The number of columns in the current table, excluding the label column.
     pub(super) columns: usize,
     pub(super) missed: usize,
 }
 
 impl Page {
-    /// Returns the text that follows a figure: its limit, and whether it was missed.
+    /// Checks `value` against the target `mark`, counts a miss, and returns a suffix such as ` (≥ 1.5, missed)`.
     pub(super) fn judge(&mut self, value: f64, mark: Option<Mark>) -> String {
         let (sign, limit, holds) = match mark {
             None => return String::new(),

@@ -13,7 +13,7 @@ const READ_BYTES: usize = 256 * 1024;
 /// A connection that reads pages of events.
 pub(super) struct Pages {
     stream: BufReader<TcpStream>,
-    /// The arguments after the cursor.
+    /// The `EALL` arguments that follow the cursor in each request.
     options: String,
     replies: Replies,
 }

@@ -22,13 +22,13 @@ use std::time::{Duration, Instant};
 const NOBODY: u32 = 65_534;
 /// The name of the user and of the database.
 const USER: &str = "postgres";
-/// All other settings keep their defaults. Autovacuum would read the table into the caches.
+/// The non-default PostgreSQL settings. Autovacuum is off because it would read the table into the caches.
 const SETTINGS: [&str; 3] =
     ["--listen_addresses=127.0.0.1", "--unix_socket_directories=", "--autovacuum=off"];
 const CREATE_TABLE: &str = "CREATE TABLE events (event_id uuid NOT NULL, recorded_at timestamptz NOT NULL, \
     stream_version bigint NOT NULL, stream_id text NOT NULL, event_name text NOT NULL, payload text NOT NULL)";
 const CREATE_INDEX: &str = "CREATE UNIQUE INDEX ON events (stream_id, stream_version)";
-/// Inserts are not timed for this long, because each new connection must first fill its caches.
+/// The untimed warm-up of the insert benchmark, during which each new connection fills its caches.
 const REGISTER_WARM_UP: Duration = Duration::from_millis(500);
 
 /// A running server, which is shut down when this is dropped.
@@ -39,16 +39,17 @@ pub(super) struct Postgres {
     dir: PathBuf,
 }
 
-/// The name and the binary of the server, which is installed if it is missing.
+/// Returns PostgreSQL's display name and the path of its server binary. Installs PostgreSQL if it is missing.
 pub(super) fn find(root: &Path) -> Result<(String, PathBuf), Failure> {
     let binary = POSTGRES.find(root)?;
-    // The other programs are next to the real file, not next to a link to it.
+    // Resolve symlinks, because `initdb`, `psql` and `pgbench` are in the directory of the real binary.
     let binary = std::fs::canonicalize(&binary).map_err(Failure::file(binary))?;
     Ok((programs::title(&binary), binary))
 }
 
 impl Postgres {
-    /// Creates a database in the new folder `dir` and starts its server. The other programs must be next to `binary`.
+    /// Creates a database in the new directory `dir` and starts its server. PostgreSQL's tools, such as `initdb`, must
+    /// be in the same directory as `binary`.
     pub(super) fn create(binary: &Path, dir: &Path) -> Result<Self, Failure> {
         std::fs::create_dir(dir).map_err(Failure::file(dir))?;
         if is_root() {
@@ -82,7 +83,7 @@ impl Postgres {
         Ok(server)
     }
 
-    /// Inserts `events` events into each stream, in the order in which the other servers get them.
+    /// Inserts `events` events into each stream, in the same round-robin order that is used to fill SierraDB.
     pub(super) fn fill(&self, streams: u64, events: u64) -> Result<(), Failure> {
         let last = streams * events - 1;
         let insert = format!(
@@ -94,7 +95,8 @@ impl Postgres {
         self.execute(&[CREATE_TABLE, &insert, CREATE_INDEX, "VACUUM (FREEZE, ANALYZE) events"])
     }
 
-    /// Creates an empty table for [`Self::register`]. Its unique event id does the work of a write id.
+    /// Creates an empty table for [`Self::register`]. The unique event id prevents duplicate writes, as a write id does
+    /// in SierraDB.
     pub(super) fn create_registrations(&self) -> Result<(), Failure> {
         let rules = "ALTER TABLE events ADD tag text UNIQUE, ADD UNIQUE (event_id)";
         self.execute(&[CREATE_TABLE, CREATE_INDEX, rules])
@@ -115,7 +117,7 @@ impl Postgres {
              '{}', 'mail0:' || id FROM to_hex(:id::bigint) AS id\n",
             "x".repeat(PAYLOAD_BYTES)
         );
-        // `pgbench` takes whole seconds, and they include the time to connect.
+        // `pgbench --time` accepts only whole seconds and includes the time to connect, so round up.
         let seconds = (time + REGISTER_WARM_UP).as_secs() + 1;
         let options = [format!("--client={clients}"), format!("--time={seconds}")];
         self.pgbench(&script, &options, REGISTER_WARM_UP)
@@ -132,7 +134,8 @@ impl Postgres {
 
     /// Loads `loads` streams with a prepared statement, in the order `Spread`. The first load is not timed.
     pub(super) fn load(&self, streams: u64, events: u64, loads: u64) -> Result<Sample, Failure> {
-        // `\aset` stores the last row. If that is not the stream's last event, the division fails the run.
+        // `\aset` stores the last result row in variables. If that row is not the stream's last event, the script
+        // divides by zero to make `pgbench` fail.
         let script = format!(
             "\\set stream :sent * {STRIDE} % {streams}\n\
              \\set sent :sent + 1\n\
@@ -150,7 +153,7 @@ impl Postgres {
         Ok(sample)
     }
 
-    /// Runs a script, in which the variable `sent` starts at 0.
+    /// Runs `script` with `pgbench` and returns the throughput and latency. The script variable `sent` starts at 0.
     fn pgbench(
         &self,
         script: &str,
@@ -175,7 +178,7 @@ impl Postgres {
         parse_log(&times, warm_up).ok_or(Failure::Output { command, what: times })
     }
 
-    /// A client program that connects to this server, whatever the caller's environment says.
+    /// Builds a command that runs a PostgreSQL client against this server, ignoring inherited environment variables.
     fn client(&self, program: &str) -> Command {
         let mut command = Command::new(self.binary.with_file_name(program));
         command.env_clear().envs([("PGUSER", USER), ("PGDATABASE", USER)]);
@@ -208,7 +211,7 @@ fn unprivileged(program: &Path, dir: &Path) -> Command {
     command
 }
 
-/// Runs a program quietly. A failure carries its error output.
+/// Runs a program and captures its output. If the program fails, the returned error contains its stderr.
 fn run(program: &mut Command) -> Result<(), Failure> {
     let command = program.get_program().to_string_lossy().into_owned();
     match program.output() {
@@ -221,8 +224,8 @@ fn run(program: &mut Command) -> Result<(), Failure> {
     }
 }
 
-/// Each line has the client, the transaction, its latency in µs, the script, and the second and µs of its end.
-/// Timing starts when the first transaction after the warm-up has ended.
+/// Computes throughput and latency from a `pgbench` log. Each line contains the client, the transaction, the latency in
+/// µs, the script, and the end time in seconds and µs. Timing starts when the first transaction after the warm-up ends.
 fn parse_log(text: &str, warm_up: Duration) -> Option<Sample> {
     let (mut latency, mut ends) = (Histogram::new(), Vec::new());
     let mut first_end = None;

@@ -8,15 +8,15 @@ use std::time::{Duration, Instant};
 
 /// The time that a server has to exit after it is signalled.
 const STOP_MAX: Duration = Duration::from_secs(60);
-/// After appends, SierraDB prepares log space and builds indexes in the background. Much of that waits for the disk and
-/// does not show as CPU time, so the next turn waits this long in any case.
+/// The minimum pause between appends and the next measurement. After appends, SierraDB preallocates log space and
+/// builds indexes in the background. This work is largely disk-bound, so watching CPU time would not detect it.
 const REST: Duration = Duration::from_secs(3);
 /// The longest wait for servers to become idle.
 const SETTLE_MAX: Duration = Duration::from_secs(60);
 /// A server is idle if it uses less than `1 / IDLE_PARTS` of a core.
 const IDLE_PARTS: u32 = 20;
-/// Position of the user time in `/proc/<pid>/stat`, counted after the name. The system time follows it, and then the
-/// same two times for all children that have ended.
+/// The index of `utime` among the fields after the process name in `/proc/<pid>/stat`. The next three fields are the
+/// system time, and the user and system time of exited children.
 const USER_TICKS_FIELD: usize = 11;
 /// The length of a CPU time tick in `/proc`, which is the same on all Linux architectures.
 const MILLIS_PER_TICK: u64 = 10;
@@ -53,7 +53,7 @@ impl Process {
         Ok(self.figure("status", "VmHWM")? * 1024)
     }
 
-    /// A number from `/proc/<pid>/<file>`.
+    /// Returns the numeric field `name` of `/proc/<pid>/<file>`.
     pub(super) fn figure(&self, file: &str, name: &str) -> Result<u64, Failure> {
         system_figure(&format!("/proc/{}/{file}", self.child.id()), name)
     }
@@ -64,7 +64,8 @@ impl Process {
         let read = |path: String| std::fs::read_to_string(&path).map_err(Failure::file(path));
         let own = cpu_ticks(&read(format!("/proc/{pid}/stat"))?);
         let children = read(format!("/proc/{pid}/task/{pid}/children"))?;
-        // A child that ends right now is missed. Callers wait until the server is idle.
+        // A child that exits between these reads is not counted. Callers avoid the race by waiting until the server is
+        // idle.
         let stats = children.split_whitespace().flat_map(|pid| read(format!("/proc/{pid}/stat")));
         let ticks = own + stats.map(|stat| cpu_ticks(&stat)).sum::<u64>();
         Ok(Duration::from_millis(ticks * MILLIS_PER_TICK))

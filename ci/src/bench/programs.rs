@@ -1,4 +1,4 @@
-//! Finds the programs of the peers, and installs them if they are missing or too old.
+//! Finds the Redis, Valkey and PostgreSQL binaries, and installs them if they are missing or too old.
 
 use crate::error::Failure;
 use crate::{conda, shell};
@@ -27,16 +27,17 @@ pub(super) const POSTGRES: Program = Program {
 /// A program that the benchmark needs.
 pub(super) struct Program {
     name: &'static str,
-    /// Its package in conda-forge.
+    /// The conda-forge package that provides the program.
     package: &'static str,
     /// The text before the version in the output of `--version`.
     banner: &'static str,
-    /// The major version for which the limits of the rows were set.
+    /// The major version against which the benchmarks' performance targets were set.
     major: u32,
 }
 
 impl Program {
-    /// Looks on `PATH` and in [`PREFIX`], and otherwise installs the program. If that fails, an older version will do.
+    /// Returns the program's path from `PATH` or [`PREFIX`], installing it if it is missing or too old. Falls back to
+    /// an older version if the installation fails.
     pub(super) fn find(&self, root: &Path) -> Result<PathBuf, Failure> {
         let prefix = root.join(PREFIX).join(self.package);
         let path = std::env::var_os("PATH").unwrap_or_default();

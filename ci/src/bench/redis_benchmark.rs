@@ -1,7 +1,7 @@
-//! Runs a row with `redis-benchmark` as its client.
+//! Runs a workload with `redis-benchmark` as the client.
 //!
-//! That program fails on an error reply, but does not look into other replies. Our load generator has checked the same
-//! request to every stream before.
+//! `redis-benchmark` fails on error replies, but does not validate successful replies. Our own load generator has
+//! already sent the same request to every stream and checked the replies.
 
 use super::request::arguments;
 use super::rounds::Sample;
@@ -12,11 +12,11 @@ use crate::shell;
 use std::path::Path;
 use std::time::Duration;
 
-/// Requests in the warm-up of a turn.
+/// The number of warm-up requests before each measurement.
 const WARM_UP_REQUESTS: u32 = 8_192;
 
-/// Sends requests to random streams for about `time`. The program can only count requests, so the rate of the warm-up
-/// decides how many it sends.
+/// Sends requests to random streams for about `time`. `redis-benchmark` accepts a request count but no duration, so the
+/// count is estimated from the warm-up throughput.
 pub(super) fn run(
     program: &Path,
     server: &Server,
@@ -44,7 +44,8 @@ pub(super) fn run(
     Ok(Sample { requests: warm_up.requests + sample.requests, ..sample })
 }
 
-/// The last line has the request, the rate, and the mean, minimum, p50, p95, p99 and maximum latency in milliseconds.
+/// Parses the CSV output of `redis-benchmark`. The last line contains the request, the rate, and the mean, minimum,
+/// p50, p95, p99 and maximum latency in milliseconds.
 fn parse(output: &str, requests: u64) -> Option<Sample> {
     let cells = output.lines().last()?.split(',').skip(1);
     let numbers: Option<Vec<f64>> = cells.map(|cell| cell.trim_matches('"').parse().ok()).collect();

@@ -1,7 +1,7 @@
-//! The group `replays`: one client reads a whole database with `EALL`, in order or through a filter.
+//! The `replays` benchmarks: one client reads a whole database with `EALL`, in order or through a filter.
 //!
-//! Both sides of a row read the same events from the same server. A reply can hold fewer events than `COUNT` allows, so
-//! the rate counts that many events as one request.
+//! Each benchmark compares two forms of `EALL` that read the same events from the same server. Replies can be smaller
+//! than `COUNT`, so the request rate is computed as events per second divided by `COUNT`.
 
 use super::histogram::Histogram;
 use super::load::{self, Load, Source, Until};
@@ -17,9 +17,9 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-/// The number of event names. Each is an alternative of the large filter.
+/// The number of distinct event names. The `TagPerName` filter has one `OR` clause per name.
 const NAMES: u64 = 10;
-/// One event in this many has the tag.
+/// One in every `TAG_STEP` events is tagged with `TAG`.
 const TAG_STEP: u64 = 10;
 const TAG: &str = "region:north";
 const REPLAY: Row = Row { clients: 1, rate_min: Some(0.7), ..LOAD };
@@ -46,14 +46,14 @@ pub(super) const PAIRS: [Pair<Reader>; 3] = [
     },
 ];
 
-/// The form of `EALL` that one side uses.
+/// A form of the `EALL` command to benchmark.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Reader {
     Plain,
     Ordered,
-    /// Selects the events that have the tag.
+    /// Selects the events that are tagged with `TAG`.
     Tag,
-    /// Selects the same events, with one alternative for each name.
+    /// Selects the same events as `Tag`, but with one `OR` clause per event name.
     TagPerName,
 }
 
@@ -63,7 +63,7 @@ struct Fill {
     bytes: Vec<u8>,
 }
 
-/// Fills one server, and measures the rows.
+/// Fills one server with events, and runs the selected `EALL` benchmarks against it.
 pub(super) fn measure(bench: &Bench<'_>, results: &mut Results) -> Result<(), Failure> {
     bench.clear()?;
     let server = bench.ours()?.start(&bench.dir.join("replays"), &bench.options.set)?;
@@ -79,7 +79,7 @@ pub(super) fn measure(bench: &Bench<'_>, results: &mut Results) -> Result<(), Fa
             replay(address, reader, row.events, events, time)
                 .map_err(|source| Failure::Load { addresses: vec![address], source })
         };
-        // Otherwise the first turn would fill the caches for the other side.
+        // Warm the caches with both readers, so that the reader measured first is not at a disadvantage.
         sides.iter().try_for_each(|(_, reader)| turn(*reader, Duration::ZERO).map(drop))?;
         let sides = sides.map(|(name, reader)| (name.to_owned(), reader));
         results.compared.push(Compared::in_turns(row, rounds, sides, |reader, _| {

@@ -11,9 +11,10 @@ pub(crate) struct Replies {
     skip: usize,
     /// The start of a line that was cut off by the end of the last read.
     line: Vec<u8>,
-    /// Bulk strings as long as a payload: one for each event, whatever shape a server gives its replies.
+    /// The number of bulk strings of length `PAYLOAD_BYTES` seen so far. This counts events in any server's reply
+    /// format.
     pub(crate) payloads: usize,
-    /// Error replies so far, and the first of them.
+    /// The number of error replies so far.
     pub(crate) errors: u64,
     pub(crate) first_error: Option<String>,
 }

@@ -7,12 +7,12 @@ use super::rounds::{Compared, Limited, Results};
 use super::rows::TURN_TIME;
 use std::time::Duration;
 
-/// The share of another build's rate that a build must reach.
+/// The minimum throughput relative to the baseline build given with `--beside`.
 const BESIDE_RATE_MIN: f64 = 0.95;
-/// The most CPU time per append that a build may take, relative to another build.
+/// The maximum CPU time per append relative to the baseline build given with `--beside`.
 const BESIDE_APPEND_CPU_MAX: f64 = 1.05;
 
-/// Returns the report and the number of missed limits.
+/// Returns the Markdown report and the number of missed performance targets.
 pub(super) fn markdown(results: &Results, options: &Options) -> (String, usize) {
     let text = format!(
         "# Benchmark\n\n{}\n\nFigures are medians of alternating rounds. A turn takes {:?}, except for cold loads, replays, backlogs and PostgreSQL. Payloads have \

@@ -2,10 +2,11 @@
 
 /// Bytes of an event's payload.
 pub(crate) const PAYLOAD_BYTES: usize = 256;
-/// An append of one event of the usual size.
+/// An append of one event with a payload of `PAYLOAD_BYTES`.
 pub(crate) const APPEND: Question = Question::Append { payload_bytes: PAYLOAD_BYTES };
 pub(crate) const EVENT_NAME: &str = "Happened";
-/// The first part of the entry ids that carry a version. It is later than the time in any id that Redis generates.
+/// The timestamp part of the Redis entry ids that encode a stream version. It is later than the timestamp of any id
+/// that Redis generates.
 const VERSIONED_ID_MILLIS: u64 = 9_999_999_999_999;
 
 /// The command set that a server understands.
@@ -18,10 +19,10 @@ pub(crate) enum Kind {
 /// A benchmark operation, independent of the command set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Question {
-    /// Appends one event with that many bytes.
+    /// Appends one event with a payload of `payload_bytes` bytes.
     Append { payload_bytes: usize },
-    /// Appends one event after the given version. Redis gets the version as the entry id, and rejects an id that it has
-    /// already passed.
+    /// Appends one event with `version` as the expected version. For Redis, the new version is encoded in the entry id,
+    /// and `XADD` rejects an id that is not greater than the stream's last id.
     AppendAfter { version: u64 },
     /// Reads the first events of a stream.
     Scan { count: u64 },
@@ -35,7 +36,7 @@ pub(crate) enum Question {
     Head,
 }
 
-/// The arguments of a request about one stream.
+/// Returns the command name and arguments that perform the operation `question` on `stream`.
 pub(crate) fn arguments(kind: Kind, question: Question, stream: &str) -> Vec<String> {
     use Kind::{Redis, SierraDb};
     let payload = |bytes| "x".repeat(bytes);
@@ -69,12 +70,12 @@ pub(crate) fn arguments(kind: Kind, question: Question, stream: &str) -> Vec<Str
     line.split(' ').map(str::to_owned).collect()
 }
 
-/// An encoded request about one stream.
+/// Returns the RESP request that performs the operation `question` on `stream`.
 pub(crate) fn encode(kind: Kind, question: Question, stream: &str) -> Vec<u8> {
     command(&arguments(kind, question, stream))
 }
 
-/// Encodes any request.
+/// Encodes a command and its arguments as a RESP array of bulk strings.
 pub(crate) fn command(arguments: &[impl AsRef<str>]) -> Vec<u8> {
     let mut bytes = format!("*{}\r\n", arguments.len()).into_bytes();
     for argument in arguments.iter().map(AsRef::as_ref) {
@@ -83,7 +84,7 @@ pub(crate) fn command(arguments: &[impl AsRef<str>]) -> Vec<u8> {
     bytes
 }
 
-/// An encoded request with a gap of `LEN` bytes, so that it need not be encoded again for each stream.
+/// An encoded request with a `LEN`-byte placeholder, which is overwritten instead of encoding a request per stream.
 pub(crate) struct Template<const LEN: usize> {
     pub(crate) bytes: Vec<u8>,
     gap_offset: usize,

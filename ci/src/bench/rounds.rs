@@ -8,17 +8,17 @@ use crate::error::Failure;
 use std::cmp::Ordering;
 use std::time::Duration;
 
-/// A turn ends when its server has been idle for this long.
+/// A measurement ends once the server has been idle for this long.
 pub(super) const IDLE_TIME: Duration = Duration::from_millis(250);
 
-/// The client-side measurements of one turn.
+/// The throughput and latency that the client measured in one round on one server.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Sample {
     /// Requests per second.
     pub(super) rate: f64,
     pub(super) p50: Duration,
     pub(super) p99: Duration,
-    /// All requests of the turn, including those of the warm-up.
+    /// The total number of requests sent, including warm-up requests.
     pub(super) requests: u64,
 }
 
@@ -37,16 +37,16 @@ pub(super) struct Series {
     pub(super) rounds: Vec<Round>,
 }
 
-/// The result of one row.
+/// The results of one workload on SierraDB and on the servers that it is compared with.
 pub(super) struct Compared {
     pub(super) row: &'static Row,
     pub(super) ours: Series,
-    /// The peer with the highest median rate, to which the ratios refer.
+    /// The compared server with the highest median throughput. Reported ratios are relative to this server.
     pub(super) best: Series,
     pub(super) others: Vec<Series>,
 }
 
-/// A figure with a limit, other than the ratios of a row.
+/// A standalone measurement with its own performance target, such as the bytes written while idle.
 pub(super) struct Limited {
     pub(super) name: String,
     /// The value as the report shows it.
@@ -60,7 +60,7 @@ pub(super) struct Limited {
 pub(super) struct Results {
     pub(super) compared: Vec<Compared>,
     pub(super) limited: Vec<Limited>,
-    /// Other figures and the settings, each with its name.
+    /// Name-value pairs for the report: settings, and measurements that have no target.
     pub(super) facts: Vec<(String, String)>,
 }
 
@@ -100,7 +100,8 @@ impl Series {
 }
 
 impl Compared {
-    /// Gives each named side one `turn` per round, and starts each round with another side. The first side is ours.
+    /// Measures each server in `sides` once per round by calling `turn`, rotating which server goes first. The first
+    /// entry of `sides` is the server under test.
     pub(super) fn in_turns<S>(
         row: &'static Row,
         rounds: usize,
@@ -136,7 +137,7 @@ impl Compared {
         self.ours.cpu_micros() / self.best.cpu_micros().max(1e-9)
     }
 
-    /// The lowest and the highest ratio of the CPU times within one round.
+    /// Returns the lowest and highest per-round ratio of our CPU time to the CPU time of the fastest peer.
     pub(super) fn cpu_ratio_range(&self) -> (f64, f64) {
         let pairs = self.ours.rounds.iter().zip(&self.best.rounds);
         let ratios = pairs.map(|(ours, best)| ours.cpu_micros / best.cpu_micros.max(1e-9));

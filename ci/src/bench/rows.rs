@@ -1,19 +1,19 @@
-//! The workloads, and the limits for the ratio of SierraDB to its peer.
+//! The benchmark workloads, and SierraDB's performance targets relative to the servers that it is compared with.
 
 use super::request::{APPEND, Question};
 use super::{conditions, groups, replays};
 use std::time::Duration;
 
-/// The measured time of one turn, unless `--seconds` is given.
+/// The default duration of one measurement on one server. `--seconds` overrides it.
 pub(super) const TURN_TIME: Duration = Duration::from_millis(1_500);
 /// Number of streams in the groups `appends`, `reads` and `footprint`.
 pub(super) const FEW_STREAMS: u64 = 1_000;
-/// Events in each stream of the group `reads`, which is more than one reply takes.
+/// The number of events per stream in the `reads` benchmarks. Each request reads only part of a stream.
 pub(super) const READ_STREAM_EVENTS: u64 = 200;
-/// Events in each of the many streams that `--streams` counts.
+/// The number of events per stream in the benchmarks whose stream count is set by `--streams`.
 pub(super) const LOAD_EVENTS: u64 = 10;
 
-/// Rows that use the same data. With the default options, a group takes two minutes at most.
+/// A group of benchmarks that use the same data. With the default options, a group runs for at most two minutes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub(super) enum Group {
     /// Appends, against the faster of Redis and Valkey
@@ -47,19 +47,19 @@ pub(super) struct Row {
     pub(super) question: Question,
     /// The number of events that each reply must hold.
     pub(super) events: u64,
-    /// The lowest acceptable ratio of the rates.
+    /// The minimum throughput, relative to the compared server.
     pub(super) rate_min: Option<f64>,
-    /// The highest acceptable ratio of the CPU times per request.
+    /// The maximum CPU time per request, relative to the compared server.
     pub(super) cpu_max: Option<f64>,
 }
 
-/// A row that names its own two sides. The first is measured against the second.
+/// A benchmark that compares two named variants. Results for the first variant are reported relative to the second.
 pub(super) struct Pair<S> {
     pub(super) row: Row,
     pub(super) sides: [(&'static str, S); 2],
 }
 
-/// The program that sends a row's requests.
+/// The client program that sends a benchmark's requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Client {
     /// Our load generator.
@@ -86,7 +86,8 @@ impl Group {
         }
     }
 
-    /// Groups that write have fewer rounds, because SierraDB rests after each of its turns.
+    /// Returns the default number of rounds. Write benchmarks have fewer, because each round must wait for SierraDB's
+    /// background work.
     pub(super) fn default_rounds(self) -> usize {
         if matches!(self, Self::Appends | Self::Conditions | Self::Groups) { 3 } else { 5 }
     }

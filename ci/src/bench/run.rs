@@ -11,10 +11,11 @@ use crate::error::Failure;
 use std::path::Path;
 use std::time::Duration;
 
-/// The disk is measured for this long before the appends and again after them, because its speed varies.
+/// The duration of each raw fsync latency test. It runs before and after the append benchmarks, because disk speed
+/// varies.
 const DISK_PROBE: Duration = Duration::from_secs(1);
 
-/// Measures and writes the report.
+/// Runs the selected benchmarks and writes the report.
 pub(crate) fn run(root: &Path, options: &Options) -> Result<(), Failure> {
     let has_rows = options.groups().iter().any(|group| !options.rows(*group).is_empty());
     if options.only.is_some() && !options.cluster && !options.grown && !has_rows {

@@ -94,7 +94,7 @@ impl Server {
     }
 }
 
-/// Reads one RESP2 or RESP3 reply. The text is empty if the reply has no values.
+/// Reads one RESP2 or RESP3 reply and returns its last value as text, or an empty string if it has no values.
 fn last_value(reader: &mut impl BufRead) -> std::io::Result<String> {
     let mut line = String::new();
     reader.read_line(&mut line)?;

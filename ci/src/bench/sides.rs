@@ -1,4 +1,4 @@
-//! Decides which servers a run compares, and starts them.
+//! Selects and starts the servers that a benchmark compares.
 
 use super::options::{Options, Setting};
 use super::programs::{self, REDIS, VALKEY};
@@ -24,18 +24,18 @@ pub(super) struct Side {
 }
 
 impl Bench<'_> {
-    /// The build to measure.
+    /// Returns the SierraDB binary under test.
     pub(super) fn ours(&self) -> Result<Side, Failure> {
         let built = || crate::dist::binary(self.root);
         Side::sierradb("SierraDB", &self.options.binary.clone().unwrap_or_else(built))
     }
 
-    /// The build that `--beside` names.
+    /// Returns the baseline SierraDB binary given with `--beside`, if any.
     pub(super) fn baseline(&self) -> Result<Option<Side>, Failure> {
         self.options.beside.as_ref().map(|binary| Side::sierradb("baseline", binary)).transpose()
     }
 
-    /// The servers that `--peer` names, or else Redis.
+    /// Returns the servers given with `--peer`, or Redis by default.
     pub(super) fn peers(&self) -> Result<Vec<Side>, Failure> {
         Ok(match self.options.peer.as_slice() {
             [] => vec![Side::peer(REDIS.find(self.root)?)],
@@ -43,7 +43,7 @@ impl Bench<'_> {
         })
     }
 
-    /// The server to measure, followed by the one to compare it with.
+    /// Returns the server under test, followed by the server to compare it with.
     pub(super) fn pair(&self) -> Result<Vec<Side>, Failure> {
         if let Some(baseline) = self.baseline()? {
             return Ok(vec![self.ours()?, baseline]);
@@ -70,7 +70,7 @@ impl Bench<'_> {
         Ok(sides)
     }
 
-    /// A group's own settings of SierraDB, followed by those of `--set`, which override them.
+    /// Returns the SierraDB settings in `own`, followed by the overrides from `--set`.
     pub(super) fn settings(&self, own: impl IntoIterator<Item = Setting>) -> Vec<Setting> {
         own.into_iter().chain(self.options.set.iter().cloned()).collect()
     }
@@ -106,7 +106,7 @@ impl Side {
     }
 }
 
-/// The name of a peer's second instance, with `--noise`.
+/// Returns the display name of a server's second instance, for when `--noise` compares a server with itself.
 pub(super) fn again(name: &str) -> String {
     format!("{name} (again)")
 }

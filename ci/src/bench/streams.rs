@@ -1,4 +1,4 @@
-//! Requests to numbered streams, in the same order for every server.
+//! Generates requests to numbered streams, in the same order for every benchmarked server.
 
 use super::load::{self, Load, Source, Until};
 use super::request::{Kind, Question, Template, encode};
@@ -7,18 +7,19 @@ use crate::error::Failure;
 
 /// A stream's name is its number with this many digits, which is how `redis-benchmark` writes `__rand_int__`.
 pub(super) const NAME_LEN: usize = 12;
-/// A prime that is larger than any number of streams, so its multiples reach each stream once. This one also keeps them
-/// far apart at the default sizes.
+/// The step between streams in `Order::Spread`. It is a prime larger than any stream count, so stepping modulo the
+/// count visits each stream once. At the default stream counts, this prime also keeps the sampled streams far apart.
 pub(super) const STRIDE: u64 = 2_654_435_827;
 
 /// The order in which requests visit the streams.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Order {
-    /// One after another, in passes. Appends in this order scatter each stream's events over the whole log.
+    /// Round-robin. Appends in this order scatter each stream's events over the whole log.
     InTurn,
     /// Uniformly at random.
     Random { seed: u64 },
-    /// In steps of [`STRIDE`], so that a small sample has no stream twice and no neighbours in the log.
+    /// In steps of [`STRIDE`], so that a small sample contains neither duplicates nor streams that are adjacent in the
+    /// log.
     Spread,
 }
 
@@ -75,7 +76,7 @@ pub(super) fn name(mut number: u64) -> [u8; NAME_LEN] {
     name
 }
 
-/// SplitMix64: random numbers without state, so that every server gets the same ones.
+/// Hashes `draw` to a pseudorandom number with SplitMix64. It is stateless, so every server gets the same sequence.
 pub(super) fn mix(draw: u64) -> u64 {
     let bits = draw.wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     let bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

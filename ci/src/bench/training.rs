@@ -20,10 +20,11 @@ const PARTITIONS: u64 = 32;
 const SETTINGS: [(&str, &str); 1] = [("SIERRA_SEGMENT__SIZE_BYTES", "2097152")];
 /// Each entry is a number of clients, their pipeline depth, and their share of the requests in 32nds.
 const SHAPES: [(usize, usize, u64); 3] = [(64, 16, 23), (64, 1, 8), (1, 1, 1)];
-/// A cluster gets one in this many of the requests.
+/// Request counts are divided by this number when the training workload runs against a cluster.
 const CLUSTER_DIVISOR: u64 = 4;
 
-/// Requests with their counts. `{stream}` and `{partition}` are random, and `{new}` differs in each request.
+/// Request templates, each with the number of times to send it. `{stream}` and `{partition}` are replaced with random
+/// values, and `{new}` with a unique value.
 const APPENDS: [(&str, u64); 5] = [
     ("EAPPEND order-{stream} Placed PAYLOAD {payload}", 320_000),
     ("EAPPEND cart-{new} Opened EXPECTED_VERSION empty PAYLOAD {payload} METADATA {}", 64_000),
@@ -80,8 +81,8 @@ impl Source for Lines<'_> {
     }
 }
 
-/// Runs the workload with the server `binary`, whose data goes into the new folder `dir`. Every process exits cleanly,
-/// because it writes its counts only then.
+/// Runs the PGO training workload on the server `binary`, with its data in the new directory `dir`. Every process is
+/// shut down cleanly, because it writes its profile data only on exit.
 pub(crate) fn train(binary: &Path, dir: &Path) -> Result<(), Failure> {
     let start = || Server::start_with(binary, &dir.join("single"), &SETTINGS);
     let mut sent = 0;

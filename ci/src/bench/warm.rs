@@ -1,7 +1,7 @@
-//! Measures the groups whose servers keep running, and keep their caches, from the first round to the last.
+//! Runs the warm-cache benchmarks, in which servers are not restarted between rounds.
 //!
-//! For warm loads, each stream is loaded once beforehand, and the stream cache is large enough to hold them all.
-//! Clients then load random streams of ten scattered events.
+//! To measure stream loads, each stream is loaded once beforehand, into a stream cache that is large enough for all
+//! streams. Clients then load random streams of ten scattered events.
 
 use super::cycle::Cycles;
 use super::load::{self, Load, Until};
@@ -19,10 +19,10 @@ use super::streams::{Order, Requests};
 use crate::error::Failure;
 use std::path::Path;
 
-/// A stream cache of this size holds the default number of streams.
+/// The stream cache size, which is large enough for all streams at the default value of `--streams`.
 const STREAM_CACHE_BYTES: u64 = 512 * 1024 * 1024;
 
-/// Runs a row's client for the round with the given number.
+/// A closure that runs one round of a benchmark against one server, given the round number.
 type Turn<'a> = Box<dyn FnMut(u64) -> Result<Sample, Failure> + 'a>;
 
 /// A running server that has been filled with events.
@@ -33,7 +33,7 @@ struct Filled {
     streams: u64,
 }
 
-/// Starts and fills the servers of `group`, and measures its rows.
+/// Starts and fills the servers for `group`, and runs the group's selected benchmarks.
 pub(super) fn measure(
     bench: &Bench<'_>,
     group: Group,
@@ -75,7 +75,7 @@ fn fill(bench: &Bench<'_>, group: Group, side: &Side, dir: &Path) -> Result<Fill
     let is_sierradb = side.kind == Kind::SierraDb;
     let mut settings = if is_sierradb { bench.settings([]) } else { Vec::new() };
     let mut server = side.start(dir, &settings)?;
-    // An earlier build has no stream cache, and would refuse to start with the setting.
+    // Set the stream cache size only if the server knows the setting. Older builds would refuse to start with it.
     if is_sierradb && events == LOAD_EVENTS && server.setting(STREAM_CACHE_KEY)?.is_some() {
         server.stop(End::Polite)?;
         settings = bench.settings([Setting::new(STREAM_CACHE_KEY, STREAM_CACHE_BYTES)]);

@@ -1,4 +1,4 @@
-//! A server with a corrupt event, for testing that a subscription ends when it reaches it.
+//! Starts a server with a corrupt event, for testing that a subscription ends at that event.
 
 use super::host::ask;
 use crate::bench::End;

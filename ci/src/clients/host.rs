@@ -8,7 +8,7 @@ use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// The length of a pause, which exceeds the default timeout of every client that has one.
+/// How long `Fault::Pause` suspends the server. This exceeds the default timeout of every client that has a timeout.
 const PAUSE: Duration = Duration::from_secs(6);
 /// Candidate ports, below the ephemeral range. Otherwise a client that reconnects while the server is down could get
 /// the server's port as its source port and connect to itself.

@@ -6,7 +6,8 @@ pub(super) struct Client {
     pub(super) name: &'static str,
     /// The dependencies to install.
     pub(super) kit: Kit,
-    /// Program and arguments; `{kit}` is the folder of its kit, `{scripts}` that of the scripts.
+    /// The test command. `{kit}` expands to the directory of the client's dependencies, and `{scripts}` to
+    /// `ci/clients`.
     pub(super) command: &'static [&'static str],
     /// The command that prints the client's version.
     pub(super) version: &'static [&'static str],
@@ -35,10 +36,10 @@ pub(super) enum Kit {
     Go,
 }
 
-/// The first step, which also fails if a client does not run at all.
+/// The name of the first test step. A client that fails to start is reported as failing this step.
 pub(super) const FIRST: &str = "connect";
 
-/// Steps in the order of the columns, with their headings.
+/// The name and column heading of each client test step, in the order of the results table.
 pub(super) const STEPS: &[(&str, &str)] = &[
     (FIRST, "connect"),
     ("login", "password"),

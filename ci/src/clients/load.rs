@@ -18,7 +18,7 @@ const BINARY_VERSION: u64 = 200;
 /// A program that never reaches the last page is stopped after this time.
 const TIMEOUT: &str = "30s";
 
-/// A program of the guide.
+/// An example program from the guide that loads a stream.
 pub(super) struct Loader {
     pub(super) file: &'static str,
     kit: Kit,
@@ -67,7 +67,7 @@ pub(super) fn check(
     Ok(())
 }
 
-/// Grows a stream that is named after the program, and runs the program at each of [`LENGTHS`].
+/// Appends to a test stream until it reaches each of [`LENGTHS`], and checks the program's output at each length.
 fn check_loader(root: &Path, loader: &Loader, kit: &Path, host: &Host) -> Result<(), Failure> {
     let (file, stream) = (kit.join(loader.file), loader.file);
     let source = source(root, loader.kit, loader.file, host.port)?;

@@ -47,14 +47,14 @@ pub(super) fn try_programs(
     Ok(rows)
 }
 
-/// Starts a program in a folder of its own, empty but for its source.
+/// Starts an example program in a fresh directory. Scripts are copied into the directory first.
 fn start(
     root: &Path,
     program: &'static Program,
     kit: &Path,
     port: u16,
 ) -> Result<Running, Failure> {
-    // Node.js looks for packages in the folders above.
+    // Run scripts below their dependency directory, because Node.js searches parent directories for packages.
     let above = if program.kit == Kit::Examples { root.join("target/clients") } else { kit.into() };
     let dir = above.join("programs").join(program.file);
     if dir.exists() {

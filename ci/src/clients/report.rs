@@ -91,7 +91,7 @@ fn table(what: &str, columns: &[(&str, &str)], rows: &[Row]) -> String {
     text
 }
 
-/// Writes the tables into their document.
+/// Replaces the result tables in the documentation page `PAGE`.
 pub(super) fn record(root: &Path, tables: &[String]) -> Result<(), Failure> {
     let path = root.join(PAGE);
     let text = std::fs::read_to_string(&path).map_err(Failure::file(&path))?;

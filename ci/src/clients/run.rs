@@ -36,7 +36,7 @@ pub(crate) struct Options {
     binary: Option<PathBuf>,
 }
 
-/// The result of installing each kit so far: its folder, or the reason why it is unavailable.
+/// Maps each set of client dependencies to its install directory, or to the reason why the installation failed.
 pub(super) type Kits = BTreeMap<Kit, Result<PathBuf, String>>;
 
 /// The servers that the client scripts connect to.

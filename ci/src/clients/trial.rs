@@ -21,7 +21,7 @@ const BANK_ACCOUNT: &str = "account-7";
 /// The number of orders placed per round.
 const ORDERS_PLACED: usize = 10;
 
-/// The name and column heading of each round.
+/// The name and column heading of each fault injection round.
 pub(super) const ROUNDS: &[(&str, &str)] = &[
     ("work", "append and follow"),
     ("cut", "dropped connections"),
@@ -41,7 +41,7 @@ const GLANCE: Duration = Duration::from_millis(200);
 /// The failure, if any, of each program in each round.
 pub(super) type Outcome = BTreeMap<&'static str, BTreeMap<String, Option<String>>>;
 
-/// One program, and the payments that it was given.
+/// A running example program, and the payments that the test has submitted to it.
 struct Member {
     running: Running,
     made: Vec<Payment>,
@@ -188,7 +188,8 @@ fn faults(host: &Host, members: &mut [Member]) -> Result<BTreeMap<&'static str, 
     Ok(faults)
 }
 
-/// Places a round's orders. This runs before the fault, because the client that places them is not under test.
+/// Appends one round's `OrderPlaced` events. This runs before the fault is injected, because the client that appends
+/// the orders is not under test.
 fn place_orders(host: &Host) -> Result<(), Failure> {
     let before = stored(host, ORDERS)?.len();
     (before + 1..=before + ORDERS_PLACED).try_for_each(|number| {

@@ -12,8 +12,8 @@ use std::process::Command;
 pub(super) const TARGET_DIR: &str = "target/coverage";
 /// This variable is set when cargo starts this program in place of rustc.
 const WRAPPER: &str = "SIERRADB_COVERAGE_WRAPPER";
-/// The crates that get counters. `sim` is not measured, but it instantiates generic code of the others and links the
-/// profiler runtime.
+/// The crates that are instrumented for coverage. `sim` is left out of the report, but is instrumented because it
+/// instantiates the other crates' generic code and links the profiler runtime.
 const INSTRUMENTED: [&str; 4] = ["sierradb", "sierradb_cluster", "sierradb_server", "sim"];
 
 /// Builds the simulator and returns the path of its binary.
@@ -31,7 +31,7 @@ pub(crate) fn is_wrapper() -> bool {
     std::env::var_os(WRAPPER).is_some()
 }
 
-/// Runs the rustc command in this program's arguments, and adds counters if the crate needs them.
+/// Runs the rustc command given in this program's arguments, adding coverage instrumentation for `INSTRUMENTED` crates.
 pub(crate) fn wrap_rustc() -> Result<(), Failure> {
     let mut arguments = std::env::args_os().skip(1);
     let mut rustc = Command::new(arguments.next().unwrap_or_default());

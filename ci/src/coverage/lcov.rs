@@ -1,4 +1,4 @@
-//! Parses line coverage in the lcov format, and selects the files that count.
+//! Parses line coverage in the lcov format, and selects the source files to include in the coverage report.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -6,7 +6,7 @@ use std::path::Path;
 /// The source folders that are measured.
 const MEASURED: [&str; 3] = ["sierradb/core/src", "sierradb/cluster/src", "sierradb/server/src"];
 
-/// Files and folders that do not count. Code that a simulated server could run through `Io` does not belong here.
+/// The paths that are excluded from coverage. Do not list code that a simulated server could run through `Io`.
 const EXCLUDED: &[&str] = &[
     // Command-line tools.
     "sierradb/server/src/cli",
@@ -15,7 +15,7 @@ const EXCLUDED: &[&str] = &[
     "sierradb/server/src/base/config/ambient.rs",
     "sierradb/server/src/base/logging.rs",
     "sierradb/server/src/base/stop.rs",
-    // These only run with the TLS library.
+    // TLS code, which the simulator does not run.
     "sierradb/server/src/base/config/tls.rs",
     "sierradb/server/src/serve/conn/tls.rs",
     // Entry points for the fuzzer.
@@ -29,13 +29,13 @@ const EXCLUDED: &[&str] = &[
     "sierradb/server/src/services/users/sources/fuzz.rs",
 ];
 
-/// The numbers of a file's lines that contain code, and whether each was reached.
+/// Maps the line number of each executable line in a file to whether the line was executed.
 pub(super) type Lines = BTreeMap<usize, bool>;
 
-/// The files that count, by their path from the workspace root.
+/// The line coverage of each measured file, keyed by its path relative to the workspace root.
 pub(super) type Files = BTreeMap<String, Lines>;
 
-/// Reads the records `SF:path` and `DA:line,count`.
+/// Parses the `SF:path` and `DA:line,count` records of an lcov report, keeping only the measured files.
 pub(super) fn parse(lcov: &str, root: &Path) -> Files {
     let mut files = Files::new();
     for record in lcov.split("end_of_record") {
@@ -61,7 +61,7 @@ fn counts(path: &Path) -> bool {
     is_in(&MEASURED) && !is_in(EXCLUDED)
 }
 
-/// The first and last line of each run of unreached lines. Lines without code do not end a run.
+/// Returns the first and last line number of each uncovered range. Lines without code do not split a range.
 pub(super) fn missed_ranges(lines: &Lines) -> Vec<(usize, usize)> {
     let lines: Vec<_> = lines.iter().collect();
     let runs = lines.split(|(_, is_reached)| **is_reached);

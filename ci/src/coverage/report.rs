@@ -5,7 +5,7 @@ use crate::error::Failure;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// The lines with code in some files, and how many of them were reached.
+/// The number of executable lines and of covered lines in a set of files.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Count {
     pub(super) reached: usize,
@@ -18,7 +18,7 @@ impl Count {
         self.lines += lines.len();
     }
 
-    /// The percentage is rounded down, so that a failing result never looks sufficient.
+    /// Formats one row of the coverage table. The percentage is rounded down, so that it never overstates coverage.
     fn row(self, name: &str) -> String {
         let Self { reached, lines } = self;
         let (missed, permille) = (lines - reached, reached * 1_000 / lines.max(1));
@@ -26,14 +26,14 @@ impl Count {
     }
 }
 
-/// The sum over all files.
+/// Sums the executable and covered lines of all files.
 pub(super) fn total(files: &Files) -> Count {
     let mut total = Count::default();
     files.values().for_each(|lines| total.add(lines));
     total
 }
 
-/// One row for each crate, for each of its top-level folders, and for the total.
+/// Formats the coverage table, with a row for each crate, each top-level folder of a crate, and the total.
 pub(super) fn table(files: &Files) -> String {
     let mut rows: BTreeMap<(&str, Option<&str>), Count> = BTreeMap::new();
     for (path, lines) in files {

@@ -1,4 +1,4 @@
-//! Runs the lanes with counters, merges the counts, and reports them.
+//! Runs the instrumented simulator, merges the coverage profiles, and reports line coverage.
 
 use super::build::{self, TARGET_DIR};
 use super::lcov::{self, Files};
@@ -10,10 +10,10 @@ use std::path::{Path, PathBuf};
 
 /// The share of the lines that the simulator must reach, in percent.
 const FLOOR: usize = 90;
-/// Each lane's share of the time, in percent.
+/// Each simulator lane, with the percentage of the time budget that it runs for.
 const LANES: [(&str, u64); 4] =
     [("everything", 70), ("disk", 10), ("replica", 10), ("members", 10)];
-/// The distance between the first seeds of two processes.
+/// The size of the seed range assigned to each simulator process.
 const SEEDS_PER_PROCESS: usize = 1 << 20;
 
 /// The options of `cargo ci coverage`.
@@ -42,7 +42,7 @@ pub(crate) fn run(root: &Path, options: &Options) -> Result<(), Failure> {
     let missed = root.join(TARGET_DIR).join("missed.txt");
     std::fs::write(&missed, report::missed(root, &files)?).map_err(Failure::file(&missed))?;
     println!("{}unreached lines: {}", report::table(&files), missed.display());
-    // Seeds are checked after the report, because it is useful even if one has failed.
+    // Check for failed seeds only now, because the coverage report is useful even if a seed failed.
     check_seeds(&processes)?;
     let Count { reached, lines } = report::total(&files);
     if lines == 0 || reached * 100 < lines * FLOOR {
@@ -54,7 +54,7 @@ pub(crate) fn run(root: &Path, options: &Options) -> Result<(), Failure> {
 struct Measurement<'a> {
     root: &'a Path,
     simulator: String,
-    /// The folder for logs and counts.
+    /// The directory for simulator logs and coverage profiles.
     out: PathBuf,
 }
 
@@ -65,7 +65,8 @@ struct Process {
 }
 
 impl Measurement<'_> {
-    /// Starts one process per core. Threads of a single process would share their counters, which is slow.
+    /// Runs `lane` in one simulator process per core. Threads would be slower, because they contend for coverage
+    /// counters.
     fn run_lane(&self, lane: &str, seconds: u64) -> Result<Vec<Process>, Failure> {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         std::thread::scope(|scope| {
@@ -114,7 +115,8 @@ impl Measurement<'_> {
     }
 }
 
-/// Prints the result of each process. Its exit code is ignored, because a short run may miss marks and then exits with 1.
+/// Prints each simulator process's result, and fails if a seed failed or a process did not finish. Exit codes are
+/// ignored, because a short run also exits with 1 if it misses a coverage mark.
 fn check_seeds(processes: &[Process]) -> Result<(), Failure> {
     let mut result = Ok(());
     for Process { log, .. } in processes {

@@ -40,7 +40,7 @@ pub(crate) struct Failing {
     pub(crate) command: String,
 }
 
-/// A deliberate bug.
+/// The result of testing whether the simulator detects one deliberately injected bug.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Bug {
     pub(crate) name: String,
@@ -48,7 +48,7 @@ pub(crate) struct Bug {
     pub(crate) seeds: Option<u64>,
 }
 
-/// A fuzz target.
+/// The results of fuzzing one target.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Target {
     pub(crate) name: String,

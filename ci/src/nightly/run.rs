@@ -11,7 +11,7 @@ use std::time::{Duration, Instant, SystemTime};
 /// Each lane's share of the time that remains after the builds, in percent. The fuzz targets get the rest.
 const LANES: [(&str, u32); 4] =
     [("everything", 40), ("disk", 16), ("replica", 12), ("members", 12)];
-/// The minimum time budget of a step. Earlier steps can overrun theirs while building or shrinking.
+/// The minimum time budget of a step. It applies when earlier steps have used up the time by building or shrinking.
 const LEAST: Duration = Duration::from_secs(5);
 /// The size of the seed range reserved for each day.
 const SEEDS_PER_DAY: u64 = 1 << 24;
@@ -37,7 +37,7 @@ fn parse_hours(text: &str) -> Result<Duration, String> {
     Ok(Duration::from_secs_f64(hours * 3_600.0))
 }
 
-/// Searches until the time is up, then writes the report. Fails if anything needs attention.
+/// Runs the simulator and the fuzzers for the given time, then writes the report. Fails if they found any problem.
 pub(crate) fn run(root: &Path, options: &Options) -> Result<(), Failure> {
     let start = Instant::now();
     let targets = fuzz::targets(root)?;
@@ -58,7 +58,7 @@ pub(crate) fn run(root: &Path, options: &Options) -> Result<(), Failure> {
         night.lanes.push(
             lane.ok_or_else(|| Failure::Output { command: "sim run".to_owned(), what: what() })?,
         );
-        // A later step can fail or run out of time, and the seeds must survive that.
+        // Save the failing seeds now, so that they are not lost if a later step fails or times out.
         write(&out.join(FAILING), &remember(&night))?;
     }
     left = options.hours.saturating_sub(start.elapsed());
@@ -175,7 +175,7 @@ mod tests {
         let [restore, search, save] = order.map(position);
         assert!(restore < search && search < save);
         assert!(steps[save].starts_with("if: always()"));
-        // A cache is found again only with the same paths.
+        // GitHub Actions restores a cache only if the restore and save steps list the same paths.
         let paths = |step: usize| -> Vec<&str> {
             steps[step].lines().map(str::trim).filter(|it| it.starts_with("target/")).collect()
         };

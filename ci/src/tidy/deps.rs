@@ -1,4 +1,4 @@
-//! Checks the dependencies between packages against the allowed ones.
+//! Checks that each workspace package has only the dependencies that the architecture allows.
 
 use super::finding::Finding;
 use crate::error::Failure;
@@ -7,7 +7,7 @@ use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-/// The edges of the crate graph. A package may depend only on the packages that it reaches through them.
+/// The allowed dependency graph. A package may depend on any workspace package that is reachable from it in this graph.
 const ARROWS: [(&str, &[&str]); 11] = [
     ("sierradb-fuzz", &["sim"]),
     ("sim", &["sierradb-server"]),
@@ -130,7 +130,7 @@ fn check_outside(package: &str, name: &str, findings: &mut Vec<Finding>) {
     }
 }
 
-/// Everything `package` may depend on.
+/// Returns all workspace packages that `package` is allowed to depend on.
 fn reachable(package: &str) -> BTreeSet<&'static str> {
     let targets =
         |from: &str| ARROWS.iter().find(|(name, _)| *name == from).map_or(&[][..], |arrow| arrow.1);

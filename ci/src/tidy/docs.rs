@@ -67,7 +67,8 @@ fn check_places(tree: &Tree, findings: &mut Vec<Finding>) {
     }
 }
 
-/// Checks that each test named in the last column of the guarantees table exists in the file named before it.
+/// Checks that the tests cited in the guarantees table exist. Its last column lists source files, each followed by test
+/// names.
 fn check_guarantees(tree: &Tree, findings: &mut Vec<Finding>) {
     let Some(text) = tree.text(GUARANTEES) else { return };
     let (mut inside, mut file) = (false, "");

@@ -1,7 +1,8 @@
-//! Checks that [`PAGE`] has a table row for every error code, and that every error text on it exists.
+//! Checks that [`PAGE`] has a table row for every error code, and that every error message it quotes exists in the
+//! code.
 //!
-//! The texts are the literals of `#[error("…")]` in [`SOURCES`]. A placeholder matches any text, so the page may show an
-//! example or `<v>`. The page may also cut a text short after a colon, and end it with `: …`.
+//! The messages are the `#[error("…")]` literals in [`SOURCES`]. A format placeholder matches any text, so the page may
+//! show an example value or `<v>`. The page may also truncate a message after a colon, ending it with `: …`.
 
 use super::finding::Finding;
 use super::tokens::Source;
@@ -9,7 +10,7 @@ use super::tree::Tree;
 use std::collections::BTreeSet;
 
 const PAGE: &str = "sierradb/docs/reference/errors.md";
-/// The enums whose `Display` is the text of an error reply.
+/// The source files of the error enums whose `Display` output is sent in error replies.
 const SOURCES: [&str; 5] = [
     "net/src/resp/error.rs",
     "sierradb/protocol/src/parse_error.rs",
@@ -19,7 +20,8 @@ const SOURCES: [&str; 5] = [
 ];
 /// The file whose string literals are the error codes.
 const CODES: &str = "sierradb/protocol/src/error_code.rs";
-/// The only section that may list texts from outside [`SOURCES`]: those that the server and the cluster format themselves.
+/// The heading of the only section that may quote error messages not found in [`SOURCES`], because the server and
+/// cluster crates format those messages themselves.
 const OTHER_SOURCES: &str = "## Configuration and cluster administration";
 
 pub(crate) fn check(tree: &Tree, findings: &mut Vec<Finding>) {
@@ -90,13 +92,14 @@ fn shown<'a>(document: &'a str, codes: &BTreeSet<String>) -> Vec<(usize, &'a str
     shown
 }
 
-/// Whether `text` ends with `: …`, and the part before that is what `format` prints up to one of its colons.
+/// Returns whether `text` is a message of `format` that was truncated at a colon and ends with `: …`.
 fn fits_start(format: &str, text: &str) -> bool {
     let Some(start) = text.strip_suffix(": …") else { return false };
     format.match_indices(": ").any(|(end, _)| fits(format.split_at(end).0, start))
 }
 
-/// Whether `format` can print `text`. A format of only placeholders forwards another error, and matches nothing.
+/// Returns whether the format string `format` can produce `text`. A format string with only placeholders just forwards
+/// another error, so it never matches.
 fn fits(format: &str, text: &str) -> bool {
     let pieces = pieces(format);
     if pieces.concat().is_empty() {

@@ -11,7 +11,7 @@ use super::tree::Tree;
 /// The text that introduces a list of layers on the architecture page. The folder and a code block follow it.
 const MARK: &str = "Layers of `";
 
-/// Modules by path below the folder, with the number of their layer.
+/// Maps each module path, relative to the crate's source folder, to the index of its layer.
 type Layers<'a> = BTreeMap<&'a str, usize>;
 
 pub(crate) fn check(tree: &Tree, findings: &mut Vec<Finding>) {

@@ -1,5 +1,5 @@
-//! The rules of `sierradb/docs/internals/style.md` that rustc and clippy cannot check.
-//! A rule is a function from the tree (or from cargo's view of it) to findings; nothing here changes a file.
+//! Checks the rules of `sierradb/docs/internals/style.md` that rustc and clippy cannot check. Each check reads the
+//! repository's files or cargo's metadata and reports violations. No check modifies a file.
 
 mod deps;
 mod docs;

@@ -1,4 +1,4 @@
-//! Runs all rules over the repository.
+//! Runs all tidy checks on the repository.
 
 use super::deps::{self, Workspace};
 use super::finding::Finding;
@@ -7,7 +7,7 @@ use super::{docs, error_texts, layers, layout, text};
 use crate::error::Failure;
 use std::path::Path;
 
-/// Prints every finding; fails if there is one.
+/// Runs the tidy checks and prints each violation. Fails if there are any violations.
 pub(crate) fn run(root: &Path) -> Result<(), Failure> {
     println!("--- tidy");
     let findings = all(&Tree::load(root)?, &Workspace::load(root)?);

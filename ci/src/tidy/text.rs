@@ -4,7 +4,7 @@ use super::finding::Finding;
 use super::tokens::Source;
 use super::tree::Tree;
 
-/// Files that may name the crate `raft`.
+/// The path prefixes of the only files that may use the `raft` crate.
 const RAFT_ROOM: [&str; 3] = [
     "sierradb/cluster/src/replica/",
     "sierradb/cluster/src/replication/log_storage",
@@ -62,7 +62,7 @@ fn check_names(path: &str, source: &Source, findings: &mut Vec<Finding>) {
     }
 }
 
-/// Reports `raft::…` and `use raft…`, but not a module of ours such as `message::raft`.
+/// Reports uses of the `raft` crate outside `RAFT_ROOM`. Ignores our own modules of that name, such as `message::raft`.
 fn check_raft(path: &str, source: &Source, findings: &mut Vec<Finding>) {
     if RAFT_ROOM.iter().any(|room| path.starts_with(room)) {
         return;

@@ -44,7 +44,7 @@ impl Source {
         self.tokens.get(index).map_or(0, |token| token.line)
     }
 
-    /// The index of the delimiter that closes the one at `index`, or `index` if it opens none.
+    /// Returns the index of the matching closing delimiter, or `index` if that token is not an opening delimiter.
     pub(crate) fn close(&self, index: usize) -> usize {
         self.tokens.get(index).and_then(|token| token.close).unwrap_or(index)
     }

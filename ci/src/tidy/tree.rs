@@ -6,7 +6,7 @@ use crate::shell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-/// Every file that is tracked or could be added, by its path from the root with `/`.
+/// The contents of all repository files that git does not ignore, keyed by `/`-separated path from the root.
 pub(crate) struct Tree {
     files: BTreeMap<String, String>,
     sources: BTreeMap<String, Source>,
@@ -34,7 +34,7 @@ impl Tree {
         Ok(Self::from_files(files))
     }
 
-    /// A tree of the given paths and texts.
+    /// Builds a file tree from `(path, contents)` pairs, and tokenizes the Rust files.
     pub(crate) fn from_files(files: impl IntoIterator<Item = (String, String)>) -> Self {
         let files: BTreeMap<String, String> = files.into_iter().collect();
         let (mut sources, mut unreadable) = (BTreeMap::new(), Vec::new());
@@ -77,7 +77,7 @@ impl Tree {
                 .is_some_and(|(next, _)| next.starts_with(&folder))
     }
 
-    /// Names directly under the root.
+    /// Returns the names of the files and folders in the repository root.
     pub(crate) fn top_level(&self) -> BTreeSet<&str> {
         self.files.keys().filter_map(|path| path.split('/').next()).collect()
     }

@@ -1,4 +1,4 @@
-//! Clocks and the random source.
+//! Implements `Clock` and `Entropy` with the operating system's clocks and random number generator.
 
 use std::fmt;
 use std::future::{Future, poll_fn};
@@ -184,11 +184,11 @@ mod tests {
     fn sleeping_never_ends_early_wherever_it_is_polled() {
         let clock = clock();
         let nap = |clock: &OsClock| clock.now() + Duration::from_millis(3);
-        // On a helper thread, with its own timers.
+        // Sleep on a helper thread whose runtime has its own timer driver.
         let deadline = nap(&clock);
         super::super::wait(clock.sleep_until(deadline));
         assert!(clock.now() >= deadline);
-        // In a foreign runtime that has no timers at all.
+        // Sleep in a caller-provided runtime that has no timer driver.
         let foreign = tokio::runtime::Builder::new_current_thread().build().unwrap();
         let deadline = nap(&clock);
         foreign.block_on(clock.sleep_until(deadline));

@@ -1,8 +1,8 @@
-//! A second thread for CPU-bound work, used when all other tasks share one thread.
+//! A compute thread for CPU-bound jobs, used when all other tasks share one thread.
 //!
-//! Each job costs two thread switches, so this pays off for jobs that take several times as long while other tasks wait
-//! for the shared thread. If the second thread's queue is full, a job runs on the caller's thread, so that both threads
-//! work. A job that never yields waits for the second thread instead.
+//! Offloading a job costs two context switches. It pays off if the job takes several times as long as these switches
+//! and other tasks are waiting for the shared thread. If the compute thread's queue is full, a job runs on the caller's
+//! thread, so that both threads are used. A job that never yields always waits for the compute thread.
 
 use std::future::Future;
 use std::panic::resume_unwind;
@@ -16,10 +16,10 @@ use tokio::task::{JoinError, JoinHandle};
 
 use crate::Fut;
 
-/// The number of jobs that the second thread accepts at once: one running, and one queued so that it does not idle.
+/// The number of jobs that the compute thread accepts at once: one running, and one queued to keep the thread busy.
 const WORK_MAX: usize = 2;
 
-/// The second thread, started when first needed.
+/// A lazily started compute thread, which takes CPU-bound jobs off the shared runtime thread.
 #[derive(Debug, Default)]
 pub(super) struct Beside {
     /// `None` if the thread could not be spawned.
@@ -28,7 +28,7 @@ pub(super) struct Beside {
 }
 
 impl Beside {
-    /// Runs `body` on the second thread if it has a free slot, or else on the polling thread.
+    /// Runs `body` on the compute thread if a job slot is free, or else on the thread that polls the returned future.
     pub(super) fn run(&self, body: Fut<'static, ()>) -> Fut<'static, ()> {
         let Some(place) = JobSlot::take(&self.under_way) else { return body };
         self.run_there(Box::pin(async move {
@@ -37,7 +37,7 @@ impl Beside {
         }))
     }
 
-    /// Runs `body` on the second thread, however busy it is.
+    /// Runs `body` on the compute thread, even if all job slots are in use.
     pub(super) fn run_there(&self, body: Fut<'static, ()>) -> Fut<'static, ()> {
         match self.runtime.get_or_init(second_thread) {
             Some(runtime) => Box::pin(Handed(runtime.spawn(body))),
@@ -58,12 +58,12 @@ fn second_thread() -> Option<Runtime> {
     Builder::new_multi_thread().worker_threads(1).thread_name("scans").enable_time().build().ok()
 }
 
-/// A job slot on the second thread, released on drop.
+/// A job slot on the compute thread, released on drop.
 struct JobSlot(Arc<AtomicUsize>);
 
 impl JobSlot {
     fn take(under_way: &Arc<AtomicUsize>) -> Option<Self> {
-        // Relaxed: the number guards no other memory.
+        // `Relaxed` is enough, because the job counter does not synchronize any other memory.
         let before = under_way.fetch_add(1, Ordering::Relaxed);
         let place = Self(Arc::clone(under_way));
         (before < WORK_MAX).then_some(place)
@@ -76,7 +76,7 @@ impl Drop for JobSlot {
     }
 }
 
-/// Waits for a job on the second thread and propagates its panic. Dropping this aborts the job.
+/// A future that waits for a job on the compute thread and propagates its panic. Dropping the future aborts the job.
 struct Handed(JoinHandle<()>);
 
 impl Future for Handed {
@@ -161,7 +161,7 @@ mod tests {
         for _ in 0..=WORK_MAX {
             drop(beside.run(Box::pin(std::future::pending())));
         }
-        // An abort takes effect on the other thread.
+        // Aborting is asynchronous, so wait until the compute thread has dropped the jobs.
         while beside.under_way.load(Ordering::Relaxed) > 0 {
             std::thread::yield_now();
         }

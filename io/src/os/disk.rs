@@ -21,14 +21,14 @@ use crate::{
     OpenOptions, Space, limits,
 };
 
-/// New files and directories hold events and keys, so only their owner may access them, whatever the umask. Existing
-/// ones keep their mode.
+/// The mode of new files. Only the owner may access new files and directories, whatever the umask, because they contain
+/// events and keys. Existing files and directories keep their mode.
 const FILE_MODE: u32 = 0o600;
 const DIR_MODE: u32 = 0o700;
 
-/// The file systems of the machine.
+/// The real file system.
 ///
-/// Cheap until used: reader threads start with the first read they are needed for.
+/// Creating an `OsDisk` is cheap, because its reader threads are started on demand.
 pub struct OsDisk {
     poison: Arc<PoisonSet>,
     helpers: Arc<Helpers>,
@@ -194,7 +194,7 @@ fn assert_may_block(op: DiskOp, path: &Path) {
     );
 }
 
-/// An open file, and whether opening it created it.
+/// An open file, and whether the `open` call created the file.
 struct OpenOutcome {
     file: Opened,
     is_new: bool,
@@ -216,7 +216,7 @@ fn open(path: &Path, options: OpenOptions) -> Result<OpenOutcome, DiskError> {
     })
 }
 
-/// Opens without `O_CREAT` wherever the file may exist, so that we know whether it is new.
+/// Opens or creates a file, and returns whether it was created. Avoids plain `O_CREAT`, which does not report that.
 fn open_file(path: &Path, options: OpenOptions) -> io::Result<(fs::File, bool)> {
     let existing = || fs::OpenOptions::new().read(true).write(options.write).open(path);
     let new = || {
@@ -276,7 +276,7 @@ fn list(dir: &Path) -> io::Result<Vec<Entry>> {
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue, // removed meanwhile
             Err(error) => return Err(error),
         };
-        // Our own names are valid UTF-8. Other names are still listed, with replacement characters.
+        // SierraDB's file names are valid UTF-8. Any invalid name is still listed, with replacement characters.
         let name = entry.file_name().to_string_lossy().into_owned();
         let (kind, len) =
             if metadata.is_dir() { (EntryKind::Dir, 0) } else { (EntryKind::File, metadata.len()) };

@@ -26,15 +26,15 @@ const SLICES_PER_CALL: usize = 64;
 const BLOCK_BYTES: u64 = 4 << 10;
 
 /// The maximum size of one write call. Linux caches each call's data as one folio of up to several megabytes, and every
-/// later small write and sync walks the whole folio. In space preallocated with 1 MiB calls, they took twice the CPU
-/// time.
+/// later small write and sync walks the whole folio. Small writes and syncs use twice the CPU time in space that was
+/// preallocated with 1 MiB calls.
 const BYTES_PER_CALL: usize = 64 << 10;
 
 /// An upper bound on the memory page size.
 const LARGEST_PAGE_BYTES: u64 = 64 << 10;
 
-/// Ranges longer than this are zeroed by the file system, which then need not transfer them. Shorter ones are
-/// written: that costs no change of the extent tree.
+/// Ranges longer than this are zeroed with `fallocate`, which transfers no data. Shorter ranges are overwritten with
+/// zeros, which avoids changing the extent tree.
 const ZERO_BY_WRITING: u64 = 1 << 20;
 
 static ZEROS: [u8; BYTES_PER_CALL] = [0; BYTES_PER_CALL];
@@ -185,7 +185,8 @@ impl Inner {
             if self.has_all(done, buf.len(), offset)? {
                 return Ok(done);
             }
-            // Retry, because the file may have just grown. Two empty reads in a row before its end are an I/O error.
+            // Retry, because the file may have just grown. Two consecutive empty reads before the end of the file are
+            // an I/O error.
             if std::mem::replace(&mut is_stuck, count == 0) && is_stuck {
                 return Err(self.error(DiskOp::Read, Some(at), &Errno::IO.into()));
             }
@@ -243,7 +244,7 @@ impl Inner {
         }
     }
 
-    /// Runs an operation that modifies the file, unless the file is poisoned. A device error poisons it.
+    /// Runs an operation that modifies the file. Fails if the file is poisoned, and poisons the file on a device error.
     fn change(
         &self,
         op: DiskOp,
@@ -278,8 +279,8 @@ impl Inner {
         self.sync_by(sync_file)
     }
 
-    /// Linux reports a lost write to only one of the syncs on a descriptor. A sync therefore succeeds only if the syncs that
-    /// overlap it succeed too.
+    /// Syncs the file with `sync`, and succeeds only if all concurrent syncs succeed too. This is needed because Linux
+    /// reports a writeback error to only one of the syncs on a descriptor.
     fn sync_by(&self, sync: impl FnOnce(&fs::File) -> Result<(), Errno>) -> Result<(), DiskError> {
         self.refuse_unless_writable(DiskOp::Sync)?;
         let in_progress = self.syncs.read().unwrap_or_else(PoisonError::into_inner);

@@ -1,4 +1,5 @@
-//! Directory locks. A locked directory is not modified after another directory has replaced it at its path.
+//! Directory locks. If a locked directory is moved or replaced, operations on paths below it fail, so that they cannot
+//! modify the wrong directory.
 
 use std::fs::{self, File};
 use std::io;
@@ -37,7 +38,8 @@ impl HeldDirs {
         let id = id_of(&opened.metadata().map_err(failed)?);
         let locked =
             rustix::io::retry_on_intr(|| flock(&opened, FlockOperation::NonBlockingLockExclusive));
-        // Ignore other errors, because some network file systems cannot lock directories.
+        // Fail only if the lock is already held. Other errors are ignored, because some network file systems cannot
+        // lock directories.
         if let Err(errno @ Errno::WOULDBLOCK) = locked {
             return Err(failed(errno.into()));
         }

@@ -55,8 +55,8 @@ impl WritesUnderWay {
         self.now().count
     }
 
-    /// Releases `lock` once no write is in flight. A disk can hang forever, so after `LOCK_RELEASE_WAIT` this returns
-    /// and leaves the release to the last write.
+    /// Releases `lock` once no write is in flight. A disk can hang forever, so this waits at most `LOCK_RELEASE_WAIT`.
+    /// After that it returns, and the last write to finish releases the lock.
     pub(super) fn release_behind(&self, lock: File) {
         let lock = LockedFile(lock);
         let is_any = |now: &mut UnderWay| now.count > 0;
@@ -72,13 +72,14 @@ impl WritesUnderWay {
     }
 }
 
-/// A file that is unlocked when dropped. Closing it is not enough, because a child process that is just starting shares it.
+/// A file that is explicitly unlocked on drop. Closing is not enough, because a newly forked child process shares the
+/// descriptor and would keep the lock.
 #[derive(Debug)]
 struct LockedFile(File);
 
 impl Drop for LockedFile {
     fn drop(&mut self) {
-        // If this fails, the lock ends when its last descriptor is closed.
+        // If unlocking fails, the lock is still released when the file's last descriptor is closed.
         flock(&self.0, FlockOperation::Unlock).unwrap_or_default();
     }
 }
@@ -217,12 +218,12 @@ impl Shared {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Runs one job; `false` if there was none.
+    /// Runs the next queued job. Returns `false` if the queue is empty.
     fn run_next(&self) -> bool {
         let job = self.queue().jobs.pop_front();
         let Some(job) = job else { return false };
         self.room.add_permits(1);
-        // Catch panics to keep the thread alive. The caller notices one because its channel closes.
+        // Catch panics to keep the thread alive. The job's submitter sees a panic as a closed result channel.
         drop(catch_unwind(AssertUnwindSafe(job)));
         true
     }
@@ -291,7 +292,8 @@ mod tests {
                 let pool = Arc::clone(&pool);
                 tasks.spawn(async move { pool.run(|| ()).await });
             }
-            // This thread must not be blocked, because it has to release the first job.
+            // This loop runs only if the full queue has not blocked this thread, which must go on to unblock the first
+            // job.
             while pool.shared.room.available_permits() > 0 {
                 tokio::task::yield_now().await;
             }

@@ -15,14 +15,15 @@ use std::time::{Duration, Instant};
 use crate::os::task::{Home, spawn_thread, while_dedicated};
 use crate::{Fut, TaskName};
 
-/// A poll of at least this duration counts as slow. A thread switch would add little to it.
+/// A task poll that lasts at least this long is considered slow. At this duration, the cost of a thread switch is
+/// negligible.
 const SLOW_TURN: Duration = Duration::from_millis(2);
 
-/// The disk counts as slow once slow polls have accumulated this much time, in one poll or in many close together.
+/// The disk is considered slow once the time spent in recent slow polls adds up to this threshold.
 const BORNE: Duration = Duration::from_millis(250);
 
-/// The accumulated slow time decays by `1 / FORGIVEN` of the elapsed time. Slow polls below that share are tolerated
-/// indefinitely, so that occasional preemption is not mistaken for a slow disk.
+/// The time accumulated in slow polls decays by `1 / FORGIVEN` of the elapsed time. As long as slow polls use less than
+/// this fraction of the time, the disk is considered fast, so occasional preemption is not mistaken for a slow disk.
 const FORGIVEN: u32 = 4;
 
 /// A slow disk counts as fast again after this many consecutive fast polls, which is a few seconds under load.
@@ -78,7 +79,8 @@ impl Pace {
 }
 
 impl Turns {
-    /// Records a poll that ended `passed` after the previous one, and returns whether the disk counts as slow.
+    /// Records a poll that lasted `turn`, and returns whether the disk is now considered slow. `passed` is the time
+    /// between the end of the previous poll and the end of this poll.
     fn are_slow_with(&mut self, passed: Duration, turn: Duration) -> bool {
         let is_slow = turn >= SLOW_TURN;
         if self.to_come > 0 {
@@ -143,15 +145,15 @@ impl Future for Nearby {
                 return Poll::Pending;
             }
         }
-        // Move even if another task detected the slow disk, because this task's next poll would be just as slow. The
-        // first poll on the new thread registers a new waker, so no wake-up is lost.
+        // Move this task to its own thread even if another task detected the slow disk, because its next poll would be
+        // just as slow. The first poll on the new thread registers a new waker, so no wake-up is lost.
         self.move_out();
         Poll::Ready(())
     }
 }
 
-/// A syncing task that currently runs on its own thread. Resolves to the task's future when that should return to the
-/// shared runtime, or to `None` when it has finished.
+/// A syncing task that currently runs on its own thread. Resolves to the task's future if the task should move back to
+/// the shared runtime, or to `None` if the task has finished.
 struct Away {
     body: Option<Fut<'static, ()>>,
     pace: Arc<Pace>,
@@ -242,7 +244,8 @@ mod tests {
         let body = Box::pin(async move {
             std::thread::sleep(2 * BORNE);
             tokio::task::yield_now().await;
-            // Allow many extra polls: a busy machine makes some of them slow, and each of those restarts the count.
+            // Allow many extra polls: on a busy machine some polls are slow, which resets the count of consecutive fast
+            // polls.
             let turns = async {
                 for _ in 0..100 * calm {
                     tokio::task::yield_now().await;

@@ -1,8 +1,8 @@
 //! Writes log lines to standard output, which may be a closed or stalled pipe, or a file on a full disk.
 //!
-//! None of these may stall or crash the caller. A line that cannot be written is dropped, and once the output works
-//! again, a warning reports the number of dropped lines. Only the first of a series of dropped lines waits for the
-//! output.
+//! An output failure must never stall or crash the caller. A line that cannot be written is dropped, and once the
+//! output works again, a warning reports the number of dropped lines. The first blocked line waits briefly for the
+//! output, and later lines are dropped without waiting.
 
 use std::fmt;
 use std::io::{self, Write};
@@ -21,7 +21,7 @@ pub struct LogOutput(Arc<Mutex<Output>>);
 struct Output {
     /// `None` if the process was started without a standard output.
     file: Option<OwnedFd>,
-    /// Lines lost since the last one that was written.
+    /// The number of lines dropped since the last successful write.
     lost: u64,
     /// Whether the last line was only partly written.
     is_torn: bool,
@@ -77,7 +77,7 @@ impl Output {
         let file = self.file.as_ref().ok_or(Errno::BADF)?;
         while !bytes.is_empty() {
             wait_for_room(file, self.lost == 0)?;
-            // A writable pipe accepts this many bytes without blocking.
+            // A pipe that polls as writable accepts `LOG_PIECE_BYTES` without blocking.
             let piece = bytes.get(..LOG_PIECE_BYTES).unwrap_or(bytes);
             let written = match rustix::io::write(file, piece) {
                 Ok(0) => return Err(Errno::IO),

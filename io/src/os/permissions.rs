@@ -1,7 +1,8 @@
-//! Gives a file the owner, group, mode and POSIX ACL of another.
+//! Copies the owner, group, mode and POSIX ACL from one file to another.
 //!
-//! Invariant: apart from the user of this process, nobody may do more with the file than with the original. If the file
-//! has an ACL, the group bits of its mode are the ACL's mask, so the mode alone must never be copied.
+//! Invariant: apart from the user of this process, no user gets more access to the destination file than to the source
+//! file. If a file has an ACL, the group bits of its mode are the ACL's mask, so the mode must never be copied without
+//! the ACL.
 
 use std::fs;
 use std::io;
@@ -10,15 +11,15 @@ use std::path::Path;
 
 use rustix::fs::{Mode, OFlags};
 
-/// The mode that shuts out everybody but the owner.
+/// The permission bits for the file's owner.
 const OWNER_BITS: u32 = 0o700;
 
 pub(super) fn copy_permissions(from: &Path, to: &Path) -> io::Result<()> {
-    // Other users may share the directory, so `to` is opened once, and never through a link.
+    // Other users may have write access to the directory, so open `to` only once and do not follow symlinks.
     let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
     let file = fs::File::from(rustix::fs::open(to, flags, Mode::empty())?);
     let old = fs::metadata(from)?;
-    // Only root may change the owner.
+    // Only root may change a file's owner, so fall back to changing just the group.
     let has_group = fchown(&file, Some(old.uid()), Some(old.gid())).is_ok()
         || fchown(&file, None, Some(old.gid())).is_ok()
         || file.metadata()?.gid() == old.gid();
@@ -26,7 +27,8 @@ pub(super) fn copy_permissions(from: &Path, to: &Path) -> io::Result<()> {
         Copied::Acl => return Ok(()),
         Copied::Refused => OWNER_BITS,
         Copied::NoAcl if has_group => 0o777,
-        // The new group gets nothing. The members of the old one now count as others.
+        // The group could not be preserved, so clear the group bits. Members of the old group now fall under "other",
+        // so limit those bits to the old group's permissions.
         Copied::NoAcl => OWNER_BITS | ((old.mode() >> 3) & 0o7),
     };
     let mode = old.mode() & allowed;
@@ -39,9 +41,9 @@ pub(super) fn copy_permissions(from: &Path, to: &Path) -> io::Result<()> {
 /// The outcome of copying an ACL.
 #[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "only Linux has POSIX ACLs"))]
 enum Copied {
-    /// The file has the ACL, and with it the mode.
+    /// The ACL was copied, which also set the file's mode.
     Acl,
-    /// Neither file has an ACL.
+    /// The source file has no ACL, and neither does the destination.
     NoAcl,
     /// The system does not accept the ACL, for example because it names a user that this container does not map.
     Refused,
@@ -108,7 +110,8 @@ mod acl {
         }
     }
 
-    /// A new file inherits the default ACL of its directory, whose entries the group bits of a mode would switch on.
+    /// Removes the ACL that a new file inherits from its directory. Otherwise, setting the mode's group bits would
+    /// grant access to the users and groups in that ACL.
     fn remove_inherited(file: &fs::File) -> io::Result<Copied> {
         match fremovexattr(file, ATTRIBUTE) {
             Ok(()) | Err(Errno::NODATA | Errno::NOTSUP) => Ok(Copied::NoAcl),
@@ -116,7 +119,8 @@ mod acl {
         }
     }
 
-    /// If the owner or the group could not be kept, it gets an entry with the access that it had.
+    /// If the file's owner or group could not be preserved, adds a named ACL entry so that the former owner or group
+    /// keeps its access.
     fn name_former_owners(entries: &mut Entries, old: &fs::Metadata, new: &fs::Metadata) {
         if old.gid() != new.gid() {
             let had = entries.insert(OWNING_GROUP, 0).unwrap_or(0);
@@ -125,7 +129,8 @@ mod acl {
         if old.uid() == new.uid() || old.uid() == 0 {
             return;
         }
-        // The mask must grow to admit the former owner, so its limit moves into the other entries.
+        // The ACL mask must be widened for the former owner. Apply the old mask to the existing entries first, so that
+        // they gain no permissions.
         let [had, mask] = [OWNER, MASK].map(|key| entries.get(&key).copied().unwrap_or(0));
         let masked = entries.iter_mut().filter(|(key, _)| **key > OWNER && **key < MASK);
         masked.for_each(|(_, permissions)| *permissions &= mask);
@@ -137,7 +142,8 @@ mod acl {
         let entry = |&[t0, t1, p0, p1, id @ ..]: &[u8; 8]| {
             ((u16::from_le_bytes([t0, t1]), u32::from_le_bytes(id)), u16::from_le_bytes([p0, p1]))
         };
-        // Users that a container does not map all have one id. The kernel refuses such an entry.
+        // Entries for users that are unmapped in a container share one id and collapse in the map. That is harmless,
+        // because the kernel rejects an ACL with this id anyway.
         Some(entries.iter().map(entry).collect())
     }
 

@@ -28,7 +28,7 @@ pub fn is_dedicated() -> bool {
     DEDICATED.with(Cell::get)
 }
 
-/// Returns whether blocking is allowed here, which it is on a dedicated thread and outside any runtime.
+/// Returns whether the current thread may block, which is true on a dedicated thread and outside any runtime.
 pub(super) fn may_block() -> bool {
     is_dedicated() || Handle::try_current().is_err()
 }
@@ -40,7 +40,7 @@ pub(super) fn mark_dedicated() {
 
 /// Lets this thread block while `work` runs.
 pub(super) fn while_dedicated<T>(work: impl FnOnce() -> T) -> T {
-    /// Restores the previous flag on drop, even if `work` panics.
+    /// Restores the previous value of `DEDICATED` on drop, even if `work` panics.
     struct Before(bool);
     impl Drop for Before {
         fn drop(&mut self) {
@@ -201,7 +201,8 @@ impl Spawner for OsSpawner {
     }
 
     fn beside(&self, body: Fut<'static, ()>) -> Fut<'static, ()> {
-        // A runtime with more threads spreads such work by itself.
+        // Offload CPU-bound work only from a single-threaded runtime. A multi-threaded runtime balances the load
+        // itself.
         if self.nearby.is_some() { self.beside.run(body) } else { body }
     }
 

@@ -15,7 +15,7 @@ use crate::{Io, limits};
 pub struct OsOptions {
     /// The number of threads for reads that miss the page cache; at least 1.
     pub read_threads: usize,
-    /// Where writers run. [`Syncs::AmongTasks`] is for a runtime with one thread.
+    /// Where log writer tasks run. [`Syncs::AmongTasks`] is meant for a single-threaded runtime.
     pub syncs: Syncs,
 }
 

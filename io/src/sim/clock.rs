@@ -29,16 +29,17 @@ pub(crate) struct WorldClock(Mutex<ClockState>);
 struct ClockState {
     /// The simulated time at `origin`.
     anchor_ns: u64,
-    /// The runtime's instant that corresponds to `anchor_ns`. It is set by the first read inside a runtime.
+    /// The tokio instant that corresponds to `anchor_ns`. It is set when the clock is first read inside a runtime.
     origin: Option<Instant>,
-    /// The last simulated time that was read. It is returned outside a runtime, where tokio's clock is the real one.
+    /// The most recently read simulated time. Reads outside a runtime return this value, because tokio reports real
+    /// time there.
     seen_ns: u64,
-    /// Whether each boot has its own runtime. If so, `is_stopped` is set between boots, when that runtime's instants
-    /// are meaningless.
+    /// Whether each boot has its own tokio runtime. If so, `is_stopped` freezes the clock between boots, when no
+    /// runtime provides valid instants.
     has_runtimes: bool,
     is_stopped: bool,
     drift_ppm: i128,
-    /// The host's local time and the simulated time at which the current drift took effect.
+    /// The host's local time when the drift was last changed. `world_base_ns` is the simulated time at that moment.
     local_base_ns: i128,
     world_base_ns: i128,
     wall_base_ns: i128,

@@ -90,8 +90,8 @@ impl Default for SimConfig {
 }
 
 impl SimConfig {
-    /// Derives a random configuration from `seed`: sector size, metadata mode, latency, yields, chaos and clock. It has
-    /// no faults; [`FaultRates::drawn`] adds those.
+    /// Derives a random configuration from `seed`: sector size, metadata mode, latency, yields, injected delays and
+    /// clock. Disk faults stay disabled; use [`FaultRates::drawn`] to add them.
     pub fn swarm(seed: u64) -> Self {
         let mut draw = Prng::new(mix(seed, 0x5157));
         Self {
@@ -132,7 +132,7 @@ pub enum SectorWrites {
 /// The contents of allocated but unwritten space after a power loss.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum UnwrittenSpace {
-    /// Zeros, as ext4 and xfs promise.
+    /// Unwritten space reads as zeros, as ext4 and XFS guarantee.
     Zeros,
     /// Some sectors hold garbage.
     Garbage,
@@ -150,9 +150,9 @@ pub enum Metadata {
 /// The share of unsynced data that survives a power loss.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Survival {
-    /// The share is 0, 30, 70, 95 or 100 %, chosen at random for each power loss.
+    /// The surviving share of unsynced data is 0, 30, 70, 95 or 100 %, chosen at random for each power loss.
     Drawn,
-    /// The share is fixed, in thousandths.
+    /// A fixed share of unsynced data survives, given in thousandths.
     Permille(u32),
 }
 
@@ -172,7 +172,7 @@ pub struct Latency {
 /// alone would not produce.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Yields {
-    /// The seed chooses between never and one time in 2, 4 or 16.
+    /// The yield probability is chosen by the seed: 0, 1/2, 1/4 or 1/16.
     Drawn,
     /// No yields are injected.
     Never,
@@ -203,21 +203,21 @@ pub enum DeadTasks {
     Hold,
 }
 
-/// Whether chaos points or knobs are active.
+/// Whether the simulator perturbs calls of `Io::chaos` (with delays) or `Io::knob` (with unusual values).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Seeded {
-    /// No site is active, as in production.
+    /// No call site is perturbed, as in production.
     Off,
-    /// A quarter of the sites, chosen by the seed, is active.
+    /// A quarter of the call sites, chosen by the seed, are perturbed.
     On,
 }
 
 /// The level of detail of the trace and its hash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TraceLevel {
-    /// Events, crashes and boots.
+    /// Traces `Io::event` calls, crashes and boots.
     Events,
-    /// Events, crashes, boots and every disk operation.
+    /// Traces `Io::event` calls, crashes, boots and every disk operation.
     Disk,
 }
 

@@ -17,7 +17,8 @@ const QUIET: Duration = Duration::from_secs(4);
 const CHAT_INTERVAL: Duration = Duration::from_millis(50);
 /// The timeout for any expected event.
 const PATIENCE: Duration = Duration::from_secs(20);
-/// The test ends after this long without events. A duplicate connection that replaces the first one arrives sooner.
+/// The test ends after this long without link events. That leaves time for a duplicate connection to replace the
+/// original connection.
 const FAREWELL: Duration = Duration::from_secs(2);
 
 /// Runs one node's part of the conformance test for `nodes` nodes, numbered from 1. All nodes exchange frames in two
@@ -58,7 +59,7 @@ pub async fn converse(
 struct Word {
     epoch: u64,
     number: u64,
-    /// The last round whose frames in this class have all been sent, counting this frame.
+    /// The latest test round for which the sender has sent all frames of this traffic class, including this frame.
     told: u64,
     /// The last round for which the sender has received all of the recipient's frames.
     heard: u64,
@@ -88,7 +89,7 @@ impl Word {
 /// The send and receive state for one peer and class.
 #[derive(Debug, Clone, Copy, Default)]
 struct Lane {
-    /// Number of the next frame.
+    /// The sequence number of the next frame to send.
     next: u64,
     /// Frames that are still to be sent in this round.
     left: u64,
@@ -109,7 +110,7 @@ struct Peer {
 }
 
 impl Peer {
-    /// Returns the last round that was received completely in all classes.
+    /// Returns the latest test round for which all of the peer's frames, in every traffic class, have arrived.
     fn all_told(&self) -> u64 {
         self.lanes.values().map(|lane| lane.told).min().unwrap_or(0)
     }
@@ -274,7 +275,7 @@ impl<'a> Talk<'a> {
     }
 }
 
-/// Sends the next frame of a class.
+/// Sends the next numbered test frame of the traffic class `class` to `node`.
 fn say(
     link: &dyn ClusterLink,
     node: NodeId,

@@ -31,16 +31,17 @@ pub enum CrashPoint {
     /// At this simulated time. The crash is triggered by the next disk operation, or by a task that waits in
     /// [`SimHost::crashed`](super::SimHost::crashed) or [`SimHost::until_crash`](super::SimHost::until_crash).
     Time(Duration),
-    /// At the n-th hit of this mark from now, 1 being the next.
+    /// When the named coverage mark is hit for the n-th time from now, counting from 1.
     Mark(&'static str, u64),
-    /// A number of disk operations after any coverage mark of a group. Marks are hashed by name into eight groups, so
-    /// that frequent marks do not crowd out rare ones.
+    /// A given number of disk operations after a coverage mark in the chosen group is hit. Marks are hashed by name
+    /// into eight groups, so that rarely hit marks also get to trigger crashes.
     AfterMark {
-        /// The group whose marks count, modulo eight.
+        /// The group of coverage marks to watch, modulo eight.
         group: u8,
-        /// The hit of those marks that starts the countdown, counting from 1.
+        /// The countdown to the crash starts at the `nth` hit of any coverage mark in the group, counting from 1.
         nth: u64,
-        /// The disk operation after that hit whose completion triggers the crash, counting from 1.
+        /// The crash happens when this many disk operations (at least 1) have completed after the triggering coverage
+        /// mark.
         operation: u64,
     },
 }
@@ -80,7 +81,7 @@ struct Lengths {
     key: u64,
     permille: u64,
     metadata: Metadata,
-    /// In journal mode: the first change that is lost.
+    /// With `Metadata::Journal`, the sequence number of the first metadata change that is lost.
     cut: u64,
 }
 

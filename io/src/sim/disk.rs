@@ -12,7 +12,7 @@ use super::op::{Door, Plan, Subject};
 use super::state::{DiskState, disk_error};
 use crate::{DirLock, Disk, DiskError, DiskFut, DiskOp, Entry, File, OpenOptions, Space};
 
-/// The disk as one boot sees it.
+/// A handle to the simulated disk that is valid for one boot of the host.
 pub(crate) struct SimDisk {
     door: Door,
 }

@@ -1,4 +1,5 @@
-//! Keyed randomness of one boot: xxh3 of (seed, host, boot, component, key) seeds each stream.
+//! Deterministic randomness for one boot of a simulated host. Each random stream is seeded with a hash of the
+//! simulation seed, host, boot number, component and key.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

@@ -43,11 +43,12 @@ pub enum Fault {
         /// The remaining free space.
         free_bytes: u64,
     },
-    /// Undoes `Fill`, and resets the hysteresis of a full disk.
+    /// Frees the space used by `Fill`, and lets a full disk accept writes again without waiting for
+    /// `full_until_free_bytes`.
     Free,
     /// No operation completes for this long.
     Stall(Duration),
-    /// Operations take `factor` times as long (at least that many milliseconds) for a while.
+    /// For `duration`, disk operations take `factor` times as long, and at least `factor` milliseconds.
     Slow {
         /// The latency multiplier.
         factor: u32,
@@ -61,7 +62,7 @@ pub enum Fault {
 pub enum Target {
     /// All files.
     Any,
-    /// The file opened (or named by the operation) as this path.
+    /// Only the file with this path. For an open file, the path that it was opened with is compared.
     Path(PathBuf),
     /// All files whose path has this suffix, such as `.seg`.
     Suffix(String),
@@ -91,7 +92,7 @@ pub enum OpFault {
     Errno(i32),
     /// The operation fails with ENOSPC although space is free. A write may be partly applied.
     NoSpace,
-    /// A write is acknowledged and synced and never reaches the device.
+    /// A write and the following sync both succeed, but the data never reaches the device.
     Phantom,
     /// A write goes to the wrong location on the device, and the intended location keeps its old bytes.
     Misdirected {
@@ -100,7 +101,7 @@ pub enum OpFault {
         /// The offset that receives the data.
         offset: u64,
     },
-    /// A sync returns `Ok` without writing anything, and leaves its changes to the next sync.
+    /// A sync returns `Ok` without writing anything. The data stays unsynced until the next sync.
     LyingFlush,
     /// The first sector of a read becomes unreadable, for this read and later ones.
     LatentSector,

@@ -39,7 +39,7 @@ pub(crate) struct HostShared {
     died: Notify,
 }
 
-/// The host's boot count, the gate for the running boot's tasks, and the panics so far.
+/// The host's boot count, the `Gate` that can suspend the current boot's tasks, and the messages of task panics.
 #[derive(Debug, Default)]
 struct Power {
     boots: u64,
@@ -64,7 +64,7 @@ impl HostShared {
         self.disk().is_running(boot)
     }
 
-    /// Triggers a crash that is scheduled for a time, if that time has been reached.
+    /// Triggers the earliest `CrashPoint::Time` crash if its time has been reached.
     pub(crate) fn crash_if_time(&self) {
         let Some((at, kind)) = self.disk().crash_time() else { return };
         if Duration::from_nanos(self.clock.world_ns()) >= at {
@@ -72,7 +72,7 @@ impl HostShared {
         }
     }
 
-    /// Counts a hit of the mark `name`, and triggers a crash that is scheduled for it.
+    /// Counts a hit of the coverage mark `name`, and triggers any crash that is scheduled for that hit.
     pub(crate) fn crash_if_marked(&self, name: &str) {
         let due = self.disk().crash_due_at_mark(name);
         if let Some(kind) = due {
@@ -80,7 +80,7 @@ impl HostShared {
         }
     }
 
-    /// Freezes the disk and ends the boot.
+    /// Applies a crash of the given kind to the disk, and stops the running boot's clock, tasks and listeners.
     fn crash(&self, kind: CrashKind) {
         let was_running = {
             let mut disk = self.disk();
@@ -117,7 +117,7 @@ impl HostShared {
         self.died.notify_waiters();
     }
 
-    /// Records a task's panic, which fails the run.
+    /// Records a task's panic message. Any recorded panic fails the simulation.
     pub(crate) fn note_panic(&self, name: TaskName, payload: &(dyn Any + Send)) {
         let text = payload
             .downcast_ref::<&str>()
@@ -129,7 +129,7 @@ impl HostShared {
     }
 }
 
-/// A machine whose disk outlives its boots. Cheap to clone; all clones are the same machine.
+/// A simulated machine whose disk persists across reboots. Clones are cheap and refer to the same machine.
 #[derive(Clone)]
 pub struct SimHost {
     shared: Arc<HostShared>,
@@ -207,8 +207,8 @@ impl SimHost {
         self.shared.crash(CrashKind::Kill);
     }
 
-    /// Arms a crash of the running boot (or of the next, if none runs). Several may be armed; the first ends the
-    /// boot and disarms the others.
+    /// Schedules a crash for the current boot, or for the next boot if the machine is down. If several crashes are
+    /// scheduled, the first to trigger cancels the rest.
     pub fn crash_at(&self, point: CrashPoint, kind: CrashKind) {
         self.shared.disk().arm(ArmedCrash { point, kind });
     }
@@ -314,12 +314,12 @@ impl SimHost {
         self.shared.disk().heal();
     }
 
-    /// Moves the wall clock.
+    /// Shifts the wall clock by `by_ms` milliseconds, which may be negative.
     pub fn clock_jump(&self, by_ms: i64) {
         self.shared.clock.jump(by_ms);
     }
 
-    /// Sets the drift of both clocks, in parts per million within ±500. Positive values run fast.
+    /// Sets the drift of the monotonic and wall clocks, in parts per million within ±500. Positive values run fast.
     pub fn clock_drift(&self, ppm: i32) {
         self.shared.clock.set_drift(ppm);
     }
@@ -356,9 +356,9 @@ impl SimHost {
     }
 }
 
-/// Direct access to the disk, for tests and checkers. These changes involve no randomness.
+/// Methods that let tests and checkers read and modify the disk directly, without latency or random faults.
 impl SimHost {
-    /// Returns the durable contents of a file, or `None` if its name is not durable.
+    /// Returns the durable contents of a file, or `None` if the file has no durable directory entry.
     pub fn durable_image(&self, path: impl AsRef<Path>) -> Option<Vec<u8>> {
         let disk = self.shared.disk();
         let node = disk.tree.find_durable(path.as_ref()).ok()?;
@@ -375,7 +375,7 @@ impl SimHost {
         Some(image.len())
     }
 
-    /// Like [`read_durable`](Self::read_durable), but reads the contents and length that processes see.
+    /// Like [`read_durable`](Self::read_durable), but the contents and length include unsynced changes.
     pub fn read_current(&self, path: impl AsRef<Path>, offset: u64, buf: &mut [u8]) -> Option<u64> {
         let disk = self.shared.disk();
         let node = disk.tree.find(path.as_ref()).ok()?;
@@ -413,8 +413,8 @@ impl SimHost {
         })
     }
 
-    /// Overwrites durable bytes of a file. Unsynced writes stay visible on top of them. Returns false if the file does
-    /// not exist or the range exceeds its durable length.
+    /// Overwrites bytes in a file's durable contents. Reads still return any unsynced writes to that range. Returns
+    /// false if the file does not exist or the range exceeds its durable length.
     pub fn overwrite(&self, path: impl AsRef<Path>, offset: u64, bytes: &[u8]) -> bool {
         let len = super::num::bytes_of(bytes);
         self.change(path.as_ref(), |file| {

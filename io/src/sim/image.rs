@@ -41,7 +41,7 @@ impl Image {
         self.len = self.len.max(len);
     }
 
-    /// Copies from `offset`; absent pages and everything beyond the end read as zeros.
+    /// Reads bytes at `offset` into `buf`. Holes and bytes past the end of the file read as zeros.
     pub(crate) fn read(&self, offset: u64, buf: &mut [u8]) {
         let mut rest = buf;
         let mut at = offset;
@@ -58,7 +58,8 @@ impl Image {
         }
     }
 
-    /// Stores `data` at `offset`. Does not change the length: lengths are journaled apart from data.
+    /// Stores `data` at `offset` without changing the file length, because length changes are tracked separately from
+    /// data.
     pub(crate) fn write(&mut self, offset: u64, data: &[u8]) {
         let mut rest = data;
         let mut at = offset;
@@ -112,7 +113,7 @@ impl Image {
         }
     }
 
-    /// Numbers of the pages with content in a byte range.
+    /// Returns the page numbers of the stored pages that overlap a byte range, skipping holes.
     pub(crate) fn pages_in(&self, offset: u64, len: u64) -> impl Iterator<Item = u64> + '_ {
         let end = offset.saturating_add(len);
         let last = if len == 0 { offset / PAGE_BYTES } else { end.div_ceil(PAGE_BYTES) };

@@ -67,7 +67,7 @@ pub(crate) enum Reach {
 /// The contents of a sector with unsynced changes after a power loss or failed sync.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SectorFate {
-    /// The first n changes reached the device. With 0, the sector has its old contents.
+    /// Only the sector's first n unsynced changes reached the device. With 0, the sector keeps its old contents.
     Version(usize),
     /// The sector holds random bytes, generated from this seed.
     Garbage(u64),
@@ -123,7 +123,7 @@ impl Inode {
         Self { key, ..Self::default() }
     }
 
-    /// Length as processes see it.
+    /// Returns the file's current length, including unsynced changes.
     pub(crate) fn len(&self) -> u64 {
         self.current.len()
     }
@@ -133,7 +133,7 @@ impl Inode {
         self.reserved_bytes
     }
 
-    /// Content as processes see it.
+    /// Returns the file's current contents, including unsynced changes.
     pub(crate) fn current(&self) -> &Image {
         &self.current
     }
@@ -220,13 +220,14 @@ impl Inode {
         }
     }
 
-    /// Evicts the `lost` pages in a range, so that reads see the device's contents with the pending changes applied.
+    /// Evicts the cached pages in a range whose data never reached the device. Reads then return the device's contents
+    /// with the pending changes applied.
     pub(crate) fn evict(&mut self, offset: u64, len: u64) {
         self.evict_unless(offset, len, |_| false);
     }
 
-    /// Like `evict`, but for a direct read, which is only a hint to the kernel. Half of the time, all pages left by a
-    /// failed sync stay cached, and otherwise a quarter of them do.
+    /// Like `evict`, but unreliable, because a direct read is only a hint to the kernel. Pages that a failed sync did
+    /// not write may stay cached: all of them in half of the calls, and a quarter of them otherwise.
     pub(crate) fn advise_against(&mut self, offset: u64, len: u64, draw: u64) {
         self.evict_unless(offset, len, |page| draw & 1 == 0 || mix(draw, page).is_multiple_of(4));
     }
@@ -278,8 +279,8 @@ impl Inode {
         }
     }
 
-    /// Simulates a failed sync. `survivors` chooses which changes before `seq` become durable. The others are marked
-    /// clean, so they stay visible until eviction but no later sync writes them.
+    /// Simulates a failed sync. `survivors` chooses which changes before `seq` become durable. The remaining changes
+    /// are marked clean, so they stay visible until eviction but no later sync writes them.
     pub(crate) fn fail_sync(&mut self, seq: u64, sector_bytes: u32, survivors: &mut dyn Survivors) {
         let touched = self.touched(seq);
         self.tear(seq, sector_bytes, survivors);
@@ -326,7 +327,7 @@ impl Inode {
         self.poisoned = false;
     }
 
-    /// Sequence numbers of the changes of length that are pending.
+    /// Returns the sequence numbers of the unsynced changes to the file's length.
     pub(crate) fn pending_lengths(&self) -> impl Iterator<Item = u64> + '_ {
         self.pending.iter().filter(|change| change.len.is_some()).map(|change| change.seq)
     }
@@ -345,7 +346,7 @@ impl Inode {
         first != last || written.any(|ends| ends != [first, last])
     }
 
-    /// Numbers of the pages that changes before `seq` write to.
+    /// Returns the page numbers affected by the pending changes with a sequence number below `seq`.
     fn touched(&self, seq: u64) -> BTreeSet<u64> {
         let mut touched = BTreeSet::new();
         for change in self.pending.iter().take_while(|change| change.seq < seq) {
@@ -361,7 +362,8 @@ impl Inode {
         touched
     }
 
-    /// Applies the parts of the changes before `seq` that `survivors` chooses to the durable image.
+    /// Makes the changes before `seq` partly durable. `survivors` chooses which sectors and length changes reach the
+    /// device.
     fn tear(&mut self, seq: u64, sector_bytes: u32, survivors: &mut dyn Survivors) {
         let mut len = self.durable.len();
         for change in self.pending.iter().take_while(|change| change.seq < seq) {

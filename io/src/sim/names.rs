@@ -1,4 +1,4 @@
-//! Simulated directories: the visible entries, the durable entries, and the journal between them.
+//! Simulated directories: their current entries, their durable entries, and a journal of the unsynced changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Component, Path};
@@ -249,13 +249,12 @@ impl Tree {
         self.journal = kept;
     }
 
-    /// Sequence numbers of all pending changes of names.
+    /// Returns the sequence numbers of all unsynced creates, removes and renames.
     pub(crate) fn pending(&self) -> impl Iterator<Item = u64> + '_ {
         self.journal.iter().map(|change| change.seq)
     }
 
-    /// Simulates a power loss: applies the surviving changes to the durable entries, and resets the visible entries to
-    /// those.
+    /// Simulates a power loss: makes the surviving directory changes durable, and discards all other unsynced changes.
     pub(crate) fn lose_power(&mut self, mut survives: impl FnMut(u64) -> bool) {
         for change in std::mem::take(&mut self.journal) {
             if survives(change.seq) {
@@ -273,8 +272,8 @@ impl Tree {
         }
     }
 
-    /// Removes a node's durable names before `change` gives it a new one. If an earlier rename was lost, the node would
-    /// otherwise end up with two names.
+    /// Removes a node's durable directory entries before `change` links it under a new name. Otherwise the node would
+    /// have two names if an earlier rename was lost.
     fn forget_durable_names(&mut self, change: &NameChange) {
         if change.linked.is_none() {
             return;
@@ -316,7 +315,7 @@ impl Tree {
         reached
     }
 
-    /// Bytes held by files that have a name or an open handle.
+    /// Returns the disk space used by all files that have a directory entry or an open handle.
     pub(crate) fn used_bytes(&self) -> u64 {
         let named = self.reach(|dir| dir.current.values().copied().collect());
         let held = self.nodes.iter().filter_map(|(id, node)| match node {

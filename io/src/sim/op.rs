@@ -41,7 +41,7 @@ pub(crate) struct Plan {
     pub(crate) op: DiskOp,
     /// The seed for this operation's remaining random choices.
     pub(crate) key: u64,
-    /// Changes with a lower sequence number were made before the operation started.
+    /// The next change sequence number at the time when this operation started. A sync covers only lower numbers.
     pub(crate) seq: u64,
     pub(crate) fault: Option<OpFault>,
     wait: Duration,
@@ -50,12 +50,12 @@ pub(crate) struct Plan {
     crash: Option<CrashKind>,
 }
 
-/// The part of an operation that is applied before its latency elapses. This matters only if it is dropped or its host
-/// crashes.
+/// How much of an operation is applied before its latency elapses. This matters only if the operation is cancelled or
+/// the host crashes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Early {
     Nothing,
-    /// This share of the bytes, in thousandths.
+    /// A prefix of the data is applied. Its length is given in thousandths of the total.
     Part(u64),
     All,
 }
@@ -121,7 +121,7 @@ impl Door {
         self.complete(&plan, apply).await
     }
 
-    /// Starts an operation and chooses its plan. Never returns if the boot has ended.
+    /// Starts a disk operation and chooses its latency, fault and crash. Never returns if the host has crashed.
     pub(crate) async fn begin(&self, subject: Subject<'_>) -> Plan {
         let world_ns =
             if self.host.disk().looks_at_time() { self.host.clock.world_ns() } else { 0 };

@@ -1,4 +1,4 @@
-//! The simulator's probe: marks, chaos points, knobs, mutants and the trace hash.
+//! The simulator's `Probe`: coverage marks, injected delays, randomized limits, deliberate bugs and the trace hash.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Write;
@@ -35,7 +35,7 @@ pub(crate) struct HostProbe {
 
 struct ProbeState {
     marks: BTreeMap<Site, u64>,
-    /// Hits of each chaos and knob site.
+    /// The number of calls at each `Io::chaos` and `Io::knob` call site.
     hits: BTreeMap<Site, u64>,
     hash: Xxh3,
     events: u64,
@@ -158,7 +158,7 @@ impl SimProbe {
         Self { host, boot }
     }
 
-    /// Returns whether `site` is among the quarter of all sites that the seed activates.
+    /// Returns whether this simulation perturbs the call site `site`. The seed selects a quarter of all sites.
     fn is_active(&self, salt: u64, site: Site) -> bool {
         below(mix(mix(self.host.root, salt), xxh3_64(site.name().as_bytes())), 4) == 0
     }

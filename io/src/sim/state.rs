@@ -158,7 +158,8 @@ impl DiskState {
         fault
     }
 
-    /// Injects `fault`. `Fault::On` waits for its operation, and all others take effect immediately.
+    /// Injects `fault`. `Fault::On` is deferred until a matching operation runs, and all other faults apply
+    /// immediately.
     pub(crate) fn inject(&mut self, fault: Fault, now_ns: u64) {
         let until = |duration: Duration| {
             now_ns + u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX / 2)
@@ -201,7 +202,7 @@ impl DiskState {
         *self.struck.entry(class).or_default() += 1;
     }
 
-    /// Finds the file at `path` through the visible directory entries, or else through the durable ones.
+    /// Looks up the file at `path` in the current directory entries, falling back to the durable directory entries.
     pub(crate) fn durable_file(&mut self, path: &Path) -> Option<&mut Inode> {
         let node = self.tree.find(path).or_else(|_| self.tree.find_durable(path)).ok()?;
         self.tree.file_mut(node)
@@ -236,7 +237,7 @@ impl DiskState {
         self.config.capacity_bytes.saturating_sub(used)
     }
 
-    /// Arms a crash point.
+    /// Schedules a crash, which happens when its trigger is reached.
     pub(crate) fn arm(&mut self, armed: ArmedCrash) {
         self.armed_crashes.push(armed);
     }
@@ -255,7 +256,8 @@ impl DiskState {
         })
     }
 
-    /// Counts a starting sync if it can tear a write. Returns the crash that interrupts it, if any.
+    /// Advances the `CrashPoint::Unsynced` countdowns if `subject` is a sync of several sectors. Returns the crash that
+    /// should interrupt this sync, if any.
     fn crash_due_in(&mut self, subject: Subject<'_>) -> Option<CrashKind> {
         let mut points = self.armed_crashes.iter_mut().map(|armed| &mut armed.point);
         if subject.op != DiskOp::Sync || !points.any(|it| it.syncs_left(subject.path).is_some()) {
@@ -268,7 +270,7 @@ impl DiskState {
         self.crash_due(|point| point.syncs_left(subject.path))
     }
 
-    /// Counts a hit of a mark, and returns the crash that it triggers, if any.
+    /// Counts a hit of the coverage mark `name`, and returns the scheduled crash that this hit triggers, if any.
     pub(crate) fn crash_due_at_mark(&mut self, name: &str) -> Option<CrashKind> {
         for ArmedCrash { point, .. } in &mut self.armed_crashes {
             if let CrashPoint::AfterMark { group, nth, operation } = point
@@ -315,7 +317,7 @@ impl DiskState {
         (self.stalled_until_ns, self.slow_until_ns) = (0, 0);
     }
 
-    /// Returns the earliest crash that is scheduled for a time.
+    /// Returns the time and kind of the earliest scheduled `CrashPoint::Time` crash.
     pub(crate) fn crash_time(&self) -> Option<(Duration, CrashKind)> {
         let times = self.armed_crashes.iter().filter_map(|armed| match armed.point {
             CrashPoint::Time(at) => Some((at, armed.kind)),
@@ -428,7 +430,7 @@ impl DiskState {
         self.tree.files().map(|file| u64::from(file.handles)).fold(0, u64::saturating_add)
     }
 
-    /// All files by their present paths, with lengths.
+    /// Returns the current path and length of every file, sorted by path.
     pub(crate) fn files(&self) -> Vec<(PathBuf, u64)> {
         let mut found = Vec::new();
         let mut open = vec![(PathBuf::from("/"), super::names::ROOT)];

@@ -29,7 +29,7 @@ pub fn last_polled() -> (u64, Duration) {
     POLLED.get()
 }
 
-/// The task counts for one role.
+/// The numbers of running and started tasks for one task role, such as `writer`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct TaskCount {
     /// The number of tasks that have not finished.
@@ -75,7 +75,7 @@ impl TaskTable {
         std::mem::take(&mut self.bodies).values().filter_map(|body| body.slot().take()).collect()
     }
 
-    /// Handles of all living tasks, in the order of their start.
+    /// Returns the abort handles of all unfinished tasks, in spawn order.
     pub(crate) fn handles(&self) -> Vec<AbortHandle> {
         self.live.values().cloned().collect()
     }

@@ -146,7 +146,7 @@ impl File for UntrueFile {
 
     fn sync_data(&self) -> DiskFut<'_, ()> {
         Box::pin(async move {
-            // Frames begin at multiples of 8.
+            // Select about one write offset in a thousand. Log frames are 8-byte aligned, so divide by 8 first.
             let is_rare = self.written_at.load(Ordering::Relaxed) / 8 % 1_000 == 999;
             match self.bug {
                 Bug::NoSync | Bug::Early => Ok(()),

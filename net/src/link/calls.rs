@@ -1,7 +1,9 @@
-//! Connections that do not become links: probes of another node, and calls (incoming connections) from another cluster.
+//! Connections that do not become cluster links: outgoing probes of another node, and incoming connections ("calls")
+//! from another cluster.
 //!
-//! A member that finds another cluster at a peer's address reports which node it expected there. That is how a node
-//! learns that its empty data directory has taken the place of a lost or unmounted one.
+//! If a cluster member dials a peer and reaches a node of a different cluster, it reports which node id it expected.
+//! The dialed node thereby learns that it started with an empty data directory because its real one is lost or not
+//! mounted.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Mutex, PoisonError};
@@ -20,17 +22,17 @@ use crate::limits::{LINK_DIAL_TIMEOUT, LINK_WARN_AGAIN};
 /// An incoming connection from a node of another cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Call {
-    /// The caller expects a member of its cluster at this address.
+    /// The connecting node expected to reach a member of its own cluster at this node's address.
     ForMember {
-        /// The caller's cluster id.
+        /// The cluster id of the connecting node.
         cluster: u128,
-        /// The member that the caller expects; `None` if it knows this address only as a seed.
+        /// The node id that the connecting node expected to reach, or `None` if it dialed this address only as a seed.
         node: Option<NodeId>,
-        /// Where the caller listens, as a multiaddr; empty if that is not known.
+        /// The connecting node's listen address as a multiaddr, or an empty string if it is unknown.
         from: String,
     },
-    /// The caller authenticated with the cluster secret and then disconnected, as older versions do when they find
-    /// another cluster.
+    /// The connecting node authenticated with the cluster secret and then disconnected. Older versions do this when
+    /// they reach a node of another cluster.
     Unidentified,
 }
 
@@ -48,7 +50,7 @@ pub enum ProbeError {
     OtherCluster,
 }
 
-/// The latest [`Call`].
+/// A watch channel for the latest incoming connection ([`Call`]) from another cluster.
 pub(super) type Calls = watch::Sender<Option<Call>>;
 
 /// Keeps a warning from flooding the log.
@@ -73,7 +75,7 @@ impl Links {
         self.shared.calls.borrow().is_some()
     }
 
-    /// Waits for a call from another cluster that satisfies `is_wanted`.
+    /// Waits for an incoming connection from another cluster that satisfies `is_wanted`.
     pub async fn call(&self, is_wanted: impl Fn(&Call) -> bool) -> Call {
         let mut calls = self.shared.calls.subscribe();
         let call = calls.wait_for(|call| call.as_ref().is_some_and(&is_wanted)).await;
@@ -112,7 +114,7 @@ impl Shared {
         looked.unwrap_or_else(|| Err(ProbeError::Unreachable("timed out".to_owned())))
     }
 
-    /// Records the call of `peer`, a node of another cluster at `ip`.
+    /// Records an incoming connection from `peer`, a node of another cluster at `ip`.
     pub(super) fn called_by(&self, peer: &Hello, ip: Option<IpAddr>) {
         let Some(node) = peer.expects.filter(|_| !peer.is_waiting) else { return };
         let node = Some(node).filter(|node| *node != ANY_MEMBER);
@@ -136,7 +138,7 @@ impl Shared {
         });
     }
 
-    /// Records a call from a node that sent no greeting.
+    /// Records an incoming connection from a node that disconnected without sending its greeting.
     pub(super) fn called_anonymously(&self) {
         self.calls.send_if_modified(|call| {
             let is_first = call.is_none();

@@ -17,7 +17,7 @@ use crate::limits::{
 /// The known addresses of other nodes.
 #[derive(Default)]
 pub(super) struct Known {
-    /// Addresses that have a dial task, and addresses that lead to this node.
+    /// The addresses that need no new dial task: they already have one, or they belong to this node.
     kept: Mutex<BTreeSet<String>>,
     /// The latest address that was learned for each node.
     introduced: Mutex<BTreeMap<NodeId, String>>,
@@ -28,16 +28,16 @@ pub(super) struct Known {
 /// How long to retry an address that does not answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Patience {
-    /// Forever, because the address is a configured seed.
+    /// Retry forever, because the address is a configured seed.
     Endless,
-    /// For as long as it is the last known address of a member.
+    /// Retry for as long as the address is the last known address of a cluster member.
     Member,
-    /// A few times, because the address came from mDNS or DNS and will be offered again. Once a node answers there, it
-    /// gets its own dial task.
+    /// Retry a few times, because the address came from mDNS or DNS and will be reported again. A node that answers at
+    /// the address gets its own dial task.
     Short,
     /// Like `Short`, but failures are not logged, because the address was tried before.
     Again,
-    /// Until a newer address of the node is learned.
+    /// Retry until a newer address is learned for the node.
     Introduced,
 }
 
@@ -55,7 +55,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Shared {
-    /// Starts a task that stays connected to `address`, unless there is one already.
+    /// Starts a task that maintains a connection to `address`, unless such a task already exists.
     pub(super) fn keep(
         self: &Arc<Self>,
         address: String,
@@ -92,7 +92,8 @@ impl Shared {
         }
     }
 
-    /// Connects to nodes that mDNS discovers. Each is reported only once, so unreachable addresses are retried later.
+    /// Connects to nodes that mDNS discovers. mDNS reports each address only once, so addresses are remembered and
+    /// retried.
     pub(super) async fn connect_to_found(self: Arc<Self>) {
         let mut found = BTreeSet::new();
         loop {
@@ -142,7 +143,7 @@ impl Shared {
         }
     }
 
-    /// Redials an introduced node at its latest address whenever it is disconnected.
+    /// Keeps a connection to `node`, by redialing its most recently learned address after each disconnect.
     async fn look_after(self: Arc<Self>, node: NodeId) {
         loop {
             let address = lock(&self.known.introduced).get(&node).cloned().unwrap_or_default();

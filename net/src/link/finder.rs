@@ -1,4 +1,4 @@
-//! Finds other nodes in the local network by mDNS, and announces this one.
+//! Discovers other nodes in the local network with mDNS, and announces the local node.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -37,10 +37,11 @@ pub(super) struct Finder {
     found: Vec<String>,
 }
 
-/// The addresses that a listener has, as interfaces come and go. mDNS announces each on its own interface.
+/// Tracks a listener's IP addresses as network interfaces go up and down. mDNS announces each address on its own
+/// interface.
 struct Listening {
     at: SocketAddr,
-    /// The listener's address if it has only one, until that was reported.
+    /// The IP address of a listener that is bound to one specific address. `poll` takes it in order to report it once.
     only: Option<IpAddr>,
     /// Watches the network interfaces, if the listener is bound to all of them.
     interfaces: Option<IfWatcher>,
@@ -94,7 +95,7 @@ impl Finder {
                     is_here || self.finding == Finding::Network
                 };
                 let addresses = nodes.into_iter().map(|(_, address)| address);
-                // Nodes beyond the limit will announce themselves again.
+                // Addresses beyond `LINK_FOUND` can be dropped, because their nodes will announce themselves again.
                 let addresses = addresses.filter(is_meant).take(LINK_FOUND);
                 self.found.extend(addresses.map(|it| it.to_string()));
             }

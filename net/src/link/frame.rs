@@ -1,4 +1,5 @@
-//! Frames on a connection between nodes: length u32, CRC-32C u32 of what follows, class u8, body. Little endian.
+//! The framing of messages between nodes. A frame consists of the body length (`u32`), a CRC-32C of the kind and body
+//! (`u32`), the kind (`u8`) and the body. Integers are little-endian.
 
 use std::collections::VecDeque;
 use std::io::IoSlice;
@@ -8,7 +9,7 @@ use sierradb_io::Class;
 
 use crate::limits::MAX_LINK_FRAME_BYTES;
 
-/// Bytes before the body.
+/// The size of a frame header: length, checksum and kind.
 pub(super) const HEAD_BYTES: usize = 9;
 
 /// The type of a frame.
@@ -20,11 +21,11 @@ pub(super) enum Kind {
     Ping,
     /// The address of another node.
     Introduction,
-    /// A message from the layer above the link.
+    /// A cluster message of the given traffic class.
     Of(Class),
 }
 
-/// Kinds and their codes.
+/// The byte that encodes each frame kind on the wire.
 const KINDS: [(u8, Kind); 6] = [
     (0, Kind::Hello),
     (1, Kind::Ping),
@@ -52,7 +53,7 @@ pub(super) struct Frames {
     /// The chunks to write, in order. No chunk is empty.
     pieces: VecDeque<Bytes>,
     pieces_len: usize,
-    /// The bytes that follow `pieces`.
+    /// The buffer for new frame headers and small bodies. It is written after all of `pieces`.
     end: BytesMut,
 }
 
@@ -115,7 +116,7 @@ impl Buf for Frames {
     }
 }
 
-/// Takes a whole frame off the start of `bytes`, if there is one.
+/// Removes and decodes the first frame in `bytes`. Returns `None` if the frame is incomplete.
 pub(super) fn take(bytes: &mut BytesMut) -> Result<Option<(Kind, Bytes)>, FrameError> {
     let Some(mut head) = bytes.get(..HEAD_BYTES) else { return Ok(None) };
     let len = usize::try_from(head.get_u32_le()).unwrap_or(usize::MAX);

@@ -7,7 +7,7 @@ use sierradb_io::NodeId;
 
 use super::links::Links;
 
-/// First bytes of every link.
+/// The magic bytes at the start of every greeting.
 const MAGIC: [u8; 4] = *b"SRL1";
 
 /// Version of the protocol between nodes.
@@ -16,22 +16,23 @@ const VERSION: u16 = 4;
 /// Minimum length of a greeting. Optional fields may follow, which older versions neither send nor read.
 const LEN: usize = 52;
 
-/// The value of `Hello::expects` when the caller dialed a seed and does not know which member should be there.
+/// The value of `Hello::expects` when the sender dialed a seed address and does not know which node id to expect.
 pub(super) const ANY_MEMBER: NodeId = NodeId(u32::MAX);
 
 /// The greeting with which a node identifies itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Hello {
-    /// The cluster id, derived from the cluster's name and fixed sizes.
+    /// The cluster id, derived from the cluster's name and its immutable settings, such as the partition count.
     pub(super) cluster: u128,
     pub(super) node: NodeId,
     /// A random id of the process, which changes with each restart.
     pub(super) life: u64,
     /// The address on which the sender listens for other nodes; port 0 if it is not known yet.
     pub(super) listen: SocketAddr,
-    /// Whether the sender is waiting to take over `node`, which another process may still hold.
+    /// Whether the sender is waiting to take over the node id `node`, which another process may still be using.
     pub(super) is_waiting: bool,
-    /// The member that the sender expected at the address it dialed, if it found another cluster there.
+    /// The node id that the sender expected to reach. Set only if the dialed address turned out to be outside its
+    /// cluster.
     pub(super) expects: Option<NodeId>,
 }
 
@@ -90,7 +91,7 @@ impl Hello {
         Ok(Self { cluster, node, life, listen, is_waiting, expects })
     }
 
-    /// Whether this node can have a link with `peer`.
+    /// Checks that `peer` belongs to the same cluster and is not another process with our node id.
     pub(super) fn check(self, peer: Self) -> Result<Self, Refused> {
         if peer.node == Links::UNASSIGNED {
             return Err(Refused::Unassigned);

@@ -1,4 +1,5 @@
-//! A node with links to two peers tells each the address of the other, so one seed is enough to find all nodes.
+//! Peer discovery. A node sends each connected peer the addresses of its other peers, so one seed is enough to find all
+//! nodes.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -10,11 +11,11 @@ use super::address::{host_and_port, multiaddr};
 /// Maximum length of an introduced address: the longest DNS name plus the rest of the multiaddr.
 const MAX_ADDRESS_BYTES: usize = 300;
 
-/// A node, and where it can be reached.
+/// A message that announces another node's id and address to a peer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Introduction {
     pub(super) node: NodeId,
-    /// A multiaddr.
+    /// The node's listen address, as a multiaddr.
     pub(super) address: String,
 }
 
@@ -42,7 +43,8 @@ pub(super) fn address_of(ip: Option<IpAddr>, listen: SocketAddr) -> Option<Strin
     (listen.port() != 0).then(|| multiaddr(SocketAddr::new(ip, listen.port())))
 }
 
-/// Whether the peer at address `peer` can use `address`. A loopback address is valid only on the same machine.
+/// Returns whether `address` should be shared with the node at address `peer`. A loopback address is shared only with
+/// nodes on the same machine.
 pub(super) fn is_good_for(address: &str, peer: &str) -> bool {
     let is_loopback = |address: &str| {
         let host = host_and_port(address).map(|(host, _)| host).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! The links of a node. Every node dials all peers that it knows, and one connection per pair is kept.
+//! A node's connections to its peers. Every node dials all known peers, and one connection per pair of nodes is kept.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -24,7 +24,7 @@ use crate::limits::{LINK_DIAL_TIMEOUT, LINK_RETRY_MAX, LINK_RIVALS, LINK_STRANGE
 /// The configuration of a node's links.
 #[derive(Debug, Clone)]
 pub struct LinkOptions {
-    /// This node.
+    /// The id of the local node.
     pub node: NodeId,
     /// The cluster id, which is the same on all of its nodes and differs between clusters.
     pub cluster: u128,
@@ -58,8 +58,8 @@ pub(super) struct Shared {
 }
 
 impl Links {
-    /// The node id of a process that has not joined a cluster. Its links only [probe](Self::probe) and listen for
-    /// [calls](Self::call).
+    /// The node id of a process that has not joined a cluster. Such a process can only [probe](Self::probe) other nodes
+    /// and wait for [incoming connections](Self::call) from a cluster.
     pub const UNASSIGNED: NodeId = NodeId(0);
 
     /// Listens for other nodes on plain sockets, and connects to the seeds.
@@ -87,7 +87,8 @@ impl Links {
         Self::living(io, options, wires, life)
     }
 
-    /// Starts the links with `life` as the id of this process.
+    /// Starts accepting and dialing connections. `life` is a random id that distinguishes this process from restarts
+    /// and copies of the same node.
     pub(super) fn living(io: Io, options: LinkOptions, wires: Arc<dyn Wires>, life: u64) -> Self {
         let (cluster, node, listen) = (options.cluster, options.node, wires.listens());
         let own = Hello { cluster, node, life, listen, is_waiting: false, expects: None };
@@ -249,8 +250,8 @@ impl Shared {
         }
     }
 
-    /// Exchanges greetings, and returns the peer's greeting and how it is connected. The accepting side greets first,
-    /// so a dialer that already has a link to that node can disconnect without disturbing that link.
+    /// Exchanges greetings, and returns the peer's greeting and the connection's details. The accepting side greets
+    /// first, so a dialer that is already connected to that node can hang up without replacing the existing connection.
     async fn greet(
         &self,
         Wire { stream, key }: &mut Wire,

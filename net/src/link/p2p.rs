@@ -5,8 +5,8 @@
 //! cost a tenth of the append throughput (measured with three nodes on one machine).
 //!
 //! The cluster secret is part of the handshake's prologue, so the accepting side must choose a secret before it knows
-//! which one the dialer has. While two secrets are accepted it alternates between them, and a dialer tries each of its
-//! own twice.
+//! which secret the dialer uses. A node with two secrets alternates between them for incoming connections, so a dialer
+//! tries each of its own secrets twice.
 
 use std::future::poll_fn;
 use std::net::{IpAddr, SocketAddr};
@@ -30,9 +30,10 @@ const PROTOCOL: &[u8] = b"/sierradb/link/2";
 pub struct P2pOptions {
     /// Secret of the node's ed25519 key.
     pub secret: [u8; 32],
-    /// The cluster secret. No handshake succeeds with a node that has another one, or none. It is never sent.
+    /// The cluster secret. Handshakes with nodes that have a different secret, or no secret, fail. The secret is never
+    /// sent.
     pub password: Option<String>,
-    /// A second cluster secret that is accepted too. `Some(None)` accepts nodes without one.
+    /// A second cluster secret that is also accepted. `Some(None)` also accepts nodes that have no secret.
     pub previous_password: Option<Option<String>>,
     /// The scope of mDNS discovery.
     pub finding: Finding,

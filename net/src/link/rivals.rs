@@ -1,8 +1,8 @@
-//! Decides between two processes that claim the same node number, such as a node and a copy of its directory.
+//! Resolves conflicts between two processes that claim the same node id, for example after a data directory was copied.
 //!
-//! A process that has a link and is alive keeps it. A newcomer waits until the old link has ended, which takes at most
-//! [`LINK_SILENCE`] if the old process is dead. A newcomer at another address also waits if the old process has no link at the
-//! moment but still answers at its own address.
+//! A live process keeps its existing link. The new process waits until that link has closed, which takes at most
+//! [`LINK_SILENCE`] if the old process is dead. A new process at a different address also waits if the old process is
+//! disconnected but still answers at its last known address.
 
 use bytes::Buf;
 use sierradb_io::{Class, Stream, site};
@@ -16,11 +16,11 @@ use super::state::{Entry, Holder, Ticket, Way};
 use crate::limits::{LINK_PING_INTERVAL, LINK_READ_MIN_BYTES, LINK_SILENCE, LINK_WATCH_INTERVAL};
 
 impl Shared {
-    /// Makes a connection the peer's link once no other process holds its node id. Returns `None` for a duplicate
-    /// connection.
+    /// Registers a connection as the peer's link, waiting until no other process uses the peer's node id. Returns
+    /// `None` for a duplicate connection.
     ///
     /// # Errors
-    /// Fails if another process keeps the node id.
+    /// Fails if another process continues to use the node id.
     pub(super) async fn admit(
         &self,
         stream: &mut Box<dyn Stream>,
@@ -41,7 +41,8 @@ impl Shared {
             match entry {
                 Some(Entry::Entered(ticket)) => return Ok(Some(ticket)),
                 Some(Entry::Duplicate) => return Ok(None),
-                // If the holder were dead, its last bytes would have been read by now.
+                // Check whether the process that holds the node id is still sending. If it had died, its last bytes
+                // would have been read by now.
                 Some(Entry::Held(holder)) if waited >= LINK_PING_INTERVAL => {
                     let (epoch, reads) = holder.activity;
                     if activity
@@ -61,7 +62,7 @@ impl Shared {
         }
     }
 
-    /// Whether another process answers as this node at the address where the node was seen last.
+    /// Returns whether a different process with the node id of `peer` still answers at that node's last known address.
     async fn is_other_process_at_home(&self, peer: &Hello, way: &Way) -> bool {
         let home = {
             let state = self.lock();
@@ -69,8 +70,9 @@ impl Shared {
         };
         let Some(home) = home.filter(|_| !peer.is_waiting) else { return false };
         let Ok((other, _)) = self.look_at(&home).await else {
-            // The peer has already used this connection meanwhile, and may have replaced it. If each connection waited
-            // for a timeout, two addresses of the peer would replace each other's connections for ever.
+            // Remember that the old address did not answer, so that it is probed only once. While we waited, the peer
+            // may already have replaced this connection. If every new connection waited for a probe timeout, the
+            // connections to two addresses of the peer would replace each other forever.
             self.lock().home_is_vacant(peer);
             return false;
         };
@@ -91,7 +93,8 @@ impl Shared {
         mut holder: Holder,
     ) {
         self.io.mark(site!("link.number_taken"));
-        // Bytes of a dead process may still be arriving. The newcomer is then its successor, and must not be called a copy.
+        // Incoming data may be left over from a process that has died, in which case the new process is a restart. So
+        // report a duplicate only if the old process still answers at its address.
         let answer = self.look_at(holder.address.as_deref().unwrap_or_default()).await;
         if !answer.is_ok_and(|(other, _)| other.life == holder.life) {
             holder.for_rivals.clear();

@@ -1,11 +1,11 @@
-//! Mutual authentication of two nodes. Later traffic is encrypted, unless both are on the same machine.
+//! Mutual authentication of two nodes. Later traffic is encrypted, unless both nodes are on the same machine.
 //!
 //! An attacker who can read or alter traffic within one machine can also read the nodes' memory, and encryption is a
-//! fifth of the cost of an append on three nodes. Both sides must see the same IP address at both ends, because a proxy
-//! may be relaying the connection.
+//! fifth of the cost of an append on three nodes. Encryption is skipped only if both nodes see equal local and remote
+//! IP addresses, because a proxy may be relaying the connection.
 //!
-//! Each side waits for a byte from the other between its last encrypted byte and its first plain one. So a buffered
-//! read never mistakes plain text for ciphertext.
+//! Before it switches to plaintext, each node waits for a byte from its peer. So a buffered read never mistakes
+//! plaintext for ciphertext.
 
 use std::io;
 use std::net::SocketAddr;
@@ -25,7 +25,7 @@ use crate::limits::{LINK_READ_BYTES, WIRE_READ_BYTES};
 /// The libp2p protocol name of Noise. No protocol is negotiated.
 const NAME: &str = "/noise";
 
-/// The byte that a side sends if it sees both ends on the same machine.
+/// The byte that a node sends after the handshake if the socket's local and remote IP addresses are equal.
 const SAME: u8 = 1;
 
 /// Runs the Noise handshake, and returns the peer's identity and the stream to use from then on.

@@ -68,7 +68,7 @@ async fn read(
             match frame::take(&mut bytes) {
                 Ok(Some((Kind::Of(class), body))) => {
                     usual_len = body.len().max(usual_len - usual_len / 8).min(LINK_READ_MAX_BYTES);
-                    // Copy small frames, so that a long-lived one does not keep the whole read buffer alive.
+                    // Copy small frames, so that retaining a small frame does not keep the whole read buffer allocated.
                     let is_small = body.len() < piece_len / LINK_PIECE_PART;
                     let body = if is_small { Bytes::copy_from_slice(&body) } else { body };
                     shared.receive(peer, ticket.epoch, class, body).await;
@@ -79,8 +79,8 @@ async fn read(
                 Err(error) => return error.to_string(),
             }
         }
-        // Earlier frames still refer to the old buffer. Prefer to allocate between frames, since a partial one is
-        // copied.
+        // Earlier frames still refer to the read buffer, so making room allocates a new buffer. Prefer to do so between
+        // frames, because a partly received frame has to be copied.
         let room = bytes.capacity() - bytes.len();
         if room < LINK_READ_MIN_BYTES || (bytes.is_empty() && room < usual_len + HEAD_BYTES) {
             bytes.reserve(LINK_READ_BYTES.max(usual_len / 4 * 5 + HEAD_BYTES)); // extra room for short frames

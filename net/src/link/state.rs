@@ -21,25 +21,27 @@ pub(super) struct LinkTable {
     connections: BTreeMap<NodeId, Connection>,
     events: VecDeque<LinkEvent>,
     epochs: u64,
-    /// Where each member was seen last.
+    /// The last known address and process of each cluster member.
     homes: BTreeMap<NodeId, Home>,
-    /// The life ids of the most recently refused processes.
+    /// The process ids (`Hello::life`) of the most recently refused peers.
     refused: VecDeque<u64>,
 }
 
-/// Where a member is expected.
+/// The last known address and process of a cluster member.
 #[derive(Debug, Clone, Default)]
 struct Home {
     address: String,
-    /// The life id of the member's last trusted process, if there was one since this node started.
+    /// The process id (`Hello::life`) with which the member was last trusted, or `None` if it has not been since our
+    /// startup.
     life: Option<u64>,
-    /// The life id of a process at another address, for which this address was already probed without an answer.
+    /// The id of a process that claimed this node id from another address, after which `address` was probed and did not
+    /// answer. The probe is not repeated for that process.
     checked_for: Option<u64>,
 }
 
 /// Whether the cluster layer trusts a peer.
 enum Standing {
-    /// The cluster layer has not decided yet.
+    /// The cluster layer has neither accepted nor refused the peer yet.
     Unjudged,
     /// The peer is trusted. These frames are sent to any other process that claims its node id.
     Trusted(Vec<Bytes>),
@@ -47,11 +49,11 @@ enum Standing {
     Replaceable,
 }
 
-/// The outcome for a new connection.
+/// The result of trying to register a new connection as a peer's link.
 pub(super) enum Entry {
     /// The connection is now the peer's link.
     Entered(Ticket),
-    /// A preferred connection to the same process exists.
+    /// The new connection is redundant, because an existing connection to the same process takes precedence.
     Duplicate,
     /// Another process holds the link for this node id.
     Held(Holder),
@@ -63,7 +65,7 @@ pub(super) struct Holder {
     pub(super) activity: (LinkEpoch, u64),
     pub(super) life: u64,
     pub(super) address: Option<String>,
-    /// The frames to send to the blocked process. Empty unless the holder is trusted.
+    /// The frames to send to another process that claims this node id. Empty unless the connected process is trusted.
     pub(super) for_rivals: Vec<Bytes>,
 }
 
@@ -73,7 +75,7 @@ struct Connection {
     life: u64,
     way: Way,
     standing: Standing,
-    /// Nodes that have yet to be introduced to this peer, with their addresses.
+    /// The ids and addresses of other nodes that have yet to be announced to this peer.
     introductions: BTreeMap<NodeId, String>,
     queues: [Queue; 3],
     ticket: Ticket,
@@ -122,7 +124,7 @@ pub(super) struct Ticket {
     pub(super) end: Shutdown,
     /// Notified when frames are queued. It is per connection, so that traffic on other links does not delay pings.
     pub(super) queued: Arc<Notify>,
-    /// Rises whenever bytes arrive, which shows that the peer is alive.
+    /// The number of successful socket reads. An increase shows that the peer is alive.
     reads: Arc<AtomicU64>,
 }
 
@@ -152,9 +154,10 @@ impl Connection {
 }
 
 impl LinkTable {
-    /// Makes a connection the peer's link, unless a preferred one exists. If both sides dialed at once, the connection
-    /// dialed by the lower node id is kept. Another process can take over only a [replaceable](Standing::Replaceable)
-    /// link, and only if that process is neither waiting nor refused.
+    /// Registers a connection as the peer's link, unless an existing connection takes precedence. If both nodes dialed
+    /// at once, the connection dialed by the lower node id is kept. A different process can take over only a
+    /// [replaceable](Standing::Replaceable) link, and only if it has not been refused and is not waiting for its node
+    /// id.
     pub(super) fn enter(&mut self, own: NodeId, peer: Hello, way: Way) -> Entry {
         let mut standing = if peer.is_waiting { Standing::Replaceable } else { Standing::Unjudged };
         if let Some(known) = self.connections.get_mut(&peer.node) {
@@ -189,7 +192,7 @@ impl LinkTable {
         Entry::Entered(ticket)
     }
 
-    /// Protects the link of a trusted peer, and remembers where that peer is.
+    /// Marks a peer as trusted, so that no other process can take over its link, and records its address.
     pub(super) fn accept(&mut self, peer: NodeId, epoch: LinkEpoch, for_rivals: Vec<Bytes>) {
         let known = self.connections.get_mut(&peer).filter(|it| it.ticket.epoch == epoch);
         let Some(known) = known else { return };
@@ -202,7 +205,7 @@ impl LinkTable {
         }
     }
 
-    /// Lets another process take over from a refused peer.
+    /// Marks a peer as refused, so that another process with the same node id may take over its link.
     pub(super) fn refuse(&mut self, peer: NodeId, epoch: LinkEpoch) {
         let known = self.connections.get_mut(&peer).filter(|it| it.ticket.epoch == epoch);
         let Some(known) = known else { return };
@@ -217,7 +220,7 @@ impl LinkTable {
         self.refused.contains(&peer.life)
     }
 
-    /// Replaces the list of other members. An empty address keeps the known one.
+    /// Replaces the list of other cluster members. A member given with an empty address keeps its known address.
     pub(super) fn set_members(&mut self, members: &[(NodeId, String)]) {
         let mut before = std::mem::take(&mut self.homes);
         for (node, address) in members {
@@ -229,26 +232,28 @@ impl LinkTable {
         }
     }
 
-    /// The member that was seen last at this address.
+    /// Returns the cluster member whose last known address is `address`.
     pub(super) fn member_at(&self, address: &str) -> Option<NodeId> {
         self.homes.iter().rfind(|(_, home)| home.address == address).map(|(node, _)| *node)
     }
 
-    /// The address where the node of `peer` was seen last, if `peer` is a new process at another address.
+    /// Returns the last known address for the node id of `peer`, if `peer` is a new process at a different address and
+    /// the old address has not been probed for it yet.
     pub(super) fn other_home(&self, peer: &Hello, way: &Way) -> Option<String> {
         let home = self.homes.get(&peer.node).filter(|home| !home.address.is_empty())?;
         let is_same = home.life == Some(peer.life) || way.address.as_ref() == Some(&home.address);
         (!is_same && home.checked_for != Some(peer.life)).then(|| home.address.clone())
     }
 
-    /// Records that no other process answered at the [home](Self::other_home) of `peer`.
+    /// Records that no process answered at the [previous address](Self::other_home) for the node id of `peer`.
     pub(super) fn home_is_vacant(&mut self, peer: &Hello) {
         if let Some(home) = self.homes.get_mut(&peer.node) {
             home.checked_for = Some(peer.life);
         }
     }
 
-    /// Stores a new connection, and queues introductions between its peer and all other peers.
+    /// Stores a new connection, and queues messages that announce the new peer's address to all other peers and vice
+    /// versa.
     fn introduce(&mut self, peer: NodeId, mut connection: Connection) {
         for (other, known) in &mut self.connections {
             let (Some(address), Some(others)) = (&connection.way.address, &known.way.address)

@@ -14,7 +14,7 @@ use super::{Call, LinkOptions, LinkPort, Links};
 
 const NODES: u32 = 3;
 
-/// Makes links that listen at an address.
+/// A constructor of `Links` for one transport, given the listen address.
 type Begin = fn(Io, SocketAddr, LinkOptions) -> Fut<'static, Links>;
 
 fn by_tcp(io: Io, listen: SocketAddr, options: LinkOptions) -> Fut<'static, Links> {
@@ -33,7 +33,7 @@ async fn addresses(io: &Io, last_byte: u8) -> Vec<SocketAddr> {
     held.iter().map(|listener| listener.local_addr()).collect()
 }
 
-/// Runs the link contract on links that `begin` creates at `127.0.0.{last_byte}`.
+/// Runs the `ClusterLink` conformance test on three nodes that `begin` creates at `127.0.0.{last_byte}`.
 fn let_talk(last_byte: u8, begin: Begin) {
     let io = Io::os();
     let results = os::wait(async {
@@ -275,7 +275,7 @@ async fn process_of_node_2(io: &Io, place: u16) -> Links {
     links
 }
 
-/// The frames that a process gets until its link ends.
+/// Collects the bodies of received frames until a connection goes down.
 async fn frames_until_down(links: &Links) -> Vec<bytes::Bytes> {
     let mut frames = Vec::new();
     loop {

@@ -1,4 +1,4 @@
-//! The transport under the links. The frames are the same on every transport.
+//! The transport trait for connections between nodes, and its TCP implementation. All transports use the same framing.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -44,7 +44,7 @@ pub(super) enum NoWire {
     /// The address belongs to this node.
     #[cfg_attr(not(feature = "libp2p"), expect(dead_code, reason = "sockets find out later"))]
     Own,
-    /// A node answered, but the handshake failed, as it does with another cluster secret.
+    /// A node answered, but the handshake failed, for example because the cluster secrets differ.
     #[cfg_attr(not(feature = "libp2p"), expect(dead_code, reason = "sockets have no handshake"))]
     Handshake(String),
     /// The connection could not be established.

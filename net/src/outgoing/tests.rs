@@ -134,7 +134,7 @@ fn an_oversized_push_takes_the_whole_budget() {
     assert!(room.as_mut().poll(&mut context()).is_pending());
     assert_eq!(write_all(&mut out).len(), huge.len());
     assert!(room.as_mut().poll(&mut context()).is_ready());
-    // Behind a small push, an oversized one waits until the whole budget is free.
+    // If a small push is already queued, an oversized push must wait until the whole budget is free.
     send(&sender, "small");
     let mut second = Box::pin(sender.send(huge, None));
     assert!(second.as_mut().poll(&mut context()).is_pending());

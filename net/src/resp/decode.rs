@@ -1,8 +1,8 @@
 //! Decodes the bytes of a connection into requests.
 //!
-//! Arguments are slices of the input buffer. Long requests are read straight into it. The bytes of a small read are
-//! copied into it once, and so is a partial request that arrived behind a complete one. Only the arguments of inline
-//! requests are rebuilt in a separate buffer.
+//! Arguments are slices of the input buffer. Long requests are read straight into that buffer. Data is copied once if
+//! it comes from a small read, or if it is a partial request that arrived after a complete request. Only the arguments
+//! of inline requests are rebuilt in a separate buffer.
 
 use bytes::{Buf, Bytes, BytesMut};
 use sierradb_protocol::Request;
@@ -23,11 +23,11 @@ pub enum Access {
 /// Splits the bytes of one connection into requests.
 ///
 /// Feed it input ([`receive`](Self::receive), [`input`](Self::input)), then call [`next`](Self::next) until it returns
-/// `None`. The result does not depend on how the bytes were split. It holds the received bytes plus one span per
-/// argument.
+/// `None`. The result does not depend on how the bytes were split. The decoder stores the received bytes plus one span
+/// per argument.
 ///
-/// Requests that arrived together borrow one frame, which avoids reference counting per request. Only the arguments
-/// that a command keeps take a reference.
+/// Requests that arrived together borrow from one buffer, which avoids reference counting per request. The reference
+/// count is incremented only for arguments that a command retains.
 #[derive(Debug)]
 pub struct Decoder {
     /// Bytes received after `frame`.
@@ -66,8 +66,8 @@ impl Decoder {
         }
     }
 
-    /// Changes the limits for input that [`next`](Self::next) has not scanned yet. A request that authenticates must be
-    /// executed before the next one is decoded.
+    /// Sets the authentication state, which selects the size limits for input that [`next`](Self::next) has not scanned
+    /// yet. A request that authenticates must be executed before the following request is decoded.
     pub fn set_access(&mut self, access: Access) {
         self.bounds.is_before_auth = access == Access::BeforeAuth;
     }
@@ -87,8 +87,9 @@ impl Decoder {
         &mut self.buffer
     }
 
-    /// Like [`input`](Self::input), but reserves `room` bytes. Between requests a quarter of that is enough, so that a
-    /// buffer which requests in flight keep alive gets filled. Frees an empty buffer that is much larger than `room`.
+    /// Like [`input`](Self::input), but reserves `room` bytes of spare capacity. Between requests, existing capacity of
+    /// `room / 4` is accepted, in order to use up a buffer that in-flight requests keep allocated anyway. An empty
+    /// buffer that is much larger than `room` is freed first.
     pub fn input_with_room(&mut self, room: usize) -> &mut BytesMut {
         self.give_back_above(room);
         let least = if self.missing() > 0 { room } else { room / 4 };
@@ -127,7 +128,8 @@ impl Decoder {
         self.frame.len() - self.taken + self.buffer.len()
     }
 
-    /// Bytes that must still arrive before a request is complete; 0 if that is not known. Checked against the limits.
+    /// Returns a lower bound on the bytes still needed to complete the current request, or 0 if unknown. The result
+    /// never exceeds the request size limit.
     pub fn missing(&self) -> usize {
         self.guard.missing(self.buffered())
     }
@@ -191,8 +193,8 @@ impl Decoder {
         }
     }
 
-    /// Splits off a complete request of `len` bytes, together with the input after it. If that input is long, it stays
-    /// in the buffer, so that the start of a long request is not copied.
+    /// Splits a complete request of `len` bytes, and any trailing input, off the buffer. Trailing input longer than
+    /// `MOVED_REQUEST_BYTES` is left in the buffer, so that a long partial request does not have to be copied back.
     fn take_from_buffer(&mut self, len: usize) -> Bytes {
         let received = self.buffer.len();
         let is_full = self.buffer.capacity() - received < limits::WORTH_FILLING_BYTES;

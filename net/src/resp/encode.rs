@@ -13,11 +13,11 @@ use uuid::Uuid;
 use self::event::KeyLine;
 use crate::resp::decimal;
 
-/// How replies are written on a connection.
+/// The RESP protocol variant in which a connection's replies are encoded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Dialect {
-    /// RESP2 on a connection that never sent `HELLO`: pushes keep the header `>`, so that a client that does not
-    /// know them fails instead of taking an event for a reply.
+    /// RESP2 on a connection that never sent `HELLO`. Push messages still use the RESP3 header `>`, so that a client
+    /// without push support fails instead of mistaking an event for a command reply.
     Resp2Unasked,
     /// RESP2 as asked for by `HELLO 2`: pushes are plain arrays.
     Resp2,
@@ -48,11 +48,11 @@ pub struct Encoder<'a> {
     room: usize,
     staged: [u8; STAGE_BYTES],
     staged_len: usize,
-    /// The partition key of the last event.
+    /// The cached encoding of the previous event's partition key.
     last_key: KeyLine,
 }
 
-/// Size of the stage: enough for several append replies, or most of an event without its payload.
+/// The size of the encoder's staging buffer. It fits several append replies, or most of an event without its payload.
 const STAGE_BYTES: usize = 1024;
 
 /// The template for a UUID as a simple string.
@@ -80,11 +80,12 @@ impl<'a> Encoder<'a> {
         }
     }
 
-    /// Starts the buffer with `room` bytes for a head that is known only after the body, such as a count of items.
-    /// [`Encoder::put_head`] fills them.
+    /// Reserves the first `room` bytes of the buffer for a header, such as an item count, that is known only after the
+    /// body has been encoded. [`Encoder::put_head`] writes the header.
     pub fn reserve_head(&mut self, room: usize) {
         debug_assert_eq!(self.total_len(), 0, "the head comes first");
-        // The content of these bytes does not matter. Leaving them on the stage delays the first allocation.
+        // The reserved bytes may have any content. Reserving them in the staging buffer postpones the first heap
+        // allocation.
         self.staged_len = room.min(STAGE_BYTES);
     }
 
@@ -109,7 +110,7 @@ impl<'a> Encoder<'a> {
         self.dialect
     }
 
-    /// Writes in another dialect from here on.
+    /// Sets the protocol variant for all values that are encoded after this call.
     pub fn set_dialect(&mut self, dialect: Dialect) {
         self.dialect = dialect;
     }
@@ -152,7 +153,7 @@ impl<'a> Encoder<'a> {
         self.dialect == Dialect::Resp3
     }
 
-    /// Writes `kind`, `text` and CRLF, in one step if the stage has room.
+    /// Writes the type byte `kind`, `text` and CRLF. Uses a fast path if they fit in the staging buffer.
     #[inline(always)]
     fn line(&mut self, kind: u8, text: &[u8]) {
         let end = self.staged_len + text.len() + 3;
@@ -172,8 +173,8 @@ impl<'a> Encoder<'a> {
         self.line_end();
     }
 
-    /// Writes `kind`, `value` and CRLF. One and two digits have a fast path, because they are common and often
-    /// constant.
+    /// Writes the type byte `kind`, `value` and CRLF. Values below 100 have a fast path, because they are common and
+    /// often compile-time constants.
     #[inline]
     fn number_line(&mut self, kind: u8, value: u64) {
         match u8::try_from(value) {
@@ -183,8 +184,8 @@ impl<'a> Encoder<'a> {
         }
     }
 
-    /// Formats a number directly on the stage if the longest one would fit, which needs no call or loop. The next write
-    /// overwrites the excess bytes.
+    /// Writes the type byte `kind`, `value` and CRLF. If the staging buffer has room for 16 digits, the number is
+    /// formatted in place, without a call or loop. Bytes written past its end are overwritten by the next value.
     fn long_number_line(&mut self, kind: u8, value: u64) {
         if let Some(rest) = self.staged.get_mut(self.staged_len..)
             && let Some((first, rest)) = rest.split_first_mut()
@@ -222,8 +223,8 @@ fn count(len: usize) -> u64 {
     u64::try_from(len).unwrap_or(u64::MAX)
 }
 
-/// Writes `id` as a simple string, in lower case with hyphens. It writes in place, because copying bytes that were just
-/// stored two at a time stalls the CPU.
+/// Formats `id` into `line` as a RESP simple string, in lower case with hyphens. Formatting into a temporary array and
+/// copying that would cause a store-forwarding stall, because the digits are stored two bytes at a time.
 #[inline]
 fn uuid_line(id: Uuid, line: &mut [u8; UUID_LINE.len()]) {
     const PLACES: [usize; 16] = [1, 3, 5, 7, 10, 12, 15, 17, 20, 22, 25, 27, 29, 31, 33, 35];

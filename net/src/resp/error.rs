@@ -1,7 +1,7 @@
 //! Errors in the RESP framing of a request.
 
 /// Input that is not a valid request. The server replies to all earlier requests, sends this error and closes the
-/// connection. `docs/reference/errors.md` lists the texts that need a remedy.
+/// connection. `docs/reference/errors.md` explains the messages that a user has to act on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ProtocolError {
     /// An argument has an unsupported type.
@@ -46,7 +46,7 @@ pub enum ProtocolError {
     /// An inline request is too long.
     #[error("Protocol error: too big inline request")]
     InlineTooLong,
-    /// Quotes of an inline request are not closed, or something follows them directly.
+    /// An inline request has an unclosed quote, or a closing quote that is not followed by whitespace.
     #[error("Protocol error: unbalanced quotes in request")]
     Quotes,
     /// Too many arguments for a client that must still log in.
@@ -55,7 +55,8 @@ pub enum ProtocolError {
     /// Too long an argument for a client that must still log in.
     #[error("Protocol error: unauthenticated bulk length")]
     LengthBeforeAuth,
-    /// An HTTP request, which a browser was tricked into sending: close without a reply.
+    /// The input is an HTTP request, possibly a cross-protocol attack from a browser. The connection closes without a
+    /// reply.
     #[error("received an HTTP request on the client port")]
     Http,
 }

@@ -23,7 +23,7 @@ pub(super) struct Bounds {
 pub(super) enum ScanOutcome {
     /// No complete request has arrived.
     Incomplete,
-    /// An array of `len` bytes, whose arguments are the guard's spans.
+    /// A complete RESP array request of `len` bytes. `Guard::spans` returns the positions of its arguments.
     Array { len: usize },
     /// An inline request of `len` bytes. Its text without the line ending is `..text_end`.
     Inline { len: usize, text_end: usize },
@@ -41,9 +41,10 @@ enum Stage {
     Type,
     /// A simple argument, after `+`, `:` or `(`.
     Simple,
-    /// A length, after `$` or `=`. The first `skip` bytes of the content are a format prefix.
+    /// Expects the length line of a bulk (`$`) or verbatim (`=`) string. The first `skip` bytes of the string are a
+    /// format prefix.
     Length { skip: usize },
-    /// Content of `len` bytes and its line end.
+    /// Expects the `len` bytes of a bulk or verbatim string, followed by CRLF.
     Content { len: usize, skip: usize },
 }
 
@@ -53,7 +54,7 @@ pub(super) struct Guard {
     stage: Stage,
     /// The offset of the element being scanned: a line, a type byte or an argument's content.
     at: usize,
-    /// Bytes of the line at `at` known to hold no line end.
+    /// The number of bytes after `at` that have already been searched for a line feed.
     searched: usize,
     args_left: usize,
     spans: Vec<Span>,
@@ -74,7 +75,7 @@ impl Guard {
         &mut self.spans
     }
 
-    /// Bytes that are certainly missing to complete the request; 0 if unknown.
+    /// Returns a lower bound on the bytes still needed to complete the request, or 0 if unknown.
     pub(super) fn missing(&self, received: usize) -> usize {
         match self.stage {
             Stage::Content { len, .. } => (self.at + len + 2).saturating_sub(received),
@@ -160,8 +161,8 @@ impl Guard {
         Ok(true)
     }
 
-    /// The fast path for short, complete bulk strings. Anything else, or anything beyond a limit, is left to the
-    /// general stages.
+    /// Scans short, complete bulk strings on a fast path. Other arguments, and arguments that exceed a size limit, are
+    /// left to the general state machine.
     fn short_arguments(&mut self, bytes: &[u8], bounds: &Bounds) {
         let end_of_bounds = bytes.len().min(bounds.max_request_bytes);
         let Some(mut rest) = bytes.get(self.at..end_of_bounds) else { return };
@@ -278,8 +279,8 @@ fn check_length(len: usize, bounds: &Bounds) -> Result<(), ProtocolError> {
     Ok(())
 }
 
-/// Parses a bulk string header with one to three digits, and returns the lengths of header and content. It needs six
-/// bytes, which every complete argument has.
+/// Parses a bulk string header with one to three digits, and returns the lengths of the header and the content.
+/// Requires at least six bytes of input, which is the length of the shortest complete bulk string.
 #[inline]
 fn short_length(bytes: &[u8]) -> Option<(usize, usize)> {
     let [b'$', first, second, third, fourth, fifth] = *bytes.first_chunk()? else { return None };
@@ -304,7 +305,8 @@ fn has_carriage_return(bytes: &[u8], start: usize, end: usize) -> bool {
     end > start && bytes.get(end - 1) == Some(&b'\r')
 }
 
-/// The decimal number on the line from `start` with its line feed at `end`; `None` if there is none, or no CR.
+/// Parses the decimal number between `start` and the line feed at `end`. Returns `None` if the text is not a number or
+/// the line does not end in CRLF.
 fn number(bytes: &[u8], start: usize, end: usize) -> Option<i64> {
     let text = bytes.get(start..end)?.strip_suffix(b"\r")?;
     let (is_negative, digits) = match text.split_first()? {

@@ -9,11 +9,11 @@ use sierradb_protocol::Span;
 
 use crate::resp::ProtocolError;
 
-/// Splits `line`, which has no line ending, into arguments. Returns them concatenated, and adds their positions to
-/// `spans`. A blank line has none.
+/// Splits `line`, which has no line ending, into arguments. Returns the concatenated arguments, and adds their
+/// positions to `spans`. A blank line yields no arguments.
 ///
 /// # Errors
-/// Fails with [`ProtocolError::Quotes`] if quotes are not closed or do not end their argument, and with
+/// Fails with [`ProtocolError::Quotes`] if a quote is not closed or is directly followed by more text, and with
 /// [`ProtocolError::Http`] if the line looks like part of an HTTP request.
 pub(super) fn split(line: &[u8], spans: &mut Vec<Span>) -> Result<Bytes, ProtocolError> {
     let mut words = Vec::new();
@@ -46,7 +46,7 @@ fn is_space(byte: u8) -> bool {
     byte.is_ascii_whitespace() || byte == 0x0B
 }
 
-/// Moves one word from `rest` to the end of `word`; returns what follows it.
+/// Parses the first argument in `rest` and appends its unquoted bytes to `word`. Returns the remaining input.
 fn take_word<'a>(mut rest: &'a [u8], word: &mut Vec<u8>) -> Result<&'a [u8], ProtocolError> {
     while let Some((byte, tail)) = rest.split_first() {
         match byte {

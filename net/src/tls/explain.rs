@@ -13,7 +13,7 @@ pub(super) const SUPPORTED_KEYS: &str = "Supported keys are ECDSA P-256 and P-38
 
 const UNTRUSTED: &str = "the CA file (--cacert, cluster.join_ca_file or tls.client_ca_file)";
 
-/// A sentence with a command that makes a usable key and certificate for `host`.
+/// Returns advice for error messages: an `openssl` command that creates a supported key and certificate for `host`.
 pub(super) fn how_to_make(host: &str) -> String {
     let names = match host.parse::<IpAddr>() {
         Ok(_) => format!("IP:{host}"),

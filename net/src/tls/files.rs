@@ -11,7 +11,7 @@ const MAX_FILE_BYTES: usize = 1 << 20;
 /// The paths of the PEM files for one side of a connection.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TlsFiles {
-    /// This side's certificate, followed by any intermediate CA certificates.
+    /// The file with our own certificate, followed by any intermediate CA certificates.
     pub certificate: Option<PathBuf>,
     /// The certificate's private key.
     pub key: Option<PathBuf>,

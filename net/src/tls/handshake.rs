@@ -55,7 +55,7 @@ impl TlsAcceptor {
         self.validity
     }
 
-    /// Messages about parts of the files that cannot be used.
+    /// Returns warnings about unusable entries in the configured PEM files.
     pub fn warnings(&self) -> &[String] {
         &self.warnings
     }
@@ -74,7 +74,7 @@ impl TlsAcceptor {
 /// The client side of the TLS handshake.
 pub struct TlsConnector {
     connector: tokio_rustls::TlsConnector,
-    /// Messages about parts of the files that cannot be used. They may explain a handshake that fails.
+    /// Warnings about unusable entries in the configured PEM files. The first is added to handshake errors as a hint.
     warnings: Vec<String>,
 }
 

@@ -1,4 +1,4 @@
-//! One side's own certificate chain and private key.
+//! Loads the certificate chain and private key that a TLS server or client presents to its peer.
 
 use std::sync::Arc;
 
@@ -12,15 +12,16 @@ use super::pem::{CERTIFICATE, KEY};
 use super::validity::Validity;
 use super::x509::Certificate;
 
-/// A chain whose first certificate belongs to the key.
+/// A private key with its certificate chain, leaf certificate first.
 pub(super) struct Identity {
     pub(super) resolver: Arc<SingleCertAndKey>,
-    /// The period in which that certificate and its intermediate CAs are all valid.
+    /// The period in which the leaf certificate and its intermediate CAs are all valid.
     pub(super) validity: Validity,
 }
 
 impl Identity {
-    /// Returns `None` if neither a certificate nor a key is named. The files may hold their blocks in any order.
+    /// Loads the certificate chain and key, whose PEM blocks may be in any order. Returns `None` if neither a
+    /// certificate file nor a key file is configured.
     pub(super) fn load(
         pems: &Pems,
         provider: &CryptoProvider,
@@ -44,7 +45,7 @@ impl Identity {
         let other_key =
             || TlsError::OtherKey { certificate: file.path.clone(), key: key_file.path.clone() };
         let first = parsed.iter().find(|it| key_of(it).is_some()).ok_or_else(other_key)?;
-        // A renewed certificate may have been appended to the file with the old one.
+        // The file may contain both an old and a renewed certificate, so use the certificate that expires last.
         let is_own = |it: &Certificate<'_>| it.subject == first.subject && key_of(it).is_some();
         let all = || parsed.iter().zip(&encoded);
         let own = all().rev().filter(|(it, _)| is_own(it));
@@ -69,7 +70,7 @@ fn parse_all<'a>(
     encoded.iter().zip(1..).map(parse).collect()
 }
 
-/// The keys of the file that can sign, at least one.
+/// Loads the supported private keys from a PEM file. Fails if the file has no such key.
 fn signing_keys(
     file: &Pem,
     provider: &CryptoProvider,
@@ -86,7 +87,8 @@ fn signing_keys(
     Ok(keys)
 }
 
-/// Follows the issuers of `leaf` through `all`. A root does not count, because clients use their own copy of it.
+/// Returns the period in which `leaf` and its intermediate CAs in `all` are all valid. The root CA is ignored, because
+/// clients use their own copy of the root certificate.
 fn chain_validity(leaf: &Certificate<'_>, all: &[Certificate<'_>]) -> Validity {
     let issuer_of = |child: &&Certificate<'_>| {
         let issuers = all.iter().filter(|it| it.subject == child.issuer);

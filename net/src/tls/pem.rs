@@ -24,7 +24,7 @@ struct Block {
     line: usize,
 }
 
-/// The blocks of a file, and what is wrong with the text around them.
+/// The PEM blocks found in a file, and a message for each part of the file that was skipped.
 #[derive(Debug, Default)]
 struct Blocks {
     found: Vec<Block>,
@@ -32,7 +32,8 @@ struct Blocks {
 }
 
 impl Pem {
-    /// Returns the certificates of the file, at least one. Adds a warning for each that is skipped.
+    /// Returns the certificates in this PEM file, and adds a warning for each skipped certificate. Fails if none is
+    /// usable.
     pub(super) fn certificates(
         &self,
         warnings: &mut Vec<String>,
@@ -56,7 +57,7 @@ impl Pem {
         Ok(certificates)
     }
 
-    /// Returns the private keys of the file, at least one.
+    /// Returns the unencrypted private keys in this PEM file. Fails if there are none.
     pub(super) fn keys(&self) -> Result<Vec<PrivateKeyDer<'static>>, TlsError> {
         let mut blocks = self.blocks(KEY)?;
         let is_encrypted =
@@ -127,7 +128,7 @@ impl Pem {
     }
 }
 
-/// Splits `text` into blocks. The error is the line of a block that has no end.
+/// Splits `text` into PEM blocks. If a block is unterminated, returns its starting line number as the error.
 fn split(text: &str) -> Result<Blocks, usize> {
     let (mut blocks, mut rest, mut line) = (Blocks::default(), text, 1);
     while !rest.is_empty() {
@@ -165,7 +166,8 @@ fn split(text: &str) -> Result<Blocks, usize> {
     Ok(blocks)
 }
 
-/// Whether `text` holds only what editors, shells and YAML put in front of a block.
+/// Returns whether `text` consists only of whitespace, escaped line breaks, quotes and byte order marks, which editors,
+/// shells and YAML may put before a PEM block.
 fn is_padding(text: &str) -> bool {
     without_breaks(text).chars().all(|c| matches!(c, '\u{feff}' | '"' | '\''))
 }
@@ -180,7 +182,7 @@ mod tests {
 
     const ONE: &str = "-----BEGIN CERTIFICATE-----\nAAAA\nAAAB\n-----END CERTIFICATE-----\n";
 
-    /// The number of certificates and the warnings, or the error.
+    /// Parses `text` as a PEM file. Returns the number of certificates and the warnings, or the error message.
     fn read(text: &str) -> Result<(usize, Vec<String>), String> {
         let (file, mut warnings) =
             (Pem { path: "a.crt".into(), text: text.to_owned().into() }, vec![]);

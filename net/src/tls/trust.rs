@@ -1,18 +1,19 @@
-//! Decides whether the other side's certificate is trusted.
+//! Verifies a TLS peer's certificate against the configured CA file.
 //!
-//! rustls applies the rules of the public web, which refuse what the usual `openssl` commands make for a private
-//! network. This module leaves the decision to rustls, with three exceptions:
+//! rustls applies the rules of the public web, which reject the certificates that common `openssl` commands create for
+//! a private network. This module leaves the decision to rustls, with three exceptions:
 //!
-//! * A certificate that is itself in the CA file is trusted, also if it is marked as a CA.
-//! * A version 1 certificate is trusted if a CA of the file has signed it directly. It has no extensions to check.
-//! * A server's certificate without a `subjectAltName` may name the host in its common name, if it is in the file or
-//!   a CA of the file has signed it directly.
+//! * A certificate that is itself in the CA file is trusted, even if it is marked as a CA.
+//! * A version 1 certificate is trusted if it is signed directly by a CA in the CA file. It has no extensions to check.
+//! * A server certificate without a `subjectAltName` may name the host in its common name, if the certificate is in the
+//!   CA file or is signed directly by a CA in that file.
 //!
-//! No exception applies to a CA with name constraints. The validity period, the server's name and the proof that the
-//! other side holds the key are always checked.
+//! No exception applies to a CA with name constraints. The validity period, the server's name and the peer's possession
+//! of the private key are always checked.
 //!
-//! rustls would let every certificate of the file sign others. Here each certificate of a chain, including the one in the
-//! file, counts only for [what its extensions allow](super::usage). A CA of the file that has expired causes a warning.
+//! rustls would let every certificate in the CA file sign other certificates. This module restricts each certificate in
+//! a chain, including the root, to [the uses that its extensions allow](super::usage). An expired CA in the CA file
+//! causes a warning.
 
 use std::cell::Cell;
 use std::net::IpAddr;
@@ -39,7 +40,8 @@ use super::pem::CERTIFICATE;
 use super::usage::Role;
 use super::x509::{Certificate, PublicKey};
 
-/// The certificates of a CA file. It verifies servers, and [`ClientTrust`] verifies clients with it.
+/// The trusted certificates from a CA file. This type verifies server certificates, and [`ClientTrust`] wraps it to
+/// verify client certificates.
 #[derive(Debug)]
 pub(super) struct Trust {
     roots: Arc<RootCertStore>,
@@ -50,7 +52,7 @@ pub(super) struct Trust {
     has_warned: AtomicBool,
 }
 
-/// Requires a trusted certificate of every client.
+/// A client certificate verifier that requires every client to present a trusted certificate.
 #[derive(Debug)]
 pub(super) struct ClientTrust {
     trust: Trust,
@@ -89,7 +91,8 @@ impl Trust {
         })
     }
 
-    /// Checks everything except the name. `standard` is the check of rustls, which explains why a chain is refused.
+    /// Verifies a certificate's chain, validity period and key usage, but not its host name. `standard` runs the rustls
+    /// verifier, and is called only to get a specific error for a rejected chain.
     fn verify(
         &self,
         der: &CertificateDer<'_>,
@@ -120,8 +123,8 @@ impl Trust {
         Ok(certificate.check_use(role)?)
     }
 
-    /// Looks for a chain to a CA of the file, as rustls does, but skips chains that the extensions of a CA forbid.
-    /// The error is `None` unless a chain was skipped.
+    /// Searches for a certificate chain to a trusted CA, as rustls does, but rejects chains that violate a CA's
+    /// extensions. On failure, returns that violation, or `None` if no chain was found at all.
     fn verify_chain(
         &self,
         der: &CertificateDer<'_>,
@@ -158,13 +161,14 @@ impl Trust {
             let der = intermediate.der();
             let intermediate = parse(&der)?;
             intermediate.check_issuer(role, count)?;
-            // RFC 5280 does not count the certificate with which a CA has renewed its own key.
+            // Under RFC 5280, self-issued certificates (used for CA key rollover) do not count towards the path length
+            // limit.
             count += usize::from(!intermediate.is_self_issued());
         }
         self.check_root(path.anchor(), role, count, now)
     }
 
-    /// Checks that `root`, which is an element of `self.roots`, may vouch for a certificate of `role`.
+    /// Checks that the trusted CA `root`, an element of `self.roots`, is allowed to issue certificates for `role`.
     fn check_root(
         &self,
         root: &TrustAnchor<'_>,
@@ -173,7 +177,7 @@ impl Trust {
         now: UnixTime,
     ) -> Result<(), Error> {
         let mut outcome = Err(CertificateError::UnknownIssuer.into());
-        // The file may hold a renewed certificate beside the old one, with the same name and key.
+        // The CA file may contain an old and a renewed certificate with the same name and key, so try each.
         let same = self.certificates.iter().zip(&self.roots.roots).filter(|(_, it)| *it == root);
         for (der, _) in same {
             let ca = parse(der)?;
@@ -195,7 +199,7 @@ impl Trust {
         all.any(|(listed, root)| listed == der && root.name_constraints.is_none())
     }
 
-    /// Checks that a CA of the file has signed `certificate`.
+    /// Checks that `certificate` is signed directly by a CA in the configured CA file.
     fn verify_direct_issuer(
         &self,
         certificate: &Certificate<'_>,
@@ -351,7 +355,7 @@ fn parse(der: &[u8]) -> Result<Certificate<'_>, Error> {
     Certificate::parse(der).ok_or(CertificateError::BadEncoding.into())
 }
 
-/// Verifies a signature with the one of `algorithms` that fits the key.
+/// Verifies a signature with the first algorithm in `algorithms` that matches the type of `key`.
 fn verify_signature(
     mut algorithms: impl Iterator<Item = &'static dyn SignatureVerificationAlgorithm>,
     key: PublicKey<'_>,
@@ -368,7 +372,7 @@ fn verify_signature(
     verified.map_err(|_| CertificateError::BadSignature.into())
 }
 
-/// Whether a common name names `host`. The name `localhost` also stands for the loopback addresses.
+/// Returns whether a certificate's common name matches `host`. The name `localhost` also matches loopback addresses.
 fn names_host(name: &str, host: &ServerName<'_>) -> bool {
     let host = host.to_str();
     match host.parse::<IpAddr>() {

@@ -1,7 +1,8 @@
-//! Decides what the extensions of a certificate allow it to be used for.
+//! Checks that a certificate's extensions permit its use as a server, client or CA certificate.
 //!
-//! rustls ignores `keyUsage`, and every extension of a trusted certificate except its name constraints. These rules fill
-//! that gap. They are those of `openssl verify -purpose`, except that `anyExtendedKeyUsage` allows both roles.
+//! rustls ignores `keyUsage`, and every extension of a trusted certificate except its name constraints. This module
+//! adds the missing checks. They match `openssl verify -purpose`, except that `anyExtendedKeyUsage` permits both server
+//! and client authentication.
 
 use std::sync::Arc;
 
@@ -27,11 +28,11 @@ pub(super) enum Role {
     Client,
 }
 
-/// A use that the extensions of a certificate do not allow.
+/// The error for a certificate whose extensions do not permit the way in which it is used.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("the certificate '{name}' {cause}")]
 pub(super) struct Forbidden {
-    /// The common name of that certificate.
+    /// The common name of the rejected certificate.
     name: String,
     cause: Cause,
 }
@@ -60,7 +61,7 @@ enum Cause {
 }
 
 impl Certificate<'_> {
-    /// Checks that the holder of this certificate's key may use it in a handshake.
+    /// Checks that this certificate's key usage extensions permit TLS authentication as `role`.
     pub(super) fn check_use(&self, role: Role) -> Result<(), Forbidden> {
         let usages = match role {
             Role::Server => DIGITAL_SIGNATURE | KEY_AGREEMENT | KEY_ENCIPHERMENT,
@@ -70,14 +71,16 @@ impl Certificate<'_> {
         self.check_purpose(role)
     }
 
-    /// Checks that this certificate may vouch for one of `role`, through `intermediate_count` other CAs.
+    /// Checks that this certificate may act as the CA for a `role` certificate, with `intermediate_count` intermediate
+    /// CAs in between.
     pub(super) fn check_issuer(
         &self,
         role: Role,
         intermediate_count: usize,
     ) -> Result<(), Forbidden> {
         let (constraints, key_usage) = (self.basic_constraints(), self.key_usage());
-        // Old roots have no basicConstraints. They are of version 1, or have only a keyUsage.
+        // Legacy root CAs lack `basicConstraints`. Accept self-issued version 1 certificates, and certificates that
+        // have `keyUsage`.
         let is_old_root = (self.is_version_1 && self.is_self_issued()) || key_usage.is_some();
         self.require(constraints.map_or(is_old_root, |it| it.is_ca), Cause::NotCa)?;
         self.require(key_usage.is_none_or(|bits| bits & KEY_CERT_SIGN != 0), Cause::NoCertSign)?;

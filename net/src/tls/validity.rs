@@ -12,7 +12,8 @@ pub struct Validity {
 }
 
 impl Validity {
-    /// Says why the certificate is invalid at `now_secs`, in words that follow its name. Returns `None` if it is valid.
+    /// Returns why the certificate is invalid at `now_secs`, as a phrase such as "expired at …", or `None` if it is
+    /// valid.
     pub fn fault_at(self, now_secs: u64) -> Option<String> {
         if now_secs > self.not_after_secs {
             Some(format!("expired at {}", utc(self.not_after_secs)))
@@ -23,7 +24,7 @@ impl Validity {
         }
     }
 
-    /// The end of the period, for messages.
+    /// Formats the certificate's expiry time as a UTC timestamp, for log and error messages.
     pub fn expiry(self) -> String {
         utc(self.not_after_secs)
     }

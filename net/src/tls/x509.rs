@@ -19,21 +19,22 @@ const SET: u8 = 0x31;
 const VERSION: u8 = 0xa0;
 const EXTENSIONS: u8 = 0xa3;
 
-/// The object identifier 2.5.4.3.
+/// The object identifier of the `commonName` attribute, 2.5.4.3.
 const COMMON_NAME: &[u8] = &[0x55, 0x04, 0x03];
-/// The object identifier 2.5.29, below which the standard extensions have one more number.
+/// The object identifier prefix 2.5.29. A standard extension's identifier is this prefix plus one number.
 const STANDARD_EXTENSION: &[u8] = &[0x55, 0x1d];
 const KEY_USAGE: u8 = 15;
 const SUBJECT_ALT_NAME: u8 = 17;
 const BASIC_CONSTRAINTS: u8 = 19;
 const EXTENDED_KEY_USAGE: u8 = 37;
-/// Name constraints, which rustls checks, and the extensions for revocation lists and policies, which are not in use.
+/// Further extensions that may be marked critical: name constraints, which rustls checks, and the revocation list and
+/// policy extensions, which we do not use.
 const OTHER_KNOWN: [u8; 6] = [30, 31, 32, 33, 36, 54];
 
 /// The fields of a certificate. Names and algorithms are the contents of their DER sequences.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Certificate<'a> {
-    /// Whether it has neither a version nor extensions.
+    /// Whether this is an X.509 version 1 certificate, which has no version field and no extensions.
     pub(super) is_version_1: bool,
     pub(super) issuer: &'a [u8],
     pub(super) subject: &'a [u8],
@@ -53,12 +54,12 @@ pub(super) struct Certificate<'a> {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct BasicConstraints {
     pub(super) is_ca: bool,
-    /// How many other CAs may lie between this one and a server or client.
+    /// The maximum number of intermediate CAs between this CA and a leaf certificate (`pathLenConstraint`).
     pub(super) max_intermediates: Option<usize>,
 }
 
 struct Extension<'a> {
-    /// The last number of its object identifier, if it is a standard extension.
+    /// The last component of the extension's object identifier, or `None` if it is not a standard extension.
     number: Option<u8>,
     is_critical: bool,
     value: Reader<'a>,
@@ -72,7 +73,7 @@ pub(super) struct PublicKey<'a> {
 }
 
 impl<'a> Certificate<'a> {
-    /// Returns `None` unless `der` is exactly one certificate.
+    /// Parses a DER certificate. Returns `None` if it is malformed or has trailing bytes.
     pub(super) fn parse(der: &'a [u8]) -> Option<Self> {
         let mut file = Reader(der);
         let mut outer = Reader(file.take_tagged(SEQUENCE)?);
@@ -115,7 +116,8 @@ impl<'a> Certificate<'a> {
         self.extension(SUBJECT_ALT_NAME).is_some()
     }
 
-    /// Returns the `basicConstraints` extension. A malformed value permits nothing, as in `key_usage` and `purposes`.
+    /// Returns the `basicConstraints` extension, if present. A malformed value is treated as "not a CA", just as
+    /// `key_usage` and `purposes` treat malformed values as permitting no use.
     pub(super) fn basic_constraints(&self) -> Option<BasicConstraints> {
         let mut value = self.extension(BASIC_CONSTRAINTS)?;
         let mut fields = Reader(value.take_tagged(SEQUENCE).unwrap_or_default());
@@ -212,7 +214,7 @@ fn seconds(time: Element<'_>) -> Option<u64> {
 struct Element<'a> {
     tag: u8,
     contents: &'a [u8],
-    /// The contents with tag and length in front.
+    /// The complete encoding of the DER value: tag, length and contents.
     whole: &'a [u8],
 }
 
@@ -226,7 +228,7 @@ impl<'a> Reader<'a> {
         if self.0.first() == Some(&tag) { self.next().map(|it| it.contents) } else { None }
     }
 
-    /// Reads a boolean, which is false if it is left out.
+    /// Reads an optional DER boolean. Returns false if the next value is not a boolean.
     fn take_flag(&mut self) -> bool {
         self.take_tagged(BOOLEAN).is_some_and(|value| value.iter().any(|byte| *byte != 0))
     }

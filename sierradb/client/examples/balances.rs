@@ -14,7 +14,7 @@
 use sierradb_client::{ClientOptions, PartitionSet, SierraAsyncClientExt};
 use std::{collections::BTreeMap, error::Error, fs, io::ErrorKind, time::Duration};
 
-/// The balances, the positions, and the id of the database that they belong to.
+/// The saved state: the balance per account, the next sequence to read per partition, and the database id.
 type Checkpoint = (BTreeMap<String, i64>, BTreeMap<String, u64>, Option<String>);
 
 #[tokio::main]

@@ -38,7 +38,8 @@ fn positions(table: &Connection) -> rusqlite::Result<Vec<(PartitionId, u64)>> {
     rows.collect()
 }
 
-/// Updates the count and the position atomically. It prints before the commit, so a crash may repeat a line.
+/// Updates the event count and the saved partition position in one transaction. The count is printed before the commit,
+/// so the same line may be printed again after a crash.
 fn project(table: &mut Connection, event: &Event) -> Result<(), Failure> {
     let name = std::str::from_utf8(&event.event_name)?;
     let change = table.transaction()?;

@@ -68,13 +68,15 @@ pub trait SierraAnyCommandExt: SierraAsyncClientExt {
         }
     }
 
-    /// Returns a page of up to `count` events from all partitions, 100 by default, in one order that is the same in
-    /// every replay (`EALL … ORDERED`). Cursors work as in [`eall`](SierraAsyncClientExt::eall).
+    /// Returns a page of up to `count` events from all partitions, 100 by default, in a global order that is the same
+    /// in every replay (`EALL … ORDERED`). Cursors work as in [`eall`](SierraAsyncClientExt::eall).
     ///
-    /// An event follows all events that its node had acknowledged or returned before the append began. Between nodes,
-    /// this holds only as far as their clocks agree. Unlike `eall`, the read stops while any bucket is unavailable.
+    /// An event is ordered after all events that its node had acknowledged or returned before the append began. Across
+    /// nodes, this guarantee is only as accurate as their clocks. Unlike `eall`, the read makes no progress while any
+    /// bucket is unavailable.
     ///
-    /// In a cluster, the first such read needs all nodes to be up. After it, they cannot be downgraded below 0.6.0.
+    /// In a cluster, the first ordered read requires all nodes to be up. After that read, the nodes cannot be
+    /// downgraded below 0.6.0.
     fn eall_ordered(
         &self,
         cursor: Cursor,
@@ -115,10 +117,10 @@ pub trait SierraAnyCommandExt: SierraAsyncClientExt {
         query.page(self)
     }
 
-    /// Reads all matching events of one partition key into memory, with as many requests as it takes. Use it for the
-    /// decision before an [`ewrite`](Self::ewrite).
+    /// Reads all matching events of one partition key into memory, sending as many requests as necessary. Use it to
+    /// load the state on which a conditional [`ewrite`](Self::ewrite) is based.
     ///
-    /// The query's limits apply to each request, and it never waits for new events.
+    /// The query's limits apply to each request. This method never waits for new events.
     fn read_key(
         &self,
         query: KeyQuery,
@@ -137,11 +139,11 @@ pub trait SierraAnyCommandExt: SierraAsyncClientExt {
         }
     }
 
-    /// Stores events atomically if all conditions hold (`EWRITE`). Otherwise it stores nothing and fails with
+    /// Stores events atomically if all conditions are satisfied (`EWRITE`). Otherwise it stores nothing and fails with
     /// [`ErrorCode::WrongVer`](crate::ErrorCode::WrongVer).
     ///
     /// If the same write is stored already, the call returns the original reply with `repeated` set, and the conditions
-    /// are not checked again. The client's own retries can also cause that.
+    /// are not checked again. `repeated` can also be set because the client retried automatically.
     fn ewrite(
         &self,
         write: EWriteRequest,
@@ -164,13 +166,14 @@ pub trait SierraAnyCommandExt: SierraAsyncClientExt {
         snapshot::save(self, stream_id, schema, last, state.into())
     }
 
-    /// Returns the newest snapshot of a stream and the events after it. If that snapshot has another schema, or its last
-    /// event is no longer in the stream, this returns no state and all events.
+    /// Returns the newest snapshot of a stream and the events after it. If that snapshot has a different schema, or its
+    /// last event is no longer in the stream, this returns no state and all events.
     ///
-    /// It fails with [`ClientError::Trimmed`] if it needs trimmed events. Those that the snapshot includes may be trimmed.
+    /// Fails with [`ClientError::Trimmed`] if an event that must be returned has been trimmed. Events that the snapshot
+    /// already covers may be trimmed.
     ///
-    /// `interval` is the number of events after which the application saves a snapshot. It affects only speed: every load
-    /// reads the last `interval + 1` events, and takes one round trip if the snapshot's last event is among them.
+    /// `interval` is the number of events after which the application saves a snapshot. It affects only speed: every
+    /// load reads the last `interval + 1` events, and takes one round trip if the snapshot's last event is among them.
     ///
     /// The stream must have the default partition key, and an id of at most 246 bytes.
     fn load(
@@ -191,8 +194,8 @@ pub trait SierraAnyCommandExt: SierraAsyncClientExt {
         async move { group::run_ok(self, definition.into_command()?).await }
     }
 
-    /// Deletes a group with its positions and parked streams (`EGROUP DELETE`). Returns false if there is no such group,
-    /// which the client's own retries can also cause.
+    /// Deletes a consumer group with its positions and parked streams (`EGROUP DELETE`). Returns false if the group
+    /// does not exist, which also happens if the client retries automatically after a lost reply.
     fn egroup_delete(&self, group: &str) -> impl Future<Output = Result<bool, ClientError>> + Send {
         async move {
             let command = EGroup::Delete(group::name(group)?);
@@ -219,10 +222,11 @@ pub trait SierraAnyCommandExt: SierraAsyncClientExt {
         }
     }
 
-    /// Takes the next batch of a group under a lease (`EGROUP READ`). The server searches for a limited time, so
-    /// `None` does not prove that all events are done.
+    /// Fetches and leases the next batch of events for a consumer group (`EGROUP READ`). The server searches for a
+    /// limited time, so `None` does not prove that all events have been processed.
     ///
-    /// [`SierraClient::run_worker`](crate::SierraClient::run_worker) reads, acknowledges and parks for you.
+    /// [`SierraClient::run_worker`](crate::SierraClient::run_worker) reads batches, acknowledges events and parks
+    /// streams for you.
     fn egroup_read(
         &self,
         query: GroupQuery,
@@ -230,10 +234,11 @@ pub trait SierraAnyCommandExt: SierraAsyncClientExt {
         async move { Ok(GroupBatch::read(&self.run_any(query.into_command()?.into()).await?)?) }
     }
 
-    /// Marks the events of a batch before the sequence `next` as done (`EGROUP ACK`). [`GroupBatch::next`] ends the
-    /// delivery, and a lower sequence renews the lease.
+    /// Acknowledges the events of a batch before the sequence `next` (`EGROUP ACK`). Passing [`GroupBatch::next`]
+    /// completes the batch, and passing a lower sequence renews the lease on the remaining events.
     ///
-    /// Fails with [`ErrorCode::NotFound`](crate::ErrorCode::NotFound) if the lease is lost. Stop working on the batch then.
+    /// Fails with [`ErrorCode::NotFound`](crate::ErrorCode::NotFound) if the lease has been lost. In that case, stop
+    /// processing the batch.
     fn egroup_ack(
         &self,
         group: &str,
@@ -245,8 +250,8 @@ pub trait SierraAnyCommandExt: SierraAsyncClientExt {
         }
     }
 
-    /// Marks the events before `next` as done, and gives the rest of the batch back (`EGROUP RELEASE`). This does not
-    /// count as a failed try.
+    /// Acknowledges the events before `next`, and releases the rest of the batch for redelivery (`EGROUP RELEASE`).
+    /// This does not count as a failed delivery attempt.
     fn egroup_release(
         &self,
         group: &str,
@@ -259,8 +264,9 @@ pub trait SierraAnyCommandExt: SierraAsyncClientExt {
         }
     }
 
-    /// Ends a delivery at the event `sequence`, and parks the stream of that event (`EGROUP PARK`). The earlier events of
-    /// the batch are done, and later events of other streams are delivered again.
+    /// Parks the stream of the event at `sequence`, which suspends its delivery until it is retried, and ends the batch
+    /// (`EGROUP PARK`). Earlier events in the batch are acknowledged, and later events of other streams are
+    /// redelivered.
     fn egroup_park(
         &self,
         group: &str,
@@ -285,7 +291,8 @@ pub trait SierraAnyCommandExt: SierraAsyncClientExt {
         }
     }
 
-    /// Delivers the waiting events of all parked streams (`EGROUP RETRY`). Returns the number of these streams.
+    /// Resumes delivery for all parked streams of a consumer group (`EGROUP RETRY`). Returns the number of these
+    /// streams.
     fn egroup_retry(&self, group: &str) -> impl Future<Output = Result<u64, ClientError>> + Send {
         async move {
             let command = EGroup::Retry { group: group::name(group)?, stream: None };
@@ -293,8 +300,8 @@ pub trait SierraAnyCommandExt: SierraAsyncClientExt {
         }
     }
 
-    /// Delivers the waiting events of one parked stream (`EGROUP RETRY`). `from_version` skips the events before that
-    /// version. Returns false if the stream is not parked.
+    /// Resumes delivery for one parked stream of a consumer group (`EGROUP RETRY`). `from_version` skips the events
+    /// before that version. Returns false if the stream is not parked.
     fn egroup_retry_stream(
         &self,
         group: &str,
@@ -310,8 +317,9 @@ pub trait SierraAnyCommandExt: SierraAsyncClientExt {
         }
     }
 
-    /// Waits until a group is done with an event (`EGROUP WAIT`). Returns false after `timeout`, or at once if the event
-    /// waits in a parked stream that is not being retried. A timeout of zero only checks.
+    /// Waits until a consumer group has processed an event (`EGROUP WAIT`). Returns false after `timeout`, or
+    /// immediately if the event is held back in a parked stream that is not being retried. A zero timeout checks
+    /// without waiting.
     fn egroup_wait(
         &self,
         group: &str,
@@ -333,7 +341,7 @@ pub trait SierraAnyCommandExt: SierraAsyncClientExt {
         async move { Ok(Erased::read(&self.run_any(AnyCommand::EErase(request)).await?)?) }
     }
 
-    /// Returns a page of the events that have a tag, including trimmed ones (`EERASURE FIND`).
+    /// Returns a page of the events tagged with `tag`, including trimmed events (`EERASURE FIND`).
     fn eerasure_find(
         &self,
         tag: &str,
@@ -343,7 +351,7 @@ pub trait SierraAnyCommandExt: SierraAsyncClientExt {
         async move { Ok(TagPage::read(&self.run_any(command.into()).await?)?) }
     }
 
-    /// Returns a page of the records of erasures (`EERASURE LIST`).
+    /// Returns a page of the erasure history (`EERASURE LIST`).
     fn eerasure_list(
         &self,
         cursor: ErasureCursor,
@@ -351,7 +359,7 @@ pub trait SierraAnyCommandExt: SierraAsyncClientExt {
         async move { Ok(ErasurePage::read(&self.run_any(EErasure::List(cursor).into()).await?)?) }
     }
 
-    /// Trims a stream or undoes that, and returns its first version (`ETRIM`).
+    /// Trims a stream or undoes a trim, and returns the stream's first untrimmed version (`ETRIM`).
     fn etrim(&self, request: ETrim) -> impl Future<Output = Result<u64, ClientError>> + Send {
         async move { Ok(self.run_any(AnyCommand::ETrim(request)).await?.number()?) }
     }
@@ -364,7 +372,7 @@ pub trait SierraAnyCommandExt: SierraAsyncClientExt {
         async move { group::expect_ok(&self.run_any(ERetain::Set(rule).into()).await?) }
     }
 
-    /// Counts the events that exceed a rule, and stores nothing (`ERETAIN SET … DRYRUN`).
+    /// Counts the events that a retention rule would trim, without saving the rule (`ERETAIN SET … DRYRUN`).
     fn eretain_dry_run(
         &self,
         rule: RetentionRule,
@@ -384,7 +392,8 @@ pub trait SierraAnyCommandExt: SierraAsyncClientExt {
         async move { group::expect_ok(&self.run_any(ERetain::Delete(prefix.to_owned()).into()).await?) }
     }
 
-    /// Deletes a rule, and undoes the trims of its streams that are not final (`ERETAIN DELETE … UNDO`).
+    /// Deletes a retention rule, and undoes any trims of its streams that are still reversible (`ERETAIN DELETE …
+    /// UNDO`).
     fn eretain_undo(&self, prefix: &str) -> impl Future<Output = Result<(), ClientError>> + Send {
         async move { group::expect_ok(&self.run_any(ERetain::Undo(prefix.to_owned()).into()).await?) }
     }
@@ -397,7 +406,7 @@ pub trait SierraAnyCommandExt: SierraAsyncClientExt {
         }
     }
 
-    /// Makes the stored users of the connected node the users of all nodes (`ACL SHARE`).
+    /// Replaces the users of all cluster nodes with the stored users of the connected node (`ACL SHARE`).
     fn acl_share(&self) -> impl Future<Output = Result<(), ClientError>> + Send {
         async move { self.run_any(AnyCommand::AclShare(AclShare::default())).await.map(drop) }
     }

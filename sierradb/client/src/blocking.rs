@@ -226,8 +226,8 @@ impl SierraClient {
         self.wait(self.client.load_stream(stream_id, start))
     }
 
-    /// Reads events of several streams without waiting for new ones. It continues after `earlier`, or starts at version
-    /// 0.
+    /// Reads events of several streams without waiting for new events. Continues after the previous result `earlier`,
+    /// or starts at version 0 if it is `None`.
     ///
     /// # Errors
     ///
@@ -254,7 +254,8 @@ impl SierraClient {
         self.wait(self.client.eall(cursor, count))
     }
 
-    /// Returns a page of events from all partitions in one order. See [`SierraAnyCommandExt::eall_ordered`].
+    /// Returns a page of events from all partitions in a stable global order. See
+    /// [`SierraAnyCommandExt::eall_ordered`].
     ///
     /// # Errors
     ///

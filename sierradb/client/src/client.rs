@@ -49,7 +49,7 @@ use crate::subscription::SubscriptionManager;
 #[derive(Clone)]
 pub struct SierraClient {
     shared: Arc<Shared>,
-    /// The idle connection for blocking requests, which would delay all later requests on the shared connection.
+    /// An idle connection kept for blocking reads. On the shared connection, they would delay all later requests.
     waiting: Arc<Mutex<Option<MultiplexedConnection>>>,
 }
 
@@ -172,7 +172,8 @@ impl ClientOptions {
 
 fn node(url: &str) -> Result<redis::Client, ClientError> {
     let info = url.into_connection_info()?;
-    // CLIENT SETINFO needs a permission that most limited users lack, and each denial is recorded in ACL LOG.
+    // Do not send `CLIENT SETINFO`. Most restricted users lack the permission, and each denial would appear in `ACL
+    // LOG`.
     let redis =
         info.redis_settings().clone().set_protocol(ProtocolVersion::RESP3).set_skip_set_lib_name();
     // A dead host sends nothing, so a connection that only receives needs keepalives to detect the failure.
@@ -212,13 +213,14 @@ impl SierraClient {
         self.shared.retry_for
     }
 
-    /// Returns a clone that keeps its own connection for blocking requests. Clones that block at the same time would
-    /// otherwise open a new connection for most requests.
+    /// Returns a clone that caches its own connection for blocking requests. Ordinary clones share one cached
+    /// connection, so concurrent blocking requests would keep opening new connections.
     pub(crate) fn with_own_blocking_connection(&self) -> Self {
         Self { shared: Arc::clone(&self.shared), waiting: Arc::default() }
     }
 
-    /// Opens a dedicated connection that passes its pushes to `push`. It tries the node of the shared connection first.
+    /// Opens a dedicated connection that calls `push` for each push message. The node that the shared connection uses
+    /// is tried first.
     pub(crate) async fn open_with_pushes(
         &self,
         push: impl Fn(PushInfo) -> Result<(), std::convert::Infallible> + Clone + Send + Sync + 'static,
@@ -270,7 +272,8 @@ impl SierraClient {
         Err(foreign.or(failed).expect("a client has at least one node"))
     }
 
-    /// Drops connection `number` if it is still the shared one, so that the next request connects to the next node.
+    /// Drops the shared connection, so that the next request connects to the next node. Does nothing if connection
+    /// `number` has already been replaced.
     async fn leave(&self, number: u64) {
         let mut link = self.shared.link.lock().await;
         if link.number == number {

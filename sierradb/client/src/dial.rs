@@ -1,4 +1,5 @@
-//! Connections over streams that the caller opens. The console uses them to apply the TLS rules of the `sierradb` tools.
+//! Connections over a caller-provided transport. The web console uses this to verify TLS certificates in the same way
+//! as the `sierradb` command-line tools.
 
 use std::io;
 use std::panic::AssertUnwindSafe;
@@ -26,16 +27,17 @@ pub type Dial = Arc<
     dyn Fn() -> Pin<Box<dyn Future<Output = io::Result<Box<dyn Transport>>> + Send>> + Send + Sync,
 >;
 
-/// Opens connections with a [`Dial`]. They are closed when it is dropped, even if replies are outstanding.
+/// Opens connections with a [`Dial`] callback. Dropping the `Dialer` closes its connections, even if replies are
+/// outstanding.
 pub(crate) struct Dialer {
-    /// The wrapper keeps [`ClientOptions`] unwind safe.
+    /// The callback that opens a stream. `AssertUnwindSafe` keeps [`ClientOptions`] unwind safe.
     dial: AssertUnwindSafe<Dial>,
     /// Dropping this sender closes the connections. No value is ever sent on it.
     alive: AssertUnwindSafe<watch::Sender<()>>,
 }
 
 impl ClientOptions {
-    /// Opens every connection with `dial`. The URL then supplies only the login.
+    /// Opens every connection with `dial`. The URL is then used only for the user name and password.
     #[doc(hidden)]
     #[must_use]
     pub fn dial(mut self, dial: Dial) -> Self {

@@ -43,7 +43,8 @@ pub enum ClientError {
     /// The start of a scan is neither `-` nor a number.
     #[error("invalid scan start {word}: expected - or a number")]
     ScanStart { word: Quoted },
-    /// A position passed to a read of partitions does not name a partition.
+    /// A start position for `EREAD PARTITIONS` is keyed by a name that is neither a partition number nor a partition
+    /// key.
     #[error("invalid partition {word} in read positions: expected a number or a partition key")]
     PartitionName { word: Quoted },
     /// A subscription names the same stream id with two partition keys. It tracks positions by stream id, so it cannot
@@ -59,7 +60,8 @@ pub enum ClientError {
         "position {next} is past the end of stream or partition {name}, whose next position is {end}; check whether the database was restored or replaced"
     )]
     Ahead { name: String, next: u64, end: u64 },
-    /// A load needs events that are trimmed, so the state that the application would build from the rest would be wrong.
+    /// The stream cannot be loaded because required events have been trimmed. State rebuilt from only the remaining
+    /// events would be wrong.
     #[error(
         "stream {stream_id} is trimmed before version {first_version}; undo the trim, or read from that version on"
     )]

@@ -49,8 +49,8 @@ impl GroupDefinition {
         Self { lease: Some(lease), ..self }
     }
 
-    /// Makes the server park the stream of an event whose lease has expired this many times. The default, 0, sets no
-    /// limit.
+    /// Sets how often an event's lease may expire before the server parks (stops delivering) the event's stream. The
+    /// default, 0, sets no limit.
     #[must_use]
     pub fn max_tries(self, max_tries: u32) -> Self {
         Self { max_tries, ..self }

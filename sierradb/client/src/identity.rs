@@ -17,7 +17,7 @@ use crate::error::ClientError;
 /// The id of the database that a client is bound to.
 #[derive(Debug)]
 pub(crate) struct Identity {
-    /// The id that the application configured, or else the first one that a server reported.
+    /// The database id that the application configured, or else the first database id that a server reported.
     expected: Mutex<Option<Uuid>>,
     is_given: bool,
 }
@@ -57,7 +57,7 @@ async fn ask(connection: &mut MultiplexedConnection) -> Result<Option<Uuid>, Cli
     if id.is_some() || HelloReply::read(&hello).is_err() {
         return Ok(id);
     }
-    // Older servers have the id only in INFO, which not every user may send.
+    // Older servers report the database id only in `INFO`, which the user may lack permission to run.
     match convert::run(connection, &Command::Info(vec!["server".into()]).into()).await {
         Ok(info) => {
             let id = info.text()?.lines().find_map(|line| line.strip_prefix("database_id:"));

@@ -24,5 +24,6 @@ pub const SUBSCRIPTION_WINDOW: NonZeroU32 = NonZeroU32::new(1024).expect("1024 i
 /// three unanswered probes.
 pub(crate) const KEEPALIVE: Duration = Duration::from_secs(10);
 
-/// The additional time for an erasure, and for the dry run or undo of a retention rule. They can cover millions of events.
+/// The time added to the reply timeout for an erasure, and for the dry run or undo of a retention rule. These requests
+/// can process millions of events.
 pub const REMOVAL_TIMEOUT: Duration = Duration::from_secs(600);

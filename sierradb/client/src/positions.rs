@@ -47,7 +47,7 @@ impl Positions {
     }
 
     /// Returns a read that resolves "latest" to fixed positions, or `None` if all start positions are known. Without
-    /// it, a resumed subscription would start later than the original one and skip events.
+    /// fixed positions, a resumed subscription would start later than the original subscription and skip events.
     pub(crate) fn question(&self) -> Option<AnyCommand> {
         let (window, push, count) = (None, PushKind::default(), Some(0));
         match self {
@@ -74,7 +74,7 @@ impl Positions {
         }
     }
 
-    /// Stores the positions of all sources from the reply to `question`.
+    /// Stores the start position of each source, given the reply to the read that `question` returned.
     pub(crate) fn answer(&mut self, answer: &PulledEvents) {
         for (name, position) in &answer.next {
             match self {
@@ -92,8 +92,9 @@ impl Positions {
         }
     }
 
-    /// Checks `ends`, the sources that the server reports as ending before their start position. Returns an error only
-    /// if that position was specific to the source, because one that many sources share may be past the end of some.
+    /// Returns an error if the start position of a stream or partition is past its end. `ends` lists the sources for
+    /// which the server reports this. A default position shared by several sources is not an error, because some of
+    /// those sources may simply be shorter.
     pub(crate) fn beyond(&self, ends: &[(Bytes, u64)]) -> Option<ClientError> {
         let ahead = ends.iter().find_map(|(name, end)| Some((name, *end, self.meant_for(name)?)));
         ahead.map(|(name, end, next)| {

@@ -79,7 +79,7 @@ impl KeyArgument {
 }
 
 impl KeyQuery {
-    /// Reads the key that a stream called `name` gets by default, from sequence 0.
+    /// Creates a query, from sequence 0, for the default partition key of a stream called `name`.
     pub fn new(name: impl Into<String>) -> Self {
         Self { key: KeyArgument::Name(name.into()), from: Some(0), options: Options::default() }
     }
@@ -121,7 +121,7 @@ impl KeyQuery {
         client: &C,
     ) -> Result<KeyEvents, ClientError> {
         let query = self.wait(Duration::ZERO);
-        // A page without room for an event would never advance.
+        // Ignore a count of 0: every page would be empty, and the loop would never end.
         let count = query.options.count.filter(|count| *count > 0);
         let query = Self { options: Options { count, ..query.options }, ..query };
         let mut found = query.clone().page(client).await?;
@@ -170,7 +170,8 @@ impl AllQuery {
         Self { cursor, is_ordered: false, options: Options::default() }
     }
 
-    /// Returns the events in one order, as [`eall_ordered`](SierraAnyCommandExt::eall_ordered) does.
+    /// Requests the events of all partitions in a single total order, as
+    /// [`eall_ordered`](SierraAnyCommandExt::eall_ordered) does.
     #[must_use]
     pub fn ordered(self) -> Self {
         Self { is_ordered: true, ..self }

@@ -42,7 +42,7 @@ impl<'c, C: SierraAsyncClientExt + ?Sized> EReadRequest<'c, C> {
         Self { client, sources, count: None, max_bytes: None, wait: Duration::ZERO }
     }
 
-    /// Continues after the events of an earlier read. Sources that it does not list start at 0.
+    /// Continues after the events of an earlier read. Sources that `earlier` does not list start at 0.
     #[must_use]
     pub fn behind(self, earlier: &PulledEvents) -> Self {
         self.at(earlier.next.iter().map(|(name, position)| (name, *position)))
@@ -111,7 +111,7 @@ impl<'c, C: SierraAsyncClientExt + ?Sized> EReadRequest<'c, C> {
         let reply = self.send().await?;
         let mut found = FoundEvents::read(&reply)?;
         check_not_ahead(&reply, &found.next)?;
-        // This reply has no `has_more`, and only an empty one marks the end.
+        // An unfiltered `EREAD` reply has no `has_more` field, so assume more events until a reply is empty.
         found.has_more = !found.events.is_empty();
         Ok(found)
     }
@@ -127,13 +127,13 @@ impl<'c, C: SierraAsyncClientExt + ?Sized> EReadRequest<'c, C> {
     }
 }
 
-/// Returns the argument of `BLOCK`. It is never 0, which would wait forever.
+/// Converts `wait` to the milliseconds for `BLOCK`. Returns `None` instead of 0, because `BLOCK 0` waits forever.
 pub(crate) fn block_ms(wait: Duration) -> Option<u64> {
     Some(u64::try_from(wait.as_millis()).unwrap_or(u64::MAX)).filter(|wait| *wait > 0)
 }
 
-/// Fails if an `EREAD` reply reports a position past the end. Positions come from earlier replies, so this does not
-/// happen within one database.
+/// Fails if an `EREAD` reply reports a start position past the end of its stream or partition. Positions come from
+/// earlier replies, so this happens only if the database was restored or replaced.
 pub(crate) fn check_not_ahead(reply: &Value, next: &[(Bytes, u64)]) -> Result<(), ClientError> {
     let Some((name, end)) = read_ahead(reply)?.into_iter().next() else { return Ok(()) };
     let next = next.iter().find(|(it, _)| *it == name).map_or(end, |(_, at)| *at);

@@ -46,10 +46,11 @@ fn assign_ids(write: &mut EWrite) {
     }
 }
 
-/// Returns true if `command` stores events, so that its caller must learn of an attempt with an unknown outcome.
+/// Returns true if `command` stores events. If an attempt of such a command has an unknown outcome, the client must
+/// report that to the application.
 ///
-/// `EGROUP` is no append, because `spec` returns its parent entry, which lacks the flag. Every subcommand can be repeated
-/// without harm, and its caller needs the last error, such as the `NOTFOUND` of a lost lease.
+/// Returns false for `EGROUP`, because `spec` returns the parent command's entry, which lacks `Flag::Write`. Every
+/// `EGROUP` subcommand is safe to retry, and the application needs the last error, such as `NOTFOUND` for a lost lease.
 pub(crate) fn is_append(command: &AnyCommand) -> bool {
     command.spec().flags.contains(&Flag::Write)
 }
@@ -58,7 +59,8 @@ pub(crate) fn is_append(command: &AnyCommand) -> bool {
 pub(crate) fn is_verdict(command: &AnyCommand, error: &ClientError) -> bool {
     match error.code() {
         Some(ErrorCode::WrongVer | ErrorCode::DupEvent) => true,
-        // During an upgrade, a write is refused if its bucket has an older leader. The previous leader may have stored it.
+        // During an upgrade, a leader that runs an older release rejects `EWRITE` with `INVALIDARG`. The previous
+        // leader may have stored an earlier attempt.
         Some(ErrorCode::InvalidArg) => !matches!(command, AnyCommand::EWrite(_)),
         _ => false,
     }

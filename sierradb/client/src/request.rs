@@ -123,7 +123,8 @@ impl<C: SierraAnyCommandExt + ?Sized> EScanRequest<'_, C> {
         let request = AnyCommand::EScanFields(EScanFields::new(scan.clone(), fields));
         match client.run_any(request).await {
             Ok(reply) => return Ok(RowBatch::read(&reply, fields)?),
-            // If another argument was the cause, the second request fails with the same error.
+            // An older server rejects `FIELDS`, so retry without it. If a different argument was invalid, the retry
+            // fails with the same error.
             Err(error) if error.code() == Some(ErrorCode::InvalidArg) => {}
             Err(error) => return Err(error),
         }

@@ -51,11 +51,12 @@ struct Table {
 
 #[derive(Debug)]
 struct Route {
-    /// None once the connection has ended.
+    /// The sending half of the queue, or `None` once the queue is closed.
     sender: Option<mpsc::Sender<TaggedFrame>>,
     /// The receiver, until the subscription claims it.
     unclaimed: Option<mpsc::Receiver<TaggedFrame>>,
-    /// The total count from `trimmed` frames. The window does not limit those frames, so they must not be queued.
+    /// The total number of skipped events that `trimmed` frames have reported. These frames are summed instead of
+    /// queued, because the subscription window does not limit their number.
     trimmed: u64,
 }
 

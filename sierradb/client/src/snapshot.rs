@@ -42,7 +42,7 @@ impl From<Appended> for LastEvent {
 pub struct Loaded {
     /// The state in the newest snapshot, or `None` if there is none or it cannot be used.
     pub state: Option<Bytes>,
-    /// The events to apply to that state, oldest first. Without a state, these are all events of the stream.
+    /// The events to apply to `state`, oldest first. If `state` is `None`, these are all events of the stream.
     pub events: Vec<LoadedEvent>,
     /// The last event of the stream, or `None` if it has no events.
     pub last: Option<LastEvent>,
@@ -83,7 +83,7 @@ pub(crate) async fn load<C: SierraAnyCommandExt + ?Sized>(
     interval: u64,
 ) -> Result<Loaded, ClientError> {
     let newest = client.escan(&snapshot_stream(stream_id), 0, None, Some(1)).reversed();
-    // The additional event is the snapshot's last one, whose id must be compared.
+    // Read one event more than `interval`, to get the last event that the snapshot includes and verify its id.
     let recent = client.escan(stream_id, 0, None, Some(interval.saturating_add(1))).reversed();
     let (newest, recent) = tokio::join!(biased; newest.execute(), recent.execute_fields(FIELDS));
     let recent = recent?;
@@ -135,7 +135,7 @@ struct Tail<'a, C: ?Sized> {
 }
 
 impl<C: SierraAnyCommandExt + ?Sized> Tail<'_, C> {
-    /// Adds the earlier events from version `start` on, as far as they are not trimmed.
+    /// Reads and prepends the earlier events, back to version `start` or to the first event that is not trimmed.
     async fn extend_back_to(&mut self, start: u64) -> Result<(), ClientError> {
         let first = self.first;
         let (mut earlier, mut next) = (Vec::new(), start);
@@ -146,7 +146,8 @@ impl<C: SierraAnyCommandExt + ?Sized> Tail<'_, C> {
             next = last.stream_version + 1;
             earlier.append(&mut page);
         }
-        // A trim between two pages leaves a gap, and only the events after it count.
+        // If the stream was trimmed between two page reads, the versions have a gap. Keep only the events after the
+        // gap.
         let pairs = earlier.iter().rev().zip((0..first).rev());
         let adjacent =
             pairs.take_while(|((event, _), version)| event.stream_version == *version).count();

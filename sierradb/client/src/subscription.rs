@@ -71,7 +71,7 @@ pub struct Subscription {
     coming: Option<ComingFeed>,
     /// The number of events delivered to the application.
     handed_out: u64,
-    /// The number of trimmed events that earlier feeds skipped.
+    /// The number of trimmed events that the server skipped before the current `feed` was opened.
     trimmed: u64,
 }
 

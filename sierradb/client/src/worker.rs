@@ -26,8 +26,8 @@ use crate::group::{self, GroupQuery};
 /// How long a read waits for a batch. An idle worker notices a request to stop within this time.
 const READ_WAIT: Duration = Duration::from_secs(1);
 
-/// The lease is renewed before the next event once this time has passed. It suits every lease, so the worker does not
-/// need to know that of its group.
+/// The time after which the worker renews its lease before handling the next event. It is a quarter of the shortest
+/// allowed lease, so the worker does not need to know its group's lease duration.
 const RENEW_AFTER: Duration = Duration::from_millis(LEASE_MIN_MS / 4);
 
 /// An event that [`SierraClient::run_worker`] passes to its handler.
@@ -36,11 +36,11 @@ const RENEW_AFTER: Duration = Duration::from_millis(LEASE_MIN_MS / 4);
 pub struct GroupEvent {
     /// The event and its tags.
     pub event: TaggedEvent,
-    /// The delivery of its batch. The number rises within a partition, so another system can use it to reject a worker
-    /// that has lost its lease.
+    /// Identifies the delivery of the batch that contains this event. Delivery numbers increase within a partition, so
+    /// an external system can use them as fencing tokens to reject a worker that has lost its lease.
     pub delivery: Delivery,
-    /// 1, plus the number of times that the event's lease has expired. An event can also be repeated with 1, for example
-    /// after a server crash.
+    /// The attempt number: 1 plus the number of times that the event's lease has expired. A redelivered event can still
+    /// have the value 1, for example after a server crash.
     pub tries: u32,
 }
 
@@ -177,10 +177,10 @@ fn park_reason<E: Display>(error: &E) -> String {
     }
 }
 
-/// Parks the stream of a failed event, or else releases the event.
+/// Parks the stream of an event whose handler failed. If parking fails, releases the event for redelivery.
 ///
-/// It makes only one attempt. A partition that has its limit of parked streams refuses more until an operator acts, and
-/// the worker must serve the other partitions meanwhile.
+/// Parking is not retried. A partition that has reached its limit of parked streams refuses to park more until an
+/// operator intervenes, and the worker must serve the other partitions meanwhile.
 async fn park(
     client: &SierraClient,
     group: &str,
@@ -194,7 +194,7 @@ async fn park(
         Ok(reply) => return group::expect_ok(&reply),
         Err(error) => error,
     };
-    // If the release fails too, the event is delivered again all the same. The first error decides how to continue.
+    // Ignore a failed release, because the event is redelivered anyway. The caller acts on the error from parking.
     drop(client.egroup_release(group, delivery, sequence).await);
     Err(error)
 }

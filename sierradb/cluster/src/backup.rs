@@ -69,7 +69,7 @@ impl Shared {
         Err(BackupError::NoMoment)
     }
 
-    /// Counts repeatedly until two consecutive rounds agree. Counts never decrease.
+    /// Counts the committed events of all buckets until two consecutive rounds agree. Counts never decrease.
     async fn count_until_still(&self) -> Result<Vec<u64>, ReadError> {
         let mut before = self.counts().await?;
         loop {
@@ -86,7 +86,8 @@ impl Shared {
         let nodes: Vec<NodeId> = self.peers().keys().copied().collect();
         for node in nodes.into_iter().filter(|node| self.knows_backups(*node)) {
             let hold = Envelope { number: 0, content: Content::Hold { is_on } };
-            // A lost message only makes this attempt fail, or a gate open a little later.
+            // Ignore send errors. A lost message only makes this snapshot attempt fail, or pauses the peer's appends a
+            // little longer.
             self.link.try_send(node, Class::Rpc, hold.encode()).unwrap_or_default();
         }
     }
@@ -122,7 +123,8 @@ impl Shared {
     async fn frames_here(&self, place: LogPlace) -> Result<Frames, BackupError> {
         let bucket_id = place.bucket_id;
         let handle = self.replicas.active(bucket_id).ok_or(ReadError::NoLeader { bucket_id })?;
-        // A replica that lags may have the frames but not yet their tombstones.
+        // With redaction enabled, catch up before reading: a lagging replica may have the frames but not yet the
+        // tombstones that erase them.
         if !self.database.features().contains(Feature::Redaction)
             && let Ok(frames) = self.database.frames_at(place).await
         {
@@ -130,7 +132,7 @@ impl Shared {
         }
         self.caught_up(PartitionId::new(bucket_id), true).await?;
         let frames = self.database.frames_at(place).await;
-        // A replica that has replaced this one meanwhile has not caught up.
+        // If the replica was replaced meanwhile, the frames may come from the new replica, which has not caught up.
         if handle.retired.is_cancelled() {
             Err(ReadError::NoLeader { bucket_id }.into())
         } else {
@@ -138,7 +140,8 @@ impl Shared {
         }
     }
 
-    /// Asks the other holders of a bucket in turn, and returns the first reply that `found` accepts.
+    /// Sends `question` to the other nodes with a replica of the bucket, one at a time. Returns the first reply that
+    /// `found` accepts.
     async fn ask_holders<T>(
         &self,
         bucket_id: u16,

@@ -27,7 +27,8 @@ pub trait Coordinator: Send + Sync {
     /// Answers the request of another node. The future is dropped after two seconds.
     fn answer(self: Arc<Self>, request: Bytes) -> Fut<'static, Bytes>;
 
-    /// Returns the work to do before another node takes over a bucket, if there is any. It is dropped if it takes too long.
+    /// Returns a future, if any, to run before the bucket's leadership is transferred to another node. The future is
+    /// dropped if it takes too long.
     fn prepare_transfer(self: Arc<Self>, bucket_id: u16) -> Option<Fut<'static, ()>>;
 }
 
@@ -37,7 +38,8 @@ impl Node {
         *self.shared.coordinator_slot() = Some(coordinator);
     }
 
-    /// The term in which this node accepts appends to a bucket as its leader. It may have been deposed without knowing.
+    /// Returns the term in which this node accepts appends to a bucket as its leader. The node may have been deposed
+    /// without knowing it.
     pub fn leading_term(&self, bucket_id: u16) -> Option<u64> {
         self.shared.replicas.active(bucket_id)?.status().planning
     }
@@ -49,7 +51,8 @@ impl Node {
         is_confirmed == Some(true) && handle.status().planning == Some(term)
     }
 
-    /// The node that probably leads a bucket. With `is_in_doubt`, a node without a replica asks those that have one.
+    /// Returns the node that probably leads a bucket. If `is_in_doubt` is set and there is no local replica, first asks
+    /// the nodes that have a replica.
     pub async fn find_leader(&self, bucket_id: u16, is_in_doubt: bool) -> Option<NodeId> {
         let shared = &self.shared;
         if is_in_doubt
@@ -76,23 +79,24 @@ impl Node {
         self.shared.greetings().get(&peer).is_some_and(|it| it.supports(feature.into()))
     }
 
-    /// Checks that all connected nodes run a release with `feature`, without enabling it.
+    /// Checks that all connected nodes run a release that supports `feature`, without enabling the feature.
     ///
     /// # Errors
-    /// [`EnableError::Unsupported`] names one that does not.
+    /// Fails with [`EnableError::Unsupported`], which names a node that lacks the feature.
     pub fn check_support(&self, feature: Feature) -> Result<(), EnableError> {
         let greetings = self.shared.greetings();
         let older = greetings.iter().find(|(_, it)| !it.supports(feature.into()));
         older.map_or(Ok(()), |(peer, _)| Err(EnableError::Unsupported(index_of(*peer))))
     }
 
-    /// Returns the index of a connected node that speaks an earlier version of the protocol between nodes.
+    /// Returns the index of a connected node whose inter-node protocol version is below `protocol`.
     pub fn find_peer_before(&self, protocol: u32) -> Option<u32> {
         let greetings = self.shared.greetings();
         greetings.iter().find(|(_, it)| it.protocol() < protocol).map(|(peer, _)| index_of(*peer))
     }
 
-    /// Sends a request to the coordinator of another node. `None` if it does not reply; it may still have acted.
+    /// Sends a request to the coordinator of another node. Returns `None` if no reply arrives, in which case the
+    /// request may still have been executed.
     pub async fn ask_coordinator(&self, peer: NodeId, request: Bytes) -> Option<Bytes> {
         let asked = self.shared.calls.ask(peer, Content::Coordinate(request)).ok()?;
         match self.shared.io.timeout(CALL_TIMEOUT, asked).await?.ok()? {
@@ -116,7 +120,8 @@ impl Shared {
         };
         let io = self.io.clone();
         self.mind("transfer", bucket_id.into(), async move {
-            // Without the saved state, the next leader acts as after a crash.
+            // Transfer even after a timeout. If the coordinator's state was not saved, the next leader recovers as it
+            // would after a crash.
             io.timeout(PREPARE_TRANSFER_TIMEOUT, work).await;
             if handle.leads() {
                 transfer(&handle);

@@ -33,18 +33,19 @@ pub const MAX_COMMITTED_BYTES: u64 = 8 << 20;
 /// With more uncommitted entries than this, a leader holds the next replication round until they are committed.
 pub const FEW_ENTRIES: u64 = 8;
 
-/// After a round of more than [`FEW_ENTRIES`], the next round waits until it is at most 1/N smaller than that one.
+/// After a replication round of more than [`FEW_ENTRIES`] entries, the leader delays the next round until it has almost
+/// as many entries: fewer by at most 1/N, where N is this value.
 pub const COMPANY_LESS: usize = 8;
 
-/// Maximum time that a replication round waits for more entries. This is the only timer in the append path. Without it,
-/// 64 clients without pipelining lose a fifth of their throughput and see higher latency. Halving it costs them a
-/// tenth, and doubling it costs 16 pipelining clients a tenth.
+/// Maximum time that a replication round waits for more entries. This is the only timer in the append path. Without the
+/// wait, 64 clients without pipelining lose 20 % of their throughput and see higher latency. With half the value they
+/// lose 10 %, and with twice the value 16 pipelining clients lose 10 %.
 pub const GATHER_TIME: Duration = Duration::from_millis(4);
 
 /// Maximum number of replication rounds that are merged for the follower whose appends are deferred.
 pub const OWED_ROUNDS: usize = 4;
 
-/// Maximum delay of a deferred append.
+/// Maximum time for which a leader defers sending entries to a follower.
 pub const OWED_TIME: Duration = Duration::from_millis(20);
 
 /// A frame of Raft messages is sent once it reaches this size.
@@ -56,7 +57,7 @@ pub const MAX_CONTEXT_BYTES: usize = 32;
 /// Maximum number of messages in a replica's inbox. Further ones are dropped.
 pub const MAX_INBOX_MESSAGES: usize = 1024;
 
-/// Entries kept in memory for replicas that are a little behind.
+/// Size in bytes of the recent log entries that are kept in memory for replicas that lag slightly.
 pub const RING_BYTES: u64 = 4 << 20;
 
 /// Size to which the in-memory entries shrink once all replicas have them. It is small, so that their memory is reused
@@ -76,7 +77,8 @@ pub const FETCH_CONTEXTS: usize = 16;
 /// lagging once no pending write has completed for this long, or a reader has waited this long for an entry.
 pub const UNFIT_TICKS: u32 = 10;
 
-/// A replica is reported as stuck once no write has completed for this many ticks. A compaction takes less time.
+/// A replica is reported as stuck once no write has completed for this many ticks. This is longer than a compaction
+/// takes.
 pub const STUCK_TICKS: u32 = 100;
 
 /// How often a replica that is out of space asks for new removal notes.
@@ -110,7 +112,8 @@ pub const PIECE_EVENTS: usize = 32;
 /// A chunk that is read within this time counts as fast.
 pub const PIECE_QUICK: Duration = Duration::from_millis(100);
 
-/// Sequences that are searched for another node after a search of the whole range has taken longer than [`READ_WITHIN`].
+/// Number of sequences to which a search for another node is narrowed if searching the whole range takes longer than
+/// [`READ_WITHIN`].
 pub const SLOW_SEARCH_EVENTS: u64 = 32;
 
 /// The most events that are read at a time from a node of an older release, to be filtered on this node.
@@ -159,24 +162,25 @@ pub const MEND_ATTEMPTS: u32 = 10;
 /// Maximum number of entry fingerprints in one message. A longer range takes several.
 pub const COMPARED_ENTRIES: usize = 4096;
 
-/// How long a replica waits for fingerprints before it asks again, attempt by attempt.
+/// The timeouts of a replica's successive attempts to fetch log entry fingerprints from another node.
 pub const COMPARE_ANSWER_WAITS: [Duration; 4] =
     [TICK, Duration::from_millis(200), Duration::from_millis(500), CALL_TIMEOUT];
 
-/// A replica that cannot compare its log with a new leader's within this time follows that leader unchecked.
+/// If a replica cannot compare its log with a new leader's log within this time, it follows the leader without the
+/// comparison.
 pub const COMPARE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Maximum number of a new leader's messages that are held during the log comparison. Further ones are dropped and
 /// later resent.
 pub const MAX_UNCHECKED_MESSAGES: usize = 64;
 
-/// After startup, local reads wait at most this long for the first comparison with a leader.
+/// After startup, local reads wait at most this long for the replica's log to be compared with the leader's log.
 pub const UNVERIFIED_WAIT: Duration = Duration::from_secs(5);
 
 /// How often a replica whose log differs from its leader's checks whether a majority has the leader's history.
 pub const DISPUTE_AGAIN: Duration = Duration::from_millis(250);
 
-/// A node without the file `history` looks this often for nodes that it has not asked yet.
+/// How often a node that lacks the file `history` checks for peers that it has not yet asked for their copy.
 pub const HISTORY_AGAIN: Duration = Duration::from_secs(1);
 
 /// A leader counts as blocked for this many ticks after it failed to read entries for another replica.
@@ -185,7 +189,8 @@ pub const BLOCKED_TICKS: u32 = 20;
 /// Timeout for a leadership transfer that an operator has requested.
 pub const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A node requests a leadership once another node has led at least two more buckets than it for this long.
+/// A node asks to take over the leadership of a bucket once another node has led at least two more buckets than itself
+/// for this long.
 pub const BALANCE_AFTER: Duration = Duration::from_secs(60);
 
 /// Upper limit of the balancing delay, which doubles after each unsuccessful request.
@@ -197,7 +202,7 @@ pub const BALANCE_LOOK: Duration = Duration::from_secs(1);
 /// How long a node that shuts down waits for its leaderships to be transferred.
 pub const HANDOVER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long a transfer of leadership waits for the coordinator to save its state. Then it goes ahead.
+/// Maximum time that a leadership transfer waits for the coordinator to save its state before proceeding anyway.
 pub(crate) const PREPARE_TRANSFER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The highest node id. Ids start at 1.
@@ -207,16 +212,17 @@ pub const MAX_NODE: u32 = 65_535;
 /// steps of a move.
 pub const RECONCILE_LOOK: Duration = Duration::from_millis(200);
 
-/// An unchanged report is resent after this long.
+/// Interval at which a node resends its replica status report if nothing has changed.
 pub const REPORT_AGAIN: Duration = Duration::from_secs(1);
 
-/// Reports older than this are ignored.
+/// Age after which a node's replica status report is ignored.
 pub const REPORT_STALE: Duration = Duration::from_secs(4);
 
 /// A replica that has sent its leader nothing for this many ticks does not count as caught up.
 pub const SILENT_TICKS: u32 = 10;
 
-/// A learner that has applied nothing for this many ticks no longer keeps its node from copying another bucket.
+/// A node copies one bucket at a time. Once its learner has applied nothing for this many ticks, the node may start
+/// copying another bucket.
 pub const FORSAKEN_TICKS: u32 = 50;
 
 /// Maximum number of append messages in flight to a learner.
@@ -256,5 +262,6 @@ const _: () = assert!(WATCH_TIMEOUT.as_millis() < CALL_TIMEOUT.as_millis());
 const _: () = assert!(ELECTION_FIRST_TICK + ELECTION_SPREAD_TICKS <= 20);
 const _: () = assert!(PLACEMENT_LOAD_PERCENT >= 100);
 
-/// Attempts to enable a feature while other requests do the same. After that, the request fails and can be retried.
+/// Maximum number of attempts to enable a feature when concurrent requests conflict. After the last attempt, the
+/// request fails with a retryable error.
 pub(crate) const ENABLE_ATTEMPTS: usize = 3;

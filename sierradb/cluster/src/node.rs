@@ -64,7 +64,7 @@ pub(crate) struct Shared {
     pub(crate) repairs: Repairs,
     /// A random id of this startup.
     pub(crate) life: u64,
-    /// Where each bucket was when the cluster began.
+    /// The nodes that held each bucket when the cluster was created.
     first_holders: Holders,
     /// The last saved node table and its placement.
     layout: Mutex<Arc<Layout>>,
@@ -98,7 +98,7 @@ pub(crate) struct Shared {
     pub(crate) dismissed: Shutdown,
     /// Fires when the node table no longer lists this directory.
     removed: Shutdown,
-    /// Fires when another process has continued with a copy of this directory.
+    /// Fires when this node learns that another process runs in its place, with a copy of its data directory.
     pub(crate) outrun: Shutdown,
 }
 
@@ -264,7 +264,8 @@ impl Shared {
         lock(&self.greetings)
     }
 
-    /// Says which messages a peer understands: 0 for release 0.5.0 and older, and for a peer that is not trusted now.
+    /// Returns a peer's inter-node protocol version: 0 for release 0.5.0 and older, and for a peer that is not
+    /// currently trusted.
     pub(crate) fn protocol_of(&self, peer: NodeId) -> u32 {
         self.greetings().get(&peer).map_or(0, Greeting::protocol)
     }
@@ -378,7 +379,8 @@ impl Shared {
     async fn make_whole(&self, handle: &ReplicaHandle, mut start: LogStart) -> Option<LogStart> {
         let bucket = handle.log.bucket_id();
         while start.terms.is_empty() && handle.id != 0 {
-            // A corrupt entry hides the start of a term. Wait for the repair task to fix it.
+            // The index at which a term starts is unknown because of a corrupt entry. Retry until the repair task has
+            // fixed the entry.
             match handle.log.terms(&start).await {
                 Ok(terms) => start.terms = terms,
                 Err(error) => {

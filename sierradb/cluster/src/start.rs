@@ -83,7 +83,8 @@ pub struct Belonging {
     pub is_stand_in: bool,
     /// The cluster's name when this node joined.
     pub cluster_name: Option<String>,
-    /// The fixed settings of that cluster; `None` before it is a member, or if release 0.4.0 wrote the record.
+    /// The fixed settings of the directory's cluster; `None` if the directory is not a member yet, or if release 0.4.0
+    /// wrote the record.
     pub charter: Option<Charter>,
 }
 
@@ -322,7 +323,8 @@ impl OpenNode {
         Ok(self.record.store(&self.io, &dir).await.map_err(JoinError::from)?)
     }
 
-    /// Gives the directory the key rule of its cluster, or a new cluster the rule of its only directory.
+    /// Makes the data directory use its cluster's partition key rule. A cluster that is created from a single directory
+    /// adopts that directory's rule instead.
     async fn settle_key_rule(&mut self) -> Result<(), StartError> {
         let (is_formed, dir) = (self.record.is_formed(), self.options.dir.clone());
         match self.options.beginning {
@@ -335,14 +337,16 @@ impl OpenNode {
         if has_brace_keys == self.charter.has_brace_keys() {
             return Ok(());
         }
-        // A member lacks the flag only if its manifest was rebuilt.
+        // The cluster's rule can be adopted only by an empty directory, or by a member that lost `BraceKeys` when its
+        // manifest was rebuilt.
         if has_brace_keys || !is_formed && self.has_entries() {
             return Err(JoinError::OtherKeyRule { dir }.into());
         }
         Ok(self.database.require_features(Feature::BraceKeys.into()).await?)
     }
 
-    /// Raises the order clock above every time that was closed while the database ran on a single server.
+    /// Advances the order clock past every append time that ordered reads may have covered while the database ran on a
+    /// single server.
     fn settle_order_clock(&mut self) {
         match &self.options.beginning {
             Beginning::Joining(welcome) => self.record.raise_first_order(welcome.order_clock_ns()),
@@ -355,7 +359,8 @@ impl OpenNode {
         self.database.raise_order_clock(self.record.first_order_ns.unwrap_or(0));
     }
 
-    /// Waits for a table, if there is none. Returns the links of nodes that need not greet again.
+    /// If this directory has no node table yet, waits until it has founded or joined a cluster. Returns the links of
+    /// peers that need not send another greeting.
     async fn find_place(
         &mut self,
         link: &dyn ClusterLink,
@@ -489,8 +494,8 @@ mod tests {
 
     const DIR: &str = "/data";
 
-    /// Opens the directory as a server opens that of a first node: unless it is a member, it first checks whether the
-    /// directory is empty.
+    /// Opens the directory in the same way as a server that starts as a cluster's first node. Unless the directory is
+    /// already a member, first checks that it is empty.
     async fn start_first_node(host: &SimHost, io: &Io) -> Result<(), StartError> {
         let (dir, expected) = (Path::new(DIR), [0, 1].map(|it| (1, expected_standing(host, it))));
         if !Node::belonging(io, dir).await?.is_some_and(|it| it.is_member) {
@@ -512,8 +517,9 @@ mod tests {
         Ok(())
     }
 
-    /// No test here writes a segment header. A disk that tears sectors can leave garbage in its place while the segment is
-    /// filled with zeros. Recovery must report that, because it looks like bit rot in the first acknowledged batch.
+    /// Returns the expected state of a bucket's log: sound if its segment header is all zeros, and otherwise damaged.
+    /// These tests never write a header, but a disk that tears sectors can leave garbage there while the segment is
+    /// zero-filled. Recovery must report the garbage, because it looks like bit rot in the first acknowledged batch.
     fn expected_standing(host: &SimHost, bucket: u16) -> Standing {
         let segment = host.current_image(format!("{DIR}/buckets/{bucket:05}/0000000001.seg"));
         if segment.is_none_or(|bytes| bytes.iter().take(64).all(|byte| *byte == 0)) {
@@ -524,7 +530,8 @@ mod tests {
         Standing::Damaged { cause }
     }
 
-    /// Loses power at this disk operation of each of two startups, then starts again. Returns whether the first was hit.
+    /// Cuts the power at disk operation number `operation` in two consecutive startups, and then starts normally.
+    /// Returns true if the first startup was interrupted.
     async fn interrupt_first_starts(host: SimHost, operation: u64) -> Result<bool, StartError> {
         for attempt in 0..2 {
             let io = host.boot();

@@ -26,9 +26,9 @@ use crate::server::Server;
 pub struct ConsoleOptions {
     /// The client address of the server, as `host:port`.
     pub server: String,
-    /// Opens a TLS connection to the server. Without it, the console connects in plaintext.
+    /// A function that opens a TLS connection to the server. If `None`, the console connects in plaintext.
     pub tls: Option<Dial>,
-    /// The name that the login form suggests. With it, visitors must log in even if the server is open.
+    /// The user name that the login form suggests. If set, visitors must log in even if the server requires no login.
     pub user: Option<String>,
     /// The `https` URL under which other machines reach the console. With it, visitors must always log in.
     pub public_url: Option<String>,

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-/// The maximum number of browser connections. The last one evicts a connection without a login. If there is none, new
-/// connections wait.
+/// The maximum number of browser connections. A connection that takes the last slot evicts a connection that is not
+/// logged in. If all are logged in, new connections wait.
 pub const MAX_CONNECTIONS: usize = 128;
 
 /// A connection is closed if the head or the body of a request takes longer to arrive.
@@ -24,7 +24,7 @@ pub(crate) const LOGIN_MAX_BYTES: usize = 4_096;
 /// A login ends after this time without a request.
 pub(crate) const LOGIN_IDLE: Duration = Duration::from_hours(12);
 
-/// The maximum number of pages that read events concurrently. Others wait. Pages about the server are exempt.
+/// The maximum number of pages that read events concurrently. Further pages wait. Server status pages are exempt.
 pub(crate) const MAX_PAGES: usize = 16;
 
 /// The maximum number of live views. Beyond it, pages are shown without updates.
@@ -66,13 +66,14 @@ pub(crate) const REQUESTS_IN_FLIGHT: usize = 32;
 /// The maximum number of requests for payloads that one page has in flight.
 pub(crate) const PAYLOADS_IN_FLIGHT: usize = 4;
 
-/// Once a list has fetched this many bytes of events, its other rows get no preview.
+/// The maximum bytes of event data that a list page fetches for payload previews. The remaining rows get no preview.
 pub(crate) const PREVIEW_BUDGET_BYTES: usize = 4 << 20;
 
 /// The maximum length of a payload preview.
 pub(crate) const PREVIEW_CHARS: usize = 200;
 
-/// How many bytes of a payload the event page shows as text or decodes. The download has all of them.
+/// The maximum number of payload bytes that the event page shows as text or decodes. The download contains the whole
+/// payload.
 pub(crate) const SHOWN_BYTES: usize = 64 << 10;
 
 /// How many bytes of a payload the hex view shows.
@@ -95,7 +96,7 @@ pub(crate) const BOOKMARKS_BYTES: usize = 8 << 20;
 /// How far an event's time may be ahead of the console's clock and still be trusted as its append time.
 pub(crate) const CLOCK_TOLERANCE: Duration = Duration::from_hours(24);
 
-/// The list of streams searches this long for further streams once it has found one.
+/// How long the Streams page keeps searching for more streams once it has found at least one.
 pub(crate) const LISTING_PATIENCE: Duration = Duration::from_secs(1);
 
 /// The number of recent events that are sampled to find stream categories.

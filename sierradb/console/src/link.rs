@@ -28,7 +28,8 @@ impl Link {
         Self { page, parameters: parameters.filter(|(_, value)| !value.is_empty()).collect() }
     }
 
-    /// Creates a link to a page about a stream. The key is omitted if both key rules derive it from the stream id.
+    /// Creates a link to a page about a stream. The partition key is omitted if it is the stream's default key under
+    /// both key rules.
     pub(crate) fn to_stream(page: &'static str, stream: &str, key: Uuid) -> Self {
         let link = Self::to(page).with("stream", stream);
         let is_implied = !stream.contains('{') && key == default_partition_key(stream.as_bytes());

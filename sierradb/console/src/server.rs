@@ -1,4 +1,4 @@
-//! A connection to the server as the user of one visitor.
+//! A connection to the SierraDB server, authenticated with one console visitor's login.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -83,28 +83,28 @@ impl Properties {
         Self(pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
     }
 
-    /// The value, or an empty text if it is absent.
+    /// Returns the value of property `name`, or an empty string if it is absent.
     pub(crate) fn text(&self, name: &str) -> &str {
         self.0.get(name).map_or("", String::as_str)
     }
 
-    /// The value, or 0 if it is absent.
+    /// Returns the value of property `name` as a number, or 0 if it is absent or not a number.
     pub(crate) fn number(&self, name: &str) -> u64 {
         self.text(name).parse().unwrap_or(0)
     }
 }
 
-/// An entry of a map, or null if the server does not send it.
+/// Returns the field `name` of a map reply, or `Value::Null` if the field is missing.
 pub(crate) fn field<'a>(map: &'a Value, name: &'static str) -> &'a Value {
     Fields::of(map).and_then(|fields| fields.get(name)).unwrap_or(&Value::Null)
 }
 
-/// An entry of a map, if it is a number.
+/// Returns the field `name` of a map reply, if the field is a number.
 pub(crate) fn number(map: &Value, name: &'static str) -> Option<u64> {
     field(map, name).number().ok()
 }
 
-/// A string, or an empty text for any other value.
+/// Converts a string reply to a `String`. Returns an empty string for any other type of reply.
 pub(crate) fn text(value: &Value) -> String {
     lossy(&value.bytes().unwrap_or_default())
 }

@@ -14,7 +14,7 @@ use crate::list::window::Window;
 use crate::pages::traffic::Traffic;
 use crate::server::Server;
 
-/// One request for a page. A live view keeps it between its updates.
+/// The state of one page request. A live view reuses this state for each update.
 pub(crate) struct Visit {
     pub(crate) console: Arc<Console>,
     pub(crate) link: Link,
@@ -30,7 +30,7 @@ pub(crate) struct Visit {
     database_id: Option<Uuid>,
 }
 
-/// The content of a page, without the frame.
+/// The content of a page, without the layout that all pages share.
 pub(crate) enum Content {
     Fixed(Markup),
     /// Content that updates live, and the URL from which the browser gets the updates.
@@ -58,8 +58,8 @@ impl Visit {
         }
     }
 
-    /// The connection of this visit. No other visit shares it, so a long search delays no other page, and the server
-    /// checks the password each time.
+    /// Returns this request's server connection, and opens it on first use. Requests do not share connections, so a
+    /// long search delays no other page, and the server checks the password for every request.
     pub(crate) async fn server(&mut self) -> Result<Server> {
         if let Some(server) = &self.server {
             return Ok(server.clone());
@@ -76,7 +76,8 @@ impl Visit {
         let mut server = server?;
         server.lacks_info =
             Arc::clone(self.login.as_ref().map_or(&self.console.lacks_info, |it| &it.lacks_info));
-        // In a restored database, the same positions can mean other events.
+        // Discard the cached rows if the database id has changed: after a restore, the same positions can refer to
+        // different events.
         if std::mem::replace(&mut self.database_id, server.database_id()) != self.database_id {
             self.window = None;
         }

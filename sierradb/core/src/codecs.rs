@@ -32,7 +32,7 @@ use crate::segment::event_codec::{
 use crate::segment::file::{ActiveSegment, SegmentHeader};
 use crate::segment::frame::{self, Frame, FramePlace, LogEntry};
 
-/// Frames of one event each, as a segment would hold them, in memory.
+/// An in-memory buffer of consecutive single-event frames, encoded as in a segment.
 #[derive(Debug)]
 pub struct FrameRow {
     segment: ActiveSegment,
@@ -40,14 +40,14 @@ pub struct FrameRow {
 }
 
 impl FrameRow {
-    /// Creates an empty row with room for `segment_size_bytes`, minus the segment header.
+    /// Creates an empty frame buffer with the capacity of a segment of `segment_size_bytes`, minus the segment header.
     pub fn new(segment_size_bytes: u64) -> Self {
         let segment = ActiveSegment::new(SegmentHeader::first(1, segment_size_bytes, 32));
         Self { segment, bytes: Vec::new() }
     }
 
-    /// Encodes an event with this payload, as the planner and the writer do, and appends its frame. If the segment is
-    /// full, the row is cleared first.
+    /// Encodes an event with this payload, as the planner and the writer do, and appends its frame. If the frame does
+    /// not fit into the segment size, the buffer is cleared first.
     pub fn push(&mut self, payload: &[u8]) {
         let entry = entry_of(self.segment.end().next_index, payload);
         if !self.segment.fits(entry.frame_len()) {
@@ -65,7 +65,7 @@ impl FrameRow {
     }
 }
 
-/// The log entry `sequence`, with one event.
+/// Builds a single-event log entry whose event id, version and timestamp are derived from `sequence`.
 fn entry_of(sequence: u64, payload: &[u8]) -> LogEntry {
     let event = NewEventRef {
         event_id: Uuid::from_u128(u128::from(sequence)),
@@ -90,7 +90,7 @@ pub fn replica_entry(index: u64, payload: &[u8]) -> ReplicaEntry {
     ReplicaEntry::from_checked_frame((index, 1), frame.into())
 }
 
-/// The frames that `bytes` start with, up to the first bad one.
+/// Decodes consecutive frames from the start of `bytes`, stopping at the first invalid frame.
 fn frames(mut bytes: Bytes) -> impl Iterator<Item = Frame> {
     std::iter::from_fn(move || {
         let header = frame::decode_header(&bytes).ok()?;
@@ -112,7 +112,8 @@ pub fn scan_events(bytes: Bytes) -> (u64, u64) {
     (count, payload_bytes)
 }
 
-/// Decodes frames and what an index needs of their events; returns how many events and the sum of their versions.
+/// Decodes frames and only the event fields needed for indexing. Returns the number of events and the sum of their
+/// stream versions.
 pub fn scan_keys(bytes: Bytes) -> (u64, u64) {
     let (mut count, mut versions) = (0, 0_u64);
     for frame in frames(bytes) {
@@ -125,10 +126,10 @@ pub fn scan_keys(bytes: Bytes) -> (u64, u64) {
     (count, versions)
 }
 
-/// Gives arbitrary bytes to every codec of the log; none may panic.
+/// Runs every log decoder on arbitrary bytes.
 ///
 /// # Panics
-/// If a codec does.
+/// Panics if a decoder panics, which is a bug.
 pub fn decode_anything(bytes: &[u8]) -> (u64, u64) {
     let shared = Bytes::copy_from_slice(bytes);
     let mut decoded = 0;

@@ -72,7 +72,7 @@ pub(crate) enum Holding {
     Found(Members),
 }
 
-/// One open directory.
+/// An open data directory, with its buckets, caches and background tasks.
 #[derive(Debug)]
 pub(crate) struct Store {
     pub(crate) io: Io,
@@ -229,7 +229,7 @@ impl Store {
         }
     }
 
-    /// In a cluster: the logs of its buckets.
+    /// Returns the replica logs of the open buckets. The list is empty outside a cluster.
     pub(crate) fn replicas(&self) -> Vec<ReplicaLog> {
         self.running().values().filter_map(|running| running.log.clone()).collect()
     }
@@ -245,7 +245,7 @@ impl Store {
         lock.filter(|_| !self.is_closing.load(Ordering::Acquire))
     }
 
-    /// The buckets that are open, by number.
+    /// Returns the open buckets, sorted by id.
     pub(crate) fn buckets(&self) -> Cow<'_, [Arc<Bucket>]> {
         match &self.fixed {
             Some(fixed) => Cow::Borrowed(fixed),
@@ -265,7 +265,8 @@ impl Store {
         PartitionId::of_key(partition_key, self.settings.partition_count)
     }
 
-    /// The bucket of a visible partition, if it is open.
+    /// Returns the bucket that stores `partition`, or `None` if that bucket is not open or the partition is not visible
+    /// to clients.
     pub(crate) fn bucket(&self, partition: PartitionId) -> Option<Cow<'_, Arc<Bucket>>> {
         self.bucket_with_hidden(partition)
             .filter(|_| partition.get() < self.settings.partition_count)

@@ -28,12 +28,12 @@ pub struct Upper {
 }
 
 impl<'a> Args<'a> {
-    /// Creates a cursor at the start of `words`. Error messages name `command`.
+    /// Creates a cursor at the start of `words`. `command` is the name used in error messages.
     pub fn new(command: &'static str, words: RequestWords<'a>) -> Self {
         Self { command, subcommand: None, words }
     }
 
-    /// Sets the subcommand that later error messages name.
+    /// Sets the subcommand name to use in subsequent error messages.
     pub fn enter(&mut self, subcommand: &'static str) {
         self.subcommand = Some(subcommand);
     }

@@ -20,7 +20,7 @@ use uuid::Uuid;
 
 const FORM: u8 = 1;
 
-/// The bit that distinguishes a seal from a position.
+/// The bit that marks a cursor's last number as its seal (database id and checksum) rather than a position.
 const SEAL: u64 = 1 << 63;
 
 /// The position of a read across all partitions.
@@ -28,7 +28,8 @@ const SEAL: u64 = 1 << 63;
 pub struct Cursor {
     /// The partition that the next page reads first.
     pub turn: u16,
-    /// The next sequence of each partition, followed by the seal if there is one. It is empty in the initial cursor.
+    /// The next sequence of each partition, optionally followed by a seal (database id and checksum). Empty in the
+    /// initial cursor.
     pub next: Vec<u64>,
 }
 
@@ -44,7 +45,8 @@ pub enum CursorFault {
 }
 
 impl Cursor {
-    /// Creates a sealed cursor for `database`. `next` must have one position per partition.
+    /// Creates a cursor that carries a checksum and is valid only for `database`. `next` must have one position per
+    /// partition.
     pub fn sealed(turn: u16, mut next: Vec<u64>, database: Uuid) -> Self {
         next.push(seal(turn, &next, name_of(database)));
         Self { turn, next }
@@ -103,16 +105,16 @@ impl fmt::Display for Cursor {
     }
 }
 
-/// The bits of a seal that hold its checksum.
+/// The mask for the checksum bits in a cursor's seal.
 const CHECKSUM: u64 = u32::MAX as u64;
 
-/// Returns the bits that identify `database` in a seal.
+/// Returns the 31 bits of the database id that a cursor's seal stores, shifted into place.
 fn name_of(database: Uuid) -> u64 {
     let (_, low) = database.as_u64_pair();
     (low << 32) & !SEAL
 }
 
-/// Computes the seal of a cursor. `name` is the result of `name_of`.
+/// Computes a cursor's seal, which combines a checksum of the cursor with the database id bits `name` from `name_of`.
 fn seal(turn: u16, positions: &[u64], name: u64) -> u64 {
     let numbers = std::iter::once(u64::from(turn)).chain(positions.iter().copied());
     // 64-bit FNV-1a, folded to 32 bits. It misses a modification about once in four billion times.

@@ -16,7 +16,7 @@ pub enum ErrorCode {
     WrongPass,
     /// `INVALIDARG`: an argument is invalid, or the request violates a constraint.
     InvalidArg,
-    /// `WRONGVER`: the expected version was not met.
+    /// `WRONGVER`: the stream is not at the expected version.
     WrongVer,
     /// `DUPEVENT`: a different event already has this event id.
     DupEvent,
@@ -26,15 +26,15 @@ pub enum ErrorCode {
     TryAgain,
     /// `CLUSTERDOWN`: no leader or quorum was reachable in time. Nothing was written.
     ClusterDown,
-    /// `TIMEOUT`: accepted, but not known to be committed.
+    /// `TIMEOUT`: the append was accepted, but it is unknown whether it was committed.
     Timeout,
     /// `MISCONF`: the disk is nearly full, so appends are rejected. Nothing was written, and reads still work.
     MisConf,
     /// `READERR`: stored data could not be read, or failed its checksum, on every replica.
     ReadErr,
-    /// `WRITEERR`: the bucket is read-only after a disk error until restart, nothing written.
+    /// `WRITEERR`: a disk error has made the bucket read-only until the server restarts. Nothing was written.
     WriteErr,
-    /// `EXECABORT`: `EXEC` of a transaction in which a command was refused, nothing written.
+    /// `EXECABORT`: `EXEC` failed because a queued command had been rejected. Nothing was written.
     ExecAbort,
     /// `NOPERM`: the user lacks permission for the request. Nothing was written.
     NoPerm,
@@ -45,7 +45,7 @@ pub enum ErrorCode {
 pub enum Retry {
     /// The same request will be refused again.
     Never,
-    /// Reread the stream and repeat the decision before retrying.
+    /// Reread the stream, and retry only if the append is still valid for the stream's new state.
     AfterReading,
     /// The same request may succeed a little later; back off.
     Later,

@@ -5,7 +5,7 @@ use std::fmt;
 /// The number of fields of an event.
 pub(crate) const FIELD_COUNT: usize = EventField::ALL.len();
 
-/// One entry of the event map.
+/// A field of an event, as named in replies and in the `FIELDS` option.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum EventField {
@@ -31,12 +31,12 @@ pub enum EventField {
     Metadata,
     /// The event's payload.
     Payload,
-    /// The event's tags. The event map omits this entry if there are none.
+    /// The event's tags. In a map reply, this field is omitted if the event has no tags.
     Tags,
 }
 
 impl EventField {
-    /// All fields, in the order of the event map.
+    /// All fields, in the order in which they appear when an event is returned as a map.
     pub const ALL: &'static [Self] = &[
         Self::EventId,
         Self::PartitionKey,
@@ -52,7 +52,7 @@ impl EventField {
         Self::Tags,
     ];
 
-    /// Returns the key of this field in the event map.
+    /// Returns the field's name in replies and in the `FIELDS` option.
     pub const fn name(self) -> &'static str {
         match self {
             Self::EventId => "event_id",
@@ -70,8 +70,8 @@ impl EventField {
         }
     }
 
-    /// Returns the field with this key. Names are case-sensitive, which keeps the field `partition_key` apart from the
-    /// option `PARTITION_KEY`.
+    /// Returns the field with this name. Names are case-sensitive, which distinguishes the field `partition_key` from
+    /// the option `PARTITION_KEY`.
     pub fn from_name(name: &[u8]) -> Option<Self> {
         Self::ALL.iter().copied().find(|field| field.name().as_bytes() == name)
     }
@@ -81,7 +81,7 @@ impl EventField {
     }
 }
 
-/// The fields of a row, in order. The list is never empty and has no field twice.
+/// The event fields that a `FIELDS` option selects, in order. The list is never empty and has no duplicates.
 ///
 /// ```
 /// use sierradb_protocol::{EventField, FieldList};
@@ -91,7 +91,8 @@ impl EventField {
 /// ```
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct FieldList {
-    /// The slots from `len` on repeat the first field, so that equal lists compare equal.
+    /// The selected fields. Unused slots, from `len` on, always contain the first field, so that the derived equality
+    /// is correct.
     slots: [EventField; FIELD_COUNT],
     len: u8,
     /// One bit for each field in the list.

@@ -14,7 +14,7 @@ use crate::quote::Quoted;
 use crate::stream_id::StreamId;
 use crate::version::ExpectedVersion;
 
-/// How many values of each kind the description of a selector shows.
+/// The maximum number of tags, of names and of prefixes that a `Selector`'s `Display` output lists.
 const SHOWN_VALUES: usize = 3;
 
 /// The reason why a filter, a condition or the tags of an event are not valid.
@@ -32,7 +32,8 @@ pub enum FilterError {
     EmptyAlternative,
 }
 
-/// Describes events by name, stream id and tags. An event must pass all three tests, and an empty list passes every event.
+/// Matches events by name, stream id prefix and tags. An event must satisfy all three criteria, and an empty list
+/// matches every event.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Selector {
@@ -50,14 +51,14 @@ impl Selector {
         Self::default()
     }
 
-    /// Adds a name that the event may have.
+    /// Adds an event name to match. An event must have one of the added names.
     #[must_use]
     pub fn name(mut self, name: impl Into<String>) -> Self {
         self.names.push(name.into().into());
         self
     }
 
-    /// Adds a text that the stream id may begin with.
+    /// Adds a stream id prefix to match. An event's stream id must start with one of the added prefixes.
     #[must_use]
     pub fn prefix(mut self, prefix: impl Into<String>) -> Self {
         self.prefixes.push(prefix.into().into());
@@ -128,7 +129,7 @@ impl fmt::Display for Selector {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Filter {
-    /// The event matches at least one of these. An empty list passes every event.
+    /// The selectors, of which an event must match at least one. An empty list matches every event.
     pub alternatives: Vec<Selector>,
     /// The earliest timestamp that matches, in milliseconds since the Unix epoch.
     pub since_ms: Option<u64>,
@@ -143,7 +144,7 @@ impl From<Selector> for Filter {
 }
 
 impl Filter {
-    /// Adds an alternative.
+    /// Adds `selector` as an alternative. An event matches the filter if it matches any alternative.
     #[must_use]
     pub fn or(mut self, selector: Selector) -> Self {
         self.alternatives.push(selector);
@@ -156,7 +157,7 @@ impl Filter {
         Self { since_ms: Some(since_ms), ..self }
     }
 
-    /// Returns events with empty payloads.
+    /// Makes the read return its events with empty payloads.
     #[must_use]
     pub fn without_payload(self) -> Self {
         Self { omits_payload: true, ..self }
@@ -209,10 +210,10 @@ pub enum Condition {
 }
 
 impl Condition {
-    /// Checks the conditions of one write.
+    /// Validates the number of a write's conditions and their selectors. It does not evaluate the conditions.
     ///
     /// # Errors
-    /// [`FilterError`] names the first argument that breaks a limit.
+    /// Returns a [`FilterError`] for the first argument that exceeds a limit.
     pub fn check_all(conditions: &[Self]) -> Result<(), FilterError> {
         if conditions.len() > CONDITIONS_MAX {
             return Err(FilterError::TooMany { word: "CHECK", limit: CONDITIONS_MAX });

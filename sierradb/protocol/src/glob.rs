@@ -31,7 +31,8 @@ pub fn glob_begins(pattern: &[u8], beginning: &[u8]) -> bool {
     open.iter().any(|left| *left > 0)
 }
 
-/// Adds the state `rest`, and the states in which its leading stars match nothing.
+/// Adds the remaining pattern `rest` to the set of match states `open`, along with each state reached by skipping its
+/// leading `*` characters.
 fn open_up(rest: &[u8], open: &mut BTreeSet<usize>) {
     let mut rest = rest;
     while open.insert(rest.len())

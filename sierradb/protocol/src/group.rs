@@ -1,4 +1,4 @@
-//! The names that consumer groups use.
+//! Identifiers for consumer groups, their consumers and their deliveries.
 
 use std::fmt;
 
@@ -36,7 +36,7 @@ impl fmt::Display for GroupName {
     }
 }
 
-/// The name of a worker, which no other worker of its group may use at the same time.
+/// The name of a consumer. It must be unique among the running consumers of a group.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ConsumerName(String);
 

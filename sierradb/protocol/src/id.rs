@@ -64,10 +64,11 @@ pub const fn uuid_v7_with_partition_hash_from(
     Uuid::from_u128(bits)
 }
 
-/// The id of the event at `position`, from 0, of the write that has the partition key `key` and the id `write_id`.
+/// Derives the id of an `EWRITE` event from the partition key, the write id and the event's zero-based `position`.
 ///
-/// It is a version 8 UUID with the partition hash of `key`. Its other bits come from the SHA-1 of the key, the write id and
-/// the position as two big-endian bytes. This must never change, or a retry after an upgrade would store its events twice.
+/// The id is a version 8 UUID with the partition hash of `key`. Its other bits come from the SHA-1 of the key, the
+/// write id and the position as two big-endian bytes. This derivation must never change, or a retry after an upgrade
+/// would store its events twice.
 pub fn event_id_of_write(key: Uuid, write_id: &[u8], position: u16) -> Uuid {
     let hash = Sha1::new_with_prefix(key.as_bytes())
         .chain_update(write_id)

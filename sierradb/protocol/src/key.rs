@@ -10,12 +10,13 @@ use crate::stream_id::StreamId;
 pub enum Key {
     /// `KEY <name>`: the key that a stream with this name gets by default.
     Name(StreamId),
-    /// `PARTITION_KEY <key>`.
+    /// `PARTITION_KEY <key>`: a partition key given directly as a UUID.
     Uuid(Uuid),
 }
 
 impl Key {
-    /// Returns the partition key. A name is hashed in full, so the server applies its [`KeyRule`] first.
+    /// Returns the partition key as a UUID. This hashes the whole of a `Name`, so callers must apply the database's
+    /// [`KeyRule`] first.
     pub fn uuid(&self) -> Uuid {
         match self {
             Self::Name(name) => default_partition_key(name.as_bytes()),
@@ -44,7 +45,7 @@ impl KeyRule {
         }
     }
 
-    /// The rule with this name.
+    /// Parses the name of a key rule: `whole-name` or `braces`.
     pub fn named(name: &str) -> Option<Self> {
         [Self::WholeName, Self::Braces].into_iter().find(|rule| rule.name() == name)
     }

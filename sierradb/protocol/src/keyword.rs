@@ -57,15 +57,16 @@ impl Letters {
         Self { len: keyword.len(), case_bits, letters: key | case_bits }
     }
 
-    /// Whether `word` is this keyword.
+    /// Returns whether `word` equals this keyword, ignoring ASCII case.
     #[inline]
     pub(crate) fn is(&self, word: &[u8]) -> bool {
-        // Compare the length first. That rejects most inputs, and for a constant keyword it lets the compiler pick the
-        // loads.
+        // Compare the length first. That rejects most inputs, and for a constant keyword it lets the compiler remove
+        // the length branches in `key`.
         word.len() == self.len && key(word).is_some_and(|key| self.has_key(key))
     }
 
-    /// Like `is`, but takes the [`key`] of an input whose length is known to match.
+    /// Returns whether an input that was packed with [`key`] equals this keyword, ignoring case. The caller must have
+    /// compared the lengths.
     #[inline]
     pub(crate) const fn has_key(&self, key: u128) -> bool {
         key | self.case_bits == self.letters

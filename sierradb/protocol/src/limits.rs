@@ -6,7 +6,7 @@ pub const STREAM_ID_MAX_BYTES: usize = 255;
 /// Longest event name in bytes that an append accepts.
 pub const EVENT_NAME_MAX_BYTES: usize = 255;
 
-/// Longest name of a connection, or name or version of the library that uses it.
+/// The maximum length in bytes of a connection name, a client library name or a client library version.
 pub const CLIENT_NAME_MAX_BYTES: usize = 1_024;
 
 /// The length to which arguments quoted in errors are truncated, at a character boundary.
@@ -18,7 +18,7 @@ pub const EVENT_OVERHEAD_BYTES: usize = 128;
 /// Largest timestamp in milliseconds whose nanoseconds still fit 63 bits.
 pub const TIMESTAMP_MAX_MS: u64 = 9_223_372_036_854;
 
-/// Largest version or sequence: a reply can carry no larger number.
+/// The maximum stream version or partition sequence, which is the largest integer that a RESP reply can contain.
 pub const POSITION_MAX: u64 = i64::MAX.unsigned_abs();
 
 /// The default `COUNT` of a scan.
@@ -51,19 +51,19 @@ pub const CONDITIONS_MAX: usize = 64;
 /// Longest write id in bytes. A longer one is refused.
 pub const WRITE_ID_MAX_BYTES: usize = 255;
 
-/// The longest name of a consumer group.
+/// The maximum length of a consumer group's name, in bytes.
 pub const GROUP_NAME_MAX_BYTES: usize = 128;
 
-/// The longest name of a worker.
+/// The maximum length of a consumer's name, in bytes.
 pub const CONSUMER_NAME_MAX_BYTES: usize = 255;
 
 /// The default lease of a consumer group, in milliseconds.
 pub const LEASE_DEFAULT_MS: u64 = 10_000;
 
-/// The shortest lease.
+/// The minimum lease duration of a consumer group, in milliseconds.
 pub const LEASE_MIN_MS: u64 = 100;
 
-/// The longest lease.
+/// The maximum lease duration of a consumer group, in milliseconds.
 pub const LEASE_MAX_MS: u64 = 3_600_000;
 
 /// The largest `COUNT` of `EGROUP READ`.

@@ -1,5 +1,6 @@
 #![deny(clippy::wildcard_enum_match_arm)]
-//! Errors for requests with an unknown command or invalid arguments. `docs/reference/errors.md` lists the texts that need a remedy.
+//! Errors for requests with an unknown command or invalid arguments. `docs/reference/errors.md` explains how to resolve
+//! the errors whose message is not enough.
 
 pub(crate) mod misplaced;
 
@@ -410,7 +411,7 @@ impl fmt::Display for OneOf<'_> {
     }
 }
 
-/// The names of all fields of an event, as a list of alternatives.
+/// Returns the names of all event fields, formatted as `a, b or c`.
 fn field_names() -> String {
     let names: Vec<&str> = EventField::ALL.iter().map(|field| field.name()).collect();
     OneOf(&names).to_string()

@@ -1,4 +1,4 @@
-//! Partitions and the ways a request names them.
+//! Partition ids, and the selectors with which a request chooses one or more partitions.
 
 use std::fmt;
 
@@ -146,7 +146,8 @@ impl PartitionSet {
             Self::All => return Ok((0..count).map(PartitionId).collect()),
             Self::Some(items) => items,
         };
-        // One flag per partition bounds the memory, however many overlapping ranges the request has.
+        // Marking each selected partition with a boolean keeps memory use bounded, however many overlapping ranges the
+        // request has.
         let mut chosen = vec![false; usize::from(count)];
         for item in items {
             let (first, last) = match *item {

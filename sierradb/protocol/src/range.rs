@@ -8,26 +8,26 @@ pub enum RangeStart {
     /// `-`: the first event.
     #[default]
     First,
-    /// This version or sequence.
+    /// Starts at the given stream version or partition sequence.
     At(u64),
 }
 
 /// Where a scan ends, inclusive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub enum RangeEnd {
-    /// `+`: the last event there is.
+    /// `+`: the newest event.
     #[default]
     Last,
-    /// This version or sequence; it may lie beyond the last event.
+    /// Ends at the given stream version or partition sequence, which may lie beyond the last event.
     At(u64),
 }
 
-/// The part of a stream or partition a scan asks for. A start beyond the end is an empty range.
+/// The stream versions or partition sequences that a scan requests. The range is empty if `start` is after `end`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct Range {
-    /// First position.
+    /// The inclusive lower bound.
     pub start: RangeStart,
-    /// Last position.
+    /// The inclusive upper bound.
     pub end: RangeEnd,
 }
 
@@ -35,7 +35,7 @@ impl Range {
     /// All events.
     pub const ALL: Self = Self { start: RangeStart::First, end: RangeEnd::Last };
 
-    /// First position asked for.
+    /// Returns the first version or sequence in the range, which is 0 for `-`.
     pub const fn first(self) -> u64 {
         match self.start {
             RangeStart::First => 0,
@@ -43,7 +43,7 @@ impl Range {
         }
     }
 
-    /// Last position asked for, inclusive; `u64::MAX` for `+`.
+    /// Returns the last version or sequence in the range, which is `u64::MAX` for `+`.
     pub const fn last(self) -> u64 {
         match self.end {
             RangeEnd::Last => u64::MAX,

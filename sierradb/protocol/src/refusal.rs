@@ -2,7 +2,8 @@
 //! Errors for requests that were parsed successfully but are refused or fail.
 //!
 //! Invalid arguments are a [`ParseError`](crate::ParseError), and the decoder reports errors in the RESP framing.
-//! `docs/reference/errors.md` lists the texts that need a remedy, and `cargo ci tidy` checks that list.
+//! `docs/reference/errors.md` explains how to resolve some of the errors, and `cargo ci tidy` checks the messages that
+//! the page quotes.
 
 use uuid::Uuid;
 
@@ -200,7 +201,7 @@ pub enum Refusal {
         "a later append to partition {partition} overtook this one: nothing was written; retry"
     )]
     Outrun { partition: PartitionId },
-    // `sierradb backup`, from 0.5.0 on, compares this whole text. It must not change.
+    // This message must not change: `sierradb backup`, from 0.5.0 on, recognises the error by its exact text.
     #[error(
         "the logs did not stand still for a moment: try again; ECLUSTER STATUS shows the nodes"
     )]
@@ -316,7 +317,8 @@ pub enum Refusal {
 /// The stored event whose id a request tried to reuse.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FirstEvent {
-    /// The fields in which the request differs. It is empty if only the rest of the transaction differs.
+    /// The fields in which the requested event differs from the stored event. The list is empty if the two events match
+    /// and only the rest of their transactions differs.
     pub differs: Vec<&'static str>,
     /// The stream of the stored event.
     pub stream_id: Quoted,

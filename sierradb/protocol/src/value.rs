@@ -22,13 +22,13 @@ pub trait Sink {
         let _: usize = bytes;
     }
 
-    /// A map of `entries` key/value pairs follows (RESP2: a flat array of twice as many).
+    /// Starts a map of `entries` key-value pairs. RESP2 encodes it as a flat array of `2 * entries` values.
     fn map(&mut self, entries: usize);
 
-    /// An array of `len` values follows.
+    /// Starts an array of `len` values.
     fn array(&mut self, len: usize);
 
-    /// An out-of-band frame of `len` values follows (for RESP2 see `subscriptions.md`).
+    /// Starts an out-of-band push frame of `len` values. `subscriptions.md` describes its RESP2 form.
     fn push(&mut self, len: usize);
 
     /// Writes a simple string. The encoder replaces control characters, so `text` may be untrusted.
@@ -45,16 +45,17 @@ pub trait Sink {
         self.simple(word);
     }
 
-    /// A bulk string: any bytes, unchanged.
+    /// Writes `bytes` unchanged as a bulk string.
     fn bulk(&mut self, bytes: &[u8]);
 
-    /// Writes an unsigned integer. No counter can exceed `i64::MAX`, so a larger value is a bug in the caller.
+    /// Writes an unsigned integer. A value above `i64::MAX` is a bug in the caller: no number in a reply can be that
+    /// large.
     fn integer(&mut self, value: u64);
 
     /// Writes a signed integer.
     fn integer_i64(&mut self, value: i64);
 
-    /// A boolean (RESP2: 1 or 0).
+    /// Writes a boolean, which RESP2 encodes as 1 or 0.
     fn boolean(&mut self, value: bool);
 
     /// Writes null (RESP2: the null bulk string).
@@ -63,7 +64,7 @@ pub trait Sink {
     /// Writes an error reply. `text` excludes the code, and is sanitized as in [`Sink::simple`].
     fn error(&mut self, code: ErrorCode, text: &str);
 
-    /// A UUID as a simple string, lower-case with hyphens.
+    /// Writes a UUID as a simple string, in lower case with hyphens.
     fn uuid(&mut self, id: Uuid) {
         self.word(id.hyphenated().encode_lower(&mut Uuid::encode_buffer()));
     }

@@ -1,4 +1,5 @@
-//! The `sierradb` binary. The code is in the library, because code here could only compile after it, not in parallel.
+//! The `sierradb` binary. All logic is in the library, because code in the binary crate cannot be compiled in parallel
+//! with the library.
 
 use std::process::ExitCode;
 

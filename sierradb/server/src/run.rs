@@ -283,7 +283,7 @@ impl Server {
             expect(clippy::drop_non_drop, reason = "there is no port")
         )]
         drop(self.http);
-        // `process.md` promises this line: it tells scripts that the shutdown was clean.
+        // Do not reword this log line: `process.md` documents it, and scripts use it to detect a clean shutdown.
         tracing::info!(target: "sierradb", "goodbye :)");
     }
 }
@@ -391,10 +391,11 @@ fn no_identity(dir: &Path, error: &IdentityError) -> StartError {
     StartError::Identity { dir: dir.to_owned(), cause: error.to_string() }
 }
 
-/// Logs the startup lines that `process.md` promises word for word.
+/// Logs the startup lines whose exact text `process.md` documents.
 ///
-/// The lines about partition assignments and the peer id repeat the startup log of SierraDB 0.3.1, because scripts may wait
-/// for them. A single-node server has all partitions and recalculates nothing. Do not reword these lines.
+/// The lines about partition assignments and the peer id repeat the startup log of SierraDB 0.3.1, because scripts may
+/// wait for them. Despite their text, a single-node server has all partitions and recalculates nothing. Do not reword
+/// these lines.
 fn announce(database: &Store, peer_id: &str) {
     if database.node().is_some() {
         tracing::info!(target: "sierradb_net", "local_peer_id={peer_id}");
@@ -413,7 +414,8 @@ fn announce(database: &Store, peer_id: &str) {
 
 fn output_budget(io: &Io, config: &Config) -> OutputBudget {
     let bytes = config.network.output_max_bytes;
-    // Subtract the allowance that every connection may use without a lease.
+    // Each connection may buffer `OWN_OUTPUT_BYTES` without using the shared budget, so subtract that memory from the
+    // budget.
     let own = config.network.max_clients.saturating_mul(OWN_OUTPUT_BYTES).min(bytes / 2);
     let shared = u64::try_from(bytes - own).unwrap_or(u64::MAX);
     let shared = io.knob(site!("output.max_bytes"), shared, OUTPUT_LEAST_BYTES);

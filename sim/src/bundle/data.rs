@@ -81,7 +81,7 @@ impl Bundle {
         segments.iter().filter_map(|(bucket, it)| Some((*bucket, first(it)?))).collect()
     }
 
-    /// Reads the log with the independent reader.
+    /// Reads the bundled segments with the simulator's own log parser, which is independent of the store's code.
     pub fn log(&self) -> Log {
         let host = SimHost::new(0, SimConfig::default());
         self.install(&host);
@@ -151,8 +151,8 @@ impl Bundle {
         Ok(crashes)
     }
 
-    /// Opens the store and returns its partition heads and the number of disk operations. If `crash` is set, a first
-    /// attempt crashes at that operation, and the result describes the second.
+    /// Opens the store, and returns the last sequence of each partition and the number of disk operations. If `crash`
+    /// is set, a first startup crashes at that disk operation, and the result describes the startup after the crash.
     fn start(&self, options: &DatabaseOptions, crash: Option<u64>) -> (Heads, u64) {
         run_with(crash.unwrap_or(0), SimConfig::default(), |host| async move {
             self.install(&host);

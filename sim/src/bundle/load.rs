@@ -17,7 +17,7 @@ pub const MAX_PACKED_BYTES: usize = 1 << 30;
 const MAX_BYTES: u64 = 2 << 30;
 const MAX_MEMBERS: usize = 100_000;
 
-/// Maximum length that a part may declare for its source file.
+/// Maximum original file length (`Part::file_len`) that a bundle may declare.
 const MAX_FILE_BYTES: u64 = 1 << 36;
 
 /// An unpacked bundle with verified hashes.
@@ -36,7 +36,7 @@ pub struct About {
     pub version: String,
     /// The server's commit hash, if it was known at build time.
     pub commit: Option<String>,
-    /// The extent to which the data directory is included.
+    /// How much of the data directory the bundle includes, as chosen with `--data`.
     pub data: String,
     /// The redaction that was applied.
     pub redaction: String,

@@ -92,7 +92,7 @@ impl Record {
         Self::read(&text("ops.jsonl"), &text("events.jsonl"))
     }
 
-    /// Parses both logs. Skips lines that do not parse, such as the format header.
+    /// Parses the contents of `ops.jsonl` and `events.jsonl`. Skips lines that do not parse, such as the format header.
     pub fn read(ops: &str, notes: &str) -> Self {
         let mut ops: Vec<Op> = lines(ops);
         ops.sort_by_key(|op| op.t_us);

@@ -21,7 +21,7 @@ use crate::workload::plan::{ClientPlan, EventPlan, Expect, Request, Step};
 /// Maximum number of connections to replay. The busiest are chosen.
 pub const MOST_CLIENTS: usize = 100;
 
-/// Maximum duration of a run.
+/// Maximum simulated duration of a bundle's replay.
 const MOST_MS: u64 = 600_000;
 
 /// Largest segment of a simulated store.
@@ -41,7 +41,8 @@ const ENOSPC: i32 = 28;
 pub fn spec(record: &Record, options: &DatabaseOptions) -> Option<RunSpec> {
     let mut places = Places::default();
     record.ops.iter().for_each(|op| places.learn(op));
-    // Convert in time order, because relative versions depend on the appends of all connections.
+    // Convert the requests in arrival order, because each relative expected version depends on the earlier appends of
+    // all connections.
     let asked = record.ops.iter().filter_map(|op| Some((op, request(op, &mut places)?)));
     let mut connections: BTreeMap<u64, Vec<Asked<'_>>> = BTreeMap::new();
     asked.for_each(|asked| connections.entry(asked.0.conn).or_default().push(asked));
@@ -170,7 +171,7 @@ fn is_request(op: &Op) -> bool {
 struct Places {
     keys: Vec<String>,
     streams: Vec<Vec<String>>,
-    /// The index of one key in each partition.
+    /// For each partition, the index in `keys` of a partition key that maps to it.
     of_partition: BTreeMap<u16, u32>,
     /// Next version by key and stream.
     next: BTreeMap<(u32, u32), u64>,
@@ -213,7 +214,8 @@ impl Places {
     }
 }
 
-/// Converts an expected version to the simulator's relative form, so that one that matched matches again.
+/// Converts a recorded expected version to an offset from the stream's last version, so that a version check that
+/// succeeded in the recording also succeeds in the replay.
 fn expect(expected: &OpExpected, next: Option<u64>, was_refused: bool) -> Expect {
     let missed_by = i64::from(was_refused);
     match (expected, next) {

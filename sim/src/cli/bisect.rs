@@ -45,7 +45,8 @@ pub(super) fn bisect(args: &BisectArgs) -> Result<u8, Wrong> {
     found.map(|()| 0)
 }
 
-/// Builds the simulator of the commit that is checked out here and replays the file with it.
+/// Builds the simulator at the checked-out commit, replays the repro file with it, and returns the exit code for `git
+/// bisect run`.
 pub(super) fn step(args: &StepArgs) -> Result<u8, Wrong> {
     let repro = load(&args.file)?;
     let file = args.file.to_string_lossy();

@@ -188,7 +188,8 @@ fn as_json(campaign: &Campaign, summary: &Summary, took: Duration) -> String {
     .to_string()
 }
 
-/// Lists failures; the first of each kind becomes a small repro file with a timeline in `out`.
+/// Prints the failures. The first failure with each signature is shrunk, and saved in `out` as a repro file and a
+/// timeline.
 fn failures(campaign: &Campaign, summary: &Summary, out: Option<&Path>) -> Result<(), Wrong> {
     let mut seen = BTreeSet::new();
     for failure in &summary.failures {

@@ -41,7 +41,7 @@ const SECOND_LOOK_IDS: usize = 50;
 /// Maximum number of attempts to open the store at the end of a run. Some may fail on faults that are still armed.
 const LAST_OPENS: u32 = 12;
 
-/// Statistics of a run.
+/// The statistics of one simulation in the lane `disk`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Report {
     /// Number of completed boots.
@@ -72,7 +72,7 @@ impl Report {
     }
 }
 
-/// One run in progress.
+/// The state of one running simulation in the lane `disk`.
 pub(super) struct Run<'a> {
     pub(super) spec: &'a DiskSpec,
     pub(super) world: World,
@@ -181,7 +181,8 @@ impl<'a> Run<'a> {
         if is_poisoned && is_restarted && self.world.host.is_up() { CrashKind::Kill } else { kind }
     }
 
-    /// Checks the invariants that must hold whenever the host is down.
+    /// After the host goes down, checks the durable log against the clients' history, and checks that sealed segments
+    /// have their final length.
     fn boundary(&self) -> Checked {
         self.world.ledger.borrow_mut().crashed(self.world.host.boots());
         if self.world.trouble == Trouble::Lying {
@@ -222,10 +223,10 @@ impl<'a> Run<'a> {
 
     /// Returns the maximum number of segment bytes that the next startup may read.
     ///
-    /// For a sealed segment, that is the header. For any other, it also includes the last frame and, twice, the space
-    /// after it (once to look for frames, once to classify the tail). After an unclean stop, it includes all frames. An
-    /// indexed segment counts as unsealed if no later segment has a frame, because it becomes active again when its
-    /// successor's torn first batch is truncated.
+    /// For a sealed segment, startup may read only the header. For an unsealed segment, it may also read the last
+    /// frame, and the space after that frame twice (to look for frames and to classify the tail). After an unclean
+    /// stop, it may read all frames of unsealed segments. An indexed segment counts as unsealed if no later segment has
+    /// a frame, because it becomes active again when its successor's torn first batch is truncated.
     fn start_limit(&self) -> u64 {
         let ghost = self.world.ghost.borrow();
         let files = self.world.host.files();
@@ -293,7 +294,7 @@ impl<'a> Run<'a> {
         };
         let stored = Ghost::count_seen(&self.dir, self.spec.buckets, &self.world.host);
         for partition in (0..self.spec.partitions).filter(|it| !is_sealed(*it)) {
-            // A bucket that has detected corruption returns an error.
+            // Ignore errors, which are expected from a bucket that has detected corruption.
             if let Ok(Some(last)) = db.partition_sequence(PartitionId(partition)) {
                 let found = stored.get(&partition).copied().unwrap_or(0);
                 index_scan::start_claims(partition, last + 1, found)?;

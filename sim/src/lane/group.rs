@@ -38,8 +38,8 @@ const DIR: &str = "/data";
 /// Interval between polls of the bucket leaders.
 const LOOK_MS: u64 = 20;
 
-/// Interval at which clients switch to a new stream. For the first half of it, appends expect the stream to exist, and
-/// so do not create it.
+/// The interval at which clients switch to a new stream. During the first half of each interval, appends use
+/// `ExpectedVersion::Exists`, so they fail instead of creating the stream.
 const YOUNG_NS: u64 = 8_000_000_000;
 
 /// Duration of a full pass of the fast scrub. Two passes fit into the fault-free phase.
@@ -77,15 +77,17 @@ struct Book {
     bookmarks: Bookmarks,
     /// The machine with bit rot, and its repair count when the rot was injected.
     rotten: Option<(usize, u64)>,
-    /// Whether old log data was corrupted. It is repaired when it is read, at some point before the end of the run.
+    /// Whether old log data was corrupted. Such corruption is repaired only when it is read, which may be late in the
+    /// simulation.
     is_scarred: bool,
     /// Files that lost a page while their node was running, with the machine and its boot number.
     lost_in_use: Vec<((usize, u64), String)>,
-    /// An earlier snapshot of the victim's disk.
+    /// An earlier disk snapshot of the machine that was chosen for data loss, used to roll it back.
     copy: Option<loss::Copy>,
     /// A machine whose disk was wiped or rolled back, and which the other nodes reject.
     outsider: Option<usize>,
-    /// Appends that were in flight when that disk was lost. The disk may have been part of their quorum.
+    /// The appends that were in flight when the disk of `outsider` was lost. That disk may have been part of their
+    /// quorum.
     under_way: BTreeSet<u128>,
     /// The membership history read from the disks, in runs with membership changes.
     members: Option<Members>,
@@ -131,7 +133,7 @@ impl Book {
             })
     }
 
-    /// Records a leader, and checks that its term has no other.
+    /// Records `node` as the bucket's leader in `term`, and checks that the term has no other leader.
     fn leads(&mut self, bucket: u16, term: u64, node: NodeId) -> Checked {
         let known = *self.leaders.entry((bucket, term)).or_insert(node);
         require(known == node, "raft-safety", "two-leaders", || {
@@ -191,14 +193,14 @@ pub fn spec(seed: u64) -> ReplicaSpec {
     spec.nemesis.extend(acts);
     spec.nemesis.sort_by_key(|it| it.at_ms);
     if sizes.victim.is_some() && sizes.payload_bytes.1 * 8 > sizes.segment_size_bytes {
-        // With so few events per segment, a replica under repair must seal a segment every few events, which takes 100
-        // ms on some disks.
+        // Allow more time for repair. With large events and small segments, a replica under repair seals a segment
+        // every few events, and each seal takes 100 ms on some disks.
         spec.quiet_ms += 6_000;
     }
     spec
 }
 
-/// Runs the seed once.
+/// Runs one simulation of the lane `replica` for `seed`.
 pub fn run(seed: u64, mutants: &BTreeSet<String>) -> Outcome {
     let spec = ReplicaSpec { mutants: mutants.clone(), ..spec(seed) };
     carry_out(&spec, &Sizes::draw(seed, spec.nodes))
@@ -234,7 +236,8 @@ async fn live(seat: Seat, sizes: &Sizes, book: &RefCell<Book>, seed: u64, life: 
         Beginning::Together { nodes, factor: sizes.factor, cluster: u128::from(seed) << 64 };
     let options = NodeOptions::new(DIR.into(), sizes.database(), beginning);
     loss::strike(&seat, sizes.victim, book, seed, life);
-    // A node with a wiped disk waits for an operator, and this lane has none.
+    // Startup may never finish: a node with a wiped disk waits for an operator to admit it, and this lane has no
+    // operator.
     let start = Node::start(seat.io.clone(), seat.link.clone(), options);
     let Some(started) = seat.stop.run_until_cancelled(start).await else { return };
     let node = match started {
@@ -383,7 +386,8 @@ impl Client<'_> {
         };
         let is_too_early = now_ns % YOUNG_NS < YOUNG_NS / 2 || self.draw.chance(2, 3);
         let event_id = Uuid::from_u64_pair(self.key, self.ops);
-        // Reordering is only possible for the first pair of appends to a stream, so half of the pairs use a new stream.
+        // Reordering can be provoked only by the first two pipelined appends to a stream, so half of the pipelined
+        // pairs use a new stream.
         let is_first_pair = is_young && is_too_early && self.ops % 4 == 1;
         let (stream_id, key) =
             self.stream(if is_first_pair { (self.key + 1) << 32 | self.ops } else { number });
@@ -522,8 +526,8 @@ impl Client<'_> {
                 book.refused.insert(id);
                 Ok(())
             }
-            // Other replicas can read and write where a corrupt disk cannot, but they may be unreachable until the
-            // append times out.
+            // Accept disk errors only during the fault phase. A healthy replica normally takes over from a corrupt
+            // disk, but it may be unreachable until the append times out.
             Err(AppendError::Read(_) | AppendError::ReadOnly { .. })
                 if (book.rotten.is_some() || self.sizes.is_unreadable) && !self.is_calm =>
             {

@@ -9,7 +9,7 @@ use super::disk::Run;
 use crate::oracle::recovery;
 use crate::violation::Checked;
 
-/// Only one in this many runs ends with this check, because the extra startup takes time.
+/// Only one in this many simulations tests startup with missing bucket files, because the extra startup takes time.
 const ONE_IN: u64 = 4;
 
 impl Run<'_> {

@@ -75,7 +75,7 @@ impl ReplicaSpec {
     }
 }
 
-/// The environment that a program receives at each start.
+/// The environment that a simulated node's program receives at each start.
 #[derive(Clone)]
 pub struct Seat {
     /// The machine's I/O interface.
@@ -116,7 +116,7 @@ pub struct Outcome {
     pub marks: BTreeMap<Site, u64>,
 }
 
-/// Program-specific hooks that fault injection needs.
+/// Hooks through which fault injection queries and controls the system under test.
 pub trait Insight {
     /// Returns the zero-based machine number of the last known leader.
     fn leader(&self) -> Option<usize>;
@@ -270,7 +270,7 @@ impl Node {
     }
 }
 
-/// Whether an act begins or ends.
+/// Whether a scheduled fault begins or ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Edge {
     Ends,
@@ -284,7 +284,8 @@ struct Stage<'a, I> {
     insight: &'a I,
     /// Maps each leader-relative node number to a node.
     cast: Vec<usize>,
-    /// The node and peer of each started act, saved because `cast` may change before the act ends.
+    /// The resolved node and peer of each active fault, saved because the mapping in `cast` may change before the fault
+    /// ends.
     struck: BTreeMap<usize, (usize, usize)>,
 }
 

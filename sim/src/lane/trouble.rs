@@ -33,7 +33,8 @@ impl Run<'_> {
     /// Chooses the kind of crash that ends the current boot, and whether the store is closed first.
     pub(super) fn arm_end(&mut self) -> (CrashKind, bool) {
         self.torn_sync = None;
-        // A close records the end of the log, and the following power loss drops the falsely synced data.
+        // Close cleanly and then cut the power, so that the recorded end of the log is beyond the data that the lying
+        // disk really persisted.
         if self.spec.trouble == Trouble::Lying && self.draw.chance(1, 2) {
             return (CrashKind::Power, true);
         }
@@ -80,8 +81,8 @@ impl Run<'_> {
                 self.fail((DiskOp::Sync, OpFault::Eio, ".seg"));
                 self.hide_index_files();
             }
-            // A log that loses data without a checkpoint covering it is permanently corrupt, so mostly lie in boots
-            // that end with a close.
+            // Fake syncs mostly in boots that end with a clean close. Losing data that no checkpoint covers would leave
+            // the log permanently corrupt.
             Trouble::Lying if closes || self.draw.chance(1, 4) => self.lie(),
             Trouble::Lying
             | Trouble::Crashes
@@ -120,7 +121,8 @@ impl Run<'_> {
         let key = self.world.host.boots().wrapping_mul(0x9e37_79b9_7f4a_7c15);
         let mut draw = Prng::new(self.spec.seed ^ key);
         let is_index = |path: &Path| path.extension().is_some_and(|it| it == "idx");
-        // Without any index file, the armed faults would pile up until the first one is created.
+        // Arm these faults only once an index file exists. Otherwise they would pile up and all hit the first index
+        // file.
         let is_met = self.world.host.files().iter().any(|(path, _)| is_index(path));
         if is_met && draw.chance(2, 3) {
             let failure = match draw.chance(1, 2) {
@@ -170,8 +172,8 @@ impl Run<'_> {
             path.extension().is_some_and(|ext| ext == "idx" || ext == "sdx" || ext == "ckp")
         };
         for (path, len) in self.world.host.files() {
-            // Startup reads most pages of a small merged index, but only lookups read the first page, which holds the
-            // ids.
+            // Target the first page of a merged index, which contains the event ids. Startup reads most other pages of
+            // a small index, but only lookups read the first.
             let is_run = path.file_name().is_some_and(|name| name.to_string_lossy().contains('-'));
             if is_run && len >= PAGE_BYTES && self.draw.chance(1, 2) {
                 self.flip(&path, 0..PAGE_BYTES);

@@ -1,4 +1,5 @@
-//! Verifies a store by reading it back: the heads after each start, and all data at the end of a run.
+//! Verifies a store by reading it back: the last sequences and stream versions after each start, and all data at the
+//! end of a simulation.
 
 use std::collections::BTreeMap;
 
@@ -16,10 +17,10 @@ use crate::workload::judge::World;
 /// Number of events requested per scan in the full check.
 const SCAN_COUNT: usize = 256;
 
-/// Checks the head of every partition and stream that a client has observed.
+/// Checks the last sequence of every partition, and the last version of every stream, that a client has observed.
 ///
 /// # Errors
-/// Fails if a head is behind an observed position.
+/// Fails if the store reports an earlier position than a client has seen.
 pub async fn heads(world: &World, db: &Database, watch: &Watch) -> Checked {
     let client = Client::new(world, db, watch, Prng::new(0));
     let partitions: Vec<u16> =

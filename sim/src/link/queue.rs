@@ -1,8 +1,8 @@
 //! In-memory queues that link the nodes of the lane `replica`.
 //!
 //! With the default [`Weather`], they satisfy the contract of [`ClusterLink`]. Otherwise they are less reliable than
-//! any real transport: they also lose, duplicate and reorder frames within an epoch. Code that tolerates this also
-//! tolerates a real network.
+//! any real transport: they also lose, duplicate and reorder frames within one connection (link epoch). Code that
+//! tolerates these faults also tolerates a real network.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -55,7 +55,7 @@ impl Default for Weather {
 pub struct Traffic {
     /// Frames accepted for sending.
     pub sent: u64,
-    /// Frames lost at random, on a cut link, or because their epoch ended.
+    /// Frames lost at random, on a cut link, or because their connection closed.
     pub lost: u64,
     /// Frames that were duplicated.
     pub repeated: u64,
@@ -226,7 +226,8 @@ impl Switchboard {
 }
 
 impl QueueState {
-    /// Ends the epoch of each disconnected pair, and starts a new one for each pair that can now connect.
+    /// Closes the connection (link epoch) of each node pair that is now disconnected, and opens a connection for each
+    /// pair that can now connect.
     fn connect(&mut self, now_us: u64) {
         let wanted = self.nodes.iter().flat_map(|(node, (_, peers))| {
             peers.iter().filter(|peer| self.nodes.contains_key(peer)).map(|peer| pair(*node, *peer))
@@ -257,7 +258,7 @@ impl QueueState {
         }
     }
 
-    /// Schedules an event at the same time for each end of a link that is running.
+    /// Schedules `event` at time `due_us` for both nodes of a link, skipping a node that is not running.
     fn tell(&mut self, (a, b): Way, due_us: u64, event: impl Fn(NodeId) -> LinkEvent) {
         for (node, peer) in [(a, b), (b, a)] {
             if self.nodes.contains_key(&node) {

@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-/// An act and its start time.
+/// A fault or operator action, and its start time.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Scheduled {
@@ -13,7 +13,8 @@ pub struct Scheduled {
     pub act: Act,
 }
 
-/// The first leader-relative node number. [`Act::Cast`] maps numbers from here on to actual nodes.
+/// Node numbers from this value up are relative to the leader: `PARTS` is the leader, `PARTS + 1` the next node, and so
+/// on. [`Act::Cast`] maps them to actual nodes.
 pub const PARTS: u8 = 100;
 
 /// A fault or operator action in a run. Nodes and clients are numbered from 0.
@@ -174,9 +175,9 @@ pub enum Act {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Way {
-    /// Requests.
+    /// From the client to the node, which affects requests.
     ToNode,
-    /// Replies and pushes.
+    /// From the node to the client, which affects replies and pushes.
     ToClient,
 }
 
@@ -192,7 +193,7 @@ pub enum Moment {
     TornSync(u64),
     /// At the nth hit of a coverage mark from [`CRASH_MARKS`], [`REMOVAL_MARKS`] or [`REPLICA_MARKS`].
     Mark(String, u64),
-    /// Some disk operations after a coverage mark of any name.
+    /// At a given number of disk operations after a coverage mark is hit, whatever the mark's name.
     AfterMark {
         /// Selects the subset of marks whose hits are counted.
         group: u8,
@@ -254,7 +255,7 @@ pub const CRASH_MARKS: [&str; 6] = [
     "append.group_commit",
 ];
 
-/// Marks in the middle of a redaction or a compaction.
+/// Coverage marks that serve as crash points during a redaction or a compaction.
 pub const REMOVAL_MARKS: [&str; 6] = [
     "redaction.journal_written",
     "redaction.patched",
@@ -264,7 +265,7 @@ pub const REMOVAL_MARKS: [&str; 6] = [
     "compaction.renamed",
 ];
 
-/// Marks that only replicas have.
+/// Coverage marks that serve as crash points and are reached only on cluster replicas.
 pub const REPLICA_MARKS: [&str; 3] =
     ["replica.voted", "replica.damage_cleared", "replica.cut_written_over"];
 

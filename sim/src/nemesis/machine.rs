@@ -1,4 +1,4 @@
-//! Executes the acts that affect a single machine.
+//! Injects the scheduled faults that affect a single machine.
 
 use std::time::Duration;
 
@@ -80,7 +80,7 @@ fn crash_point(moment: &Moment) -> Option<CrashPoint> {
 }
 
 fn failing(how: Failing) -> (DiskOp, OpFault) {
-    /// EMFILE.
+    /// The OS error number `EMFILE`.
     const TOO_MANY_FILES: i32 = 24;
     match how {
         Failing::Sync => (DiskOp::Sync, OpFault::Eio),

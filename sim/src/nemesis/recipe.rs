@@ -1,16 +1,16 @@
-//! Recipes, which generate acts. The seed selects the recipes of a run.
+//! Recipes: generators of scheduled faults (acts). The seed selects which recipes a simulation run uses.
 
 use sierradb_io::Prng;
 
 use super::act::{Act, CRASH_MARKS, Failing, Moment, Parted, Scheduled, Way};
 use crate::config::Trouble;
 
-/// A generator of acts.
+/// A named generator of scheduled faults.
 #[derive(Debug, Clone, Copy)]
 pub struct Recipe {
     /// The recipe's name, which also keys its random stream.
     pub name: &'static str,
-    /// Generates the acts.
+    /// Generates the recipe's scheduled faults.
     make: fn(&mut Prng, &Scene) -> Vec<Scheduled>,
 }
 
@@ -39,12 +39,12 @@ pub const ALWAYS: [Recipe; 10] = [
     Recipe { name: "crash-after-mark", make: crash_after_mark },
 ];
 
-/// Recipes of runs with several nodes.
+/// Network partition recipes, which apply only to simulations with several nodes.
 pub const BETWEEN_NODES: [Recipe; 2] =
     [Recipe { name: "parts", make: parts }, Recipe { name: "alone", make: alone }];
 
 impl Recipe {
-    /// Generates the recipe's acts for `scene`.
+    /// Generates the recipe's scheduled faults for `scene`.
     pub fn acts(&self, seed: u64, scene: &Scene) -> Vec<Scheduled> {
         let key = xxhash_rust::xxh3::xxh3_64(self.name.as_bytes());
         (self.make)(&mut Prng::new(seed ^ key), scene)
@@ -58,8 +58,8 @@ pub fn plan(seed: u64, trouble: Trouble, scene: &Scene) -> Vec<Scheduled> {
     plan_from(&ALWAYS, one_in, seed, trouble, scene)
 }
 
-/// Generates the fault schedule for the replica lanes. They schedule their own crashes at marks, so the last recipe is
-/// omitted.
+/// Generates the fault schedule for the replica lanes. Omits the `crash-after-mark` recipe, because these lanes
+/// schedule their own crashes at coverage marks.
 pub fn plan_for_replicas(seed: u64, scene: &Scene) -> Vec<Scheduled> {
     let [recipes @ .., _] = &ALWAYS;
     plan_from(recipes, 2, seed, Trouble::Crashes, scene)
@@ -95,7 +95,7 @@ fn lasting(draw: &mut Prng, trouble: Trouble, scene: &Scene) -> Vec<Scheduled> {
         let after = draw.below(40);
         let act = match trouble {
             Trouble::Crashes | Trouble::Derived | Trouble::Garbage => return None,
-            // Any operation on any file of a bucket's log or indexes.
+            // Fail a random kind of operation on a random kind of log or index file.
             Trouble::Errors if draw.chance(1, 2) => {
                 let all = [Failing::Open, Failing::Read, Failing::Write, Failing::Sync];
                 let how = draw.pick(&all).copied().unwrap_or(Failing::Read);
@@ -189,7 +189,7 @@ fn restart_storm(draw: &mut Prng, scene: &Scene) -> Vec<Scheduled> {
     })
 }
 
-/// The node crashes again while it recovers.
+/// Cuts a node's power, then crashes the node again during recovery.
 fn crash_in_recovery(draw: &mut Prng, scene: &Scene) -> Vec<Scheduled> {
     let (at_ms, node) = moment(draw, scene);
     let down_ms = draw.between(10, 300);

@@ -77,8 +77,8 @@ pub fn rotten_play(draw: &mut Prng, nodes: u8, copies: u16) -> Vec<Scheduled> {
     let (byte, bit) = (draw.below(400), 3);
     let rot = |node, back| Act::Rot { node, back, byte, bit };
     match draw.below(4) {
-        // Two of five replicas store an entry, one loses it, and a third stores it later. That must not count as a
-        // majority.
+        // Two of five replicas store an entry, one of them loses it to corruption, and a third stores it later. The
+        // leader must not treat these three acknowledgements as a majority.
         _ if copies == 5 && draw.chance(3, 4) => {
             let lost_ms = draw.between(300, 800);
             for peer in THIRD..PARTS + nodes {
@@ -88,7 +88,8 @@ pub fn rotten_play(draw: &mut Prng, nodes: u8, copies: u16) -> Vec<Scheduled> {
             script.at(lost_ms, Act::Power { node: SECOND, down_ms: 20 });
             script.at(lost_ms + 10, rot(SECOND, 0));
         }
-        // The other nodes replace an isolated leader's uncommitted entries, one of which is then corrupted on its disk.
+        // Isolate the leader until the other nodes have replaced its uncommitted entries, then corrupt its last entry
+        // on disk.
         0 => {
             let alone_ms = draw.between(1_500, 2_500);
             script.isolate(0, FIRST, nodes, alone_ms);
@@ -104,7 +105,8 @@ pub fn rotten_play(draw: &mut Prng, nodes: u8, copies: u16) -> Vec<Scheduled> {
             script.at(ELECTED_MS, Act::Power { node: THIRD, down_ms: 100 });
             script.at(ELECTED_MS + 50, rot(THIRD, 1));
         }
-        // An entry is lost right after it was acknowledged, and its repair is interrupted.
+        // Corrupt a follower's last entry right after the follower acknowledged it, then crash the follower during the
+        // repair.
         _ => {
             let point = Moment::Operation(draw.between(1, 12));
             script.crash_at(0, SECOND, point, 1_000);
@@ -115,8 +117,8 @@ pub fn rotten_play(draw: &mut Prng, nodes: u8, copies: u16) -> Vec<Scheduled> {
     script.acts
 }
 
-/// A voter loses power right after voting. Its candidate is then isolated, and another requests a vote in the same
-/// term.
+/// Cuts a voter's power right after it votes, then isolates the elected node, so that another candidate requests a vote
+/// in the same term.
 fn second_vote(script: &mut Script, nodes: u8) {
     script.isolate(0, FIRST, nodes, ELECTED_MS);
     for voter in PARTS + 1..PARTS + nodes {
@@ -126,7 +128,7 @@ fn second_vote(script: &mut Script, nodes: u8) {
     script.isolate(ELECTED_MS, FIRST, nodes, 3_500);
 }
 
-/// A leader receives requests before it learns that it was deposed.
+/// Pauses or isolates the leader, so that it receives requests before it learns that it was deposed.
 fn stale_leader(script: &mut Script, nodes: u8, draw: &mut Prng) {
     let for_ms = draw.between(1_500, 3_500);
     match draw.chance(2, 3) {
@@ -151,7 +153,7 @@ fn late_letters(script: &mut Script) {
     script.at(2_500, Act::HandOver { node: FIRST });
 }
 
-/// Some requests reach the leader after their own retries.
+/// Delays some requests to the leader, so that they arrive after their own retries.
 fn overtaken_letters(script: &mut Script, nodes: u8, draw: &mut Prng) {
     for after_ms in [0, PLAY_MS / 2] {
         for peer in PARTS + 1..PARTS + nodes {
@@ -161,8 +163,8 @@ fn overtaken_letters(script: &mut Script, nodes: u8, draw: &mut Prng) {
     }
 }
 
-/// A follower restarts while the leader cannot commit the appends that it has forwarded. Their replies then reach the new
-/// process, which is waiting for its own first requests.
+/// Restarts a follower while its forwarded appends wait to commit on the leader. The replies to those appends then
+/// reach the follower's new process, which is waiting for replies to its own first requests.
 fn short_lives(script: &mut Script, nodes: u8, draw: &mut Prng) {
     for after_ms in [0, PLAY_MS / 2] {
         let life_ms = draw.between(500, 1_500);

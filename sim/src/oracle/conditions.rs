@@ -23,13 +23,14 @@ const MS: u64 = 1_000_000;
 /// The conditions of one submission.
 #[derive(Debug, Clone)]
 pub struct Conditional {
-    /// The submission.
+    /// The submission's id in the ledger.
     pub op: OpId,
     /// The submission's conditions.
     pub conditions: Vec<Condition>,
 }
 
-/// The events of a write as the server must store them: with the ids from its write id, and with sorted, unique tags.
+/// Returns the events of a write as the server must store them: with event ids derived from the write id, and with
+/// sorted, unique tags.
 pub fn events_of(write: &EWrite, key: Uuid) -> Vec<(AppendEvent, Vec<Bytes>)> {
     let stored = (0..).zip(&write.events).map(|(position, it)| {
         let mut event = it.event.clone();
@@ -67,7 +68,7 @@ fn number_after(text: &str, marker: &str) -> Option<u64> {
     text.split_once(marker)?.1.split(' ').next()?.parse().ok()
 }
 
-/// The number of events of a stream before a sequence.
+/// Counts the durable events of a stream whose partition sequence is below `end`.
 fn stream_len(ghost: &Ghost, partition: u16, stream: &[u8], end: u64) -> u64 {
     let is_before = |id: &u128| ghost.events().get(id).is_some_and(|it| it.sequence < end);
     ghost.ids_of(partition, Some(&Bytes::copy_from_slice(stream))).partition_point(is_before) as u64

@@ -1,8 +1,8 @@
-//! P37: no file holds erased content, and the event `sierradb.erased` lists only erased events.
+//! P37: no file contains erased content, and the event `sierradb.erased` lists only erased events.
 //!
-//! The payload, the metadata and a tag of a removable event repeat a word of eight bytes. Frame masks have a period of eight
-//! bytes too. So wherever 23 bytes of that content remain, two adjacent aligned numbers are equal, and one pass over a file
-//! finds all words under all masks.
+//! The payload, the metadata and a tag of a removable event repeat an eight-byte marker word. Frame masks have a period
+//! of eight bytes too. So wherever 23 bytes of that content remain, two adjacent aligned `u64`s are equal, and one pass
+//! over a file finds every marker word under every mask.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -29,7 +29,7 @@ pub fn word_of(id: u128) -> String {
     format!("#{:07x}", id & 0xfff_ffff)
 }
 
-/// The events that the tombstones among `notes` list.
+/// Returns the positions of the events that the tombstones among `notes` erase.
 pub fn targets_of<'a>(notes: impl Iterator<Item = &'a Seen>) -> BTreeSet<Position> {
     let tombstones = notes.filter_map(removals::parse).filter(|it| it.effect == Effect::Erase);
     tombstones.flat_map(|it| it.targets).collect()
@@ -46,7 +46,7 @@ pub fn words_in<'a>(events: impl Iterator<Item = &'a Seen>) -> Words {
         .collect()
 }
 
-/// The first of `words` that a file holds, also inside compressed blocks.
+/// Returns the first of the marker `words` found in `file`. Also searches inside compressed blocks.
 #[must_use]
 pub fn find<'a>(file: &[u8], words: &'a Words) -> Option<&'a String> {
     let search = |bytes: &[u8]| {
@@ -73,7 +73,7 @@ fn recognise(mut chunk: [u8; 8], mask: u8, words: &Words) -> Option<&String> {
     words.get(str::from_utf8(&chunk).ok()?)
 }
 
-/// The files below `dir` that processes see.
+/// Lists the files below `dir` that are visible to processes on `host`, whether synced or not.
 pub fn files_in(host: &SimHost, dir: &Path) -> impl Iterator<Item = PathBuf> {
     host.files().into_iter().map(|it| it.0).filter(move |path| path.starts_with(dir))
 }
@@ -105,7 +105,7 @@ pub fn require_gone(
     Ok(())
 }
 
-/// The event ids that a notice lists.
+/// Returns the event ids listed in the payload of an erasure notice.
 #[must_use]
 pub fn listed(notice: &Seen) -> Vec<u128> {
     #[derive(Deserialize)]

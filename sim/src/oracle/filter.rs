@@ -1,4 +1,4 @@
-//! P32: a filtered read returns exactly the events that pass its filter, and its position skips none of them.
+//! P32: a filtered read returns exactly the events that match its filter, and its resume position skips none of them.
 //!
 //! The unfiltered events come from the independent reader, and the matching shares no code with the product.
 
@@ -14,7 +14,7 @@ use crate::workload::judge::World;
 /// Nanoseconds in a millisecond.
 const MS: u64 = 1_000_000;
 
-/// The events that a read asks for.
+/// The criteria by which a read selects events.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Wanted {
     /// The read's filter.
@@ -28,9 +28,9 @@ pub struct Wanted {
 pub struct Span {
     /// The partition.
     pub partition: u16,
-    /// The position of the request.
+    /// The sequence at which the read started.
     pub start: u64,
-    /// The position of the reply.
+    /// The sequence at which the reply says to resume.
     pub next: u64,
 }
 
@@ -43,7 +43,7 @@ pub fn selects(selector: &Selector, event: &Seen) -> bool {
 }
 
 impl Wanted {
-    /// Whether the read must return this event.
+    /// Returns whether `event` matches the read's filter and partition key.
     pub fn passes(&self, event: &Seen) -> bool {
         let Filter { alternatives, since_ms, .. } = &self.filter;
         self.key.is_none_or(|key| key == event.partition_key)
@@ -51,13 +51,15 @@ impl Wanted {
             && (alternatives.is_empty() || alternatives.iter().any(|it| selects(it, event)))
     }
 
-    /// Whether a stored event passes, and cannot have been trimmed or have lost the tags that it needs.
+    /// Returns whether the read must return a stored event: the event matches the filter, even after a possible erasure
+    /// of its tags, and cannot have been trimmed.
     #[must_use]
     pub fn requires(&self, ghost: &Ghost, event: &Seen) -> bool {
         self.passes_erasure(ghost, event) && !ghost.removals.window().may_hide(event.position())
     }
 
-    /// Whether a stored event passes, even if it may have been erased.
+    /// Returns whether a stored event matches the filter. An event that may have been erased must also match without
+    /// its tags.
     #[must_use]
     pub fn passes_erasure(&self, ghost: &Ghost, event: &Seen) -> bool {
         self.passes(event)
@@ -93,10 +95,11 @@ impl Wanted {
         Ok(event)
     }
 
-    /// Checks that `events` are exactly those that pass within `spans`.
+    /// Checks that `events` are exactly the durable events within `spans` that match the filter.
     ///
     /// # Errors
-    /// If an event is missing, repeated or out of order, or if a position goes back or beyond the log.
+    /// Fails if an event is missing, repeated or out of order, or if a resume position moves backwards or beyond the
+    /// log.
     pub fn check_page(&self, world: &World, spans: &[Span], events: &[Seen]) -> Checked {
         world.advance()?;
         let mut total = 0;

@@ -40,7 +40,7 @@ impl Progress {
         )
     }
 
-    /// Forgets the last event of the log.
+    /// Rewinds the expected sequence and version after `seen`, the last event of the log, was rolled back.
     pub fn take_back(&mut self, seen: &Seen) {
         let stream = (seen.partition, String::from_utf8_lossy(&seen.stream).into_owned());
         self.sequences.insert(seen.partition, seen.sequence);

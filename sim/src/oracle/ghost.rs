@@ -43,7 +43,7 @@ pub struct LogTip {
     pub last_frame_len: u64,
 }
 
-/// A host's files of one bucket as its processes see them.
+/// The files of one bucket as processes on the host see them, including unsynced data.
 struct Visible<'a> {
     host: &'a SimHost,
     dir: &'a Path,
@@ -77,14 +77,14 @@ pub struct Ghost {
     readers: Vec<(PathBuf, LogReader)>,
     progress: Progress,
     events: BTreeMap<u128, Seen>,
-    /// The event ids of each partition (without a stream id) and of each stream, in order.
+    /// Event ids in log order, by partition and stream id. The key without a stream id covers the whole partition.
     ids: BTreeMap<(u16, Option<Bytes>), Vec<u128>>,
     /// Server-generated event ids that are not yet in the ledger.
     generated: Vec<u128>,
     frames: Vec<FramePlace>,
-    /// Per bucket and segment the end of its last frame, and that frame's length.
+    /// The end offset and length of the last frame with events, by bucket and segment.
     tips: BTreeMap<(usize, u64), (u64, u64)>,
-    /// Where the frames of each segment end, including those without events.
+    /// The end offset of the last frame, with or without events, by bucket and segment.
     segment_ends: BTreeMap<(usize, u64), u64>,
     /// Segments that were indexed and then became active again.
     reopened: BTreeSet<(usize, u64)>,
@@ -95,11 +95,12 @@ pub struct Ghost {
     notes: Notes,
     /// The erasures and trims among the notes.
     pub removals: Removals,
-    /// The events that were redacted when they were read. `events` has their submitted content.
+    /// The ids of events that were already redacted on disk when first read. `events` stores them with their submitted
+    /// content.
     redacted: BTreeSet<u128>,
 }
 
-/// A frame that was read.
+/// The record of one frame read from the log, kept so that the frame can be rolled back.
 #[derive(Debug)]
 struct Step {
     /// The reader's state before this frame.
@@ -312,13 +313,13 @@ impl Ghost {
         })
     }
 
-    /// The events that had no content on the disk when they were first read.
+    /// Returns the ids of the events that were already redacted on disk when first read.
     #[must_use]
     pub fn redacted(&self) -> &BTreeSet<u128> {
         &self.redacted
     }
 
-    /// Lets the redacted events of a restored or recovered log be shown as erased.
+    /// After a restore or recovery, allows reads to report the log's redacted events as erased.
     pub fn inherit_redacted(&mut self) {
         let events = self.redacted.iter().filter_map(|id| self.events.get(id));
         self.removals.inherited = events.map(Seen::position).collect();
@@ -380,7 +381,7 @@ impl Ghost {
         &self.events
     }
 
-    /// The durable notes.
+    /// Returns the durable internal log records (notes).
     pub fn notes(&self) -> &Notes {
         &self.notes
     }
@@ -400,7 +401,7 @@ impl Ghost {
         self.ids.get(&(partition, stream.cloned())).map_or(&[], Vec::as_slice)
     }
 
-    /// The durable events of a partition from a sequence on.
+    /// Returns the durable events of `partition`, starting at `sequence`.
     pub fn events_from(&self, partition: u16, sequence: u64) -> impl Iterator<Item = &Seen> {
         let ids = self
             .ids_of(partition, None)
@@ -409,7 +410,7 @@ impl Ghost {
         ids.filter_map(|id| self.events.get(id))
     }
 
-    /// Tells the ledger the ids that the server has generated for durable events.
+    /// Records the server-generated ids of durable events in the ledger.
     pub fn name_events(&mut self, ledger: &mut Ledger) {
         for seen in self.generated.drain(..).filter_map(|id| self.events.get(&id)) {
             if seen.name == NOTICE {
@@ -420,7 +421,7 @@ impl Ghost {
         }
     }
 
-    /// Frames of transactions, in the order they were found.
+    /// Returns the locations of the transaction frames, in the order in which they were read.
     pub fn frames(&self) -> &[FramePlace] {
         &self.frames
     }

@@ -17,7 +17,7 @@ use crate::history::Seen;
 use crate::violation::{Checked, require};
 use crate::workload::stage::now_ms;
 
-/// A lease may seem this much shorter, because clocks drift and move in ticks.
+/// Tolerance for leases that appear to expire early, because simulated clocks drift and advance in ticks.
 const SLACK_MS: u64 = 25;
 
 /// A partition and a stream id.
@@ -65,19 +65,20 @@ pub struct GroupModel {
     pub wanted: Wanted,
     /// The group's `LEASE` duration.
     pub lease_ms: u64,
-    /// Whether the server parks streams by itself.
+    /// Whether the group has a retry limit, after which the server parks a stream automatically.
     pub has_tries: bool,
-    /// The lowest and the highest possible start of each partition. They differ after `FROM LATEST`.
+    /// The lowest and highest sequence at which the group may have started in each partition. The bounds differ for a
+    /// group created with `FROM LATEST`.
     pub starts: BTreeMap<u16, (u64, u64)>,
     /// The partition ends at the time when the group was known to exist. Retention must keep later events until the
     /// group has processed them.
     pub held_from: Option<BTreeMap<u16, u64>>,
-    /// The prefixes of the retention rules requested before `held_from` was recorded. All other rules must also keep
-    /// earlier events.
+    /// The stream prefixes of the retention rules requested before `held_from` was recorded. Rules requested later must
+    /// also keep unprocessed events before `held_from`.
     pub earlier_rules: Vec<String>,
-    /// By event id, the number of requests that may have marked it as done.
+    /// For each event id, the number of requests that may have marked the event as done.
     done: BTreeMap<u128, u32>,
-    /// By event id, the last delivery in which it was certainly marked as done.
+    /// For each event id, the number of the last delivery in which the event was certainly marked as done.
     acknowledged: BTreeMap<u128, u64>,
     /// The version before which `RETRY … FROM` may have skipped events.
     skipped: BTreeMap<Stream, u64>,
@@ -90,7 +91,7 @@ pub struct GroupModel {
     era: usize,
 }
 
-/// The stream of an event.
+/// Returns the partition and stream id of an event.
 fn stream_of(event: &Seen) -> Stream {
     (event.partition, event.stream.clone())
 }
@@ -127,7 +128,7 @@ impl GroupModel {
             || self.may_be_skipped(event)
     }
 
-    /// Whether a `RETRY … FROM` may have skipped an event, even one that a worker has.
+    /// Returns whether a `RETRY … FROM` may have skipped `event`, even if the event is currently leased to a worker.
     pub fn may_be_skipped(&self, event: &Seen) -> bool {
         self.skipped.get(&stream_of(event)).is_some_and(|it| event.version < *it)
     }
@@ -200,7 +201,8 @@ impl GroupModel {
         })
     }
 
-    /// Requires that no delivery of a partition was received while the one before it was certainly valid.
+    /// Checks that no delivery of a partition was received while the previous delivery's lease was certainly still
+    /// valid.
     fn check_leases(&self, partition: u16) -> Checked {
         let leases = self.leases.range((partition, 0)..=(partition, u64::MAX));
         leases.clone().zip(leases.skip(1)).try_for_each(|(old, new)| {
@@ -229,10 +231,11 @@ impl GroupModel {
         true
     }
 
-    /// Records that the request of [`Self::finishing`], sent at `sent_ms`, has succeeded.
+    /// Records the success of an `ACK`, `RELEASE` or `PARK` that was sent at `sent_ms` and registered with
+    /// [`Self::finishing`].
     ///
     /// # Errors
-    /// Fails if the renewed lease overlaps the next one.
+    /// Fails if the renewed lease overlaps the next lease.
     pub fn finished(&mut self, batch: &Batch, next: u64, sent_ms: u64) -> Checked {
         self.acknowledged.extend(batch.before(next).map(|it| (it.id, batch.number)));
         if let Some(lease) = self.leases.get_mut(&(batch.partition, batch.number)) {
@@ -241,7 +244,7 @@ impl GroupModel {
         self.check_leases(batch.partition)
     }
 
-    /// Records that the request of [`Self::finishing`] definitely had no effect.
+    /// Records that an `ACK`, `RELEASE` or `PARK` registered with [`Self::finishing`] definitely had no effect.
     pub fn not_finished(&mut self, batch: &Batch, next: u64) {
         for event in batch.before(next) {
             self.done.entry(event.id).and_modify(|count| *count = count.saturating_sub(1));
@@ -312,10 +315,11 @@ impl GroupModel {
         require(listed.iter().all(is_explained), "group", "park-invented", || format!("{listed:?}"))
     }
 
-    /// Checks a partition whose position is `next`, with the streams that were listed as parked afterwards.
+    /// Checks that the group skipped no event before `next`, its position in the partition. `parked` lists the parked
+    /// streams, fetched after the position.
     ///
     /// # Errors
-    /// If an earlier event is neither done nor parked.
+    /// Fails if an event before `next` is neither done nor parked.
     pub fn check_position(
         &self,
         ghost: &Ghost,

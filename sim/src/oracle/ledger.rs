@@ -31,7 +31,7 @@ pub enum Fate {
     Unknown,
 }
 
-/// One submission.
+/// A submitted transaction and everything known about its outcome.
 #[derive(Debug, Clone)]
 pub struct Op {
     /// The submitted transaction.
@@ -46,7 +46,7 @@ pub struct Op {
     pub unknown_in_boot: Option<u64>,
     /// Transaction id shown by reads.
     pub transaction_id: Option<u128>,
-    /// Timestamps, once known.
+    /// The timestamp of each submitted event, once known.
     pub timestamps: Vec<Option<u64>>,
     /// The logical submission time, from [`Ledger::now`].
     pub sent_at: u64,
@@ -82,7 +82,7 @@ pub struct Ledger {
     sequence_floors: BTreeMap<u16, u64>,
     version_floors: BTreeMap<StreamKey, u64>,
     ticks: u64,
-    /// Events whose id the server generates and has not shown yet, by their metadata.
+    /// Submitted events whose server-generated id is not known yet, keyed by their unique metadata.
     unnamed: BTreeMap<Bytes, (OpId, usize)>,
     /// Number of acknowledged appends.
     pub acks: u64,
@@ -103,8 +103,8 @@ impl Ledger {
         self.submit_in_vain(submission)
     }
 
-    /// Records a submission that must be rejected because another one has already stored its events. Observed events
-    /// are never attributed to it.
+    /// Records a submission that must be rejected because an earlier submission already stored its events. Observed
+    /// events are never attributed to the new submission.
     pub fn submit_in_vain(&mut self, submission: Submission) -> OpId {
         let op = self.ops.len();
         let timestamps = submission.events.iter().map(|draft| draft.timestamp_ns).collect();
@@ -128,7 +128,8 @@ impl Ledger {
         self.ticks
     }
 
-    /// Forgets every event that a restored or recovered log does not have. Such an event must not come back by itself.
+    /// Forgets every event that is missing from a restored or recovered log. Such an event may reappear only if a
+    /// client submits it again.
     pub fn keep_only(&mut self, is_kept: impl Fn(u128) -> bool) {
         self.places.retain(|id, _| is_kept(*id));
         self.sequences.retain(|_, id| is_kept(*id));
@@ -144,7 +145,7 @@ impl Ledger {
         }
     }
 
-    /// The submitted event with this metadata, if the id that the server generates for it is not known yet.
+    /// Returns the submission and index of the event with this metadata, if its server-generated id is not known yet.
     pub fn unnamed(&self, metadata: &[u8]) -> Option<(OpId, usize)> {
         self.unnamed.get(metadata).copied()
     }
@@ -159,7 +160,8 @@ impl Ledger {
         self.by_id.entry(id).or_default().push((op, nth));
     }
 
-    /// Records an event that a server has appended by itself, as if a client had submitted it before the run.
+    /// Records an event that the server generated, such as an erasure notice, as if a client had submitted it before
+    /// the simulation began.
     pub fn adopt(&mut self, seen: &Seen) {
         let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
         let draft = Draft {
@@ -205,8 +207,8 @@ impl Ledger {
         }
     }
 
-    /// Records a rejected attempt. An earlier attempt from the same boot may still be stored. One from an earlier boot
-    /// is ruled out if the store checked for the event ids before rejecting (`is_final`).
+    /// Records a rejected attempt. An unanswered attempt from the same boot may still be stored. An unanswered attempt
+    /// from an earlier boot is known to have failed if the store looked up the event ids before rejecting (`is_final`).
     pub fn refused(&mut self, op: OpId, boot: u64, is_final: bool) {
         let op = self.op_mut(op);
         op.in_flight = op.in_flight.saturating_sub(1);
@@ -253,7 +255,7 @@ impl Ledger {
         self.ops.get_mut(op).expect("numbers of submissions come from `submit`")
     }
 
-    /// Submissions, in order.
+    /// Returns all submissions in the order in which they were made.
     pub fn ops(&self) -> impl Iterator<Item = (OpId, &Op)> {
         self.ops.iter().enumerate()
     }
@@ -282,17 +284,17 @@ impl Ledger {
         self.by_id.get(&id).map_or(&[], Vec::as_slice)
     }
 
-    /// Where an event was seen or acknowledged.
+    /// Returns the position at which an event was read or acknowledged.
     pub fn place(&self, id: u128) -> Option<&EventPosition> {
         self.places.get(&id)
     }
 
-    /// All pinned events.
+    /// Returns the id and position of every event that was read or acknowledged.
     pub fn places(&self) -> impl Iterator<Item = (u128, &EventPosition)> {
         self.places.iter().map(|(id, place)| (*id, place))
     }
 
-    /// The event pinned at a sequence.
+    /// Returns the id of the event that was read or acknowledged at `sequence` of `partition`.
     pub fn at_sequence(&self, partition: u16, sequence: u64) -> Option<u128> {
         self.sequences.get(&(partition, sequence)).copied()
     }

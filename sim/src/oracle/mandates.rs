@@ -1,7 +1,8 @@
-//! Checks that a request explains every target of every removal note, and that no trim is final too early.
+//! Checks that every event targeted by a removal note was named by a client request, and that no trim becomes final
+//! before its grace period ends.
 //!
-//! A request gives the servers a *mandate* when it is sent. Its reply ends the mandate. Without a reply, or after an error
-//! that leaves the outcome open, it may take effect at any later time.
+//! Sending a request gives the servers a *mandate* to remove or restore events. The reply ends the mandate. Without a
+//! reply, or after an error that leaves the outcome unknown, the request may take effect at any later time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +19,7 @@ use crate::workload::stage::{Stage, now_ms};
 /// The removal or restoration that a request authorises.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Mandate {
-    /// Erasing these events.
+    /// Erasing the events with these ids.
     Erase(Vec<u128>),
     /// Erasing a stream.
     EraseStream(Bytes),
@@ -26,11 +27,11 @@ pub enum Mandate {
     Trim(Bytes, u64),
     /// Restoring the streams with this prefix.
     Undo(Bytes),
-    /// Trimming by a rule.
+    /// Trimming according to a retention rule.
     Retain(RetentionRule),
 }
 
-/// The mandates of a run, and the notes that have been compared with them.
+/// The removals that clients have requested, and the removal notes already checked against those requests.
 #[derive(Debug, Default)]
 pub struct Mandates {
     open: Vec<Mandate>,
@@ -38,9 +39,9 @@ pub struct Mandates {
     checked: BTreeSet<u128>,
     /// The era and the time of the last check.
     last: (usize, u64),
-    /// For each event, a time before its last trim was committed.
+    /// For each event id, a lower bound on the time at which the event's last trim was committed.
     trimmed_ms: BTreeMap<u128, u64>,
-    /// The events that were erased or finally trimmed in any era.
+    /// The ids of events that were erased or irreversibly trimmed in any era.
     expendable: BTreeSet<u128>,
 }
 
@@ -50,7 +51,8 @@ impl Mandates {
         self.open.push(mandate);
     }
 
-    /// Ends one mandate. Its notes must have been checked.
+    /// Ends a mandate once its request has been answered. The caller must first check the removal notes that the
+    /// request wrote.
     pub fn end(&mut self, mandate: &Mandate) {
         if let Some(at) = self.open.iter().position(|it| it == mandate) {
             self.ended.push(self.open.remove(at));
@@ -117,10 +119,10 @@ impl Mandates {
     }
 }
 
-/// Reads the new notes, and checks them.
+/// Checks the newly durable removal notes against the clients' requests.
 ///
 /// # Errors
-/// If no request explains a note, or a log lacks content without such a note.
+/// Fails if no request justifies a note, or if an event is redacted in a log without a note that allows it.
 pub fn check(stage: &Stage) -> Checked {
     stage.world.advance()?;
     let (ghost, mut mandates) = (stage.world.ghost.borrow(), stage.mandates.borrow_mut());
@@ -139,10 +141,10 @@ pub fn check(stage: &Stage) -> Checked {
     require_expendable(&mandates, ghost.redacted().iter().copied())
 }
 
-/// Checks the events that a file holds without their content.
+/// Checks that the events `ids`, which are redacted in some file, were allowed to lose their content.
 ///
 /// # Errors
-/// If one of them was neither erased nor finally trimmed.
+/// Fails if one of the events was neither erased nor irreversibly trimmed.
 pub fn check_redacted(stage: &Stage, ids: impl Iterator<Item = u128>) -> Checked {
     check(stage)?;
     require_expendable(&stage.mandates.borrow(), ids)

@@ -1,6 +1,6 @@
 //! P22: checks each bucket's membership history, as the independent reader finds it on the disks.
 //!
-//! Machine `n`, from 0, is node `n + 1`, and the lower half of a replica's id is its node.
+//! Machine `n` (zero-based) has node id `n + 1`. The lower 32 bits of a replica id are its node id.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,12 +18,13 @@ pub struct Members {
     first: Vec<Arc<Change>>,
     /// Read progress by machine and bucket.
     disks: BTreeMap<(usize, u16), Disk>,
-    /// All changes that any disk has held, by bucket, index and term.
+    /// All membership changes ever found on any disk, by bucket, index and term.
     changes: BTreeMap<(u16, u64, u64), Arc<Change>>,
     /// Replicas that were deleted from their disks.
     ended: BTreeSet<(u16, u64)>,
     bookmarks: Bookmarks,
-    /// By bucket, the last entry of a restored or recovered log. Changes up to it belong to the earlier cluster.
+    /// For each bucket, the index of the last entry of a restored or recovered log. Membership changes up to that index
+    /// belong to the previous cluster.
     pub inherited: Vec<u64>,
     /// A machine whose disk has lost data or was rolled back. The checks do not treat it as evidence.
     pub unsound: Option<usize>,
@@ -42,7 +43,7 @@ struct Disk {
     replica: Option<u64>,
 }
 
-/// The machine of a replica.
+/// Returns the zero-based number of the machine that hosts `replica`.
 pub fn machine_of(replica: u64) -> usize {
     usize::try_from((replica & u64::from(u32::MAX)).saturating_sub(1)).unwrap_or(usize::MAX)
 }
@@ -78,7 +79,7 @@ impl Members {
         self.inherited.get(usize::from(bucket)).is_none_or(|last| change.index > *last)
     }
 
-    /// How many changes were seen.
+    /// Returns the number of distinct membership changes found on the disks.
     pub fn count(&self) -> u64 {
         self.changes.len() as u64
     }
@@ -202,7 +203,7 @@ impl Members {
         Ok(before.filter(|_| before != replica))
     }
 
-    /// Whether a machine has ever held the change with this number, or a later one.
+    /// Returns whether the machine of `replica` has ever stored membership change `number` or a later change.
     fn has_reached(&self, replica: u64, bucket: u16, number: u64) -> bool {
         let machine = machine_of(replica);
         let disk = self.disks.get(&(machine, bucket));
@@ -228,8 +229,8 @@ impl Members {
         rule(voters.len() >= least, "too-few-voters")
     }
 
-    /// Checks that a replica was deleted only after a majority had stored a later change, which proves that its removal
-    /// was committed.
+    /// Checks that a replica was deleted only after a majority had stored a later membership change, which proves that
+    /// the replica's removal was committed.
     fn check_end(&mut self, bucket: u16, replica: u64) -> Checked {
         self.ended.insert((bucket, replica));
         let all =

@@ -32,10 +32,10 @@ pub struct Notes {
 }
 
 impl Notes {
-    /// Adds the next note in the log of `bucket`.
+    /// Checks and records the next note in the log of `bucket`.
     ///
     /// # Errors
-    /// If servers write no such note, or if it leaves a gap.
+    /// Fails if the note is malformed or of an unknown kind, or skips a sequence or version.
     pub fn add(&mut self, bucket: u16, note: &Seen) -> Checked {
         let is_known = match (&*note.stream, &*note.name) {
             (b"ticks", b"tick" | b"barrier") => true,
@@ -72,7 +72,7 @@ impl Notes {
         self.progress.next(note)
     }
 
-    /// Forgets the last event of a log, if it is a note.
+    /// Forgets the rolled-back event `id` if it is a note. It must have been the last event of its log.
     pub fn take_back(&mut self, id: u128) {
         if let Some(note) = self.by_id.remove(&id) {
             self.progress.take_back(&note);
@@ -96,7 +96,7 @@ pub fn is_of_removals(note: &Seen) -> bool {
     matches!(&*note.stream, b"removals" | b"retention")
 }
 
-/// The flags that a directory with these notes must require.
+/// Returns the feature flags that the manifest must require if the logs contain `notes`.
 pub fn needed_flags<'a>(notes: impl Iterator<Item = &'a Seen>) -> Flags {
     let enabled = |note: &'a Seen| str::from_utf8(&note.name).ok()?.strip_prefix("enabled-");
     let names: BTreeSet<&str> =
@@ -104,7 +104,7 @@ pub fn needed_flags<'a>(notes: impl Iterator<Item = &'a Seen>) -> Flags {
     names.into_iter().map(str::to_owned).collect()
 }
 
-/// The flags that the durable manifest in `dir` requires.
+/// Returns the feature flags that the durable manifest in `dir` requires.
 pub fn required_flags(host: &SimHost, dir: impl AsRef<std::path::Path>) -> Flags {
     let manifest = host.durable_image(dir.as_ref().join("manifest")).unwrap_or_default();
     let manifest = String::from_utf8_lossy(&manifest);
@@ -112,13 +112,14 @@ pub fn required_flags(host: &SimHost, dir: impl AsRef<std::path::Path>) -> Flags
     names.unwrap_or_default().split_whitespace().map(str::to_owned).collect()
 }
 
-/// Checks that the members require the flags that the notes need, and no flags unless a request could have enabled them.
+/// Checks that each member's manifest requires every feature flag that the stored notes depend on, and only flags that
+/// a request could have enabled.
 ///
-/// A node that has joined learns the flags from its first greeting. Until the cluster `is_settled`, it needs them only once
-/// it has a replica.
+/// A node that has joined learns the flags from its first handshake. Until the cluster `is_settled`, such a node must
+/// have the flags only once it hosts a replica.
 ///
 /// # Errors
-/// If a manifest lacks a flag, or has one without a reason.
+/// Fails if a manifest lacks a flag, or has a flag that nothing could have enabled.
 pub fn check_manifests(stage: &Stage, is_settled: bool) -> Checked {
     let (fleet, world) = (&stage.fleet, &stage.world);
     world.advance()?;
@@ -162,19 +163,21 @@ pub fn check_manifests(stage: &Stage, is_settled: bool) -> Checked {
     Ok(())
 }
 
-/// Whether a new cluster or a role may have begun to share users. A new single-node server does so only if it has any.
+/// Returns whether shared users may have been enabled, either at a new cluster's first start or by a client role. A new
+/// single-node server enables them only if it has users.
 fn may_share_users(spec: &RunSpec, machine: &Machine) -> bool {
     let sends_share =
         spec.roles.iter().any(|role| matches!(role, Role::Commands(_) | Role::Sharing(_)));
     is_new_cluster(spec, machine) || (sends_share && !spec.has_local_users())
 }
 
-/// Whether the machine is in a cluster that enables flags at its first start.
+/// Returns whether the machine belongs to a new cluster, which enables feature flags at its first start.
 fn is_new_cluster(spec: &RunSpec, machine: &Machine) -> bool {
     spec.settings.is_new_database && machine.launch.get() != Launch::Single
 }
 
-/// Whether a member has joined or replaced another one, and has no replica yet.
+/// Returns whether a member may not know the feature flags yet, because it is a joined or replacement node without a
+/// replica.
 fn may_be_uninformed(machine: &Machine, buckets: u16) -> bool {
     let is_new = match machine.launch.get() {
         Launch::Single => false,

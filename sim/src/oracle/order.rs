@@ -13,7 +13,7 @@ use super::times::LEASE_NS;
 use crate::history::Seen;
 use crate::violation::{Checked, require};
 
-/// The position of an event in the order: its append time, its partition and its sequence.
+/// An event's sort key in ordered reads: its append time, partition and sequence.
 type Key = (u64, u16, u64);
 
 /// The observations from the ordered reads of one era.
@@ -25,13 +25,14 @@ pub struct Order {
     pub is_enabled: bool,
 }
 
-/// The position of a durable event in the order.
+/// Returns the sort key of a durable event in ordered reads.
 pub(super) fn key(ghost: &Ghost, event: &Seen) -> Key {
     (ghost.timeline().time_of(event.id).unwrap_or(0), event.partition, event.sequence)
 }
 
 impl Order {
-    /// Checks and records a page whose cursor has the positions `next`. `ghost` must contain its events.
+    /// Checks and records a page of an ordered read. `next` holds the cursor's sequence for each partition. `ghost`
+    /// must already contain the page's events.
     ///
     /// # Errors
     /// Fails if the page is not sorted.

@@ -1,5 +1,5 @@
-//! P12: after a failed sync (or a failed write) a file takes no more writes or syncs, and nothing that depends on it
-//! is acknowledged, until the process restarts.
+//! P12: after a write or sync of a file fails, the file is neither written nor synced again, and no append that depends
+//! on the file is acknowledged, until the process restarts.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -33,7 +33,7 @@ impl Poison {
         })
     }
 
-    /// Whether a segment of `bucket` failed.
+    /// Returns whether a write or sync of one of the segments of `bucket` has failed.
     pub fn has_segment_of(&self, bucket: u16) -> bool {
         let dir = format!("{bucket:05}");
         self.files.iter().any(|path| {

@@ -203,7 +203,7 @@ impl<'a> Logs<'a> {
     }
 }
 
-/// All frames of a bucket's log in `dir` of a machine.
+/// Reads all durable frames from the bucket directory `dir` on `machine`.
 pub fn frames_of(machine: &SimHost, dir: &str) -> Vec<StoredFrame> {
     let number = dir.rsplit('/').next().and_then(|name| name.parse().ok());
     let mut reader = LogReader::new(number.unwrap_or(0));

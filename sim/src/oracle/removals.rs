@@ -51,7 +51,7 @@ pub struct Note {
     pub targets: Vec<Position>,
 }
 
-/// The state of an event after some number of notes.
+/// An event's erasure and trim state after a given number of removal notes have been applied.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct EventState {
     /// Whether the event's content is erased.
@@ -67,17 +67,20 @@ pub struct EventState {
 pub struct Removals {
     buckets: u16,
     notes: BTreeMap<u16, Vec<Note>>,
-    /// The states of each event, with the number of notes after which each begins.
+    /// The state history of each event. Each state is paired with the number of applied notes from which it is in
+    /// effect.
     histories: BTreeMap<Position, Vec<(u64, EventState)>>,
-    /// The events that had no content on the disk when this era began. A restore or a recovery may have lost their notes.
+    /// The events that were already redacted on disk when this era began. A restore or recovery may have lost the notes
+    /// that removed them.
     pub inherited: BTreeSet<Position>,
-    /// The notes whose requests have been acknowledged.
+    /// For each bucket, the number of removal notes whose requests have been acknowledged.
     pub acknowledged: Floors,
-    /// The default floors, for readers that do not record their own. They are raised once, before the audit.
+    /// The default note counts that a read must reflect, for readers that do not record their own. Raised once, before
+    /// the final audit.
     pub settled: Floors,
 }
 
-/// The states that a read may show.
+/// The range of erasure and trim states that a read may observe.
 #[derive(Debug, Clone, Copy)]
 pub struct Window<'a> {
     removals: &'a Removals,
@@ -91,10 +94,10 @@ impl Removals {
         Self { buckets, ..Self::default() }
     }
 
-    /// Adds the next note of a bucket.
+    /// Records the next removal note of a bucket.
     ///
     /// # Errors
-    /// If it is malformed, or restores an event whose trim is final.
+    /// Fails if the note is malformed, or restores an event whose trim is final.
     pub fn add(&mut self, bucket: u16, stored: &Seen) -> Checked {
         let invalid =
             || Violation::new("notes", "invalid", format!("bucket {bucket} has {stored:?}"));
@@ -126,7 +129,8 @@ impl Removals {
         self.notes.entry(bucket).or_default().push(note);
     }
 
-    /// The events whose trims become final with the next note `elapsed`. The first such note after a trim starts its period.
+    /// Returns the events whose trims become final with the next `elapsed` note. A trim's grace period starts at the
+    /// first `elapsed` note after the trim.
     fn expiring(&self, bucket: u16, mut elapsed_ms: u64, grace_ms: u64) -> Vec<Position> {
         let (mut age_ms, mut found) = (0, Vec::new());
         for (version, note) in
@@ -143,7 +147,7 @@ impl Removals {
         found
     }
 
-    /// Forgets the last event of a log, if it is a removal note.
+    /// Forgets the rolled-back event `id` if it is the last removal note of `bucket`.
     pub fn take_back(&mut self, bucket: u16, id: u128) {
         let note = self.notes.entry(bucket).or_default().pop_if(|it| it.id == id);
         for position in note.into_iter().flat_map(|it| it.targets) {
@@ -177,13 +181,13 @@ impl Removals {
         history.rfind(|it| it.0 <= notes).map(|it| it.1).unwrap_or_default()
     }
 
-    /// The states that a read with these floors may show.
+    /// Returns the removal states that a read may observe if it must reflect at least the notes counted in `floors`.
     #[must_use]
     pub fn since<'a>(&'a self, floors: &'a Floors) -> Window<'a> {
         Window { removals: self, floors }
     }
 
-    /// The states that a read may show if its start is unknown.
+    /// Returns the removal states that a read may observe when its start time is unknown.
     #[must_use]
     pub fn window(&self) -> Window<'_> {
         self.since(&self.settled)
@@ -199,7 +203,7 @@ impl EventState {
 }
 
 impl Window<'_> {
-    /// Whether any possible state of an event has this property.
+    /// Returns whether `holds` is true for any state in which a read may observe the event at `position`.
     pub fn allows(self, position: Position, holds: impl Fn(EventState) -> bool) -> bool {
         let floor = self.floors.get(&(position.0 % self.removals.buckets)).copied().unwrap_or(0);
         let mut history = self.removals.histories.get(&position).into_iter().flatten();
@@ -218,22 +222,22 @@ impl Window<'_> {
         self.allows(position, |it| !it.is_trimmed())
     }
 
-    /// Whether an event may be without its content.
+    /// Returns whether a read may return the event with its content erased.
     #[must_use]
     pub fn may_blank(self, position: Position) -> bool {
         self.allows(position, |it| it.is_erased) || self.removals.inherited.contains(&position)
     }
 
-    /// The first sequence from `start` on that a read cannot skip, or `end` if there is none before it.
+    /// Returns the first sequence in `start..end` that a read must not skip as trimmed, or `end` if all may be skipped.
     #[must_use]
     pub fn pass(self, partition: u16, start: u64, end: u64) -> u64 {
         (start..end).find(|it| !self.may_hide((partition, *it))).unwrap_or(end.max(start))
     }
 
-    /// Checks an event that a read has returned.
+    /// Checks the removal state of an event that a read has returned.
     ///
     /// # Errors
-    /// If it must be hidden, if its content must be gone, or if it lacks content that nobody has erased.
+    /// Fails if the event should have been hidden or erased, or if it lacks content that was never erased.
     pub fn check(self, event: &Seen) -> Checked {
         let position = event.position();
         let detail = || {
@@ -253,7 +257,7 @@ impl Window<'_> {
     }
 }
 
-/// Parses a note. Returns `None` if it belongs to another stream or is malformed.
+/// Parses a removal note. Returns `None` if `note` is malformed or not in the `removals` stream.
 #[must_use]
 pub fn parse(note: &Seen) -> Option<Note> {
     let mut rest = &*note.payload;

@@ -1,4 +1,5 @@
-//! P39: a retention rule trims only events that exceed one of its limits. [`super::group`] checks that it waits for groups.
+//! P39: a retention rule trims only events that exceed one of its limits. [`super::group`] checks that retention keeps
+//! events that consumer groups have not processed yet.
 
 use sierradb_protocol::command::RetentionRule;
 

@@ -38,7 +38,7 @@ pub const SHARED_USERS: [&str; 2] = ["ann", "bob"];
 /// The users of all machines.
 #[derive(Debug, Default)]
 pub struct Rights {
-    /// `None` in a run without the role `users`.
+    /// The model of each machine's users, or `None` if the simulation has no `users` role.
     model: RefCell<Option<Model>>,
 }
 
@@ -86,7 +86,7 @@ impl Rights {
         self.constant(machine, user, since_ms, User::read_prefixes)
     }
 
-    /// A property of a user, if it has certainly had one value since `since_ms`.
+    /// Returns `property` of `user` on `machine`, or `None` if its value may have changed since `since_ms`.
     fn constant<T: PartialEq>(
         &self,
         machine: usize,

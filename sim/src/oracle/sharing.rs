@@ -1,11 +1,12 @@
 //! P36: the model of the users that all nodes share.
 //!
-//! Every change gives a user a key pattern that no other change uses, called its *grant*, or deletes the user. The grants in a
-//! node's `ACL LIST` therefore tell which changes that node has applied. Such a [`View`] must be the result of the first part of one
-//! order of all changes, in which a change comes after those that were acknowledged before it was sent. It must also include
-//! the changes that are due on that node. A change without a reply may take effect at any later time, or never.
+//! Every change either deletes a user or gives the user a unique key pattern, called the change's *grant*. The grants
+//! in a node's `ACL LIST` therefore reveal which changes the node has applied. Such a [`View`] must result from a
+//! prefix of a total order of all changes, in which each change follows every change acknowledged before it was sent.
+//! The view must also include the changes that the node is required to have applied by now. A change without a reply
+//! may take effect at any later time, or never.
 //!
-//! [`stored`] reads the same users from the notes and from a node's copy.
+//! [`stored`] reads the same users from the notes and from a node's local copy.
 
 pub mod stored;
 
@@ -13,16 +14,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::violation::{Checked, require};
 
-/// The users that the model follows.
+/// The names of the users that the model tracks.
 pub const USERS: [&str; 4] = ["team0", "team1", "temp0", "temp1"];
 
 /// The prefix of a grant pattern. The grant's number follows it.
 pub const GRANT: &str = "~grant-";
 
-/// The numbers of the grants of a user. The user exists only if it has any.
+/// The numbers in a user's `~grant-N` patterns. An empty set means that the user does not exist.
 pub type Grants = BTreeSet<u64>;
 
-/// The users of a node, a file or the log.
+/// The tracked users and their grants, as found on a node, in a users file or in the log.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct View(BTreeMap<String, Grants>);
 
@@ -35,7 +36,7 @@ pub enum Effect {
     Replace(Grants),
 }
 
-/// A change that was sent and not refused.
+/// A change to a shared user that was sent and not rejected.
 #[derive(Debug, Clone)]
 pub struct Change {
     /// The name of the changed user.
@@ -61,7 +62,7 @@ pub struct Via {
     pub boot: u64,
 }
 
-/// The changes of the present era, by their numbers.
+/// The changes to shared users in the current era, keyed by change number.
 #[derive(Debug, Default)]
 pub struct History {
     changes: BTreeMap<u64, Change>,
@@ -69,7 +70,7 @@ pub struct History {
 }
 
 impl View {
-    /// Picks the users of the model from ACL lines.
+    /// Parses the tracked users and their grants from ACL lines, ignoring other users.
     pub fn of<'a>(lines: impl IntoIterator<Item = &'a str>) -> Self {
         let user = |line: &str| {
             let mut words = line.strip_prefix("user ")?.split(' ');
@@ -114,12 +115,12 @@ impl History {
         self.changes.clear();
     }
 
-    /// Whether the first users of the present era are known.
+    /// Returns whether the initial users of the current era have been recorded.
     pub fn has_begun(&self) -> bool {
         !self.changes.is_empty()
     }
 
-    /// Records a change that is sent now. Its number, which is returned, is also that of its grant.
+    /// Records a change that is about to be sent. Returns the change's number, which is also its grant number.
     pub fn add(&mut self, change: impl FnOnce(u64) -> Change) -> u64 {
         self.next += 1;
         self.changes.insert(self.next, change(self.next));
@@ -136,7 +137,8 @@ impl History {
         self.changes.remove(&number);
     }
 
-    /// Checks the users of `holder`, which must include the acknowledged changes for which `is_due` holds.
+    /// Checks `view`, the users found on `holder`. The view must reflect every acknowledged change for which `is_due`
+    /// returns true.
     ///
     /// # Errors
     /// Fails if no valid order of the changes produces `view`.
@@ -164,8 +166,8 @@ impl History {
             require(is_whole && grants.iter().all(is_sent), "sharing", "invented", detail)?;
             let (applied, shown) =
                 (|it: &&&Change| is_applied(it), |it: &&&Change| it.is_shown_in(view));
-            // Find the replacements that may have been applied last: the view has no grant that they would have
-            // removed.
+            // Find the `Replace` changes that could have been the last one applied: those that would not have removed
+            // any grant in the view.
             let lasts = changes.iter().filter(|last| {
                 let is_kept = |it: &&Change| {
                     std::ptr::eq(*it, **last)

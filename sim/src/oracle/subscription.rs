@@ -17,13 +17,14 @@ pub enum Source {
 /// The range of valid start positions for a source that is subscribed from its current end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Latest {
-    /// The observed end when the request was sent. No earlier event may be delivered.
+    /// The source's end as clients had observed it when the subscription was requested. No earlier event may be
+    /// delivered.
     pub floor: u64,
-    /// The end when the subscription was confirmed. No event from here on may be skipped.
+    /// The source's end when the subscription was confirmed. No event from this position on may be skipped.
     pub ceiling: u64,
 }
 
-/// One subscription over all its connections.
+/// The model of one subscription, kept across reconnections.
 #[derive(Debug, Default)]
 pub struct Subscription {
     /// The next position of each source, where it is known.
@@ -54,7 +55,8 @@ impl Subscription {
         self.latest.insert(source, latest);
     }
 
-    /// Lets a source skip trimmed events. `pass` returns the first position from its argument on that cannot be skipped.
+    /// Advances a source's expected position past trimmed events. `pass(n)` returns the first position at or after `n`
+    /// that must not be skipped.
     pub fn skip(&mut self, source: &Source, pass: impl Fn(u64) -> u64) {
         let ceiling = self.latest.get_mut(source).map(|it| &mut it.ceiling);
         if let Some(position) = self.next.get_mut(source).or(ceiling) {

@@ -1,5 +1,5 @@
-//! P21: append times rise within a bucket and stay near the wall clocks, server-assigned timestamps equal them, and a search
-//! by time finds the first matching event.
+//! P21: append times increase within a bucket and stay close to the wall clocks, a server-assigned timestamp equals its
+//! append time, and a search by time finds the first matching event.
 
 use std::collections::BTreeMap;
 
@@ -75,7 +75,7 @@ impl Timeline {
                 )
             };
             require(time_ns > last.time_ns, "times", "fell", detail)?;
-            // A note for ordered reads proves that all nodes had enabled them before this term.
+            // A `tick` or `enabled-order` note proves that all nodes had enabled ordered reads before this term.
             let has_lease = frame.term > last.term && log.iter().any(|it| it.is_of_order);
             let is_after_lease = !has_lease || time_ns > last.time_ns + LEASE_NS;
             require(is_after_lease, "order", "lease-ignored", detail)?;
@@ -141,7 +141,8 @@ pub fn near_wall_clock(stage: &Stage, sent_ms: u64, time_ns: u64) -> Checked {
         least = 0; // a batch of forwarded appends has the arrival time of its first one
         most += i128::from(stage.world.ghost.borrow().terms() * (LEASE_NS / NANOS_PER_MILLI));
     }
-    // A restored log may lack the terms of some leaders that advanced its times, so the upper bound does not apply.
+    // A restored log may lack the terms of some leaders that advanced the append time by a lease, so the upper bound
+    // applies only in the first era.
     let time_ms = i128::from(time_ns / NANOS_PER_MILLI);
     require(least <= time_ms && (time_ms <= most || stage.era() > 0), "times", "far-off", || {
         format!("an append has the time {time_ms} ms; the clocks explain {least} to {most}")

@@ -14,11 +14,11 @@ use crate::violation::{Checked, Violation, require};
 pub struct Read<'a> {
     /// The durable log.
     pub ghost: &'a Ghost,
-    /// The notes that were acknowledged before the read began.
+    /// For each bucket, the number of removal notes acknowledged before the read began.
     pub floors: &'a Floors,
     /// The partition.
     pub partition: u16,
-    /// The stream.
+    /// The stream that is read, or `None` for a read of the whole partition.
     pub stream: Option<&'a Bytes>,
 }
 
@@ -87,10 +87,10 @@ impl Read<'_> {
         require(extra.is_none(), "trimmed", "position", || detail(extra)).map(|()| passed)
     }
 
-    /// Checks a scan that has returned the ascending `events`.
+    /// Checks the reply to a scan. `events` are the returned events in ascending order.
     ///
     /// # Errors
-    /// If its events, `trimmed` or `has_more` are wrong.
+    /// Fails if the events, `trimmed` or `has_more` are wrong.
     pub fn check_scan(&self, scan: &Scanned, events: &[Seen]) -> Checked {
         let found: Vec<u64> = events.iter().map(|it| self.position_of(it)).collect();
         let detail = || {

@@ -1,4 +1,4 @@
-//! Expands a compacted segment to the bytes of a plain one.
+//! Decompresses a compacted segment into the layout of an uncompacted segment.
 
 use bytes::Bytes;
 
@@ -9,17 +9,18 @@ use super::{
 /// The first bytes of a compacted segment.
 pub const MAGIC: &[u8; 8] = b"SIERRCMP";
 
-/// The length of the head with its checksum.
+/// The length of a compacted segment's header, including its checksum.
 const HEAD_LEN: usize = 100;
 
-/// Returns the plain bytes of a segment, if it is compacted.
+/// Returns the decompressed bytes of a segment, or `None` if it is not compacted.
 pub fn read(image: &impl Image, segment: u64) -> Option<Bytes> {
     let (name, mut magic) = (segment_name(segment), [0; 8]);
     image.read(&name, 0, &mut magic).filter(|_| magic == *MAGIC)?;
     expand(&whole_file(image, &name)?).map(Bytes::from)
 }
 
-/// Returns the plain bytes of a file, if its first head and one table are valid. A corrupt block becomes zeros.
+/// Decompresses a compacted segment file. Returns `None` unless the first header and at least one copy of the block
+/// table are valid. A corrupt block is replaced with zeros.
 #[must_use]
 pub fn expand(file: &[u8]) -> Option<Vec<u8>> {
     unwrap_file(MAGIC, file.get(..HEAD_LEN)?).filter(|_| le32(file, 8) == 1)?;
@@ -36,7 +37,8 @@ pub fn expand(file: &[u8]) -> Option<Vec<u8>> {
     Some(plain)
 }
 
-/// Decompresses the frames at `offset`, and computes their links and header checksums.
+/// Decompresses the block whose frames start at `offset`, and recomputes each frame's header checksum and link to the
+/// previous frame.
 fn block(stored: &[u8], offset: u64, len: usize) -> Option<Vec<u8>> {
     let data = stored.get(4..)?;
     (crc32c::crc32c_append(crc32c::crc32c(&offset.to_le_bytes()), data) == le32(stored, 0))

@@ -1,8 +1,9 @@
-//! Completes a half-overwritten frame from the file `redaction`.
+//! Finishes the interrupted redaction of a frame in memory, using the journal file `redaction`.
 
 use super::{Image, size, unwrap_file, varint, whole_file};
 
-/// Applies the listed patches to the stored body of the frame at this segment and offset. Returns `None` if there are none.
+/// Applies the redaction journal's patches to the body of the frame at `place` (segment and offset). Returns `None` if
+/// the journal does not list the frame.
 pub(super) fn complete(image: &impl Image, place: (u64, u64), body: &mut [u8]) -> Option<()> {
     let file = whole_file(image, "redaction")?;
     let rest = &mut unwrap_file(b"SIERRRD1", &file)?;

@@ -62,11 +62,11 @@ pub enum Action {
     BackUp(Mishap),
     /// Runs `sierradb backup --check`.
     Check(Mishap),
-    /// Runs `sierradb restore`, and again if it was interrupted.
+    /// Runs `sierradb restore`, and reruns it if it was interrupted.
     Restore(Mishap),
     /// Corrupts the mirror or rewrites its catalog.
     Change(Change),
-    /// Runs a tool on a directory that it must refuse.
+    /// Runs a backup or restore on an unsuitable directory, which the tool must refuse.
     Mistake,
     /// Runs two backups and a check concurrently.
     Overlap,
@@ -74,7 +74,7 @@ pub enum Action {
     Embedded,
     /// Sends `EBACKUP READ` with good and bad arguments.
     Read,
-    /// Sends `EBACKUP MOMENT` while a client appends. It runs beside the other steps.
+    /// Sends `EBACKUP MOMENT` while a client appends. Runs concurrently with the other steps.
     Race,
     /// Replaces the database with a restored one.
     Refound,
@@ -97,7 +97,8 @@ pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
     vec![seeded(draw, timed)]
 }
 
-/// Draws rounds that each begin with a backup. Each run uses a random subset of the mishaps and the changes.
+/// Generates several rounds of actions, each starting with a backup. Each simulation uses a random subset of the
+/// machine faults and mirror changes.
 fn draw_actions(draw: &mut Prng) -> Vec<Action> {
     let mishaps: Vec<_> = Mishap::ALL.into_iter().filter(|_| draw.chance(2, 3)).collect();
     let changes: Vec<_> = Change::ALL.into_iter().filter(|_| draw.chance(1, 2)).collect();

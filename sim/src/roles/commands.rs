@@ -1,9 +1,10 @@
-//! An application that sends every command of the command table, and judges each reply against a model.
+//! An application that sends every command of the command table, and checks each reply against a model.
 //!
-//! Requests are drawn from the grammar of the table with the sample [`values`], so a new command or option is sent without a
-//! change here. The [`client`] pipelines them. The [`session`] is the model of its connection, and passes the replies on to
-//! [`appends`], [`reads`], [`pages`] and [`subscriptions`], which compare them with the durable [`log`]. The [`steps`] add
-//! what a single request cannot show, and the [`finale`] what would disturb other clients.
+//! Requests are generated from the table's grammar and the sample [`values`], so a new command or option is covered
+//! without a change here. The [`client`] pipelines the requests. The [`session`] models the client's connection, and
+//! passes the replies on to [`appends`], [`reads`], [`pages`] and [`subscriptions`], which compare them with the
+//! durable [`log`]. [`steps`] has the scenarios that need several requests, and [`finale`] has the scenarios that would
+//! disturb other clients.
 //!
 //! The model uses the parser and the error texts of the protocol crate, but no code of the server.
 
@@ -67,9 +68,9 @@ enum Kind {
     Events,
     /// A pipeline of commands for subscriptions and channels.
     Subscriptions,
-    /// `MULTI`, and what follows up to the end of the transaction.
+    /// A transaction: `MULTI`, queued requests, and the command that ends it.
     Transaction,
-    /// An earlier append again, or a stored event id with other content.
+    /// Retries an earlier append, or reuses a stored event id with different content.
     Duplicate,
     /// Requests after `CLIENT REPLY OFF` or `SKIP`.
     Muted,
@@ -81,7 +82,7 @@ enum Kind {
     Large,
     /// Bytes that are not a request.
     Garbage,
-    /// A new connection, without waiting for the replies on the old one.
+    /// Reconnects without waiting for the replies on the old connection.
     Reconnect,
     /// Restarts a server with other settings, once all other clients have ended.
     Settings,
@@ -89,7 +90,7 @@ enum Kind {
     Uploads,
 }
 
-/// The kinds that a run may leave out, with their weights.
+/// The optional step kinds and their relative weights. Each simulation uses a random subset.
 const WEIGHTS: [(Kind, usize); 10] = [
     (Kind::Events, 8),
     (Kind::Subscriptions, 5),

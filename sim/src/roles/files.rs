@@ -28,7 +28,7 @@ impl View {
         Self { host: host.clone(), dir: dir.into(), is_durable: false }
     }
 
-    /// The same directory with only its durable names and bytes.
+    /// Returns a view of the same directory that shows only the files and bytes that would survive a power loss.
     pub(super) fn durable(&self) -> Self {
         Self { is_durable: true, ..self.clone() }
     }
@@ -48,7 +48,7 @@ impl View {
         }
     }
 
-    /// The bytes of a segment of this bucket, which are expanded if it is compacted.
+    /// Reads segment `number` from this bucket directory, decompressing it if it is compacted.
     pub(super) fn segment(&self, number: u64) -> Option<Vec<u8>> {
         let file = self.file(segment_name(number))?;
         Some(compacted::expand(&file).unwrap_or(file))

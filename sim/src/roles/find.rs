@@ -1,8 +1,9 @@
 //! An application that writes tagged events under conditions, and finds events with filters.
 //!
-//! The [`writer`] races several connections against each other, while the [`reader`] reads and subscribes. Both draw their
-//! requests from one small [`vocabulary`], so that filters and conditions often match. In a third of the runs the database
-//! takes its keys from braces, and [`keys`] checks that all commands and nodes apply the rule of the database.
+//! The [`writer`] races several connections against each other, while the [`reader`] reads and subscribes. Both
+//! generate their requests from one small [`vocabulary`], so that filters and conditions often match. In a third of the
+//! runs the database derives partition keys from the `{…}` part of stream names. [`keys`] checks that all commands and
+//! nodes apply the database's key rule.
 
 mod keys;
 mod reader;
@@ -40,9 +41,9 @@ pub(super) const BUGS: &[Mutant] = &[
     Mutant { beside: Some(RoleKind::Members), ..server("joiner_keeps_own_rule", "a node that joins keeps its own key rule", 100) },
 ];
 
-/// The number of the writer's races, and of the reader's steps, while faults strike.
+/// The number of write races and the number of read steps during the fault phase.
 const STEPS: (u64, u64) = (14, 14);
-/// The number of reads through a member after the faults.
+/// The minimum number of reads sent to each member after the faults have ended.
 const CALM_READS: usize = 3;
 
 pub(super) type Step = Seeded<Action>;
@@ -51,7 +52,7 @@ pub(super) type Step = Seeded<Action>;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Action {
-    /// Sends pipelines of writes through several connections at once. It runs beside the other steps.
+    /// Sends pipelined writes on several connections at once. Runs concurrently with the other steps.
     Race,
     /// Reads pages with a filter.
     Read,
@@ -136,7 +137,8 @@ async fn restart_without_indexes(seat: &Seat, draw: &mut Prng) -> usize {
     let (_turn, number) = (seat.fleet().turn().await, seat.fleet().member(draw.next_u64()));
     let machine = seat.fleet().machine(number);
     machine.stop(pick(draw, &[Halt::Kill, Halt::Shutdown])).await;
-    // These roles would report a corrupt index file as a bug.
+    // Corrupt the index files only without the `monitor` and `offline` roles, which would report the corruption as a
+    // bug.
     let inspects = |role: &Role| matches!(role, Role::Monitor(_) | Role::Offline(_));
     lose_indexes(&machine.host, !seat.spec().roles.iter().any(inspects), draw);
     machine.start();

@@ -1,10 +1,10 @@
-//! An application whose events are erased, trimmed and retained, and the operator who does that.
+//! An application whose events are erased, trimmed and subject to retention rules, and the operator who removes them.
 //!
-//! Its streams share partitions, segments and tags with those of all other clients. The [`writer`], the [`operator`] and the
-//! [`reader`] run side by side, each as a [`client`] that picks its own nodes. The operator also sets retention [`rules`], and
-//! searches the [`files`] of all members for erased content. The [`finale`] requires that all background work ends.
-//! [`corrupt`] applies a rule to corrupt events on a scratch server, and [`full`] one to a full disk. [`grace`] gives one
-//! node a wrong setting.
+//! Its streams share partitions, segments and tags with the streams of all other clients. The [`writer`], the
+//! [`operator`] and the [`reader`] run concurrently, each as a [`client`] that picks its own nodes. The operator also
+//! sets retention [`rules`], and searches the [`files`] of all members for erased content. The [`finale`] checks that
+//! all background work finishes. On separate servers, [`corrupt`] tests retention with corrupt events, and [`full`]
+//! tests it with a full disk. [`grace`] gives one node too short a trim grace period.
 
 mod client;
 mod corrupt;
@@ -75,7 +75,7 @@ pub(super) type Step = Seeded<Action>;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Action {
-    /// Appends small transactions, repeats earlier ones, or claims a tag.
+    /// Appends small transactions, retries earlier ones, or writes on the condition that a tag is unused.
     Write,
     /// Appends so much to one stream that a segment fills up.
     Fill,
@@ -85,17 +85,17 @@ pub enum Action {
     Erase,
     /// Trims a stream.
     Trim,
-    /// Trims the large events, and erases one of their neighbours as soon as a compaction begins.
+    /// Trims the large events, and erases small events in the same frames as soon as a compaction begins.
     Compact,
     /// Undoes the trims of a stream.
     Undo,
     /// Sets or deletes a retention rule.
     Retain,
-    /// Sends a wrong command, which must remove nothing.
+    /// Sends an invalid removal command, which must remove nothing.
     Mistake,
-    /// Applies a rule on a separate server that has a corrupt transaction.
+    /// Applies a retention rule on a separate server that has a corrupt transaction.
     Corrupt,
-    /// Fills the disk of a separate server, and frees it with a rule.
+    /// Fills the disk of a separate server, and frees space with a retention rule.
     FullDisk,
     /// Sets the grace period of one node to 0.
     ShortenGrace,
@@ -119,7 +119,8 @@ pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
         timed.push((draw.between(faults_ms / 6, faults_ms), Action::Read));
         timed.push((draw.between(faults_ms / 8, faults_ms), pick(draw, &removals)));
     }
-    // Large payloads take long to read in small pieces, and crowded runs need large segments.
+    // Use small segments and large payloads, except when sockets read only 7 bytes at a time (too slow) or the run is
+    // crowded (needs large segments).
     if spec.machine.chunk_bytes != 7 && !is_crowded(spec.seed) && draw.chance(3, 4) {
         spec.settings.segment_size_bytes = 128 << 10;
         // Draw the clients again, because their largest payload depends on the segment size.
@@ -167,7 +168,7 @@ fn add_faults(draw: &mut Prng, spec: &mut RunSpec, has_rules: bool) {
         };
         acts.push(Act::Crash { node, point, power: draw.chance(3, 4), down_ms: 50 });
     }
-    // A slow compaction gives an erasure time to overtake it.
+    // Slow compactions down, so that an erasure can happen while one is in progress.
     let slow = Act::Fail { node, how: Failing::SlowSync, suffix: ".seg.tmp".to_owned(), after: 0 };
     spec.nemesis.extend(
         (!spec.seed.is_multiple_of(3)).then_some(Scheduled { at_ms: faults_ms / 3, act: slow }),
@@ -175,7 +176,8 @@ fn add_faults(draw: &mut Prng, spec: &mut RunSpec, has_rules: bool) {
     if has_rules && draw.chance(1, 2) {
         acts.push(Act::ClockJump { node, by_ms: (30 * DAY_MS).cast_signed() });
     }
-    // In a cluster, only one node may have disk errors, and the recipes choose it.
+    // Add disk errors only to a single server. In a cluster, only the one node chosen by the fault recipes may have
+    // them.
     if nodes == 1 && spec.settings.spares == 0 && spec.settings.trouble == Trouble::Errors {
         let how = pick(draw, &[Failing::Open, Failing::Write, Failing::Sync]);
         acts.push(Act::Fail { node, how, suffix: ".tmp".to_owned(), after: draw.below(4) });

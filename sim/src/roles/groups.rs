@@ -1,7 +1,8 @@
 //! An application whose workers share a consumer group, and its operator.
 //!
-//! Each actor has one [`group`]. Its [`worker`]s and its [`operator`] run side by side, each as a [`client`] that picks its own
-//! nodes. After the faults, the [`finale`] works off the rest. [`crate::oracle::group`] judges all replies.
+//! Each actor has one [`group`]. Its [`worker`]s and its [`operator`] run concurrently, each as a [`client`] that picks
+//! its own nodes. After the faults, the [`finale`] processes the remaining events. [`crate::oracle::group`] checks all
+//! replies.
 
 mod client;
 mod finale;
@@ -32,7 +33,7 @@ pub(super) const BUGS: &[Mutant] = &[
     servers(1, "parked_stream_delivered", "a group delivers the later events of a parked stream", 20),
 ];
 
-/// The number of workers. The client with the next number is the operator.
+/// The number of workers. They are clients `0..WORKERS`, and client `WORKERS` is the operator.
 const WORKERS: u8 = 3;
 /// The number of steps of each client while faults strike.
 const STEPS: u64 = 16;
@@ -46,13 +47,14 @@ pub(super) type Step = Seeded<Action>;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Action {
-    /// This client takes a batch, or inspects the group if it is the operator. The clients run side by side.
+    /// The client with this number processes a batch, or inspects the group if it is the operator. Clients run
+    /// concurrently.
     Client(u8),
-    /// A further worker takes a batch through this machine, and never finishes it.
+    /// An extra worker reads a batch from the machine with this number, and never acknowledges the batch.
     Visit(u8),
-    /// Waits for the end of the faults, and works until every event is done or parked.
+    /// Waits for the faults to end, then processes batches until every event is done or parked.
     Drain,
-    /// Retries all parked streams, and works until none is left.
+    /// Retries all parked streams, then processes batches until no stream is parked.
     RetryAll,
     /// Deletes the group, and creates another one with its name.
     Recreate,
@@ -75,7 +77,8 @@ pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
     (0..actors).map(|_| script(draw, faults_ms, std::mem::take(&mut visits))).collect()
 }
 
-/// Pauses a node and cuts it off, so that it wakes up as a deposed leader. Returns the visits before and after the pause.
+/// Schedules a node to be paused and isolated, so that it resumes as a deposed leader. Returns `Visit` actions that
+/// read from the node just before and after the pause.
 fn depose(draw: &mut Prng, spec: &mut RunSpec) -> Vec<(u64, Action)> {
     let node = u8::try_from(draw.below(spec.settings.nodes.into())).unwrap_or(0);
     let at_ms = draw.between(3_000, 5_000);

@@ -16,7 +16,7 @@ const PATIENCE_MS: u64 = 2_000;
 /// The timeout for a reply after the faults have ended.
 const CALM_PATIENCE_MS: u64 = 10_000;
 
-/// A connection. It counts as closed once a new era has begun.
+/// A connection to a server. It is treated as closed once a restore or recovery starts a new era.
 #[derive(Debug)]
 pub struct Link {
     /// The server's machine.

@@ -1,9 +1,9 @@
 //! An operator who adds, drains, removes and replaces nodes, and who makes mistakes.
 //!
-//! The operator records what each acknowledged order demands ([`operator`]). After the faults, the cluster must [`settle`] in
-//! exactly that state. An order that is unsafe or makes no sense must be refused, and a safe one must not be. [`losses`]
-//! destroys disks and machines, and [`copies`] starts servers on directories that the cluster must refuse. [`era`] rebuilds the
-//! cluster after a restore or a recovery.
+//! The [`operator`] records the node states requested by its acknowledged `ECLUSTER` commands (orders). After the
+//! faults, the cluster must [`settle`] in exactly those states. Unsafe or invalid commands must be rejected, and safe
+//! commands accepted. [`losses`] destroys disks and machines, and [`copies`] starts servers on directories that the
+//! cluster must refuse. [`era`] rebuilds the cluster after a restore or a recovery.
 
 mod copies;
 mod era;
@@ -38,21 +38,22 @@ pub(super) const BUGS: &[Mutant] = &[
     Mutant { beside: Some(super::RoleKind::Backup), ..server("late_cursor_accepted", "a cursor that has seen discarded events is accepted after a restore", 200) },
 ];
 
-/// One thing that the operator does. Machines are chosen from the members at that time, wrapping around.
+/// One action of the operator. `node` and `via` are indexes into the current members, modulo their count.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "do", rename_all = "kebab-case", deny_unknown_fields)]
 pub enum Step {
-    /// Starts `count` spare machines that join through `via`. A single-node server first restarts with `factor`.
+    /// Starts `count` spare machines that join through member `via`. A single-node server first restarts as a cluster
+    /// with replication factor `factor`.
     Join { via: u8, count: u8, factor: u8 },
     /// Starts a joining node, and kills and wipes it after `after_ms`.
     AbandonJoin { via: u8, after_ms: u64 },
     /// Starts a node that has the wrong cluster name.
     JoinOtherCluster { via: u8 },
-    /// Sends one order, or two at once as two operators would.
+    /// Sends one membership command, or two concurrently as two operators would.
     Orders { orders: Vec<Order> },
     /// Sends invalid `ECLUSTER` commands.
     Nonsense { via: u8 },
-    /// Pauses all moves, gives an order, and resumes after `for_ms`.
+    /// Pauses replica moves, sends the membership command `order`, and resumes moves after `for_ms`.
     Pause { order: Order, for_ms: u64 },
     /// Makes `node` the leader of `bucket`.
     Transfer { via: u8, bucket: u16, node: u8 },
@@ -60,11 +61,14 @@ pub enum Step {
     LoseDisk { node: u8, via: u8, old_disk_returns: bool },
     /// Deletes the state file of one replica, or its whole folder.
     LoseReplica { node: u8, bucket: u16, is_whole: bool },
-    /// Switches `node` off for good. The operator removes it, unless the cluster replaces it by itself.
+    /// Permanently powers off `node`. The operator removes the node, unless the cluster replaces dead nodes
+    /// automatically.
     LoseMachine { node: u8, via: u8 },
-    /// Starts a copy of a node's disk beside the original or, if the copy is older, in its place.
+    /// Starts a server on a copy of a node's disk: while the original runs or, if `is_older`, after the original has
+    /// advanced and stopped.
     StartCopy { node: u8, is_older: bool },
-    /// Rolls a node back to a snapshot while a second one is down, so that the third has a different history.
+    /// Rolls one node back to a disk snapshot while a second node is down, so that the third node's log diverges from
+    /// theirs.
     Diverge { node: u8, key: u32 },
 }
 
@@ -178,7 +182,8 @@ pub(super) async fn play(seat: &Seat, script: &[Timed<Step>]) -> Checked {
         }
         let has_spare_voter = seat.fleet().factor.get() > 2 && operator.dead.is_none();
         if matches!(step, Step::StartCopy { is_older: true, .. }) && !has_spare_voter {
-            // The original is stopped, and that takes a majority away. Clients expect replies once the faults have ended.
+            // This step stops the original node, which leaves buckets without a majority. Wait for the other clients to
+            // finish first, because they expect replies once the faults have ended.
             operator.finish().await?;
             seat.alone().await;
         }

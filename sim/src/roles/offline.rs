@@ -1,11 +1,13 @@
 //! An operator who verifies, repairs, exports and recovers data directories.
 //!
-//! The operator copies the directory of a server, or those of a cluster, to another machine (`bench`). The tools must raise no
-//! false alarm there (`node`), and `recover` must turn the directories of a cluster into a single server (`recover`,
-//! `mistakes`). The operator then adds events to the copy (`database`) and drills with it: each round corrupts it anywhere
-//! (`corrupt`), and a model that knows the corrupt bytes (`case`, `findings`) predicts what each tool reports and does.
+//! The operator copies the data directories of one or more servers to another machine (`bench`). The tools must report
+//! no corruption in the intact copies (`node`), and `recover` must turn a cluster's directories into a single server
+//! (`recover`, `mistakes`). The operator then adds events to the copy (`database`) and tests the tools on it in rounds.
+//! Each round corrupts the copy at random places (`corrupt`), and a model that knows the corrupt bytes (`case`,
+//! `findings`) predicts each tool's output and effects.
 //!
-//! In some runs the recovery is real: all servers stop, some are lost, and the others join the recovered one.
+//! Some runs also recover the simulated cluster itself: all servers stop, some are lost, and the others join the
+//! recovered node.
 
 mod bench;
 mod case;
@@ -65,7 +67,7 @@ pub(super) const BUGS: &[Mutant] = &[
 /// Directories with more bytes than this are too expensive to copy.
 const MAX_DIRECTORY_BYTES: usize = 3 << 20;
 
-/// The most older copies that the operator keeps.
+/// The maximum number of outdated directory copies that the operator keeps.
 const MAX_OLDER_COPIES: usize = 5;
 
 /// One step of this role.
@@ -144,7 +146,7 @@ async fn repair_redacted(seat: &Seat, mut older: Vec<Directory>) -> Checked {
     })
 }
 
-/// Runs tools on the operator's machine, and adds what happened there to the trace and the report of the run.
+/// Runs `work` on the operator's machine, and adds its counters and trace hash to the simulation's report and trace.
 fn on_bench<T: Send>(
     seat: &Seat,
     seed: u64,
@@ -193,7 +195,7 @@ async fn copy_some(seat: &Seat, draw: &mut Prng, stops: bool) -> Vec<Node> {
     nodes
 }
 
-/// Recovers the cluster from some of its members. The others are lost.
+/// Stops the cluster and recovers it from a random subset of its members, discarding the other members' data.
 async fn recover_cluster(seat: &Seat, seed: u64) -> Checked {
     let is_member = |node: Node| Record::read(&node.directory).is_some();
     if !copy(seat, seat.fleet().member(0)).is_some_and(is_member) {
@@ -217,8 +219,9 @@ async fn recover_cluster(seat: &Seat, seed: u64) -> Checked {
     halted.refound(*first, narrow(draw.between(others.min(1), others.min(3)))).await
 }
 
-/// A recovery keeps entries that are not known to be committed. The lost nodes may have replaced them, and then rejected their
-/// events or stored them elsewhere. The model of the clients cannot follow that.
+/// Returns whether the recovered log is consistent with the replies that clients received. Recovery keeps uncommitted
+/// entries, whose events the lost nodes may have rejected or stored at other positions. The client model cannot
+/// represent such a log.
 fn agrees_with_clients(seat: &Seat, directory: &Directory) -> bool {
     let ledger = seat.stage.world.ledger.borrow();
     Log::read_all(directory).iter().flat_map(Log::events).all(|event| {

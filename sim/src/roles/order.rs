@@ -1,8 +1,8 @@
-//! An application that reads all events with `EALL … ORDERED`, and appends events that are caused by earlier ones.
+//! An application that reads all events with `EALL … ORDERED`, and appends causally dependent events.
 //!
-//! The [`writer`] and the [`reader`] run side by side, each through nodes of its own choice. The first ordered read of a
-//! cluster enables its feature flags, usually during the faults. [`hidden`] then tries to see the notes that the cluster
-//! writes, and the [`finale`] checks what needs an idle cluster.
+//! The [`writer`] and the [`reader`] run concurrently, each choosing its own nodes. The first ordered read of a cluster
+//! enables its feature flags, usually during the faults. [`hidden`] then checks that clients cannot see the notes that
+//! the cluster writes, and [`finale`] runs the checks that require an idle cluster.
 
 mod finale;
 mod hidden;
@@ -42,13 +42,13 @@ pub(super) type Step = Seeded<Action>;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Action {
-    /// Appends to one bucket after the other through one node. It runs beside the other steps.
+    /// Appends to several buckets in sequence through one node. Runs concurrently with the other steps.
     Chain,
     /// Polls for new events, from just before the newest ones.
     Follow,
-    /// Continues a replay from the beginning.
+    /// Reads the next pages of a full replay of the log.
     Replay,
-    /// Tries to read and count notes.
+    /// Checks that internal notes are hidden from reads and counts.
     Probe,
     /// Waits for the end of the faults, and replays through every member.
     Settle,
@@ -80,7 +80,8 @@ pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
         timed.extend(draw.chance(1, one_in).then_some((faults_ms, action)));
     }
     let script: Script<Step> = seeded(draw, timed);
-    // A node that holds every bucket learns the clocks from its logs. There, further jumps would only hide a missing lease.
+    // Add more clock jumps only if nodes lack some buckets. A node that replicates every bucket learns the other clocks
+    // from its logs, so more jumps would only mask a missing lease.
     if spec.settings.nodes > 3 {
         jump_before_chains(draw, spec, &script);
     }
@@ -92,7 +93,7 @@ pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
 fn jump_before_chains(draw: &mut Prng, spec: &mut RunSpec, script: &[Timed<Step>]) {
     for Timed { at_ms, .. } in script.iter().filter(|it| it.step.action == Action::Chain) {
         let node = u8::try_from(draw.below(spec.settings.nodes.into())).unwrap_or(0);
-        // Each jump is longer than the earlier ones, so that it usually takes the lead.
+        // Later jumps are larger, so that each usually puts its node's clock ahead of all others.
         let by_ms = i64::try_from(500 + at_ms * at_ms / 5_000).unwrap_or(0);
         spec.nemesis.push(Scheduled { at_ms: *at_ms, act: Act::ClockJump { node, by_ms } });
     }

@@ -1,4 +1,5 @@
-//! A single server on a machine of its own, for steps whose faults the servers of a run must not have.
+//! A standalone server on a separate machine, for steps that inject faults which must not affect the simulation's main
+//! servers.
 
 use std::path::Path;
 
@@ -16,11 +17,11 @@ use crate::workload::wire::Wire;
 const SETTINGS: &str = "[bucket]\ncount = 1\n[partition]\ncount = 1\n[cache]\ncapacity_bytes = 0\n\
                         [segment]\nsize_bytes = 131072\npreallocate = 'reserve'\n[trim]\ngrace_ms = 100\n";
 
-/// How long the server may take to reach a goal, and how often that is checked.
+/// The timeout for waiting on the server's background work. `POLL_MS` is the polling interval.
 pub(super) const PATIENCE_MS: u64 = 20_000;
 pub(super) const POLL_MS: u64 = 100;
 
-/// The server and a connection to it. The machine is killed with this value.
+/// A scratch server and a connection to it. Dropping this value kills the server's machine.
 pub(super) struct Scratch {
     pub(super) host: SimHost,
     io: Io,
@@ -44,7 +45,7 @@ pub(super) fn configure(settings: &str) -> Result<Config, Violation> {
     loaded.and_then(|it| config::check(it, &machine)).map_err(broken)
 }
 
-/// A connection to a scratch server. No fault may break it.
+/// A connection to a scratch server. Any connection error is a violation.
 pub(super) struct Client(Wire<Box<dyn Stream>>);
 
 impl Client {
@@ -60,7 +61,8 @@ impl Client {
 }
 
 impl Scratch {
-    /// Starts a server with this reserve, on a machine that has the deliberate bugs of `like`.
+    /// Starts a server with `reserve_bytes` as `storage.min_free_bytes`, on a new machine with the same deliberate bugs
+    /// enabled as the host `like`.
     pub(super) async fn start(
         like: &SimHost,
         seed: u64,

@@ -131,8 +131,8 @@ impl Seat {
         self.stage.world.trouble == Trouble::Rot && self.fleet().factor.get() < 3
     }
 
-    /// Returns whether `error` blames a node for not confirming a feature, and such a node may exist. A node that has died
-    /// or abandoned its join stays in the cluster table.
+    /// Returns whether `error` says that a node did not confirm a feature flag, and a membership change can explain it.
+    /// A node that has died or abandoned its join stays in the cluster table and never confirms.
     pub(super) fn may_be_unconfirmed(&self, error: &str) -> bool {
         error.contains("did not confirm") && self.fleet().has_changed()
     }
@@ -184,7 +184,8 @@ impl Seat {
         }
     }
 
-    /// Waits until the cluster is calm and all other clients and roles have ended or wait here too. Call it at most once.
+    /// Waits until the cluster is healthy and every other client and role has either finished or is also waiting in
+    /// this method. Call it at most once per actor.
     pub async fn alone(&self) {
         self.leave();
         while self.stage.active.get() > 0 || !self.stage.is_quiet() || !self.is_calm() {
@@ -193,7 +194,8 @@ impl Seat {
         self.stage.active.set(1);
     }
 
-    /// Boots `host` for a tool: the role's own machine, or a server machine whose server is stopped. An earlier boot is killed.
+    /// Boots `host` to run a tool, killing any process already running there. `host` must be the role's own machine, or
+    /// a server machine whose server is stopped.
     ///
     /// Run the tool within `host.until_crash`, and call [`Seat::shut_down`] afterwards.
     pub fn boot(&self, host: &SimHost) -> Io {
@@ -201,13 +203,13 @@ impl Seat {
         io.with_net(Arc::new(WorldNet::new(self.spec().seed ^ host.boots(), 0)))
     }
 
-    /// Kills what [`Seat::boot`] has started.
+    /// Kills the process that [`Seat::boot`] started on `host`.
     pub fn shut_down(&self, host: &SimHost) {
         host.kill();
         host.drop_tasks();
     }
 
-    /// A new connection to a machine's client port, on which nothing was sent.
+    /// Connects to a machine's client port without sending `HELLO` or logging in.
     pub async fn dial(&self, machine: usize) -> Option<Link> {
         let name = &self.fleet().machine(machine).name;
         let stream = within_ms(CONNECT_MS, self.net.dial(name, PORT)).await?.ok()?;
@@ -224,10 +226,11 @@ impl Seat {
         matches!(link.ask(hello).await?, Value::Map(_)).then_some(link)
     }
 
-    /// Appends a small event to a stream of the run, and passes the reply to the model. The link must have no subscription.
+    /// Appends a small event to one of the workload's streams, and checks the reply against the model. The link must
+    /// have no subscription.
     ///
     /// # Errors
-    /// If the reply breaks a promise. `NOPERM` does not; it means that the event must never be stored.
+    /// Fails if the reply violates a guarantee. `NOPERM` is accepted, and means that the event must never be stored.
     pub async fn append(
         &self,
         link: &mut Link,
@@ -250,12 +253,14 @@ impl Seat {
         Ok(reply)
     }
 
-    /// Kills all servers for a restore or a recovery. Until the result is used up, the model ignores their disks.
+    /// Kills all servers for a restore or a recovery. The model ignores their disks until the returned guard is
+    /// consumed.
     ///
-    /// Returns `None` if the faults have ended, or if the run has bit rot, which could hit the only copy afterwards.
+    /// Returns `None` if the faults have ended, or if the run has bit rot, which could corrupt the only remaining
+    /// replica.
     ///
     /// # Errors
-    /// If the logs break a promise.
+    /// Fails if the logs violate a guarantee.
     pub async fn halt_all(&self) -> Result<Option<Halted<'_>>, Violation> {
         let turn = self.fleet().turn().await;
         let memory = members::Memory::of(self).await;
@@ -279,11 +284,11 @@ impl Halted<'_> {
 
     /// Starts a new era with the restored or recovered data directory of `machine`.
     ///
-    /// That machine becomes the first node, the others are wiped, and up to `joiners` of them join it. This returns once the
-    /// faults have ended and the new cluster has settled.
+    /// That machine becomes the first node, the other machines are wiped, and up to `joiners` of them join it. Returns
+    /// once the faults have ended and the new cluster has settled.
     ///
     /// # Errors
-    /// If the directory contradicts what clients have seen, or the cluster does not form.
+    /// Fails if the directory contradicts earlier replies to clients, or if the cluster does not form.
     pub async fn refound(self, machine: usize, joiners: usize) -> Checked {
         let Self { seat, memory, _turn: turn, .. } = self;
         let fleet = seat.fleet();

@@ -102,7 +102,8 @@ async fn append(seat: &Seat, key: u32) -> Checked {
     Ok(())
 }
 
-/// A majority of a bucket's voters that has been healthy and connected since `since_ms`, or nothing.
+/// Returns the machines of the bucket's voters that have been healthy and connected since `since_ms`, or an empty list
+/// if they are not a majority.
 fn healthy_majority(seat: &Seat, bucket: u16, since_ms: u64) -> Result<Vec<usize>, Violation> {
     let fleet = seat.fleet();
     let (voters, count) = voters(seat, bucket)?;
@@ -122,7 +123,7 @@ fn healthy_majority(seat: &Seat, bucket: u16, since_ms: u64) -> Result<Vec<usize
     Ok(if 2 * healthy.len() > count { healthy } else { Vec::new() })
 }
 
-/// The member machines that hold a sound voter of a bucket, and the number of its voters.
+/// Returns the member machines that host an undamaged voter of `bucket`, and the bucket's total number of voters.
 fn voters(seat: &Seat, bucket: u16) -> Result<(Vec<usize>, usize), Violation> {
     let (fleet, disks) = (seat.fleet(), &seat.stage.world.disks);
     let mut machines = fleet.with_standing(Standing::Member);

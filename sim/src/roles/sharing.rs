@@ -1,8 +1,9 @@
 //! Administrators who change the same users through different nodes at the same time.
 //!
-//! An [`operator`] makes the database share its users if it does not by itself. The administrators then send [`changes`], while
-//! [`watch`] reads the users of every machine, beginning with its first reply after each start. After the faults, the [`finale`]
-//! compares all nodes with each other and with the log. [`crate::oracle::sharing`] judges what they see.
+//! An [`operator`] sends `ACL SHARE` unless the database shares its users automatically. The administrators then send
+//! [`changes`], while [`watch`] reads the users of every machine, from the moment that it starts serving. After the
+//! faults, the [`finale`] compares all nodes with each other and with the log. [`crate::oracle::sharing`] checks the
+//! observed users.
 //!
 //! The model of the role `users` has separate users for each node, so a run never has both roles.
 
@@ -48,7 +49,8 @@ pub(super) type Step = Seeded<Action>;
 pub enum Action {
     /// Gives the nodes of an upgraded database different users, and sends `ACL SHARE`.
     Share,
-    /// An administrator changes a user through a member, wrapping around. The administrators run side by side.
+    /// Administrator `admin` changes a user through the member with index `member`, modulo the member count.
+    /// Administrators run concurrently.
     Change { admin: u8, member: u64, user: usize },
     /// Checks all members after the faults.
     Audit,

@@ -8,7 +8,7 @@ use sierradb_io::Prng;
 use sierradb_protocol::command::table::{COMMANDS, find};
 use sierradb_protocol::command::{AnyCommand, Argument, ArgumentKind, Spec};
 
-/// The most repetitions of an argument that may be repeated.
+/// The maximum number of times that a repeatable argument is generated.
 const MOST_REPETITIONS: u64 = 3;
 
 /// The keys of the event map, from `reads.md`.
@@ -71,19 +71,19 @@ pub fn entries() -> impl Iterator<Item = Entry> {
 }
 
 impl Entry {
-    /// The entry that a request names.
+    /// Looks up the command and subcommand of `request`.
     pub fn of(request: &[Bytes]) -> Option<Self> {
         let command = find(request.first()?)?;
         let subcommand = request.get(1).and_then(|it| command.subcommand(&it.to_ascii_uppercase()));
         Some(Self { command, subcommand })
     }
 
-    /// The name of the command and that of the subcommand, which may be empty.
+    /// Returns the command name and the subcommand name, which is empty if there is no subcommand.
     pub fn names(self) -> (&'static str, &'static str) {
         (self.command.name, self.subcommand.map_or("", |it| it.name))
     }
 
-    /// The table entry that holds its arguments and flags.
+    /// Returns the subcommand's specification, or the command's if there is no subcommand.
     pub fn spec(self) -> &'static Spec {
         self.subcommand.unwrap_or(self.command)
     }
@@ -135,7 +135,7 @@ impl Entry {
         }
     }
 
-    /// The entry itself, and each of its keywords.
+    /// Returns the forms that command coverage tracks for this entry: the bare command, and one form per keyword.
     pub fn forms(self) -> impl Iterator<Item = Form> {
         let ((command, subcommand), mut keywords) = (self.names(), vec![""]);
         collect_keywords(self.spec().arguments, &mut keywords);
@@ -143,7 +143,8 @@ impl Entry {
     }
 }
 
-/// Draws the arguments of `FIELDS`. The grammar does not express that the number counts the names, or that they differ.
+/// Generates the arguments of `FIELDS`: a count followed by that many distinct field names. The command grammar cannot
+/// express these constraints.
 fn draw_fields(draw: &mut Prng) -> Vec<Bytes> {
     let most = if draw.chance(1, 2) { 3 } else { FIELD_NAMES.len() as u64 };
     let count = draw.between(1, most);
@@ -164,7 +165,7 @@ fn collect_keywords(arguments: &[Argument], keywords: &mut Vec<&'static str>) {
     }
 }
 
-/// Adds the forms that a valid request uses to `sent`.
+/// If `request` is valid, records its command and keywords in the coverage set `sent`.
 pub fn record(sent: &mut BTreeSet<Form>, request: &[Bytes]) {
     let Some(entry) = Entry::of(request) else { return };
     let has = |keyword: &str| request.iter().any(|it| it.eq_ignore_ascii_case(keyword.as_bytes()));

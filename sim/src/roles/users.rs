@@ -1,15 +1,16 @@
 //! An administrator who changes users, and the clients that log in as them.
 //!
-//! [`setup`] decides how the servers of a run are closed. Three actors then run at the same time, and the
-//! [model](crate::oracle::rights) judges their replies:
+//! [`setup`] chooses the servers' authentication settings. Three actors then run concurrently, and the
+//! [model](crate::oracle::rights) checks their replies:
 //!
-//! - The administrator changes users by command ([`admin`], [`rules`]) and by hand ([`edits`]), and reads them back ([`inspect`]).
-//!   It sends requests as limited users ([`limited`]), revokes permissions that are in use ([`revoke`]), reads the log of denials
-//!   ([`denials`]), and starts servers on its own machine ([`scratch`]).
-//! - The visitor logs in with right and wrong passwords ([`logins`]).
-//! - The stranger sends requests without a login to every machine, including those that are still joining ([`stranger`]).
+//! - The administrator changes users by command ([`admin`], [`rules`]) and by editing the users file ([`edits`]), and
+//!   reads them back ([`inspect`]). It sends requests as limited users ([`limited`]), revokes permissions that are in
+//!   use ([`revoke`]), reads the log of denials ([`denials`]), and starts servers on its own machine ([`scratch`]).
+//! - The visitor logs in with correct and wrong passwords ([`logins`]).
+//! - The stranger sends requests without a login to every machine, including machines that are still joining
+//!   ([`stranger`]).
 //!
-//! The database is an upgraded one, whose nodes each have their own users. The role `sharing` covers shared users.
+//! The database behaves as after an upgrade, so each node has its own users. The role `sharing` covers shared users.
 //!
 //! No change touches the users of the trusted clients and joining nodes, or gives clients without a login more access.
 
@@ -67,7 +68,7 @@ pub(super) const BUGS: &[Mutant] = &[
     Mutant { beside: Some(super::RoleKind::Groups), ..server("group_filter_unjudged", "a user can use a group whose filter reaches streams that it may not read", 100) },
 ];
 
-/// How often the stranger probes all machines.
+/// How often the unauthenticated client (the stranger) sends a request to each machine.
 const PROBE_MS: u64 = 400;
 
 /// One step of this role.
@@ -84,17 +85,17 @@ pub struct Step {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 enum Kind {
-    /// Sends a change, which may be invalid.
+    /// Sends a random change to a user, which may be invalid.
     Change,
-    /// Sends changes that reach a limit, and changes that exceed it.
+    /// Sends user changes that are exactly at an ACL size limit and just above it.
     Limits,
     /// Restricts the user `default` on all members.
     Close,
     /// Edits the users file.
     Edit,
-    /// Deletes or breaks the users file for the time of one change.
+    /// Deletes or corrupts the users file, sends one user change, and restores the file.
     Break,
-    /// Sends the subcommands that do not depend on users.
+    /// Sends `ACL CAT`, `ACL HELP` and `ACL GENPASS`, whose replies do not depend on users.
     Lookup,
     /// Sends requests as a limited user.
     Use,
@@ -108,15 +109,15 @@ enum Kind {
     Hash,
     /// Starts a server with a broken copy of a member's users.
     BrokenStart,
-    /// Reads an event id that several streams have.
+    /// Sends `EGET` as a limited user for an event id that exists in several streams.
     SameId,
     /// Edits a users file while a server changes it too.
     Share,
     /// Checks all members after the faults.
     Audit,
-    /// The visitor logs in.
+    /// Logs in with correct and wrong passwords.
     Login,
-    /// The stranger probes all machines.
+    /// Sends a request to every machine without logging in.
     Probe,
 }
 
@@ -168,7 +169,7 @@ pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
     scripts
 }
 
-/// Adds crashes and disk errors that are likely to hit a change while it is written.
+/// Schedules crashes and disk errors that are likely to occur while a server writes its users file.
 fn aim_faults(draw: &mut Prng, spec: &mut RunSpec, script: &[Timed<Step>]) {
     let crashes = draw.chance(1, 3);
     for Timed { at_ms, step } in script.iter().filter(|it| it.step.kind == Kind::Change) {

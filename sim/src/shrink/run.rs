@@ -19,7 +19,7 @@ impl Default for Limits {
     }
 }
 
-/// The smallest run found.
+/// The smallest failing run that the shrinker found.
 #[derive(Debug, Clone)]
 pub struct Shrunk {
     /// The specification of the shrunk run.
@@ -109,7 +109,8 @@ impl Shrinker<'_> {
         self.list(self.best.nemesis.clone(), |spec, acts| spec.nemesis = acts.to_vec());
     }
 
-    /// Roles are emptied and not removed, because acts name them by number.
+    /// Minimises each role's script. Only trailing roles are removed, because scheduled faults refer to roles by
+    /// number.
     fn roles(&mut self) {
         for (at, role) in self.best.roles.clone().into_iter().enumerate() {
             self.list((0..role.step_count()).collect(), |spec, kept: &[usize]| {

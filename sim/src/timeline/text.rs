@@ -17,7 +17,7 @@ const WIDTH: usize = 100;
 /// The displayed state of a node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct NodeDisplay {
-    /// `+` up, `-` down, `!` without power, `Z` paused.
+    /// The node's status symbol: `+` up, `-` down, `!` without power, `Z` paused.
     life: char,
     /// Bytes synced by bucket.
     synced: BTreeMap<String, String>,

@@ -27,7 +27,7 @@ pub enum Awaited {
     End(usize),
     /// EAPPEND or EMAPPEND.
     Append {
-        /// The attempt.
+        /// The ledger's record of this append attempt.
         attempt: Attempt,
         /// Partition of the transaction.
         partition: u16,
@@ -114,17 +114,17 @@ pub fn seen(event: &TaggedEvent) -> Seen {
     }
 }
 
-/// The event in a frame of a subscription, if it has one.
+/// Returns the event in a subscription frame, or `None` for other kinds of frame.
 ///
 /// # Errors
-/// If the frame is malformed.
+/// Fails if the frame is malformed.
 pub fn pushed(frame: &Value) -> Result<Option<Seen>, Violation> {
     let fault = unreadable(frame);
     let Frame::Event { event, .. } = Frame::read(frame).map_err(fault)? else { return Ok(None) };
     Ok(Some(framed(*event, frame)?))
 }
 
-/// Completes the event of a frame with the entries that [`Frame`] does not have.
+/// Converts a pushed event for the checkers, adding the tags and the erased flag, which [`Frame`] does not parse.
 pub(crate) fn framed(event: Event, frame: &Value) -> Result<Seen, Violation> {
     let fault = unreadable(frame);
     let event = TaggedEvent::new(event, read_frame_tags(frame).map_err(fault)?);
@@ -320,7 +320,7 @@ fn refused(stage: &Stage, client: usize, awaited: Awaited, code: ErrorCode, text
         Awaited::EventPage(_) | Awaited::StreamPage(_) if code == ErrorCode::ReadErr => {
             world.read_failed(None, text)
         }
-        // `EXEC` reports these errors again.
+        // Ignore these queuing errors here. They are checked when `EXEC` reports them again.
         Awaited::Queued if text.starts_with("too many appends wait") => Ok(()),
         Awaited::Queued if text.starts_with("transaction of") => Ok(()),
         // The subscription may have ended meanwhile.

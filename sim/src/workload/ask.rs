@@ -82,10 +82,11 @@ pub(super) fn prepare(session: &mut Session, step: u32, nth: u32, request: &Requ
     }
 }
 
-/// Registers a new append of one event, and returns its request. `step` must differ between the appends of one client.
+/// Registers a new single-event append in the ledger, and returns its command. `step` must be unique among one client's
+/// appends.
 ///
 /// # Errors
-/// If the run has an invalid stream name.
+/// Fails if the generated stream name is invalid.
 pub fn single_append(
     world: &World,
     client: usize,

@@ -250,7 +250,7 @@ impl<'a> Client<'a> {
         Ok(Some((end, batch.has_more)))
     }
 
-    /// Checks the ends of a random stream and of its partition.
+    /// Checks the latest version of a random stream and the latest sequence of its partition.
     async fn heads(&mut self) -> Checked {
         let stream = self.world.places.stream(&mut self.draw);
         self.stream_end(&stream).await?;

@@ -15,7 +15,8 @@ const OVERHEAD_BYTES: u64 = 400;
 /// Upper bound on the encoded size of an event with a tiny payload.
 const SMALL_EVENT_BYTES: u64 = 150;
 
-/// Maximum number of extra events per request. With the planned events, they must fit the index bits of an event id.
+/// Maximum number of extra events per request. Together with the planned events, their indexes must fit in the 12 bits
+/// reserved in an event id.
 const MOST_MORE: u64 = 4_000;
 
 /// Workload parameters shared by all clients of a run.
@@ -55,7 +56,7 @@ pub fn is_crowded(seed: u64) -> bool {
 fn crowd(seed: u64, clients: &mut [ClientPlan], largest_bytes: u64) {
     let mut draw = Prng::new(seed ^ 0x6372_6f77);
     let fitting = (largest_bytes / SMALL_EVENT_BYTES).min(MOST_MORE);
-    // Remove the subscription windows, because small ones would deliver these events too slowly.
+    // Remove the subscription windows, because a small window would take too long to deliver thousands of events.
     let follows = clients.iter_mut().flat_map(|client| &mut client.follows);
     follows.for_each(|follow| follow.window = None);
     for client in clients.iter_mut().take(2) {
@@ -166,7 +167,8 @@ fn append(draw: &mut Prng, habits: &Habits) -> Request {
             .unwrap_or(0),
     };
     let events: Vec<_> = (0..count).map(|_| event(draw)).collect();
-    // Send a third of multi-event appends with `MULTI`. The choice uses the lengths, to avoid an extra random draw.
+    // Send a third of multi-event appends with `MULTI`. Derive the choice from the payload lengths, to avoid an extra
+    // random draw.
     let is_queued = count > 1 && events.iter().map(|event| event.len).sum::<usize>() % 3 == 1;
     Request::Append { key, events, is_queued, more: 0 }
 }

@@ -154,7 +154,7 @@ impl Follower {
         Command::EPSub(EPSub { partitions, from, window, push })
     }
 
-    /// Checks and records a pub/sub event. Pub/sub has no cursors, so the next one is assumed.
+    /// Checks and records a pub/sub event. The message carries no cursor, so it is given the next cursor in sequence.
     ///
     /// # Errors
     /// Fails if the event violates a guarantee.

@@ -51,11 +51,11 @@ pub struct PlacesSize {
     pub is_crowded: bool,
 }
 
-/// The separator in the name of a single-event stream. It follows the name of the key's first stream.
+/// The separator in the name of a single-event stream: `<first stream of the key>/only-<tag>`.
 const SINGLE: &str = "/only-";
 
 impl Places {
-    /// The keys and streams of a run.
+    /// Generates the partition keys and streams of a run.
     pub fn new(size: PlacesSize) -> Self {
         let mut draw = Prng::new(size.seed ^ 0x686f_6d65);
         let homes = (0..size.keys).map(|number| home(&mut draw, &size, number)).collect();
@@ -146,8 +146,9 @@ impl Places {
         Submission { partition: home.partition, partition_key: home.key.as_u128(), events }
     }
 
-    /// Usually returns `home`. Occasionally returns a stream that is written so rarely that it is only in sealed
-    /// segments, sometimes with a second key of the same partition. The store must accept only one of the keys.
+    /// Usually returns `home`. Occasionally returns a stream that is written so rarely that its events are all in
+    /// sealed segments. That stream is sometimes given a different key of the same partition, and the store must accept
+    /// only one of the two keys.
     fn or_rare(&self, home: &Home, op: u64) -> Home {
         let mut draw = Prng::new(self.size.seed ^ op.wrapping_mul(0x7261_7265_7261_7265));
         let Some(first) = self.homes.first().filter(|_| draw.chance(1, 12)) else {
@@ -238,7 +239,8 @@ fn home(draw: &mut Prng, size: &PlacesSize, number: u32) -> Home {
     } else {
         Uuid::from_u128((u128::from(draw.next_u64()) << 64) | u128::from(draw.next_u64()))
     };
-    // Reuse one stream id across keys. If two of them share a partition, the store must reject the second key.
+    // Use the same stream id under several keys. If two of these keys share a partition, the store must reject appends
+    // with the second key.
     if draw.chance(1, 4) {
         streams.push("shared".to_owned());
     }

@@ -58,7 +58,7 @@ pub struct Scan {
     pub partition: u16,
     /// The first requested position.
     pub start: u64,
-    /// The end that clients had observed when the request was sent.
+    /// The length of the stream or partition that clients had observed when the request was sent.
     pub floor: u64,
     /// Whether the scan runs backwards from the end to `start`.
     pub is_backward: bool,
@@ -69,7 +69,7 @@ pub struct Scan {
 /// An attempt to append.
 #[derive(Debug, Clone, Copy)]
 pub struct Attempt {
-    /// The submission.
+    /// The id of the submission that is being appended.
     pub op: OpId,
     /// The boot in which the attempt ended.
     pub boot: u64,
@@ -120,16 +120,16 @@ impl World {
         Ok(())
     }
 
-    /// The removal notes that a read must reflect if it begins now.
+    /// Returns, for each bucket, the number of removal notes that a read starting now must reflect.
     #[must_use]
     pub fn acknowledged_removals(&self) -> Floors {
         self.ghost.borrow().removals.acknowledged.clone()
     }
 
-    /// The first sequence from `start` on that cannot be trimmed, or `end` if there is none before it.
+    /// Returns the first sequence in `start..end` whose event cannot have been trimmed, or `end` if there is none.
     ///
     /// # Errors
-    /// If the durable log is invalid.
+    /// Fails if the durable log is invalid.
     pub fn pass_trimmed(&self, partition: u16, start: u64, end: u64) -> Result<u64, Violation> {
         let pass = || self.ghost.borrow().removals.window().pass(partition, start, end);
         if self.has_removals && pass() < end {
@@ -138,10 +138,10 @@ impl World {
         Ok(pass())
     }
 
-    /// Continues with the restored or recovered log on `machine`, and forgets the events that it lacks.
+    /// Switches the model to the restored or recovered log on `machine`, and forgets the events missing from that log.
     ///
     /// # Errors
-    /// If that log has an event in another place than a client saw it in.
+    /// Fails if the log has an event at a different position than a client observed.
     pub fn restart_on(&self, machine: usize) -> Checked {
         self.check_order()?;
         self.order.take();
@@ -168,15 +168,15 @@ impl World {
         self.check_order()
     }
 
-    /// Compares the ordered reads so far with the events that clients have seen since.
+    /// Checks earlier ordered reads against the events that clients have seen since.
     ///
     /// # Errors
-    /// If an event has appeared before one that was returned.
+    /// Fails if a newly seen event sorts before an event that an ordered read has already returned.
     pub fn check_order(&self) -> Checked {
         self.order.borrow_mut().check_claims(&self.ghost.borrow(), &self.ledger.borrow())
     }
 
-    /// The partition key that a request must give for a stream, unless it can leave it out.
+    /// Returns the partition key of a stream, from the workload's keys or else from the stream's first durable event.
     pub fn key_of(&self, stream: &StreamKey) -> Option<Uuid> {
         self.places.key_of(stream).or_else(|| {
             let ghost = self.ghost.borrow();
@@ -291,7 +291,8 @@ impl World {
     /// Fails if the event was never submitted, has moved, or is not durable.
     pub fn event(&self, seen: &Seen) -> Result<OpId, Violation> {
         if self.ledger.borrow().place(seen.id).is_none() {
-            // The server may have generated the id, or replaced an uncommitted frame with this event.
+            // Read the disks first: the event may have a server-generated id that the ledger lacks, or may have
+            // replaced an uncommitted frame.
             self.advance()?;
         }
         let mut ledger = self.ledger.borrow_mut();
@@ -331,10 +332,10 @@ impl World {
         Ok(())
     }
 
-    /// Whether a lookup may miss a durable event.
+    /// Returns whether the event `id` may have been trimmed, so that a lookup need not find it.
     ///
     /// # Errors
-    /// If the durable log is invalid.
+    /// Fails if the durable log is invalid.
     pub fn may_be_trimmed(&self, id: u128) -> Result<bool, Violation> {
         let position = self.ghost.borrow().events().get(&id).map(Seen::position);
         let Some((partition, sequence)) = position else { return Ok(false) };
@@ -377,7 +378,7 @@ impl World {
         for seen in events {
             let op = self.event(seen)?;
             let nth = self.ledger.borrow().place(seen.id).map_or(0, |place| place.nth);
-            // A trim may hide a part of a transaction.
+            // Exclude removable events from the atomicity check, because a trim may hide part of a transaction.
             origins.extend((!seen.is_removable()).then_some((op, nth)));
         }
         if self.trouble != Trouble::Lying {

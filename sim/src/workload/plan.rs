@@ -25,7 +25,7 @@ pub struct Step {
     pub number: u32,
     /// Idle time before the step.
     pub wait_ms: u64,
-    /// The requests, in one write.
+    /// The requests, which are sent in one socket write.
     pub requests: Vec<Request>,
     /// Whether the client closes the connection without reading the replies.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -155,7 +155,7 @@ pub struct EventPlan {
     pub len: usize,
 }
 
-/// An expected version, relative to what is known when the request is sent.
+/// An expected stream version, relative to the version known when the request is sent.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Expect {
@@ -200,13 +200,13 @@ pub struct Follow {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Followed {
-    /// One stream of a key: ESUB.
+    /// `ESUB` to one stream, given by its key index and stream index.
     Stream(u32, u32),
-    /// The partitions of these keys: EPSUB.
+    /// `EPSUB` to the partitions of the keys with these indexes.
     Partitions(Vec<u32>),
     /// All partitions: EPSUB.
     All,
-    /// Several streams: ESUB.
+    /// `ESUB` to several streams, each given by its key index and stream index.
     Streams(Vec<(u32, u32)>),
     /// The partition of this key, through a `SUBSCRIBE` that is repeated after each reconnect.
     Channel(u32),

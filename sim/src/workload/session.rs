@@ -97,7 +97,7 @@ fn followers(plan: &ClientPlan, stage: &Stage) -> Vec<Follower> {
     plan.follows.iter().cloned().map(follower).collect()
 }
 
-/// The arguments of requests that are about to be sent.
+/// Converts commands to argument lists, and records them in the command coverage.
 fn arguments(stage: &Stage, commands: &[Command]) -> Vec<Vec<Bytes>> {
     let requests: Vec<_> = commands.iter().map(Command::to_args).collect();
     requests.iter().for_each(|request| table::record(&mut stage.sent.borrow_mut(), request));
@@ -267,7 +267,8 @@ impl Session {
         }
         while self.line.is_none() {
             let fleet = &self.stage.fleet;
-            // A client stays with its server for as long as the cluster is the one that the run started with.
+            // Reconnect to the same server until the cluster's membership changes. After that, rotate through the
+            // members.
             let choice = self.number + if fleet.has_changed() { self.dials } else { 0 };
             self.dials += 1;
             let name = &fleet.machine(fleet.member(choice as u64)).name;
@@ -299,7 +300,7 @@ impl Session {
         Ok(())
     }
 
-    /// Starts over after a restore or a recovery.
+    /// Resets the client's subscriptions, cursors and append history after a restore or recovery.
     fn enter_era(&mut self) {
         self.era = self.stage.era();
         self.followers = followers(&self.plan, &self.stage);
@@ -382,7 +383,8 @@ impl Session {
                 }
             }
             Awaited::End(at) => {
-                // The server may just have ended the subscription itself. No frame for it may follow this reply.
+                // Accept `NOTFOUND` too, because the server may just have ended the subscription. Either way, no frame
+                // of the subscription may follow this reply.
                 self.followers.get_mut(at).into_iter().for_each(|it| it.id = None);
                 let is_end = matches!(
                     value,
@@ -409,7 +411,7 @@ impl Session {
     }
 
     /// Handles a pub/sub frame, which must be a `SUBSCRIBE` confirmation or a message. Client libraries would
-    /// misinterpret any other.
+    /// misinterpret any other kind of frame.
     fn published(&mut self, at: usize, items: &[Value]) -> Checked {
         let kind = items.first().and_then(|kind| kind.bytes().ok()).unwrap_or_default();
         let Some(follower) = self.followers.get_mut(at) else { return Ok(()) };

@@ -31,13 +31,13 @@ pub struct Stage {
     pub world: World,
     /// The server machines.
     pub fleet: Fleet,
-    /// The model of the users.
+    /// The model of each node's local users and their permissions.
     pub rights: Rights,
     /// The model of the shared users.
     pub sharing: RefCell<History>,
     /// The requests that may erase, trim or restore events.
     pub mandates: RefCell<Mandates>,
-    /// Marker words of the content erased in this era, for erasures that have reported no pending node.
+    /// Marker words of the events whose erasure has completed on all nodes in this era.
     pub purged: RefCell<Words>,
     /// The user and password of the trusted clients, if the servers require a login.
     pub login: Option<(String, String)>,
@@ -47,13 +47,13 @@ pub struct Stage {
     pub sent: RefCell<BTreeSet<Form>>,
     /// Counters reported by the roles.
     pub counts: RefCell<BTreeMap<&'static str, u64>>,
-    /// Clients and roles that may still use a connection.
+    /// The number of clients and roles that may still use a connection.
     pub active: Cell<usize>,
     /// The trace of the run.
     pub trace: RefCell<Trace>,
     /// The current phase.
     pub phase: Cell<Phase>,
-    /// Clients that have steps left.
+    /// The number of clients that still have steps to run.
     pub busy: Cell<usize>,
     /// Number of acknowledged appends.
     pub acks: Cell<u64>,
@@ -95,7 +95,7 @@ impl Stage {
     /// Records that an append of `client` to `partition` was acknowledged at sequence `first`.
     ///
     /// # Errors
-    /// Fails if it is not after the client's previous append to that partition.
+    /// Fails if `first` is not above the sequence of the client's previous append to that partition.
     pub fn in_order(&self, client: usize, partition: u16, first: u64) -> Checked {
         let before = self.last_appends.borrow_mut().insert((client, partition), first);
         require(before.is_none_or(|before| before < first), "version-lin", "order", || {
@@ -116,7 +116,7 @@ impl Stage {
     /// Starts a new era with the restored or recovered log on `machine`.
     ///
     /// # Errors
-    /// If that log contradicts what clients have seen.
+    /// Fails if that log contradicts earlier replies to clients.
     pub fn begin_era(&self, machine: usize) -> Checked {
         self.world.restart_on(machine)?;
         self.purged.take();

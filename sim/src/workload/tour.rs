@@ -17,7 +17,7 @@ use crate::violation::{Checked, Violation, require};
 pub struct EventTour {
     /// The cursor of the next page.
     pub cursor: Cursor,
-    /// By partition, the next sequence.
+    /// The next expected sequence of each partition.
     next: BTreeMap<u16, u64>,
     /// The observed end of each partition when paging began.
     floors: BTreeMap<u16, u64>,
@@ -87,10 +87,10 @@ impl StreamTour {
         self.cursor.clone()
     }
 
-    /// Checks the page returned for the cursor `asked`. Only the first reply to each cursor counts.
+    /// Checks the page returned for the cursor `asked`. Ignores all but the first reply to each cursor.
     ///
     /// # Errors
-    /// Fails if a stream is listed twice or does not exist, or if one is missing after the last page.
+    /// Fails if a stream is listed twice or does not exist, or if a known stream is still missing after the last page.
     pub fn page(&mut self, world: &World, asked: &Cursor, page: StreamPage) -> Checked {
         if *asked != self.cursor {
             return Ok(());

@@ -41,20 +41,20 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Wire<S> {
         Self { stream, input: BytesMut::new(), needed: 0, buffer: vec![0; READ_BYTES] }
     }
 
-    /// Sends requests in one write.
+    /// Sends requests in one socket write.
     ///
     /// # Errors
-    /// If the connection ended.
+    /// Fails if the connection is closed.
     pub async fn send(&mut self, requests: &[Vec<Bytes>]) -> Result<(), Broken> {
         let mut bytes = BytesMut::new();
         requests.iter().for_each(|request| encode(request, &mut bytes));
         self.send_bytes(&bytes).await
     }
 
-    /// Sends bytes that need not be a valid request.
+    /// Sends raw bytes, which need not be a valid request.
     ///
     /// # Errors
-    /// If the connection ended.
+    /// Fails if the connection is closed.
     pub async fn send_bytes(&mut self, bytes: &[u8]) -> Result<(), Broken> {
         self.stream.write_all(bytes).await.map_err(|error| Broken::Ended(error.to_string()))
     }

@@ -28,7 +28,8 @@ const EVIDENCE: [(&str, &str, usize); 10] = [
     ("crash-after-mark", "host.boot", 10),
 ];
 
-/// Seeds that each recipe runs alone in the long search. The single seed of the short search need not show the fault.
+/// The number of seeds per fault recipe in the long test mode. The short mode runs one seed, which may not trigger the
+/// fault.
 const SEEDS: u64 = 8;
 
 fn loud() -> Options {

@@ -52,7 +52,7 @@ pub(crate) fn small(buckets: u16) -> DatabaseOptions {
     }
 }
 
-/// Runs `program` on every node, and requires that it has set its counter to `goal` by the end.
+/// Runs `program` on every node with a shared progress counter, and asserts that the counter ends at `goal`.
 pub(crate) fn run_to(
     spec: &ReplicaSpec,
     goal: u64,

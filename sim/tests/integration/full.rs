@@ -31,7 +31,7 @@ pub(crate) async fn append(
     node.begin_append(transaction, arrival).await
 }
 
-/// Counts the events that are read through `node`, and how long that took.
+/// Reads the whole partition through `node`, and returns the event count and the elapsed time.
 async fn count(node: &Node, io: &Io) -> (u64, Duration) {
     let begun = io.clock().now();
     let mut next = 0;

@@ -12,7 +12,7 @@ use sim::mutants::all as mutants;
 use sim::promises::PROMISES;
 use sim::results::Results;
 
-/// Packages that hold deliberate bugs and marks.
+/// The source directories that contain deliberate bugs and coverage marks.
 const SOURCES: [&str; 5] = [
     "../sierradb/core/src",
     "../sierradb/cluster/src",
@@ -21,7 +21,7 @@ const SOURCES: [&str; 5] = [
     "../io/src/os",
 ];
 
-/// The root of the sources.
+/// The repository root, relative to this package.
 const ROOT: &str = "..";
 
 /// Collects the text between each `call` and the next `end` in the sources below `dir`.

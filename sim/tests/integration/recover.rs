@@ -75,7 +75,7 @@ fn cluster(seed: u64) -> (Events, Vec<Files>) {
     (answered.into_inner(), disks)
 }
 
-/// Puts the directories on one machine, as `/0`, `/1` and so on.
+/// Copies the nodes' data directories onto `host`, as `/0`, `/1` and so on.
 fn put_directories(host: &SimHost, disks: &[Files]) {
     for (number, files) in disks.iter().enumerate() {
         let moved = |path: &Path| path.to_string_lossy().replace("/data", &format!("/{number}"));

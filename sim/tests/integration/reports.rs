@@ -1,4 +1,4 @@
-//! Table tests of the figures and descriptions that a server reports about itself.
+//! Script-driven tests of the statistics and command descriptions that a server reports.
 //!
 //! `sim/src/roles/monitor/sandbox/script.rs` describes the format of the scripts.
 

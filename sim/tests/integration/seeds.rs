@@ -9,15 +9,16 @@ use sim::campaign::{Campaign, Lane, Summary, repro_line, run};
 use sim::cli::parse_seed;
 use sim::roles::table::{self, Entry};
 
-/// Seeds of the long search; the short one runs a fiftieth, and at least one. `cargo ci sim` runs more, in release.
+/// The number of disk lane seeds in the long test mode. The short mode runs a fiftieth of them, and at least one.
+/// `cargo ci sim` runs more, in a release build.
 const SEEDS: u64 = 100;
 const EVERYTHING_SEEDS: u64 = 50;
 /// Replica runs are slower, so they get fewer seeds.
 const REPLICA_SEEDS: u64 = 12;
 const MEMBERS_SEEDS: u64 = 12;
 
-/// Regression seeds of the disk lane, each with the bug that it exposed. They must be found again whenever sizes or the
-/// workload change. Bugs that are too rare for that have unit tests in core's `creation.rs`.
+/// Regression seeds of the disk lane, each with the bug that it exposed. New seeds must be found whenever the simulated
+/// sizes or the workload change. Bugs too rare to find again have unit tests in core's `creation.rs`.
 const FIXED: [(u64, &str); 10] = [
     (0xb1, "appends went on after the sync of a segment's file had failed in the background"),
     (0x1e1, "the same, late in a run"),
@@ -74,7 +75,8 @@ fn failures(campaign: &Campaign, summary: &Summary) -> Vec<String> {
     summary.failures.iter().map(|it| format!("{}\n{}", it.violation, line(it))).collect()
 }
 
-/// Runs a lane, which must break no promise. Returns the summary if at least `long` seeds have run.
+/// Runs a lane's seeds, and asserts that no guarantee is violated. Returns the summary if at least `long` seeds have
+/// run.
 fn search(lane: Lane, long: u64) -> Option<Summary> {
     let (first_seed, next_seed) = seeds(long);
     let campaign = Campaign::of(lane, first_seed, next_seed);

@@ -14,12 +14,13 @@ const PAGE: &str = include_str!("../../../sierradb/docs/reference/configuration.
 const SECRETS: &str =
     "auth.password auth.users cluster.join_password cluster.previous_secret cluster.secret";
 
-/// The sources of settings, weakest first. The separators stand for the three spellings of environment variables.
+/// The configuration sources, from lowest to highest precedence. `.`, `_` and `__` stand for environment variables
+/// spelled with that separator.
 const SOURCES: [&str; 6] = ["file", "entry", ".", "_", "__", "flag"];
 
 type Values<'a> = BTreeMap<&'a str, &'a str>;
 
-/// A row of the reference page.
+/// A row of the settings table in `configuration.md`.
 struct Setting {
     name: &'static str,
     default: &'static str,
@@ -66,7 +67,8 @@ impl Setting {
     }
 }
 
-/// Puts the chosen values into the source `strongest`, and different values into all weaker sources.
+/// Sets the `chosen` values in the source with index `strongest`, and conflicting values in all sources of lower
+/// precedence.
 fn spread(chosen: &Values<'_>, strongest: usize) -> Sources {
     let (mut sources, mut file, mut entry) = (Sources::default(), BTreeMap::new(), BTreeMap::new());
     let has_entry = !chosen.keys().any(|name| name.starts_with("node.") || *name == "cluster.join");

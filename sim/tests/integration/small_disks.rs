@@ -1,4 +1,4 @@
-//! Clusters whose disks fit only the compacted history.
+//! Tests clusters whose disks are too small for the log until it is trimmed and compacted.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -18,7 +18,7 @@ const RESERVE_BYTES: u64 = 1 << 20;
 const DISK_BYTES: u64 = 2 << 20;
 const PAYLOAD_BYTES: usize = 10_000;
 
-/// These events take twice the space of a small disk.
+/// The number of events to append. Together they are twice the size of a small disk.
 const EVENTS: u64 = 400;
 
 const POLL: Duration = Duration::from_millis(100);
@@ -27,7 +27,7 @@ const POLL: Duration = Duration::from_millis(100);
 async fn start(seat: &Seat, small: u32) -> Node {
     let own = seat.link.local().0;
     let node = Node::start(seat.io.clone(), seat.link.clone(), options(seat, RESERVE_BYTES)).await;
-    // The end of the faults gives all disks their space back.
+    // Shrink the disk only after the fault phase, because the end of that phase restores the free space of all disks.
     seat.calm.cancelled().await;
     if own <= small {
         let machine = seat.machines.get(own as usize - 1).expect("each node has a machine");
@@ -52,7 +52,7 @@ async fn fill(node: &Node, io: &Io) -> u64 {
     stored
 }
 
-/// Commits the notes with which a retention rule would trim the first events for good.
+/// Irreversibly trims the first `count` events, by committing the same notes that a retention rule would.
 async fn expire(node: &Node, io: &Io, count: u64) {
     let trim = Removal::Trim(Targets { partition: PARTITION, sequences: (0..count).collect() });
     for removal in [trim, Removal::Elapsed { elapsed_ms: 0, grace_ms: 0 }] {

@@ -10,7 +10,8 @@ use uuid::Uuid;
 
 use crate::fixtures::{new_event, node_options, run_to, small, spec};
 
-/// One append per millisecond and node: some arrive just before the first leader is ready, and others just after.
+/// The number of appends per node. They are sent one per millisecond, so some arrive just before the first leader is
+/// ready and others just after.
 const APPENDS: u64 = 2_500;
 
 fn append(node: &Node, seat: &Seat, number: u64) -> PendingAppend {

@@ -1,8 +1,8 @@
-//! Workers drain a backlog through a new group, in SierraDB and in Redis.
+//! Benchmarks how fast the workers of a new consumer group drain a backlog, in SierraDB and in Redis.
 //!
-//! A batch can hold fewer events than `COUNT` allows, so the rate counts that many events as one request.
+//! Batches can be smaller than `COUNT`, so the request rate is computed as events per second divided by `COUNT`.
 //!
-//! The run fails unless each event arrives exactly once. The guarantees differ: Redis syncs every read and
+//! The benchmark fails unless each event arrives exactly once. The guarantees differ: Redis syncs every read and
 //! acknowledgement, while SierraDB saves positions every 5 seconds.
 
 use super::worker::{self, Worker};
@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 use std::{io, thread};
 
 const GROUP: &str = "backlog";
-/// The counterparts of the id, the field and the value of an entry in Redis.
+/// Selects the event fields that correspond to the id, field and value of a Redis stream entry.
 const FIELDS: &str = "FIELDS 3 partition_sequence event_name payload";
 const DRAIN: Row = Row { clients: 4, events: 100, ..LOAD };
 
@@ -41,7 +41,7 @@ struct Fill {
     bytes: Vec<u8>,
 }
 
-/// Fills both servers, and measures the rows.
+/// Fills both servers with events, and runs the selected backlog benchmarks.
 pub(super) fn measure(bench: &Bench<'_>, results: &mut Results) -> Result<(), Failure> {
     bench.clear()?;
     let (streams, mut servers) = (bench.options.streams, Vec::new());
@@ -58,7 +58,7 @@ pub(super) fn measure(bench: &Bench<'_>, results: &mut Results) -> Result<(), Fa
     let time = bench.options.round_time(TURN_TIME);
     let rounds = bench.options.round_count(Group::Groups.default_rounds());
     for row in ROWS.iter().filter(|row| bench.options.selects(row)) {
-        // Otherwise the first round would pay for filling the caches.
+        // Warm up with an untimed drain, so that the first round does not run on cold caches.
         for (_, server) in &servers {
             turn(server, row, stored, Duration::ZERO)?;
         }

@@ -23,7 +23,7 @@ impl Connection {
         self.stream.get_mut().write_all(requests)
     }
 
-    /// Reads one reply or frame, and calls `visit` with each string and number in it. An error reply is an error.
+    /// Reads one reply or push frame, and calls `visit` with each string and number in it. Fails on an error reply.
     pub(super) fn receive(&mut self, visit: impl FnMut(&[u8])) -> io::Result<()> {
         read_reply(&mut self.stream, visit)
     }

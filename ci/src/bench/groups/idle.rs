@@ -19,7 +19,7 @@ use std::time::Duration;
 use std::{io, thread};
 
 const GROUPS: usize = 1_000;
-/// The server saves a changed position within this time.
+/// The interval at which the server saves the changed positions of consumer groups.
 const SAVE_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(super) const ROW: Row = Row {
@@ -29,7 +29,7 @@ pub(super) const ROW: Row = Row {
     ..MANY_APPENDS
 };
 
-/// Starts a server with groups and one without, and measures the row.
+/// Compares appends on a server that has idle consumer groups with appends on a server that has no groups.
 pub(super) fn measure(bench: &Bench<'_>, results: &mut Results) -> Result<(), Failure> {
     bench.clear()?;
     let (grouped, plain) = (start(bench, "groups")?, start(bench, "plain")?);
@@ -74,7 +74,7 @@ fn read_once(server: &Server, group: &str) -> io::Result<()> {
     worker.acknowledge()
 }
 
-/// Watches the server for long enough to see a periodic save.
+/// Measures the bytes that the idle server writes to disk during two save intervals. The target is zero.
 fn idle_writes(server: &Server) -> Result<Limited, Failure> {
     let (written, time) = (|| server.process.figure("io", "write_bytes"), 2 * SAVE_INTERVAL);
     let before = written()?;

@@ -15,9 +15,9 @@ use std::{io, thread};
 
 const GROUP: &str = "live";
 const STREAM: &str = "order-1";
-/// The highest acceptable ratio of the median latencies.
+/// The highest acceptable ratio of the median `EGROUP READ` latency to the median `ESUB` latency.
 const P50_MAX: f64 = 1.5;
-/// The pause before each append, in which the server starts to wait on behalf of the reader.
+/// The pause before each append, which gives the reader's request time to block on the server.
 const PAUSE: Duration = Duration::from_millis(1);
 
 pub(super) const ROW: Row =
@@ -29,7 +29,7 @@ enum Reader {
     Subscriber(Connection),
 }
 
-/// Starts a server for each side, and measures the row.
+/// Compares the delivery latency of `EGROUP READ` and `ESUB`, each on its own server.
 pub(super) fn measure(bench: &Bench<'_>, results: &mut Results) -> Result<(), Failure> {
     bench.clear()?;
     let start = |name| bench.ours()?.start(&bench.dir.join(name), &bench.options.set);
@@ -57,7 +57,7 @@ pub(super) fn measure(bench: &Bench<'_>, results: &mut Results) -> Result<(), Fa
     Ok(())
 }
 
-/// Appends one event at a time. The rate counts only the time for which the reader waited.
+/// Appends one event at a time and measures its delivery latency. The rate excludes the pauses between appends.
 fn turn(server: &Server, reader: &mut Reader, time: Duration) -> io::Result<Sample> {
     let mut writer = Connection::open(server.address)?;
     let (since, mut latency) = (Instant::now(), Histogram::new());
@@ -79,7 +79,7 @@ fn turn(server: &Server, reader: &mut Reader, time: Duration) -> io::Result<Samp
         latency.record(elapsed);
         (waited, requests) = (waited + elapsed, requests + 1);
     }
-    // A batch that stayed open during the other side's turn could outlast its lease.
+    // Acknowledge the last batch, or its lease could expire while the `ESUB` server is being measured.
     if let Reader::Worker(worker) = reader {
         worker.acknowledge()?;
     }

@@ -1,4 +1,4 @@
-//! The group `groups`: the throughput of consumer groups, their latency, and their cost while they are idle.
+//! Benchmarks of consumer groups: their throughput, their latency, and their cost while they are idle.
 
 mod backlog;
 mod connection;

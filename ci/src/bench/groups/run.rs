@@ -1,4 +1,4 @@
-//! Lists the rows about consumer groups, and measures those that the options select.
+//! Lists the consumer group benchmarks, and runs the selected benchmarks.
 
 use super::{backlog, idle, latency};
 use crate::bench::rounds::Results;

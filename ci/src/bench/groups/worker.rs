@@ -17,13 +17,13 @@ pub(super) struct Worker {
     kind: Kind,
     group: String,
     read: Vec<u8>,
-    /// The acknowledgement of the last batch. It is empty if there is nothing to acknowledge.
+    /// The encoded request that acknowledges the last batch. Empty if there is nothing to acknowledge.
     ack: Vec<u8>,
     /// The numbers of the events that have arrived.
     pub(super) received: Vec<u64>,
 }
 
-/// Appends the event with this number. Only SierraDB uses `stream`.
+/// Encodes an append whose payload starts with `number`. Only SierraDB uses `stream`.
 pub(super) fn append(kind: Kind, stream: &str, number: u64) -> Vec<u8> {
     let payload = format!("{number:0DIGITS$}{}", "x".repeat(PAYLOAD_BYTES - DIGITS));
     match kind {
@@ -32,7 +32,7 @@ pub(super) fn append(kind: Kind, stream: &str, number: u64) -> Vec<u8> {
     }
 }
 
-/// The number of the event, if `value` is a payload.
+/// Parses the event number at the start of a benchmark payload. Returns `None` if `value` is not such a payload.
 pub(super) fn event_number(value: &[u8]) -> Option<u64> {
     let digits = value.get(..DIGITS).filter(|_| value.len() == PAYLOAD_BYTES)?;
     str::from_utf8(digits).ok()?.parse().ok()
@@ -55,7 +55,7 @@ pub(super) fn delete_group(server: &Server, group: &str) -> Result<(), Failure> 
 }
 
 impl Worker {
-    /// Each read of the worker will have the arguments in `options`.
+    /// Connects a worker of `group`. `options` contains extra arguments for each of the worker's read commands.
     pub(super) fn connect(
         server: &Server,
         group: &str,
@@ -85,7 +85,7 @@ impl Worker {
         if ack.is_empty() { Ok(()) } else { self.connection.receive(|_| {}) }
     }
 
-    /// Waits for the reply to the read. Returns false if it has no events.
+    /// Receives the requested batch and prepares its acknowledgement. Returns false if the batch is empty.
     pub(super) fn receive_batch(&mut self) -> io::Result<bool> {
         let kind = self.kind;
         let (mut position, mut count, mut arguments) = (0, 0, Vec::new());

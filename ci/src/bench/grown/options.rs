@@ -1,10 +1,10 @@
-//! The flags that only `--grown` has.
+//! Command-line options that apply only to `cargo ci bench --grown`.
 
 use crate::bench::options::Setting;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// The database size, peers and directory of a `--grown` run.
+/// The options of the `--grown` benchmark: database size, servers to compare with, and data directory.
 #[derive(Debug, Clone, clap::Args)]
 #[command(next_help_heading = "With --grown")]
 pub(crate) struct Growth {

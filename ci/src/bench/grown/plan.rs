@@ -1,22 +1,25 @@
-//! Which stream each event of a fill goes to. Every set of streams has the same share of a fill of any size.
+//! Assigns a stream to each event that fills a benchmark database. Each set of streams receives a fixed share of the
+//! events, whatever the database size.
 //!
-//! Half of the events go to random streams. The others go to streams of exactly 10 or 100 events, which the loads read.
+//! Half of the events go to random streams. The other half go to streams of exactly 10 or 100 events, which the read
+//! benchmarks load.
 
 use crate::bench::streams::mix;
 
-/// Requests in a pipeline of appends.
+/// The number of appends that a client sends in one pipeline.
 pub(super) const PIPELINE: usize = 16;
-/// The number of events after which the pattern of sets repeats. The shares below are in events per cycle.
+/// The assignment of events to stream sets repeats after this many events. The `*_SHARE` constants are in events per
+/// cycle.
 const CYCLE: u64 = 48;
 const ADJACENT_SHARE: u64 = 10;
 const SCATTERED_SHARE: u64 = 10;
 const HUNDRED_SHARE: u64 = 4;
-/// The event count is rounded up to a multiple of this, so that every stream is complete.
+/// The total event count is rounded up to a multiple of this, so that every fixed-length stream gets all its events.
 const STEP: u64 = CYCLE * 100 / HUNDRED_SHARE;
-/// A fill has this many events with the rare name, and as many with the rare tag, if it is large enough.
+/// The number of events that get the rare name, and the number that get the rare tag. Very small databases have fewer.
 const RARE_EVENTS: u64 = 1_000;
 
-// The adjacent events of a stream travel in one pipeline.
+// All events of a `Set::Adjacent` stream must be sent in the same pipeline, so that they end up together in the log.
 const _: () = assert!(CYCLE.is_multiple_of(PIPELINE as u64));
 const _: () = assert!(ADJACENT_SHARE <= PIPELINE as u64);
 
@@ -27,20 +30,20 @@ pub(super) struct Plan {
     random_streams: u64,
 }
 
-/// Streams that are filled in the same way.
+/// A category of benchmark streams, defined by their length and by how their events are spread over the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Set {
-    /// Ten events, one right after the other.
+    /// Streams of ten events that are appended consecutively.
     Adjacent,
-    /// Ten events, one in each tenth of the fill.
+    /// Streams of ten events, with one event in each tenth of the log.
     Scattered,
-    /// A hundred events, one in each hundredth of the fill.
+    /// Streams of a hundred events, with one event in each hundredth of the log.
     Hundred,
-    /// A random number of events. The measured appends also go to these streams.
+    /// Streams with a random number of events. The append benchmarks also write to these streams.
     Random,
 }
 
-/// The property that sets a few events apart from all others.
+/// The attribute, event name or tag, that marks the few events which the search benchmark looks for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Rare {
     Name,
@@ -84,7 +87,7 @@ impl Plan {
         }
     }
 
-    /// The number of events of each rare kind.
+    /// Returns the number of events with the rare name, which equals the number with the rare tag.
     pub(super) fn rare_count(self) -> u64 {
         RARE_EVENTS.min(self.events / 2)
     }

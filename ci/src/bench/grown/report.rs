@@ -1,4 +1,4 @@
-//! Formats the results and their limits as Markdown.
+//! Formats the results of the `--grown` benchmark and their performance targets as Markdown.
 
 use super::options::Scale;
 use super::rows::{Row, Work};
@@ -10,7 +10,8 @@ use std::time::Duration;
 const BESIDE_CACHE_MIB: Mark = Mark::AtMost(600.0);
 const WRITTEN_PER_LOG_BYTE: Mark = Mark::AtMost(1.3);
 const START_SECONDS: Mark = Mark::AtMost(1.0);
-/// The limits of the secondary index, which apply only at the full scale. In a small log, the rare events are not rare.
+/// The largest share of the log that a search may read. This limit and the index size limit below apply only to
+/// `Scale::Full`, because in a small log the searched events are too large a share of all events.
 const SEARCHED_SHARE: Mark = Mark::AtMost(0.05);
 const INDEX_BYTES_PER_EVENT: Mark = Mark::AtMost(2.0);
 
@@ -18,7 +19,8 @@ const INDEX_BYTES_PER_EVENT: Mark = Mark::AtMost(2.0);
 pub(super) struct Results {
     pub(super) scale: Scale,
     pub(super) method: String,
-    /// The young database, the grown one, then the peers.
+    /// The measurements after filling each server: the small database first, then the large database, then peers such
+    /// as Redis.
     pub(super) sides: Vec<Filled>,
     pub(super) compared: Vec<Compared>,
     pub(super) footprint: Footprint,
@@ -45,7 +47,7 @@ pub(super) struct Log {
     pub(super) bytes: u64,
 }
 
-/// The rounds of a row, for each side that takes part.
+/// The results of one workload: a list of rounds for each measured server.
 pub(super) struct Compared {
     pub(super) row: Row,
     pub(super) rounds: Vec<Vec<Round>>,
@@ -68,16 +70,16 @@ pub(super) struct Footprint {
     pub(super) log_bytes: u64,
     pub(super) resident_bytes: u64,
     pub(super) peak_bytes: u64,
-    /// The limits of the block cache and the stream cache together.
+    /// The combined capacity of the block cache and the stream cache.
     pub(super) cache_bytes: u64,
     pub(super) limit_bytes: Option<u64>,
 }
 
-/// The figures of the secondary index in the grown database.
+/// The size and search cost of the secondary index in the large database.
 pub(super) struct Searches {
-    /// The size of all `.sdx` files after the fill.
+    /// The total size of the `.sdx` files right after the database was filled.
     pub(super) index_bytes: u64,
-    /// The events in sealed segments at that time.
+    /// The number of events in sealed segments when `index_bytes` was measured.
     pub(super) sealed_events: u64,
     pub(super) rare_events: u64,
     /// The bytes that the server read to return the events with the rare name.
@@ -86,7 +88,7 @@ pub(super) struct Searches {
     pub(super) tag_bytes: u64,
 }
 
-/// Returns the report and the number of missed limits.
+/// Returns the Markdown report and the number of missed performance targets.
 pub(super) fn markdown(results: &Results) -> (String, usize) {
     let text =
         format!("# A grown database vs. a young one\n\n{}\n\n{}\n", machine(), results.method);

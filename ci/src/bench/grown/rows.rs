@@ -1,18 +1,18 @@
-//! The workloads, and the limits that a grown database must meet.
+//! The workloads of the `--grown` benchmark, and the performance targets for the large database.
 
 use super::options::Scale;
 use super::plan::Set;
 use crate::bench::page::Mark;
 
-/// The minimum ratio of the grown database's throughput to the young one's.
+/// The minimum ratio of the large database's throughput to the small database's throughput.
 const YOUNG_FLOOR: f64 = 0.8;
-/// The maximum increase in single-client append latency from the young to the grown database.
+/// The maximum increase in single-client append latency from the small to the large database.
 const LATENCY_MORE_MICROS: f64 = 30.0;
-/// The minimum ratio of the grown database's read throughput to a peer's.
+/// The minimum read throughput of the large database, relative to a peer such as Redis.
 const PEER_LOAD_FLOOR: f64 = 0.8;
 const PEER_APPEND_FLOOR: f64 = 1.5;
 
-/// All rows; those that change the databases most come last.
+/// All workloads in execution order. Appends run last, because they change the databases.
 pub(super) const ROWS: [Row; 6] = [
     Row { name: "load 10 events, scattered", work: Work::Load(Set::Scattered) },
     Row { name: "load 10 events, adjacent", work: Work::Load(Set::Adjacent) },

@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 
 const ROUNDS: usize = 3;
 const SMALL_SEGMENT_BYTES: u64 = 2 * 1024 * 1024;
-/// The number of segments in the young and the grown database, at the small scale.
+/// The number of segments in the small ("young") and the large ("grown") database, for `Scale::Small`.
 const SMALL_SEGMENTS: [u64; 2] = [60, 500];
 const FULL_EVENTS: [u64; 2] = [2_400_000, 20_000_000];
 /// The number of events appended to measure the log bytes per event.
@@ -29,15 +29,15 @@ const READ_CLIENTS: usize = 16;
 const ALONE_EVENTS: u64 = 3_000;
 /// The number of appends per round with many clients, in percent of the young database's events.
 const MANY_PER_CENT: u64 = 25;
-/// The young database is rebuilt before a round if it has grown by more than this.
+/// The small database is rebuilt before a round if its event count has grown by more than this percentage.
 const YOUNG_GAIN_MAX_PER_CENT: u64 = 5;
-/// Appends right before a kill, so that there is something to recover.
+/// The number of events appended just before the server is killed, so that the restart has to run recovery.
 const KILL_EVENTS: u64 = 20_000;
-/// The share of free memory that all peers together may use. Beyond it they reject writes, so the run fails before the
-/// machine runs out of memory.
+/// The percentage of free memory that the Redis-compatible servers may use in total. They reject writes above this
+/// limit, so the benchmark fails before the machine runs out of memory.
 const PEERS_MEMORY_PER_CENT: u64 = 80;
-/// A peer's `stream-node-max-bytes` at the full scale. It preallocates one node per stream, which takes 23 GB with the
-/// default of 4 KiB and about 10 GB with this value.
+/// The Redis setting `stream-node-max-bytes` for `Scale::Full`. Redis preallocates one node per stream, which uses 23
+/// GB in total with the default of 4 KiB and about 10 GB with this value.
 const FULL_PEER_NODE_BYTES: u64 = 1_024;
 
 /// The configuration of a `--grown` run.
@@ -67,7 +67,7 @@ impl<'a> Run<'a> {
         Ok(Self { bench, growth, ours: bench.ours()?, rounds, round_time })
     }
 
-    /// Fills and measures the databases. Returns the report and the number of missed limits.
+    /// Fills and measures the databases. Returns the report and the number of missed performance targets.
     pub(crate) fn measure(&self) -> Result<(String, usize), Failure> {
         let grown_dir = self.grown_dir()?;
         let [young_plan, plan] = self.plans()?;
@@ -153,7 +153,8 @@ impl<'a> Run<'a> {
     /// advance.
     fn plans(&self) -> Result<[Plan; 2], Failure> {
         let plan = |events| Plan::new(events, self.growth.scale.random_streams());
-        // Probe at both scales, so that an invalid setting fails before the peers are filled.
+        // Only `Scale::Small` uses the size of this trial database. Build it anyway, so that an invalid setting is
+        // reported before time is spent on filling the peers.
         let probe = self.fill_anew("probe", plan(PROBE_EVENTS))?.filled;
         let bytes = probe.log.map_or(0, |log| log.bytes).max(1);
         Ok(match self.growth.scale {
@@ -276,9 +277,9 @@ impl<'a> Run<'a> {
         Ok((server, since.elapsed()))
     }
 
-    /// The bytes that a newly started server reads to return the rare events of one kind.
+    /// Starts a server and returns the number of bytes that it reads to find all events with the rare name or tag.
     fn search(&self, dir: &Path, plan: Plan, rare: Rare) -> Result<u64, Failure> {
-        // The reads of a scrub would be counted too.
+        // Disable scrubbing, whose disk reads would inflate the measurement.
         let mut settings = self.settings();
         settings.push(Setting::new("scrub.interval_hours", 0));
         let server = self.ours.start(dir, &settings)?;

@@ -12,7 +12,8 @@ use crate::bench::streams::mix;
 const LOAD: Question = Question::Scan { count: 1_000 };
 /// The bytes that precede the event id in an append reply.
 const BEFORE_ID: &[u8] = b"+event_id\r\n+";
-/// Every n-th event id is kept for lookups. That covers every page of the log, and takes 140 MB at the full scale.
+/// One in every `ID_STEP` event ids is kept for the lookup benchmark. The sample covers every page of the log, and uses
+/// 140 MB with `Scale::Full`.
 const ID_STEP: u64 = 5;
 pub(super) const RARE_NAME: &str = "Refunded";
 pub(super) const RARE_TAG: &str = "customer:7";
@@ -23,11 +24,12 @@ pub(super) type EventId = [u8; 36];
 /// Generates the appends that fill a database according to a `Plan`.
 pub(super) struct Fill {
     template: Template<12>,
-    /// The writes with the rare name and the rare tag. Peers get ordinary events instead.
+    /// Request templates for events with the rare name and the rare tag. `None` for Redis, which gets only ordinary
+    /// events.
     rare: Option<[Template<12>; 2]>,
     plan: Plan,
     ids_seen: u64,
-    /// A sample of the event ids, which the server generated, as is typical. Empty for peers.
+    /// A sample of the event ids. They are server-generated, as in a typical application. Empty for Redis.
     pub(super) ids: Vec<EventId>,
 }
 
@@ -69,7 +71,7 @@ impl Source for Fill {
     }
 }
 
-/// Requests to random streams of one set.
+/// Generates appends or reads for randomly chosen streams of one `Set`.
 pub(super) struct ToStreams {
     template: Template<12>,
     plan: Plan,
@@ -98,7 +100,7 @@ impl Source for ToStreams {
     }
 }
 
-/// Look-ups of random ids.
+/// Generates `EGET` requests for event ids chosen at random from `ids`.
 pub(super) struct LookUps<'a> {
     template: Template<36>,
     ids: &'a [EventId],

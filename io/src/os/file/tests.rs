@@ -184,7 +184,7 @@ fn a_full_device_reports_enospc_and_does_not_poison_the_file() {
 #[test]
 fn a_failed_sync_poisons_every_handle_of_the_file() {
     let disk = OsDisk::new();
-    // This device refuses to sync.
+    // Syncing `/dev/full` always fails.
     let (one, other) = (
         open(&disk, "/dev/full", OpenOptions::WRITE),
         open(&disk, "/dev/full", OpenOptions::OPEN_OR_CREATE),
@@ -313,7 +313,7 @@ fn a_sync_fails_if_an_overlapping_sync_gets_the_error() {
     });
 }
 
-/// Fills the sync threads and their queue with work that waits for the lock.
+/// Fills the sync threads and their queue with jobs that block until `lock` is released.
 fn jam(helpers: &Helpers, lock: &Arc<std::sync::Mutex<()>>) -> Vec<impl Sized + use<>> {
     let mut waiting = Vec::new(); // jobs whose receivers are dropped would be skipped
     while waiting.len() < limits::SYNC_THREADS + limits::SYNC_QUEUE {

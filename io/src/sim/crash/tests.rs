@@ -95,7 +95,8 @@ fn a_file_length_can_survive_without_its_data() {
     let found = leftovers(&config(500), |file| async move { write(&file, 1, 4_096, 512).await });
     let kinds: BTreeSet<(usize, u8)> =
         found.iter().map(|image| (image.len(), image.last().copied().unwrap())).collect();
-    // Both length and data survive, or only the length, or neither. Data beyond a lost length is invisible.
+    // Three outcomes are possible: the new length and the data survive, only the length survives, or the file keeps its
+    // old length, which hides the data.
     assert_eq!(kinds, BTreeSet::from([(4_608, 1), (4_608, 0), (4_096, 0)]));
 }
 

@@ -18,7 +18,7 @@ fn config() -> SimConfig {
     }
 }
 
-/// Runs `body` with a durable log of 8 KiB of ones.
+/// Runs `body` on a simulated host with a synced 8 KiB file `/log` in which every byte is 1.
 fn with_log<F: Future<Output = ()>>(
     config: SimConfig,
     body: impl FnOnce(SimHost, Io, Arc<dyn File>) -> F,

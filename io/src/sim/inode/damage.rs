@@ -8,7 +8,7 @@ use super::Inode;
 
 /// The size of an unreadable region. The kernel reads whole pages, so one bad sector makes its page unreadable.
 const BAD_BYTES: u64 = PAGE_BYTES;
-/// The maximum number of unwritten sectors per file that are candidates for garbage.
+/// The maximum number of allocated but unwritten sectors per file from which a power loss picks sectors to corrupt.
 const MAX_UNWRITTEN: usize = 256;
 
 impl Inode {

@@ -1,10 +1,10 @@
-//! The fast encoding of event maps and rows, which make up most of the bytes that a server sends.
+//! Optimized encoding of events, as maps or as arrays of selected fields. Events make up most of a server's output.
 //!
-//! The output is byte for byte that of the default methods of [`Sink`]. The time is saved in three ways:
+//! The output is identical to that of the default methods of [`Sink`]. There are three optimizations:
 //!
 //! - The fixed text between two values of a map is one constant.
-//! - Room on the stage is reserved once for all values of a map that have a bounded length.
-//! - The encoder remembers the text of the last partition key, which all events of a stream share.
+//! - Space in the staging buffer is reserved once for all values of a map that have a bounded length.
+//! - The encoder caches the text of the last partition key, which all events of a stream share.
 
 use sierradb_protocol::reply::EventFields;
 use sierradb_protocol::{EventField, FieldList, Sink};
@@ -13,7 +13,7 @@ use uuid::Uuid;
 use super::{Encoder, STAGE_BYTES, UUID_LINE, count, uuid_line};
 use crate::resp::decimal;
 
-/// The digits of the largest integer, CR and LF.
+/// The maximum length of an encoded integer: 19 digits plus CRLF.
 const DIGITS_MAX_BYTES: usize = 21;
 
 /// The maximum length of an event map up to the value of `stream_id`: the fixed text, three UUIDs and four integers.
@@ -29,7 +29,7 @@ pub(super) struct KeyLine {
 impl KeyLine {
     pub(super) const NIL: Self = Self { key: Uuid::nil(), line: UUID_LINE };
 
-    /// Encodes `key`, unless it is the same as last time.
+    /// Caches the encoding of `key`, unless it is already cached.
     #[inline]
     fn set(&mut self, key: Uuid) {
         if self.key != key {
@@ -113,11 +113,11 @@ impl Encoder<'_> {
     }
 }
 
-/// The unused part of the stage. The caller has made sure that it is large enough for everything that is written.
+/// A write cursor over the free part of the staging buffer. The caller must ensure that everything written fits.
 struct Room<'a>(&'a mut [u8]);
 
 impl<'a> Room<'a> {
-    /// Removes the next `len` bytes from the room and returns them.
+    /// Advances the cursor by `len` bytes, and returns those bytes for the caller to fill.
     #[inline(always)]
     fn advance(&mut self, len: usize) -> &'a mut [u8] {
         let (used, rest) = std::mem::take(&mut self.0).split_at_mut(len);

@@ -49,7 +49,7 @@ fn integers_encode_correctly_at_their_boundaries() {
 
 #[test]
 fn values_keep_their_order_across_staging_buffer_flushes() {
-    // Each length makes the output cross the end of the stage at a different point.
+    // Each payload length makes the staging buffer fill up at a different point in the output.
     for len in 0..2 * STAGE_BYTES + 10 {
         let payload = vec![b'x'; len];
         let mut out = BytesMut::new();
@@ -146,8 +146,8 @@ fn sample_event(number: u64, data: &[u8]) -> EventFields<'_> {
     }
 }
 
-/// Checks that the encoder's own methods for events write the same bytes as the default methods of `Sink`, which a
-/// `Value` is built with. A bulk string of `offset` bytes comes first.
+/// Checks that the optimized event encoding produces the same bytes as the default methods of `Sink`, which `Value`
+/// uses. The events are preceded by a bulk string of `offset` bytes.
 fn assert_same_as_generic(events: &[EventFields<'_>], fields: Option<FieldList>, offset: usize) {
     let longest = [b't'; 255];
     for tags in [&[][..], &[&b"course:7"[..]], &[&longest[..]; 64]] {
@@ -184,7 +184,7 @@ fn assert_same_with_tags(
 fn events_are_encoded_as_by_the_generic_methods() {
     let data: Vec<u8> = (0..=u8::MAX).cycle().take(3 * STAGE_BYTES).collect();
     let powers = (0..19).flat_map(|power| [10_u64.pow(power) - 1, 10_u64.pow(power)]);
-    // Each partition key comes twice in a row. The nil key comes first and last.
+    // Exercise the partition key cache: each key occurs twice in a row, and the nil key occurs first and last.
     let numbers = powers.chain([u64::MAX >> 1, 0]).flat_map(|number| [number, number]);
     let lengths = [0, 1, 9, 10, 99, 100, 256, STAGE_BYTES, data.len()].into_iter().cycle();
     let events: Vec<_> =

@@ -47,7 +47,7 @@ impl SierraClient {
         self.wait(self.client.egroup_info(group))
     }
 
-    /// Takes the next batch of a group under a lease. See [`SierraAnyCommandExt::egroup_read`].
+    /// Fetches and leases the next batch of events for a consumer group. See [`SierraAnyCommandExt::egroup_read`].
     ///
     /// # Errors
     ///
@@ -70,8 +70,8 @@ impl SierraClient {
         self.wait(self.client.egroup_ack(group, delivery, next))
     }
 
-    /// Marks the events before `next` as done, and gives the rest of the batch back.
-    /// See [`SierraAnyCommandExt::egroup_release`].
+    /// Acknowledges the events before `next`, and releases the rest of the batch for redelivery. See
+    /// [`SierraAnyCommandExt::egroup_release`].
     ///
     /// # Errors
     ///
@@ -85,8 +85,8 @@ impl SierraClient {
         self.wait(self.client.egroup_release(group, delivery, next))
     }
 
-    /// Ends a delivery at the event `sequence`, and parks the stream of that event.
-    /// See [`SierraAnyCommandExt::egroup_park`].
+    /// Parks the stream of the event at `sequence`, which suspends its delivery until it is retried, and ends the
+    /// batch. See [`SierraAnyCommandExt::egroup_park`].
     ///
     /// # Errors
     ///
@@ -111,7 +111,7 @@ impl SierraClient {
         self.wait(self.client.egroup_parked(group))
     }
 
-    /// Delivers the waiting events of all parked streams. See [`SierraAnyCommandExt::egroup_retry`].
+    /// Resumes delivery for all parked streams of a consumer group. See [`SierraAnyCommandExt::egroup_retry`].
     ///
     /// # Errors
     ///
@@ -120,7 +120,7 @@ impl SierraClient {
         self.wait(self.client.egroup_retry(group))
     }
 
-    /// Delivers the waiting events of one parked stream. See [`SierraAnyCommandExt::egroup_retry_stream`].
+    /// Resumes delivery for one parked stream of a consumer group. See [`SierraAnyCommandExt::egroup_retry_stream`].
     ///
     /// # Errors
     ///
@@ -135,7 +135,7 @@ impl SierraClient {
         self.wait(self.client.egroup_retry_stream(group, partition, stream_id, from_version))
     }
 
-    /// Waits until a group is done with an event. See [`SierraAnyCommandExt::egroup_wait`].
+    /// Waits until a consumer group has processed an event. See [`SierraAnyCommandExt::egroup_wait`].
     ///
     /// # Errors
     ///

@@ -17,7 +17,8 @@ impl SierraClient {
         self.wait(self.client.eerase(request))
     }
 
-    /// Returns a page of the events that have a tag, including trimmed ones. See [`SierraAnyCommandExt::eerasure_find`].
+    /// Returns a page of the events tagged with `tag`, including trimmed events. See
+    /// [`SierraAnyCommandExt::eerasure_find`].
     ///
     /// # Errors
     ///
@@ -26,7 +27,7 @@ impl SierraClient {
         self.wait(self.client.eerasure_find(tag, cursor))
     }
 
-    /// Returns a page of the records of erasures. See [`SierraAnyCommandExt::eerasure_list`].
+    /// Returns a page of the erasure history. See [`SierraAnyCommandExt::eerasure_list`].
     ///
     /// # Errors
     ///
@@ -35,7 +36,8 @@ impl SierraClient {
         self.wait(self.client.eerasure_list(cursor))
     }
 
-    /// Trims a stream or undoes that, and returns its first version. See [`SierraAnyCommandExt::etrim`].
+    /// Trims a stream or undoes a trim, and returns the stream's first untrimmed version. See
+    /// [`SierraAnyCommandExt::etrim`].
     ///
     /// # Errors
     ///
@@ -53,7 +55,8 @@ impl SierraClient {
         self.wait(self.client.eretain_set(rule))
     }
 
-    /// Counts the events that exceed a rule, and stores nothing. See [`SierraAnyCommandExt::eretain_dry_run`].
+    /// Counts the events that a retention rule would trim, without saving the rule. See
+    /// [`SierraAnyCommandExt::eretain_dry_run`].
     ///
     /// # Errors
     ///
@@ -80,7 +83,8 @@ impl SierraClient {
         self.wait(self.client.eretain_delete(prefix))
     }
 
-    /// Deletes a rule, and undoes the trims of its streams that are not final. See [`SierraAnyCommandExt::eretain_undo`].
+    /// Deletes a retention rule, and undoes any trims of its streams that are still reversible. See
+    /// [`SierraAnyCommandExt::eretain_undo`].
     ///
     /// # Errors
     ///

@@ -122,11 +122,12 @@ enum Step {
     ChangeSchema,
     /// A recovery loses the last events of the stream but keeps the snapshots. New events reuse the versions.
     Lose(u64),
-    /// Another application appends something else to the stream of snapshots.
+    /// Another application appends an event that is not a snapshot to the snapshot stream.
     Foreign,
 }
 
-/// The state is the schema followed by all payloads, so any wrong, missing or repeated event changes it.
+/// Rebuilds the aggregate's state: the schema followed by all payloads. Any wrong, missing or repeated event changes
+/// the result.
 fn apply(schema: &str, loaded: &Loaded) -> Vec<u8> {
     let mut state = loaded.state.as_deref().unwrap_or(schema.as_bytes()).to_vec();
     loaded.events.iter().for_each(|event| state.extend_from_slice(&event.payload));
@@ -137,7 +138,7 @@ fn apply(schema: &str, loaded: &Loaded) -> Vec<u8> {
 async fn check(steps: &[Step], interval: u64, page_max: usize) -> (bool, u64) {
     let model = Model { page_max, ..Model::default() };
     let (mut schema, mut loaded) = ("schema 1".to_owned(), Loaded::default());
-    // The last event of the newest snapshot, while that has the current schema.
+    // The last event included in the newest snapshot, or `None` if there is no such snapshot with the current schema.
     let mut saved = None;
     for step in steps {
         match *step {

@@ -62,12 +62,12 @@ fn size_bytes(transaction: &Transaction) -> u64 {
     transaction.size_bytes().saturating_add(conditions_bytes(transaction))
 }
 
-/// Holds the results of one batch until their claims take them.
+/// Stores the results of a batch's appends until each append's `Claim` future collects its result.
 struct AnswerSlots(Mutex<Slots>);
 
 struct Slots {
     slots: Vec<Slot>,
-    /// No more answers will come.
+    /// Whether the sender was dropped, so that no more results will arrive.
     is_closed: bool,
 }
 
@@ -87,7 +87,7 @@ impl AnswerSlots {
 pub(crate) struct Answers(Arc<AnswerSlots>);
 
 impl Answers {
-    /// Answers append `number` of the batch.
+    /// Stores the result of the append at position `number` in the batch, and wakes the task that waits for it.
     pub(crate) fn give(&self, number: usize, answer: Answer) {
         let waker = {
             let mut answers = self.0.lock();
@@ -100,7 +100,7 @@ impl Answers {
         }
     }
 
-    /// Whether any claim is still waiting for its result.
+    /// Returns true if any caller is still waiting for the result of an append in this batch.
     pub(crate) fn are_awaited(&self) -> bool {
         Arc::strong_count(&self.0) > 1
     }

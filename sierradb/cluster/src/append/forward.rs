@@ -138,12 +138,13 @@ impl ForwardedAppend {
         self.left.iter().map(|open| open.number)
     }
 
-    /// Fails appends that were not stored and cannot be retried, because a later one was. Each is given by its batch
-    /// position and partition.
+    /// Fails appends that were not stored and cannot be retried, because a later append is already stored. `outrun`
+    /// gives the batch position and the partition of each.
     pub(crate) fn end_outrun(&mut self, outrun: &[(usize, u16)]) {
         for (number, partition_id) in outrun.iter().copied() {
             self.left.retain(|open| open.number != number);
-            // Even if the append hit corruption: it did not wait for the repair, so the client's retry may succeed.
+            // Report `Outrun` even if the last attempt hit corruption. The append has not waited for the repair, so a
+            // retry by the client may succeed.
             self.answers.give(number, Err(AppendError::Outrun { partition_id }));
         }
     }
@@ -499,7 +500,8 @@ pub(crate) fn answer(
     };
     let handle = shared.replicas.handle(bucket_id);
     let Some((leads_in, handle)) = handle.and_then(|it| Some((it.status().planning?, it))) else {
-        // The request is not recorded as received, so its successor is refused even if this node leads by then.
+        // The request is not recorded as received, so the peer's next batch is refused too, even if this node leads by
+        // then.
         shared.io.mark(site!("append.before_lead"));
         return refuse(Refused::NotLeader { bucket_id });
     };

@@ -10,7 +10,7 @@ use tokio::sync::Notify;
 
 use crate::limits::HOLD_TIMEOUT;
 
-/// A gate that new appends must pass. It is open by default.
+/// Pauses new appends while it is closed. It is open by default.
 #[derive(Default)]
 pub(crate) struct Gate {
     /// The monotonic time in ns at which the gate reopens; 0 if it is open.

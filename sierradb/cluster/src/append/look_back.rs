@@ -81,8 +81,8 @@ impl Shared {
         (stored.len() == count).then_some(stored)
     }
 
-    /// Returns which of the appends `marks` from `node` are stored. Returns `None` if this node does not lead the
-    /// bucket in `term`, or cannot read its log.
+    /// Returns, for each append of `node` that `marks` identifies, whether it is stored. Returns `None` if this node
+    /// does not lead the bucket in `term`, or cannot read its log.
     async fn find_stored(
         self: &Arc<Self>,
         node: NodeId,
@@ -110,8 +110,8 @@ impl Shared {
         // Check in reverse: once an append is found, every earlier one that was stored is visible too.
         let mut stored = Vec::with_capacity(marks.len());
         for (partition, event_id) in marks.into_iter().rev() {
-            // Never guess after a read error: "stored" allows a retry of this append, and "lost" a retry of earlier
-            // ones.
+            // Give up on a read error, because either guess could reorder appends: "stored" allows a retry of this
+            // append, and "not stored" allows a retry of earlier appends.
             stored.push(handle.log.holds_event(PartitionId::new(partition), event_id).await.ok()?);
         }
         stored.reverse();

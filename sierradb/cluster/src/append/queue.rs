@@ -166,8 +166,9 @@ impl QueueSlot {
         }
     }
 
-    /// Returns the marks of this batch and of the next `MARKS_BEHIND` appends. A prefix is enough: if any later append
-    /// was stored, so was the first one that was not refused.
+    /// Returns the partition and first event id of each append in this batch, and of the next `MARKS_BEHIND` queued
+    /// appends. The rest are not needed: appends are stored in order, so if any later append was stored, the first one
+    /// that was not refused was stored too.
     pub(crate) fn marks(&self) -> Vec<Mark> {
         let state = self.line.lock();
         let mut standing = state.places.range(self.number..).map(|(_, standing)| &standing.marks);

@@ -1,4 +1,4 @@
-//! The entry points through which a fuzzer checks the cluster record, the node table and the welcome.
+//! Fuzzing entry points for the decoders of the cluster record, the node table and the welcome message.
 
 use sierradb_io::NodeId;
 use uuid::Uuid;
@@ -7,13 +7,15 @@ use crate::membership::record::Record;
 use crate::membership::table::{Amendment, NodeState, Table};
 use crate::membership::welcome::Welcome;
 
-/// Placing buckets takes time in proportion to founders times buckets, so it is only checked up to this many of each.
+/// Placement is checked only for tables with at most this many founding nodes and this many buckets, because its cost
+/// is proportional to their product.
 const MAX_PLACED: u16 = 16;
 
-/// Reads the bytes as the file `cluster`, and then as one without its checksum line. Returns whether the latter is accepted.
+/// Decodes the bytes as a `cluster` file twice: unchanged, and with a valid checksum line appended. Returns whether the
+/// second decode succeeds.
 ///
 /// # Panics
-/// If an accepted record grows out of proportion to the input, changes when it is written and read again, or is accepted
+/// Panics if an accepted record encodes to far more bytes than the input, does not round-trip, or is still accepted
 /// with a corrupt byte, or if its table fails the checks of [`decode_table`].
 pub fn decode_record(bytes: &[u8]) -> bool {
     drop(Record::decode(bytes));
@@ -32,11 +34,11 @@ pub fn decode_record(bytes: &[u8]) -> bool {
     true
 }
 
-/// Reads the bytes as a node table from the log. Returns whether they are accepted.
+/// Decodes the bytes as a node table from the log. Returns whether they are valid.
 ///
 /// # Panics
-/// If an accepted table grows, changes in the log or in a record, places a bucket on a node that is not active, or
-/// changes again when an amendment is repeated.
+/// Panics if a valid table encodes to more bytes than the input, does not round-trip through the log or the `cluster`
+/// file, places a bucket on a node that is not active, or changes again when an amendment is repeated.
 pub fn decode_table(bytes: &[u8]) -> bool {
     let Some(table) = Table::decode(1, bytes) else { return false };
     assert!(table.encode().len() <= bytes.len(), "{table:?}");
@@ -44,14 +46,15 @@ pub fn decode_table(bytes: &[u8]) -> bool {
     true
 }
 
-/// Reads the bytes as the welcome of a new node. Returns whether they are accepted.
+/// Decodes the bytes as the welcome message for a joining node. Returns whether they are valid.
 ///
 /// # Panics
-/// If an accepted welcome grows or changes when it is sent again, or if its table fails the checks of [`decode_table`].
+/// Panics if a valid message grows when encoded, does not round-trip, or has a table that fails the checks of
+/// [`decode_table`].
 pub fn decode_welcome(bytes: &[u8]) -> bool {
     let Some(welcome) = Welcome::decode(bytes) else { return false };
     let encoded = welcome.encode();
-    // The last field may be missing in the input, and then takes one byte.
+    // The input may omit the last field, in which case the encoding is one byte longer.
     assert!(encoded.len() <= bytes.len() + 1, "{welcome:?}");
     assert_eq!(Welcome::decode(&encoded).as_ref(), Some(&welcome));
     let mut named = welcome.member_at(&welcome.address).into_iter().chain([welcome.node()]);
@@ -78,7 +81,7 @@ fn check_table(table: &Table) {
     }
 }
 
-/// One amendment of each kind, for the last node.
+/// Returns one table change of each kind, aimed at the last node in `table`.
 fn amendments(table: &Table) -> [Amendment; 6] {
     let last = table.rows.last().map(|row| (row.node().0, row.state));
     let ((node, from), incarnation) = (last.unwrap_or((1, NodeState::Active)), Uuid::max());

@@ -1,7 +1,8 @@
-//! Exchanges login settings between nodes, so that a new node is never more open than the rest of its cluster.
+//! Exchanges authentication settings between nodes, so that a new node never allows more access than the rest of its
+//! cluster.
 //!
-//! The settings of each node can define users, and this crate does not look into them. The server publishes a summary, which travels in
-//! greetings. A trusted peer can ask for the users themselves.
+//! Each node's settings can define users, which are opaque to this crate. The server publishes a summary of the
+//! settings, which is sent in greetings. A trusted peer can request the full user definitions.
 
 use std::fmt;
 use std::sync::Arc;
@@ -30,7 +31,7 @@ pub enum Anonymous {
 pub struct Access {
     /// The access of unauthenticated clients.
     pub anonymous: Anonymous,
-    /// Equal on nodes with the same users and permissions.
+    /// A digest of the users and their permissions, for comparing them between nodes.
     pub users_digest: u64,
     /// The node's version of the replicated users.
     pub shared: SharedUsers,
@@ -39,27 +40,28 @@ pub struct Access {
 /// A node's version of the users that are replicated through the log. A new node must not serve with an older version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SharedUsers {
-    /// The node does not share users.
+    /// The node does not replicate its users through the log.
     None,
     /// The database is new, and the log may not have the users of this node yet.
     Pending,
-    /// The node has the users as of one note.
+    /// The node has a copy of the replicated users, current up to a particular note in the log.
     Copy {
-        /// The number of notes up to and including that one.
+        /// The number of user notes that the copy includes.
         version: u64,
-        /// The event id of the note.
+        /// The event id of the last note that the copy includes.
         id: Uuid,
         /// Rises whenever an operator replaces all users.
         epoch: u64,
     },
 }
 
-/// The users of a server. They are read for each greeting, so a peer never learns an outdated state.
+/// Provides a server's authentication settings. It is queried for each greeting, so that peers never receive outdated
+/// settings.
 pub trait AccessSource: Send + Sync {
-    /// The summary as of now.
+    /// Returns a summary of the current authentication settings.
     fn access(&self) -> Access;
 
-    /// The users as of now. They go only to trusted peers that ask for them.
+    /// Returns the current user definitions. They are sent only to trusted peers that request them.
     fn users(&self) -> String;
 }
 
@@ -68,7 +70,8 @@ pub trait AccessSource: Send + Sync {
 pub enum PeerAccess {
     /// The peer is down, or has not published its settings yet.
     Unknown,
-    /// The peer's version does not report its settings. Its client port shows whether it needs a login.
+    /// The peer runs an older release that does not report its settings. Connecting to its client port shows whether it
+    /// requires authentication.
     NotTold {
         /// The host and port on which the peer serves clients.
         client_address: String,
@@ -77,7 +80,7 @@ pub enum PeerAccess {
     Told(Access),
 }
 
-/// Users with their password hashes, which no log may show.
+/// User definitions with password hashes. `Debug` hides them, so that they are never logged.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Secret(String);
 
@@ -97,7 +100,7 @@ impl Node {
         peers.into_iter().for_each(|peer| shared.greet(peer));
     }
 
-    /// The summary of any node, this one included, if it is known.
+    /// Returns the summary of the authentication settings of `node`, if it is known. `node` may be the local node.
     pub fn access_of(&self, node: NodeId) -> Option<Access> {
         if node == self.id() {
             return self.shared.access().map(|source| source.access());
@@ -105,7 +108,7 @@ impl Node {
         self.shared.greetings().get(&node)?.extras.as_ref()?.access
     }
 
-    /// Returns the known logins of each other node.
+    /// Returns each peer's authentication settings, as far as this node knows them.
     pub fn peer_access(&self) -> Vec<(NodeId, PeerAccess)> {
         let shared = &self.shared;
         let peers: Vec<NodeId> =
@@ -113,7 +116,7 @@ impl Node {
         peers.into_iter().map(|peer| (peer, shared.access_of(peer))).collect()
     }
 
-    /// The users of a peer, if they have arrived. Otherwise this asks the peer for them.
+    /// Returns the user definitions received from a peer. If none have arrived yet, requests them and returns `None`.
     pub fn users_of(&self, peer: NodeId) -> Option<String> {
         let shared = &self.shared;
         let users = shared.greetings().get(&peer).and_then(|it| it.extras.as_ref()?.users.clone());
@@ -130,19 +133,19 @@ impl Node {
         self.shared.is_access_unchecked && !self.shared.access_checked.is_cancelled()
     }
 
-    /// Records that the server has compared its logins with those of the other nodes.
+    /// Records that the server has compared its authentication settings with its peers' settings.
     pub fn access_checked(&self) {
         self.shared.access_checked.cancel();
     }
 
-    /// Whether the cluster began with this node's directory.
+    /// Returns true if this node, with its current data directory, was one of the nodes that created the cluster.
     pub fn is_founder(&self) -> bool {
         self.shared.layout().table.row(self.shared.id()).is_some_and(|row| row.is_founder)
     }
 }
 
 impl Shared {
-    /// Returns this node's greeting. It asks for the other side's greeting.
+    /// Returns this node's greeting, which asks the recipient to reply with a greeting of its own.
     pub(crate) fn own_greeting(&self) -> Greeting {
         let access = self.access().map(|source| source.access());
         let mut greeting = self.greeting().clone();
@@ -154,7 +157,7 @@ impl Shared {
         greeting
     }
 
-    /// Returns the reply to a greeting. `trusted` is that greeting if its sender is trusted.
+    /// Builds the reply to a peer's greeting. `trusted` is the peer's greeting, or `None` if the peer is not trusted.
     pub(crate) fn greeting_back(&self, trusted: Option<&Greeting>) -> Greeting {
         let mut greeting = Greeting { asks_back: false, ..self.own_greeting() };
         if trusted.and_then(|it| it.extras.as_ref()).is_some_and(|extras| extras.wants_users)

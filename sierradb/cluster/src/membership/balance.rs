@@ -46,7 +46,7 @@ impl Patience {
     }
 
     fn set_back(&mut self, now: Mono) {
-        // Time spent in the backoff does not count as time without setbacks.
+        // Reset the delay after a long period without setbacks, excluding the time spent waiting in the backoff.
         let did_well = now.since(self.last_setback) > self.now + BALANCE_AFTER_MAX;
         if did_well {
             self.now = self.usual;
@@ -146,7 +146,8 @@ mod tests {
         Mono(seconds * 1_000_000_000)
     }
 
-    /// The first second from `from` on in which a node that leads `own` buckets may ask.
+    /// Returns the first second, at or after `from`, at which a node that leads `own` buckets may request another
+    /// leadership.
     fn asks(patience: &mut Patience, from: u64, own: usize) -> u64 {
         (from..).find(|second| patience.is_over(at(*second), own)).unwrap()
     }

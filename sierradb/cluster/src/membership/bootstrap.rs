@@ -81,12 +81,12 @@ pub(crate) struct Applicant<'a> {
 /// The greeting of each connected node, with the epoch of its link.
 pub(crate) type Met = BTreeMap<NodeId, (LinkEpoch, Greeting)>;
 
-/// The information that an applicant has gathered from its peers.
+/// The information that a node has gathered from its peers while it waits to become a member.
 #[derive(Default)]
 struct Heard {
     /// Peers with new directories, which may found the cluster.
     met: Met,
-    /// Nodes that are stand-ins.
+    /// The indexes of peers whose empty directory is waiting to replace a member of an existing cluster.
     stand_ins: BTreeSet<u32>,
     /// The client address of a member, if the cluster already exists.
     member: Option<String>,
@@ -164,9 +164,9 @@ impl Applicant<'_> {
         }
     }
 
-    /// Handles the greeting of a member of an existing cluster. Returns its table if that lists this directory, either
-    /// as a founder that stopped before saving the table or as an approved replacement. Otherwise this directory
-    /// becomes a stand-in.
+    /// Handles the greeting of a member of an existing cluster. Returns the member's node table if the table lists this
+    /// directory, either as a founder that stopped before saving the table or as an approved replacement. Otherwise
+    /// marks this directory as waiting to replace a node.
     async fn hear(
         &mut self,
         peer: NodeId,
@@ -187,7 +187,8 @@ impl Applicant<'_> {
         if self.has_entries {
             return Err(JoinError::Stranger { dir: dir.clone(), node: index_of(own) });
         }
-        // An older table may lack a node that has joined since.
+        // A node that is missing from the table counts as removed only if the table is newer than the version that
+        // admitted the node.
         let had_row_by = match &self.options.beginning {
             Beginning::Joining(welcome) => welcome.table.version,
             Beginning::Together { .. } | Beginning::Alone { .. } => 0,
@@ -243,7 +244,7 @@ impl Applicant<'_> {
 }
 
 impl Heard {
-    /// Records the greeting of a peer that has no cluster either.
+    /// Records the greeting of a peer that, like this node, does not belong to a cluster yet.
     fn note_newcomer(
         &mut self,
         peer: NodeId,
@@ -264,7 +265,7 @@ impl Heard {
     }
 }
 
-/// The table of a cluster that began with these directories.
+/// Builds the initial node table of a cluster from the data directory ids of its founding nodes.
 pub(crate) fn first_table(charter: &Charter, directories: &BTreeMap<u32, Uuid>) -> Table {
     let charter = Charter { identity: identity_of(directories), ..charter.clone() };
     Table::first(charter, directories.values().copied())
@@ -278,7 +279,8 @@ pub(crate) fn note_met(record: &mut Record, met: Met) -> BTreeMap<NodeId, LinkEp
                 (greeting.boot, greeting.lives.last().copied().unwrap_or(0));
         }
     }
-    // A node with enabled features must greet again, so that they are enabled here before it sends entries.
+    // A peer with enabled features must send another greeting, so that this node enables the features before it
+    // receives the peer's log entries.
     let plain = met.into_iter().filter(|(_, (_, greeting))| greeting.enabled().next().is_none());
     plain.map(|(node, (epoch, _))| (node, epoch)).collect()
 }

@@ -44,7 +44,7 @@ pub enum EnableError {
 }
 
 impl Greeting {
-    /// The names of the features that its sender has enabled.
+    /// Returns the names of the features that the sender of this greeting has enabled.
     pub(super) fn enabled(&self) -> impl Iterator<Item = &str> {
         self.extras.iter().flat_map(|extras| &extras.enabled).map(String::as_str)
     }
@@ -75,12 +75,14 @@ impl Node {
         Err(EnableError::Unavailable)
     }
 
-    /// Returns false if another attempt got ahead of this one.
+    /// Makes one attempt to enable `feature` on all nodes. Returns false if a concurrent attempt appended its feature
+    /// note first.
     async fn try_enable(&self, feature: Feature) -> Result<bool, EnableError> {
         let shared = &self.shared;
         let hidden = shared.database.hidden_partition(0).ok_or(EnableError::TooManyPartitions)?;
         let mut expected = ExpectedVersion::Empty;
-        // Without this flag, the holders of bucket 0 may not know hidden partitions.
+        // Read the feature notes only if `Feature::Notes` is enabled. Otherwise the nodes that hold bucket 0 may not
+        // support hidden partitions.
         if shared.database.features().contains(Feature::Notes) {
             let (stream, all) = (NoteStream::Features.id(), ReadRange::from(0, usize::MAX));
             let notes = self.read_stream(hidden, &stream, all).await;
@@ -91,7 +93,7 @@ impl Node {
             expected =
                 notes.last().map_or(expected, |it| ExpectedVersion::Exact(it.stream_version));
         }
-        // Every member has enabled the key rule at its startup.
+        // `BraceKeys` needs no request to the other nodes, because each member enables it at startup.
         if feature != Feature::BraceKeys {
             shared.enable_everywhere(feature).await?;
         }
@@ -116,7 +118,8 @@ impl Shared {
             }
         }
         self.io.mark(site!("feature.enabling"));
-        // A node with another table may know a member that this one has not asked.
+        // Require the same node table version from every node. A different version may list a member that this node has
+        // not asked.
         let confirm = |node| {
             let wanted = layout.table.version;
             async move {
@@ -128,7 +131,7 @@ impl Shared {
         try_join_all(nodes().map(confirm)).await.map(drop)
     }
 
-    /// Enables `feature` on one node, and returns the version of its table after that.
+    /// Enables `feature` on `node`, and returns the version of the node table that `node` then has.
     async fn enable_on(&self, node: NodeId, feature: Feature) -> Option<u64> {
         if node == self.id() {
             let stored = self.io.timeout(CALL_TIMEOUT, self.store_features(feature.into())).await;
@@ -158,17 +161,17 @@ impl Shared {
         }
     }
 
-    /// Whether the sender of `greeting` has all features that are enabled here.
+    /// Returns true if the sender of `greeting` supports every feature that is enabled on this node.
     pub(crate) fn is_supported_by(&self, greeting: &Greeting) -> bool {
         greeting.supports(self.database.features())
     }
 
-    /// Enables the features of a trusted peer.
+    /// Enables on this node the features that a trusted peer has enabled.
     ///
     /// # Errors
-    /// The reason why this node cannot work with the peer.
+    /// Fails with the reason why this node cannot work with the peer.
     pub(crate) async fn share_features(&self, greeting: &Greeting) -> Result<(), &'static str> {
-        // The key rule of a running node never changes.
+        // Skip `BraceKeys`, because a node's partition key rule never changes while it runs.
         let names = greeting.enabled().filter(|name| *name != Feature::BraceKeys.name());
         let features = Features::named(names).ok();
         let features = features.filter(|_| self.is_supported_by(greeting));
@@ -188,7 +191,7 @@ impl Shared {
     }
 }
 
-/// Enables a feature for another node, and confirms it.
+/// Handles a peer's request to enable a feature on this node, and replies with the node table version on success.
 pub(crate) fn answer(shared: &Arc<Shared>, id: CallId, feature: &str) {
     let (node, feature) = (Arc::clone(shared), Feature::named(feature));
     shared.serve("enable", id.peer, async move {

@@ -59,7 +59,8 @@ impl Reports {
         self.0.get(&node).map(Arc::as_ref)
     }
 
-    /// Compares the log of a leader with those of its learners; `None` if one of their nodes does not report sizes.
+    /// Returns the total and remaining bytes that a bucket's learners must copy from the leader. Returns `None` if a
+    /// node involved does not report log sizes.
     pub(crate) fn copy_bytes(&self, leader: &Held) -> Option<CopyBytes> {
         let bucket_id = leader.bucket_id;
         let size = |id: u64| match self.of(node_of(id)).filter(|it| it.holds(bucket_id, id)) {

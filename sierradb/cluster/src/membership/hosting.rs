@@ -66,8 +66,8 @@ impl Shared {
         is_out && !self.is_wished(bucket_id)
     }
 
-    /// Returns the next replica to create. A node copies one at a time, because each copy runs at the full allowed
-    /// rate.
+    /// Returns the next replica to create. A node copies one bucket at a time, because each copy runs at the full
+    /// allowed rate.
     fn invitation(&self) -> Option<(u16, u64, Membership)> {
         let state = self.layout().table.row(self.id())?.state;
         let is_copying = self.replicas.all().iter().any(|handle| self.is_copying(handle));
@@ -86,7 +86,8 @@ impl Shared {
         })
     }
 
-    /// Whether a local learner is receiving entries and has not yet reached the change that added it.
+    /// Returns true if a local learner is receiving entries and has not yet applied the membership change that added
+    /// it.
     fn is_copying(&self, handle: &ReplicaHandle) -> bool {
         let (status, members) = (handle.status(), self.replicas.members(handle.log.bucket_id()));
         let is_fed = status.takes_part && !status.is_behind && !handle.is_forsaken();

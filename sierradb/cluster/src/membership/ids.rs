@@ -11,7 +11,7 @@ pub(crate) fn replica_id(number: u32, node: NodeId) -> u64 {
     u64::from(number) << 32 | u64::from(node.0)
 }
 
-/// The node of a replica.
+/// Returns the id of the node that hosts a replica.
 pub(crate) fn node_of(replica: u64) -> NodeId {
     NodeId(u32::try_from(replica & u64::from(u32::MAX)).expect("the upper half is gone"))
 }
@@ -22,7 +22,7 @@ pub(crate) fn is_removed(replica: u64, members: &Membership) -> bool {
     is_known && members.replicas().all(|id| id != replica)
 }
 
-/// Whether a node has a replica among `members`, or one that is still leaving.
+/// Returns true if `node` hosts a replica in `members`, or a voter whose removal is not confirmed yet.
 pub(crate) fn has_part(node: NodeId, members: &Membership) -> bool {
     members.replicas().chain([members.changed_voter]).any(|id| node_of(id) == node)
 }

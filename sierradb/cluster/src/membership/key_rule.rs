@@ -12,11 +12,11 @@ use super::table::Charter;
 use crate::limits::{LEADER_WAIT, WAITING_TOLD};
 use crate::node::Node;
 
-/// The first bytes of the id of a cluster with the rule `braces`. Other ids are random or hashes, and have them with a
-/// probability of 2^-48.
+/// The prefix that marks the id of a cluster with the key rule `braces`. Other cluster ids are random or hashes, so
+/// they have this prefix with a probability of 2^-48.
 const BRACES_MARK: &[u8; 6] = b"braces";
 
-/// The id that a new cluster gets instead of `id` if it has the key rule `braces`.
+/// Returns the cluster id `id` with its first bytes replaced by the marker of the key rule `braces`.
 pub fn with_brace_keys(id: u128) -> u128 {
     let mut bytes = id.to_be_bytes();
     bytes.iter_mut().zip(BRACES_MARK).for_each(|(byte, mark)| *byte = *mark);
@@ -29,7 +29,7 @@ impl Charter {
         self.cluster.as_bytes().starts_with(BRACES_MARK)
     }
 
-    /// Gives a cluster that is about to grow out of `database` the key rule of that database.
+    /// Adopts the key rule of `database`, for a cluster that is being created from that database.
     pub(crate) fn take_key_rule(&mut self, database: &Database) {
         if database.features().contains(Feature::BraceKeys) {
             self.cluster = Uuid::from_u128(with_brace_keys(self.cluster.as_u128()));

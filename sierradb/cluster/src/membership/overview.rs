@@ -58,7 +58,7 @@ impl NodeView {
 pub struct BucketView {
     /// Number of the bucket.
     pub bucket: u16,
-    /// Its leader and the term; `None` if it has none, or if this node cannot reach it.
+    /// The bucket's leader and its term; `None` if there is no leader, or if this node cannot reach the leader.
     pub leader: Option<(NodeId, u64)>,
     /// The last locally applied log index; 0 if there is no local replica.
     pub applied: u64,
@@ -86,7 +86,7 @@ impl Node {
         self.shared.layout().table.charter.clone()
     }
 
-    /// Where other nodes connect to this one.
+    /// Returns the address on which this node listens for other nodes.
     pub fn listens(&self) -> Option<SocketAddr> {
         self.shared.link.listens()
     }
@@ -111,7 +111,8 @@ impl Node {
             true => shared.replicas.handle(bucket).is_none_or(|handle| handle.id != id),
             false => reports.of(node_of(id)).is_some_and(|report| !report.holds(bucket, id)),
         };
-        // Just after a disk was replaced, its leader still counts the lost replica and reports that nothing moves.
+        // Just after a disk is replaced, the bucket's leader still lists the lost replica as a voter and reports no
+        // move. Such a report is outdated.
         let is_informed = |bucket, leader: &Leader<'_>| {
             let mut voters = leader.held.members.voters.iter();
             leader.lead.movement.is_some() || !voters.any(|id| is_missing(bucket, *id))
@@ -119,7 +120,8 @@ impl Node {
         let movement = |bucket| match leaders.get(&bucket) {
             Some(leader) if leader.table_version >= version && is_informed(bucket, leader) => {
                 let movement = leader.lead.movement.clone()?;
-                // The sizes are from different moments, so under load they differ for learners that lack nothing.
+                // The nodes report their log sizes at different times, so under load the sizes differ even if the
+                // learners have every entry.
                 let is_copied = movement.entries_left == 0;
                 let bytes = reports.copy_bytes(leader.held);
                 let bytes =
@@ -139,18 +141,18 @@ impl Node {
         (0..shared.database.bucket_count()).filter_map(|it| Some((it, movement(it)?))).collect()
     }
 
-    /// All nodes, ascending.
+    /// Returns the status of every node, ordered by id.
     pub fn nodes(&self) -> Vec<NodeView> {
         self.shared.peers().values().cloned().collect()
     }
 
-    /// All buckets.
+    /// Returns the leader and the replicas of every bucket.
     pub fn buckets(&self) -> Vec<BucketView> {
         (0..self.shared.database.bucket_count()).map(|bucket| self.shared.bucket(bucket)).collect()
     }
 
-    /// Asks each voter of a bucket whether it has every entry that is committed by now. A voter that is down, suspended or
-    /// too slow to confirm it is not caught up. Voters whose version cannot be asked are left out.
+    /// Asks each voter of a bucket whether it has every entry committed so far. A voter that is down, suspended or too
+    /// slow to reply is reported as not caught up. Voters whose release is too old for the request are omitted.
     pub async fn caught_up_voters(&self, bucket_id: u16) -> BTreeMap<NodeId, bool> {
         let shared = &self.shared;
         let mut voters = shared.replicas.holders(bucket_id);
@@ -197,7 +199,8 @@ impl Shared {
         if node == self.id() {
             return self.caught_up(PartitionId::new(bucket_id), true).await.is_ok();
         }
-        // A replica counts its events only after it has applied all that its leader confirms as committed.
+        // A successful `Count` proves that the replica is caught up: it replies only after applying every entry that
+        // its leader confirms as committed.
         let asked = self.is_up(node).then(|| self.calls.ask(node, Content::Count { bucket_id }));
         let Some(Ok(reply)) = asked else { return false };
         matches!(reply.await, Ok(Content::Counted(Some(_))))

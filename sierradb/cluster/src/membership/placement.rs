@@ -30,13 +30,13 @@ pub struct PlacementNode {
 /// An assignment of buckets to nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Placement {
-    /// For each bucket its nodes, the best first.
+    /// The nodes that hold each bucket, in order of preference.
     pub buckets: Vec<Vec<Uuid>>,
     /// How many replicas a node may hold at most.
     pub load_limit: u64,
 }
 
-/// A change that brings a bucket nearer to its placement.
+/// A change that brings a bucket's replicas closer to the target placement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Move {
     /// A replica goes from one node to another.
@@ -148,7 +148,8 @@ fn choose(
     candidates.sort_by_cached_key(|node| std::cmp::Reverse((score(node.id, bucket), node.id)));
     let mut chosen: Vec<Uuid> = Vec::new();
     let mut zones = BTreeSet::new();
-    // First the best of each zone, then the best of the rest.
+    // The first pass picks the highest-scoring node of each zone. The second pass picks further nodes by score,
+    // regardless of zone.
     for is_zone_taken_accepted in [false, true] {
         for node in &candidates {
             let is_roomy = has_room_for_all(&node.id);

@@ -71,7 +71,8 @@ pub(crate) enum Verdict {
     AwaitsNode(NodeId),
     /// Too few voters are caught up for this step.
     AwaitsMajority(Step),
-    /// A learner is caught up, and will be promoted together with a second one.
+    /// This learner is caught up, but is not promoted until a second learner is, so that the number of voters stays
+    /// odd.
     Learning(u64),
     /// The members match the target placement.
     Rest,
@@ -111,7 +112,7 @@ impl Step {
     }
 }
 
-/// Returns the next membership with the replicas unchanged.
+/// Returns a copy of `members` with the next change number and the same replicas.
 pub(crate) fn repeated(members: &Membership) -> Membership {
     Membership { number: members.number + 1, changed_voter: 0, ..members.clone() }
 }
@@ -212,8 +213,8 @@ impl Situation<'_> {
         heirs.find(|id| self.level.contains(id)).map(Step::HandOver)
     }
 
-    /// Returns a follower to remove if all voters are in the placement and caught up. A drain that is cancelled late
-    /// leaves one voter too many. Once it is removed, its node gets a learner.
+    /// Returns a follower to remove if all voters are in the placement and caught up. This is needed when a drain is
+    /// cancelled late and leaves one voter too many. The removed follower's node then gets a learner instead.
     fn spare_follower(&self) -> Option<u64> {
         let voters = &self.members.voters;
         let is_at_rest = voters.iter().all(|id| self.stays(*id) && self.level.contains(id))
@@ -224,7 +225,8 @@ impl Situation<'_> {
     fn lost_voter(&self) -> Option<u64> {
         self.level_learners().next()?;
         let voters = &self.members.voters;
-        // Replace lost voters one at a time, unless the next one is on the same node as the learner to promote.
+        // Remove a further lost voter only after the previous one is replaced, or if it is on the same node as the
+        // learner to promote.
         let is_in_the_way = |id: &&u64| {
             voters.len() >= self.voter_count
                 || self.level_learners().all(|learner| node_of(learner) == node_of(**id))
@@ -237,7 +239,8 @@ impl Situation<'_> {
         let is_free = |id: &u64| voters.iter().all(|voter| node_of(*voter) != node_of(*id));
         let ripe: Vec<u64> = self.level_learners().filter(is_free).collect();
         let is_successor = self.next_to_leave().is_some() && voters.len() <= self.voter_count;
-        // An odd number of voters grows by two at a time.
+        // Going from one odd number of voters to another requires two ready learners, so that the number does not stay
+        // even.
         let wanted = self.voter_count.saturating_sub(voters.len());
         let needed = if voters.len() % 2 == 1 && self.voter_count % 2 == 1 { 2 } else { 1 };
         let is_growth = wanted > 0 && ripe.len() >= needed;

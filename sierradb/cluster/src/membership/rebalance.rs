@@ -12,7 +12,7 @@ use uuid::Uuid;
 
 use super::placement::score;
 
-/// The nodes of each bucket, ascending.
+/// For each bucket, the ids of the nodes that hold it, in ascending order.
 pub type Holders = Vec<Vec<NodeId>>;
 
 /// Adapts the placement `before` to `nodes`. Each bucket gets `factor` nodes, or all if there are fewer. `seed` is the

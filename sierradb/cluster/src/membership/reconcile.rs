@@ -34,12 +34,12 @@ struct Reconciler {
 #[derive(Default)]
 struct Leading {
     term: u64,
-    /// Learners proposed in this term that their nodes have not created yet, each with the life id of the invited
-    /// process.
+    /// Learners proposed in this term that their nodes have not created yet. Maps each replica id to the random startup
+    /// id of the only process that may create the replica.
     invited: BTreeMap<u64, u64>,
     /// The last sample of copy progress: total bytes read for learners, sample time, and bytes per second.
     copied: (u64, Option<Mono>, u64),
-    /// The stage that was logged last.
+    /// The stage of the bucket's move that was logged last, and the node that it concerned.
     told: Option<(Stage, u32)>,
 }
 
@@ -135,7 +135,8 @@ impl Reconciler {
                     CallId { peer: peer.node, number: *count },
                     Content::Report(report.clone()),
                 ),
-                // The peer's greeting may have arrived before this node knew it as a member.
+                // Greet again, because the peer's greeting may have been rejected before this node learned that the
+                // peer is a member.
                 false if is_due => shared.greet(peer.node),
                 false => {}
             }
@@ -146,7 +147,8 @@ impl Reconciler {
 }
 
 impl Leading {
-    /// Takes the next step of a bucket, if one is due.
+    /// Proposes the next membership change of a bucket that this node leads, if one is due. Returns the leader's part
+    /// of the report.
     fn lead(
         &mut self,
         shared: &Shared,
@@ -195,7 +197,7 @@ impl Leading {
         Lead { term: self.term, is_planning, invitations, movement }
     }
 
-    /// Whether a replica's node reports that it does not hold the replica, or is not active.
+    /// Returns true if the node of replica `id` is not active, or reports that it does not hold the replica.
     fn is_given_up(&self, look: &Look, bucket_id: u16, id: u64) -> bool {
         let node = node_of(id);
         let is_active = look.layout.table.row(node).is_some_and(|it| it.state == NodeState::Active);

@@ -19,7 +19,7 @@ use crate::limits::REMEMBERED_LIVES;
 /// File name inside the data directory.
 const NAME: &str = "cluster";
 
-/// Longest file that is read.
+/// The maximum number of bytes that are read from the `cluster` file.
 const MAX_BYTES: usize = 32 << 20;
 
 /// The contents of the file `cluster`.
@@ -39,22 +39,24 @@ pub(crate) struct Record {
     /// Whether `sierradb recover` is in progress. The directory is then no longer a member.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_recovering: bool,
-    /// Whether an existing cluster lists another directory for this node. This one must then replace it, and cannot
-    /// found a cluster.
+    /// Whether an existing cluster lists a different data directory for this node. This directory must then wait to
+    /// replace the listed one, and cannot create a new cluster.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_stand_in: bool,
-    /// Whether another process has continued with a copy of this directory. This one is then stale and can never start
-    /// again.
+    /// Whether another process has stayed in the cluster with a copy of this directory. This directory is then stale
+    /// and can never be started again.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_outrun: bool,
-    /// The directory is new, and its server has not yet compared its logins with those of the other nodes.
+    /// Whether the directory is new and its server has not yet compared its authentication settings with its peers'
+    /// settings.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_access_unchecked: bool,
     /// The cluster name received when joining. It is used if the settings have none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) cluster_name: Option<String>,
-    /// The order clock of the cluster when this directory founded or joined it. Every startup raises the clock to it: a
-    /// single server closes times without ticks, so the log of one bucket does not show them.
+    /// The cluster's order clock when this directory founded or joined the cluster. Every startup advances the local
+    /// order clock to at least this value. The value cannot be recovered from a bucket's log, because a single server
+    /// serves ordered reads without writing ticks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) first_order_ns: Option<u64>,
     /// All members by node id. Empty until the cluster has formed.
@@ -71,12 +73,13 @@ pub(crate) struct Member {
     pub(crate) incarnation: Uuid,
     /// The member's highest known startup count.
     pub(crate) boot: u64,
-    /// The random id of that startup. A directory whose history lacks it is an older copy.
+    /// The random id of the member's latest known startup. A directory whose startup history lacks this id is an older
+    /// copy.
     pub(crate) life: u64,
     /// The member's last known address. Recorded only once the node table has changed.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(crate) address: String,
-    /// The key from the member's first greeting; empty if the transport has no keys.
+    /// The transport key that the member presented with its first greeting; empty if the transport has no keys.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(crate) key: String,
 }

@@ -23,7 +23,7 @@ use crate::node::{Node, Shared};
 use crate::replica::Proposal;
 use crate::rpc::calls::CallId;
 
-/// The bucket whose log keeps the table.
+/// The bucket whose log stores the node table.
 const TABLE_BUCKET: u16 = 0;
 
 /// A node table and the target placement that follows from it.
@@ -55,7 +55,8 @@ impl Node {
         Ok(self.shared.welcome(node, incarnation, table))
     }
 
-    /// Returns the welcome for a new directory that will wait to [`replace`](Self::replace) `node`. Changes nothing.
+    /// Returns the join information for a new directory that will wait to [`replace`](Self::replace) `node`. Does not
+    /// change the node table.
     ///
     /// # Errors
     /// Fails with [`AmendError::NoSuchNode`] if `node` is not a member.
@@ -129,8 +130,8 @@ impl Node {
         self.shared.amend(Amendment::Pause(false)).await.map(drop)
     }
 
-    /// Sets the state of a node. A new or returning node serves clients shortly before the table lists it as active, so this
-    /// waits for such a node instead of reporting too few nodes.
+    /// Sets the state of `node` in the node table. If too few active nodes would remain, waits briefly for any new or
+    /// returning node to become active, because such a node serves clients shortly before the table lists it as active.
     async fn set(&self, node: NodeId, state: NodeState) -> Result<(), AmendError> {
         let (shared, clock) = (&self.shared, self.shared.io.clock());
         let is_up = |row: &Row| shared.peers().get(&row.node()).is_some_and(|peer| peer.is_up);
@@ -150,13 +151,13 @@ impl Node {
 }
 
 impl Shared {
-    /// Whether a bucket has no majority without a node that is down.
+    /// Returns true if `node`, which is down, is a voter of the bucket and the available voters are not a majority.
     fn rests_on(&self, bucket_id: u16, node: NodeId) -> bool {
         let (voters, reports) =
             (self.replicas.members(bucket_id).voters, self.gossip.fresh(self.io.clock().now()));
         let is_held = |id: &&u64| {
             let is_up = self.peers().get(&node_of(**id)).is_some_and(|peer| peer.is_up);
-            // A node that lacks a replica sends reports, so no report means that it has them all.
+            // A node always sends reports while it lacks a replica, so a node without a report has all of its replicas.
             is_up && reports.of(node_of(**id)).is_none_or(|it| it.holds(bucket_id, **id))
         };
         let held = voters.iter().filter(is_held).count();
@@ -168,8 +169,8 @@ impl Shared {
         self.peers().values().find(|peer| peer.is_up && peer.is_outdated).map(|peer| peer.node)
     }
 
-    /// Has the leader amend the table, and returns the resulting version. Waits briefly until this node has saved and
-    /// adopted it.
+    /// Asks the leader of bucket 0 to change the node table, and returns the new table. Waits briefly until this node
+    /// has saved and adopted the new table.
     async fn amend(&self, amendment: Amendment) -> Result<Table, AmendError> {
         let asked = async {
             loop {
@@ -239,7 +240,8 @@ impl Shared {
         }
     }
 
-    /// Adopts a newer table from the local log, if it has one. Returns the error if that entry cannot be read.
+    /// Adopts a newer node table if the local log of bucket 0 contains one. Returns the error if the table's log entry
+    /// cannot be read.
     async fn read_table(&self) -> Option<ReadError> {
         let handle = self.replicas.handle(TABLE_BUCKET)?;
         let index = handle.members().table_index;
@@ -314,7 +316,8 @@ impl Shared {
         }
     }
 
-    /// Whether all leaders use `table` and have no replica on `node`, and the node itself reports none.
+    /// Returns true if every bucket leader has seen `table` and lists no replica on `node`, and `node` itself reports
+    /// no replicas.
     fn holds_nothing(&self, node: NodeId, table: &Table, now: Mono) -> bool {
         let reports = self.gossip.fresh(now);
         let leaders = reports.leaders();
@@ -330,7 +333,7 @@ impl Shared {
     }
 }
 
-/// Amends the table for another node.
+/// Handles a peer's request to change the node table.
 pub(crate) fn answer(shared: &Arc<Shared>, id: CallId, amendment: Amendment) {
     let node = Arc::clone(shared);
     let body = async move {

@@ -1,8 +1,8 @@
-//! Shares which nodes are short of disk space, and helps their replicas to continue.
+//! Tells all nodes which nodes are low on disk space, and helps full replicas to free space.
 //!
-//! A node with a shortage says so in its [report](crate::message::report). Every node then decides for each of its buckets
-//! whether a majority can still store appends. A replica that has no room to reach the notes that trim its events reads them
-//! from other nodes, so that it can compact.
+//! A node that is low on space says so in its [report](crate::message::report). Every node then decides for each of its
+//! buckets whether a majority can still store appends. A full replica cannot store the log entries that would trim its
+//! events, so it reads those trim notes from other nodes and can then compact.
 
 use std::sync::Arc;
 
@@ -24,7 +24,8 @@ impl Node {
         reports.of(node).map(|it| it.disk.stuck.clone()).unwrap_or_default()
     }
 
-    /// Reads removal notes for the replicas that are out of space, until the node stops.
+    /// Periodically fetches removal notes from other nodes for each local replica that is out of space, so that it can
+    /// compact. Runs until the node stops.
     pub(crate) async fn keep_previewing(self) {
         loop {
             self.shared.io.sleep(PREVIEW_INTERVAL).await;
@@ -58,7 +59,7 @@ impl Node {
 }
 
 impl Shared {
-    /// The state of this node's disk, for its report.
+    /// Returns this node's disk problems, for the report that it sends to its peers.
     pub(super) fn disk_trouble(&self) -> DiskTrouble {
         let handles = self.replicas.all();
         let buckets = |is_it: fn(&ReplicaHandle) -> bool| {
@@ -71,7 +72,8 @@ impl Shared {
         }
     }
 
-    /// Tells a replica which voters are short of space, and whether the others are a majority.
+    /// Tells a replica which voters are low on disk space, and makes it refuse appends if full disks leave the bucket
+    /// without a majority.
     pub(super) fn share_space(&self, handle: &ReplicaHandle, reports: &Reports) {
         let (bucket_id, voters) = (handle.log.bucket_id(), handle.members().voters);
         let disk_of = |id: &u64| reports.of(node_of(*id)).map(|it| &it.disk);

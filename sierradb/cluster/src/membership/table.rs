@@ -16,7 +16,7 @@ use crate::limits::MAX_NODE;
 /// The settings that are fixed when a cluster is created.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Charter {
-    /// The cluster id. Nodes with another id get no link.
+    /// The cluster id. Nodes with different cluster ids cannot connect to each other.
     pub cluster: Uuid,
     /// The database id.
     pub identity: Uuid,
@@ -34,7 +34,7 @@ pub struct Charter {
     pub max_transaction_bytes: u64,
 }
 
-/// One version of the table.
+/// One version of the node table, which lists the members of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Table {
     /// The index of the table's entry in the log of bucket 0; 0 for the initial table.
@@ -58,7 +58,7 @@ pub(crate) struct Row {
     /// The id of the node's data directory.
     pub(crate) incarnation: Uuid,
     pub(crate) state: NodeState,
-    /// Whether the cluster began with that directory.
+    /// Whether the node's current data directory took part in creating the cluster.
     pub(crate) is_founder: bool,
 }
 
@@ -70,7 +70,7 @@ pub enum NodeState {
     Joining,
     /// The node gets its share of the buckets.
     Active,
-    /// The node has been down for so long that others take its share until it returns.
+    /// The node has been down for so long that its replicas are moved to other nodes until it returns.
     Gone,
     /// An operator has asked to move all replicas off the node.
     Draining,
@@ -193,7 +193,7 @@ impl Row {
 }
 
 impl Table {
-    /// The table of a cluster that begins with these directories, from node 1 on.
+    /// Builds the initial node table from the data directory ids of the founding nodes, which are numbered from 1.
     pub(crate) fn first(charter: Charter, directories: impl Iterator<Item = Uuid>) -> Self {
         let row = |(node, incarnation)| Row {
             node,
@@ -221,7 +221,7 @@ impl Table {
         postcard::from_bytes(bytes).ok().map(|table| Self { version, ..table })
     }
 
-    /// Whether this is a later table of the same cluster.
+    /// Returns true if this table is a newer version than `other` and belongs to the same cluster.
     pub(crate) fn follows(&self, other: &Self) -> bool {
         let names = |it: &Self| (it.charter.cluster, it.charter.identity, it.charter.bucket_count);
         self.version > other.version && names(self) == names(other)

@@ -22,7 +22,8 @@ use crate::limits::NOTE_AGAIN;
 use crate::message::rpc::{Content, Envelope};
 use crate::start::NodeOptions;
 
-/// Says which messages a node understands. A release that adds a kind of message raises it; earlier releases count as 0.
+/// The inter-node protocol version, which determines the messages that a node understands. A release that adds a kind
+/// of message increments it. Releases that send no version are treated as version 0.
 const PROTOCOL: u32 = 2;
 
 /// Temporary refusal: this node could not record the peer's greeting yet.
@@ -31,7 +32,8 @@ pub(crate) const NOT_NOTED: &str = "NOT_NOTED";
 /// Refusal: the peer's directory is an older copy.
 pub(crate) const BOOT_WENT_BACK: &str = "BOOT_WENT_BACK";
 
-/// Refusal: another process is connected with the same node id. Its incarnation follows this prefix.
+/// Refusal: another process is connected with the same node id. The id of that process's data directory follows this
+/// prefix.
 pub(crate) const NODE_ID_TAKEN: &str = "NODE_ID_TAKEN ";
 
 /// Refusal: one of the two nodes has enabled a feature that the other's release lacks.
@@ -53,10 +55,10 @@ pub(crate) struct Greeting {
     pub(crate) client_address: String,
     /// Whether the sender wants a greeting in reply.
     pub(crate) asks_back: bool,
-    /// Release 0.4.0 neither sends nor reads this field.
+    /// The fields added in release 0.5.0. Release 0.4.0 neither sends nor reads them.
     #[serde(deserialize_with = "if_there")]
     pub(super) sequel: Option<Sequel>,
-    /// Release 0.5.0 neither sends nor reads this field.
+    /// The fields added in protocol version 1. Release 0.5.0 neither sends nor reads them.
     #[serde(deserialize_with = "if_there")]
     pub(super) extras: Option<Extras>,
 }
@@ -79,8 +81,8 @@ pub(super) struct Extras {
     pub(super) supported: Vec<String>,
     /// The names of the features that the sender has enabled.
     pub(super) enabled: Vec<String>,
-    /// The sender's order clock. A single server closes times without ticks, so the nodes that join it later cannot learn
-    /// those times from the log of one bucket.
+    /// The sender's order clock. Nodes that join a former single server cannot recover this clock from a bucket's log,
+    /// because a single server serves ordered reads without writing ticks.
     pub(super) order_clock_ns: u64,
 }
 
@@ -167,8 +169,8 @@ impl Greeting {
         self.sequel.as_ref()?.table.as_ref()
     }
 
-    /// Whether the sender's history includes the last startup recorded in `known`. Also true if none is recorded, or if
-    /// it is too old to be listed.
+    /// Returns true if the sender's startup history includes the last startup recorded in `known`. Also true if `known`
+    /// records no startup, or one that is too old to be in the history.
     fn remembers(&self, known: &Member) -> bool {
         let Some(since) = self.boot.checked_sub(known.boot) else { return false };
         let since = usize::try_from(since).unwrap_or(usize::MAX);
@@ -182,13 +184,14 @@ pub(crate) struct Trust {
     dir: PathBuf,
     /// The cluster record. It always contains a table.
     record: Record,
-    /// Whether the table is saved. One derived from the configuration is saved only once a peer has confirmed it.
+    /// Whether the node table is saved on disk. A table derived from the configuration is saved only after a peer has
+    /// confirmed it.
     pub(crate) is_table_noted: bool,
     /// The trusted peers, each with the link on which it greeted.
     trusted: BTreeMap<NodeId, LinkEpoch>,
     /// Links on which a refusal was logged. This avoids duplicates, because a refused peer keeps greeting.
     told: BTreeMap<NodeId, LinkEpoch>,
-    /// Like `told`, for [`Self::refuse`].
+    /// Links on which [`Self::refuse`] has logged a refusal, so that it logs only once per link.
     withdrawn: BTreeMap<NodeId, LinkEpoch>,
     /// The earliest time to retry after the record could not be written.
     note_again: Mono,
@@ -241,7 +244,8 @@ impl Trust {
         self.note(next).await.unwrap_or_default();
     }
 
-    /// Records that the server has checked its logins. If that fails, it checks again at its next start.
+    /// Records that the server has compared its authentication settings with its peers' settings. If saving fails, the
+    /// server compares them again at its next startup.
     pub(crate) async fn note_access_checked(&mut self) {
         let mut next = self.record.clone();
         next.is_access_unchecked = false;
@@ -266,7 +270,8 @@ impl Trust {
             self.table().row(*node).is_some_and(|row| table.knows(*node, row.incarnation))
         });
         for (node, epoch) in &trusted {
-            // A later link under that number may belong to a refused copy.
+            // Save the address only if the trusted link is still open. A newer link with the same node id may come from
+            // a refused copy of the node.
             let is_same_link = !matches!(link.proof_of(*node, *epoch), Proof::Gone);
             let address = link.address_of(*node).filter(|_| is_same_link);
             if let Some((member, address)) = next.member(*node).zip(address) {
@@ -360,7 +365,7 @@ impl Trust {
         Ok(known)
     }
 
-    /// Replaces the record. Durable on return.
+    /// Saves `next` as the `cluster` file and adopts it. Durable on return.
     async fn note(&mut self, next: Record) -> Result<(), &'static str> {
         let now = self.io.clock().now();
         if now < self.note_again {

@@ -19,9 +19,9 @@ pub struct Welcome {
     pub(crate) table: Table,
     /// The node that sent the welcome.
     pub(crate) from: u32,
-    /// That node's cluster address, as a multiaddr. The joining node fills it in.
+    /// The cluster address of the node that sent the welcome, as a multiaddr. The joining node fills it in.
     pub address: String,
-    /// Release 0.5.0 neither sends nor reads this field.
+    /// Further information about the cluster. Release 0.5.0 neither sends nor reads this field.
     #[serde(deserialize_with = "if_there")]
     details: Option<Details>,
 }
@@ -69,7 +69,7 @@ impl Welcome {
         NodeId(self.node)
     }
 
-    /// Returns the fixed settings of its cluster.
+    /// Returns the settings that were fixed when the cluster was created.
     pub fn charter(&self) -> &Charter {
         &self.table.charter
     }
@@ -89,7 +89,8 @@ impl Welcome {
         self.details.is_none()
     }
 
-    /// Returns the node id that the directory already has, or else that of the member last seen at `address`.
+    /// Returns the node id under which the table lists the joining directory. If it is not listed, returns the id of
+    /// the member last seen at `address`, unless that member is leaving.
     pub fn member_at(&self, address: &str) -> Option<NodeId> {
         let own = self.table.rows.iter().find(|row| row.incarnation == self.incarnation);
         let mut addresses = self.details.iter().flat_map(|details| &details.addresses).rev();
@@ -100,7 +101,8 @@ impl Welcome {
         Some(row.node())
     }
 
-    /// Whether the table lists the directory. Otherwise it waits until an operator lets it replace another one.
+    /// Returns true if the node table lists the joining directory. If not, the node waits until an operator lets it
+    /// replace a member's directory.
     pub fn is_admitted(&self) -> bool {
         self.table.knows(self.node(), self.incarnation)
     }
@@ -121,7 +123,7 @@ impl Welcome {
 }
 
 impl Shared {
-    /// The welcome of the directory `incarnation` as `node` of `table`.
+    /// Builds the welcome message for the data directory with id `incarnation`, which is to join the cluster as `node`.
     pub(super) fn welcome(&self, node: NodeId, incarnation: Uuid, table: Table) -> Welcome {
         let cluster_name = self.greeting().extras.as_ref().map(|it| it.cluster_name.clone());
         let addresses = self.addresses().iter().map(|(node, at)| (node.0, at.clone())).collect();
@@ -139,7 +141,8 @@ impl Shared {
     }
 }
 
-/// The client address of a greeting's sender. If it listens on all interfaces, the host is that of its `link_address`.
+/// Returns the client address of a greeting's sender. If the sender listens on all interfaces, the host is taken from
+/// `link_address`.
 pub(super) fn reachable_client_address(
     greeting: &Greeting,
     link_address: Option<String>,

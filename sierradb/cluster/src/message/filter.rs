@@ -8,7 +8,8 @@ use uuid::Uuid;
 use super::rpc::Expected;
 use super::transactions::DraftError;
 
-/// An upper bound for the encoded size of a condition without its values, and for the length of one value.
+/// Upper bounds for the encoded size of a condition without its values (`CONDITION_BYTES`), and of each value's length
+/// prefix (`LENGTH_BYTES`).
 const CONDITION_BYTES: usize = 16;
 const LENGTH_BYTES: usize = 2;
 
@@ -40,7 +41,7 @@ pub(crate) struct WireSearch {
     key: Option<WireKey>,
 }
 
-/// The conditions of one transaction, which may be none.
+/// The wire form of one transaction's conditions. The list may be empty.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct WireConditions {
     list: Vec<WireCondition>,
@@ -114,10 +115,10 @@ impl From<&Transaction> for WireConditions {
 }
 
 impl WireConditions {
-    /// Returns `transaction` with these conditions.
+    /// Attaches the decoded conditions to `transaction`.
     ///
     /// # Errors
-    /// [`DraftError`] if they break a limit.
+    /// Fails with a [`DraftError`] if a condition is invalid or exceeds a limit.
     pub(super) fn attach_to(self, transaction: Transaction) -> Result<Transaction, DraftError> {
         let name = |bytes| StreamId::from_bytes(bytes).map_err(|_| DraftError::Name);
         let mut conditions = Vec::new();

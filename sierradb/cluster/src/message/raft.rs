@@ -22,10 +22,10 @@ use sierradb::replica::{EntryError, ReplicaEntry};
 use crate::limits::MAX_CONTEXT_BYTES;
 use crate::replication::log_storage::{into_raft, to_raft};
 
-/// Bytes before the context.
+/// The size of an encoded Raft message's fixed header, which precedes the `context` field.
 const FIXED_BYTES: usize = 67;
 
-/// Bytes of an entry before its frame.
+/// The size of an encoded entry's header (term and length), which precedes its log frame.
 const ENTRY_BYTES: usize = 12;
 
 /// Maximum number of additional entries for which the decoder preallocates after the first one.
@@ -107,7 +107,7 @@ fn put_entry(entry: &Entry, frame: &mut BytesMut) {
     frame.put_slice(&entry.data);
 }
 
-/// Takes the next message out of a frame, with its group.
+/// Decodes and removes the next Raft message from `frame`, and returns it with its Raft group (the bucket id).
 pub(crate) fn take(frame: &mut Bytes) -> Result<Option<(u16, Message)>, MessageError> {
     if frame.is_empty() {
         return Ok(None);

@@ -34,7 +34,7 @@ pub(crate) enum Question {
         bucket_id: u16,
         event_id: Uuid,
     },
-    /// As `Partition`, with append times. It needs the feature `order`.
+    /// Like `Partition`, but also returns each event's append time. Requires the feature `order`.
     Timed {
         partition: u16,
         range: Range,
@@ -45,7 +45,8 @@ pub(crate) enum Question {
         search: WireSearch,
         range: Range,
     },
-    /// As `Stream`, or as `Partition` without a stream, with the trimmed events. It exists from protocol 1 on.
+    /// Reads a stream, or the whole partition if `stream_id` is `None`, including trimmed events. Requires protocol
+    /// version 1.
     WithTrimmed {
         partition: u16,
         stream_id: Option<Bytes>,

@@ -1,5 +1,5 @@
-//! The report on its replicas that each node sends to all others, once a cluster has changed or needs to, and while
-//! its disk has a problem.
+//! The replica status report that each node sends to all other nodes. A node sends reports only if the membership has
+//! changed, a replica is missing, or its disk has a problem.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ pub(crate) struct Report {
     /// nor reads this field.
     #[serde(deserialize_with = "if_there")]
     pub(crate) log_bytes: BTreeMap<u16, u64>,
-    /// Releases before 0.7.0 neither send nor read this field.
+    /// The sender's disk problems. Releases before 0.7.0 neither send nor read this field.
     #[serde(deserialize_with = "if_there")]
     pub(crate) disk: DiskTrouble,
 }
@@ -27,9 +27,9 @@ pub(crate) struct Report {
 /// The problems of a node's disk. The default means that it has none.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct DiskTrouble {
-    /// The free bytes and the bytes that appends need, if there are too few.
+    /// If free disk space is too low for appends: the free bytes and the required bytes.
     pub(crate) shortage: Option<(u64, u64)>,
-    /// The buckets whose logs have had to stop growing.
+    /// The buckets whose logs cannot grow because the disk is full.
     pub(crate) out_of_space: Vec<u16>,
     /// The buckets whose replicas have stored nothing for a long time, although entries are waiting.
     pub(crate) stuck: Vec<u16>,
@@ -53,8 +53,8 @@ pub(crate) struct Lead {
     pub(crate) term: u64,
     /// Whether the leader accepts appends, which implies that no membership change is in progress.
     pub(crate) is_planning: bool,
-    /// Learners that their nodes have not created yet, each with the life id of the only process that may do so. Any
-    /// other process might have held that replica before and lost its votes.
+    /// The ids of learners that their nodes have not created yet, each with the random startup id of the only process
+    /// that may create it. Any other process might have held that replica before and lost its votes.
     pub(crate) invitations: Vec<(u64, u64)>,
     pub(crate) movement: Option<Movement>,
 }
@@ -72,15 +72,16 @@ pub struct Movement {
     pub entries_left: u64,
     /// The recent copy rate.
     pub bytes_per_second: u64,
-    /// The progress in bytes; `None` if a node of an earlier version takes part. Each node works it out from the reports.
+    /// The copy progress in bytes, which each node computes from the reports. `None` if a node involved runs a release
+    /// that does not report log sizes.
     #[serde(skip)]
     pub bytes: Option<CopyBytes>,
 }
 
-/// How much the learners of a bucket have to copy, all together.
+/// The number of bytes that the learners of a bucket must copy, summed over all learners.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct CopyBytes {
-    /// The size of the log, once for each learner.
+    /// The size of the leader's log multiplied by the number of learners.
     pub total: u64,
     /// The bytes that remain to be copied.
     pub left: u64,

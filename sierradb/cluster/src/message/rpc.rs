@@ -92,14 +92,16 @@ pub(crate) enum Content {
     Repair(RepairCall),
     /// Asks a node that supports this feature to enable it.
     Enable { feature: String },
-    /// The version of the node's table once the feature is durably enabled; `None` if that failed.
+    /// The reply to `Enable`: the replying node's node table version once the feature is durably enabled, or `None` on
+    /// failure.
     Enabled(Option<u64>),
-    /// Asks the leader of a bucket to close an append time. It needs the feature `order`.
+    /// Asks the leader of a bucket to guarantee that no further event is committed with an append time at or before
+    /// `time_ns`. Requires the feature `order`.
     Close { bucket_id: u16, time_ns: u64 },
-    /// The fields of a `ClosedBucket`; `None` if the node could not close the time.
+    /// The reply to `Close`: the fields of a `ClosedBucket`, or `None` if the request failed.
     Closed(Option<(u64, Vec<u64>)>),
-    /// As `Append`, with the conditions of each transaction, from protocol 1 on. It is a message of its own, so that an
-    /// older release can never store the transactions unchecked.
+    /// Like `Append`, but with the conditions of each transaction. Requires protocol version 1. It is a separate
+    /// variant, so that an older release can never store the transactions without checking the conditions.
     AppendIf {
         term: u64,
         after: u64,
@@ -109,13 +111,14 @@ pub(crate) enum Content {
     },
     /// A request to the server's [coordinator](crate::Coordinator). It needs the feature `groups`.
     Coordinate(Bytes),
-    /// The reply; `None` if the server is not ready.
+    /// The reply to `Coordinate`; `None` if the server is not ready.
     Coordinated(Option<Bytes>),
 }
 
 impl Content {
-    /// Whether the sender's order clock follows the content. These messages carry causality between nodes. They must
-    /// never get optional trailing fields, which would take the place of the clock.
+    /// Returns true if the sender's order clock is appended to the encoding of this message, to preserve causal order
+    /// between nodes. Never add optional trailing fields to such a message, because the clock's bytes would be decoded
+    /// as those fields.
     fn carries_clock(&self) -> bool {
         matches!(
             self,
@@ -133,7 +136,7 @@ impl Content {
 pub(crate) enum RepairCall {
     /// Asks for the fingerprints of up to `count` entries from index `first` on.
     Sample { bucket_id: u16, authority: Authority, first: u64, count: u32 },
-    /// The reply; `None` if the node lacks that authority.
+    /// The reply to `Sample`; `None` if the replica does not have the role that `authority` requires.
     Sampled(Option<LogSample>),
     /// Asks for the file `history`.
     History,
@@ -143,14 +146,14 @@ pub(crate) enum RepairCall {
     Blocked { bucket_id: u16, reason: Option<String> },
 }
 
-/// The role that a replica must have for its log to count in a comparison.
+/// The role that a replica must have to answer a request for log fingerprints.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Authority {
     /// The leader of this term.
     Leader { term: u64 },
     /// A leader that a majority has confirmed after the request arrived.
     Majority,
-    /// Any replica that knows the one entry in question to be committed.
+    /// Any replica that knows that the single requested entry is committed.
     Committed,
 }
 
@@ -159,7 +162,7 @@ pub(crate) enum Authority {
 pub(crate) struct LogSample {
     /// The replica's term.
     pub(crate) term: u64,
-    /// The last entry of its log, durable or not.
+    /// The index of the last entry in the replica's log, whether or not it is durable.
     pub(crate) last_index: u64,
     /// The term, content hash and chain checksum of each entry.
     pub(crate) entries: Vec<(u64, u64, u32)>,
@@ -263,7 +266,8 @@ pub(crate) enum Refused {
     NotLeader { bucket_id: u16 },
     Unknown { bucket_id: u16, cause: String },
     Unread { bucket_id: u16, segment: u64, offset: u64, cause: String },
-    // Only a transaction with conditions can get these two, so older releases never receive them.
+    // Only a transaction with conditions can fail with `ConditionFailed` or `BeyondEnd`, so older releases never
+    // receive these variants.
     ConditionFailed { partition_id: u16, sequence: u64, matched: String, from: u64 },
     BeyondEnd { partition_id: u16, from: u64 },
     // This variant exists from protocol 2 on.
@@ -368,7 +372,7 @@ impl Refused {
         }
     }
 
-    /// The form that a node with this protocol can decode.
+    /// Converts this error to a variant that a peer with protocol version `protocol` can decode.
     pub(crate) fn for_protocol(self, protocol: u32) -> Self {
         match self {
             Self::SlowConditions { partition_id } if protocol < 2 => Self::Busy { partition_id },
@@ -562,7 +566,7 @@ mod tests {
         ] {
             assert_eq!(forwarded(error.clone()), error);
         }
-        // These stored nothing, and another leader may accept the append.
+        // These errors mean that nothing was stored, so they become `NotLeader`: another leader may accept the append.
         for error in [
             AppendError::FileLimit,
             AppendError::Closing,

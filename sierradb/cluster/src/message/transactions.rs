@@ -25,7 +25,7 @@ use uuid::Uuid;
 use super::filter::WireConditions;
 use super::rpc::{Content, ENVELOPE_BYTES};
 
-/// Bytes of a transaction before its events, and of an event before its stream id.
+/// The encoded sizes of a transaction's header (`HEAD_BYTES`) and of an event's fixed fields (`EVENT_BYTES`).
 const HEAD_BYTES: usize = 20;
 const EVENT_BYTES: usize = 54;
 
@@ -54,7 +54,8 @@ impl From<TryGetError> for DraftError {
     }
 }
 
-/// The request to append `transactions` in `term`, after the request with the number `after`.
+/// Builds the request that asks the leader of `term` to append `transactions`, provided that it has received request
+/// number `after`.
 pub(crate) fn request<'a>(
     term: u64,
     after: u64,
@@ -127,10 +128,10 @@ pub(crate) fn take_all(mut bytes: Bytes) -> Result<Vec<Transaction>, DraftError>
     Ok(transactions)
 }
 
-/// The transactions in `bytes`, each with its element of `conditions`.
+/// Decodes the transactions in `bytes`, and attaches the corresponding element of `conditions` to each.
 ///
 /// # Errors
-/// [`DraftError`] if a transaction or a condition is not valid.
+/// Fails with a [`DraftError`] if a transaction or a condition is invalid.
 pub(crate) fn take_conditional(
     bytes: Bytes,
     conditions: Vec<WireConditions>,

@@ -25,7 +25,8 @@ impl Node {
         if let Ok(Some(event)) = database.read_event(event_id).await
             && shared.may_serve_locally(event.partition_id).await
         {
-            // A visible event is committed under any leader. But this replica may not know yet that it was removed.
+            // A locally visible event is committed, so the leader need not be asked, unless the event may have been
+            // erased or trimmed since.
             if !shared.checks_removals() {
                 return Ok(Some(event));
             }
@@ -182,7 +183,8 @@ impl Shared {
     ) -> Result<Option<EventRecord>, ReadError> {
         let handle = self.replicas.handle(bucket_id).ok_or(ReadError::NoLeader { bucket_id })?;
         self.caught_up(PartitionId::new(bucket_id), may_leave).await?;
-        // The other buckets of this node may lack a removal, and corruption in them must not fail the lookup in this one.
+        // Search only `bucket_id` if removals are enabled, because other local buckets may not have applied a removal
+        // yet. Also do so after an error, because corruption in another bucket must not fail this lookup.
         let found = if !self.checks_removals()
             && let Ok(found) = self.database.read_event(event_id).await
         {
@@ -203,8 +205,8 @@ impl Shared {
         }
     }
 
-    /// Translates a request into one that the release of `node` understands. Returns `None` if its greeting must arrive
-    /// first.
+    /// Translates a read request into a form that the release of `node` understands. Returns `None` if that release is
+    /// unknown because the node's greeting has not arrived.
     fn worded_for(&self, node: NodeId, question: &Question) -> Option<Question> {
         let is_outdated = || self.peers().get(&node).is_some_and(|peer| peer.is_outdated);
         Some(match *question {

@@ -13,7 +13,7 @@ pub(crate) struct Reader {
     pub(crate) may_leave: bool,
 }
 
-/// Readers who wait for one entry.
+/// Readers that wait for the entry at their read index to be applied.
 struct Answered {
     index: u64,
     ticks: u32,
@@ -34,7 +34,7 @@ pub(crate) struct Reads {
     answered: Vec<Answered>,
     /// The highest read index received. Later requests never get a lower one.
     committed: u64,
-    /// Deliberate bug: readers do not wait for their entry.
+    /// Deliberate bug: readers are woken before their read index is applied.
     pub(crate) answers_early: MutantFlag,
 }
 
@@ -95,8 +95,9 @@ impl Reads {
         self.answered.iter().map(|it| it.ticks).max().unwrap_or(0)
     }
 
-    /// Fails the readers that can use another node, if committed entries after `applied` are missing. Called while the
-    /// replica lags. New readers would need those entries too, so they fail without a request.
+    /// If the replica lacks committed entries after `applied`, fails the readers that can fall back to another node.
+    /// Called while the replica lags. Newly arrived readers would need the same entries, so they fail without a read
+    /// index request.
     pub(crate) fn send_away(&mut self, applied: u64) {
         if self.lacks(applied) {
             self.keep(|reader| !reader.may_leave);

@@ -18,10 +18,12 @@ use crate::node::{Node, Shared};
 use crate::rpc::calls::CallId;
 
 impl Node {
-    /// Closes the time of the newest committed event in all buckets. The feature `order` must be [enabled](Self::enable).
+    /// Returns the upper bound for an ordered read: the append time of the newest committed event, after every bucket
+    /// has guaranteed to commit no further event at or before that time. The feature `order` must be
+    /// [enabled](Self::enable).
     ///
     /// # Errors
-    /// [`ReadError::NoLeader`] if a bucket has no leader that could close it within the append timeout.
+    /// Fails with [`ReadError::NoLeader`] if no leader of some bucket gives that guarantee within the append timeout.
     pub async fn horizon(&self) -> Result<Horizon, ReadError> {
         let shared = &self.shared;
         let close_all = |time_ns| {
@@ -73,7 +75,8 @@ impl Node {
 }
 
 impl Shared {
-    /// Has the leader of a bucket close a time, and retries across changes of leader.
+    /// Asks the leader of a bucket to commit no further event with an append time at or before `time_ns`. Retries
+    /// across leader changes.
     async fn close(&self, bucket_id: u16, time_ns: u64) -> Result<ClosedBucket, ReadError> {
         let attempts = async {
             loop {
@@ -117,7 +120,7 @@ impl Shared {
         let handle = self.replicas.active(bucket_id)?;
         let term = handle.status().planning?;
         let closed = self.database.close_time(bucket_id, time_ns, Some(term)).await.ok()?;
-        // A deposed leader may not know the newest events.
+        // Confirm the leadership with a quorum, because a deposed leader may not know the newest events.
         (handle.committed().await && handle.status().planning == Some(term)).then_some(closed)
     }
 }

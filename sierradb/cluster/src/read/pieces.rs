@@ -24,7 +24,7 @@ pub(crate) async fn read<F: Future<Output = Result<EventBatch, ReadError>>>(
         let began = io.clock().now();
         let asked = ReadRange { max_events: rest.max_events.min(piece), ..rest };
         let batch = match read(asked).await {
-            // The rest was trimmed meanwhile. The next read reports that.
+            // The remaining events were trimmed after the previous chunk. The caller's next read reports the trim.
             Ok(batch) if batch.events.is_empty() && found.has_more => return Ok(found),
             Ok(batch) => batch,
             Err(error) if found.events.is_empty() => return Err(error),

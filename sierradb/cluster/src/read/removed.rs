@@ -31,10 +31,10 @@ impl Node {
         hidden.is_none_or(|hidden| database.is_level(hidden))
     }
 
-    /// As [`Self::visit_stream`] or [`Self::visit_partition`], with the trimmed events.
+    /// Like [`Self::visit_stream`] or [`Self::visit_partition`], but includes trimmed events.
     ///
     /// # Errors
-    /// If no node can read them.
+    /// Fails if no node can serve the read.
     pub async fn visit_with_trimmed(
         &self,
         partition: PartitionId,
@@ -61,14 +61,16 @@ impl Node {
 }
 
 impl Shared {
-    /// Whether a local event may have been removed elsewhere. Every node has the feature before the first removal.
+    /// Returns true if erasure or trimming is enabled, so that a local event may already be removed on other nodes.
+    /// Checking the local features is enough, because every node enables them before the first removal.
     pub(crate) fn checks_removals(&self) -> bool {
         let features = self.database.features();
         (features.contains(Feature::Redaction) || features.contains(Feature::Trim))
             && !mutant!(self.io, stale_replica_serves_erased)
     }
 
-    /// The hidden partition of a bucket, if its notes can remove events.
+    /// Returns the hidden partition that stores a bucket's removal notes, or `None` if neither erasure nor trimming is
+    /// enabled.
     fn removal_partition(&self, bucket_id: u16) -> Option<PartitionId> {
         self.database.hidden_partition(bucket_id).filter(|_| self.checks_removals())
     }

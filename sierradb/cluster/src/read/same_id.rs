@@ -52,7 +52,8 @@ impl Shared {
         Ok(places)
     }
 
-    /// The answer to [`Question::Places`], which has only stubs.
+    /// Answers [`Question::Places`] with stub events that contain only the id, partition, sequence and stream of each
+    /// match.
     pub(super) async fn locate_for_another(
         &self,
         bucket_id: u16,

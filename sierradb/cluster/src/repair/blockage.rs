@@ -1,6 +1,7 @@
 //! Tells all nodes when a bucket cannot be copied because its leader cannot read a part of the log.
 //!
-//! This is a message of its own, and no stage in a [report](crate::message::report): earlier releases could not decode that.
+//! This uses a separate message, because earlier releases could not decode a new move stage in a
+//! [report](crate::message::report).
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -26,7 +27,8 @@ impl Blockages {
 }
 
 impl Node {
-    /// If corruption stops the move of a bucket that is at `stage`, returns a sentence with its place and the remedy.
+    /// If corruption in the leader's log blocks a bucket's move, returns a message with the location of the corruption
+    /// and the remedy. `stage` is the current stage of the move.
     pub fn blockage(&self, bucket_id: u16, stage: Stage) -> Option<String> {
         let (at, reason) = self.shared.repairs.blockages.lock().get(&bucket_id).cloned()?;
         let is_fresh = self.shared.io.clock().now().since(at) < REPORT_STALE;

@@ -9,7 +9,7 @@ use sierradb::replica::{Fingerprint, ReplicaLog};
 
 use crate::limits::COMPARED_ENTRIES;
 
-/// A log that can be compared: one here, or one on another node.
+/// A source of entry fingerprints for comparing logs: a local log, or a log on another node.
 pub(crate) trait Fingerprints: Sync {
     /// Returns up to `count` fingerprints from index `first` on, or none if that entry is missing or unreadable.
     fn read(&self, first: u64, count: usize) -> impl Future<Output = Vec<Fingerprint>> + Send;
@@ -35,8 +35,9 @@ pub(crate) enum Comparison {
 pub(crate) struct Pair<'a, A, B>(pub(crate) &'a A, pub(crate) &'a B);
 
 impl<A: Fingerprints, B: Fingerprints> Pair<'_, A, B> {
-    /// Compares the logs up to the end of `range`, which is committed. Where the same entries are stored as different bytes,
-    /// the chain of checksums proves nothing, and only the entries in `range` are compared.
+    /// Compares the logs from their start to the end of `range`, which must be committed, using their chain checksums.
+    /// If the logs encode an equal entry differently, later chain checksums are useless, and only the entries in
+    /// `range` are compared by content.
     pub(crate) async fn committed(&self, range: RangeInclusive<u64>) -> Comparison {
         let Some(mut differing) = self.at(*range.end()).await else { return Comparison::Unknown };
         if differing.0.chain == differing.1.chain {
@@ -57,7 +58,8 @@ impl<A: Fingerprints, B: Fingerprints> Pair<'_, A, B> {
         self.scan(high.max(*range.start())..=*range.end(), |_, _| true).await
     }
 
-    /// Compares entries that are not known to be committed. Those of different terms may differ, and either log may end early.
+    /// Compares entries that are not known to be committed. It is not a difference if the two entries at an index have
+    /// different terms, or if one log is shorter.
     pub(crate) async fn uncommitted(&self, range: RangeInclusive<u64>) -> Comparison {
         match self.scan(range, |own, other| own.term == other.term).await {
             Comparison::Unknown => Comparison::Equal,
@@ -70,7 +72,7 @@ impl<A: Fingerprints, B: Fingerprints> Pair<'_, A, B> {
         Some((own, *self.1.read(index, 1).await.first()?))
     }
 
-    /// Compares entry by entry, for as long as they `must_match`.
+    /// Compares the entries in `range` one by one, and stops at the first pair for which `must_match` returns false.
     async fn scan(
         &self,
         range: RangeInclusive<u64>,

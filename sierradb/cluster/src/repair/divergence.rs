@@ -37,12 +37,12 @@ const PENDING: u8 = 0;
 const PASSED: u8 = 1;
 const DISPUTED: u8 = 2;
 
-/// The last [`Verification`] of each bucket, where readers find it without a lock.
+/// The last [`Verification`] result of each bucket, stored in atomics so that readers need no lock.
 pub(crate) struct Verified {
     buckets: Vec<AtomicU8>,
     /// The deadline until which reads wait for a replica's first comparison with a leader.
     wait_until: Mono,
-    /// How many replicas were set aside since startup.
+    /// The number of diverged replicas whose files were moved aside since startup.
     set_aside: AtomicU64,
 }
 
@@ -60,8 +60,9 @@ impl Verified {
 }
 
 impl Node {
-    /// Whether events of a partition that this node holds may be served without asking the leader. Just after startup, this
-    /// waits for the first comparison with a leader, but not for long: there may be no majority.
+    /// Returns true if the local events of a partition may be served without asking the leader. Just after startup,
+    /// waits until the local log has been compared with the leader's log. The wait is limited, because the bucket may
+    /// have no quorum.
     pub async fn may_serve_locally(&self, partition: PartitionId) -> bool {
         self.shared.may_serve_locally(partition).await
     }
@@ -145,7 +146,7 @@ impl Shared {
         }
     }
 
-    /// Compares a replica with its leaders, for as long as it is polled.
+    /// Checks a replica's log against its leader's log, and handles any divergence. Runs until the future is dropped.
     pub(crate) async fn watch_for_divergence(&self, handle: &ReplicaHandle) {
         join4(
             self.check_new_leaders(handle),
@@ -165,7 +166,8 @@ impl Shared {
             let checked = tokio::select! {
                 biased; // a result for a leader that was replaced is of no use
                 () = handle.until(|status| status.unchecked != Some(leader)) => continue,
-                // A stalled disk on either node must not stop the bucket. The scrub compares again.
+                // Use a timeout, so that a stalled disk on either node cannot block the bucket. The logs are compared
+                // again during the scrub.
                 checked = self.io.timeout(COMPARE_TIMEOUT, compared) => checked,
             };
             let checked = checked.filter(|_| !mutant!(self.io, divergence_ignored));
@@ -281,7 +283,8 @@ impl Shared {
         }
     }
 
-    /// Whether the leader that a replica differs from has a majority, and the replica's own history has none.
+    /// Returns true if a majority follows the leader from which this replica has diverged, and no majority shares this
+    /// replica's history.
     async fn is_outvoted(&self, handle: &ReplicaHandle) -> bool {
         let (status, bucket_id) = (handle.status(), handle.log.bucket_id());
         let Verification::Disputed { leader, .. } = status.verification else { return false };
@@ -290,7 +293,8 @@ impl Shared {
         let leader = Leadership { term, leader };
         let checked = self.compare_with(handle, leader, &status, disputed_range(&status)).await;
         let Checked::Differs(index) = checked else { return false };
-        // The other voters may follow this leader only because their scrub has not come to that entry yet.
+        // Compare with the other voters too. They may follow this leader only because their scrub has not yet reached
+        // the differing entry.
         let voters = self.replicas.holders(bucket_id);
         let mut agreeing = usize::from(voters.contains(&self.id()));
         for node in self.replicas.others(bucket_id) {
@@ -323,7 +327,8 @@ impl Shared {
         }
     }
 
-    /// Returns fingerprints of the replica here, if it has the authority that the other node asks for.
+    /// Returns fingerprints of the local replica's log, or `None` if the replica does not have the role that
+    /// `authority` requires.
     async fn sample(
         &self,
         handle: &ReplicaHandle,
@@ -348,8 +353,10 @@ impl Shared {
     }
 }
 
-/// Samples a log, unless `status` returns `None`. A leader sends entries before they are durable, but only durable entries have
-/// fingerprints. This waits for entry `first`, because a replica that gets no fingerprint follows the leader unchecked.
+/// Returns up to `count` fingerprints from index `first` on, or `None` if `status` returns `None`.
+///
+/// A leader sends entries before they are durable, but only durable entries have fingerprints. So this waits until
+/// entry `first` is durable; otherwise the requesting replica would follow the leader without a comparison.
 /// [`Shared::serve`] limits the wait.
 async fn sample_when_durable(
     io: &Io,

@@ -60,7 +60,8 @@ impl Node {
 }
 
 impl Shared {
-    /// Whether another node may have the file: only a cluster that began as one server can, and this is not that server.
+    /// Returns true if this node may have to fetch the file `history` from a peer: the cluster grew from a single
+    /// server, and this node is not that server.
     fn may_inherit_history(&self) -> bool {
         let table = &self.layout().table;
         table.charter.founders == 1 && !table.row(self.id()).is_some_and(|row| row.is_founder)

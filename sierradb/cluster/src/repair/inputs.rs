@@ -55,7 +55,8 @@ impl Input {
         let mut reached: BTreeMap<_, _> =
             damaged.map(|(log, start)| (log.bucket_id(), start.last.0 + 1)).collect();
         if !reached.is_empty() {
-            // An open log ends at the corruption. The offline check reads on after it, and needs the lock.
+            // An opened log ends at the corruption. Close the database to release its lock, so that `verify` can scan
+            // past the corruption and find the last index.
             drop(logs);
             database.close().await;
             for (bucket, reached) in &mut reached {
@@ -185,7 +186,8 @@ impl Input {
     }
 }
 
-/// Two clusters that were grown from copies of one server have the same database id, but not the same cluster id.
+/// Returns true if both records belong to the same cluster. The database id alone is not enough: clusters grown from
+/// copies of one server share it, and differ only in their cluster id.
 fn is_same_cluster(one: &Record, other: &Record) -> bool {
     let cluster = |record: &Record| record.table.as_ref().map(|table| table.charter.cluster);
     one.identity() == other.identity()
@@ -204,7 +206,7 @@ async fn open_logs(
     Ok((database, logs.collect()))
 }
 
-/// The term of an entry in a log; `None` if corruption hides it.
+/// Returns the term of the entry at `index`, or `None` if the term is unknown because of corruption.
 pub(super) fn term_of(start: &LogStart, index: u64) -> Option<u64> {
     start.terms.iter().rfind(|(first, _)| *first <= index).map(|(_, term)| *term)
 }

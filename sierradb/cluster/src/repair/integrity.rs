@@ -13,9 +13,9 @@ use crate::limits::FETCH_BYTES;
 /// The corruption in the directory that is recovered, with one item for each segment that has any.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Integrity {
-    /// Other directories have all of these entries intact.
+    /// Corruption for which other data directories have intact copies of all affected entries.
     pub repairable: Vec<Corruption>,
-    /// No directory has these entries intact.
+    /// Corrupt entries for which no data directory has an intact copy.
     pub unrepairable: Vec<Corruption>,
 }
 
@@ -63,10 +63,10 @@ impl Meter<'_> {
     }
 }
 
-/// The state of one segment.
+/// The result of scanning one segment for corrupt entries.
 pub(super) enum Scanned {
     Intact,
-    /// All corrupt entries were found elsewhere. The first one is at this offset.
+    /// An intact copy of every corrupt entry was found in another directory. The first corrupt entry is at this offset.
     Repaired(u64),
     /// No intact copy was found for the entry at this offset.
     Unrepairable(u64),
@@ -104,7 +104,8 @@ pub(super) async fn scan_segment(
     Ok(scanned)
 }
 
-/// Looks in another copy of a log for a committed entry. One that the copy does not know to be committed must have `term`.
+/// Looks for the committed entry `index` in another copy of the log. If that copy has not marked the entry as
+/// committed, the entry is accepted only if its term equals `term`.
 async fn find_entry(
     (log, start): &(ReplicaLog, LogStart),
     index: u64,

@@ -123,7 +123,8 @@ impl Shared {
         handle.put(|inbox| inbox.refills.push(tell));
         let OpenEntries { term, committed, entries: open } =
             self.io.timeout(CALL_TIMEOUT, told).await?.ok()?;
-        // A piece can end anywhere. The simulator makes a long one end just before the commit index, which is otherwise rare.
+        // A reply can end at any entry. This knob lets the simulator end a long reply just before the commit index,
+        // which is otherwise rare.
         let is_short =
             from + 8 < committed && self.io.knob(site!("replica.whole_piece"), 1, 0) == 0;
         let end = committed + u64::from(!is_short);
@@ -150,7 +151,7 @@ impl Shared {
     }
 }
 
-/// Answers a replica that has lost entries.
+/// Handles a `Refill` request from a replica that has lost the end of its log.
 pub(crate) fn answer(shared: &Arc<Shared>, id: CallId, bucket_id: u16, from: u64) {
     let node = Arc::clone(shared);
     let body = async move {

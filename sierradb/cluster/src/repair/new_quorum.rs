@@ -78,9 +78,11 @@ pub struct Salvage {
     /// The last index known to have been committed, if the source log ends before it because it was being copied or is
     /// corrupt.
     pub reached: Option<u64>,
-    /// Whether the source log belongs to a learner or a removed replica, which appends did not wait for.
+    /// Whether the source log belongs to a learner or a removed replica. Such a log may lack acknowledged events,
+    /// because appends did not wait for it.
     pub is_bystander: bool,
-    /// Whether that log is in the first directory and ends in corruption, which `sierradb repair` must remove afterwards.
+    /// Whether the source log is in the directory being recovered and has a corrupt tail, which `sierradb repair` must
+    /// remove afterwards.
     pub ends_in_corruption: bool,
 }
 
@@ -158,11 +160,11 @@ impl Recovery {
         (0..count).map(of).collect()
     }
 
-    /// Reads every entry that would be kept, and changes nothing.
+    /// Checks every log entry that the recovery would keep for corruption, without changing anything.
     ///
     /// # Errors
-    /// Fails on a disk error, or with [`RecoveryError::CorruptSource`] if an entry that the first directory lacks is
-    /// intact nowhere.
+    /// Fails on a disk error, or with [`RecoveryError::CorruptSource`] if no directory has an intact copy of an entry
+    /// that must be copied.
     pub async fn verify(
         &self,
         on_progress: &mut (dyn FnMut(RecoveryProgress) + Send),
@@ -230,7 +232,7 @@ impl Recovery {
         Ok(identity)
     }
 
-    /// Releases all directories.
+    /// Closes the database in each data directory, which releases the directory locks.
     pub async fn close(self) {
         for remains in self.remains {
             remains.database.close().await;
@@ -253,7 +255,8 @@ impl Recovery {
         logs().filter(|(_, start)| holds_all(start)).max_by_key(end).map(|(at, _)| at)
     }
 
-    /// The directory that a bucket's last entries are copied from, unless the first one has them.
+    /// Returns the directory from which to copy a bucket's last entries, or `None` if the directory being recovered
+    /// needs none.
     fn source(&self, bucket: u16) -> Option<&Input> {
         self.remains.get(self.best(bucket).filter(|at| *at > 0)?)
     }
@@ -263,11 +266,13 @@ impl Recovery {
         self.source(bucket).map_or(0, |source| source.log_bytes(bucket).saturating_sub(own))
     }
 
-    /// Returns the point at which the recovered database forks from the old one. Only entries that are known to be
-    /// committed are common to both: the lost nodes may have replaced later ones, and served those.
+    /// Returns the point at which the recovered database forks from the old database. Only entries known to be
+    /// committed are common to both, because the lost nodes may have committed and served different entries after that
+    /// point.
     async fn fork(&self, own: &Input) -> Fork {
         let parent = own.record.identity();
-        // An interrupted recovery has marked all that it kept as committed.
+        // An interrupted recovery has marked every entry that it kept as committed, so cap each watermark at the fork
+        // point that it saved.
         let mut limits = Vec::new();
         for input in &self.remains {
             let earlier = Fork::load(&self.io, &input.dir).await;
@@ -298,7 +303,8 @@ impl Recovery {
         let mut meter =
             Meter { progress: RecoveryProgress { done_bytes: 0, total_bytes }, on_progress };
         let Some((own, others)) = self.remains.split_first_mut() else { return Ok(()) };
-        // The other directories may have redacted entries, and the notes that enabled this may be lost with bucket 0.
+        // Copy the removal features from the other directories. Their entries may be redacted or trimmed, and the notes
+        // that enabled these features may have been lost with bucket 0.
         for feature in [Feature::Redaction, Feature::Trim] {
             if others.iter().any(|other| other.database.features().contains(feature)) {
                 own.database.require_features(feature.into()).await?;

@@ -1,7 +1,8 @@
-//! Lets a replica catch up whose disk has gone back in time, such as a virtual machine that was restored from a snapshot.
+//! Lets a replica catch up after its disk was rolled back, for example by restoring a virtual machine from a snapshot.
 //!
-//! Its leader still counts the lost entries as stored there, and never sends them again. A new leader knows nothing of that, so
-//! the replica asks its leader to hand the bucket to another voter.
+//! The current leader believes that the replica still has the lost entries, and never resends them. A new leader
+//! determines each replica's progress from scratch, so the replica asks the leader to transfer leadership to another
+//! voter.
 
 use crate::limits::MEND_AGAIN;
 use crate::membership::ids::node_of;
@@ -18,7 +19,8 @@ impl Shared {
             if handle.leads() || handle.status().last_index > last_index {
                 return;
             }
-            // Without a third voter the leader loses its majority, and a new term begins anyway.
+            // If there is no third voter to transfer to, the leader loses its majority, which forces a new election
+            // anyway.
             let mut heirs = handle.members().voters;
             heirs.retain(|id| ![handle.id, leader].contains(id));
             if let Some(heir) = heirs.get(attempt % heirs.len().max(1)) {

@@ -23,9 +23,9 @@ use crate::replication::log_storage::from_raft;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Proposal {
     pub(crate) term: u64,
-    /// The new membership. Its `index` is still that of the membership it replaces.
+    /// The new membership. Its `index` field still holds the log index of the current membership.
     pub(crate) next: Membership,
-    /// The next table of nodes, if that is what changes.
+    /// The encoded new node table, if this proposal changes the table.
     pub(crate) table: Option<Vec<u8>>,
 }
 
@@ -97,7 +97,8 @@ impl Replica {
         }
     }
 
-    /// Appends the proposed change once that is safe. Returns whether it did.
+    /// Appends the proposed membership change if the leader has applied its whole log. Returns true if the change was
+    /// appended.
     pub(super) fn append_change(&mut self) -> bool {
         let (term, is_leading) = (self.node.raft.term, self.is_leading());
         self.proposal.take_if(|proposal| proposal.term != term || !is_leading);

@@ -107,7 +107,7 @@ mod tests {
 
     const NOW: Mono = Mono(5_000_000_000);
 
-    /// Entries `first..=last` of `len` bytes each for replica `to`.
+    /// Builds an append message to replica `to` with the entries `first..=last`, of `len` bytes each.
     fn round(to: u64, first: u64, last: u64, len: usize) -> Message {
         let entry = |index| Entry { index, term: 3, data: vec![7; len].into(), ..Entry::default() };
         let entries: Vec<Entry> = (first..=last).map(entry).collect();

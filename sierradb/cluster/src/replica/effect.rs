@@ -47,7 +47,7 @@ pub(crate) enum Effect {
         /// The read index.
         index: u64,
     },
-    /// These members are in force from now on.
+    /// A membership change was applied, and this membership is now in effect.
     Members(Membership),
     /// Read entries from disk for a lagging replica.
     Fetch(Wanted),
@@ -55,7 +55,8 @@ pub(crate) enum Effect {
     Lacking(u64),
 }
 
-/// Whether a leader's message takes for granted that the receiver's log has the leader's history.
+/// Returns true if a leader's message is safe to process only when the receiver's log has the same history as the
+/// leader's log.
 pub(crate) fn rests_on_log(message: &Message) -> bool {
     matches!(message.get_msg_type(), MessageType::MsgAppend | MessageType::MsgReadIndexResp)
 }

@@ -17,7 +17,7 @@ pub struct ElectionSlots {
 }
 
 impl ElectionSlots {
-    /// Creates the slots of `group` from the cluster's `seed`. All nodes get the same result.
+    /// Creates the election timeouts of Raft group `group` from the cluster's `seed`. All nodes get the same result.
     pub fn new(seed: u64, group: u64) -> Self {
         Self { offset: xxh3_64(&seed.to_le_bytes()).wrapping_add(group) }
     }

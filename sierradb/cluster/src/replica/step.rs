@@ -52,7 +52,7 @@ pub(crate) struct Replica {
     /// The last ticket that was reported to the `raft` crate as durable.
     told: u64,
     last_ready: u64,
-    /// The term and vote last passed to the writer. `stored_vote` has those known to be durable.
+    /// The term and vote last passed to the log writer. `stored_vote` is the last term and vote known to be durable.
     ordered_vote: (u64, u64),
     stored_vote: (u64, u64),
     vote_tickets: VecDeque<(u64, (u64, u64))>,
@@ -66,14 +66,14 @@ pub(crate) struct Replica {
     pub(crate) bugs: Bugs,
 }
 
-/// Deliberate bugs in the rules; none without feature `mutants`.
+/// Switches for deliberate Raft bugs, which the simulator must detect. All are off without the feature `mutants`.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Bugs {
     /// Votes and acknowledgements are sent before they are durable.
     pub(crate) acks_early: MutantFlag,
     /// A leader counts itself toward the quorum before its own sync.
     pub(crate) counts_early: MutantFlag,
-    /// A new leader plans before it has applied its log.
+    /// A new leader accepts appends before it has applied its whole log.
     pub(crate) plans_early: MutantFlag,
     /// Locally durable entries count as committed.
     pub(crate) commits_tail: MutantFlag,
@@ -166,23 +166,23 @@ impl Replica {
         next.map(|(id, _)| *id).filter(|_| raft.state == StateRole::Leader)
     }
 
-    /// The last entry of its log, durable or not.
+    /// Returns the index of the last log entry, whether or not it is durable.
     pub(crate) fn last_index(&self) -> u64 {
         self.node.raft.raft_log.last_index()
     }
 
-    /// The last entry that is known to be committed, durable here or not.
+    /// Returns the index of the last entry known to be committed, whether or not it is durable on this node.
     pub(crate) fn committed(&self) -> u64 {
         self.node.raft.raft_log.committed
     }
 
-    /// How many entries of its log are not committed yet.
+    /// Returns the number of log entries that are not committed yet.
     pub(crate) fn open_count(&self) -> u64 {
         let log = &self.node.raft.raft_log;
         log.last_index() - log.committed
     }
 
-    /// The other voters.
+    /// Returns the ids of all voters except this replica.
     pub(crate) fn others(&self) -> Vec<u64> {
         self.members.voters.iter().copied().filter(|voter| *voter != self.node.raft.id).collect()
     }
@@ -449,15 +449,16 @@ impl Replica {
         self.node.raft.set_randomized_election_timeout(ticks);
     }
 
-    /// Whether a message is consistent with the protocol and the local log. The `raft` crate panics on others.
+    /// Returns true if a message is consistent with the protocol and the local log. The `raft` crate panics on an
+    /// inconsistent message.
     fn is_possible(&self, message: &Message) -> bool {
         match message.get_msg_type() {
             MessageType::MsgHeartbeat => {
                 let is_old = message.term < self.node.raft.term;
                 is_old || message.commit <= self.node.raft.raft_log.last_index()
             }
-            // A follower may report a commit index beyond this log. The `raft` crate would count it as holding entries
-            // that do not exist yet.
+            // A follower may reply with a commit index beyond the end of this log. The `raft` crate would then treat
+            // that follower as holding entries that do not exist yet.
             MessageType::MsgAppendResponse if self.node.raft.state == StateRole::Leader => {
                 message.term != self.node.raft.term || message.index <= self.last_index()
             }

@@ -45,7 +45,7 @@ fn settle(replica: &mut Replica, input: Input) -> (Vec<Message>, Option<u64>) {
     (sent, led)
 }
 
-/// Replica 1 of three, with nothing but the first entry.
+/// Creates replica 1 of a group of three voters, with only the initial entry in its log.
 fn replica() -> Replica {
     let start = LogStart {
         replica: 1,
@@ -180,7 +180,8 @@ fn a_replica_does_not_campaign_with_an_unapplied_membership_change() {
     assert!(replica.members.number == 1 && stands(&mut replica));
 }
 
-/// Otherwise, repeated transfers to a lost voter keep the bucket from replacing it (seed 0x17d of lane 4).
+/// If such a transfer paused appends, repeated transfers to a lost voter would keep the bucket from replacing that
+/// voter (simulator seed 0x17d, lane 4).
 #[test]
 fn a_transfer_to_an_unresponsive_voter_does_not_pause_appends() {
     let mut replica = replica();
@@ -225,7 +226,8 @@ impl tracing::Subscriber for Logged {
 #[test]
 fn no_log_line_shows_the_content_of_an_entry() {
     let (logged, secret) = (Logged::default(), Bytes::from("password-hash".repeat(10)));
-    // With a single subscriber, a test on another thread that reaches a log line first would disable it for all threads.
+    // Register a second subscriber. With only one, a test on another thread that reaches a log statement first makes
+    // `tracing` disable that statement for all threads.
     let _second = tracing::Dispatch::new(Logged::default());
     tracing::subscriber::with_default(logged.clone(), || {
         let mut message = from_leader(1, true);

@@ -28,11 +28,11 @@ use crate::replication::leader_check::{LeaderCheck, Verification};
 use crate::replication::pace::Pace;
 use crate::rpc::outbox::Outbox;
 
-/// Up to this much time spent on a read for learners counts toward the throttling pause that follows it.
+/// The maximum disk read time, in nanoseconds, that is subtracted from the throttling pause after a read for learners.
 const COPY_CREDIT_NS: u64 = 20_000_000;
 
-/// Maximum throttling pause. Reads for voters queue behind those for learners, so one huge entry must not delay them
-/// for long.
+/// The maximum throttling pause between disk reads for learners. Reads for voters wait in the same queue, so one huge
+/// entry must not cause a long pause.
 const LONGEST_COPY_PAUSE: Duration = Duration::from_secs(1);
 
 /// Drives a replica.
@@ -59,7 +59,8 @@ pub(crate) struct Driver {
     pace: Pace,
     deferred: DeferredAppends,
     check: LeaderCheck,
-    /// Ticks for which the last failed read for another replica still counts, and the entry that it failed at.
+    /// After a failed read for another replica: the remaining ticks for which this leader is reported as blocked, and
+    /// the index of the unreadable entry.
     blocked: (u32, u64),
     /// The number of redaction rounds when the in-memory entries were last dropped.
     redaction_rounds: u64,
@@ -70,7 +71,7 @@ pub(crate) struct Driver {
 /// Tracks whether the local disk is healthy enough for a leader.
 #[derive(Default)]
 struct Fitness {
-    /// Ticks for which the leader has been unfit.
+    /// The number of ticks for which the leader's disk has been slow, full or unreadable.
     unfit_ticks: u32,
     /// The ticket of the last durable write, as of the previous tick.
     stored: u64,
@@ -159,7 +160,7 @@ impl Driver {
                     tick = io.clock().sleep_until(next_tick);
                     self.pace.tick();
                     self.spare(None);
-                    // Choose before the tick, which may reset the followers' `recent_active` flags.
+                    // Choose the successor before the Raft tick, which may reset the followers' `recent_active` flags.
                     let successor = self.replica.successor(&self.handle.short_voters());
                     self.step(Input::Tick);
                     self.handle.set_progress(self.replica.progress());
@@ -300,7 +301,8 @@ impl Driver {
     /// Transfers leadership if this node cannot write, or cannot read entries that followers need.
     fn leave_if_unfit(&mut self, successor: Option<u64>) {
         let is_stuck = self.fitness.stuck_ticks > 0;
-        // If all disks are nearly full, retention needs a leader that stays.
+        // If the successor's disk is nearly full too, keep the leadership: retention needs a stable leader to free
+        // space.
         let short = self.handle.short_voters();
         let are_all_short =
             short.contains(&self.handle.id) && successor.is_some_and(|it| short.contains(&it));
@@ -312,7 +314,8 @@ impl Driver {
             return;
         };
         self.fitness.unfit_ticks += 1;
-        // A leader does not plan after a failed transfer, or while its first entry is being stored. Wait longer then.
+        // Wait longer if the leader is not accepting appends, as happens after a failed transfer or while the first
+        // entry of its term is being stored.
         let patience = if self.status.planning.is_some() { UNFIT_TICKS } else { 3 * UNFIT_TICKS };
         if self.fitness.unfit_ticks.is_multiple_of(patience) {
             self.fitness.is_unreadable = false; // set again if the next read fails
@@ -479,7 +482,7 @@ impl Driver {
                 self.handle.set_members(members);
                 self.handle.set_progress(self.replica.progress());
             }
-            // Copying is paused. Raft requests these entries again.
+            // Drop reads for learners while copying is paused. Raft requests the entries again later.
             Effect::Fetch(wanted)
                 if self.handle.copy_bytes_per_second() == 0
                     && self.replica.is_for_learners(wanted.index) => {}

@@ -55,8 +55,8 @@ impl Fetches {
 mod tests {
     use super::*;
 
-    /// Every append repeats the request. With one read per request, a lagging replica gets only one segment every two
-    /// seconds.
+    /// Raft repeats a fetch request with every append. Without shared reads, a lagging replica would receive only one
+    /// segment every two seconds.
     #[tokio::test]
     async fn requests_for_the_same_entries_share_a_read() {
         let mut fetches = Fetches::default();

@@ -23,7 +23,7 @@ pub(crate) struct ReplicaHandle {
     pub(crate) retired: Shutdown,
     /// Whether a majority has a different history, so that the replica's files must be set aside.
     pub(crate) is_diverged: AtomicBool,
-    /// The place and the cause of the last failed read for another replica.
+    /// The error message, including the log position, of the last failed read for another replica.
     unreadable: Mutex<Option<String>>,
     /// The membership in effect on this replica.
     members: Mutex<Membership>,
@@ -62,7 +62,7 @@ pub(crate) struct Inbox {
     pub(crate) refills: Vec<oneshot::Sender<OpenEntries>>,
     /// Entries that another replica needs could not be read.
     pub(crate) is_unreadable: bool,
-    /// Results of comparisons with leaders.
+    /// The results of comparing the local log with a leader's log, each with that leader.
     pub(crate) checked: Vec<(Leadership, Checked)>,
 }
 
@@ -80,16 +80,17 @@ pub(crate) struct Status {
     pub(crate) is_voter: bool,
     /// Whether the replica lags and will not catch up soon, for example because its disk is full.
     pub(crate) is_behind: bool,
-    /// Whether its disk has failed, or has stored nothing for a long time although entries are waiting.
+    /// Whether the replica's disk has failed, or has completed no write for a long time although writes are pending.
     pub(crate) is_stuck: bool,
-    /// The last entry of its log, durable or not.
+    /// The index of the last log entry, whether or not it is durable.
     pub(crate) last_index: u64,
-    /// A new leader whose entries wait until the logs are compared.
+    /// A new leader whose entries are held back until the local log has been compared with that leader's log.
     pub(crate) unchecked: Option<Leadership>,
     pub(crate) verification: Verification,
-    /// Whether it leads, and cannot read entries that another replica needs.
+    /// Whether this replica is the leader and cannot read entries that another replica needs.
     pub(crate) is_blocked: bool,
-    /// The replica that expected acknowledged entries which are missing locally; 0 if there is none.
+    /// If this replica has lost entries that it had acknowledged: the id of the replica whose message revealed the
+    /// loss. Otherwise 0.
     pub(crate) lacks_entries_of: u64,
 }
 

@@ -1,23 +1,25 @@
-//! Holds back a new leader's entries until this replica has [compared](crate::repair::divergence) its log with the leader's.
+//! Holds back a new leader's entries until this replica has [compared](crate::repair::divergence) its log with the
+//! leader's log.
 //!
-//! Raft takes two logs for equal if their terms are. That does not hold for directories that ran in separate copies of a
-//! cluster: the replica would append to the wrong history, and serve it. Heartbeats and votes pass, so a comparison causes no
-//! election. A replica ignores a leader whose log differs, so a leader with the wrong history loses its majority.
+//! Raft assumes that entries with the same index and term are equal. That is false for data directories that ran in
+//! separate copies of a cluster: the replica would append to the wrong history, and serve it. Heartbeats and votes are
+//! not held back, so a comparison causes no election. A replica ignores a leader whose log differs, so a leader with
+//! the wrong history loses its majority.
 
 use std::collections::BTreeSet;
 
 use crate::limits::MAX_UNCHECKED_MESSAGES;
 use crate::replica::{Leadership, Message, is_heartbeat, rests_on_log};
 
-/// Whether a replica is known to hold the history of its bucket.
+/// Whether a replica's log is known to match the log of its bucket's leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum Verification {
     /// The replica has had no leader since startup.
     #[default]
     Pending,
-    /// The replica leads a majority, or has found no difference from its last leader.
+    /// The replica was elected leader, or its log matched the log of its last leader.
     Passed,
-    /// Its log differs from that of replica `leader` at entry `index`.
+    /// The local log differs from the log of replica `leader` at entry `index`.
     Disputed { leader: u64, index: u64 },
 }
 
@@ -40,7 +42,7 @@ pub(crate) struct LeaderCheck {
     pub(crate) unchecked: Option<Leadership>,
     held: Vec<Message>,
     passed: Leadership,
-    /// Replicas whose logs differ.
+    /// The replicas whose messages are ignored because their logs differ from the local log.
     ignored: BTreeSet<u64>,
 }
 
@@ -54,7 +56,8 @@ impl LeaderCheck {
         if sender == self.passed || sender.term < term {
             return Some(message);
         }
-        // After a restart in an idle cluster only heartbeats come, and readers wait for the first comparison.
+        // Let a heartbeat trigger the first log comparison. Readers wait for that comparison, and after a restart an
+        // idle leader sends only heartbeats.
         let is_first = self.verification == Verification::Pending && is_heartbeat(&message);
         let is_due = is_first || rests_on_log(&message);
         if is_due && self.unchecked.is_none_or(|unchecked| unchecked.term < sender.term) {

@@ -25,7 +25,7 @@ use crate::limits::{COMPANY_LESS, GATHER_TIME};
 /// A leader's pacing state: its last replication round, and which followers were slow.
 #[derive(Debug)]
 pub(crate) struct Pace {
-    /// Rounds of at most this many entries cause no waiting.
+    /// After a replication round of at most this many entries, the next round is sent without waiting.
     few: u64,
     begun: Mono,
     /// The last index of the last round.
@@ -117,8 +117,8 @@ impl Pace {
         self.waits = false;
     }
 
-    /// Returns how many entries the next round should wait for, and the deadline, or `None` if one is enough. Call it
-    /// once the last round is over.
+    /// Returns the number of entries that the next round should wait for and the deadline, or `None` if the round can
+    /// be sent with a single entry. Call this once the previous round is over.
     pub(crate) fn company(&mut self, now: Mono) -> Option<(usize, Mono)> {
         if !self.waits {
             return None;

@@ -25,8 +25,8 @@ struct Slot {
     handle: Mutex<Option<Arc<ReplicaHandle>>>,
     /// The newest membership reported by any node. It is only a guess while its index is 0.
     known: Mutex<Membership>,
-    /// The nodes that currently claim to lead the bucket, each with its term. A claim ends when its node denies it or
-    /// does not reply, whereas a hint only says where to try first and is never withdrawn.
+    /// The nodes that currently claim to lead the bucket, each with its term. A claim is removed when its node denies
+    /// leading or does not reply. This differs from `Replicas::hints`, which only routes requests and is never cleared.
     claims: Mutex<BTreeMap<NodeId, u64>>,
     /// Notified when a local replica is added.
     added: Notify,
@@ -95,8 +95,8 @@ impl Replicas {
         }
     }
 
-    /// Records a committed membership. Notifies the local replica if it was removed, because its leader may never do
-    /// so.
+    /// Records a committed membership. If it removes the local replica, notifies that replica, which may never hear of
+    /// the removal from its leader.
     pub(crate) fn learn(&self, bucket_id: u16, members: &Membership) {
         let Some(slot) = self.slot(bucket_id) else { return };
         let mut known = lock(&slot.known);
@@ -136,7 +136,8 @@ impl Replicas {
     /// Returns the leader of a bucket and its term, as far as this node knows.
     pub(crate) fn leader(&self, bucket_id: u16) -> Option<(NodeId, u64)> {
         let Some(handle) = self.active(bucket_id) else {
-            // This node does not lead without an active replica, whatever the others still believe.
+            // Ignore a hint that names this node: without an active replica it cannot be the leader, even if peers
+            // still think so.
             return lock(&self.hints).get(&bucket_id).copied().filter(|it| it.0 != self.own);
         };
         let leadership = handle.status().leadership;
@@ -153,8 +154,8 @@ impl Replicas {
         };
     }
 
-    /// The leader of a bucket and its term, if this node reaches it and it still leads. Operators and health checks see
-    /// this one; requests are routed by [`leader`](Self::leader).
+    /// Returns the leader of a bucket and its term, if the leader is reachable and still leads. Used for status output
+    /// and health checks; requests are routed by [`leader`](Self::leader).
     pub(crate) fn reachable_leader(
         &self,
         bucket_id: u16,
@@ -165,7 +166,8 @@ impl Replicas {
             return claims.into_iter().filter(|it| is_up(it.0)).max_by_key(|it| it.1);
         }
         let voters = self.holders(bucket_id);
-        // Raft needs up to two election timeouts to notice that it has lost its majority.
+        // Count the reachable voters, because a Raft leader takes up to two election timeouts to notice that it has
+        // lost its majority.
         let has_majority = 2 * voters.iter().filter(|it| is_up(**it)).count() > voters.len();
         let leader = self.leader(bucket_id);
         leader.filter(|(node, _)| if *node == self.own { has_majority } else { is_up(*node) })

@@ -37,7 +37,8 @@ impl Shared {
                 }
                 table = self.offered() => {
                     let before: Vec<NodeId> = trust.peers().collect();
-                    // A table that cannot be saved now arrives again, from the log or in a greeting.
+                    // Ignore a failure to save the node table. It will be received again, from the log or in a
+                    // greeting.
                     trust.adopt(&table, self.link.as_ref()).await.unwrap_or_default();
                     self.follow_table(&trust, &before);
                     continue;
@@ -88,7 +89,8 @@ impl Shared {
         }
     }
 
-    /// Decodes a message, and raises the order clock to that of a trusted sender.
+    /// Decodes a message. If the sender is trusted, advances the local order clock to at least the sender's order
+    /// clock.
     fn open(
         &self,
         trust: &Trust,
@@ -193,10 +195,11 @@ impl Shared {
 
     /// Handles a refusal of this node by a trusted peer.
     fn dismissed_by(&self, peer: NodeId, reason: &str) {
-        // Once the node table has changed, it decides membership, so the refusal only means that the peer's table is
-        // older.
+        // Once the node table has changed, only the table decides membership. A refusal other than `BOOT_WENT_BACK`
+        // then just means that the peer's table is outdated.
         let is_told_by_table = self.layout().table.version > 0 && reason != BOOT_WENT_BACK;
-        // The peer has another directory under this node id, which also means that its table is older.
+        // The peer knows a different data directory under this node's id, which also means that the peer's node table
+        // is outdated.
         let is_of_other = reason.starts_with(NODE_ID_TAKEN);
         if !self.dismissed.is_cancelled() && !is_told_by_table && !is_of_other {
             self.io.mark(site!("node.dismissed"));
@@ -229,7 +232,8 @@ impl Shared {
         }
     }
 
-    /// Whether a forwarded append is handled. It is not if a later request of its sender has overtaken it.
+    /// Returns true if a forwarded append should be processed, and false if a later request from the same peer has
+    /// already arrived.
     fn takes_append(&self, peer: NodeId, epoch: LinkEpoch, number: u64) -> bool {
         let is_next = self.calls.is_next(peer, epoch, number);
         if !is_next {

@@ -22,12 +22,13 @@ struct Table {
 }
 
 struct Entry {
-    /// When the connection was accepted or last sent a request. It is `None` if that request had a login.
+    /// When the connection was accepted or last sent a request, or `None` if its last request came from a logged-in
+    /// user.
     anonymous_since: Option<Instant>,
     displaced: Arc<Notify>,
 }
 
-/// A connection counts as open until this is dropped.
+/// A guard that keeps a browser connection registered as open until it is dropped.
 pub(crate) struct Connection {
     connections: Connections,
     number: u64,

@@ -29,7 +29,8 @@ impl AsRef<[u8]> for Held {
     }
 }
 
-/// Sends events as JSON Lines, oldest first. It holds one event at a time, and so reads each twice to know the length.
+/// Sends the selected events as JSON Lines, oldest first. To keep only one event in memory, reads each event twice:
+/// once to compute `Content-Length`, and once to send it.
 pub(super) async fn rows(visit: &mut Visit) -> Result<Response> {
     let source = Source::of(visit).await?;
     let places = parse_places(visit.link.require("rows")?, &source.ends().await?)?;
@@ -59,7 +60,7 @@ pub(super) async fn rows(visit: &mut Visit) -> Result<Response> {
 }
 
 pub(super) async fn bytes(visit: &mut Visit) -> Result<Response> {
-    // A visitor whom the server refuses does not count against the limit.
+    // Connect to the server first, so that a visitor whose login fails does not use up a download permit.
     visit.server().await?;
     let permit = admit(visit)?;
     let event = event::read(visit).await?.event;

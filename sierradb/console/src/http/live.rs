@@ -26,7 +26,8 @@ struct View {
     route: &'static Route,
     visit: Visit,
     updates: u32,
-    /// A view counts against the limit only once the server has accepted its visitor.
+    /// This view's permit under `MAX_LIVE_VIEWS`. It is acquired only after the server has accepted the visitor's
+    /// login.
     permit: Option<OwnedSemaphorePermit>,
 }
 
@@ -46,7 +47,8 @@ pub(super) fn respond(route: &'static Route, visit: Visit) -> Response {
 }
 
 impl View {
-    /// Returns the next event, and the view unless it has ended.
+    /// Renders the next server-sent event. Also returns the view for the following update, or `None` if the view has
+    /// ended.
     fn update(mut self) -> BoxFuture<'static, (String, Option<Self>)> {
         async move {
             if self.updates > 0 {

@@ -54,8 +54,9 @@ impl Logins {
 
     /// Stores a login that the server has accepted, and returns the value for `Set-Cookie`.
     ///
-    /// Browsers share cookies between the ports of a host, and tunnels can lead two of those ports to consoles that listen
-    /// on the same one. So the cookie's name ends with the port that the browser sees, or with 0 for the default port.
+    /// Browsers share cookies between all ports of a host, and two tunnels on that host can lead to different consoles
+    /// with the same listening port. To keep their cookies apart, the cookie name ends with the port that the browser
+    /// sees, or with 0 for the default port.
     pub(super) fn begin(&self, login: Login, headers: &HeaderMap) -> String {
         let origin = headers.get("origin").and_then(|it| Uri::try_from(it.as_bytes()).ok());
         let port = origin.and_then(|it| it.port_u16()).unwrap_or(0);

@@ -1,6 +1,7 @@
-//! Sends a page. A slow one is sent in parts: the frame, reports of progress, and then the content.
+//! Sends a page. A slow page is streamed in parts: the page layout, progress reports, and then the content.
 //!
-//! The style sheet shows a report only while nothing follows it. The response owns the search, so leaving the page ends it.
+//! The style sheet shows a progress report only while nothing follows it. The response body owns the search future, so
+//! leaving the page cancels the search.
 
 use std::sync::Arc;
 
@@ -17,7 +18,8 @@ use crate::view::frame;
 use crate::visit::{Content, Visit};
 
 pub(super) async fn respond(route: &'static Route, mut visit: Visit) -> Response {
-    // The browser must get the redirect after a change, or a reload would send the form again.
+    // Never stream the response to a form. The browser must get an HTTP redirect, or a reload would submit the form
+    // again.
     if visit.form.is_some() {
         let content = render(route, &mut visit).await;
         return finished(route, &visit, content);

@@ -77,7 +77,7 @@ pub(crate) async fn respond(
 }
 
 async fn log_in(visit: &Visit, form: &Link, headers: &HeaderMap) -> Response {
-    // The link is built again from a known page, so that it cannot lead to another site.
+    // Rebuild the `next` link from a known route, so that it cannot redirect to another site.
     let next = form.get("next").unwrap_or_default().trim_start_matches("./");
     let (page, query) = next.split_once('?').unwrap_or((next, ""));
     let next = Link::parse(routes::find(page).page, query.as_bytes());
@@ -101,10 +101,10 @@ async fn log_in(visit: &Visit, form: &Link, headers: &HeaderMap) -> Response {
     page::framed(routes::find("login"), visit, error.status(), Ok(Content::Fixed(form)))
 }
 
-/// Verifies a login with the server. Only the connection limit bounds concurrent checks: the server delays its reply to
-/// a wrong password, so wrong passwords would exhaust any lower limit.
+/// Verifies a login with the server. Concurrent checks are bounded only by the connection limit. The server delays its
+/// reply to a wrong password, so failed logins could fill any lower limit and block valid logins.
 async fn check(console: &Console, login: &Login) -> Result<()> {
-    // Without a password, the client would not log in at all.
+    // Reject an empty password, because the client would skip authentication instead of checking it.
     if login.password.is_empty() || login.user.len().max(login.password.len()) > LOGIN_MAX_BYTES {
         return Err(PageError::Login);
     }

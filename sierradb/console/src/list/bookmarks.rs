@@ -1,8 +1,8 @@
-//! Short names for cursors that are too long for a URL.
+//! Short names (bookmarks) for cursors that are too long for a URL.
 //!
-//! A cursor has a number for each partition, so no encoding keeps it short in a database with many partitions. The console
-//! keeps such a cursor in memory, and the URL has its hash. Live views offer new cursors every second, so those that a
-//! visitor has opened are kept apart, where the others cannot displace them.
+//! A cursor has a number for each partition, so no encoding keeps it short in a database with many partitions. The
+//! console keeps such a cursor in memory, and the URL has its hash. Live views create new bookmarks every second.
+//! Bookmarks that a visitor has opened are kept in a separate cache, so that unopened bookmarks cannot evict them.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -21,7 +21,7 @@ pub(crate) struct Bookmarks {
     opened: Mutex<Recent>,
 }
 
-/// Names and their cursors, the most recently used last.
+/// An LRU cache of bookmark names and their cursors, with the most recently used last.
 #[derive(Default)]
 struct Recent {
     entries: VecDeque<(String, String)>,

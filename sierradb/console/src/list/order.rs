@@ -42,7 +42,8 @@ impl Appended {
     }
 }
 
-/// Ranks rows of partitions with an ordered read. The result is empty if that read is unnecessary or not available.
+/// Determines the append order of `rows` across partitions, using `EALL … ORDERED`. Returns an empty map if that read
+/// is unnecessary or unavailable.
 pub(super) async fn rank(source: &Source, rows: &[&Row]) -> Result<Ranks> {
     let mut starts = BTreeMap::new();
     for ListPosition { track, position } in rows.iter().map(|row| row.place) {
@@ -60,7 +61,7 @@ pub(super) async fn rank(source: &Source, rows: &[&Row]) -> Result<Ranks> {
     }
 }
 
-/// Ranks the first `count` matches after `cursor`.
+/// Reads the first `count` matching events after `cursor` in append order, and returns the rank of each.
 async fn read_ordered(source: &Source, mut cursor: Cursor, count: usize) -> Result<Ranks> {
     let (mut ranks, bytes) = (Ranks::new(), READ_BYTES.to_string());
     loop {
@@ -78,8 +79,8 @@ async fn read_ordered(source: &Source, mut cursor: Cursor, count: usize) -> Resu
     }
 }
 
-/// Returns true if an ordered read has no side effects. In a cluster, the first one rules out a downgrade, and viewing
-/// a page must not do that.
+/// Returns true if an ordered read has no side effects. The first ordered read in a cluster enables a feature that
+/// prevents downgrades, which merely viewing a page must not do.
 ///
 /// The check needs `INFO` and `ECLUSTER STATUS`. Each denial is recorded in `ACL LOG`, so the console skips the check
 /// for a user who is limited to some streams, and does not repeat it for a login that was denied.

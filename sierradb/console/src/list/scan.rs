@@ -1,7 +1,8 @@
-//! Finds the first or the last matches between two cursors.
+//! Finds the first or the last matching events between two cursors.
 //!
-//! The server searches only forwards. To go backwards, a track reads a span that ends where the previous one began. The span
-//! grows while matches are rare, and is halved if one read does not reach its end.
+//! The server searches only forwards. To go backwards in a track (a stream or partition), the scan reads a span of
+//! positions that ends where the previous span began. The span grows while matches are rare, and is halved if a single
+//! read does not reach its end.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -50,7 +51,7 @@ pub(crate) struct Chunk {
 pub(crate) type Ranks = BTreeMap<ListPosition, usize>;
 
 pub(crate) trait Tracks: Sync {
-    /// Reads up to `count` matches. It examines at least one position.
+    /// Reads up to `count` matching events, starting at `from`. Always examines at least one position.
     fn read(&self, from: ListPosition, count: u64) -> BoxFuture<'_, Result<Chunk>>;
 
     /// Ranks `rows` in append order. They must be consecutive matches within each track. The caller orders unranked
@@ -67,7 +68,7 @@ pub(crate) enum Direction {
 pub(crate) struct Scanned {
     /// The matching rows, in scan order.
     pub(crate) rows: Vec<Row>,
-    /// Where the next scan begins. It is the far end of the range unless a match is left.
+    /// The cursor at which the next scan begins. If no matching events remain, this is the far end of the range.
     pub(crate) cursor: Vec<u64>,
 }
 
@@ -104,7 +105,7 @@ pub(crate) async fn scan(
     progress.set(0, total);
     loop {
         let known = candidates(&tracks).count();
-        // The next row is known only once every track has a match or has ended.
+        // The merge can pick the next row only when every stream or partition has a buffered row or is exhausted.
         while tracks.iter().any(Track::needs_read) {
             let reads: Vec<_> = tracks
                 .iter_mut()
@@ -139,7 +140,8 @@ fn candidates(tracks: &[Track]) -> impl Iterator<Item = &Row> {
     tracks.iter().filter(|it| it.is_candidate).flat_map(|it| &it.rows)
 }
 
-/// Leaves only the `limit` tracks whose rows come first as candidates, because they alone can fill the page.
+/// Keeps as candidates only the `limit` tracks whose next rows come first in scan order. No other track can contribute
+/// to a page of `limit` rows.
 fn keep_leading(tracks: &mut [Track], ranks: &Ranks, direction: Direction, limit: usize) {
     let mut heads: Vec<_> =
         tracks.iter_mut().filter_map(|it| Some((it.order(ranks)?, it))).collect();
@@ -193,7 +195,8 @@ impl Track {
                 return Ok(0);
             }
             Direction::Older => {
-                // A read continues past its span until it has `count` matches. A span of at least that length bounds the waste.
+                // The server reads past the end of the span until it has `count` matches. After an empty span, make the
+                // next span longer than the distance just read, which bounds the wasted work.
                 self.span = if rows.is_empty() {
                     (next - from).saturating_mul(2)
                 } else {

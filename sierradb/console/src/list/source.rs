@@ -29,16 +29,17 @@ const FIELDS: [&str; 8] = [
 pub(crate) struct Source {
     server: Server,
     kind: Kind,
-    /// The filter of `EREAD`, or the key of `ESCAN`.
+    /// Arguments added to every read: the filter for `EREAD`, or the partition key for `ESCAN`.
     arguments: Vec<String>,
 }
 
 enum Kind {
-    /// One track, whose positions are versions.
+    /// The events of one stream. Positions are stream versions.
     Stream(String),
-    /// One partition key, as a single track of sequences. Holds the keyword (`KEY` or `PARTITION_KEY`) and its value.
+    /// The events of one partition key. Positions are partition sequences. Holds the keyword (`KEY` or `PARTITION_KEY`)
+    /// and its value.
     Key(&'static str, String),
-    /// A track for each partition.
+    /// The events of all partitions, with a separate position for each partition.
     Partitions,
 }
 
@@ -58,7 +59,8 @@ impl Source {
         }
         let key: Uuid =
             link.parsed("key")?.unwrap_or_else(|| default_partition_key(stream.as_bytes()));
-        // The server has an index for the name of a key, but scans the partition for a UUID.
+        // Prefer the partition key's name: the server can look up a name in an index, but must scan the partition for a
+        // UUID.
         let name = KeyRule::Braces.text(stream.as_bytes());
         let kind = match default_partition_key(name) == key {
             true => Kind::Key("KEY", lossy(name)),
@@ -106,7 +108,7 @@ impl Source {
         matches!(self.kind, Kind::Stream(_))
     }
 
-    /// Whether every position holds an event of the list, unless that event is trimmed.
+    /// Returns true if the list is unfiltered, so that it includes the event at every position that is not trimmed.
     pub(crate) fn is_dense(&self) -> bool {
         self.is_stream() || (matches!(self.kind, Kind::Partitions) && self.arguments.is_empty())
     }
@@ -187,7 +189,7 @@ impl Tracks for Source {
                 let rows = found.events.iter().map(|event| found_row(from.track, event)).collect();
                 Chunk { rows, next: found.next.first().map_or(0, |(_, next)| *next) }
             };
-            // The server makes progress unless the position is at or past the end of the track.
+            // If the read did not advance, the requested position is at or past the end of the stream or partition.
             if chunk.next > from.position { Ok(chunk) } else { Err(invalid("position")) }
         })
     }

@@ -14,7 +14,8 @@ use crate::visit::{Content, Visit};
 /// The maximum number of tags shown in a row. The event page shows all of them.
 const SHOWN_TAGS: usize = 3;
 
-/// Reads the list of a visit, and shows it below `heading`. Without events, it shows `empty`.
+/// Reads the events that the request's URL selects, and renders them below `heading`. Renders `empty` if there are no
+/// events.
 pub(crate) async fn show(visit: &mut Visit, heading: &Markup, empty: &Markup) -> Result<Content> {
     let source = Source::of(visit).await?;
     let window = Window::read(&source, visit).await?;

@@ -15,7 +15,7 @@ use crate::link::{Link, invalid};
 use crate::payload::show::preview;
 use crate::visit::{Progress, Visit};
 
-/// The parameters of [`Window::resume_link`].
+/// The URL parameters in which [`Window::resume_link`] stores the state of a live view.
 const STATE: [&str; 4] = ["rows", "older", "newer", "skipped"];
 
 #[derive(Clone)]
@@ -80,7 +80,8 @@ impl Window {
         })
     }
 
-    /// Adds the newest events. If more than a page has arrived, it skips the others.
+    /// Adds the events appended since the last update. If they exceed one page, keeps only the newest page and counts
+    /// the rest as skipped.
     async fn follow(
         mut self,
         source: &Source,
@@ -190,7 +191,8 @@ pub(crate) fn parse_places(text: &str, ends: &[u64]) -> Result<Vec<ListPosition>
     places.filter(|it| it.len() <= PAGE_ROWS).ok_or_else(|| invalid("rows"))
 }
 
-/// Rereads the rows at `places`. For a removed event the server returns a later one, which is dropped here.
+/// Rereads the events at `places`, omitting removed events. For a removed event the server returns a later event
+/// instead, which is discarded.
 async fn rows_at(source: &Source, places: &[ListPosition]) -> Result<Vec<Row>> {
     let reads: Vec<_> = places.iter().map(|place| source.read(*place, 1)).collect();
     let chunks: Vec<_> = stream::iter(reads).buffered(REQUESTS_IN_FLIGHT).try_collect().await?;

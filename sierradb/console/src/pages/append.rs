@@ -1,4 +1,4 @@
-//! The form that appends an event. It has an event id, so sending it twice stores one event.
+//! The form that appends an event. The form includes an event id, so submitting it twice stores only one event.
 
 use maud::{Markup, html};
 use sierradb_client::Appended;

@@ -1,4 +1,4 @@
-//! The lines of the overview that need an operator's attention. The thresholds are those of the packaged alerts.
+//! The warnings on the overview page. They use the same thresholds as the packaged alert rules.
 
 use maud::{Markup, html};
 use sierradb_client::{GroupInfo, Value};
@@ -18,7 +18,7 @@ const DISK_FREE_BYTES: u64 = 2 << 30;
 #[derive(Default)]
 pub(super) struct Attention {
     lines: Vec<Markup>,
-    /// The subjects that could not be checked.
+    /// Descriptions of the parts that the console could not check for problems, such as "the replicas".
     pub(super) unchecked: Vec<String>,
 }
 

@@ -1,4 +1,4 @@
-//! One event, with its payload, its metadata and its transaction.
+//! The page that shows one event, with its payload, its metadata and its transaction.
 
 use maud::{Markup, html};
 use sierradb_client::TaggedEvent;
@@ -150,7 +150,8 @@ async fn transaction(server: Server, event: &TaggedEvent) -> Result<Markup> {
     })
 }
 
-/// Returns `None` unless the event is small and consists of text that is safe to paste into a terminal.
+/// Builds the `EWRITE` arguments that append a copy of `event`. Returns `None` unless the event is small and consists
+/// of text that is safe to paste into a terminal.
 fn copy_arguments<'a>(event: &'a TaggedEvent, key: &'a str) -> Option<Vec<&'a str>> {
     (event.payload.len() + event.metadata.len() <= COMMAND_MAX_BYTES).then_some(())?;
     let text = |bytes| {

@@ -34,7 +34,7 @@ pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
         false => empty_database(&visit.console.options),
     };
     match table::show(visit, &heading, &empty).await {
-        // The form stays, so that the visitor can correct it.
+        // Show the error below the filter form, so that the visitor can correct the filter.
         Err(error @ (PageError::Invalid(_) | PageError::Denied(_) | PageError::Busy(_))) => {
             Ok(Content::Fixed(html! { (heading) (problem(&error)) }))
         }

@@ -14,7 +14,8 @@ use crate::view::format::{compact, count, micros, name, plural};
 use crate::view::parts::{command, fact, paged, table, wildcard_hint};
 use crate::visit::{Content, Visit};
 
-/// The maximum number of cells in a heat map row. With more partitions, a cell shows the highest lag of several.
+/// The maximum number of cells in a heat map row. With more partitions, each cell covers several partitions and shows
+/// their highest lag.
 const STRIP_CELLS: usize = 64;
 
 /// The darkest level of the heat map. Each level stands for ten times the lag.
@@ -159,7 +160,8 @@ fn filter(group: &GroupInfo) -> Markup {
     }
 }
 
-/// Warns about wildcards in a group's filter. Such a group has no lag and no work, so nothing else reveals the mistake.
+/// Warns if a group's filter contains wildcard characters, which are matched literally. Such a group gets no events and
+/// shows no lag, so nothing else reveals the mistake.
 fn filter_hints(group: &GroupInfo) -> Markup {
     let (mut words, mut hints) = (group.filter.iter().map(|it| lossy(it)), Vec::new());
     while let Some(word) = words.next() {

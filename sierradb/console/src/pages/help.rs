@@ -15,7 +15,8 @@ pub(super) fn show() -> Content {
             (Event::Start(Tag::Heading { id, .. }), Some(Event::Text(title))) => {
                 *id = Some(title.to_lowercase().replace(' ', "-").into());
             }
-            // The other pages of the manual are named instead of linked.
+            // Replace links to other manual pages with the page's file name, because the console does not serve those
+            // pages.
             (Event::Start(Tag::Link { dest_url, .. }), _) if !dest_url.starts_with('#') => {
                 other_page =
                     dest_url.split(['/', '#']).find(|it| it.ends_with(".md")).map(str::to_owned);

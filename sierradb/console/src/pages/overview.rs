@@ -40,7 +40,8 @@ pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
             None => attention.check_peers(&info),
         }
     }
-    // Without a leader, a request about groups would wait for seconds, just when this page is needed most.
+    // Skip the consumer groups while a bucket is unavailable. Without a leader, `EGROUP` would delay the overview for
+    // seconds, just when it is needed most.
     let groups = match nodes > 1 && info.number("unavailable_buckets") > 0 {
         true => None,
         false => check_groups(&server, &mut attention).await.ok(),

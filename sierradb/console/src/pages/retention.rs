@@ -1,4 +1,4 @@
-//! The retention rules, and the consumer groups that hold them back.
+//! The page that lists the retention rules, and the consumer groups that keep each rule from trimming events.
 
 use maud::{Markup, html};
 use sierradb_protocol::reply::ListedRule;

@@ -1,4 +1,4 @@
-//! The table of pages.
+//! The routing table, which maps each page name to its render function.
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -50,7 +50,7 @@ static ROUTES: [Route; 17] = [
     route("help", "Help", Some("help"), |_| async { Ok(help::show()) }.boxed()),
     route("search", "Search", None, |it| search::show(it).boxed()),
     route("login", "Log in", None, |it| login(it).boxed()).with_form(),
-    // `http::download` serves these two, and uses their routes for its errors.
+    // `http::download` serves the next two paths. Their routes are used only to render error pages.
     route("events.jsonl", DOWNLOAD, None, not_found),
     route("bytes", DOWNLOAD, None, not_found),
 ];

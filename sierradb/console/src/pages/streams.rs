@@ -128,9 +128,11 @@ async fn list(
     }
 }
 
-/// A stream id up to and including its first separator. The server has an index for such prefixes.
+/// Returns the category of a stream: its id up to and including the first separator. The server has an index for such
+/// prefixes.
 fn category(stream: &str) -> Option<String> {
-    // These ids end with a UUID, so each would be a category of its own.
+    // The ids of erasure streams end with a UUID. Splitting at its first hyphen would give each stream its own
+    // category.
     if stream.starts_with(ERASURES) {
         return Some(ERASURES.to_owned());
     }

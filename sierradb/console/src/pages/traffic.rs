@@ -17,11 +17,11 @@ const READS: [&str; 6] = ["escan", "epscan", "eget", "esver", "eread", "eall"];
 /// Commands that can block while waiting for events. They are excluded from the latency charts.
 const BLOCKING: [&str; 2] = ["eread", "eall"];
 
-/// The samples of one live view.
+/// The request rate and latency samples behind the charts of one live overview page.
 #[derive(Default)]
 pub(crate) struct Traffic {
     last: Option<(Instant, [Totals; 2])>,
-    /// The rate and the p99 of appends, and those of reads.
+    /// The chart samples, indexed first by request kind (appends, reads) and then by metric (rate, p99 latency).
     series: [[VecDeque<Option<u64>>; 2]; 2],
 }
 

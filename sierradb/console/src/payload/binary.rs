@@ -2,17 +2,19 @@
 
 use crate::limits::{MAX_DEPTH, SHOWN_BYTES};
 
-/// Returns `None` unless the bytes are exactly one value.
+/// Decodes CBOR into JSON-like text. Returns `None` unless the bytes are exactly one value, within the size and depth
+/// limits.
 pub(super) fn cbor(mut bytes: &[u8]) -> Option<String> {
     (bytes.len() <= SHOWN_BYTES).then_some(())?;
     let value = ciborium::de::from_reader_with_recursion_limit(&mut bytes, MAX_DEPTH).ok()?;
     bytes.is_empty().then(|| of_cbor(&value))
 }
 
-/// Returns `None` unless the bytes are exactly one value.
+/// Decodes MessagePack into JSON-like text. Returns `None` unless the bytes are exactly one value, within the size and
+/// depth limits.
 pub(super) fn message_pack(mut bytes: &[u8]) -> Option<String> {
     (bytes.len() <= SHOWN_BYTES).then_some(())?;
-    // The library counts each level twice.
+    // `rmpv` counts each nesting level twice toward its depth limit.
     let value = rmpv::decode::read_value_with_max_depth(&mut bytes, 2 * MAX_DEPTH).ok()?;
     bytes.is_empty().then(|| of_message_pack(&value))
 }

@@ -4,10 +4,11 @@ use super::indent::indent;
 use super::show::{Decoding, preview};
 use crate::limits::PREVIEW_CHARS;
 
-/// Shows the bytes in every decoding.
+/// Renders the bytes in every payload format, and checks the output.
 ///
 /// # Panics
-/// If the guessed decoding fails, the bytes become markup, or indenting changes anything but the space between tokens.
+/// Panics if the guessed format fails to render, the bytes inject HTML, or indenting JSON changes anything except
+/// whitespace between tokens.
 #[doc(hidden)]
 pub fn check_payload(bytes: &[u8]) {
     assert!(Decoding::guess(bytes).render(bytes).is_some());

@@ -42,7 +42,8 @@ impl Decoding {
         let is_plausible = |decoding: &Self| {
             decoding.decode(bytes).is_some_and(|text| match decoding {
                 Self::Text => !text.contains(|it: char| it.is_control() && !"\t\r\n".contains(it)),
-                // Almost any short sequence of bytes is a number or a string in these formats.
+                // Accept only maps and arrays, because almost any short byte sequence is a valid CBOR or MessagePack
+                // number or string.
                 Self::Cbor | Self::MessagePack => text.trim_end_matches(')').ends_with(['}', ']']),
                 Self::Json | Self::Hex => true,
             })
@@ -53,7 +54,7 @@ impl Decoding {
             .unwrap_or(Self::Hex)
     }
 
-    /// Returns `None` if the bytes are not in this format.
+    /// Decodes the bytes into text. Returns `None` if they are not valid in this format.
     pub(super) fn decode(self, bytes: &[u8]) -> Option<String> {
         let head = bytes.get(..self.shown_bytes()).unwrap_or(bytes);
         let is_cut = head.len() < bytes.len();
@@ -82,7 +83,7 @@ impl Decoding {
         }
     }
 
-    /// Returns `None` if the bytes are not in this format.
+    /// Decodes the bytes and renders them as HTML. Returns `None` if they are not valid in this format.
     pub(crate) fn render(self, bytes: &[u8]) -> Option<Markup> {
         let text = self.decode(bytes)?;
         if matches!(self, Self::Text | Self::Hex) {

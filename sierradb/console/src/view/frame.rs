@@ -71,7 +71,8 @@ pub(crate) fn login_form(user: Option<&str>, next: &Link, problem: Option<&str>)
         label { "User" input name="user" value=[user] placeholder="default" autocomplete="username" autofocus; }
         label { "Password" input type="password" name="password" required autocomplete="current-password"; }
         button.primary { "Log in" }
-        // A browser does not send the cookie with a link from another site, such as a chat.
+        // Browsers omit the `SameSite=Strict` login cookie when following a link from another site. This link repeats
+        // the request with the cookie.
         p.muted { "Logged in already? " a href=(next) { "Continue" } }
     } }
 }

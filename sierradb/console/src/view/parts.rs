@@ -9,7 +9,8 @@ use crate::limits::PAGE_ROWS;
 use crate::link::Link;
 use crate::server::Server;
 
-/// A link that looks like a button. Without a target it is disabled, and keeps its place.
+/// Renders a link that looks like a button. Without a `target` it is disabled instead of hidden, so that the layout
+/// does not shift.
 pub(crate) fn button(label: &str, target: Option<Link>) -> Markup {
     html! { a.button role="link" aria-disabled=(target.is_none()) href=[target] { (label) } }
 }
@@ -23,12 +24,12 @@ pub(crate) fn table(label: &str, class: &str, content: &Markup) -> Markup {
     html! { div.table role="region" aria-label=(label) tabindex="0" { table class=(class) { (content) } } }
 }
 
-/// An entry of a `dl`.
+/// Renders a label and its value as one entry of an HTML description list (`<dl>`).
 pub(crate) fn fact(label: &str, value: impl Render) -> Markup {
     html! { div { dt { (label) } dd { (value) } } }
 }
 
-/// A text field, with the value that `values` has for it.
+/// Renders a labelled text field, prefilled with the parameter `name` from `values`.
 pub(crate) fn input(label: &str, name: &str, values: &Link, hint: &str) -> Markup {
     html! { label { (label) input name=(name) value=[values.get(name)] placeholder=(hint) autocomplete="off" spellcheck="false"; } }
 }
@@ -44,7 +45,7 @@ pub(crate) fn scope(server: &Server) -> Markup {
     } }
 }
 
-/// Explains that a prefix, a name or a tag is not a pattern, if it looks like one. `kind` says which of them it is.
+/// If `value` contains `*` or `?`, renders a warning that it is matched literally. `kind` is "prefix", "name" or "tag".
 pub(crate) fn wildcard_hint(kind: &str, value: &str) -> Markup {
     let found = value.char_indices().find(|(_, letter)| matches!(letter, '*' | '?'));
     html! { @if let Some((at, wildcard)) = found {

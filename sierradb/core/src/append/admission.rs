@@ -59,7 +59,7 @@ struct Held {
     begun: Mono,
 }
 
-/// The limits that an admission enforces.
+/// The limits on a bucket's in-flight appends.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct AdmissionLimits {
     /// The maximum number of entries in flight.
@@ -93,7 +93,7 @@ pub(crate) struct Admission {
     pub(crate) bugs: Bugs,
 }
 
-/// Deliberate bugs of the admission.
+/// Switches for deliberate bugs in append admission, which the simulator must detect.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Bugs {
     /// A rejection is sent before the entry that it depends on is committed.
@@ -106,7 +106,7 @@ pub(crate) struct Bugs {
     denies_defeat: MutantFlag,
     /// Appends meant for another term are planned.
     ignores_term: MutantFlag,
-    /// A full disk refuses the notes that would free space.
+    /// While the disk is full, even the internal notes that would free space are rejected.
     refuses_notes: MutantFlag,
 }
 
@@ -124,10 +124,10 @@ impl Bugs {
     }
 }
 
-/// Whether this node plans the bucket's appends.
+/// Whether this node is the bucket's leader, and so may plan its appends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Leading {
-    /// There is no cluster, so this node always plans them.
+    /// There is no cluster, so this node always plans the bucket's appends.
     Alone,
     /// This node leads the bucket in the given term.
     In(u64),
@@ -194,7 +194,8 @@ impl Admission {
         self.outbox.len()
     }
 
-    /// Whether at least `count` entries (minimum 1) wait for the writer. If not, the writer is woken once they do.
+    /// Returns true if at least `count` entries (minimum 1) are queued for the writer. Otherwise the writer is woken
+    /// once that many are queued.
     pub(crate) fn has_untaken(&mut self, count: usize) -> bool {
         self.enough = count.max(1);
         self.outbox.len() >= self.enough
@@ -268,7 +269,7 @@ impl Admission {
         }
         self.in_flight_bytes += planned.frame_len();
         self.in_flight.push_back(planned);
-        // Above the threshold the writer has already been woken, and it stays awake while so many frames are queued.
+        // Wake the writer only when the queue reaches the threshold. Above the threshold it is already awake.
         Wakes { writer: self.outbox.len() == self.enough, reader: false }
     }
 

@@ -35,7 +35,8 @@ pub(crate) struct Commits {
 struct CommitsState {
     /// The waiting callers, keyed by the index of their entry.
     calls: BTreeMap<u64, Call>,
-    /// Failures, each applying to all entries after its index. The first match wins.
+    /// Pairs of a log index and the failure that applies to all entries after that index. The first matching pair is
+    /// used.
     endings: Vec<(u64, Ending)>,
     /// The time of the last check for timeouts.
     looked_at: Option<Mono>,

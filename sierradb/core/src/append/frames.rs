@@ -47,7 +47,7 @@ pub(crate) struct Frames {
     slots: Vec<Slot>,
     pieces: Vec<Piece>,
     bytes: u64,
-    /// A recycled buffer, used for the first piece if its capacity is about right.
+    /// A recycled buffer, used for the batch's first frames if its capacity is close to the expected batch size.
     memory: Option<Vec<u8>>,
 }
 
@@ -96,7 +96,8 @@ impl Frames {
         let is_joined = len <= JOINED_FRAME_BYTES;
         let needed = usize::try_from(len).unwrap_or(usize::MAX);
         if !(is_joined && self.pieces.last().is_some_and(|last| last.is_joined)) {
-            // Only the first piece is sized for a whole batch. There is no estimate for pieces after a large frame.
+            // Only the first buffer is sized for a whole batch. There is no size estimate for the buffers that follow a
+            // large frame.
             let is_first = is_joined && self.pieces.is_empty();
             let room = if is_first { needed.max(expected_bytes) } else { needed };
             let used = self.memory.take().filter(|used| is_first && fits(used, room));
@@ -218,7 +219,7 @@ fn fits(memory: &Vec<u8>, room: usize) -> bool {
 }
 
 impl Closed {
-    /// Adds each frame to `single`.
+    /// Splits the buffers into one slice per frame, and appends the slices to `single`.
     fn split_into(&self, single: &mut Vec<Bytes>) {
         let mut offsets = self.offsets.iter().copied().peekable();
         for (start, bytes, _) in &self.pieces {
@@ -329,7 +330,8 @@ pub(crate) struct Written {
     pub(crate) chain: u32,
     /// The buffers that hold runs of small frames, each with its file offset.
     pub(crate) stretches: Vec<(u64, Bytes)>,
-    /// The stream of each event whose entry is not [known](Planned::known_in) to have all its streams in the index.
+    /// The stream ids that indexing needs: one per event, omitting entries whose streams are all
+    /// [known](Planned::known_in) to be in the segment's index.
     pub(crate) names: Names,
 }
 

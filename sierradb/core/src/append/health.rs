@@ -4,7 +4,8 @@ use sierradb_io::{DiskError, DiskErrorKind, DiskOp};
 
 use crate::base::error::AppendError;
 
-/// State of a bucket. It only gets worse, except that a full disk may have room again.
+/// Whether a bucket accepts appends. It returns to `Serving` only when a full disk has space again or corruption has
+/// been repaired.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Health {
     /// The bucket accepts appends.

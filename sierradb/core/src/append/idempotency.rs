@@ -28,7 +28,7 @@ pub(crate) enum Identity {
     Different,
 }
 
-/// Deliberate bugs of the comparison.
+/// Switches for deliberate bugs in retry detection, which the simulator must detect.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Bugs {
     /// Differences in metadata are ignored.

@@ -31,7 +31,7 @@ pub(crate) struct StreamName<'a> {
     pub(crate) hash: u64,
 }
 
-/// A head and the entry that set it.
+/// A stream's head (next version and partition key), and the log entry that last changed it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct OverlaidHead {
     pub(crate) head: Head,
@@ -59,7 +59,7 @@ enum Name {
 }
 
 impl Name {
-    /// Long enough for a short prefix and a UUID.
+    /// The longest stream id that is stored inline: enough for a short prefix and a UUID.
     const SHORT_LEN: usize = 46;
 
     fn of(stream_id: &StreamId) -> Self {
@@ -99,7 +99,7 @@ pub(crate) struct Overlay {
     /// The number of streams above which committed heads are evicted.
     max_streams: usize,
     ids: Map<(u16, Uuid), u64>,
-    /// For the hash of each tag, the last sequence that has it.
+    /// Maps a tag's hash to the sequence of the last in-flight event with that tag.
     tags: Map<u64, u64>,
 }
 
@@ -199,7 +199,7 @@ impl Overlay {
         self.tags.clear();
     }
 
-    /// Whether no id is in flight.
+    /// Returns true if the overlay contains no event ids of in-flight entries.
     pub(crate) fn has_no_ids(&self) -> bool {
         self.ids.is_empty()
     }

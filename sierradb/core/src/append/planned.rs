@@ -86,7 +86,8 @@ impl Planned {
         events.map(|(draft, event)| event_ref(draft, event.version, self.append_time_ns))
     }
 
-    /// Encodes the entry in its stored form. The body has no events if the caller supplied no id.
+    /// Encodes the entry in its stored form, for comparison with a retry. The body has no events if the caller supplied
+    /// no event id.
     pub(crate) fn given_entry(&self) -> LogEntry {
         let mut body = Vec::with_capacity(usize::try_from(self.body_len).unwrap_or(0));
         self.put_body(&self.given, &mut body);

@@ -66,7 +66,7 @@ pub(crate) trait View {
     fn sealed_head(&self, name: StreamName<'_>, key: Uuid) -> Option<Option<Head>>;
     /// The next sequence of a partition.
     fn committed_end(&self, partition: PartitionId) -> u64;
-    /// Whether memory proves that none of `sequences` has the tag with this hash.
+    /// Returns true if the in-memory index proves that no event in `sequences` has the tag with this hash.
     fn live_lacks_tag(&self, partition: PartitionId, hash: u64, sequences: Range<u64>) -> bool;
 }
 
@@ -107,7 +107,7 @@ pub(crate) struct ColdNeed {
 }
 
 impl ColdNeed {
-    /// Returns the union of this need and `other`.
+    /// Merges the disk reads that `other` requests into this request.
     pub(crate) fn with(mut self, other: Self) -> Self {
         self.streams.extend(other.streams);
         self.ids.extend(other.ids);
@@ -257,7 +257,7 @@ impl Planner {
         view: &dyn View,
         now_ns: u64,
     ) -> Result<Planned, Verdict> {
-        // Facts are of no use once a segment was sealed that they do not cover.
+        // Discard the disk read results if a segment that they do not cover has been sealed since.
         let facts = facts.filter(|facts| facts.through_segment >= view.last_sealed());
         let mut attempt = Attempt { transaction, partition, facts, view, need: None };
         if self.bugs.conditions.checks_repeats.is_on() {
@@ -430,7 +430,8 @@ impl Planner {
         let sealed = match live {
             Some(_) => None,
             None if attempt.view.last_sealed() == 0 => None,
-            // The committed version matters only for a refusal; a head in flight is enough otherwise.
+            // An in-flight head avoids a disk read here, because the committed version is needed only to report a
+            // rejection.
             None => match (attempt.facts.and_then(|facts| facts.stream(stream_id)), overlaid) {
                 (Some(known), _) => known,
                 (None, Some(overlaid)) => Some(Head { next_version: 0, ..overlaid.head }),
@@ -462,7 +463,8 @@ impl Planner {
         for planned in applied {
             assert!(planned.index > self.committed_index, "entry {} applied twice", planned.index);
             self.committed_index = planned.index;
-            // Drop the heads of streams that are new to the segment, so that the next event looks up their location.
+            // Drop the cached heads of streams that are new to the segment, so that the next append to such a stream
+            // looks up its location in the segment's index.
             for event in planned.events.iter().filter(|event| !event.is_known_in(segment)) {
                 self.overlay.release_head(event.stream_hash, planned.index);
             }
@@ -551,8 +553,8 @@ fn check_version(
     }
 }
 
-/// Whether a single-event transaction passes against the in-flight head alone. The committed head is needed only for a
-/// rejection, or for transactions with more events.
+/// Returns true if the transaction has a single event whose partition key and expected version match the stream's
+/// in-flight head. The committed head then need not be looked up.
 fn is_welcome(attempt: &Attempt<'_>, draft: &EventDraft, overlaid: &OverlaidHead) -> bool {
     let Transaction { partition_key, events, .. } = attempt.transaction;
     events.len() == 1

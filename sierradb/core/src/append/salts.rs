@@ -1,7 +1,8 @@
 //! Random salts for transactions.
 //!
-//! A redacted frame keeps its checksum, which would confirm a guess of short content. The checksum also covers the salt,
-//! and redaction overwrites that. Salts come from the operating system, so that the remaining ones do not reveal it.
+//! A redacted frame keeps its checksum, which could be used to confirm a guess of short erased content. To prevent
+//! that, the checksum also covers a salt, which redaction overwrites. Salts come from the operating system's random
+//! source, so an erased salt cannot be predicted from other salts.
 
 use std::fmt;
 use std::sync::Arc;

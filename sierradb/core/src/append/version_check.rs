@@ -47,7 +47,7 @@ pub(crate) fn current(next_version: u64) -> CurrentVersion {
     next_version.checked_sub(1).map_or(CurrentVersion::Empty, CurrentVersion::Current)
 }
 
-/// Whether no further event can make `expected` true. Versions only grow.
+/// Returns true if the stream's committed version is already past `expected`, so that no further event can satisfy it.
 fn is_hopeless(expected: ExpectedVersion, committed_next: u64) -> bool {
     match expected {
         ExpectedVersion::Any | ExpectedVersion::Exists => false,

@@ -44,13 +44,15 @@ pub(super) struct Catalog {
     beginning: Moment,
     /// Where the logs end at the newest snapshot, by bucket.
     pub(super) logs: Vec<Copied>,
-    /// The time and per-bucket event counts of each snapshot, oldest first. Empty until a run has finished.
+    /// The time and per-bucket event counts of each snapshot, oldest first. Empty until the first backup run has
+    /// finished.
     moments: Vec<(u64, Vec<u64>)>,
-    /// How far an unfinished run has copied each log, by bucket.
+    /// How far an interrupted backup run has copied each bucket's log.
     resume_points: BTreeMap<u16, Copied>,
     /// The lengths of full segments, by bucket.
     lengths: BTreeMap<u16, Vec<u64>>,
-    /// The bucket and the segment that were re-read last; zeros before the first one.
+    /// The bucket and the segment that a backup run last re-read to check for corruption, or `(0, 0)` if none was
+    /// re-read yet.
     pub(super) last_reread: (u16, u64),
     /// The corruption in the file `backup`, if this catalog was read from the spare copy.
     pub(super) fault: Option<Corruption>,
@@ -86,7 +88,7 @@ impl Catalog {
         }
     }
 
-    /// Returns the end of each bucket's log, including frames that an unfinished run has copied.
+    /// Returns the end of each bucket's log in the backup, including frames that an unfinished backup run has copied.
     pub(super) fn ends(&self) -> Vec<Copied> {
         let end = |log: &Copied| self.resume_point(log.place().bucket_id).unwrap_or(*log);
         self.logs.iter().map(end).collect()
@@ -101,7 +103,8 @@ impl Catalog {
         self.resume_points.insert(point.place().bucket_id, point);
     }
 
-    /// Forgets everything about a log after the newest snapshot.
+    /// Discards a bucket's resume point, and the segment lengths and tombstones recorded for it after the newest
+    /// snapshot.
     pub(super) fn drop_resume_point(&mut self, bucket_id: u16) {
         self.resume_points.remove(&bucket_id);
         let end = self.logs.get(usize::from(bucket_id)).map_or(0, |log| log.place().index);
@@ -123,7 +126,8 @@ impl Catalog {
         }
     }
 
-    /// Records a tombstone that was copied.
+    /// Records that a tombstone was copied into the backup but not applied yet. Only the first such tombstone of each
+    /// bucket is kept.
     pub(super) fn add_unapplied(&mut self, bucket_id: u16, tombstone: Unapplied) {
         self.unapplied_mut().entry(bucket_id).or_insert(tombstone);
     }
@@ -177,8 +181,8 @@ impl Catalog {
         self.moments.iter().map(moment)
     }
 
-    /// Adds the snapshot that the resume points have reached. If there are too many snapshots, drops the one whose
-    /// removal leaves the smallest gap relative to its age.
+    /// Records a finished snapshot, whose logs end at the current resume points. If there are then too many snapshots,
+    /// drops the snapshot whose removal leaves the smallest time gap relative to its age.
     pub(super) fn add(&mut self, moment: &Moment) {
         self.logs = self.ends();
         self.resume_points.clear();
@@ -198,17 +202,18 @@ impl Catalog {
         }
     }
 
-    /// Replaces the file. Durable on return.
+    /// Replaces the catalog file `backup`. Durable on return.
     pub(super) async fn store(&self, io: &Io, dir: &Path) -> Result<(), DiskError> {
         io.replace_file(dir, CATALOG_NAME, lines::encode(&self.text())).await
     }
 
-    /// Replaces the spare copy. Durable on return.
+    /// Replaces `backup.spare`, the spare copy of the catalog. Durable on return.
     pub(super) async fn store_spare(&self, io: &Io, dir: &Path) -> Result<(), DiskError> {
         io.replace_file(dir, SPARE_NAME, lines::encode(&self.text())).await
     }
 
-    /// Reads the file, or its spare copy if it is missing or corrupt; `None` if there is neither.
+    /// Reads the catalog file, and falls back to the spare copy if the main file is missing or corrupt. Returns `None`
+    /// if neither file exists.
     pub(super) async fn load(io: &Io, dir: &Path) -> Result<Option<Self>, BackupError> {
         let cause = match Self::load_file(io, dir, CATALOG_NAME).await? {
             Ok(Some(catalog)) => return Ok(Some(catalog)),

@@ -1,4 +1,4 @@
-//! Reads a whole mirror, and tells which files are corrupt and which snapshots can still be restored.
+//! Verifies a whole backup, and reports which files are corrupt and which snapshots can still be restored.
 
 use std::path::Path;
 
@@ -24,10 +24,11 @@ use crate::segment::frame;
 pub struct Inspection {
     /// The snapshots that can be restored, oldest first.
     pub good: Vec<Moment>,
-    /// For each good snapshot, the number of events that it lacks although they were not trimmed yet. The server had
-    /// compacted them by the time that they were copied.
+    /// For each snapshot in `good`, the number of events that were not yet trimmed at that snapshot but are missing
+    /// from it, because the server trimmed and compacted them before they were copied.
     pub trimmed_later: Vec<u64>,
-    /// The snapshots that need corrupt data, oldest first. They are newer than the good ones.
+    /// The snapshots that cannot be restored because they include corrupt data, oldest first. All are newer than the
+    /// snapshots in `good`.
     pub bad: Vec<Moment>,
     /// The first fault of each corrupt file.
     pub corrupt: Vec<Corruption>,
@@ -35,10 +36,10 @@ pub struct Inspection {
     pub mark_error: Option<DiskError>,
 }
 
-/// Reads all of the mirror in `dir`, and returns its snapshots, oldest first, if each of them can be restored.
+/// Verifies the whole backup in `dir`, and returns its snapshots, oldest first.
 ///
 /// # Errors
-/// [`BackupError::Damaged`] if a file is corrupt; otherwise as [`inspect`].
+/// Fails with [`BackupError::Damaged`] if any file is corrupt, and otherwise in the same cases as [`inspect`].
 pub async fn check(
     io: &Io,
     dir: &Path,
@@ -92,7 +93,8 @@ async fn read_all(
     for (bucket, log) in logs.iter().enumerate() {
         let ends: Vec<u64> =
             moments.iter().filter_map(|it| it.events.get(bucket).copied()).collect();
-        // `next` is the next snapshot to end in this log. Empty snapshots cannot lack events, so they are skipped.
+        // `next` indexes the first snapshot whose end in this log has not been reached yet. Empty snapshots cannot lack
+        // events, so they are skipped.
         let (mut trims, mut next) = (Trims::default(), ends.partition_point(|end| *end == 0));
         let on_read = &mut |bytes: &Bytes, events| {
             for frame in has_trims.then(|| frame::all(bytes)).into_iter().flatten() {
@@ -125,7 +127,7 @@ async fn read_log(
     on_read: &mut (dyn FnMut(&Bytes, u64) + Send),
 ) -> Result<u64, BackupError> {
     let (mut good_events, mut is_whole) = (0, true);
-    // Where the next segment must begin, if the one before it was good.
+    // The log position at which the next segment must begin, known only if the previous segment's frames were intact.
     let mut expected = None;
     for number in 1..=log.end.last_segment() {
         let start = match expected.take() {
@@ -149,7 +151,8 @@ async fn read_log(
         };
         if let Some(fault) = fault {
             inspection.corrupt.push(fault);
-            // If the bucket's directory is gone, the next run notices the missing files without a mark.
+            // Ignore `NotFound`: if the bucket's directory is gone, the next backup run notices the missing files
+            // without a `.corrupt` marker.
             let marked = log.mark(number).await.err();
             let failure = marked.filter(|error| error.kind != DiskErrorKind::NotFound);
             inspection.mark_error = inspection.mark_error.take().or(failure);

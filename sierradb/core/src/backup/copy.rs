@@ -1,4 +1,5 @@
-//! Copies logs from an origin into files. Every frame and every link is checked, and frames keep their offsets.
+//! Copies bucket logs from the source database into segment files. Each frame's checksums and its link to the previous
+//! frame are verified, and frames keep their file offsets.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -34,7 +35,7 @@ pub struct Pace {
 /// Where the copy of a log ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Copied {
-    /// The last segment. The catalog stores only the number and the sizes from its header.
+    /// The last segment. Of its header, the catalog stores only the segment number, segment size and partition count.
     pub(super) segment: ActiveSegment,
     /// The offset of the last frame, or 0 if the log has no frames and therefore no file.
     pub(super) last_frame_offset: u64,
@@ -66,9 +67,10 @@ impl Copied {
 /// The format and features that a release must support to read a set of frames.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Needs {
-    /// Whether there are notes or redacted events.
+    /// Whether the frames contain internal notes or redacted events, which require backup format 2.
     pub(super) is_format_2: bool,
-    /// The features of erasures and trims. A redacted event can arrive before the notes that explain it.
+    /// The erasure and trim features that the frames require. They are tracked from the frames, because a redacted
+    /// event can be copied before the note that enabled its feature.
     pub(super) removals: Features,
 }
 
@@ -87,7 +89,7 @@ impl Needs {
     }
 }
 
-/// An origin that is read no faster than a [`Pace`].
+/// Wraps the source of a backup, and limits the read rate to a [`Pace`].
 pub(super) struct Paced<'a, O> {
     io: &'a Io,
     origin: &'a mut O,
@@ -123,7 +125,7 @@ pub(super) struct LogWriter<'a> {
     pub(super) needs: Needs,
     /// The first tombstone in the copied frames.
     pub(super) first_tombstone: Option<Unapplied>,
-    /// The removal state from which compaction takes the final trims. Empty when writing a mirror.
+    /// Tells compaction which events are permanently trimmed. Used by restores, and empty when writing a backup.
     pub(super) removed: RemovalState,
     /// The reclaimable space in the frames that this writer has copied into the last segment.
     waste: Waste,
@@ -132,7 +134,8 @@ pub(super) struct LogWriter<'a> {
 }
 
 impl<'a> LogWriter<'a> {
-    /// Continues `log` in the mirror or data directory `dir`, and removes what an interrupted copy has left after it.
+    /// Opens a writer that appends at the position `log` in the backup or data directory `dir`. Removes any data that
+    /// an interrupted copy left after that position.
     pub(super) async fn open(io: &'a Io, dir: &Path, log: Copied) -> Result<Self, BackupError> {
         let (dir, disk) = (bucket_dir(dir, log.place().bucket_id), io.disk());
         create_dirs(io, &dir).await?;
@@ -154,7 +157,7 @@ impl<'a> LogWriter<'a> {
             to_compact: None,
         };
         if log.has_frames() {
-            // An interrupted run may have filled and compacted this segment.
+            // Expand the segment if necessary, because an interrupted backup run may have filled and compacted it.
             let file = open_expanded(io, &writer.dir, last).await?;
             file.set_len(log.place().offset).await?;
             writer.file = Some(FileWriter { io, file, unsynced_bytes: 0 });
@@ -162,7 +165,8 @@ impl<'a> LogWriter<'a> {
         Ok(writer)
     }
 
-    /// Appends frames while the log has fewer than `events`, and adds them to `progress`.
+    /// Verifies and appends the given frames, stopping once the log contains `events` events. Adds the copied events
+    /// and bytes to `progress`.
     pub(super) async fn append(
         &mut self,
         Frames { segment, bytes }: Frames,

@@ -30,9 +30,10 @@ use crate::segment::frame::Frame;
 #[derive(Default)]
 pub(super) struct Tombstones {
     pub(super) targets: EventSet,
-    /// The features needed to read the searched frames. An earlier release may have copied them without recording this.
+    /// The features needed to read the frames that were scanned for tombstones. An earlier release may have copied
+    /// those frames without recording the features in the catalog.
     pub(super) needs: Needs,
-    /// Whether some of the searched frames are corrupt or missing, so that targets may be missing too.
+    /// Whether some scanned frames were corrupt or missing, so that `targets` may lack some erased events.
     pub(super) is_incomplete: bool,
 }
 
@@ -90,7 +91,8 @@ impl<O: Origin> Run<'_, O> {
         let (mut found, last) = (Tombstones::default(), log.end.last_segment());
         for number in first.segment..=last {
             self.report_erasing(log, number - first.segment, last + 1 - first.segment);
-            // A segment of another log is recognised only at its end, and its tombstones must not count.
+            // Collect each segment's tombstones separately, and keep them only if the scan succeeds. A segment file
+            // from a different log is detected only at its end, and its tombstones must not be applied.
             let scan = || async {
                 let mut own = Tombstones::default();
                 Ok((log.scan(number, |frame| own.add(log, first, frame)).await?, own))

@@ -32,7 +32,7 @@ const MARK_SUFFIX: &str = ".corrupt";
 pub(super) const MISSING: &str = "the file is missing";
 pub(super) const TOO_SHORT: &str = "the file ends too early";
 
-/// One log of a mirror.
+/// The segment files of one bucket's log in a backup.
 pub(super) struct LogFiles<'a> {
     pub(super) io: &'a Io,
     /// The bucket's directory.
@@ -63,8 +63,8 @@ pub(super) struct Verified {
     pub(super) end: ActiveSegment,
     /// The number of events in the intact frames.
     pub(super) events: u64,
-    /// The expected end, or `None` if the next segment's header is corrupt. In that case, frames missing at the end go
-    /// undetected.
+    /// The expected end of the segment, or `None` if the next segment's header is corrupt. In that case, frames missing
+    /// at the end go undetected.
     pub(super) goal: Option<Goal>,
     /// The corruption, if any, that would stop a restore in this segment.
     pub(super) frame_fault: Option<Corruption>,
@@ -139,7 +139,8 @@ impl<'a> LogFiles<'a> {
         Ok(header_of(file.as_ref()).await?.filter(belongs_here).map(ActiveSegment::new))
     }
 
-    /// How many bytes of a segment file of length `len` belong to the log. An interrupted run may have left more.
+    /// Returns how many bytes of a segment file of length `len` belong to the log. An interrupted backup run may have
+    /// left extra bytes in the last segment.
     pub(super) fn used_len(&self, number: u64, len: u64) -> u64 {
         let end = self.end.place();
         if number >= end.segment { len.min(end.offset) } else { len }
@@ -158,7 +159,7 @@ impl<'a> LogFiles<'a> {
             .map_or(stored_len, |it| it.original_len()))
     }
 
-    /// Where a segment must end, unless the header of the next one is corrupt.
+    /// Returns the log position at which a segment must end, or `None` if the next segment's header is corrupt.
     pub(super) async fn goal_of(&self, number: u64) -> Result<Option<Goal>, DiskError> {
         if number >= self.end.last_segment() {
             return Ok(Some(Goal::of(&self.end.segment)));
@@ -166,7 +167,8 @@ impl<'a> LogFiles<'a> {
         Ok(self.start_of(number + 1).await?.as_ref().map(Goal::of))
     }
 
-    /// Finishes the overwrite of an interrupted run, and removes its temporary files, which no erasure would reach.
+    /// Completes a redaction that an interrupted backup run left unfinished. Also deletes that run's temporary files,
+    /// because later erasures would not redact them.
     pub(super) async fn clean_up(&self) -> Result<(), DiskError> {
         finish_overwrite(self.io, &self.dir).await?;
         for entry in files_of(self.io, &self.dir).await? {
@@ -209,7 +211,8 @@ impl<'a> LogFiles<'a> {
         }
     }
 
-    /// Reports a bad frame in this log as corruption of the `mirror`, and not of its origin.
+    /// Converts a `NoFrame` error from this log into `Damaged`, so that the error names the backup in `mirror` instead
+    /// of the source database.
     pub(super) fn blame(&self, mirror: &Path, error: BackupError) -> BackupError {
         let BackupError::NoFrame { place, cause } = error else { return error };
         BackupError::Damaged {
@@ -218,7 +221,8 @@ impl<'a> LogFiles<'a> {
         }
     }
 
-    /// Reads the segment that begins with `start` up to its first fault. `on_read` gets the bytes and events of each piece.
+    /// Verifies the segment that begins at `start`, and stops at the first corrupt frame. `on_read` receives the bytes
+    /// and the event count of each verified chunk.
     pub(super) async fn verify(
         &self,
         start: ActiveSegment,

@@ -10,12 +10,12 @@ use super::origin::Moment;
 use crate::base::lines;
 use crate::directory::data_dir::CATALOG_NAME;
 
-/// Reads the bytes as a catalog, and then as one without its checksum line. Returns whether the latter is accepted.
-/// `dir` must be an empty directory.
+/// Loads the bytes as a catalog file twice: unchanged, and with a valid checksum line appended. Returns whether the
+/// second load succeeds. `dir` must be an empty directory.
 ///
 /// # Panics
-/// If the disk fails, or if an accepted catalog has invalid sizes, grows out of proportion to the input, changes when it
-/// is written and read again, or is used although its file is corrupt.
+/// Panics if the disk fails, or if an accepted catalog has invalid database settings, encodes to far more bytes than
+/// the input, does not round-trip, or is still accepted with a corrupt byte.
 pub async fn check_catalog(io: &Io, dir: &Path, bytes: &[u8]) -> bool {
     drop(load(io, dir, Bytes::copy_from_slice(bytes)).await);
     let Ok(text) = std::str::from_utf8(bytes) else { return false };
@@ -54,7 +54,8 @@ async fn store(io: &Io, dir: &Path, catalog: &Catalog) -> Vec<u8> {
     file.expect("the disk works").expect("the file was just written").to_vec()
 }
 
-/// The catalog after one more run, whose clock was set back.
+/// Returns the catalog with one more snapshot, taken with a clock that was set back. Asserts that snapshot times do not
+/// decrease.
 fn with_next_snapshot(catalog: &Catalog) -> Catalog {
     let mut next = catalog.clone();
     if let Some(newest) = catalog.moments().next_back() {

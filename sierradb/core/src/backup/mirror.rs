@@ -1,4 +1,4 @@
-//! A finished backup as the origin of a restore.
+//! Reads a finished backup for a restore or a check.
 
 use std::path::Path;
 
@@ -25,7 +25,8 @@ impl<'a> Mirror<'a> {
         Ok(Self { io, dir, catalog })
     }
 
-    /// The unapplied tombstones of `log`, including those that an unfinished run has copied.
+    /// Returns the tombstones of `log` that the backup has not applied yet, including tombstones that an unfinished
+    /// backup run has copied.
     pub(super) async fn unapplied(&self, log: Copied) -> Result<Tombstones, BackupError> {
         let bucket_id = log.place().bucket_id;
         let log =

@@ -52,7 +52,8 @@ pub struct LogPlace {
 /// Consecutive, complete frames from one segment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Frames {
-    /// The requested segment, or the next one if the frames are at its start.
+    /// The number of the segment that contains the frames: the requested segment, or the next segment if the request
+    /// was at a segment's end.
     pub segment: u64,
     /// The frames in their stored encoding.
     pub bytes: Bytes,
@@ -64,7 +65,8 @@ impl Moment {
         self.events.iter().fold(0, |sum, events| sum.saturating_add(*events))
     }
 
-    /// Returns options that open a database with the same counts and sizes as this snapshot's.
+    /// Returns default options with this snapshot's partition count, bucket count, segment size and transaction size
+    /// limit.
     pub fn sizes(&self) -> DatabaseOptions {
         DatabaseOptions {
             partition_count: self.partition_count,

@@ -62,7 +62,7 @@ impl Ranges {
         Some((ranges, end))
     }
 
-    /// Reads the file of a segment, if it has a valid one.
+    /// Reads the `.seq` file of a segment. Returns `None` if the file is missing, corrupt or stale.
     pub(super) async fn load(log: &LogFiles<'_>, number: u64) -> Option<Self> {
         let bytes = lines::read(log.io, &log.dir, &name(number), MAX_RANGES_BYTES).await.ok()??;
         let (ranges, end) = Self::decode(&bytes)?;

@@ -1,7 +1,9 @@
-//! Rebuilds a corrupt segment of a mirror from its own intact frames, and takes only the others from the origin.
+//! Rebuilds a corrupt backup segment. It keeps the segment's intact frames, and fetches the corrupt frames from the
+//! source database.
 //!
-//! The mirror's frames come first, because the origin may have compacted events since, which older snapshots still show.
-//! A file that is too short may be an outdated copy, so its frames also get the erasures that the origin's frames show.
+//! The backup's own frames are preferred, because the source may since have compacted events that older snapshots still
+//! include. A file that is too short may be an outdated copy, so events that are erased in the source are also redacted
+//! in the frames kept from such a file.
 
 use bytes::Bytes;
 use sierradb_io::DiskError;
@@ -20,7 +22,8 @@ use crate::segment::file::ActiveSegment;
 use crate::segment::frame::{self, Frame};
 use crate::segment::window::Window;
 
-/// The preferred source of frames for a rebuild. The other source is used where this one is corrupt.
+/// The preferred source of frames when rebuilding a segment. A frame that is corrupt in the preferred source is read
+/// from the other source.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Guide {
     Mirror,
@@ -33,7 +36,7 @@ pub(super) struct Rebuilt {
     pub(super) end: ActiveSegment,
     pub(super) needs: Needs,
     pub(super) waste: Waste,
-    /// The compacted events in the frames that the origin has supplied.
+    /// The number of events fetched from the source database whose content it had already removed by compaction.
     pub(super) compacted_events: u64,
 }
 
@@ -78,7 +81,8 @@ impl Rebuilt {
                 break;
             }
             let mut bytes = Vec::with_capacity(frames.bytes.len());
-            // The origin may send newer frames too, which must not raise the format of the mirror.
+            // Ignore frames past the segment's expected end. The source may send newer frames, which must not raise the
+            // backup's format version.
             for mut frame in frame::all(&frames.bytes).take_while(|it| is_wanted(it.header.index)) {
                 if is_fetched {
                     let offset = place.offset + frame.offset;
@@ -108,7 +112,8 @@ impl Rebuilt {
     }
 }
 
-/// Returns the mirror's copy of `frame` if it is intact, without the content that is erased in `frame`.
+/// Returns the backup's existing copy of `frame` if that copy is intact. Events that are erased in `frame` are redacted
+/// in the result.
 async fn old_copy(
     old: Option<&mut Window>,
     frame: &Frame,

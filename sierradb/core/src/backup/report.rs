@@ -37,15 +37,15 @@ pub enum Report {
         /// Bytes of all segments.
         total_bytes: u64,
     },
-    /// This run continues an interrupted one.
+    /// This backup run resumes an interrupted backup.
     Resumed {
         /// Events that the interrupted run had copied.
         events: u64,
     },
     /// A corrupt file of the backup was replaced with a good one.
     Repaired(Corruption),
-    /// A repair has taken trimmed events from an origin that had compacted them. If the backup had their content, the
-    /// snapshots from before their trims have lost them.
+    /// A repair fetched trimmed events whose content the source database had already removed by compaction. If the
+    /// corrupt file contained that content, snapshots from before the trim have now lost these events.
     FetchedWithoutContent {
         /// The repaired file.
         path: PathBuf,
@@ -89,7 +89,7 @@ impl fmt::Display for Corruption {
     }
 }
 
-/// Passes on the progress of a copy, and drops all other reports.
+/// Returns a report callback that forwards `Report::Copying` to `on_progress`, and ignores all other reports.
 pub(super) fn only_copying(on_progress: OnProgress<'_>) -> impl FnMut(Report) + Send {
     move |report| {
         if let Report::Copying(progress) = report {

@@ -1,4 +1,5 @@
-//! Makes a data directory from a mirror. [`staging`] describes how it stays closed to servers until it is complete.
+//! Restores a backup into a new data directory. [`staging`] describes how servers are kept from opening the directory
+//! until the restore is complete.
 
 use std::path::Path;
 
@@ -53,10 +54,11 @@ pub struct Restored {
     pub holes: Vec<HoleLoss>,
     /// The effect of each element of `holes` on erasures and trims.
     pub removal_losses: Vec<RemovalLoss>,
-    /// The events that are trimmed in the restored database, although they were not at the time of the snapshot. The server
-    /// had compacted them by the time that they were copied.
+    /// The number of events that are trimmed in the restored database although they were not yet trimmed at the
+    /// snapshot. The server trimmed and compacted them before the backup copied them.
     pub trimmed_later: u64,
-    /// Further events of the snapshot that are lost. They were the last of their partitions, and have no placeholders.
+    /// The number of lost events that are not listed in `holes`. They were at the ends of their partitions, so they
+    /// have no placeholders.
     pub missing_events: u64,
     /// The key rule of the database. A server needs the same rule in its settings.
     pub key_rule: KeyRule,
@@ -64,9 +66,11 @@ pub struct Restored {
     pub has_users: bool,
     /// The time of the backup's newest snapshot, in ms since 1970. Erasures after that time must be repeated.
     pub erasures_until_ms: u64,
-    /// Whether corruption may hide erasures that the backup had not applied yet. Earlier erasures must then be repeated too.
+    /// Whether corruption may have hidden erasures that the backup had not applied yet. If so, erasures from before
+    /// `erasures_until_ms` must be repeated too.
     pub may_miss_erasures: bool,
-    /// Whether the database uses trims. A server continues their grace periods and applies its retention rules.
+    /// Whether the restored database uses trimming. If so, a server that opens it resumes the grace periods of pending
+    /// trims and applies the stored retention rules.
     pub has_trims: bool,
 }
 
@@ -96,11 +100,11 @@ impl Restored {
     }
 }
 
-/// Makes `dir`, which is empty or missing, the data directory of one server with the newest snapshot of the mirror in `from`
-/// that is not after `until_ms`. Returns that snapshot. Durable on return.
+/// Restores the backup in `from` into `dir` as the data directory of a single server. `dir` must be empty or missing.
+/// Uses the newest snapshot at or before `until_ms`, and returns that snapshot. Durable on return.
 ///
 /// # Errors
-/// [`BackupError`]; the restore can be repeated, and a partial copy never opens as a database.
+/// Fails with a [`BackupError`]. The restore can then be retried, and a partial restore never opens as a database.
 pub async fn restore(
     io: &Io,
     from: &Path,
@@ -195,8 +199,8 @@ async fn build(
     let (mut holes, mut removal_losses) = (Vec::new(), Vec::new());
     if !corrupt_buckets.is_empty() {
         database.close().await;
-        // The repair handles removals only if these feature flags are set, and corruption may hide the notes that set
-        // them.
+        // Set the erasure and trim features in the staged manifest. The repair handles removals only if they are set,
+        // and corruption may hide the notes that would enable them.
         if let Some(mut staged) =
             Manifest::load(io, dir).await?.filter(|_| needs.removals.allow_removals())
         {
@@ -219,7 +223,8 @@ async fn build(
     let (events, fork) = (count_events(&database), fork_of(&database, &moment));
     let (features, key_rule) = (database.needed_features().await, database.key_rule());
     database.close().await;
-    // An earlier snapshot can have redacted events without the notes that enabled their features.
+    // Add the backup's removal features: an older snapshot can contain redacted events, yet end before the note that
+    // enabled redaction.
     let features = features?.union(needs.removals);
     if !mutant!(io, restore_loses_flag) {
         manifest.requires = features;
@@ -241,7 +246,8 @@ async fn build(
     })
 }
 
-/// Reads the unapplied tombstones of each log, and its trims in the snapshot if the mirror may have any.
+/// Returns, for each bucket, the backup's unapplied tombstones and the trims as of `moment`. Trims are read only if the
+/// backup uses the trim feature.
 async fn read_removals(
     mirror: &Mirror<'_>,
     moment: &Moment,
@@ -281,7 +287,8 @@ fn summarize(removals: &[(Tombstones, Option<Trims>)]) -> (bool, u64) {
     (removals.iter().any(|(it, _)| it.is_incomplete), trims.map(Trims::trimmed_later).sum())
 }
 
-/// Copies one log until it has `events`, without the content of the `erased` ones. Durable on return.
+/// Copies one bucket's log until the copy contains `events` events, redacting the events in `erased`. Durable on
+/// return.
 async fn copy(
     source: &LogFiles<'_>,
     erased: &EventSet,
@@ -370,7 +377,7 @@ async fn open_indexed(
 async fn index_progress(io: &Io, dir: &Path, bucket_count: u16) -> Report {
     let (mut bytes, mut total_bytes) = (0, 0);
     for bucket_id in 0..bucket_count {
-        // If the disk fails, opening the database reports it.
+        // Ignore disk errors here, because the concurrent opening of the database reports them.
         let entries = files_of(io, &bucket_dir(dir, bucket_id)).await.unwrap_or_default();
         for entry in &entries {
             if let Some((SegmentFile::Log, number)) = SegmentFile::parse(&entry.name) {
@@ -396,8 +403,8 @@ fn fork_of(database: &Database, moment: &Moment) -> Fork {
     }
 }
 
-/// Stores that the log is committed up to the end of `last`, and that its only replica has not voted. Membership changes of the
-/// old cluster in that log have no effect.
+/// Writes a restored bucket's `state` file: the log is committed up to the end of `last`, and has a single replica that
+/// has not voted. This state overrides the old cluster's membership changes in the log.
 async fn store_state(
     io: &Io,
     dir: &Path,

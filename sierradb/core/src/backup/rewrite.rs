@@ -18,7 +18,8 @@ use crate::segment::file::{ActiveSegment, SegmentFile};
 use crate::segment::frame::{self, Frame};
 use crate::segment::patch::FramePatch;
 
-/// Redacts the `erased` events of a segment, and returns its sequences and its end. This is durable on return.
+/// Redacts the `erased` events in a segment. Returns the segment's sequence range for each partition, and its end
+/// position. Durable on return.
 ///
 /// # Errors
 /// Fails with [`BackupError::NoFrame`] if the segment is corrupt, or with a disk error.
@@ -35,7 +36,8 @@ pub(super) async fn redact_segment(
         index: frame.header.index,
         ..log.end.place()
     };
-    // The whole segment is verified before the first write. Only the frames after the first batch are read again.
+    // Verify the whole segment before the first write. This scan also collects the first batch of redactions, so only
+    // later frames are read twice.
     let (mut ranges, mut rest) = (Ranges::default(), None);
     let scanned = log.scan(number, |frame| {
         ranges.add(&frame.header);
@@ -106,8 +108,8 @@ async fn write(log: &LogFiles<'_>, journal: Journal) -> Result<(), BackupError> 
     })
 }
 
-/// Compacts a full, plain segment of the bucket in `dir`, and drops the content of the events whose trims are final in
-/// `removed`. This is durable on return.
+/// Compacts a full, uncompacted segment of the bucket in `dir`, dropping the content of the events that `removed` lists
+/// as permanently trimmed. Durable on return.
 pub(super) async fn compact_segment(
     io: &Io,
     dir: &Path,

@@ -33,7 +33,7 @@ pub struct BackedUp {
     pub added: Progress,
 }
 
-/// A run that holds the lock of its mirror.
+/// The state of one backup run, during which the backup directory is locked.
 pub(super) struct Run<'a, O> {
     pub(super) io: &'a Io,
     pub(super) dir: &'a Path,
@@ -41,14 +41,15 @@ pub(super) struct Run<'a, O> {
     pub(super) catalog: Catalog,
     pub(super) on_report: OnReport<'a>,
     saved_at: Mono,
-    /// Whether the copy has marked a segment as corrupt.
+    /// Whether this run marked a segment as corrupt while copying new frames.
     has_new_suspects: bool,
 }
 
-/// Brings the mirror in `dir` up to a new snapshot of `origin`, and creates it if `dir` is empty or missing. Durable on return.
+/// Adds a new snapshot of `origin` to the backup in `dir`, and creates the backup if `dir` is empty or missing. Durable
+/// on return.
 ///
 /// # Errors
-/// [`BackupError`]; the mirror keeps the snapshots that it had.
+/// Fails with a [`BackupError`]. The backup keeps its earlier snapshots.
 pub async fn back_up(
     io: &Io,
     origin: &mut impl Origin,
@@ -76,7 +77,8 @@ pub async fn back_up_with(
         target::require_empty(io, dir, &[&format!("{CATALOG_NAME}.tmp")]).await?;
     }
     let _lock = target::lock(io, dir).await?;
-    // A server has used this directory, so the bytes after the ends of its logs are events and must not be cut off.
+    // A manifest means that a server has used this directory. Its logs may contain events past the ends in the catalog,
+    // which a backup would truncate.
     if files_of(io, dir).await?.iter().any(|entry| entry.name == MANIFEST_NAME) {
         return Err(BackupError::NotEmpty { dir: dir.to_owned(), name: MANIFEST_NAME.to_owned() });
     }
@@ -123,7 +125,8 @@ impl<O: Origin> Run<'_, O> {
         Ok(added)
     }
 
-    /// Checks that the origin's logs extend the last snapshot, and drops the resume points that they do not extend.
+    /// Checks that each log of the source database continues the backup's last snapshot. Discards any resume point from
+    /// which the source has diverged.
     async fn compare_with_origin(&mut self, moment: &Moment) -> Result<(), BackupError> {
         let mut resumed_events = 0;
         for (log, events) in self.catalog.logs.clone().into_iter().zip(moment.events.clone()) {
@@ -150,7 +153,8 @@ impl<O: Origin> Run<'_, O> {
         Ok(())
     }
 
-    /// Whether the origin, whose bucket has `events`, has the last frame of `log`. Its checksum covers all frames before it.
+    /// Returns true if the source database's log, which has `events` events, starts with the backed-up `log`. Comparing
+    /// the last frame is enough, because its checksum covers all earlier frames.
     async fn is_continued(&mut self, log: &Copied, events: u64) -> Result<bool, BackupError> {
         if log.events > events || !log.has_frames() {
             return Ok(log.events <= events);
@@ -160,7 +164,8 @@ impl<O: Origin> Run<'_, O> {
         let chain = log.segment.end().chain;
         match self.origin.frames(last).await {
             Ok(frames) => Ok(sound(&frames.bytes, 0).is_ok_and(|it| it.header_crc == chain)),
-            // The mirror does not need that frame again, and the next frame's `prev_crc` proves the same thing.
+            // If the source cannot read the last backed-up frame, compare the next frame's `prev_crc`, which is the
+            // same checksum.
             Err(error @ BackupError::NoFrame { .. }) => match self.origin.frames(end).await {
                 Ok(frames) => Ok(sound(&frames.bytes, 0).is_ok_and(|it| it.prev_crc == chain)),
                 Err(_) => Err(error),
@@ -177,7 +182,8 @@ impl<O: Origin> Run<'_, O> {
         let mut progress = Progress { total_events, ..Progress::default() };
         for (log, events) in ends.into_iter().zip(moment.events.clone()) {
             let mut writer = LogWriter::open(self.io, self.dir, log).await?;
-            // The catalog can be stored at any time, so it gets these ends only together with a resume point.
+            // The end positions of completed segments. They enter the catalog only with a resume point, after a sync,
+            // because the catalog can be saved at any time.
             let mut full_segments = Vec::new();
             while writer.log.events < events {
                 let place = writer.log.place();
@@ -185,7 +191,8 @@ impl<O: Origin> Run<'_, O> {
                 writer.append(frames, events, &mut progress).await?;
                 self.require(writer.needs).await?;
                 match writer.compact().await {
-                    // The part of the segment that an earlier run has copied is corrupt.
+                    // Compaction found corruption in frames that an earlier backup run copied. Mark the segment for
+                    // repair.
                     Err(BackupError::Compaction { .. }) => {
                         LogFiles::new(self.io, self.dir, writer.log).mark(place.segment).await?;
                         self.has_new_suspects = true;
@@ -219,16 +226,19 @@ impl<O: Origin> Run<'_, O> {
     ) {
         self.catalog.set_resume_point(writer.log);
         full_segments.drain(..).for_each(|end| self.catalog.set_length(end));
-        // The frames of this run have arrived redacted, so a log without older frames needs no erasure.
+        // The source sends frames already redacted, so tombstones must be applied only if the log has frames from
+        // earlier backup runs.
         if let Some(tombstone) = writer.first_tombstone.filter(|_| start.has_frames()) {
             self.catalog.add_unapplied(start.place().bucket_id, tombstone);
         }
     }
 
-    /// Adds `needs` to the catalog. Earlier releases must refuse the mirror before its files are redacted or compacted.
+    /// Adds the required format and features to the catalog. New removal features are saved at once, so that older
+    /// releases refuse the backup before any of its files is redacted or compacted.
     pub(super) async fn require(&mut self, needs: Needs) -> Result<(), BackupError> {
         if self.catalog.require(needs) && needs.removals.allow_removals() {
-            // This saves no progress, so it must not postpone the next resume point.
+            // Do not use `save`: this write records no copy progress, so it must not reset the timer for the next
+            // resume point.
             self.catalog.store(self.io, self.dir).await?;
         }
         Ok(())

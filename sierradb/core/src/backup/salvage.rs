@@ -40,7 +40,7 @@ struct Step {
     segment: ActiveSegment,
     /// How many times the chain of headers was broken before this frame.
     breaks: u64,
-    /// The events since the last break, or since the start of the log.
+    /// The number of events since the last break in the header chain, or since the start of the log.
     events: u64,
 }
 
@@ -52,8 +52,9 @@ pub(super) struct Rest {
     pub(super) events: u64,
 }
 
-/// Copies `source` from the segment where `good` ends into the data directory `dir`, corruption included, until the log has
-/// `events`. Returns where that is. If the log has trims, its intact segments are compacted with `removed`. Durable on return.
+/// Copies the rest of the log `source`, including corrupt bytes, into the data directory `dir`. Starts with the segment
+/// in which `good` ends, stops once the log contains `events` events, and returns that end position. If `removed` is
+/// given, intact full segments are compacted with it. Durable on return.
 pub(super) async fn copy_rest(
     mirror: &Mirror<'_>,
     source: &LogFiles<'_>,
@@ -121,7 +122,8 @@ pub(super) async fn fill_holes(
     };
     accept_hole(io, dir, &loss).await.map_err(|error| failed(&error))?;
     let bucket = bucket_dir(dir, bucket_id);
-    // The repair has kept the corrupt segments, but the backup has them too.
+    // Delete the copies of the corrupt segments that the repair has saved, because the backup still contains those
+    // segments.
     target::clear(io, &bucket.join(DAMAGED_NAME)).await?;
     io.remove_if_present(&bucket.join(DAMAGED_NAME)).await?;
     let is_log = |name: &String| matches!(SegmentFile::parse(name), Some((SegmentFile::Log, _)));
@@ -205,7 +207,8 @@ async fn walk(
             window.load(offset, FRAME_HEADER_LEN).await?;
             let (bytes, end) = (window.loaded(offset), step.segment.end());
             let is_next = |it: &FrameHeader| (it.index, it.prev_crc) == (end.next_index, end.chain);
-            // The repair corrects one flipped bit in the header of the next frame, so that frame counts here too.
+            // The later repair corrects a single flipped bit in the next frame's header, so count such a frame's events
+            // here too.
             let is_expected = match step.segment.header().number == number {
                 true => offset == end.end_offset,
                 false => offset == FIRST_FRAME_OFFSET,
@@ -216,7 +219,8 @@ async fn walk(
                 continue;
             };
             if !is_next(&header) {
-                // Payloads are searched here too, so a header alone proves nothing.
+                // Verify the whole frame, because this scan also passes over payload bytes, which could look like a
+                // valid header.
                 if sound(&window.at_least(offset, len_of(&header)).await?, 0).is_err() {
                     offset += FRAME_ALIGN;
                     continue;

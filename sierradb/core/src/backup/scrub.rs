@@ -32,7 +32,8 @@ struct Job {
     log: Copied,
     number: u64,
     len: u64,
-    /// Whether the segment is part of the round-robin re-read, so that the next run continues after it.
+    /// Whether the segment was chosen by the round-robin re-read. If so, the next backup run continues re-reading after
+    /// this segment.
     is_in_turn: bool,
 }
 
@@ -68,7 +69,8 @@ impl<O: Origin> Run<'_, O> {
         self.verify_all(jobs).await
     }
 
-    /// Verifies a share of the segments up to `old_ends`, in proportion to the time since the previous snapshot.
+    /// Verifies a fraction of the segments that earlier backup runs copied, which end at `old_ends`. The fraction is
+    /// proportional to the time since the previous snapshot.
     pub(super) async fn reread(
         &mut self,
         old_ends: &[Copied],
@@ -132,8 +134,9 @@ impl<O: Origin> Run<'_, O> {
         self.save().await
     }
 
-    /// Verifies a segment, and repairs it if it is corrupt. Where a header is corrupt, the neighbouring segments are included:
-    /// the earlier one tells where the segment begins, and the later one proves where it ends.
+    /// Verifies a segment, and repairs it if it is corrupt. If its header is corrupt, also verifies the previous
+    /// segment to find where this segment begins. If the next segment's header is corrupt, also verifies that segment
+    /// to confirm where this segment ends.
     async fn verify(
         &mut self,
         job: Job,
@@ -186,7 +189,8 @@ impl<O: Origin> Run<'_, O> {
         }
     }
 
-    /// Replaces the segment that begins with `start`, reports that, and returns its end. Durable on return.
+    /// Rebuilds the corrupt segment that begins at `start`, reports the repair, and returns the segment's end position.
+    /// Durable on return.
     async fn repair(
         &mut self,
         files: &LogFiles<'_>,
@@ -237,7 +241,8 @@ impl<O: Origin> Run<'_, O> {
     }
 }
 
-/// How many of `total_bytes` a run re-reads, `elapsed` after the previous one.
+/// Returns how many of the backup's `total_bytes` to re-read for verification, given the time since the previous backup
+/// run.
 fn share(total_bytes: u64, elapsed: Duration) -> u64 {
     let due = u128::from(total_bytes) * elapsed.as_millis() / BACKUP_REREAD_PERIOD.as_millis();
     u64::try_from(due).unwrap_or(u64::MAX).max(BACKUP_REREAD_MIN_BYTES)

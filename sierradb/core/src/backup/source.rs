@@ -1,4 +1,4 @@
-//! An open database as the origin of a backup.
+//! Implements reading an open database as the source of a backup.
 
 use std::sync::Arc;
 
@@ -30,8 +30,8 @@ impl Origin for Database {
             }
             return Ok(self.moment_of(events));
         }
-        // Events become visible under these locks and are acknowledged afterwards. No other code holds two of them, so
-        // this cannot deadlock.
+        // Lock the segments of all buckets at once for a consistent count: events become visible under these locks
+        // before they are acknowledged. No other code locks two buckets, so this cannot deadlock.
         let locked: Vec<_> = buckets.iter().map(|bucket| bucket.segment_set.read()).collect();
         let events = buckets.iter().zip(&locked).map(|(bucket, it)| self.count(bucket, it));
         Ok(self.moment_of(events.collect::<Result<_, _>>()?))

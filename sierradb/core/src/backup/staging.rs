@@ -24,17 +24,18 @@ use crate::directory::log_ends::{ENDS_NAME, files_of};
 use crate::directory::manifest::{MANIFEST_NAME, Manifest};
 use crate::store::folders::create_dirs;
 
-/// A locked target of a restore.
+/// The locked target directory of a restore in progress.
 pub(super) struct Staging<'a> {
     io: &'a Io,
     target: &'a Path,
-    /// Where the database is built.
+    /// The staging directory, in which the restored database is built.
     pub(super) dir: PathBuf,
     _lock: DirLock,
 }
 
 impl<'a> Staging<'a> {
-    /// Locks and marks the target (steps 1 and 2 above), and removes the leftovers of an interrupted restore.
+    /// Locks the target directory, creates the staging directory, and writes a manifest that keeps servers from
+    /// starting. Also removes the leftovers of an interrupted restore.
     pub(super) async fn begin(
         io: &'a Io,
         target: &'a Path,
@@ -42,7 +43,8 @@ impl<'a> Staging<'a> {
     ) -> Result<Self, BackupError> {
         require_free(io, target).await?;
         let dir = target.join(STAGING_NAME);
-        // The parent may exist only because an earlier restore created it and was killed before its name was durable.
+        // Make the parent directory durable even if it exists: an earlier restore may have created it and been killed
+        // before syncing.
         if let Some(parent) = target.parent().filter(|parent| !parent.as_os_str().is_empty()) {
             create_dirs(io, parent).await?;
         }
@@ -63,7 +65,8 @@ impl<'a> Staging<'a> {
         Ok(Self { io, target, dir, _lock: lock })
     }
 
-    /// Moves the staged database, which must be closed, into place (steps 4 to 6 above). Durable on return.
+    /// Moves the staged database, which must be closed, into the target directory and writes its real manifest. Durable
+    /// on return.
     pub(super) async fn commit(self, manifest: &Manifest, fork: &Fork) -> Result<(), BackupError> {
         let (io, disk) = (self.io, self.io.disk());
         for entry in disk.list(&self.dir).await? {
@@ -86,7 +89,7 @@ pub(super) async fn is_committed(io: &Io, target: &Path) -> Result<bool, BackupE
     Ok(has_staging && matches!(Manifest::load(io, target).await, Ok(Some(_))))
 }
 
-/// Removes the staging directory (step 6 above).
+/// Removes the staging directory, as the last step of a restore. A failure is only logged.
 pub(super) async fn finish(io: &Io, target: &Path) {
     let dir = target.join(STAGING_NAME);
     let removed = match target::clear(io, &dir).await {

@@ -15,10 +15,10 @@ use crate::directory::data_dir::{LOCK_NAME, is_foreign};
 use crate::directory::log_ends::files_of;
 use crate::store::folders::{self, create_dirs};
 
-/// A disk that tolerates file systems which cannot sync directories, as some network and FUSE mounts.
+/// A disk wrapper that tolerates file systems which cannot sync directories, such as some network and FUSE mounts.
 ///
-/// A backup can afford that: if a power loss takes a file away, the next run notices it and fetches the file again. A server
-/// cannot, and never uses this.
+/// This is safe for a backup: if a file is lost in a power failure, the next backup run notices and fetches it again.
+/// It is not safe for a server, which never uses this wrapper.
 pub(super) struct TargetDisk {
     io: Io,
     has_skipped_sync: AtomicBool,
@@ -97,7 +97,8 @@ pub(super) async fn lock(io: &Io, dir: &Path) -> Result<DirLock, BackupError> {
     })
 }
 
-/// Refuses a directory that holds anything but a lock file, the names in `allowed`, and what file systems put there.
+/// Fails if `dir` contains anything other than a lock file, the names in `allowed`, and file system metadata such as
+/// `lost+found`.
 pub(super) async fn require_empty(
     io: &Io,
     dir: &Path,

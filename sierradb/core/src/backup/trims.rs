@@ -22,7 +22,7 @@ pub(super) struct Trims {
     pub(super) state: RemovalState,
     /// The events whose content a compaction has dropped.
     compacted: EventSet,
-    /// The number of all events so far.
+    /// The total number of events in the frames added so far.
     pub(super) events: u64,
 }
 
@@ -34,7 +34,8 @@ impl Trims {
         self.events += u64::from(frame.header.event_count);
     }
 
-    /// The number of events that are not trimmed at this point, but have lost their content to a later trim.
+    /// Returns the number of events that are not trimmed as of the frames added so far, but whose content was compacted
+    /// away after a later trim.
     pub(super) fn trimmed_later(&self) -> u64 {
         let mut events = self.compacted.clone();
         events.subtract(&self.state.select(|it| it.trimmed.clone()));
@@ -70,7 +71,8 @@ impl Trims {
         Ok(trims)
     }
 
-    /// Like [`Self::read`], but skips corruption. Lost notes have the same effect as they will after the repair.
+    /// Like [`Self::read`], but skips corrupt frames. Removal notes in those frames are treated as lost, as they will
+    /// be in the repaired database.
     ///
     /// # Errors
     /// Fails on a disk error.
@@ -87,7 +89,8 @@ impl Trims {
             let Some(file) = log.open(number).await? else { continue };
             let visit = |frame: &Frame| {
                 let header = frame.header;
-                // The notes of another log must not trim the events of this one.
+                // A checksum chain mismatch means that the frames come from a different log, whose trim notes must not
+                // be applied to this log.
                 is_foreign |= header.index == next_index && header.prev_crc != chain;
                 if !is_foreign && (next_index..end.end().next_index).contains(&header.index) {
                     (next_index, chain) = (header.index + 1, header.header_crc);

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-/// Returns the file with the content that `put` appends.
+/// Builds the bytes of a file: `magic`, the content that `put` appends, and a CRC-32C of both.
 pub(crate) fn wrap(magic: [u8; 8], put: impl FnOnce(&mut Vec<u8>)) -> Bytes {
     let mut out = magic.to_vec();
     put(&mut out);

@@ -71,7 +71,8 @@ pub enum AppendError {
         "event {sequence} of partition {partition_id} has {matched}: expected none from {from} on"
     )]
     ConditionFailed { partition_id: u16, sequence: u64, matched: String, from: u64 },
-    /// A condition begins after the end of its partition, so its sequence did not come from a read of this database.
+    /// A condition's start sequence is past the end of its partition, so that sequence cannot have come from a read of
+    /// this database.
     #[error("sequence {from} is beyond the end of partition {partition_id}")]
     BeyondEnd { partition_id: u16, from: u64 },
     /// In a cluster, the leader of the bucket runs a release that cannot check conditions.
@@ -82,7 +83,7 @@ pub enum AppendError {
     /// An event id is already used by a different transaction. An exact retry succeeds instead.
     #[error("event id {event_id} is already used in partition {partition_id} by a different event")]
     Duplicate { event_id: Uuid, partition_id: u16 },
-    /// The partition key differs from that of the stream's first event.
+    /// The append's partition key differs from the key of the stream's first event.
     #[error(
         "partition key must be the same for all events in a stream: expected {expected}, got {got}"
     )]
@@ -96,8 +97,9 @@ pub enum AppendError {
     /// The bucket is overloaded. Retry after a pause.
     #[error("too many appends in flight for partition {partition_id}")]
     Busy { partition_id: u16 },
-    /// The search for the conditions of this append, or of one that it waited for, did not end within the append timeout.
-    /// A retry succeeds only if the disk was slow. Otherwise give each condition a tag or a later start.
+    /// The log search that checks the conditions of this append, or of an append queued before it, exceeded the append
+    /// timeout. A retry helps only if the disk was temporarily slow. Otherwise give each condition a tag or a later
+    /// start sequence.
     #[error(
         "the conditions of an append took too long to search partition {partition_id}; give each a tag or a recent start"
     )]
@@ -193,7 +195,8 @@ pub enum ReadError {
     /// The database was closed.
     #[error("the database was closed; no more events will be delivered")]
     Closed,
-    /// The order of the newest events is not final, because appends to this bucket have no outcome yet.
+    /// An ordered read cannot fix the order of the newest events, because appends to this bucket have neither committed
+    /// nor failed yet.
     #[error(
         "the order is not final, because appends to bucket {bucket_id} have no outcome: {cause}"
     )]
@@ -270,7 +273,7 @@ pub enum OpenError {
     /// A disk operation failed.
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// A task ended before it had finished, for example because the database was closing.
+    /// A startup task was stopped before it completed, for example because the database was closing.
     #[error("startup was interrupted: a recovery task ended unexpectedly")]
     Interrupted,
 }

@@ -39,7 +39,7 @@ pub struct EventRecord {
     pub extensions: Bytes,
 }
 
-/// The bytes that size limits count for an event in addition to its variable-length fields.
+/// The fixed overhead per event, in bytes, that read size limits add to the event's variable-length fields.
 const FIXED_LEN: usize = 136;
 
 impl EventRecord {

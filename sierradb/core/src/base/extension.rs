@@ -16,7 +16,7 @@ use uuid::Uuid;
 
 use crate::base::limits::{MAX_EXTENSION_VALUE_LEN, MAX_EXTENSIONS_LEN, MAX_TAGS};
 
-/// The type bit that forbids a reader to return the event unless it knows the type.
+/// Marks an extension type as required: a release that does not know the type must not return the event.
 const MUST_KNOW: u16 = 0x4000;
 
 const TAG: u16 = 0x01;
@@ -34,7 +34,8 @@ const HEADER_LEN: usize = 4;
 /// Random bytes stored with a transaction, so that its checksum cannot confirm a guess of erased content.
 pub(crate) type Salt = [u8; 4];
 
-/// The type (0x13) and the length of the extension that holds a [`Salt`]. Only the log has it, and readers never see it.
+/// The header (type 0x13, length 4) of the [`Salt`] extension. The salt is stored in the log but never returned to
+/// readers.
 pub(crate) const SALT_HEADER: [u8; HEADER_LEN] = [0x13, 0, 4, 0];
 
 /// The encoded length of the salt extension.
@@ -236,11 +237,11 @@ fn encode(list: &[Entry<'_>]) -> Result<Bytes, ExtensionError> {
     Ok(out.freeze())
 }
 
-/// Reads and checks all extensions of an event.
+/// Decodes and validates all extensions of an event.
 ///
 /// # Errors
-/// [`ExtensionError`]; [`ExtensionError::MustKnow`] if the event was written by a later release and cannot be
-/// shown by this one.
+/// Fails with [`ExtensionError`] if an extension is invalid, and with [`ExtensionError::MustKnow`] if the event has a
+/// required extension from a later release.
 pub(crate) fn decode(extensions: &Bytes) -> Result<Vec<Extension>, ExtensionError> {
     let mut tags = 0;
     let mut list = Vec::new();
@@ -296,10 +297,11 @@ pub(crate) fn tags(extensions: &[u8]) -> impl Iterator<Item = &[u8]> {
     readable.take_while(|entry| entry.kind == TAG).map(|entry| entry.value)
 }
 
-/// Encodes `tags` as the extensions of an event, sorted and without duplicates. A transaction checks their limits.
+/// Encodes `tags` as the extensions of an event, sorted and without duplicates. The limits on tag count and tag length
+/// are checked later, when the transaction is built.
 ///
 /// # Errors
-/// [`ExtensionError::TooLong`] if they do not fit into an event.
+/// Fails with [`ExtensionError::TooLong`] if the tags exceed the size limit for an event's extensions.
 #[doc(hidden)]
 pub fn encode_tags(tags: &[Bytes]) -> Result<Bytes, ExtensionError> {
     let mut list: Vec<_> = tags.iter().map(|value| Entry { kind: TAG, value }).collect();
@@ -308,18 +310,18 @@ pub fn encode_tags(tags: &[Bytes]) -> Result<Bytes, ExtensionError> {
     encode(&list)
 }
 
-/// The idempotency key among `extensions`.
+/// Returns the idempotency key in `extensions`, if there is one.
 ///
 /// # Errors
-/// [`ExtensionError`] if they are damaged.
+/// Fails with [`ExtensionError`] if the extensions are corrupt.
 pub(crate) fn idempotency_key(extensions: &[u8]) -> Result<Option<&[u8]>, ExtensionError> {
     find(extensions, IDEMPOTENCY_KEY)
 }
 
-/// The transaction id among `extensions`.
+/// Returns the transaction id in `extensions`, if there is one.
 ///
 /// # Errors
-/// [`ExtensionError`] if they are damaged.
+/// Fails with [`ExtensionError`] if the extensions are corrupt.
 pub(crate) fn transaction_id(extensions: &[u8]) -> Result<Option<Uuid>, ExtensionError> {
     let Some(value) = find(extensions, TRANSACTION_ID)? else {
         return Ok(None);
@@ -329,7 +331,7 @@ pub(crate) fn transaction_id(extensions: &[u8]) -> Result<Option<Uuid>, Extensio
     id.map(Some).map_err(|_| ExtensionError::Length { kind, len, min: 16, max: 16 })
 }
 
-/// The encoded extension that holds the transaction id, or nothing.
+/// Returns the encoded transaction id extension, including its header, or an empty slice if there is none.
 pub(crate) fn transaction_id_entry(extensions: &[u8]) -> &[u8] {
     let mut rest = extensions;
     let mut encoded = entries(extensions).map_while(|entry| {
@@ -339,7 +341,7 @@ pub(crate) fn transaction_id_entry(extensions: &[u8]) -> &[u8] {
     encoded.find(|(kind, _)| *kind == TRANSACTION_ID).unwrap_or_default().1
 }
 
-/// Whether a salt after `extensions` keeps their types ascending.
+/// Whether a salt extension can be appended to `extensions` without breaking the ascending order of extension types.
 pub(crate) fn may_end_with_salt(extensions: &[u8]) -> bool {
     entries(extensions).all(|entry| entry.is_ok_and(|entry| entry.kind <= TRANSACTION_ID))
 }

@@ -11,9 +11,11 @@ use std::fmt;
 pub enum Feature {
     /// Logs contain [notes](super::note). Every other feature implies this one.
     Notes,
-    /// The leaders of a cluster follow the rules for ordered reads.
+    /// Cluster leaders follow the lease rules in `base::order`, so the order of append times stays final across leader
+    /// changes.
     Order,
-    /// The text in braces decides the default partition key of a stream. Only a new database gets this feature.
+    /// If a stream id contains `{text}`, that text determines the stream's default partition key. Only a new database
+    /// gets this feature.
     BraceKeys,
     /// Logs contain the definitions and the progress of consumer groups.
     Groups,
@@ -65,10 +67,10 @@ impl Feature {
 pub struct Features(pub(crate) u32);
 
 impl Features {
-    /// The features with these names.
+    /// Parses feature names into a set.
     ///
     /// # Errors
-    /// The first name that this release does not know.
+    /// Returns the first name that this release does not know.
     pub fn named<'a>(names: impl IntoIterator<Item = &'a str>) -> Result<Self, &'a str> {
         let add = |set: Self, name| Ok(set.union(Feature::named(name).ok_or(name)?.into()));
         names.into_iter().try_fold(Self::default(), add)

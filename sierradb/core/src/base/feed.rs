@@ -28,7 +28,7 @@ pub(crate) struct Feed {
     features: AtomicU32,
     /// The number of partitions that are not hidden.
     visible_count: u16,
-    /// Notified when a feature is enabled, and when a note is committed that may be a removal.
+    /// Notified when a feature is enabled, and when an internal note that might erase or trim events is committed.
     pub(crate) noted: Notify,
     is_salting: AtomicBool,
 }
@@ -54,7 +54,8 @@ impl Feed {
         }
     }
 
-    /// The feed of a database with these counts. It also has the hidden partitions, if there can be any.
+    /// Creates a feed for `partition_count` partitions plus one hidden partition per bucket. The hidden partitions are
+    /// omitted if the total would not fit in 16 bits.
     pub(crate) fn with_hidden(partition_count: u16, bucket_count: u16) -> Self {
         let all = count_with_hidden(partition_count, bucket_count).unwrap_or(partition_count);
         Self { visible_count: partition_count, ..Self::new(all) }
@@ -70,7 +71,7 @@ impl Feed {
         self.noted.notify_waiters();
     }
 
-    /// Waits until events may be erased or trimmed.
+    /// Waits until the `Redaction` or the `Trim` feature is enabled.
     pub(crate) async fn removals_enabled(&self) {
         loop {
             let noted = self.noted.notified();
@@ -81,7 +82,8 @@ impl Feed {
         }
     }
 
-    /// Whether new transactions get a salt. Every release that knows notes also knows salts.
+    /// Whether new transactions get a salt. The `Notes` feature turns salting on, because every release that supports
+    /// notes also supports salts.
     pub(crate) fn is_salting(&self) -> bool {
         self.is_salting.load(Ordering::Relaxed) || self.features().contains(Feature::Notes)
     }
@@ -111,7 +113,8 @@ impl Feed {
         }
     }
 
-    /// Stores the new watermark. Called under the index's write lock, so a reader that sees the events also sees it.
+    /// Stores the new watermark. Called under the index's write lock, so a reader that sees new events also sees the
+    /// new watermark.
     pub(crate) fn raise(&self, partition: PartitionId, next_sequence: u64) {
         if let Some(cell) = self.cell(partition) {
             let before = cell.next_sequence.swap(next_sequence, Ordering::AcqRel);
@@ -207,7 +210,7 @@ impl Watch {
     }
 }
 
-/// Follows all partitions at once: one wake-up per batch of commits, whatever it touched.
+/// Watches the watermarks of all partitions. It wakes once per committed batch, whichever partitions the batch changed.
 #[derive(Debug, Clone)]
 pub struct WatchAll {
     feed: Arc<Feed>,
@@ -218,7 +221,7 @@ impl WatchAll {
         Self { feed }
     }
 
-    /// As [`Watch::watermark`], of `partition`.
+    /// Returns the watermark of `partition`. See [`Watch::watermark`].
     pub fn watermark(&self, partition: PartitionId) -> u64 {
         self.feed.known(partition)
     }

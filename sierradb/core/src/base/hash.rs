@@ -1,8 +1,8 @@
 //! The hashes under which events, idempotency keys and streams are looked up.
 //!
-//! xxh3 with the database's secret seed, so that nobody can choose ids that collide. A hash only finds candidates:
-//! whatever it leads to is verified by a check word or the frame. The first byte keeps ids and keys apart, which share the
-//! E section of an `.idx` file.
+//! All use xxh3 with the database's secret seed, so that clients cannot choose ids that collide. A hash match is only a
+//! candidate, which is then verified against a check word or the stored frame. Event ids and idempotency keys share the
+//! E section of an `.idx` file, so they are hashed with different prefix bytes.
 
 use uuid::Uuid;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -19,7 +19,7 @@ const SHORT_LEN: usize = 64;
 /// The placeholder for an unknown check word. No stream has this value.
 pub(crate) const NO_CHECK_WORD: u32 = 0;
 
-/// Turns the seed of stream hashes into that of a second, independent one.
+/// XORed with the hash seed to derive the seed of the independent second stream hash.
 const SECOND_HASH: u64 = 0x6a09_e667_f3bc_c908;
 
 /// Hashes an event id: `xxh3_64(seed, 1 ‖ id)`. The partition is left out and checked against the frame.
@@ -37,7 +37,7 @@ pub(crate) fn idempotency_hash(seed: u64, partition: u16, key: &[u8]) -> u64 {
     joined(seed, [IDEMPOTENCY_KEY, low, high], key)
 }
 
-/// The kinds of values that the secondary index knows by their hash.
+/// The kinds of values whose hashes the secondary index stores.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Term {
     Name = 3,

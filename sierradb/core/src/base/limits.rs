@@ -83,8 +83,8 @@ pub const LONG_READS: usize = 8;
 /// The step size for preallocating log space when it is only reserved, not zeroed.
 pub const SPACE_STEP_BYTES: u64 = 16 << 20;
 
-/// The step size for preallocating with zeros. It is small because the log's next sync also flushes the zeros, and logs
-/// that grow at the same rate preallocate at the same time.
+/// The step size for preallocating log space with zeros. It is small because the log's next sync must also flush the
+/// zeros, and because several logs often preallocate at the same moment.
 pub const ZERO_STEP_BYTES: u64 = 2 << 20;
 
 /// Log writes are padded to a multiple of this, the usual file system block size. Writing a partial block would need a
@@ -98,7 +98,8 @@ pub(crate) const SPACE_PIECE_BYTES: u64 = 1 << 20;
 /// The pause between two chunks of zeros, which lets log writes through. It limits preallocation to about 300 MB/s.
 pub(crate) const SPACE_PAUSE: Duration = Duration::from_millis(1);
 
-/// The step size when the writer has to preallocate itself. It is small because connections on that thread must wait.
+/// The step size when the log writer runs out of preallocated space and allocates inline. It is small because the
+/// connections on the writer's thread are blocked meanwhile.
 pub(crate) const SPACE_URGENT_BYTES: u64 = 1 << 20;
 
 /// More space is preallocated once less than this remains ahead of the log.
@@ -112,7 +113,8 @@ pub const ZERO_BELOW_BYTES_PER_SECOND: u64 = 32 << 20;
 /// and save only a small part of each sync.
 pub(crate) const ZERO_BELOW_BYTES_PER_WRITE: u64 = 16 << 10;
 
-/// When reserved space is zeroed later, this much of it (at most 1/16 of a segment) is left for concurrent log writes.
+/// When already reserved space is zeroed, this many bytes after the end of the log (at most 1/16 of a segment) are
+/// skipped, so that log writes can continue meanwhile.
 pub(crate) const SPACE_LEFT_BYTES: u64 = 64 << 10;
 
 /// The minimum period over which a log's growth rate is measured.
@@ -124,7 +126,8 @@ pub const MIN_READ_AHEAD_BYTES: usize = 256 << 10;
 /// The maximum read size in a frame scan, unless a single frame is larger.
 pub const MAX_READ_AHEAD_BYTES: usize = 1 << 20;
 
-/// Bytes that an event counts for in the transaction limit, beside its stream id, name, payload and metadata.
+/// The fixed overhead per event that counts toward the transaction size limit, in addition to the event's stream id,
+/// name, payload and metadata.
 pub const EVENT_SIZE_OVERHEAD: u64 = 128;
 
 /// The largest timestamp in nanoseconds, chosen so that it can be sent as milliseconds in the wire protocol.
@@ -163,19 +166,20 @@ pub const DEFAULT_CACHE_CAPACITY_BYTES: u64 = DEFAULT_CACHE_BYTES;
 /// The default amount of free disk space below which appends are rejected.
 pub const DEFAULT_MIN_FREE_BYTES: u64 = 64 << 20;
 
-/// To give compaction room, the reserve is raised to at most this multiple of the configured one.
+/// The free disk space reserve may be raised to leave room for compaction, up to this multiple of the configured
+/// reserve.
 pub(crate) const RESERVE_RAISE_FACTOR: u64 = 4;
 
-/// No event takes less space, so this bounds the number of events in a segment.
+/// A lower bound on the stored size of an event, used to bound the number of events in a segment.
 pub(crate) const SMALLEST_EVENT_BYTES: u64 = 32;
 
-/// Longest manifest that is read.
+/// The maximum number of bytes read from a manifest file.
 pub const MAX_MANIFEST_BYTES: usize = 64 << 10;
 
 /// The maximum number of bytes read from one of a data directory's small bookkeeping files.
 pub(crate) const MAX_NOTE_BYTES: usize = 256 << 10;
 
-/// Has no effect: heads of streams are bounded by [`DEFAULT_HEAD_BYTES`].
+/// Unused. The size of the stream head cache is limited in bytes instead; see [`DEFAULT_HEAD_BYTES`].
 pub const HEAD_CACHE_ENTRIES: usize = 1 << 18;
 
 /// The default memory limit for caching stream heads from sealed segments. Beyond it, old heads are evicted.
@@ -184,17 +188,18 @@ pub const DEFAULT_HEAD_BYTES: u64 = 96 << 20;
 /// The default memory limit for the filters of index files. Lookups work without the filters that do not fit.
 pub const DEFAULT_FILTER_BYTES: u64 = 256 << 20;
 
-/// How many events of a transaction have their stream heads prefetched before planning. The others may have to wait for
-/// a background read.
+/// The maximum number of events per transaction whose stream heads are prefetched before planning. Heads for any
+/// further events may need a background read.
 pub(crate) const PREFETCHED_HEADS: usize = 16;
 
 /// The number of index files that are merged into one run. Each merge level rewrites all entries once.
 pub(crate) const RUN_INPUTS: u64 = 16;
 
-/// The maximum number of segments that a run covers. Runs of this size are not merged further.
+/// The maximum number of segments that a run (merged index file) covers. Runs of this size are not merged further.
 pub(crate) const MAX_RUN_SEGMENTS: u64 = 4_096;
 
-/// The number of read errors after which a run is rebuilt. One error may be transient, and a merge can take an hour.
+/// The number of read errors after which a run (merged index file) is rebuilt. It is above 1 because an error may be
+/// transient, and a rebuild can take an hour.
 pub(crate) const RUN_READ_ATTEMPTS: u32 = 3;
 
 /// The number of index files that a lookup reads before it yields to other tasks.
@@ -237,20 +242,22 @@ pub const DEFAULT_STREAM_CACHE_BYTES: u64 = 256 << 20;
 /// ticks, but pushes timestamps further ahead after a leader change. All nodes must use the same value.
 pub(crate) const ORDER_LEASE_NS: u64 = 1_000_000_000;
 
-/// An entry of the stream cache holds events of a range of this many versions.
+/// The number of consecutive stream versions that one stream cache entry covers.
 pub(crate) const STREAM_ENTRY_VERSIONS: u64 = 64;
 
-/// Commits extend an entry of the stream cache this many times without a read. After that, the next read fetches the new
-/// events from the log. Each extension copies the entry, and a stream that nobody reads would displace the others.
+/// How many commits may extend a stream cache entry since it was last read. Later events are fetched from the log by
+/// the next read. The limit exists because each extension copies the entry, and unread streams would evict useful
+/// entries.
 pub(crate) const UNREAD_EXTENSIONS_MAX: u8 = 8;
 
 /// The number of separately locked parts of a bucket's stream cache.
 pub(crate) const STREAM_CACHE_SHARDS: usize = 8;
 
-/// The most entries of the stream cache that a read takes without yielding. A longer read takes the asynchronous path.
+/// The maximum number of stream cache entries that a read may access synchronously. Longer reads use the asynchronous
+/// path.
 pub(crate) const IMMEDIATE_READ_ENTRIES: usize = 3;
 
-/// The most disk reads of frames that a scan has in flight. It locates the rest when it has read these.
+/// The maximum number of frame reads that a scan has in flight. Further frames are located once those reads finish.
 pub(crate) const PREFETCHED_FRAMES: u64 = 128;
 
 /// The most index pages that a lookup requests at once.
@@ -259,14 +266,15 @@ pub(crate) const PREFETCHED_INDEX_PAGES: usize = 16;
 /// The event data that a scan visits before it yields to other tasks: about 0.1 ms of work.
 pub const SCAN_TURN_BYTES: usize = 64 << 10;
 
-/// Events located at a time during a scan.
+/// The number of events whose positions a scan looks up in the index at a time.
 pub const SCAN_CHUNK_EVENTS: usize = 256;
 
-/// The work after which a search returns what it has. An index lookup, an event and [`SEARCH_UNIT_BYTES`] each count as one.
+/// The work budget of one search call, after which it returns the matches found so far. One unit is an index lookup, an
+/// examined event, or [`SEARCH_UNIT_BYTES`] of event data.
 pub(crate) const SEARCH_WORK: u64 = 8_192;
 
-/// The work limit for one search for append conditions. The planner then requests the rest, unless the append timed
-/// out.
+/// The work budget of one search that checks append conditions. If it runs out, the planner starts another search for
+/// the remaining range, unless the append has timed out.
 pub(crate) const CONDITION_WORK: u64 = 8 * SEARCH_WORK;
 
 /// The bytes of events that count as one unit of a search's work.
@@ -275,10 +283,11 @@ pub(crate) const SEARCH_UNIT_BYTES: usize = 512;
 /// A search yields to other tasks after this much work.
 pub(crate) const SEARCH_TURN_WORK: u64 = 1_024;
 
-/// A search reads through this many events between two candidates, which is cheaper than another lookup.
+/// If two search candidates are at most this many events apart, the events between them are read too, which is cheaper
+/// than another index lookup.
 pub(crate) const SEARCH_GAP_EVENTS: u64 = 4;
 
-/// The events of a key's own stream whose sequences a search looks up at a time.
+/// How many sequences a search looks up at a time in the stream whose default partition key is the searched key.
 pub(crate) const SEARCH_OWN_STREAM_EVENTS: usize = 32;
 
 /// The most secondary index files that a bucket keeps open. Beyond that, the least recently used one is closed.
@@ -287,14 +296,16 @@ pub(crate) const OPEN_SECONDARY_FILES: u64 = 128;
 /// The growth of an unsealed segment after which its secondary index is saved. After a crash, this much is scanned again.
 pub(crate) const SECONDARY_SAVE_BYTES: u64 = 32 << 20;
 
-/// A long segment must also have grown by its length divided by this.
+/// A secondary index is saved again only if its segment has also grown by the segment length divided by this, so long
+/// segments are saved less often.
 pub(crate) const SECONDARY_SAVE_GROWTH: u64 = 8;
 
 /// How many appends of a bucket may read from disk concurrently, and how many ids or streams each looks up
 /// concurrently.
 pub const COLD_READS_AT_ONCE: usize = 16;
 
-/// How many waiting appends have their disk reads recomputed per hold of the admission lock, after a segment is sealed.
+/// After a segment is sealed, waiting appends must recompute which disk reads they need. At most this many do so each
+/// time the admission lock is taken.
 pub(crate) const LOOKS_AT_ONCE: usize = 256;
 
 /// The interval between checks for timed-out appends.
@@ -316,8 +327,8 @@ pub const DELTA_LOG_BYTES: u64 = 32 << 20;
 /// The maximum number of bytes read from a checkpoint file. Anything beyond is treated as corrupt.
 pub const MAX_CHECKPOINT_BYTES: usize = 1 << 30;
 
-/// How many times startup tries to read a log. Data counts as corrupt if the last attempt cannot read it, even with
-/// this many further retries.
+/// How many times startup tries to read a log. During the last attempt, each failed read is also retried this many
+/// times before the data is treated as corrupt.
 pub const START_READ_ATTEMPTS: u32 = 3;
 
 /// The pause between attempts to read a log at startup.
@@ -342,14 +353,14 @@ pub(crate) const MAX_CAUSE_CHARS: usize = 200;
 /// The number of frames that are looked up in the in-memory index at a time while a corrupt segment is sealed.
 pub const RECALLED_FRAMES: usize = 4096;
 
-/// How many of a stream's frames, spread over a sealed segment, are tried to identify the stream if its first is
-/// corrupt.
+/// If a stream's first frame in a sealed segment is corrupt, up to this many of its other frames, spread over the
+/// segment, are read to identify the stream.
 pub const IDENTITY_PROBES: u32 = 64;
 
 /// The maximum total size of the saved copies of corrupt ranges, per bucket.
 pub const MAX_DAMAGED_BYTES: u64 = 64 << 20;
 
-/// Longest single copy of a damaged range.
+/// The maximum size of one saved copy of a corrupt log range.
 pub const MAX_DAMAGED_COPY_BYTES: u64 = 32 << 20;
 
 /// The maximum number of lost frames that a repair lists individually. Beyond that it reports only counts and ranges.
@@ -390,15 +401,15 @@ pub const SEAL_BURST_BYTES_PER_SECOND: u64 = 4 << 20;
 /// A segment smaller than this is sealed even during a write burst, because that takes only a few milliseconds.
 pub const SEAL_AT_ONCE_BYTES: u64 = 8 << 20;
 
-/// The maximum size of the entries from another node that a repair buffers until it can verify that they match the lost
-/// ones.
+/// The maximum size of the log entries from another node that a repair buffers before it has verified that they match
+/// the entries lost locally.
 pub const MAX_UNPROVEN_BYTES: usize = 64 << 20;
 
 /// The number of failed seal attempts after which the bucket rejects appends. Failures for lack of space do not count.
 pub const SEAL_ATTEMPTS: u32 = 16;
 
-/// While idle, a log preallocates as much space as its own length, up to this limit, because every startup reads that
-/// space.
+/// While idle, a log preallocates space equal to its current length, up to this limit. It allocates no more because
+/// every startup has to read the preallocated space.
 pub const SPACE_BURST_BYTES: u64 = 128 << 20;
 
 /// Idle preallocation for one bucket is also limited to the free disk space divided by this.
@@ -407,7 +418,7 @@ pub(crate) const SPACE_BURST_PART_OF_FREE: u64 = 64;
 /// The database counts as idle once all logs together have grown by less than this within [`SPACE_QUIET_TIME`].
 pub(crate) const SPACE_QUIET_BYTES: u64 = 256 << 10;
 
-/// See [`SPACE_QUIET_BYTES`].
+/// The period over which log growth is measured to decide whether the database is idle. See [`SPACE_QUIET_BYTES`].
 pub(crate) const SPACE_QUIET_TIME: Duration = Duration::from_millis(250);
 
 /// The interval between checks of free disk space.
@@ -437,10 +448,11 @@ pub const CLOSE_DEADLINE: Duration = Duration::from_secs(5);
 /// The size of the first read of a frame that bypasses the block cache. Most frames fit in it.
 pub const UNSTABLE_READ_BYTES: usize = 2 << 10;
 
-/// Event ids and streams that an offline check keeps in memory at once; more take further passes over the log.
+/// The maximum number of event ids and streams that an offline check keeps in memory. A log with more is checked in
+/// several passes.
 pub const VERIFY_ENTRIES_PER_PASS: usize = 16 << 20;
 
-/// Findings an offline check lists; further ones are only counted.
+/// The maximum number of findings that an offline check lists. Further findings are only counted.
 pub const MAX_FINDINGS: usize = 1000;
 
 /// The most index filters that an append checks inline, at about 0.1 µs each. Beyond that it uses a background read.
@@ -464,15 +476,15 @@ pub(crate) const LARGE_BATCH_APPENDS: usize = 100;
 /// How many times the writer yields to let a small batch grow. It stops early when a yield brings no new appends.
 pub(crate) const GATHER_TURNS: usize = 8;
 
-/// The time after which the writer stops yielding for more appends. Next to long scans, one yield can take
-/// milliseconds.
+/// The time after which the writer stops yielding to collect more appends. If long scans share its thread, a single
+/// yield can take milliseconds.
 pub(crate) const GATHER_TIME: Duration = Duration::from_millis(2);
 
 /// A batch with more bytes than this yields before it syncs, like one that exceeds `LONE_BATCH_APPENDS`.
 pub(crate) const LONE_BATCH_BYTES: u64 = 32 << 10;
 
-/// In a cluster, the offset of one in this many committed entries of unsealed segments is kept, to serve replicas that
-/// request them again.
+/// In a cluster, the file offset of every nth committed entry in unsealed segments is remembered, so that entries can
+/// be found when a replica requests them again. This is n.
 pub(crate) const MARKED_ENTRIES: u64 = 64;
 
 /// The maximum size of one backup read from a log, unless a single frame is larger.
@@ -489,19 +501,21 @@ pub const RESTORE_SEALS: (Duration, Duration) =
 /// The interval at which a restore reports its indexing progress.
 pub(crate) const RESTORE_REPORT_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How often a backup saves its progress. An interrupted run loses no more work than that.
+/// The interval at which a backup saves its progress, and so the most work that an interruption can lose.
 pub(crate) const BACKUP_SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The runs of a backup re-read all of its old data within this time, whatever the time between them.
+/// Successive backup runs re-read all previously copied data once within this period, however often they run.
 pub(crate) const BACKUP_REREAD_PERIOD: Duration = Duration::from_secs(7 * 24 * 3_600);
 
 /// Each run of a backup re-reads at least this much old data, in whole segments.
 pub(crate) const BACKUP_REREAD_MIN_BYTES: u64 = 64 << 20;
 
-/// The sequence ranges of a segment take less than this for any partition count. A longer file counts as corrupt.
+/// The size limit for a file of a segment's sequence ranges. It suffices for any partition count, so a longer file is
+/// treated as corrupt.
 pub(crate) const MAX_RANGES_BYTES: usize = 2 << 20;
 
-/// How often a bad frame of a backup is read before it counts as corrupt. A run may be overwriting it.
+/// How many times an invalid frame in a backup is read before it is treated as corrupt. A concurrent backup run may be
+/// overwriting the frame.
 pub(crate) const BACKUP_READ_ATTEMPTS: u32 = 3;
 
 /// The maximum number of snapshots in a backup. Beyond that, older ones are thinned out.
@@ -519,26 +533,28 @@ pub(crate) const NOTE_RESERVE_BYTES: u64 = 800;
 /// The highest sequence that a removal may name. A note or file with a higher one counts as corrupt.
 pub(crate) const MAX_REMOVABLE_SEQUENCE: u64 = (1 << 48) - 1;
 
-/// Trims begin their grace period in batches, at most this many per period. A trim waits for the next batch. The progress
-/// of the period is saved as often, so a crash extends it by at most one step.
+/// The number of steps into which the grace period of trims is divided. A new trim starts its grace period at the next
+/// step. Progress is saved at each step, so a crash extends the period by at most one step.
 pub(crate) const GRACE_STEPS: u32 = 1024;
 
 /// The most batches of undoable trims. Further trims join the newest batch, whose grace period begins again.
 pub(crate) const MAX_TRIM_BATCHES: usize = 2048;
 
-/// The progress of a grace period is saved at least this often, and one note adds at most this much.
+/// The progress of the trim grace period is saved at least this often. One `elapsed` note advances it by at most this
+/// much.
 pub(crate) const GRACE_SAVE_INTERVAL: Duration = Duration::from_secs(3600);
 
-/// The salts that a bucket draws from the operating system at a time.
+/// The number of random salts that a bucket fetches from the operating system at a time.
 pub(crate) const SALTS_PER_DRAW: usize = 256;
 
-/// The most events of one bucket that are redacted in one round. Other buckets have their turn before the next one.
+/// The maximum number of a bucket's events that are redacted in one round. The other buckets are served before its next
+/// round.
 pub(crate) const REDACTION_BATCH_EVENTS: usize = 65_536;
 
-/// Redaction pauses to overwrite no more than this on average.
+/// The limit on the average rate at which redaction overwrites data.
 pub(crate) const REDACTION_BYTES_PER_SECOND: u64 = 64 << 20;
 
-/// No round of redaction needs a longer journal. A longer file counts as corrupt.
+/// The maximum size of the journal of one redaction round. A longer journal file is treated as corrupt.
 pub(crate) const MAX_JOURNAL_BYTES: usize = 512 * REDACTION_BATCH_EVENTS;
 
 /// The pause after a failed redaction doubles up to this.
@@ -547,10 +563,11 @@ pub(crate) const REDACTION_RETRY_MAX: Duration = Duration::from_secs(4);
 /// How often buckets are checked for redactions and compactions that are due.
 pub(crate) const REMOVAL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The bitmaps of a bucket are saved less often the larger they are, to write no more than this on average.
+/// The limit on the average write rate for saving a bucket's removal bitmaps. Larger bitmaps are saved less often.
 pub(crate) const REMOVALS_SAVE_BYTES_PER_SECOND: u64 = 64 << 10;
 
-/// During a long removal, the pause after a save grows by this much for each note that it has covered.
+/// During a long removal, the pause after saving the removal bitmaps grows by this much for each removal note that the
+/// save included.
 pub(crate) const REMOVALS_SAVE_PAUSE_PER_NOTE: Duration = Duration::from_millis(250);
 
 /// The upper limit on the pause that `REMOVALS_SAVE_PAUSE_PER_NOTE` adds up to.
@@ -565,20 +582,22 @@ pub(crate) const COMPACTION_SHARE_PERCENT_WHEN_FULL: u64 = 5;
 /// A compaction waits while more than this share of the remaining events of its segment are in their grace period.
 pub(crate) const COMPACTION_WAIT_PERCENT: u64 = 20;
 
-/// Below `COMPACTION_WAIT_PERCENT`, a compaction waits at most this long for grace periods to end. That is enough for a
-/// retention pass to cover a segment.
+/// If at most `COMPACTION_WAIT_PERCENT` of a segment's remaining events are in their grace period, compaction waits for
+/// them no longer than this. That gives a retention pass enough time to cover a segment.
 pub(crate) const COMPACTION_WAIT_MS: u64 = 180_000;
 
 /// How many trimmed events, and how many untrimmed ones, are sampled to estimate the gain of a compaction.
 pub(crate) const COMPACTION_SAMPLES: u64 = 32;
 
-/// Without a backlog, compaction pauses this many times as long as each step took, including its disk operations.
+/// Unless compactions are backlogged, the pause after each compaction step is the step's duration (including disk I/O)
+/// times this factor.
 pub(crate) const COMPACTION_PAUSE_FACTOR: u32 = 15;
 
-/// Longer pauses are cut, so that compaction also advances on a slow disk. A redaction of the segment may wait this long.
+/// The maximum pause between compaction steps, so that compaction also advances on a slow disk. A redaction of the same
+/// segment may be delayed this long.
 pub(crate) const COMPACTION_PAUSE_MAX: Duration = Duration::from_millis(100);
 
-/// The work between two pauses of a compaction.
+/// The number of bytes that a compaction processes between two pauses.
 pub(crate) const COMPACTION_STEP_BYTES: u64 = 512 << 10;
 
 /// The most frame bytes in a block of a compacted segment. A larger frame gets a block of its own.

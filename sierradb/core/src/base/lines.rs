@@ -1,6 +1,6 @@
-//! Small text files of a data directory: lines `key = value`, and at the end a checksum of all bytes before it.
+//! The format of a data directory's small text files: `key = value` lines, followed by a line with their checksum.
 //!
-//! They are replaced whole, so that a crash leaves the old one or the new one.
+//! These files are replaced atomically, so a crash leaves either the old or the new version.
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -1,7 +1,8 @@
-//! Finds the alternatives of a filter that an event matches, with a binary search for its name, its stream and each tag.
+//! Finds the alternatives of a filter that an event matches, with a binary search for its name, its stream and each
+//! tag.
 //!
 //! A filter can have 12,288 values. Comparing each event with all of them would make a search thousands of times slower
-//! than the work that it counts. So the values are sorted, and each has one bit for each alternative that lists it.
+//! than its work budget assumes. So the values are sorted, and each has a bitmask of the alternatives that list it.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +10,7 @@ use bytes::Bytes;
 use sierradb_protocol::Selector;
 use smallvec::SmallVec;
 
-/// The most alternatives that one [`Matcher`] takes.
+/// The maximum number of filter alternatives (selectors) in one [`Matcher`].
 pub(crate) const MATCHER_WIDTH: usize = u64::BITS as usize;
 
 /// Up to [`MATCHER_WIDTH`] selectors, prepared for matching.
@@ -26,7 +27,7 @@ pub(crate) struct Matcher {
 #[derive(Debug, Default)]
 struct Values {
     sorted: Vec<Value>,
-    /// The selectors that have no value of this kind.
+    /// A bitmask of the selectors that list no value in this table, and so accept any.
     unrestricted: u64,
     #[cfg(test)]
     comparisons: std::sync::atomic::AtomicUsize,
@@ -35,10 +36,10 @@ struct Values {
 #[derive(Debug)]
 struct Value {
     text: Bytes,
-    /// A bitmask of the selectors that list this value. For a prefix, it includes those that list a shorter prefix of
-    /// it.
+    /// A bitmask of the selectors that list this value. If the value is a stream prefix, the mask also includes the
+    /// selectors that list a prefix of this value.
     selectors: u64,
-    /// For a prefix, the position of the longest other prefix that it begins with.
+    /// If this value is a stream prefix: the index in `sorted` of the longest other value that is a prefix of it.
     parent: Option<usize>,
 }
 
@@ -106,7 +107,8 @@ impl Values {
         values
     }
 
-    /// Links each prefix to the shorter ones that it begins with. Those sort before it.
+    /// Sets each value's `parent` to its longest prefix in the table, and adds the parent's selectors to its own. One
+    /// pass is enough, because a parent sorts before its children.
     fn nested(mut self) -> Self {
         let count = self.sorted.len();
         for mut value in std::mem::replace(&mut self.sorted, Vec::with_capacity(count)) {
@@ -126,8 +128,8 @@ impl Values {
         self.sorted.get(self.prefix_among(self.count_up_to(text), text)?)
     }
 
-    /// The position of the longest prefix of `text`, given the `count` of values that do not sort after it. Every prefix of
-    /// `text` is also a prefix of the last of those values.
+    /// Returns the index of the longest value that is a prefix of `text`. `count` is the number of values `<= text`.
+    /// Any matching value is also a prefix of value `count - 1`, so only that value and its ancestors are checked.
     fn prefix_among(&self, count: usize, text: &[u8]) -> Option<usize> {
         let mut at = count.checked_sub(1)?;
         let last = self.sorted.get(at)?;
@@ -157,7 +159,7 @@ mod tests {
 
     use super::*;
 
-    /// Short texts from two letters are often equal, or prefixes of each other.
+    /// Generates short strings of `a` and `b`, so that they are often equal or prefixes of each other.
     fn text() -> impl Strategy<Value = Bytes> {
         vec(b'a'..=b'b', 1..5).prop_map(Bytes::from)
     }

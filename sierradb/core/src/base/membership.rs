@@ -14,12 +14,12 @@ use bytes::{Buf, BufMut};
 /// The maximum number of replicas in a membership change. The state file must have room for two memberships.
 pub const MAX_CHANGED_MEMBERS: usize = 32;
 
-/// The replicas of one bucket from some entry of its log on.
+/// The voters and learners of one bucket, in effect from log entry `index` onward.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Membership {
     /// The log index of the membership entry, or 1 for the initial members, which have no entry.
     pub index: u64,
-    /// How many changes there were, this one included.
+    /// The number of membership changes so far, including this one.
     pub number: u32,
     /// The ids of the replicas that count towards a majority, ascending.
     pub voters: Vec<u64>,
@@ -28,7 +28,7 @@ pub struct Membership {
     /// The voter that this change added or removed, or 0. Until the next change, a restarting node may not know that
     /// this one is committed, and may use the previous voters.
     pub changed_voter: u64,
-    /// The last entry that carries a table of the cluster's nodes, or 0.
+    /// The log index of the latest entry that contains the cluster's node table, or 0 if there is none.
     pub table_index: u64,
 }
 

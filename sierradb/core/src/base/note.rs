@@ -25,7 +25,8 @@ const KEY_START: u128 = 0x6e6f_7465_7300_8000_8000_0000_0000_0000;
 /// bundles replace payloads.
 const ENABLED: &str = "enabled-";
 
-/// The name of a note in [`NoteStream::Ticks`] that only settles the outcome of earlier appends.
+/// The event name of a barrier: a note in [`NoteStream::Ticks`] whose only purpose is that, once it commits, the
+/// outcome of all earlier appends is decided.
 pub const BARRIER_NAME: &str = "barrier";
 
 /// A stream of notes.
@@ -95,12 +96,12 @@ pub(crate) fn partition_of(bucket_id: u16, partition_count: u16) -> Option<Parti
     partition_count.checked_add(bucket_id).map(PartitionId::new)
 }
 
-/// The features that `notes` of the stream [`NoteStream::Features`] enable.
+/// Returns the features enabled by `notes`, which come from the [`NoteStream::Features`] stream.
 ///
 /// # Errors
-/// The name of a feature that this release does not know.
+/// Returns the name of the first feature that this release does not know.
 pub fn enabled_by(notes: &[EventRecord]) -> Result<Features, &str> {
-    // Other names are those of later releases, or of placeholders for lost notes.
+    // Skip notes without the `ENABLED` prefix. They come from later releases or are placeholders for lost notes.
     let names = notes.iter().filter_map(|note| str::from_utf8(&note.event_name).ok());
     Features::named(names.filter_map(|name| name.strip_prefix(ENABLED)))
 }

@@ -17,7 +17,8 @@ pub enum Preallocate {
 }
 
 impl Preallocate {
-    /// The mode for the next step of a log that grew by `grown_bytes` within `elapsed`.
+    /// Returns the mode for the next preallocation: `Reserve` if a growth of `grown_bytes` within `elapsed` is too fast
+    /// for zeroing, and otherwise `self`.
     #[must_use]
     pub(crate) fn at_rate(self, grown_bytes: u64, elapsed: Duration) -> Self {
         let millis = u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX).max(1);

@@ -45,15 +45,15 @@ impl OrderClock {
 pub struct ClosedBucket {
     /// No committed event of the bucket has a later append time.
     pub newest_ns: u64,
-    /// For each partition of the bucket, ascending, a sequence before which all events up to the closed time lie. It is
-    /// `u64::MAX` if corruption hides the end of the log.
+    /// For each partition of the bucket, in id order: an exclusive upper bound on the sequences of events appended up
+    /// to the closed time. It is `u64::MAX` if the end of the log is unknown because of corruption.
     pub ends: Vec<u64>,
 }
 
-/// The part of a database whose order is final.
+/// The boundary up to which the append-time order of a database's events is final.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Horizon {
-    /// The time up to which no bucket can get more events.
+    /// No bucket can commit further events with an append time at or before this time.
     pub time_ns: u64,
     /// As [`ClosedBucket::ends`], for all partitions.
     pub ends: Vec<u64>,

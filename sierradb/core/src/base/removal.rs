@@ -17,7 +17,7 @@ use uuid::Uuid;
 use super::limits::{MAX_NOTE_TARGETS, MAX_REMOVABLE_SEQUENCE};
 use super::varint;
 
-/// The name of the events that list erased ids, and the start of their stream ids.
+/// The event name, and the stream id prefix, of erasure notices: the events that list the ids of erased events.
 pub const NOTICE_NAME: &str = "sierradb.erased";
 
 /// The name of the notes that trim events.
@@ -28,9 +28,9 @@ pub(crate) const TRIM_NOTE_NAME: &str = "trimmed";
 pub enum Removal {
     /// A tombstone: the events lose their content for good.
     Erase(Targets),
-    /// The events are hidden.
+    /// Hides the target events from readers.
     Trim(Targets),
-    /// The events are visible again, unless their trim is final.
+    /// Makes trimmed events visible again, unless the trim's grace period has ended.
     Restore(Targets),
     /// Advances the grace period of trims. Trims made since the previous such note start their grace period now.
     Elapsed {
@@ -54,7 +54,7 @@ impl Removal {
     /// Returns the event name and the payload of the note.
     ///
     /// # Panics
-    /// The sequences are not ascending, or there are too many.
+    /// Panics if the target sequences are not ascending or exceed `MAX_NOTE_TARGETS`.
     pub fn encode(&self) -> (&'static str, Bytes) {
         let (name, numbers) = match self {
             Self::Erase(targets) => ("erased", targets.numbers()),
@@ -111,10 +111,10 @@ impl Targets {
     }
 }
 
-/// The removals of one bucket on this node.
+/// Counts of the erased and trimmed events of one bucket on this node.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct RemovalStatus {
-    /// The number of notes that are in effect.
+    /// The number of removal notes that have been applied.
     pub notes: u64,
     /// The number of erased events.
     pub erased: u64,
@@ -133,7 +133,7 @@ impl RemovalStatus {
     }
 }
 
-/// The removals of all buckets on this node.
+/// Erasure, trim and compaction statistics for all buckets on this node.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct RemovalStats {
     /// The number of erased events.
@@ -154,7 +154,7 @@ pub struct RemovalStats {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct FrameOutline {
-    /// The versions of that stream in the frame.
+    /// The versions of the requested stream that the frame contains.
     pub versions: Range<u64>,
     /// The sequences of all events in the frame, including those of other streams.
     pub sequences: Range<u64>,
@@ -165,7 +165,8 @@ pub struct FrameOutline {
 }
 
 impl FrameOutline {
-    /// The sequence of one of the versions. It is not known if the frame also has events of other streams.
+    /// Returns the partition sequence of the event at stream `version`. Returns `None` if the frame does not contain
+    /// that version, or also contains events of other streams.
     pub fn sequence_of(&self, version: u64) -> Option<u64> {
         let Self { versions, sequences, .. } = self;
         let is_alone = versions.end - versions.start == sequences.end - sequences.start;
@@ -174,7 +175,7 @@ impl FrameOutline {
     }
 }
 
-/// An event without its content, with everything that a removal needs to know about it.
+/// An event's identity, position and removal state, without its content. Used to plan erasures and trims.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Outline {
     /// The event id.

@@ -118,7 +118,7 @@ pub struct IndexStats {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct StreamCacheStats {
-    /// How often a read found up to 64 events of a stream in the cache.
+    /// The number of cache hits. Each hit serves up to 64 events of one stream.
     pub hits: u64,
     /// How often a read of a stream had to go to the log.
     pub misses: u64,

@@ -59,7 +59,7 @@ pub struct NewEvent {
     pub event_id: Uuid,
     /// The stream to append to.
     pub stream_id: StreamId,
-    /// The version that the stream must have before this event. Earlier events of the same transaction count.
+    /// The version that the stream must have just before this event, after any earlier events of the same transaction.
     pub stream_version: ExpectedVersion,
     /// The event type, 1 to 255 bytes.
     pub event_name: String,
@@ -157,7 +157,7 @@ pub struct Transaction {
     pub(crate) partition: PartitionSelector,
     pub(crate) events: Vec<EventDraft>,
     pub(crate) size_bytes: u64,
-    /// Whether the key was made from the stream id of the first event.
+    /// Whether the partition key is known to be the default key of the first event's stream.
     has_default_key: bool,
     /// Whether the events own their memory, rather than sharing a receive buffer.
     is_detached: bool,
@@ -276,7 +276,7 @@ impl Transaction {
                 event_id: event_id.unwrap_or_else(|| uuid_v7_with_partition_hash_in(io, hash)),
                 id_origin: if event_id.is_some() { IdOrigin::Given } else { IdOrigin::Assigned },
                 stream_id: stream_id.clone(),
-                // Only the first event checks the version. The others follow it, and get `Any`.
+                // Only the first event checks the expected version. `take` leaves `Any` for the remaining events.
                 expected: std::mem::take(&mut expected),
                 event_name: checked_name(event_name)?,
                 timestamp_ns: None,
@@ -297,12 +297,13 @@ impl Transaction {
             || default_partition_key(stream_id.as_bytes()) == self.partition_key
     }
 
-    /// Sets the conditions that must hold at the transaction's place in the log. They see only events with its partition key.
+    /// Sets conditions that are checked against the events preceding the transaction in the log. Only events with the
+    /// transaction's partition key are considered.
     ///
-    /// A retry of a stored transaction returns the original result and does not check them again.
+    /// A retry of a stored transaction returns the original result and does not check the conditions again.
     ///
     /// # Errors
-    /// [`InvalidTransaction::Condition`] if they exceed a limit.
+    /// Fails with [`InvalidTransaction::Condition`] if the conditions exceed a limit.
     pub fn with_conditions(self, conditions: &[Condition]) -> Result<Self, InvalidTransaction> {
         Condition::check_all(conditions)?;
         let list: Vec<_> = conditions.iter().map(Condition::detached).collect();
@@ -315,7 +316,7 @@ impl Transaction {
         self.conditions.as_ref().map_or(&[], |conditions| &conditions.list)
     }
 
-    /// Gives the conditions the name that the partition key was derived from, which speeds up those without tags.
+    /// Records the name that the partition key was derived from, which speeds up checking conditions that have no tags.
     #[must_use]
     #[doc(hidden)]
     pub fn with_key_name(mut self, name: &StreamId) -> Self {
@@ -346,7 +347,7 @@ impl Transaction {
         }
     }
 
-    /// Whether the caller supplied any event id, in which case a retry may repeat it.
+    /// Whether the caller supplied any event id, in which case the transaction may be a retry of a stored one.
     pub(crate) fn has_given_ids(&self) -> bool {
         self.events.iter().any(|event| event.id_origin == IdOrigin::Given)
     }

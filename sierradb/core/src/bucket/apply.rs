@@ -67,7 +67,8 @@ impl Bucket {
         Some(applied)
     }
 
-    /// Adds committed events to the stream cache. Frames that are too long to share a buffer are left to readers.
+    /// Adds committed events to the stream cache. Skips large frames that were written from their own buffer: readers
+    /// load those on demand.
     fn extend_streams(&self, entries: &[Planned], written: &Written) {
         let cache = &self.segment_set.streams;
         if !cache.is_enabled() {

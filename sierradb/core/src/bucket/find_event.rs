@@ -16,10 +16,10 @@ use crate::index::lookup::WantedPartition;
 use crate::read::pick::record_of;
 use crate::read::visibility::Showing;
 
-/// Looks for `event_id` in partition `hinted`, then in all others.
+/// Looks for `event_id` in partition `hinted`, then in all other partitions.
 ///
 /// # Errors
-/// [`ReadError`]. A damaged bucket that might hold the event makes "not found" uncertain, which is an error too.
+/// Fails with [`ReadError`] if the event cannot be read, or if it is not found but a corrupt bucket might contain it.
 pub(crate) async fn read_event(
     buckets: &[Arc<Bucket>],
     hinted: PartitionId,
@@ -63,10 +63,10 @@ pub(crate) async fn read_event(
     }
 }
 
-/// Finds every event with `event_id`.
+/// Returns the location of every event with `event_id`.
 ///
 /// # Errors
-/// [`ReadError`], also if corruption may hide one of them.
+/// Fails with [`ReadError`] if a read fails, or if corrupt data might contain another such event.
 pub(crate) async fn locate_events(
     buckets: &[Arc<Bucket>],
     event_id: Uuid,

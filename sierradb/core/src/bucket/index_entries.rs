@@ -25,7 +25,7 @@ use crate::segment::file::{ActiveSegment, LogEnd};
 use crate::segment::frame::{Frame, FrameHeader};
 use crate::segment::reader::{FrameReader, ReadFrameError, ScanError, read_frame};
 
-/// The live index of a rolled segment, which never changes again.
+/// A handle to the in-memory index of a rolled segment. That index no longer changes.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Memory<'a> {
     pub(crate) segment_set: &'a SegmentSet,
@@ -73,7 +73,7 @@ pub(super) struct IndexEntries<'a> {
     position: ActiveSegment,
     append_time_ns: Option<u64>,
     digest: Digest,
-    /// Whether frames are lost.
+    /// Whether the scan has skipped unreadable frames.
     is_damaged: bool,
 }
 
@@ -276,8 +276,8 @@ impl<'a> IndexEntries<'a> {
         }
     }
 
-    /// Adds the entries of a hole that ends with checksum `chain` from the in-memory index. Returns `false` if any is
-    /// missing.
+    /// Copies the index entries of the frames in `hole` from the in-memory index. `chain` is the header checksum of the
+    /// hole's last frame. Returns `false` if the in-memory index lacks any of the frames.
     fn fill(&mut self, hole: &Hole, chain: u32, memory: Memory<'_>) -> bool {
         let before = self.position.end();
         // Append times never decrease along a log, so a neighbouring frame's time keeps the time bounds correct.

@@ -35,7 +35,7 @@ use crate::segment::view::SegmentView;
 /// The open log of a bucket, as recovery hands it to the writer.
 pub(crate) struct Log {
     pub(crate) dir: PathBuf,
-    /// The segment written to, with the end of the log.
+    /// The segment that is being written, including the position at which the log ends.
     pub(crate) active: ActiveSegment,
     pub(crate) file: Arc<dyn File>,
     /// Whether the segment's header is on disk. It is written together with the first entry.
@@ -65,7 +65,8 @@ pub(crate) struct LogWriter {
 pub(crate) enum Patience {
     /// Wait only for file handles.
     Handles,
-    /// Also wait for disk space. A replica can do so, because the other replicas do not wait for it.
+    /// Wait for file handles and for disk space. A replica can afford to wait, because the other replicas commit
+    /// without it.
     HandlesAndSpace,
 }
 
@@ -74,7 +75,7 @@ pub(crate) enum Patience {
 pub(crate) enum Failure {
     /// The disk is full. Nothing was written.
     NoSpace(DiskError),
-    /// The entries may not use the reserve, and were not written.
+    /// Writing the entries would have used the reserved free disk space, so they were not written.
     Reserved,
     /// A write or sync failed: the outcome is unknown.
     Disk(DiskError),
@@ -114,10 +115,11 @@ impl LogWriter {
         self.log.active.end().next_index - 1
     }
 
-    /// Makes room up to `end_offset`, for the entries up to `last_index`. Returns the zeros that fill the last block.
+    /// Allocates file space up to `end_offset` for the entries up to `last_index`. Returns the zeros that pad the write
+    /// to a block boundary.
     ///
     /// # Errors
-    /// [`Failure`]; nothing was written.
+    /// Fails with [`Failure`] if the space cannot be allocated. No entry has been written then.
     pub(crate) async fn make_room(
         &mut self,
         end_offset: u64,
@@ -144,7 +146,8 @@ impl LogWriter {
             let changed = reserve.changed.notified();
             let has_room = reserve.has_room(io, bytes, reserve.log_floor_bytes()).await;
             if has_room {
-                // A fast-growing log could eat into the reserve between two checks of the background task.
+                // Update the bucket's disk-full state now: a fast-growing log could use up the reserve before the next
+                // periodic free space check.
                 if reserve.free_bytes() < reserve.bytes() {
                     bucket.follow_free_space();
                 }
@@ -179,10 +182,10 @@ impl LogWriter {
         }
     }
 
-    /// Writes `buffers` at `offset` and makes them durable.
+    /// Writes `buffers` at `offset` and syncs the file.
     ///
     /// # Errors
-    /// [`Failure`]; the outcome is unknown.
+    /// Fails with [`Failure`] on a disk error or if the bucket is poisoned. The data may or may not be on disk then.
     pub(crate) async fn store(&self, buffers: Vec<Bytes>, offset: u64) -> Result<(), Failure> {
         self.log.file.write_all_at(buffers, offset).await?;
         self.may_go_on()?;
@@ -252,7 +255,8 @@ impl LogWriter {
         self.may_go_on()
     }
 
-    /// Starts the next segment and returns its file. The old segment is fully synced, because every batch was.
+    /// Starts the next segment and returns its file. The old segment needs no further sync, because each batch was
+    /// synced when it was written.
     ///
     /// # Errors
     /// On [`Failure`], the old segment stays active.

@@ -1,4 +1,5 @@
-//! The buckets that are open in a store. In a cluster they come and go while it runs.
+//! The set of buckets that are open in a store. In a cluster, buckets are opened and closed at runtime as replicas
+//! move.
 
 use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
@@ -9,7 +10,8 @@ use sierradb_io::Shutdown;
 use super::running::Bucket;
 use crate::directory::log_space::LogSpace;
 
-/// A bucket and its files. Every task that writes the files holds this, so writes have stopped once it is dropped.
+/// An open bucket and its files. Every task that writes those files keeps an `Arc` of this struct, so all writes have
+/// ended once it is dropped.
 #[derive(Debug)]
 pub(crate) struct OpenBucket {
     pub(crate) bucket: Arc<Bucket>,
@@ -19,7 +21,7 @@ pub(crate) struct OpenBucket {
     pub(crate) stop: Shutdown,
     /// Whether the bucket's directory has been scanned for existing merged index files.
     pub(crate) has_adopted_runs: AtomicBool,
-    /// Cancelled when the last holder is gone.
+    /// Cancelled when this `OpenBucket` is dropped, which means that no task uses its files any more.
     pub(crate) released: Shutdown,
 }
 
@@ -50,8 +52,8 @@ impl OpenBuckets {
         open.get(at).map(|it| Arc::clone(&it.bucket))
     }
 
-    /// Iterates over the buckets, looking each up only when it is reached. Long work on one does not keep the others
-    /// open.
+    /// Iterates lazily over the open buckets. Only the current bucket is referenced, so slow work on it does not
+    /// prevent other buckets from closing.
     pub(crate) fn each(&self) -> impl Iterator<Item = Arc<OpenBucket>> {
         let mut last = None;
         std::iter::from_fn(move || {

@@ -1,10 +1,11 @@
 //! Keeps the [bitmaps of removed events](crate::index::removed) up to date for the readers of a bucket.
 //!
-//! A commit does nothing for removals. Instead, each read first checks whether the hidden partition has grown, and loads
-//! the new notes if so. The same code therefore serves a single node, a replica and the time after startup.
+//! Committing a removal note does not update the bitmaps. Instead, each read first checks whether the hidden partition
+//! has grown, and loads the new notes if so. The same code therefore works on a single node, on a replica and after a
+//! restart.
 //!
 //! # Invariant
-//! A read applies all notes that were committed on this node when it began. If one cannot be read, the read fails.
+//! A read applies all notes that were committed on this node when it began. If a note is unreadable, the read fails.
 
 use std::sync::atomic::Ordering;
 
@@ -31,7 +32,8 @@ impl Bucket {
             .then_some((hidden, watermark))
     }
 
-    /// Returns what a read of `partition` may show, unless notes must be loaded first.
+    /// Returns the `Visibility` that hides removed events from a read of `partition`, or `None` if new removal notes
+    /// must be loaded first.
     pub(crate) fn try_visibility(
         &self,
         partition: PartitionId,
@@ -45,10 +47,10 @@ impl Bucket {
             .then(|| Visibility { removed: self.removals.of(partition.get()), showing })
     }
 
-    /// Returns what a read of `partition` may show.
+    /// Loads any new removal notes, and returns the `Visibility` that hides removed events from a read of `partition`.
     ///
     /// # Errors
-    /// A note cannot be read.
+    /// Fails if a removal note cannot be read.
     pub(crate) async fn visibility(
         &self,
         partition: PartitionId,
@@ -64,7 +66,7 @@ impl Bucket {
     /// Applies the removal notes that are committed on this node.
     ///
     /// # Errors
-    /// A note cannot be read.
+    /// Fails if a note cannot be read.
     pub(crate) async fn load_removals(&self) -> Result<(), ReadError> {
         let Some((hidden, watermark)) = self.unloaded() else { return Ok(()) };
         let mut attempts = 0;
@@ -77,7 +79,8 @@ impl Bucket {
         Ok(())
     }
 
-    /// Returns the number of notes. Their key identifies the stream without a frame, so a corrupt old note does not matter.
+    /// Returns the number of notes in the stream `stream_id`. The partition key of notes is known, so the index answers
+    /// without reading a frame, and a corrupt old note causes no error.
     async fn count_notes(&self, hidden: u16, stream_id: &StreamId) -> Result<u64, ReadError> {
         let sealed = {
             let segments = self.segment_set.read();
@@ -124,7 +127,8 @@ impl Bucket {
         }
     }
 
-    /// Returns `frame` without the content that the loaded tombstones erase, or `None` if it has no such content.
+    /// Returns a copy of `frame` with its erased events redacted, or `None` if the loaded tombstones leave nothing to
+    /// redact in it.
     pub(crate) fn without_erased(&self, frame: &Frame) -> Option<Frame> {
         let removed = self.removals.of(frame.header.partition)?;
         let redacted = redact(frame, |sequence| removed.erasure_flags(sequence));

@@ -43,7 +43,8 @@ use crate::index::lookup::{
 };
 use crate::index::removed::Removals;
 
-/// One bucket: its admission, its set of segments, and the wake-ups between its tasks.
+/// The shared state of an open bucket: the append queue (`Admission`), the segments, and the notifications between its
+/// tasks.
 #[derive(Debug)]
 pub(crate) struct Bucket {
     pub(crate) id: u16,
@@ -69,13 +70,13 @@ pub(crate) struct Bucket {
     pub(crate) scrubbed: Scrubbed,
     pub(crate) times: Times,
     pub(crate) reserve: Arc<Reserve>,
-    /// Whether the log has had to stop growing since the disk last had room.
+    /// Set when the log cannot grow for lack of disk space. Cleared when the bucket accepts appends again.
     pub(crate) is_out_of_space: AtomicBool,
     /// In a cluster: the entries up to this index are committed, even if they are not durable here.
     pub(crate) known_commit: AtomicU64,
 }
 
-/// The log indexes that the scrub has found intact, and that nobody has compared with another replica yet.
+/// The range of log entries that the scrub has found intact, but that has not yet been compared with another replica.
 #[derive(Debug, Default)]
 pub(crate) struct Scrubbed {
     range: Mutex<Option<RangeInclusive<u64>>>,
@@ -188,8 +189,8 @@ impl Bucket {
         }
     }
 
-    /// Submits an append, whose order within the bucket is fixed on return. In a cluster, this node must lead in
-    /// `term`.
+    /// Submits an append. Its order among the bucket's appends is fixed when this returns. In a cluster, it is rejected
+    /// unless this node is the leader in `term`.
     pub(crate) fn begin_append(
         &self,
         transaction: Transaction,
@@ -248,7 +249,8 @@ impl Bucket {
         self.admission.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waits for entries to write; false once the bucket is closed and nothing is left.
+    /// Waits until there are entries to write, and returns `true`. Returns `false` once the bucket is closed and no
+    /// appends remain.
     pub(crate) async fn work_for_writer(&self) -> bool {
         loop {
             let woken = self.writer_wake.notified();
@@ -272,7 +274,7 @@ impl Bucket {
     /// and recovery time.
     ///
     /// # Errors
-    /// Fails with the bucket's health if it is read-only, so that the oldest segment can no longer be sealed.
+    /// Returns the bucket's `Health` if the bucket has become read-only, because the awaited seal would never happen.
     pub(crate) async fn wait_for_sealing(&self) -> Result<(), Health> {
         loop {
             let sealed = self.sealed.notified();
@@ -404,7 +406,8 @@ impl Bucket {
         let wanted = WantedPartition::Only(partition.get());
         let find =
             |event_id: Uuid| async move { (event_id, self.find_event(wanted, event_id).await) };
-        // Look up the first id on its own: for a retry, all ids are in the same frame, which may be large.
+        // Look up the first id before the others. If the append is a retry, that one lookup finds it, whereas
+        // concurrent lookups would all read the same, possibly large, frame.
         let mut ids = need.ids.clone().into_iter();
         let first = together(ids.next(), find);
         let mut finds = pin!(first.chain(together(ids, find)));

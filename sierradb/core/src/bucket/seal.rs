@@ -32,7 +32,7 @@ use crate::index::lookup::{DataFile, SealedSegment};
 use crate::segment::file::{LogEnd, SegmentFile, SegmentHeader};
 use crate::segment::reader::{ReadHeaderError, ScanError, read_segment_header};
 
-/// Digest of a segment that was damaged when it was sealed.
+/// The placeholder digest that is stored for a segment that was already corrupt when it was sealed.
 pub(crate) const NO_DIGEST: u128 = 0;
 
 /// A segment to be indexed.
@@ -169,8 +169,9 @@ pub(crate) async fn pages(request: &Request<'_>, format: Format) -> Result<Laid,
     Ok(Laid { pages, end, is_damaged: digest.is_none() })
 }
 
-/// Seals a rolled segment at startup and returns its length. The log continues at `next`. The file is truncated and
-/// synced first, because an interrupted seal may not have done so, and an index file marks the segment as final.
+/// Seals a rolled segment at startup and returns its length. `next` is the log position at which the following segment
+/// starts. The file is truncated and synced first, because an interrupted seal may not have done so, and an index file
+/// marks the segment as final.
 ///
 /// # Errors
 /// Fails with [`SealError`]. After [`SealError::Cut`], the segment file must not be written or synced again.
@@ -235,8 +236,8 @@ pub(crate) async fn seal_next(
     store_secondary(bucket, &sealed).await;
     let mut source = Source::of_segment(&sealed);
     for keys in Keys::ALL {
-        // Load the filter now, because every new stream checks it. The filter maintenance task handles the memory
-        // budget and read errors.
+        // Load the index filter now, because every append to a new stream checks it. Enforcing the memory budget and
+        // retrying a failed read are left to the filter maintenance task.
         source.set_filter(keys, source.index.read_filter(keys).await.ok());
     }
     let refreshed = if mutant!(io, head_not_refreshed) { &[] } else { pages.as_slice() };
@@ -250,7 +251,8 @@ pub(crate) async fn seal_next(
     Ok(true)
 }
 
-/// Writes the secondary index of the oldest rolled segment. If that does not happen here, a background task does it later.
+/// Writes the secondary index file of the oldest rolled segment. If the write is skipped or fails, a background task
+/// builds the file later.
 async fn store_secondary(bucket: &Bucket, segment: &Arc<SealedSegment>) {
     let Some(files) = &bucket.segment_set.secondary else { return };
     let Some(_build) = files.builds.begin(Span::single(segment.file.number), &Shutdown::new())
@@ -265,10 +267,11 @@ async fn store_secondary(bucket: &Bucket, segment: &Arc<SealedSegment>) {
     }
 }
 
-/// Builds the index of sealed segment `number` again from its data and puts it in the place of the damaged one.
+/// Rebuilds the corrupt index file of sealed segment `number` from the segment's frames, and switches readers to the
+/// new file.
 ///
 /// # Errors
-/// [`SealError`], also if its frames are damaged; the old index stays.
+/// Fails with [`SealError`] on a disk error or if the frames are corrupt too. The old index then stays in use.
 pub(crate) async fn mend(
     bucket: &Bucket,
     dir: &Path,

@@ -1,4 +1,5 @@
-//! Applies the [reserve](crate::directory::reserve) to a bucket: when it refuses appends, and when its log must not grow.
+//! Makes a bucket refuse appends while free disk space is below the [reserve](crate::directory::reserve), and accept
+//! them again once space is freed.
 
 use std::sync::atomic::Ordering;
 
@@ -14,7 +15,7 @@ impl Bucket {
         self.set_space(self.reserve.free_bytes() < self.reserve.bytes());
     }
 
-    /// Records that the log needs space that it must not take, or that the disk does not have.
+    /// Marks the bucket as full because its log cannot grow: the disk has no free space, or only the reserve is left.
     pub(crate) fn set_out_of_space(&self) {
         self.is_out_of_space.store(true, Ordering::Relaxed);
         self.set_space(true);

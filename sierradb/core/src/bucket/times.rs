@@ -15,12 +15,13 @@ use crate::base::feed::WatchAll;
 pub(crate) struct Times {
     /// The number of visible partitions.
     partition_count: u16,
-    /// An upper bound on the append times of visible events. Ticks do not raise it, or ordered reads of an idle cluster
-    /// would cause ticks forever.
+    /// An upper bound on the append times of visible events. Ticks (empty internal notes) do not raise it. If they did,
+    /// each ordered read of an idle cluster would force another tick.
     pub(crate) newest_event: AtomicU64,
-    /// The time of an entry that was committed since the bucket was opened, or 0.
+    /// The latest append time of any entry, including notes, committed since the bucket was opened, or 0 if there is
+    /// none.
     pub(crate) newest_entry: AtomicU64,
-    /// Held while a tick is committed, so that concurrent reads share it.
+    /// Held while committing a tick, so that concurrent ordered reads use one tick instead of each committing its own.
     pub(crate) tick_turn: tokio::sync::Mutex<()>,
 }
 
@@ -32,7 +33,8 @@ impl Times {
 }
 
 impl Bucket {
-    /// Records a commit up to `time_ns` in the partitions that `ends` lists. Call it before the events become visible.
+    /// Records `time_ns` as the latest append time of a batch committed to the partitions in `ends`. Must be called
+    /// before the batch's events become visible.
     pub(crate) fn record_commit_time(&self, time_ns: u64, ends: &[(PartitionId, u64)]) {
         self.feed.clock.raise(time_ns);
         self.times.newest_entry.fetch_max(time_ns, Ordering::AcqRel);

@@ -62,7 +62,7 @@ impl Writer {
         Self { bucket, io, writer, active_writers }
     }
 
-    /// Writes until the bucket is closed and nothing is left, or until a failure.
+    /// Runs the write loop until the bucket is closed and all planned entries are written, or until a write fails.
     pub(crate) async fn run(mut self) {
         while self.bucket.work_for_writer().await {
             let at_work = self.active_writers.join();
@@ -98,8 +98,9 @@ impl Writer {
         self.writer.finish(self.writer.last_index()).await;
     }
 
-    /// Yields while more appends keep arriving, if the thread is shared with other tasks and there are concurrent
-    /// appends. A batch twice as large costs little more, and each sync takes CPU time from those tasks.
+    /// Lets the next batch grow by yielding while appends keep arriving. Only applies if appends are concurrent and the
+    /// writer shares its thread: a larger batch costs little more to sync, and fewer syncs leave more CPU time for the
+    /// thread's other tasks.
     async fn gather(&self, at_work: &AtWork) {
         if !self.io.spawner().syncs_share_thread() {
             return;
@@ -156,8 +157,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Writes and syncs a batch. This happens inline for a single append of the only active writer, or if the writer
-    /// has its own thread. Otherwise it is offloaded.
+    /// Writes and syncs a batch. The I/O runs inline if the writer has its own thread, or if `is_lone` (one small
+    /// append, and no other writer is active). Otherwise it runs on another thread.
     async fn store(&self, batch: Batch, is_lone: bool) -> Result<Stored, Failure> {
         let offset = batch.offset();
         let bucket = Arc::clone(&self.bucket);

@@ -31,7 +31,7 @@ use crate::base::limits::{DEFAULT_BLOCK_BYTES, DEFAULT_CACHE_BYTES, LONG_READS, 
 
 /// The minimum capacity of a shard in full blocks, unless the whole cache is smaller.
 const MIN_BLOCKS_PER_SHARD: u64 = 4;
-/// A full shard accepts one in this many offers.
+/// When a shard is full, it caches only one in this many of the blocks passed to `BlockCache::offer`.
 const OFFERS_PER_ADMISSION: u64 = 16;
 /// Block sizes are multiples of this, the page size of an `.idx` file.
 const BLOCK_ALIGN: usize = 4096;
@@ -72,15 +72,15 @@ pub(crate) struct BlockKey {
 pub(crate) struct CacheStats {
     /// The number of lookups served from the cache.
     pub(crate) hits: u64,
-    /// Look-ups that began a load.
+    /// The number of lookups that missed the cache and read from the file.
     pub(crate) misses: u64,
     /// The number of lookups that waited for another reader's load.
     pub(crate) joins: u64,
     /// The number of blocks evicted to make room.
     pub(crate) evictions: u64,
-    /// Blocks held.
+    /// The number of cached blocks.
     pub(crate) entries: u64,
-    /// Bytes held, overhead included.
+    /// The memory in use, in bytes, including per-entry overhead.
     pub(crate) bytes: u64,
 }
 
@@ -89,7 +89,7 @@ pub(crate) struct BlockCache {
     shards: Box<[Mutex<Shard>]>,
     block_len: usize,
     next_file: AtomicU64,
-    /// Counts invalidations.
+    /// Incremented whenever a file is invalidated, so that `offer` can reject data that was read earlier.
     epoch: AtomicU64,
     /// The parsed frames that are too long for the block cache or slow to scan.
     pub(super) opened: OpenedFrames,
@@ -186,7 +186,8 @@ impl BlockCache {
         let mut shard = self.shard(key);
         shard.misses += 1;
         let has_room = shard.blocks.has_room_for(bytes);
-        // Choose pseudo-randomly. Taking every 16th offer would always pick the same block of a 16-step read cycle.
+        // Pick the admitted offers pseudo-randomly. Admitting exactly every 16th would always pick the same block if a
+        // workload cycles through 16 blocks.
         let is_drawn = shard.misses.wrapping_mul(SPREAD_FILE) < u64::MAX / OFFERS_PER_ADMISSION;
         if (has_room || is_drawn) && epoch == self.epoch() {
             shard.blocks.store(key, Bytes::copy_from_slice(bytes));
@@ -224,9 +225,10 @@ impl BlockCache {
         sum
     }
 
-    /// The locked shard of a block.
+    /// Locks and returns the shard that `key` belongs to.
     fn shard(&self, key: BlockKey) -> MutexGuard<'_, Shard> {
-        // Only the high bits of a product depend on all bits of its factors, and the offsets of frames are multiples of 8.
+        // Pick the shard from the high bits of the product. Its low bits are poorly mixed, because keys can be frame
+        // offsets, which are multiples of 8.
         let mixed = (key.file.0.wrapping_mul(SPREAD_FILE) ^ key.block).wrapping_mul(SPREAD_BLOCK);
         let at = usize::try_from(((mixed >> 32) * self.shards.len() as u64) >> 32).unwrap_or(0);
         lock(self.shards.get(at).expect("at is below the number of shards, which is not 0"))
@@ -239,7 +241,7 @@ impl std::fmt::Debug for BlockCache {
     }
 }
 
-/// A panic elsewhere cannot leave a shard half-changed in a way that gives wrong bytes, so its lock stays usable.
+/// Locks `shard`, ignoring poisoning: a panic cannot leave a shard in a state that returns wrong bytes.
 fn lock(shard: &Mutex<Shard>) -> MutexGuard<'_, Shard> {
     shard.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -49,19 +49,20 @@ impl<K: Hash + Eq> Clock<K> {
         self.evictions
     }
 
-    /// Returns an entry and marks it.
+    /// Returns an entry and marks it as recently used.
     pub(super) fn hit(&mut self, key: &K) -> Option<Bytes> {
         let entry = self.entries.get_mut(key)?;
         (entry.is_marked, entry.unread_changes) = (true, 0);
         Some(entry.bytes.clone())
     }
 
-    /// Returns an entry without marking it.
+    /// Returns an entry without marking it as recently used.
     pub(super) fn peek(&self, key: &K) -> Option<&Bytes> {
         self.entries.get(key).map(|entry| &entry.bytes)
     }
 
-    /// As [`Self::peek`], unless the entry was replaced `max_changes` times since its last hit.
+    /// Like [`Self::peek`], but returns `None` if the entry was replaced at least `max_changes` times since its last
+    /// hit.
     pub(super) fn peek_if_read(&self, key: &K, max_changes: u8) -> Option<&Bytes> {
         let entry = self.entries.get(key)?;
         (entry.unread_changes < max_changes).then_some(&entry.bytes)
@@ -72,7 +73,8 @@ impl<K: Hash + Eq> Clock<K> {
         self.bytes + cost_of(bytes) <= self.capacity
     }
 
-    /// Makes room and stores `bytes`, unless they alone exceed the capacity. An entry that is replaced passes its mark on.
+    /// Stores `bytes`, evicting other entries as needed. Does nothing if `bytes` exceed the whole capacity. A
+    /// replacement keeps the old entry's recently-used mark.
     pub(super) fn store(&mut self, key: K, bytes: Bytes) {
         let cost = cost_of(&bytes);
         if cost > self.capacity {
@@ -120,7 +122,8 @@ impl<K: Hash + Eq> Clock<K> {
             let (_, entry) = self.entries.get_index_mut(self.hand).expect("entries hold the bytes");
             if !std::mem::take(&mut entry.is_marked) {
                 self.bytes -= cost_of(&entry.bytes);
-                // The newest entry moves into the gap, and the hand passes over it.
+                // The swap moves the newest entry into this slot. The hand then advances, so that entry is not evicted
+                // next.
                 self.entries.swap_remove_index(self.hand);
                 self.evictions += 1;
             }

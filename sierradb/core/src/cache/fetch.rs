@@ -24,18 +24,20 @@ use super::opened::OpenedFrame;
 use crate::base::limits::{BLOCK_BYTES, MAX_CACHED_RANGE, UNSTABLE_READ_BYTES};
 use crate::segment::frame::{FRAME_HEADER_LEN, FrameHeader, unverified_frame_len};
 
-/// The bit of a block number that marks a cached run of frames. The other bits then hold the run's file offset.
+/// Set in `BlockKey::block` if the cache entry holds consecutive frames instead of an aligned block. The other bits are
+/// then the file offset of the first frame.
 const FRAMES_KEY: u64 = 1 << 63;
 
-/// The first read of a frame extends into the next page only if less than this remains in the frame's own page. From
-/// disk, an extra page costs almost as much as a second read.
+/// If a frame starts less than this many bytes before the end of a page, its first read includes the next page.
+/// Otherwise it does not, because an extra page from disk costs almost as much as a second read.
 const SHORT_FRAME_BYTES: u64 = 512;
 
 /// Whether frames that are read go into the block cache.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Keep {
     Yes,
-    /// Do not cache the frames. Their events go into the stream cache, which leaves the block cache to index pages.
+    /// Do not cache the frames. Their events go into the stream cache instead, which leaves more of the block cache for
+    /// index pages.
     No,
 }
 
@@ -48,13 +50,13 @@ pub(crate) struct CachedFile {
 }
 
 impl CachedFile {
-    /// A file of which the first `stable_end` bytes never change again; `u64::MAX` for a whole sealed file.
+    /// Wraps `file`, whose first `stable_end` bytes never change again. Pass `u64::MAX` for a sealed file.
     pub(crate) fn new(file: Arc<dyn File>, cache: Arc<BlockCache>, stable_end: u64) -> Self {
         let id = cache.next_file_id();
         Self { file, cache, id, stable_end: AtomicU64::new(stable_end) }
     }
 
-    /// End of the bytes that never change again.
+    /// Returns the file offset below which the bytes are final and may be cached.
     pub(crate) fn stable_end(&self) -> u64 {
         self.stable_end.load(Ordering::Acquire)
     }
@@ -97,8 +99,8 @@ impl CachedFile {
         Some(joined.freeze())
     }
 
-    /// Reads from `offset` without blocking, for data of unknown length. Returns the rest of the block, or in the
-    /// unstable tail a little more than a typical frame.
+    /// Reads data of unknown length at `offset` without blocking. Returns the rest of the block, or up to
+    /// `UNSTABLE_READ_BYTES` if that block may still be written.
     pub(crate) fn try_from(&self, offset: u64) -> Option<Bytes> {
         let span = Span::new(offset, 1, self.cache.block_len())?;
         if !self.is_stable(span.last) {
@@ -129,7 +131,8 @@ impl CachedFile {
         }
     }
 
-    /// Reads the frames from the file without blocking. If that returns `None`, Linux has started to read them ahead.
+    /// Reads the frames that begin in `starts` without blocking. Returns `None` on a page cache miss, which on Linux
+    /// also starts read-ahead for them.
     pub(crate) fn try_frames(&self, starts: &RangeInclusive<u64>, keep: Keep) -> Option<Bytes> {
         let (epoch, mut load) = (self.cache.epoch(), FramesLoad::new(self, starts)?);
         loop {
@@ -143,8 +146,8 @@ impl CachedFile {
         }
     }
 
-    /// Reads the frames from disk. With `Keep::Yes`, concurrent readers share one read, and even a full cache stores
-    /// it.
+    /// Reads the frames from disk. With `Keep::Yes`, concurrent readers share one read, and the frames are cached even
+    /// if that evicts other blocks.
     async fn frames_from_disk(&self, starts: &RangeInclusive<u64>, keep: Keep) -> Option<Bytes> {
         let (shared, flight) =
             match (keep == Keep::Yes).then(|| self.cache.enter(self.frames_key(starts))) {
@@ -205,7 +208,7 @@ impl CachedFile {
         Ok(joined.freeze())
     }
 
-    /// Whether a block lies wholly below the stable end, and so do all before it.
+    /// Whether `block` lies entirely below the stable end, so that it can no longer change.
     fn is_stable(&self, block: u64) -> bool {
         let len = u64::try_from(self.cache.block_len()).unwrap_or(u64::MAX);
         block.saturating_add(1).saturating_mul(len) <= self.stable_end()
@@ -291,15 +294,16 @@ fn cut(mut bytes: Bytes, skip: usize, len: usize) -> Bytes {
     bytes
 }
 
-/// The state of reading a run of frames. It takes one read, or two if the last frame is unusually long.
+/// The state of reading consecutive frames. One read is enough unless the last frame is unusually long, which needs a
+/// second.
 struct FramesLoad {
-    /// Bytes before the last frame.
+    /// The distance in bytes from the start of the first frame to the start of the last frame.
     before: usize,
     /// Bytes to read.
     len: usize,
     /// If the last frame is longer than this, only its header is returned.
     max_last_len: usize,
-    /// How many bytes from the start of the run were final before the first read.
+    /// The number of bytes from the first frame to the file's stable end, measured before the first read.
     stable_len: u64,
 }
 
@@ -348,7 +352,8 @@ struct Span {
 }
 
 impl Span {
-    /// `None` if the range ends beyond what 64 bits can address. An empty range lies in the block of its offset.
+    /// Returns the blocks that cover `len` bytes at `offset`, or `None` if the end overflows `u64`. An empty range maps
+    /// to the block that contains `offset`.
     fn new(offset: u64, len: usize, block_len: usize) -> Option<Self> {
         let block = u64::try_from(block_len).ok()?;
         let last_byte = offset.checked_add(u64::try_from(len.saturating_sub(1)).ok()?)?;

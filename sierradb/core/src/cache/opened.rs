@@ -74,10 +74,10 @@ impl ReadFrame {
         }
     }
 
-    /// Where the event with this id is, if the frame holds it.
+    /// Returns the partition, sequence and stream of the event with this id, if the frame contains it.
     ///
     /// # Errors
-    /// An event before it cannot be read.
+    /// Fails if an earlier event in the frame cannot be decoded.
     pub(crate) fn place_of(&self, event_id: Uuid) -> Result<Option<EventPlace>, EventError> {
         let place = |event: EventKeys<'_>| {
             EventPlace::new(
@@ -117,7 +117,7 @@ impl ReadFrame {
     }
 }
 
-/// A verified frame and where its events are.
+/// A verified frame, with the offsets of its events and lookup tables for them.
 #[derive(Debug)]
 pub(crate) struct OpenedFrame {
     pub(crate) frame: Frame,
@@ -159,7 +159,7 @@ impl OpenedFrame {
         })
     }
 
-    /// Event number `nth`, from 0.
+    /// Returns the event at zero-based position `nth` in the frame.
     pub(crate) fn event(&self, nth: u16) -> Option<EventKeys<'_>> {
         let start = self.starts.get(usize::from(nth))?;
         event_at(&self.frame.body, *start, nth).ok()
@@ -264,7 +264,7 @@ struct Kept {
 }
 
 impl OpenedFrames {
-    /// Takes an eighth of the block cache's capacity, within fixed limits.
+    /// Creates a cache whose size is an eighth of the block cache's `capacity_bytes`, clamped to fixed limits.
     pub(crate) fn beside_cache(capacity_bytes: u64) -> Self {
         let share = usize::try_from(capacity_bytes / 8).unwrap_or(usize::MAX);
         let max_bytes = share.clamp(OPENED_FRAMES_BYTES / 8, OPENED_FRAMES_BYTES);
@@ -285,7 +285,8 @@ impl OpenedFrames {
         (opened.frame.header == *header).then(|| Arc::clone(opened))
     }
 
-    /// Caches a frame, and evicts the least recently used ones until they fit into `max_bytes` or only one is left.
+    /// Caches a frame, then evicts the least recently used frames until the cache fits into `max_bytes` or only one
+    /// frame is left.
     pub(crate) fn keep(&self, place: (FileId, u64), opened: &Arc<OpenedFrame>) {
         let mut kept = self.lock();
         kept.remove(place);

@@ -38,7 +38,7 @@ pub(crate) struct StreamName<'a> {
     pub(crate) hash: u64,
 }
 
-/// The hash of a stream, and the number of a range of its versions.
+/// The key of a cache entry: the stream hash, and the stream version divided by `entry_versions`.
 type Key = (u64, u64);
 
 struct Shard {
@@ -46,23 +46,23 @@ struct Shard {
     hits: u64,
 }
 
-/// Deliberate bugs of the stream cache.
+/// Switches for bugs that the simulator injects into the stream cache, to test that its checks detect them.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Bugs {
-    /// Streams with the same id share their entries across partitions.
+    /// Injected bug: streams with the same id share cache entries across partitions.
     ignores_partition: MutantFlag,
-    /// A commit extends an entry that lacks the previous version.
+    /// Injected bug: a commit extends a cache entry even if that leaves a gap in its versions.
     extends_over_gap: MutantFlag,
-    /// The end of a cache entry is mistaken for the end of the stream.
+    /// Injected bug: the end of a cache entry is mistaken for the end of the stream.
     pub(crate) knows_head: MutantFlag,
-    /// Cached events are served although they are erased.
+    /// Injected bug: cached events are served although they are erased.
     pub(crate) serves_erased: MutantFlag,
 }
 
 /// Caches the events of recently read streams. It holds nothing until it is given a [budget](Self::set_max_bytes).
 pub(crate) struct StreamCache {
     shards: [Mutex<Shard>; STREAM_CACHE_SHARDS],
-    /// The size of a range of versions.
+    /// The number of consecutive stream versions that one entry covers.
     entry_versions: u64,
     is_enabled: AtomicBool,
     /// Whether anything was ever stored. Until then, commits need not look for entries.
@@ -85,7 +85,7 @@ impl Default for StreamCache {
 }
 
 impl StreamCache {
-    /// A cache with the tunables and deliberate bugs of `io`.
+    /// Creates a cache, taking its entry size and any simulator-injected bugs from `io`.
     pub(crate) fn new(io: &Io) -> Self {
         let bugs = Bugs {
             ignores_partition: mutant_flag!(io, cache_ignores_partition),
@@ -132,7 +132,8 @@ impl StreamCache {
         self.misses.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Whether an entry of the stream with this hash seems to end just before `version`, and is still being read.
+    /// Whether a commit of `version` should be added to the cache: a recently read entry with this stream hash ends
+    /// just before it. A hash collision can give a false positive.
     pub(crate) fn awaits(&self, hash: u64, version: u64) -> bool {
         let Some(previous) = version.checked_sub(1) else { return false };
         let key = (hash, self.number_of(previous));
@@ -160,8 +161,9 @@ impl StreamCache {
         }
     }
 
-    /// Stores the encoded `events` with these `versions`. They are joined with the cached events that they touch, and
-    /// replace any others of their range. If the result would be too large, the cache stays as it is.
+    /// Caches the encoded `events`, which have these `versions`. They are merged with the existing entry if its
+    /// versions overlap or are adjacent, and replace it otherwise. Does nothing if the resulting entry would be too
+    /// large.
     fn add(
         &self,
         name: StreamName<'_>,
@@ -193,7 +195,7 @@ impl StreamCache {
         }
     }
 
-    /// The number of the range that `version` belongs to.
+    /// Returns the number, within a stream, of the cache entry that covers `version`.
     fn number_of(&self, version: u64) -> u64 {
         version / self.entry_versions
     }
@@ -219,7 +221,7 @@ impl std::fmt::Debug for StreamCache {
     }
 }
 
-/// A panic cannot leave a shard with wrong bytes, so a poisoned lock stays usable.
+/// Locks `shard`, ignoring poisoning: a panic cannot leave a shard with wrong bytes.
 fn lock(shard: &Mutex<Shard>) -> MutexGuard<'_, Shard> {
     shard.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -45,7 +45,8 @@ const CHECKED_FROM: usize = 8;
 /// Offsets of frames are counted in units of this.
 const FRAME_ALIGN: u64 = 8;
 
-/// Sequences and versions of a segment start below this: then adding the events of a segment cannot overflow.
+/// The upper limit for the first sequence or stream version in a segment. It ensures that adding the segment's event
+/// count cannot overflow.
 const MAX_FIRST: u64 = u64::MAX >> 2;
 
 /// The position in the log at which a delta ends.
@@ -329,7 +330,7 @@ impl<'a> Reader<'a, '_> {
         Ok(offset)
     }
 
-    /// The stream of the next event. `next_stream` is the number that a new one gets.
+    /// Decodes the stream of the next event. If the stream is new in the segment, it gets the number `next_stream`.
     fn stream(
         &mut self,
         partition: &mut Option<u16>,

@@ -17,7 +17,7 @@ use crate::segment::file::{SegmentFile, SegmentHeader};
 /// The state that was loaded from a checkpoint file.
 #[derive(Debug)]
 pub(crate) struct Recalled {
-    /// The index up to `end`.
+    /// The restored in-memory index, which covers the segment's frames up to `end`.
     pub(crate) index: LiveIndex,
     /// The last frame that the index covers; `None` if it covers none.
     pub(crate) end: Option<LogPosition>,
@@ -90,7 +90,8 @@ async fn read_whole(io: &Io, dir: &Path, number: u64) -> Option<Bytes> {
     Some(bytes.freeze())
 }
 
-/// Returns the count for the next sync marker, which is higher than that of every valid marker in the file.
+/// Returns the `count` (serial number) for the next sync marker: one more than the count of the newest valid marker in
+/// `file`, or 0 if none can be read.
 pub(crate) async fn next_marker_count(file: &dyn File) -> u32 {
     let (ring, read) = file.read_at(BytesMut::zeroed(PAGE_LEN), RING_OFFSET).await;
     match read {

@@ -16,20 +16,20 @@ use bytes::{Buf, BufMut};
 
 use crate::segment::file::SegmentHeader;
 
-/// Pages of this file have as many bytes as those of `.idx` files and as a segment's header.
+/// The page size of a checkpoint file. It equals the page size of `.idx` files and the size of a segment header.
 pub(crate) const PAGE_LEN: usize = 4_096;
 
 const MAGIC: u64 = u64::from_le_bytes(*b"SIERRCKP");
 const MAJOR: u16 = 1;
 const MINOR: u16 = 0;
 
-/// Bytes before the checksum.
+/// The number of leading header bytes that the checksum covers.
 const CHECKED_LEN: usize = 60;
 
 /// Which segment, of which database, a checkpoint belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct CheckpointHeader {
-    /// 0 for the meta group, `b + 1` for bucket `b`.
+    /// The Raft group number: 0 for the metadata group, `b + 1` for bucket `b`.
     pub(crate) group: u16,
     pub(crate) segment: u64,
     /// Log index of the segment's first frame.

@@ -24,7 +24,7 @@ pub(crate) const RING_OFFSET: u64 = 4_096;
 
 const _: () = assert!(SLOT_LEN * SLOTS as usize == super::PAGE_LEN, "the ring is one page");
 
-/// Proof that a sync was completed.
+/// A record that the log was synced up to a given frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct SyncMarker {
     /// Log index of the last frame synced.

@@ -37,7 +37,7 @@ struct Ring {
     next_count: u32,
 }
 
-/// How far a segment was durable.
+/// The position up to which a segment has been synced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct DurableEnd {
     /// Index of the last frame.
@@ -76,7 +76,8 @@ impl SyncMarkers {
                 self.io.disk().sync_dir(&self.dir).await
             }
             Err(error) if !error.lacks_handles() => {
-                // After a failed write, the file must not be written again. Recovery works without it.
+                // A file must not be written again after a failed write, so delete the checkpoint instead. Recovery
+                // works without it.
                 tracing::warn!(%error, "failed to clear sync markers; removing the checkpoint file instead. No events are affected; check the disk");
                 self.io.disk().remove(&path).await?;
                 self.io.disk().sync_dir(&self.dir).await
@@ -110,7 +111,8 @@ impl SyncMarkers {
         let file = self.io.disk().open(&path, OpenOptions::OPEN_OR_CREATE).await?;
         let checkpoint = CheckpointHeader::of(header, self.hash_seed);
         file.write_all_at(vec![Bytes::from(checkpoint.encode())], 0).await?;
-        // Continue above all earlier counts, so that the highest count is always the marker written last.
+        // Number new markers above all markers already in the file, because recovery treats the highest count as the
+        // newest.
         let next_count = super::file::next_marker_count(file.as_ref()).await;
         Ok(Ring { segment: header.number, file, next_count })
     }

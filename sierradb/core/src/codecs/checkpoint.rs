@@ -1,4 +1,4 @@
-//! A checkpoint file for the fuzzer.
+//! The fuzzing entry point for checkpoint files.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,7 @@ use crate::checkpoint::header::CheckpointHeader;
 use crate::index::memory::live::LiveIndex;
 use crate::index::memory::streams::StreamRef;
 
-/// The segment that all these checkpoints belong to.
+/// The header used for every fuzzed checkpoint file.
 const HEADER: CheckpointHeader =
     CheckpointHeader { group: 1, segment: 1, first_index: 2, hash_seed: 0x5eed };
 
@@ -23,8 +23,8 @@ pub struct RecalledEvents {
     pub by_partition: u64,
 }
 
-/// Decodes the bytes as a checkpoint file, and then as its deltas with corrected checksums. Counts the events in the
-/// resulting index.
+/// Decodes `bytes` twice: as a whole checkpoint file, and as a list of deltas whose checksums are first corrected.
+/// Returns the event counts of the index built from those deltas.
 pub fn recall_checkpoint(bytes: &[u8]) -> RecalledEvents {
     drop(Recalled::from_file(bytes, HEADER));
     let mut file = HEADER.encode();

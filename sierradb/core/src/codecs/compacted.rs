@@ -1,4 +1,4 @@
-//! The entry point for fuzzers to the head, the table and the blocks of a compacted segment.
+//! The fuzzing entry point for compacted segments: their header (`Head`), block table and blocks.
 
 use super::FrameRow;
 use super::removal::{content_of, sealed};
@@ -7,11 +7,12 @@ use crate::segment::compacted::format::{
 };
 use crate::segment::file::{FIRST_FRAME_OFFSET, SegmentHeader};
 
-/// Reads the bytes as a head, a table, a compressed block and the frames of a block, each with a valid checksum. Returns
-/// which of these are accepted.
+/// Adds a valid checksum to `bytes` and decodes them in four ways: as a compacted segment's header, as its block table,
+/// as a compressed block, and as a block's uncompressed frames. Returns whether each decoder accepted them.
 ///
 /// # Panics
-/// If an accepted part is out of bounds, changes in a round trip, or is also accepted at another offset.
+/// Panics if a decoded value is out of bounds or changes in a round trip, or if a block is also accepted at a wrong
+/// offset.
 pub fn check_compacted(bytes: &[u8]) -> [bool; 4] {
     let compressed = zstd::bulk::compress(bytes, 1).expect("there is enough memory");
     let parts = [
@@ -59,7 +60,7 @@ fn check_block(data: &[u8], original_len: usize) -> Option<()> {
     Some(())
 }
 
-/// The head of a file whose blocks take `stored_len` bytes.
+/// Returns the header of a compacted file whose blocks occupy `stored_len` bytes.
 fn head_before(stored_len: u64) -> Head {
     Head {
         block_count: 2,

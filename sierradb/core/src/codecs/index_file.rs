@@ -1,4 +1,4 @@
-//! An `.idx` file for the fuzzer.
+//! The fuzzing entry points for `.idx` files.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -29,7 +29,8 @@ pub struct IndexQuestions<'a> {
 /// The results of the lookups, in order. `None` means an error. There are no results if the index fails to open.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct IndexAnswers {
-    /// Positions and offsets, as the index gives them.
+    /// For each lookup, the numbers that the index returned (versions, sequences, counts and frame offsets), or `None`
+    /// on an error.
     pub answers: Vec<Option<Vec<u64>>>,
     /// Whether the whole file passes verification.
     pub is_sound: bool,
@@ -63,7 +64,7 @@ pub async fn ask_index(io: &Io, path: &Path, questions: IndexQuestions<'_>) -> I
     for id in questions.event_ids {
         let hash = event_id_hash(seed, id);
         let found = index.event_offsets(hash).await.ok();
-        // Once the filter is loaded, an append trusts a negative result without reading the index.
+        // Mirror the append path, which skips the index lookup if the id's timestamp or the filter rules the id out.
         let is_denied =
             index.footer().id_times.lacks(id) || filter.as_ref().is_ok_and(|it| it.lacks(hash));
         answers.push(if is_denied { Some(Vec::new()) } else { found });

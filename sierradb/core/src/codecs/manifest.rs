@@ -1,10 +1,10 @@
-//! A manifest for the fuzzer.
+//! The fuzzing entry point for the manifest file.
 
 use crate::base::options::DatabaseOptions;
 use crate::directory::manifest::Manifest;
 
-/// Decodes the bytes as a manifest, first unchanged and then with a valid checksum line added. Returns the sizes from
-/// the second attempt, or `None` if it is rejected.
+/// Decodes `bytes` as a manifest, first unchanged and then with a valid checksum line added. If the second attempt
+/// succeeds, returns options with the manifest's partition count, bucket count and size limits.
 ///
 /// # Panics
 /// Panics if an accepted manifest changes in a round trip.

@@ -1,4 +1,4 @@
-//! The entry point for fuzzers to the redaction of frames.
+//! The fuzzing entry point for frame redaction.
 
 use bytes::Bytes;
 use uuid::Uuid;
@@ -12,11 +12,12 @@ use crate::segment::file::{ActiveSegment, SegmentHeader};
 use crate::segment::frame::{self, Frame, LogEntry};
 use crate::segment::redact::{FILLER, FIX_LEN, redact};
 
-/// Reads the bytes as an event count, a bit set of erased events, one of trimmed events, and the body of a transaction.
-/// Redacts both sets in both orders, and returns whether the frame has changed.
+/// Parses `bytes` as an event count, a bitmask of erased events, a bitmask of trimmed events, and a transaction body.
+/// Redacts the erased and the trimmed events in both orders, and returns whether the frame changed.
 ///
 /// # Panics
-/// If a checksum breaks, the order matters, content stays, or anything else changes.
+/// Panics if redaction invalidates a checksum, depends on the order, leaves removed content behind, or changes any
+/// other data.
 pub fn check_redaction(bytes: &[u8]) -> bool {
     let Some((&[count, erased, trimmed], body)) = bytes.split_first_chunk() else { return false };
     let frame = frame_of(count.max(1).into(), Bytes::copy_from_slice(body));
@@ -80,7 +81,8 @@ fn frame_of(event_count: u16, body: Bytes) -> Frame {
     Frame { header, offset: place.offset, body }
 }
 
-/// A transaction of partition 1 with an event that has extensions, a very short one, and one that needs a mask.
+/// Builds a frame in partition 1 with three events: one with extensions, one very short, and one whose all-zero payload
+/// forces the frame body to be masked.
 pub(super) fn sample_frame(salt: Option<Salt>) -> Frame {
     let extensions = [Extension::Tag("vip".to_owned()), Extension::TransactionId(Uuid::max())];
     let extensions =

@@ -1,4 +1,5 @@
-//! Entry points for fuzzers to removal notes, and to the small files that erasures and trims add.
+//! The fuzzing entry point for removal notes, the redaction journal, the removal state file and the sequence ranges
+//! file.
 
 use bytes::Bytes;
 use sierradb_protocol::PartitionId;
@@ -12,11 +13,11 @@ use crate::index::removed::{EventSet, RemovalState, file};
 
 const NOTE_NAMES: [&str; 4] = ["erased", "trimmed", "restored", "elapsed"];
 
-/// Reads the bytes as the payload of each kind of note, and as the content of each file with a valid checksum. Returns
-/// how many parsers accept them.
+/// Decodes `bytes` as the payload of each kind of removal note and, with a valid checksum added, as a redaction
+/// journal, a removal state file and a sequence ranges file. Returns how many decoders accept them.
 ///
 /// # Panics
-/// If an accepted value changes in a round trip, or cannot be used.
+/// Panics if a decoded value changes in a round trip, or gives inconsistent results when used.
 pub fn check_removal_formats(bytes: &[u8]) -> usize {
     let notes = NOTE_NAMES.map(|name| check_note(name, bytes));
     notes
@@ -39,7 +40,7 @@ fn check_journal(content: &[u8]) -> Option<()> {
     let journal = Journal::decode(&sealed(journal::MAGIC, content))?;
     assert_eq!(Journal::decode(&journal.encode()).as_ref(), Some(&journal));
     for frame in &journal.frames {
-        // A reader gets the same bytes however it splits its reads.
+        // Patching a buffer in chunks must give the same bytes as patching it at once.
         let (mut whole, mut parts) = ([0; 512], [0; 512]);
         frame.apply(&mut whole, frame.place.start);
         parts

@@ -1,4 +1,4 @@
-//! The entry point for fuzzers to merged index files (runs).
+//! The fuzzing entry point for merged index files (runs).
 
 use std::path::Path;
 use std::sync::Arc;
@@ -11,13 +11,13 @@ use crate::index::file::page::{Keys, PAGE_LEN, PagePlace};
 use crate::index::file::run::{Run, Span, origin};
 
 const SPAN: Span = Span { first: 1, last: 16 };
-/// The byte range in the footer page that identifies the run's inputs.
+/// The byte range in the footer page that identifies the index files from which the run was merged.
 const ORIGIN: std::ops::Range<usize> = 24..32;
 /// The number of evenly spaced hashes to look up.
 const QUESTIONS: u64 = 16;
 
-/// Stores `file` as a run in `dir` with corrected checksums, opens it and runs lookups. Returns how many hashes its
-/// filters ruled out, or `None` on any error.
+/// Stores `file` in `dir` as a merged index file with corrected checksums, opens it and looks up some hashes. Returns
+/// how many of them its filters ruled out, or `None` on any error.
 pub async fn ask_run(io: &Io, dir: &Path, mut file: Vec<u8>) -> Option<usize> {
     let (pages, _) = file.as_chunks_mut::<PAGE_LEN>();
     pages.last_mut()?.get_mut(ORIGIN)?.copy_from_slice(&origin(&[]).to_le_bytes());

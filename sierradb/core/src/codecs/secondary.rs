@@ -1,4 +1,4 @@
-//! The file of a secondary index for the fuzzer.
+//! The fuzzing entry point for secondary index files.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -17,11 +17,11 @@ use crate::index::secondary::rows::RowQuery;
 const IDENTITY: std::ops::Range<usize> = 18..34;
 const SEQUENCES: [u64; 7] = [0, 1, 283, 284, 3_000, 1 << 48, u64::MAX - 1];
 
-/// Stores `file` as a secondary index in `dir`, with valid checksums, and looks up some sequences of partition 0. Returns
-/// how many lookups succeeded, or `None` if the file was refused.
+/// Stores `file` as a secondary index in `dir`, with valid checksums, and looks up some sequences of partition 0.
+/// Returns how many lookups succeeded, or `None` if the file was rejected.
 ///
 /// # Panics
-/// If a lookup does not get past its sequence.
+/// Panics if a lookup returns a range that does not advance past the sequence it started from.
 pub async fn ask_secondary(io: &Io, dir: &Path, mut file: Vec<u8>) -> Option<usize> {
     let (span, identity) = (Span::single(1), Identity::of(&[]));
     let (pages, _) = file.as_chunks_mut::<PAGE_LEN>();
@@ -74,7 +74,7 @@ mod tests {
             let (io, mut draws) = (host.boot(), Prng::new(1));
             assert_eq!(ask_secondary(&io, Path::new("/"), real.clone()).await, Some(10));
             for _ in 0..1_000 {
-                // The directory and the footer are the starts of the last two pages.
+                // Corrupt the index's directory or its footer, which are at the start of the last two pages.
                 let mut forged = real.clone();
                 let page = real.len() - PAGE_LEN * usize::try_from(draws.between(1, 2)).unwrap();
                 let at = page + usize::try_from(draws.between(4, 90)).unwrap();

@@ -10,7 +10,7 @@ use sierradb_io::{DiskError, DiskErrorKind, File, Io, OpenOptions, site};
 use crate::base::limits::{MAX_DAMAGED_BYTES, MAX_DAMAGED_COPY_BYTES};
 use crate::segment::around::Around;
 
-/// Name of the directory inside a bucket's directory.
+/// The name of the bucket subdirectory that stores data removed from the log by recovery or repair.
 pub(crate) const DAMAGED_NAME: &str = "damaged";
 
 const COPY_SUFFIX: &str = ".copy.bin";

@@ -1,4 +1,4 @@
-//! Names in a data directory, and the lock that its tasks hold.
+//! The names of the files and folders in a data directory, and the directory lock.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -18,14 +18,14 @@ pub(crate) const REPLACING_NAME: &str = "replacing";
 /// The name that a replica's state file is given while its other files are being deleted.
 pub(crate) const REMOVED_NAME: &str = "removed";
 
-/// The file that makes a directory a backup.
+/// The name of a backup's catalog file. Its presence identifies a directory as a backup.
 pub(crate) const CATALOG_NAME: &str = "backup";
 
 /// The directory in which a restore builds its database.
 pub(crate) const STAGING_NAME: &str = "restore.partial";
 
-/// Whether a file system, a storage appliance or a file manager has put this name into a directory. Such entries do not keep
-/// a directory from counting as empty. None of our own names is hidden.
+/// Whether `name` is an entry that file systems, storage appliances or file managers create, such as `lost+found`. A
+/// directory with only such entries is treated as empty. All dotfiles match, because SierraDB creates none.
 pub(crate) fn is_foreign(name: &str) -> bool {
     const KNOWN: [&str; 9] = [
         "lost+found",
@@ -38,7 +38,8 @@ pub(crate) fn is_foreign(name: &str) -> bool {
         "Thumbs.db",
         "desktop.ini",
     ];
-    // `.snapshot`, `.zfs`, `.DS_Store`, `.nfs0001`; `@eaDir`, `@Recycle`; `~snapshot`.
+    // These prefixes cover names such as `.snapshot`, `.zfs`, `.DS_Store`, `.nfs0001`, `@eaDir`, `@Recycle` and
+    // `~snapshot`.
     name.starts_with(['.', '@', '~']) || KNOWN.iter().any(|it| it.eq_ignore_ascii_case(name))
 }
 
@@ -59,8 +60,8 @@ pub(crate) fn bucket_dir(dir: &Path, bucket_id: u16) -> PathBuf {
     dir.join(BUCKETS_NAME).join(format!("{bucket_id:05}"))
 }
 
-/// Locks the data directory `dir`. Earlier versions check only the lock file. Since that file can be deleted, the
-/// directory itself is locked too.
+/// Locks both the data directory `dir` and its lock file. Earlier releases check only the lock file, and the lock on
+/// the directory still protects if that file is deleted.
 ///
 /// # Errors
 /// Fails with `Locked` if another process has the directory open.

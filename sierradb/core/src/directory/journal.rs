@@ -26,7 +26,7 @@ pub(crate) const JOURNAL_NAME: &str = "redaction";
 
 pub(crate) const MAGIC: [u8; 8] = *b"SIERRRD1";
 
-/// The overwrites in progress.
+/// The redaction journal: the frame patches that are being written to one segment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Journal {
     pub(crate) segment: u64,
@@ -75,10 +75,10 @@ impl Journal {
         Some(Self { segment, frames })
     }
 
-    /// Reads the journal of the bucket in `dir`. Returns `None` if it is absent or corrupt.
+    /// Reads the redaction journal of the bucket in `dir`. Returns `None` if it is absent or corrupt.
     ///
     /// # Errors
-    /// The disk fails.
+    /// Fails on a disk error.
     pub(crate) async fn load(
         io: &Io,
         dir: &Path,
@@ -90,10 +90,10 @@ impl Journal {
         }
     }
 
-    /// Returns the patches that result in valid frames of `file`.
+    /// Returns the patches that produce a valid frame when applied to `file`.
     ///
     /// # Errors
-    /// The disk fails.
+    /// Fails on a disk error.
     pub(crate) async fn fitting(
         self,
         file: &dyn File,

@@ -70,7 +70,8 @@ impl fmt::Display for End {
 }
 
 impl Ends {
-    /// Loads the `ends` file of `dir`, which holds the buckets `held`. A missing or corrupt file is not an error.
+    /// Loads the `ends` file of `dir`. `held` lists the buckets that `dir` should contain. A missing or corrupt file is
+    /// not an error.
     ///
     /// # Errors
     /// Fails if a bucket directory cannot be listed.
@@ -109,8 +110,8 @@ impl Ends {
         Self::load(io, dir, &held).await
     }
 
-    /// Infers a minimal end for each empty bucket directory if other buckets have events. Such a bucket must have lost
-    /// files, because every bucket gets a state file before the first event is stored.
+    /// If any bucket has events, records the start of segment 1 as the log end of each bucket whose directory is empty.
+    /// Such a bucket must have lost files, because every bucket gets a state file before the first event is stored.
     async fn infer(&mut self, io: &Io, dir: &Path, held: &[u16]) -> Result<(), DiskError> {
         let mut emptied = Vec::new();
         let mut has_events = !self.by_bucket.is_empty();
@@ -148,7 +149,7 @@ impl Ends {
         }
     }
 
-    /// Removes a bucket's record, and returns whether it had one.
+    /// Removes a bucket's recorded log end, and returns whether there was one.
     pub(crate) fn forget(&mut self, bucket_id: u16) -> bool {
         self.by_bucket.remove(&bucket_id).is_some()
     }
@@ -198,13 +199,14 @@ pub(crate) async fn has_notes(io: &Io, dir: &Path) -> Result<bool, DiskError> {
     Ok(ends.is_some_and(|ends| !ends.by_bucket.is_empty()))
 }
 
-/// Removes a bucket's record after the loss of its log's tail was accepted. Durable on return.
+/// Removes a bucket from the `ends` file after the operator has accepted the loss of its log's tail. Durable on return.
 ///
 /// # Errors
 /// Fails on a disk error.
 pub(crate) async fn forget(io: &Io, dir: &Path, bucket_id: u16) -> Result<(), DiskError> {
     let read = match lines::read(io, dir, ENDS_NAME, MAX_NOTE_BYTES).await {
-        // The file may become readable again, so it must not keep the old end.
+        // Replace the unreadable `ends` file with an empty one. If it became readable again, it would report the
+        // outdated log end.
         Err(error) if error.is_unreadable() => return Ends::default().store(io, dir).await,
         read => read?,
     };

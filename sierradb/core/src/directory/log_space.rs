@@ -33,10 +33,10 @@ pub(crate) struct LogSpace {
     mode: Preallocate,
     /// The end of the log in the active segment, as last reported by the writer.
     end_offset: AtomicU64,
-    /// Bytes by which the log has grown since it was opened, and in how many writes.
+    /// The number of bytes appended to the log since it was opened. `writes` counts the writes that appended them.
     grown: AtomicU64,
     writes: AtomicU64,
-    /// The writer's claim. If `spaces` is locked too, it must be locked first.
+    /// The part of the active segment that the writer has claimed for its writes. Lock order: `spaces` before `claim`.
     claim: std::sync::Mutex<Claim>,
     /// Wakes the preallocation task, which all buckets share.
     wanted: Arc<Notify>,
@@ -108,7 +108,8 @@ impl LogSpace {
         }
     }
 
-    /// Stops preallocation after a failed write or sync, which the bucket has already been notified of.
+    /// Stops preallocation after a failed write or sync. The caller must already have reported the failure to the
+    /// bucket.
     pub(crate) fn stop(&self) {
         self.stop.raise();
     }
@@ -227,8 +228,8 @@ impl LogSpace {
         Ok(Some(next))
     }
 
-    /// Makes the earlier segment `number` active again, after later data has been zeroed. Returns `None` if
-    /// preallocation was stopped.
+    /// Makes the earlier segment `number` active again when the log is truncated. The truncated data must already be
+    /// zeroed. Returns `None` if preallocation was stopped.
     ///
     /// # Errors
     /// Fails on a disk error.
@@ -282,7 +283,7 @@ impl LogSpace {
             let mode = self.next_mode(&mut spaces);
             spaces.active.step(mode, haste).await?;
         }
-        // The writer may have hit an error in that file while this task was waiting.
+        // Check `stop` again: the writer may have hit an I/O error while this task was waiting.
         if spaces.wants_next(end_offset) && !self.stop.is_raised() {
             let mode = self.next_mode(&mut spaces);
             self.step_next(&mut spaces, mode).await?;
@@ -303,9 +304,9 @@ impl LogSpace {
         made
     }
 
-    /// Preallocates one step beyond [`Self::prepare`] while the log is idle, so that a write burst finds its space
-    /// ready. The target is the log's own length, limited by a share of `free_bytes`. Returns `false` if there was
-    /// nothing to do.
+    /// Preallocates one extra step while the log is idle, so that a later write burst finds its space ready. Repeated
+    /// calls allocate as much space as the log's current length, limited to a share of `free_bytes`. Returns `false` if
+    /// there was nothing to do.
     ///
     /// # Errors
     /// Fails on a disk error.
@@ -329,8 +330,8 @@ impl LogSpace {
         Ok(spaces.ready_bytes(end_offset) > ready_before)
     }
 
-    /// Releases the space that was only reserved during heavy load, so that it gets zeroed. Returns whether there was
-    /// any.
+    /// Marks space that was reserved without zeroing (under heavy load) as unprepared, so that later steps zero it.
+    /// Returns whether there was such space.
     fn take_back_reserved(&self, spaces: &mut Spaces) -> bool {
         if self.mode == Preallocate::Reserve {
             return false;
@@ -352,7 +353,7 @@ impl LogSpace {
         is_taken_back | spaces.next.as_ref().is_some_and(|next| next.take_back(0))
     }
 
-    /// Opens a file that was prepared before a crash, or creates it.
+    /// Creates the file of segment `number`, or opens it if it was already preallocated before a crash.
     async fn create(&self, number: u64) -> Result<SegmentSpace, DiskError> {
         let created =
             SegmentSpace::create(&self.io, &self.dir, number, self.segment_size_bytes).await;

@@ -29,7 +29,8 @@ use crate::segment::file::SegmentHeader;
 pub(crate) const MANIFEST_NAME: &str = "manifest";
 const FORMAT_MAJOR: u32 = 1;
 const FORMAT_MINOR: u32 = 0;
-/// The feature that is required during a restore. No version supports it, so none opens the directory.
+/// A pseudo-feature that the manifest requires while a restore is in progress. No release supports it, so no server can
+/// open the unfinished directory.
 const RESTORING: &str = "end-of-restore";
 
 /// Fixed settings of a directory.
@@ -147,7 +148,7 @@ impl Manifest {
         SegmentHeader::first(bucket_id + 1, self.segment_size_bytes, self.partition_count.into())
     }
 
-    /// Options that a directory with these sizes can be created with.
+    /// Returns default options with this manifest's partition count, bucket count and size limits.
     pub(crate) fn sizes(&self) -> DatabaseOptions {
         DatabaseOptions {
             partition_count: self.partition_count,
@@ -199,10 +200,11 @@ impl Manifest {
         }
     }
 
-    /// Compares configured values with the fixed ones. The segment size of the directory wins with a warning.
+    /// Checks `options` against the settings that were fixed when the directory was created. A different segment size
+    /// only logs a warning, and the stored size is used.
     ///
     /// # Errors
-    /// [`OpenError::Fixed`] for another partition or bucket count.
+    /// Fails with [`OpenError::Fixed`] if the partition count or the bucket count differs.
     pub(crate) fn check(&self, options: &DatabaseOptions) -> Result<(), OpenError> {
         let pairs = [
             ("partition.count", options.partition_count, self.partition_count),

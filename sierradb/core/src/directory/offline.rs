@@ -13,10 +13,11 @@ use crate::segment::compacted::expand;
 use crate::segment::file::SegmentFile;
 use crate::segment::view::SegmentView;
 
-/// Opens a segment, or a copy of one under another name, with its original offsets.
+/// Opens a segment file, which may be a renamed copy. Frames are read at their original offsets even if the segment is
+/// compacted.
 ///
 /// # Errors
-/// The file is missing, or the disk fails.
+/// Fails if the file is missing, or on a disk error.
 pub(crate) async fn open_segment(
     io: &Io,
     path: &Path,
@@ -25,10 +26,10 @@ pub(crate) async fn open_segment(
     open_with(io, path, options, Unreadable::IsDamage).await
 }
 
-/// Opens a segment as a plain file that can be truncated or extended.
+/// Opens a segment for writing. A compacted segment is expanded first, so that the file can be truncated or extended.
 ///
 /// # Errors
-/// The file is missing, or the disk fails.
+/// Fails if the file is missing, or on a disk error.
 pub(crate) async fn open_expanded(
     io: &Io,
     dir: &Path,
@@ -41,10 +42,11 @@ pub(crate) async fn open_expanded(
     Ok(view)
 }
 
-/// Finishes an interrupted overwrite in the bucket in `dir`. A tool must do this before it changes a segment.
+/// Finishes an interrupted redaction in the bucket in `dir`. An offline tool must call this before it changes a
+/// segment.
 ///
 /// # Errors
-/// The disk fails.
+/// Fails on a disk error.
 pub(crate) async fn finish_overwrite(io: &Io, dir: &Path) -> Result<(), DiskError> {
     let entries = files_of(io, dir).await?;
     with_retries(io, |unreadable| finish(io, dir, &entries, unreadable)).await
@@ -57,7 +59,8 @@ async fn open_with(
     unreadable: Unreadable,
 ) -> Result<Arc<SegmentView>, DiskError> {
     let file = io.disk().open(path, options).await?;
-    // A journal only changes frames that it fits, so a wrong number for a renamed file does no harm.
+    // Assume segment 1 if the file name has no segment number. A wrong number is harmless, because the redaction
+    // journal's patches are applied only where they produce a valid frame.
     let number = path
         .file_name()
         .and_then(|name| SegmentFile::parse(name.to_str()?))
@@ -65,7 +68,7 @@ async fn open_with(
     view_of(io, path.parent().unwrap_or(path), number, file, unreadable).await
 }
 
-/// Treats unreadable data as corrupt only if it stays unreadable.
+/// Runs `attempt`, and retries it after read errors. Only the final attempt treats unreadable data as corruption.
 async fn with_retries<T, F: Future<Output = Result<T, DiskError>>>(
     io: &Io,
     attempt: impl Fn(Unreadable) -> F,

@@ -15,22 +15,22 @@ use crate::segment::view::SegmentView;
 /// The reason why frames could not be overwritten.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum OverwriteError {
-    /// The segment is intact, and the work can be repeated.
+    /// A disk error that left the segment intact. The redaction can be retried.
     #[error(transparent)]
     Disk(#[from] DiskError),
     /// Rewriting a compacted segment failed. The segment is intact, and the work can be repeated.
     #[error(transparent)]
     Compacted(#[from] CompactError),
-    /// A write or sync of the segment has failed. No segment of the bucket may be changed until [`finish`] has run in
-    /// another process.
+    /// A write or sync of the segment failed. No segment of the bucket may be changed until the process has restarted
+    /// and run [`finish`].
     #[error(transparent)]
     Segment(DiskError),
 }
 
-/// Applies the patches of `journal` to its segment, which `view` presents. This is durable on return.
+/// Writes the patches in `journal` to the segment behind `view`. Durable on return.
 ///
 /// # Errors
-/// The disk fails. `view` still presents valid frames.
+/// Fails on a disk error. Reads through `view` still return valid frames.
 pub(crate) async fn overwrite(
     io: &Io,
     dir: &Path,
@@ -49,7 +49,8 @@ pub(crate) async fn overwrite(
     if !mutant!(io, overwrite_before_journal)
         && let Err(error) = io.replace_file(dir, JOURNAL_NAME, journal.encode()).await
     {
-        // Startup must not apply the journal, because the tags of these frames may be indexed again by then.
+        // Remove the journal in case it reached the disk. The next startup must not apply it, because by then the tags
+        // of its frames may be in the secondary index again.
         io.remove_if_present(&dir.join(JOURNAL_NAME)).await?;
         return Err(error.into());
     }
@@ -71,11 +72,11 @@ async fn write(io: &Io, file: &dyn File, frames: &[FramePatch]) -> Result<(), Di
     if mutant!(io, redacted_before_sync) { Ok(()) } else { file.sync_data().await }
 }
 
-/// Finishes an interrupted overwrite in the bucket that has these `entries`, and removes unfinished replacements of its
-/// segments.
+/// Finishes an interrupted redaction in the bucket directory `dir`, whose listing is `entries`. Also deletes the
+/// temporary files of unfinished segment rewrites.
 ///
 /// # Errors
-/// The disk fails.
+/// Fails on a disk error.
 pub(crate) async fn finish(
     io: &Io,
     dir: &Path,
@@ -93,7 +94,8 @@ pub(crate) async fn finish(
         return Ok(());
     }
     io.mark(site!("redaction.finished_at_startup"));
-    // After a kill, the name of the journal may exist only in the kernel's cache.
+    // Make the journal's directory entry durable first: if the process was killed, it may exist only in the kernel's
+    // cache.
     io.disk().sync_dir(dir).await?;
     if let Some(journal) = Journal::load(io, dir, unreadable).await? {
         match io
@@ -111,11 +113,11 @@ pub(crate) async fn finish(
     io.remove_if_present(&dir.join(JOURNAL_NAME)).await
 }
 
-/// Presents `file`, which is segment `number` of the bucket in `dir`, with its original offsets. An interrupted overwrite
-/// is completed in memory.
+/// Returns a view of `file`, which is segment `number` of the bucket in `dir`. The view serves frames at their original
+/// offsets even if the file is compacted, and applies the patches of an interrupted redaction in memory.
 ///
 /// # Errors
-/// The disk fails.
+/// Fails on a disk error.
 pub(crate) async fn view_of(
     io: &Io,
     dir: &Path,

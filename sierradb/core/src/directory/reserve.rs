@@ -1,15 +1,16 @@
-//! The reserve: the free disk space that appends must leave, so that retention can always free more.
+//! The reserve: the disk space that appends must leave free, so that retention always has room to free more.
 //!
 //! | Free space | Effect |
 //! |---|---|
-//! | below the reserve | Appends are refused. The notes that remove events or change rules are accepted. |
-//! | below three quarters of it | A log grows only for those notes. A replica waits, unless its bucket needs it. |
-//! | below half of it | Trims wait while many others are in their grace period. |
-//! | below a sixteenth of it | Compaction and redaction write no new files. |
+//! | below the reserve | Appends are refused. Internal notes that remove events or change retention rules are accepted. |
+//! | below 3/4 of the reserve | A log grows only for those notes. A replica stops writing, unless the quorum needs it. |
+//! | below 1/2 of the reserve | New trims wait while many trimmed events are in their grace period. |
+//! | below 1/16 of the reserve | Compaction and redaction write no new files. |
 //!
-//! A compaction writes its new file before it frees the old one. So while a sealed segment is not compacted, the reserve is
-//! raised to the size of a segment, up to [`RESERVE_RAISE_FACTOR`] times the configured one. That must not stop a server
-//! whose disk has always been fuller. The empty file `reserve` therefore records that the disk has once had the room.
+//! A compaction writes its new file before it frees the old one. So while any sealed segment is uncompacted, the
+//! reserve is raised to the segment size, up to [`RESERVE_RAISE_FACTOR`] times the configured reserve. Raising it must
+//! not block appends on a disk that never had that much free space. It is therefore raised only if the empty marker
+//! file `reserve` exists, which is created once the disk has had enough room.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -19,7 +20,7 @@ use tokio::sync::Notify;
 
 use crate::base::limits::{RESERVE_RAISE_FACTOR, SPACE_STEP_BYTES};
 
-/// The name of the file in the data directory.
+/// The name of the marker file which records that the disk once had enough free space for the raised reserve.
 const RESERVE_NAME: &str = "reserve";
 
 /// The reserve of one data directory, and the free space that was last measured.
@@ -49,7 +50,7 @@ impl Reserve {
         }
     }
 
-    /// The size of the reserve at this moment.
+    /// Returns the disk space that appends must currently leave free.
     pub(crate) fn bytes(&self) -> u64 {
         let is_raised = self.has_had_room.load(Ordering::Relaxed)
             && self.has_plain_segment.load(Ordering::Relaxed);
@@ -61,7 +62,8 @@ impl Reserve {
         self.segment_size_bytes.clamp(self.configured_bytes, most)
     }
 
-    /// The free space at which refused appends resume. It includes a step of preallocation, or they would stop again at once.
+    /// Returns the free space at which appends are accepted again: the reserve plus one preallocation step. Without
+    /// that margin, the next preallocation would block appends again.
     pub(crate) fn resume_bytes(&self) -> u64 {
         self.bytes().saturating_add(SPACE_STEP_BYTES.min(self.segment_size_bytes))
     }
@@ -85,7 +87,7 @@ impl Reserve {
         self.free_bytes.load(Ordering::Relaxed)
     }
 
-    /// Whether appends are refused or about to be.
+    /// Whether free disk space is so low that appends are refused, or will be after the next preallocation.
     pub(crate) fn is_reached(&self) -> bool {
         self.free_bytes() < self.resume_bytes()
     }
@@ -95,24 +97,24 @@ impl Reserve {
         self.free_bytes() < self.resume_bytes().saturating_add(self.bytes())
     }
 
-    /// Measures the free space.
+    /// Measures the free disk space, and caches the result.
     ///
     /// # Errors
-    /// The disk fails, or the data directory was moved.
+    /// Fails on a disk error, or if the data directory was moved.
     pub(crate) async fn measure(&self, io: &Io) -> Result<u64, DiskError> {
         let free_bytes = io.disk().space(&self.dir).await?.free_bytes;
         self.free_bytes.store(free_bytes, Ordering::Relaxed);
         Ok(free_bytes)
     }
 
-    /// Whether `floor_bytes` stay free after `bytes` more are used. Returns `true` if that cannot be measured, and
-    /// leaves it to the allocation to fail.
+    /// Whether at least `floor_bytes` would remain free after allocating `bytes`. If the free space cannot be measured,
+    /// returns `true`, so the allocation is attempted and reports any error itself.
     pub(crate) async fn has_room(&self, io: &Io, bytes: u64, floor_bytes: u64) -> bool {
         let is_enough = |free_bytes| free_bytes >= floor_bytes.saturating_add(bytes);
         self.configured_bytes == 0 || self.measure(io).await.ok().is_none_or(is_enough)
     }
 
-    /// Records whether a sealed segment is not compacted.
+    /// Records whether any sealed segment is still uncompacted, in which case the reserve may be raised.
     pub(crate) fn set_plain_segment(&self, exists: bool) {
         self.has_plain_segment.store(exists, Ordering::Relaxed);
     }

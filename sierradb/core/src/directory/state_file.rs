@@ -46,7 +46,7 @@ pub(crate) const FLAG_REPAIRING: u16 = 2;
 /// The log was written by a standalone database. A server may take it over as a single-member Raft group.
 pub(crate) const FLAG_SOLO: u16 = 4;
 
-/// One slot's content.
+/// The persistent Raft state of a bucket, as stored in one slot of its state file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct SlotState {
     pub(crate) group: u16,
@@ -108,7 +108,7 @@ impl SlotState {
         self.flags & FLAG_QUARANTINED == 0 && all.all(|it| it.replicas().eq([self.replica_id]))
     }
 
-    /// Whether nobody but this replica votes. No other replica is then certain to hold its entries.
+    /// Whether this replica is the only voter, in which case its committed entries may exist on no other replica.
     pub(crate) fn is_sole_voter(&self) -> bool {
         let mut all = self.members_before.iter().chain([&self.members]);
         self.flags & FLAG_QUARANTINED == 0 && all.all(|it| it.voters == [self.replica_id])

@@ -14,8 +14,9 @@ use crate::index::removed::{EventSet, RemovalState};
 use crate::repair::visit_readable_frames;
 use crate::segment::reader::read_segment_header;
 
-/// Returns the events that the files `removals` and the tombstones in the exported segments list. A tombstone comes after
-/// its targets, so older segments need not be read. Unreadable files are skipped here, and reported when they are exported.
+/// Returns the erased events listed in the buckets' `removals` files and in the tombstones of the exported segments. A
+/// tombstone comes after the events it erases, so older segments need not be read. Unreadable files are skipped here,
+/// and reported when they are exported.
 pub(super) async fn find(io: &Io, dir: &Path, jobs: &[Job]) -> EventSet {
     let (mut erased, mut buckets) = (EventSet::default(), BTreeSet::new());
     if matches!(Manifest::load(io, dir).await, Ok(Some(it)) if !it.requires.contains(Feature::Redaction))

@@ -1,4 +1,5 @@
-//! Generates the filler that replaces redacted data. It has the same length, and equal inputs give equal filler.
+//! Generates the filler that replaces redacted data. Filler is as long as the data it replaces, and equal data gets
+//! equal filler.
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 

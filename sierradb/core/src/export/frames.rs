@@ -32,7 +32,7 @@ use crate::segment::frame::{
 use crate::segment::redact::FILLER;
 use crate::segment::window::Window;
 
-/// Header checksums by which frames are chained: the original one and the one that replaced it.
+/// A frame's header checksum before and after redaction. The next frame stores this checksum as its `prev_crc`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Link {
     pub(super) old: u32,
@@ -45,7 +45,8 @@ pub(super) type Links = BTreeMap<u64, Option<Link>>;
 /// Rewrites the frames of one file sequentially, redacting their content.
 pub(super) struct Rewriter {
     window: Window,
-    /// The filler for event content. Without it, intact frames lose only erased content and the notes of shared users.
+    /// The filler that replaces event content. If `None`, intact frames are copied, and only erased content and the
+    /// payloads of user account notes are replaced.
     filler: Option<Filler>,
     erased: Arc<EventSet>,
     /// The partition count from the segment header. Without a header, no event is treated as a removal note.
@@ -125,7 +126,8 @@ impl Rewriter {
         Ok((!self.out.is_empty()).then(|| Bytes::from(std::mem::take(&mut self.out))))
     }
 
-    /// Returns the checksums of the last frame and of the requested frames, and the digest of the new file.
+    /// Returns the old and new checksum of the last frame, the same for each frame in `wanted`, and the digest of the
+    /// rewritten file.
     pub(super) fn finish(self) -> (Option<Link>, Links, u128) {
         (self.last, self.wanted, self.digest.digest128())
     }
@@ -298,7 +300,8 @@ impl Parts {
         })
     }
 
-    /// Removal notes and retention rules decide which events are visible, so they keep their payloads.
+    /// Redacts an internal note. Removal notes and retention rules keep their payloads, because they decide which
+    /// events are visible.
     fn of_note(note: &EventKeys<'_>, filler: &Filler) -> Option<Self> {
         let mut parts = Self::of(note, filler)?;
         if [NoteStream::Removals, NoteStream::Retention]
@@ -310,8 +313,8 @@ impl Parts {
         Some(parts)
     }
 
-    /// Replaces an already redacted event's content, including the bytes that keep its checksum valid, because those
-    /// derive from the erased content.
+    /// Replaces the content of an already redacted event with plain filler. This also overwrites the checksum
+    /// correction bytes that redaction left, because they are derived from the erased content.
     fn of_redacted(event: &EventKeys<'_>) -> Self {
         Self {
             extensions: Bytes::copy_from_slice(event.extensions),
@@ -320,7 +323,8 @@ impl Parts {
         }
     }
 
-    /// The parts as they are, except for the payload of a note of shared users.
+    /// Copies the event's content unchanged, unless it is a user account note. That payload contains password hashes
+    /// and is replaced.
     fn without_secrets(partition_key: Uuid, event: &EventKeys<'_>) -> Self {
         Self {
             extensions: Bytes::copy_from_slice(event.extensions),
@@ -347,7 +351,8 @@ impl Parts {
     }
 }
 
-/// Whether `bytes` begin with a frame header of which a part is damaged.
+/// Whether `bytes` begin with a partly corrupt frame header: either its magic number or all its other fields are
+/// intact.
 fn looks_like_header(bytes: &[u8]) -> bool {
     let Some(header) = bytes.first_chunk::<FRAME_HEADER_LEN>() else { return false };
     header.starts_with(&FRAME_MAGIC) || frame::decode_header(&with_magic(header)).is_ok()

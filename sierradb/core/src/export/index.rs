@@ -20,8 +20,9 @@ pub(super) struct Rewritten {
     pub(super) new_digest: u128,
 }
 
-/// Updates the footer `page` of an index with `pages` pages for the rewritten segment. A field that did not match the
-/// old segment will not match the new one, and an undecodable page is returned unchanged.
+/// Updates the end checksum and segment digest in the footer `page` of an index file with `pages` pages. Corruption is
+/// preserved: a value that was wrong for the original segment stays wrong, and an undecodable page is returned
+/// unchanged.
 pub(super) fn footer_for(page: Bytes, pages: u32, segment: Rewritten) -> Bytes {
     let Ok(mut footer) = Footer::decode(&page, pages) else { return page };
     let Rewritten { last, old_digest, new_digest } = segment;
@@ -33,7 +34,8 @@ pub(super) fn footer_for(page: Bytes, pages: u32, segment: Rewritten) -> Bytes {
     with_footer(&page, pages, &footer)
 }
 
-/// Returns `page`, the last of `pages`, with the fields of `footer`.
+/// Returns a copy of the footer `page` with `footer` encoded into it and its checksum recomputed. `pages` is the index
+/// file's page count.
 pub(crate) fn with_footer(page: &[u8], pages: u32, footer: &Footer) -> Bytes {
     let mut bytes = page.to_vec();
     let fields = bytes.get_mut(HEADER_LEN..).unwrap_or_default();

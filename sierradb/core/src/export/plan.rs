@@ -36,13 +36,13 @@ pub(super) enum Take {
     FirstPage,
     /// Only the last page.
     LastPage,
-    /// A checkpoint, whose segment is the next job.
+    /// A checkpoint file. The next job exports its segment.
     Checkpoint,
     /// A checkpoint that is emitted after its rewritten segment, with updated checksums.
     Relinked,
     /// All frames of a segment.
     Frames,
-    /// An index file, whose segment was the previous job.
+    /// An index file. The previous job exported its segment.
     Index,
     /// A copy of data that recovery or repair removed from a segment, starting at `offset`.
     Damaged { offset: u64 },
@@ -103,7 +103,7 @@ fn of_bucket(path: &str, inside: &[Entry], depth: ExportDepth, jobs: &mut VecDeq
         push(name, Take::Whole);
     }
     let has = |kind: SegmentFile, number| files(inside).any(|name| name == kind.name(number));
-    // Names are sorted, and so are the numbers in them.
+    // The listing is sorted by name, which gives ascending segment numbers because they are zero-padded.
     for (kind, number) in files(inside).filter_map(SegmentFile::parse) {
         if kind != SegmentFile::Log {
             continue;

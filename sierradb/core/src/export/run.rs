@@ -36,8 +36,8 @@ pub enum ExportDepth {
 pub struct ExportOptions {
     /// How much of the directory is exported.
     pub depth: ExportDepth,
-    /// The filler that replaces payloads and metadata. Without one, they are unchanged. The payloads of the notes of shared
-    /// users are always replaced.
+    /// The filler that replaces payloads and metadata, or `None` to export them unchanged. The payloads of user account
+    /// notes, which contain password hashes, are always replaced.
     pub filler: Option<Filler>,
 }
 
@@ -74,13 +74,14 @@ pub struct Export {
     filler: Option<Filler>,
     users: SharedUsers,
     erased: Arc<EventSet>,
-    /// The file of the current part, if its frames are copied unchanged.
+    /// The path of the file being exported, if it contains frames that are copied without redaction.
     plain_frames: Option<PathBuf>,
     jobs: VecDeque<Job>,
     body: Body,
     /// The checkpoint that is held back until its segment has been rewritten.
     checkpoint: Option<Checkpoint>,
-    /// The results of the last rewrite: the checksums of the last frame and of those in the checkpoint, and the digest.
+    /// The old and new checksum of the last frame in the most recently rewritten segment. `links` has the same for the
+    /// frames that its checkpoint refers to, and `digest` is that segment's new digest.
     last: Option<Link>,
     links: Links,
     digest: u128,
@@ -128,7 +129,8 @@ impl Export {
         Ok((export, unread))
     }
 
-    /// Whether the directory stores shared users. A server cannot read them from the export, because their notes are redacted.
+    /// Whether the directory's log stores user accounts. They are redacted in the export, so a server started on the
+    /// export cannot load them.
     pub fn has_shared_users(&self) -> bool {
         self.users == SharedUsers::Present
     }

@@ -18,13 +18,13 @@ use crate::directory::manifest::Manifest;
 use crate::directory::offline::open_segment;
 use crate::segment::event_codec::{EVENT_HEADER_LEN, TRANSACTION_HEADER_LEN};
 
-/// The bucket that stores the notes of shared users.
+/// The bucket whose log stores the user accounts that all nodes share.
 const BUCKET_ID: u16 = 0;
 
 /// Where the stream id of the first event is in the body of a transaction.
 const STREAM_ID_AT: usize = TRANSACTION_HEADER_LEN + EVENT_HEADER_LEN;
 
-/// Whether a directory stores shared users.
+/// Whether a data directory's log contains user accounts, and so password hashes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum SharedUsers {
     Absent,
@@ -34,7 +34,7 @@ pub(super) enum SharedUsers {
 }
 
 impl SharedUsers {
-    /// Looks at the manifest of `dir` only.
+    /// Determines from the manifest's feature flags alone whether `dir` stores user accounts.
     pub(super) async fn in_manifest(io: &Io, dir: &Path) -> Self {
         match Manifest::load(io, dir).await {
             _ if mutant!(io, export_leaks_users) => Self::Absent,
@@ -44,7 +44,8 @@ impl SharedUsers {
         }
     }
 
-    /// Looks at the manifest of `dir`, and at the frames that `jobs` export.
+    /// Determines whether `dir` stores user accounts, from its manifest and by searching the log files that `jobs`
+    /// export.
     pub(super) async fn find(io: &Io, dir: &Path, jobs: &[Job]) -> Self {
         let declared = Self::in_manifest(io, dir).await;
         if declared == Self::Present || mutant!(io, export_leaks_users) {
@@ -54,7 +55,8 @@ impl SharedUsers {
         for job in jobs.iter().filter(|job| matches!(job.take, Take::Frames | Take::Damaged { .. }))
         {
             let path = dir.join(&job.file);
-            // The export reads the same pieces, so it stops at the same error and reports it.
+            // Ignoring a read error is safe: the export reads the same chunks, so it stops at the same error and
+            // reports it.
             if path.starts_with(&bucket) && has_note(io, &path).await.unwrap_or(false) {
                 return Self::Present;
             }
@@ -63,12 +65,12 @@ impl SharedUsers {
     }
 }
 
-/// Whether an event with this partition key and stream id is a note of shared users.
+/// Whether an event with this partition key and stream id is an internal note that stores user accounts.
 pub(super) fn is_note(partition_key: Uuid, stream_id: &[u8]) -> bool {
     partition_key == note::key_of(BUCKET_ID) && stream_id == NoteStream::Users.id().as_bytes()
 }
 
-/// Whether a file contains the beginning of a note of shared users, in an intact frame or in a corrupt one.
+/// Whether the file at `path` contains the start of a user account note, in an intact or a corrupt frame.
 async fn has_note(io: &Io, path: &Path) -> Result<bool, DiskError> {
     let file = open_segment(io, path, OpenOptions::READ).await?;
     let (key, stream_id) = (note::key_of(BUCKET_ID), NoteStream::Users.id());
@@ -83,7 +85,7 @@ async fn has_note(io: &Io, path: &Path) -> Result<bool, DiskError> {
         }
         offset += u64::try_from(piece.len()).unwrap_or(u64::MAX);
         bytes.extend_from_slice(&piece);
-        // Bodies begin at multiples of 8.
+        // Frame bodies are 8-byte aligned, so only those offsets need checking.
         if bytes.windows(len).step_by(8).any(is_start) {
             return Ok(true);
         }

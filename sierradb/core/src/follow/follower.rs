@@ -37,8 +37,8 @@ impl Database {
         Follower::new(self, vec![Source::new(partition, Subject::Stream(stream_id), version)])
     }
 
-    /// Follows all partitions, each from the sequence that `start` gives on, inclusive. A projection keeps one sequence
-    /// per partition and goes on from there.
+    /// Follows all partitions, each from the sequence `start(partition)`, inclusive. A projection can resume by saving
+    /// the next sequence of each partition.
     pub fn follow_all(&self, start: impl Fn(PartitionId) -> u64) -> Follower {
         let partitions = (0..self.partition_count()).map(PartitionId::new);
         let source = |partition| Source::new(partition, Subject::Partition, start(partition));

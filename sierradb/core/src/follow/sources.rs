@@ -48,11 +48,11 @@ pub struct Source {
 #[derive(Debug)]
 pub struct Sources {
     all: Vec<Source>,
-    /// The index of the source to try first for the next turn.
+    /// The index of the source that the round-robin tries first for the next read.
     turn: usize,
     /// The first read error that has not been reported yet.
     error: Option<ReadError>,
-    /// A deliberate bug: an event that is committed during a read is skipped.
+    /// A bug that the simulator can inject: an event that is committed during a read is skipped.
     #[doc(hidden)]
     pub skips_overtaken: MutantFlag,
 }
@@ -81,7 +81,7 @@ impl Turn<'_> {
         self.passed(next, batch.has_more)
     }
 
-    /// As [`Self::delivered`], for a search that has examined everything before `next`.
+    /// Like [`Self::delivered`], but for a filtered read that has examined all versions or sequences below `next`.
     pub fn passed(self, next: u64, has_more: bool) -> bool {
         let is_overtaken = !has_more && self.feed.watermark(self.source.partition) > self.seen;
         let skipped = u64::from(is_overtaken && self.skips_overtaken.is_on());
@@ -99,7 +99,7 @@ impl Turn<'_> {
 impl Source {
     /// Creates a source that starts delivering at version or sequence `next`.
     pub fn new(partition: PartitionId, subject: Subject, next: u64) -> Self {
-        // Sequences below `next` are of no interest, so a partition's source has "seen" them.
+        // A partition source never delivers sequences below `next`, so treat them as already delivered.
         let seen = if subject == Subject::Partition { next } else { 0 };
         Self { partition, subject, next, seen, is_cut: false }
     }
@@ -118,7 +118,7 @@ impl Source {
         last.map_or(self.next, |last| last + 1)
     }
 
-    /// Marks the source as failed, so that it gets no more turns while the others continue.
+    /// Marks the source as failed, so that it is no longer read. The subscription's other sources continue.
     pub fn cut(&mut self) {
         self.is_cut = true;
     }
@@ -160,7 +160,7 @@ impl Sources {
         self
     }
 
-    /// Returns the index of the source that is tried first for the next turn.
+    /// Returns the index of the source that the round-robin tries first for the next read.
     pub fn turn(&self) -> usize {
         self.turn
     }
@@ -197,7 +197,7 @@ impl Sources {
         Some(error)
     }
 
-    /// The next source, in turn, that may have something to read.
+    /// Returns the next source in round-robin order that may have unread events.
     pub fn next_behind(&mut self, watermark: impl Fn(PartitionId) -> u64) -> Option<&mut Source> {
         let found = self.take_turn(watermark)?;
         self.all.get_mut(found)
@@ -213,12 +213,13 @@ impl Sources {
         Some(found)
     }
 
-    /// Whether any source may have something to read, or cannot be read.
+    /// Whether any source may have unread events or has failed.
     pub fn is_behind(&self, watermark: impl Fn(PartitionId) -> u64) -> bool {
         self.all.iter().any(|source| source.is_cut || source.is_behind(watermark(source.partition)))
     }
 
-    /// If there is exactly one source, returns its partition and the value that the watermark must exceed.
+    /// If there is exactly one source, returns its partition and the sequence that the watermark must exceed before new
+    /// events can be read.
     pub fn only(&self) -> Option<(PartitionId, u64)> {
         match self.all.as_slice() {
             [source] => Some((source.partition, source.seen)),

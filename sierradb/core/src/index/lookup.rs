@@ -77,7 +77,8 @@ pub(crate) struct SegmentSet {
     pub(crate) secondary: Option<SecondaryFiles>,
     /// The most disk reads of frames that a scan has in flight.
     pub(crate) prefetched_frames: u64,
-    /// Wakes the merge and filter tasks when the set of index files changes or a run fails.
+    /// Wakes the index merge and filter loading tasks when the set of index files changes or a merged index becomes
+    /// unusable.
     pub(crate) sources_changed: Arc<Notify>,
     /// The index files that were found to be corrupt while serving.
     pub(crate) repairs: IndexRepairs,
@@ -86,32 +87,32 @@ pub(crate) struct SegmentSet {
     pub(crate) bugs: Bugs,
 }
 
-/// Deliberate bugs of look-ups.
+/// Switches for bugs that the simulator injects into lookups, to test that its checks detect them.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Bugs {
     frame: frame::Bugs,
-    /// A matching stream hash is accepted without comparing the check word.
+    /// Injected bug: a matching stream hash is accepted without comparing the check word.
     ignores_check_word: MutantFlag,
-    /// A lookup skips the segments of a failed run.
+    /// Injected bug: if a merged index is unreadable, a lookup skips its segments instead of using their own indexes.
     passes_failed_run: MutantFlag,
-    /// A scan skips the first frame that it has not prefetched.
+    /// Injected bug: a scan skips the first frame that it has not prefetched.
     pub(crate) skips_frame: MutantFlag,
-    /// A search misses candidates at the end of a segment's last chunk of rows.
+    /// Injected bug: a search misses candidates at the end of the last row chunk in a segment's secondary index.
     pub(crate) misses_chunk_end: MutantFlag,
-    /// A search skips the unsealed segments.
+    /// Injected bug: a search skips the unsealed segments.
     pub(crate) skips_unsealed: MutantFlag,
-    /// A search skips the events that have no secondary index.
+    /// Injected bug: a search skips the events that have no secondary index.
     pub(crate) skips_unindexed: MutantFlag,
-    /// A scan reports more events although only trimmed ones follow.
+    /// Injected bug: a scan reports `has_more` although only trimmed events follow.
     pub(crate) counts_trimmed: MutantFlag,
-    /// A scan returns the salt as an extension.
+    /// Injected bug: a scan returns the salt as an extension.
     pub(crate) shows_salt: MutantFlag,
-    /// A redaction keeps the recent frames, and a scan returns their content.
+    /// Injected bug: redaction does not clear the cache of recent frames, so a scan returns erased content.
     pub(crate) keeps_recent: MutantFlag,
 }
 
 impl Bugs {
-    /// Returns the bugs that are switched on in `io`.
+    /// Returns the injected bugs that the simulator has enabled in `io`.
     fn of(io: &Io) -> Self {
         Self {
             frame: frame::Bugs::of(io),
@@ -138,7 +139,7 @@ pub(crate) struct StreamEnd<'a> {
 }
 
 impl SegmentSet {
-    /// The segments of bucket `bucket_id` of `bucket_count`.
+    /// Creates the segment set for bucket `bucket_id` in a database with `bucket_count` buckets.
     pub(crate) fn new(
         bucket_id: u16,
         bucket_count: u16,
@@ -163,7 +164,7 @@ impl SegmentSet {
         }
     }
 
-    /// Applies the tunables and deliberate bugs of `io`.
+    /// Applies the tuning overrides and injected bugs that the simulator has set in `io`.
     pub(crate) fn tune(&mut self, io: &Io) {
         self.bugs = Bugs::of(io);
         self.streams = StreamCache::new(io);
@@ -202,7 +203,8 @@ impl SegmentSet {
         outcome
     }
 
-    /// The watermark of a partition together with the damage that may hide more.
+    /// Returns the watermark of a partition, and the corruption at the end of the log (if any) that may hide later
+    /// events.
     pub(crate) fn end_of_partition(&self, partition: PartitionId) -> (u64, Option<Damage>) {
         let segments = self.read();
         (self.feed.watermark(partition), segments.damage.clone())
@@ -311,7 +313,7 @@ impl SegmentSet {
         self.remembered_next_version(&sealed, &stream)
     }
 
-    /// As [`Self::known_end_of_stream`], for a caller without the hash.
+    /// Like [`Self::known_end_of_stream`], but computes the stream hash itself.
     pub(crate) fn known_len(&self, partition: u16, stream_id: &StreamId) -> Option<u64> {
         let hash = stream_hash(self.hash_seed(), partition, stream_id.as_bytes());
         self.known_end_of_stream(partition, stream_id, hash)
@@ -443,7 +445,8 @@ impl SegmentSet {
         Ok(frame.has_event(event_id).map_err(malformed)? && found.is_enough(frame, wanted))
     }
 
-    /// Reads and verifies the frame at a place of a file.
+    /// Returns the verified frame at `place`. Uses `place.bytes` if they contain the whole frame, and reads `file`
+    /// otherwise.
     pub(crate) async fn frame(
         &self,
         file: &DataFile,
@@ -469,7 +472,7 @@ impl SegmentSet {
         self.frame(file, EventLocation { offset, position: 0, bytes }).await
     }
 
-    /// Reads and verifies the frame at `offset` of a file, with the block around it.
+    /// Reads and verifies the frame at `offset` of a file, loading the surrounding block into the block cache.
     pub(crate) async fn frame_at(
         &self,
         file: &DataFile,
@@ -581,8 +584,8 @@ impl SegmentSet {
         self.unreadable(file, 0, cause)
     }
 
-    /// Handles an unusable page of a run. Once the run has failed, lookups use its segments' indexes until it is
-    /// rebuilt.
+    /// Records a read error in a merged index file. Unless the error may be transient, the file is marked as failed,
+    /// and lookups use the per-segment indexes until it is rebuilt.
     pub(crate) fn run_failed(&self, run: &Run, error: &IndexError) {
         if run.fail_for(error) {
             let error = error as &dyn std::error::Error;
@@ -596,7 +599,7 @@ impl SegmentSet {
 #[derive(Debug)]
 pub(crate) struct EventLookup {
     pub(crate) frame: Option<ReadFrame>,
-    /// The result for [`WantedPartition::Every`], which keeps no frame.
+    /// The locations of all matching events. Filled instead of `frame` for [`WantedPartition::Every`].
     pub(crate) places: Vec<EventPlace>,
     /// The candidates in unsealed segments that were checked without ending the search, as (segment, offset).
     pub(crate) seen: Vec<(u64, u64)>,
@@ -604,7 +607,7 @@ pub(crate) struct EventLookup {
     pub(crate) damage: Option<Damage>,
 }
 
-/// Which partition's event is meant, since an id may be used once in each.
+/// Selects the partitions in which to find an event id. The same id can occur once in each partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum WantedPartition {
     /// Only this partition.
@@ -640,7 +643,7 @@ impl EventLookup {
     }
 }
 
-/// The part of an id's hash that live indexes keep.
+/// Returns the upper 32 bits of an id hash, which is the part that in-memory indexes store.
 pub(crate) fn live_hash(hash: u64) -> u32 {
     u32::try_from(hash >> 32).expect("32 bits remain")
 }

@@ -9,7 +9,8 @@ use crate::checkpoint::file::append_delta;
 use crate::checkpoint::header::CheckpointHeader;
 use crate::segment::reader::read_segment_header;
 
-/// Appends the live index's new entries to the checkpoint once there are enough of them, or any at all if `is_idle`.
+/// Appends the in-memory index's new entries to the checkpoint if the log has grown by `DELTA_LOG_BYTES`, or if
+/// `is_idle` and there is any new entry.
 pub(crate) async fn extend_checkpoint(bucket: &Bucket, dir: &Path, is_idle: bool) {
     let due = {
         let mut segments = bucket.segment_set.write();
@@ -34,7 +35,8 @@ pub(crate) async fn extend_checkpoint(bucket: &Bucket, dir: &Path, is_idle: bool
     let header = CheckpointHeader::of(&header, bucket.segment_set.hash_seed());
     match append_delta(&bucket.io, dir, header, delta, offset).await {
         Ok(()) => bucket.io.mark(site!("checkpoint.extended")),
-        // Deltas after the resulting gap are ignored, which only makes the next startup replay more of the log.
+        // A failed write leaves a gap in the checkpoint file. The next startup ignores the deltas after the gap and
+        // replays more of the log, so no data is lost.
         Err(error) => {
             tracing::warn!(bucket = bucket.id, segment = file.number, %error, "failed to write a checkpoint; no events are affected, but the next startup may take longer");
         }

@@ -37,7 +37,8 @@ use crate::segment::reader::ScanError;
 
 type Failure = Box<dyn Error + Send + Sync>;
 
-/// Compacts until `stop`. It sleeps as long as the database has never removed anything. `sealed` announces new segments.
+/// Runs the compaction loop until `stop`. Stays idle until erasure or trimming is first enabled. `sealed` wakes the
+/// loop when a segment is sealed.
 pub(crate) async fn keep_compacting(
     io: Io,
     feed: Arc<Feed>,
@@ -66,19 +67,19 @@ pub(crate) async fn keep_compacting(
 #[derive(Default)]
 struct Survey {
     bucket: Weak<Bucket>,
-    /// The last result for each segment.
+    /// The latest estimate of the compaction gain, by segment number.
     examined: BTreeMap<u64, Examined>,
     /// For each segment that has changed since it was examined, the time when the change was first seen.
     changed_at: BTreeMap<u64, Mono>,
     /// The position of the next segment to look at.
     next: usize,
-    /// Whether the current round over the segments has examined one.
+    /// Whether the current pass over the bucket's segments has estimated or compacted any segment.
     has_worked: bool,
     retries: Retries,
 }
 
-/// The estimated gain for a segment. It is valid until the segment's generation or count of finally trimmed events
-/// changes.
+/// The estimated space saving from compacting a segment. The estimate is valid until the file is rewritten
+/// (`generation`) or more of its events are permanently trimmed (`final_count`).
 #[derive(Clone, Copy)]
 struct Examined {
     final_count: u64,
@@ -96,7 +97,8 @@ enum Outcome {
 }
 
 impl Survey {
-    /// Examines the next segment that has changed, and compacts it if that pays. Returns whether more may be due.
+    /// Examines the next segment that has changed, and compacts it if that frees enough space. Returns whether more
+    /// segments may need compaction.
     async fn take_turn(&mut self, open: &OpenBucket) -> bool {
         let bucket = &open.bucket;
         let sealed = bucket.segment_set.read().sealed.clone();
@@ -126,7 +128,7 @@ impl Survey {
             self.has_worked = true;
             return true;
         }
-        // Segments that this round has passed may have become due since.
+        // Start a new pass, because segments visited earlier may need compaction by now.
         self.next = 0;
         std::mem::take(&mut self.has_worked)
     }
@@ -197,12 +199,13 @@ impl Job<'_> {
         self.removed.iter().map(|(partition, it)| it.count_final(self.sequences(*partition))).sum()
     }
 
-    /// The number of events in the partitions from which any were removed.
+    /// Returns the number of the segment's events, counting only partitions that have erased or trimmed events.
     fn event_count(&self) -> u64 {
         self.removed.keys().map(|it| self.sequences(*it)).map(|it| it.end - it.start).sum()
     }
 
-    /// Whether the segment counts towards the backlog.
+    /// Whether the segment is uncompacted and over half of `event_count` is permanently trimmed. Such segments form the
+    /// compaction backlog.
     fn is_mostly_trimmed(&self) -> bool {
         self.segment.file.view.compacted().is_none() && 2 * self.final_count() > self.event_count()
     }
@@ -215,11 +218,13 @@ impl Job<'_> {
         }
         let is_wanted = examined.gain_percent >= percent
             || self.segment.file.lacks_copy.load(Ordering::Acquire);
-        // Each attempt needs an eighth more room than the last one, which bounds the wasted work.
+        // After running out of disk space, retry only once free space has grown by an eighth. This bounds the work
+        // wasted on failed attempts.
         is_wanted && examined.too_little_bytes.is_none_or(|it| reserve.free_bytes() > it + it / 8)
     }
 
-    /// Whether so many trims are about to become final that the segment would soon be compacted again.
+    /// Whether to postpone the compaction because many of the segment's trimmed events are still in their grace period,
+    /// and would soon require another compaction.
     fn is_early(&self, waited: Duration) -> bool {
         let Bucket { io, reserve, .. } = &*self.open.bucket;
         let undoable_of = |(partition, it): (&u16, &Arc<Removed>)| {
@@ -277,7 +282,8 @@ impl Job<'_> {
     }
 }
 
-/// The pause after a step. Each further segment in the backlog cuts it to a quarter.
+/// Returns how long to pause after a compaction step that took `step`. The pause is divided by 4 for each backlogged
+/// segment after the first.
 fn pause_after(step: Duration, backlog: usize) -> Duration {
     let divisor =
         4_u32.saturating_pow(u32::try_from(backlog.saturating_sub(1)).unwrap_or(u32::MAX));

@@ -1,7 +1,7 @@
 //! Estimates how much a compaction would shrink a segment, by compacting a sample of its events.
 //!
-//! Payload sizes alone would not tell: the headers of small events shrink more than their content, and the content in a
-//! compacted file is compressed already.
+//! Payload sizes alone give a poor estimate: for small events most of the saving comes from compressing headers, and
+//! the content of an already compacted file is compressed.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -45,7 +45,8 @@ pub(super) async fn gain_percent(
     let stored_len = segment.file.view.compacted().map(|it| it.stored_len());
     let trial = Trial { bucket, is_compacted: stored_len.is_some() };
     let mut gain = trial.gain_bytes(&trimmed, EventFlags::COMPACTED).await?;
-    // A plain file can also have the filler of erased events, or of events that another replica has compacted.
+    // In an uncompacted file, the remaining events can also free space: they contain compressible filler if they were
+    // erased, or compacted on another replica.
     if stored_len.is_none() {
         gain += trial.gain_bytes(&others, EventFlags::NONE).await?;
     }
@@ -59,7 +60,8 @@ struct Trial<'a> {
 }
 
 impl Trial<'_> {
-    /// Estimates the bytes freed by redacting `events` with `flags`. Events that stay unredacted do not count.
+    /// Estimates the bytes freed by redacting `events` with `flags` and compressing them. With `EventFlags::NONE`, only
+    /// events that are already redacted contribute.
     async fn gain_bytes(
         &self,
         events: &[(u16, RoaringTreemap)],
@@ -68,7 +70,8 @@ impl Trial<'_> {
         let total: u64 = events.iter().map(|(_, set)| set.len()).sum();
         let samples = total.min(COMPACTION_SAMPLES);
         let (mut before, mut after) = (Blocks::default(), Blocks::default());
-        // Events often repeat in a pattern, which samples at equal distances could miss.
+        // Pick each sample at a random position, because evenly spaced samples could be biased by a repeating pattern
+        // of events.
         let mut prng = sierradb_io::Prng::new(total);
         for nth in 0..samples {
             let rank = prng.between(nth * total / samples, (nth + 1) * total / samples - 1);
@@ -141,7 +144,7 @@ fn stored_event(frame: &Frame, sequence: u64) -> Result<(Vec<u8>, bool), Failure
     Err("an event is not in its frame".into())
 }
 
-/// Returns the partition and the sequence of the event with this rank.
+/// Returns the partition and sequence of the event at zero-based position `rank` in the concatenated `events` sets.
 fn select(events: &[(u16, RoaringTreemap)], mut rank: u64) -> Option<(u16, u64)> {
     events.iter().find_map(|(partition, set)| {
         let found = set.select(rank);

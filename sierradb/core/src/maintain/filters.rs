@@ -1,5 +1,5 @@
-//! Keeps the filters that fit each bucket's memory budget loaded, preferring stream filters to event id filters, and
-//! newer sources to older ones.
+//! Keeps as many index filters in memory as each bucket's budget allows. Stream filters have priority over event id
+//! filters, and newer index files over older ones.
 
 use std::sync::atomic::Ordering;
 
@@ -10,10 +10,11 @@ use super::retries::Retries;
 use crate::bucket::running::Bucket;
 use crate::index::file::page::Keys;
 
-/// The number of filters installed at once. They are batched because each update copies the list of sources.
+/// The number of filters installed at once. They are batched because each update copies the bucket's list of index
+/// files.
 const BATCH_FILTERS: usize = 64;
 
-/// Loads and evicts filters whenever the sources or the budget change. Never returns.
+/// Loads and evicts index filters whenever the set of index files or the memory budget changes. Never returns.
 pub(super) async fn keep(indexes: &Indexes) {
     let mut retries = Retries::default();
     loop {
@@ -26,7 +27,8 @@ pub(super) async fn keep(indexes: &Indexes) {
     }
 }
 
-/// Drops the filters that do not fit into `room` bytes, then reads those that do.
+/// Selects the bucket's highest-priority filters that fit into `room` bytes. Unloads all other filters, then loads the
+/// selected ones.
 async fn fit(bucket: &Bucket, mut room: u64, retries: &mut Retries, now: Mono) {
     let segment_set = &bucket.segment_set;
     let (mut missing, mut dropped) = (Vec::new(), Vec::new());

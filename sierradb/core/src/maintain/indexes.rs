@@ -1,5 +1,5 @@
-//! The task that keeps look-ups cheap while logs grow: it [merges](super::merge) index files and keeps
-//! [filters] in memory. No append, read or seal waits for it, and none of its errors reaches them.
+//! The background task that keeps lookups cheap as logs grow: it [merges](super::merge) index files and keeps [filters]
+//! in memory. Appends, reads and seals never wait for this task, and do not fail if it fails.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -29,7 +29,7 @@ pub(crate) struct Indexes {
     pub(super) cache: Arc<BlockCache>,
     /// The free disk space below which appends are refused.
     pub(super) min_free_bytes: u64,
-    /// The number of sources that are merged into one run.
+    /// The number of index files that each merge combines into one.
     pub(super) run_inputs: u64,
     pub(super) changed: Arc<Notify>,
     pub(super) merged_bytes: AtomicU64,
@@ -107,13 +107,14 @@ impl Indexes {
         self.changed.notify_waiters();
     }
 
-    /// Adopts the run files found at startup, then maintains the indexes whenever sources change.
+    /// Opens the merged index files that exist at startup, then merges indexes, loads filters and builds secondary
+    /// indexes until `stop`.
     pub(crate) async fn run(self: Arc<Self>, stop: Shutdown) {
         for open in self.buckets.each() {
             merge::adopt_runs(&self, &open).await;
         }
-        // These run concurrently, since a merge may take an hour. The first three write nothing, so they can be
-        // cancelled at any point.
+        // Run all five loops concurrently, since one merge may take an hour. `filters`, `failed` and `live` write no
+        // files, so they can be cancelled at any point.
         let filters = stop.run_until_cancelled(filters::keep(&self));
         let failed = stop.run_until_cancelled(merge::drop_failed_runs(&self));
         let live = stop.run_until_cancelled(live_secondary::keep_restoring(&self));

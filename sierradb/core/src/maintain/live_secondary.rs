@@ -1,6 +1,7 @@
 //! Saves the [secondary index](crate::index::secondary) of unsealed segments, and restores it after a restart.
 //!
-//! Both happen in the background. Commits are deferred meanwhile, and searches read the events that the index lacks.
+//! Both happen in the background. Index updates for new commits are queued meanwhile, and searches read the unindexed
+//! events from the log.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -19,12 +20,13 @@ use crate::index::secondary::builds::Claim;
 use crate::index::secondary::scan::{ScanFailure, scan_from};
 use crate::index::secondary::unsealed;
 
-/// Saves the index of the active segment if the segment has grown enough, or at all if `is_closing`.
+/// Saves the secondary index of the active segment if the segment has grown enough since the last save. With
+/// `is_closing`, any growth is enough.
 pub(super) async fn save(bucket: &Bucket, dir: &Path, is_closing: bool) {
     if bucket.is_read_only() {
         return;
     }
-    // Every purge of tags deletes this file, whichever segment it is for.
+    // Register the build for all segments, because erasing tags from any segment deletes `unsealed.sdx`.
     let Some(_build) = begin_build(bucket, Span { first: 0, last: u64::MAX }, &Shutdown::new())
     else {
         return;
@@ -101,7 +103,8 @@ async fn restore(
     restored.unwrap_or(Ok(()))
 }
 
-/// Changes a segment, unless it has been sealed.
+/// Calls `change` on the unsealed segment `number` under the write lock. Returns `None` if the segment has been sealed
+/// meanwhile.
 fn with_segment<T>(
     bucket: &Bucket,
     number: u64,

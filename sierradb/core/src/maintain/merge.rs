@@ -26,11 +26,13 @@ use crate::index::file::pages::IndexError;
 use crate::index::file::run::{MergeError, Output, Run, Span, merge};
 use crate::index::lookup::sources::{Index, Sealed, Source};
 
-/// How many times, and at what interval, a replaced run is checked for readers. After that, its last reader frees it.
+/// How many times `retire` checks, `RETIRE_PAUSE` apart, whether a replaced merged index still has readers. If it gives
+/// up, the last reader frees the index.
 const RETIRE_LOOKS: u32 = 100;
 const RETIRE_PAUSE: Duration = Duration::from_millis(10);
 
-/// Opens the run files in a bucket's directory and adds them as sources. Later calls do nothing.
+/// Opens the merged index files in a bucket's directory and makes lookups use them. Does nothing after the first call
+/// for a bucket.
 pub(super) async fn adopt_runs(indexes: &Indexes, open: &OpenBucket) {
     if open.has_adopted_runs.swap(true, Ordering::Relaxed) {
         return;
@@ -68,7 +70,7 @@ pub(super) async fn adopt_runs(indexes: &Indexes, open: &OpenBucket) {
     remove_unused(bucket, dir, names).await;
 }
 
-/// Removes failed runs from the sources, so that they are merged again. Never returns.
+/// Takes corrupt or unreadable merged indexes out of use, so that they are rebuilt. Never returns.
 pub(super) async fn drop_failed_runs(indexes: &Indexes) {
     loop {
         let changed = indexes.changed.notified();
@@ -79,7 +81,7 @@ pub(super) async fn drop_failed_runs(indexes: &Indexes) {
             let Some(run) = failed else { continue };
             bucket.io.mark(site!("index.run_dropped"));
             bucket.segment_set.change_sealed(|sealed| sealed.drop_run(run.span));
-            // Back off, because a faulty disk may corrupt every rebuilt run.
+            // Delay the rebuild, because a faulty disk might corrupt each new merged index too.
             indexes.merge_retries().failed(bucket.id, run.span, bucket.io.clock().now());
             indexes.changed.notify_waiters();
             retire(bucket, vec![run]).await;
@@ -88,7 +90,7 @@ pub(super) async fn drop_failed_runs(indexes: &Indexes) {
     }
 }
 
-/// Merges until `stop`; buckets take turns.
+/// Merges index files until `stop`, visiting the buckets round-robin.
 pub(super) async fn keep_merging(indexes: &Indexes, stop: &Shutdown) {
     while !stop.is_cancelled() {
         let (changed, now) = (indexes.changed.notified(), indexes.io.clock().now());
@@ -111,14 +113,15 @@ pub(super) struct Merger<'a> {
 }
 
 impl Merger<'_> {
-    /// Tries to make a run, if one is due.
+    /// Builds the bucket's next merged index file, if one is due.
     async fn merge_next(&self) {
         let Self { indexes, bucket, dir, .. } = *self;
         let (sealed, now) = (bucket.segment_set.read().sealed.clone(), bucket.io.clock().now());
         let may_try = |span: &Span| indexes.merge_retries().may_try(bucket.id, *span, now);
         let due = sealed.due_runs(indexes.run_inputs).find(may_try);
         let Some(span) = due.filter(|_| !bucket.is_read_only()) else { return };
-        // A run has two more bytes per entry than its segments' files, and none of their postings.
+        // Estimate the output as 9/8 of the per-segment index files: merged entries are two bytes longer, but the
+        // offset lists are not copied.
         let segments = sealed.segments_of(span).unwrap_or_default().iter();
         let pages: u64 = segments.map(|it| u64::from(it.index.footer().pages)).sum();
         let expected_bytes = pages * PAGE_LEN as u64 * 9 / 8;
@@ -174,7 +177,8 @@ impl Merger<'_> {
         let mut source = Source::new(Index::Run(Arc::new(run)));
         let inputs = sealed.sources_of(span).unwrap_or_default();
         for keys in Keys::ALL {
-            // If all inputs had their filter loaded, load the run's too, so that lookups are never without it.
+            // If every input has its filter in memory, load the merged filter before switching, so that lookups never
+            // run without a filter.
             if inputs.iter().all(|input| input.has_filter(keys)) {
                 source.set_filter(keys, Some(source.index.read_filter(keys).await?));
             }
@@ -183,8 +187,9 @@ impl Merger<'_> {
         is_added.then_some(()).ok_or(MergeError::GivenUp { why: "an input index was rebuilt" })
     }
 
-    /// Checks that finishing a run of `bytes`, of which `written` are on disk, leaves appends as much free space as all
-    /// runs occupy.
+    /// Checks that there is disk space to finish an index file of `bytes`, of which `written` are already on disk.
+    /// Afterwards, the free space above `min_free_bytes` must be at least the total size of all merged indexes,
+    /// including this file.
     pub(super) async fn check_space(&self, bytes: u64, written: u64) -> Result<(), MergeError> {
         let free = self.bucket.io.disk().space(self.dir).await?.free_bytes;
         let of_bucket = |bucket: &Bucket| -> u64 {
@@ -197,7 +202,7 @@ impl Merger<'_> {
     }
 }
 
-/// A rate-limited writer for a run, so that merging does not slow down appends.
+/// A rate-limited writer for a merged index file, so that merging does not slow down appends.
 pub(super) struct Paced<'a> {
     pub(super) merger: &'a Merger<'a>,
     pub(super) draft: Draft,
@@ -226,7 +231,8 @@ impl Output for Paced<'_> {
     }
 }
 
-/// Waits for the readers of `runs`, so that this thread drops them. Dropping a run scans the whole block cache.
+/// Waits briefly for readers to release the replaced merged indexes `runs`, then drops them. Dropping one scans the
+/// whole block cache, which should not happen on a reader's thread.
 async fn retire(bucket: &Bucket, runs: Vec<Arc<Run>>) {
     for _ in 0..RETIRE_LOOKS {
         if runs.iter().all(|run| Arc::strong_count(run) == 1) {
@@ -236,7 +242,8 @@ async fn retire(bucket: &Bucket, runs: Vec<Arc<Run>>) {
     }
 }
 
-/// Lists the run files in a bucket's directory, including drafts. If listing fails, the runs are merged again.
+/// Lists the merged index files in a bucket's directory, including temporary ones. Returns an empty list on an error,
+/// which at worst causes the merges to be repeated.
 async fn run_files(bucket: &Bucket, dir: &Path) -> Vec<String> {
     let entries = bucket.io.disk().list(dir).await.unwrap_or_default();
     let is_run =
@@ -244,7 +251,8 @@ async fn run_files(bucket: &Bucket, dir: &Path) -> Vec<String> {
     entries.into_iter().map(|entry| entry.name).filter(is_run).collect()
 }
 
-/// Deletes the files in `names` that are not in use. A file that survives a failure or a crash is deleted next time.
+/// Deletes the merged index files in `names` that are not in use. If a deletion fails or is undone by a crash, the next
+/// cleanup repeats it.
 async fn remove_unused(bucket: &Bucket, dir: &Path, names: Vec<String>) {
     let used: Vec<Span> = bucket.segment_set.read().sealed.runs().map(|run| run.span).collect();
     for name in names {

@@ -111,7 +111,8 @@ async fn is_sound(segment_set: &SegmentSet, segment: u64, offset: u64) -> bool {
         let mut files = live.chain(segments.sealed.iter().map(|it| &it.file));
         match files.find(|file| file.number == segment) {
             Some(file) => file.clone(),
-            // Either the segment comes after corruption and was not opened, or it no longer exists.
+            // The segment is not open. If corruption cut the log short, the segment lies beyond it and stays listed.
+            // Otherwise the segment no longer exists.
             None => return segments.damage.is_none(),
         }
     };

@@ -1,12 +1,13 @@
-//! The task that removes erased content from the files of all buckets, and saves their bitmaps.
+//! The task that overwrites erased content in the files of all buckets, and saves each bucket's removal bitmaps.
 //!
-//! A round takes a batch of unredacted events. For each segment that has some, it deletes the indexes of their tags,
-//! overwrites the frames and drops them from the caches. Last, it deletes the copies in `damaged/`.
+//! A round processes a batch of erased events. For each segment that contains some of them, it deletes the secondary
+//! indexes with their tags, overwrites their frames and evicts those from the caches. Finally, it deletes the
+//! diagnostic copies in `damaged/`.
 //!
 //! # Invariants
-//! - An event counts as redacted only once all of that is durable.
+//! - An event counts as redacted only once all these steps are durable.
 //! - Every step can be repeated, so a crash before the bitmaps are saved only costs time.
-//! - An event in a corrupt frame stays unredacted until the frame is repaired. It does not hold up other events.
+//! - An event in a corrupt frame stays unredacted until the frame is repaired. It does not delay other events.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
@@ -42,7 +43,7 @@ use crate::segment::redact::redact_with;
 
 type Failure = Box<dyn Error + Send + Sync>;
 
-/// Redacts until `stop`. It sleeps as long as the database has never removed anything.
+/// Runs the redaction loop until `stop`. Stays idle until erasure or trimming is first enabled.
 pub(crate) async fn keep_redacting(
     io: Io,
     feed: Arc<Feed>,
@@ -74,21 +75,23 @@ pub(crate) async fn keep_redacting(
     }
 }
 
-/// When the work for one bucket is due.
+/// Tracks when one bucket's next redaction round and next save of its removal bitmaps are due.
 #[derive(Default)]
 struct Schedule {
     bucket: Weak<Bucket>,
-    /// If the last round has failed: the time of the next one, and the pause before it.
+    /// After a failed redaction round: the time of the retry, and the current backoff delay.
     retry: Option<(Mono, Duration)>,
-    /// The unredacted events that the next batch leaves out, because full batches have failed for them.
+    /// The number of unredacted events that the next batch skips. They failed in earlier full batches, and must not
+    /// block the events after them.
     skipped: usize,
-    /// The numbers of notes and of rounds that the file `removals` reflects.
+    /// The number of applied removal notes and of finished redaction rounds when the `removals` file was last saved.
     saved: (u64, u64),
     next_save: Option<Mono>,
 }
 
 impl Schedule {
-    /// Runs a round if one is due, and returns whether it has succeeded.
+    /// Runs a redaction round, unless backing off after a failure. Returns `true` if it redacted events without an
+    /// error.
     async fn redact(&mut self, open: &OpenBucket) -> bool {
         let (bucket, clock) = (&open.bucket, open.bucket.io.clock());
         if self.retry.is_some_and(|(at, _)| clock.now() < at) {
@@ -146,13 +149,13 @@ struct Round<'a> {
     open: &'a OpenBucket,
     batch: EventSet,
     done: EventSet,
-    /// The first reason why an event of the batch is not done.
+    /// The first error that prevented an event in the batch from being redacted.
     failure: Option<Failure>,
     /// The bytes of the frames that were overwritten since the last pause.
     bytes: u64,
 }
 
-/// The events of the batch in one segment.
+/// The events that a redaction round overwrites in one segment, with their tags and cache keys.
 #[derive(Default)]
 struct Targets {
     events: EventSet,
@@ -161,7 +164,7 @@ struct Targets {
     cached: Vec<(u64, u64)>,
 }
 
-/// The frames of one segment that hold events of the batch.
+/// A segment file, and the offsets of its frames that contain events to redact.
 type Frames = (Arc<DataFile>, BTreeSet<u64>);
 
 impl Round<'_> {
@@ -172,7 +175,8 @@ impl Round<'_> {
         let (notes, count) = self.take_batch(skipped);
         let segments = stop.run_until_cancelled(self.locate()).await.unwrap_or_default();
         for frames in segments.into_values() {
-            // The pause for the previous segment comes here, so that it does not delay the end of a small erasure.
+            // Apply the rate limit before each segment instead of after it, so that a small erasure is reported as done
+            // without a pause.
             self.pause().await;
             if let Err(error) = self.redact_segment(frames).await {
                 self.failure.get_or_insert(error);
@@ -180,7 +184,7 @@ impl Round<'_> {
         }
         if !self.done.is_empty() {
             delete_copies(&bucket.io, dir).await?;
-            // This also covers files that an earlier process has renamed or removed.
+            // This sync also makes durable any rename or deletion that a previous process left unsynced.
             bucket.io.disk().sync_dir(dir).await?;
             bucket
                 .removals
@@ -199,11 +203,13 @@ impl Round<'_> {
         }
     }
 
-    /// Chooses the batch. Returns the number of notes so far, and of all events that they leave unredacted.
+    /// Fills `batch` with the next events to redact. Returns the number of applied removal notes and the total number
+    /// of unredacted events.
     fn take_batch(&mut self, skipped: usize) -> (u64, u64) {
         let bucket = &self.open.bucket;
         let state = bucket.removals.state();
-        // After a restart, a replica can know of tombstones before it learns again that they are committed.
+        // Redact nothing until the watermark covers all applied removal notes. A restarted replica can load tombstones
+        // before it has learned again that they are committed.
         if bucket
             .removals
             .hidden
@@ -273,7 +279,8 @@ impl Round<'_> {
         }
         if !journal.frames.is_empty() {
             if let Some(len) = file.view.compacted().map(|it| it.stored_len()) {
-                // The whole file is written again. Like a compaction, that may use the reserve.
+                // Redacting a compacted segment rewrites the whole file. Like a compaction, the rewrite may use the
+                // disk space reserve.
                 if bucket.reserve.measure(io).await? < bucket.reserve.rewrite_floor_bytes() + len {
                     return Err(format!(
                         "not enough free disk space to rewrite segment {}",
@@ -319,7 +326,8 @@ impl Round<'_> {
 
     async fn write(&self, file: &DataFile, journal: Journal) -> Result<(), Failure> {
         let OpenBucket { bucket, dir, space, .. } = self.open;
-        // After a failed overwrite, its journal must stay for the next startup.
+        // The bucket may be read-only because an overwrite failed. Starting another would replace the journal that the
+        // next startup needs.
         if bucket.is_read_only() {
             return Err("the bucket is read-only".into());
         }

@@ -242,7 +242,8 @@ impl Kept {
         }
     }
 
-    /// Decides when the oldest rolled segment is tried again, if ever.
+    /// Handles a failed seal. Schedules a retry with backoff, or stops the bucket's appends if the error is permanent
+    /// or has occurred too often.
     fn failed(&mut self, io: &Io, error: &SealError) {
         if let SealError::Cut(_) = error {
             io.mark(site!("segment.seal_sync_failed"));

@@ -41,7 +41,7 @@ use crate::segment::reader::{FrameReader, ScanError, read_segment_header};
 const SCRUB_NAME: &str = "scrub";
 const FORMAT: &str = "1";
 
-/// The scrub of one store.
+/// The background task that periodically verifies a store's segments and index files.
 #[derive(Debug)]
 pub(crate) struct Scrub {
     io: Io,
@@ -59,8 +59,8 @@ struct ScrubState {
     bytes_per_second: u64,
     /// The next segment to read in this pass.
     next: Position,
-    /// The last segment that this pass reads in the current bucket. It is fixed because a log may grow faster than it
-    /// is read.
+    /// The last segment that this pass reads in the current bucket. It is fixed in advance, or the pass might never
+    /// finish a log that grows faster than it is scrubbed.
     last_in_bucket: Option<u64>,
     haste: Haste,
     passes: u64,
@@ -165,7 +165,8 @@ impl Scrub {
         }
     }
 
-    /// Waits until one segment's share of the interval has passed since `begun`, or `longest`.
+    /// Waits until the scrub interval divided by the number of segments, capped at `longest`, has elapsed since
+    /// `begun`.
     async fn pause(&self, begun: Mono, longest: Duration) {
         loop {
             let ScrubState { interval, haste, .. } = *self.state();
@@ -278,7 +279,8 @@ impl Scrub {
         }
     }
 
-    /// Reads the secondary index of a segment, and the merged ones that end with it.
+    /// Verifies the secondary index file of segment `number`, and each merged secondary index whose range ends at that
+    /// segment.
     async fn read_secondary(&self, bucket: &Bucket, number: u64) {
         let Some(files) = &bucket.segment_set.secondary else { return };
         let sealed = bucket.segment_set.read().sealed.clone();

@@ -26,7 +26,7 @@ use crate::index::secondary::write::merge;
 
 type Failure = Box<dyn Error + Send + Sync>;
 
-/// Writes files until `stop`. Buckets take turns.
+/// Builds missing secondary index files until `stop`, visiting the buckets round-robin.
 pub(super) async fn keep_files(indexes: &Indexes, stop: &Shutdown) {
     let mut retries = Retries::default();
     while !stop.is_cancelled() {
@@ -35,7 +35,7 @@ pub(super) async fn keep_files(indexes: &Indexes, stop: &Shutdown) {
         for open in indexes.buckets.each().take_while(|_| !stop.is_cancelled()) {
             let OpenBucket { bucket, dir, stop, .. } = &*open;
             let Some(files) = &bucket.segment_set.secondary else { continue };
-            // A redaction cancels this token if the file covers its segment.
+            // A redaction cancels this token to abort an index build that covers the segment being redacted.
             let stop = &stop.child_token();
             let builder = Builder { merger: Merger { indexes, bucket, dir, stop }, files };
             has_worked |= builder.build_next(&mut retries).await;
@@ -65,7 +65,7 @@ struct Builder<'a> {
 }
 
 impl Builder<'_> {
-    /// Tries to write one file that is due, and returns whether there was one.
+    /// Tries to build the next missing secondary index file. Returns `false` if there was nothing to do.
     async fn build_next(&self, retries: &mut Retries) -> bool {
         let Merger { bucket, stop, .. } = self.merger;
         let (sealed, now) = (bucket.segment_set.read().sealed.clone(), bucket.io.clock().now());
@@ -102,13 +102,13 @@ impl Builder<'_> {
         true
     }
 
-    /// Lists the files written before the restart, and removes unfinished drafts.
+    /// Records the secondary index files that exist in the bucket directory, and deletes leftover temporary files.
     async fn list(&self, last_sealed: u64) -> Result<(), Failure> {
         let Merger { bucket, dir, .. } = self.merger;
         let entries = bucket.io.disk().list(dir).await?;
         self.files.set_listed(entries.iter().filter_map(|entry| span_of(&entry.name)));
         for entry in entries {
-            // A seal may be writing the file of the next segment.
+            // Keep the temporary file of a segment that is not sealed yet, because a concurrent seal may be writing it.
             let draft = entry.name.strip_suffix(Draft::SUFFIX).and_then(span_of);
             if draft.is_some_and(|span| span.count() > 1 || span.last <= last_sealed) {
                 self.remove(&entry.name).await;
@@ -132,7 +132,8 @@ impl Builder<'_> {
         }
         let pause = Duration::from_micros(footer.used_len * 1_000_000 / MERGE_BYTES_PER_SECOND);
         let due = bucket.io.clock().now() + pause;
-        // Only the scan may be cancelled: a file operation would go on after the bucket is closed.
+        // Cancel only the scan, never the write: a cancelled file operation could keep running after the bucket is
+        // closed.
         let index = stop
             .run_until_cancelled(scan(&segment.file.raw, footer.used_len, footer.hash_seed))
             .await;
@@ -171,7 +172,8 @@ impl Builder<'_> {
         Ok(())
     }
 
-    /// Removes merged files that a wider one has replaced, or that cover no span of this log.
+    /// Deletes merged secondary index files that are superseded by a wider one, or whose segment range is not valid for
+    /// this log.
     async fn remove_unused(&self, last_sealed: u64) {
         for span in
             self.files.stored().unwrap_or_default().into_iter().filter(|span| span.count() > 1)
@@ -185,7 +187,7 @@ impl Builder<'_> {
         }
     }
 
-    /// Returns whether the file is gone.
+    /// Deletes the file `name` in the bucket directory. Returns `true` if it no longer exists.
     async fn remove(&self, name: &str) -> bool {
         let Merger { bucket, dir, .. } = self.merger;
         match bucket.io.disk().remove(&dir.join(name)).await {

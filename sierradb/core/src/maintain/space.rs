@@ -53,8 +53,8 @@ impl SpaceWatch {
         Self { io, buckets, grown, dir, reserve }
     }
 
-    /// Checks free space once a second, and preallocates then and whenever a log has grown. While idle, it preallocates
-    /// extra space for a burst.
+    /// Checks free disk space once a second. Preallocates log space after each check and whenever a log has grown.
+    /// While the logs are idle, preallocates extra space for a later write burst.
     pub(crate) async fn run(self, stop: Shutdown) {
         let mut next_look = self.io.clock().now();
         let mut quiet = Quiet { since: next_look, grown_bytes: 0, is_used: false };
@@ -114,8 +114,8 @@ impl SpaceWatch {
         has_more
     }
 
-    /// Whether a step in the active segment and one in the next leave the reserve alone. If not, the writer allocates what it
-    /// needs in smaller steps.
+    /// Whether two preallocation steps (one for the active segment, one for the next) fit without using the disk space
+    /// reserve. If not, the log writer allocates space on demand in smaller steps.
     async fn may_preallocate(&self, space: &LogSpace) -> bool {
         self.reserve.has_room(&self.io, 2 * space.step_bytes(), self.reserve.bytes()).await
     }
@@ -140,8 +140,8 @@ impl SpaceWatch {
         }
     }
 
-    /// Poisons all buckets after the data directory was moved or replaced, because a restart would not find further
-    /// writes.
+    /// Poisons all buckets after the data directory was moved or replaced. Further writes would go to files that a
+    /// restart would not open.
     fn stop_all(&self) {
         for open in self.buckets.each().filter(|open| !open.bucket.is_read_only()) {
             open.bucket.poison(&format!(

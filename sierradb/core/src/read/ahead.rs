@@ -23,17 +23,19 @@ const CACHE_LINE: usize = 64;
 /// The most bytes prefetched per frame. The hardware prefetcher handles the rest, which is contiguous.
 const MAX_TOUCHED_BYTES: usize = 1 << 10;
 
-/// Frames of a stream that start within this distance are read together. A read costs several times more than copying
-/// this much.
+/// Frames of a stream that start within this distance of each other are fetched in one read. A separate read costs
+/// several times more than copying the bytes between them.
 const NEAR_BYTES: u64 = 4 << 10;
 
 /// The maximum distance between the starts of the first and the last frame of a combined read.
 const MAX_NEIGHBOURS_BYTES: u64 = 64 << 10;
 
-/// The most bytes of a stream that are held ahead of a scan, which may end before them.
+/// The maximum number of bytes that a stream scan reads ahead. It is limited because the scan may stop before using
+/// them.
 const AHEAD_BYTES: usize = 128 << 10;
 
-/// A read holds a buffer of about this size, however short its frame is.
+/// The minimum that one read is charged against the read-ahead budget, because its buffer is about this large even for
+/// a short frame.
 const MIN_HELD_BYTES: usize = 1 << 10;
 
 /// The remaining read-ahead budget of a stream scan.
@@ -50,8 +52,9 @@ impl Allowance {
     }
 }
 
-/// Fills in the bytes of each place whose frame is in memory, and prefetches them. Once the allowed number of requests
-/// is in flight, it removes the remaining places, and returns whether there were any.
+/// Attaches the bytes of each `located` frame that is already in memory, and prefetches them into the CPU cache. For a
+/// stream, it starts disk reads for the other frames, and drops the rest of `located` once `allowance` permits no more
+/// reads. Returns whether anything was dropped.
 pub(super) fn fetch_ahead(
     source: Source<'_>,
     located: &mut Vec<Places>,
@@ -86,7 +89,8 @@ pub(super) fn fetch_ahead(
     is_cut
 }
 
-/// Reads the frame of the first of `places` together with its neighbours. After a disk error, their bytes stay unset.
+/// Reads the frame of `places[0]` and the nearby frames of the following places in one read, and sets their `bytes`. On
+/// a disk error, `bytes` stay `None`.
 pub(super) async fn read_neighbours(file: &DataFile, places: &mut [EventLocation], keep: Keep) {
     if let Some((count, starts)) = neighbours(places)
         && let Some(bytes) = file.data.frames(starts.clone(), keep).await
@@ -95,7 +99,8 @@ pub(super) async fn read_neighbours(file: &DataFile, places: &mut [EventLocation
     }
 }
 
-/// Reads or requests the frames of `places`. Returns how many it got through before no requests were left.
+/// Loads the frames of `places` that are in memory, and starts background disk reads for the rest. Returns how many
+/// places were processed before `allowance.requests` ran out.
 fn take_frames(
     file: &DataFile,
     mut places: &mut [EventLocation],
@@ -161,12 +166,14 @@ fn share(places: &mut [EventLocation], start: u64, bytes: Bytes) {
     }
 }
 
-/// Returns the first place in each frame. All events of a frame are read from that place's bytes.
+/// Returns the first `Place` of each frame. Only that one needs `bytes`, because all events of the frame are decoded
+/// from them.
 fn firsts(places: &mut [EventLocation]) -> impl Iterator<Item = &mut EventLocation> {
     places.chunk_by_mut(|a, b| a.offset == b.offset).filter_map(<[EventLocation]>::first_mut)
 }
 
-/// Reads a byte of each cache line of a body. The length is not verified yet: it only bounds what is touched.
+/// Prefetches a frame into the CPU cache by reading one byte per cache line. Using the unverified frame length is safe,
+/// because it only limits the prefetch.
 fn touch_body(bytes: &Bytes) -> usize {
     let len = unverified_frame_len(bytes).unwrap_or(0).min(MAX_TOUCHED_BYTES);
     bytes.iter().take(len).step_by(CACHE_LINE).map(|byte| usize::from(*byte)).sum()

@@ -16,13 +16,15 @@ use crate::index::lookup::SegmentSet;
 pub enum Immediate {
     /// The read is complete.
     Done(Visited),
-    /// Nothing was visited. The read would return at most this many events now.
+    /// The stream cache cannot serve the read, so no event was visited. The value is an upper bound on the number of
+    /// events that the read would return now.
     Uncached(u64),
     /// Nothing was visited, and the length of the stream is not in memory.
     Unknown,
 }
 
-/// Visits all events of a read, or none.
+/// Serves a stream read from the stream cache without blocking. Visits no events unless the cache can serve the whole
+/// read.
 pub(crate) fn try_visit_stream(
     segment_set: &SegmentSet,
     partition: PartitionId,
@@ -59,7 +61,8 @@ pub(crate) fn try_visit_stream(
     {
         return Immediate::Uncached(wanted.len()); // the rest may be trimmed
     }
-    // Trimmed events are the oldest of their stream.
+    // Trimming removes a stream's oldest events, so it is enough to check whether the oldest requested event is
+    // trimmed.
     let oldest = found.iter().find(|(_, part)| part.first == wanted.first);
     let oldest = oldest.and_then(|(entry, _)| entry.events(wanted.first..wanted.first + 1).next());
     if oldest.is_some_and(|event| visibility.show(&event).is_none()) {

@@ -75,11 +75,14 @@ impl Step {
 pub(super) struct Candidates<'a> {
     segment_set: &'a SegmentSet,
     partition: PartitionId,
-    /// The events of the key's own stream have no postings, so that stream is read beside them.
+    /// The index probe for the partition key, and a cursor over the stream that has this key as its default. That
+    /// stream's events are not indexed by key, so the results of both are combined.
     key: Option<(Probe, Option<OwnStream<'a>>)>,
-    /// The first sequence at which an alternative without tags can match. Before it, tags narrow the search enough.
+    /// The sequence from which the partition key probe is used: the first that a filter alternative without tags can
+    /// match. Before that, tag lookups narrow the search enough.
     key_start: u64,
-    /// For each alternative, the first sequence that it can match, and its probes.
+    /// For each filter alternative: the first sequence that it can match, and the index probes that a candidate must
+    /// all satisfy.
     alternatives: Vec<(u64, Vec<Probe>)>,
 }
 
@@ -105,7 +108,8 @@ impl<'a> Candidates<'a> {
         };
         let untagged = selectors.iter().enumerate().filter(|(_, it)| it.tags.is_empty());
         let key_start = untagged.map(|(nth, _)| search.start_of(nth)).min().unwrap_or(u64::MAX);
-        // A key without a name cannot narrow a search if some unknown stream has it by default.
+        // Do not use the key index if the key might be the default key of a stream whose name is unknown. That stream's
+        // events are not indexed by key, and would be missed.
         let key = search.partition_key().filter(|key| {
             key_start < u64::MAX && (search.key_name().is_some() || !may_be_default(*key))
         });
@@ -153,7 +157,7 @@ impl<'a> Candidates<'a> {
 
 fn row_query(seed: u64, selector: &Selector, since_ns: u64) -> RowQuery {
     let names = selector.names.iter().map(|name| class_hash(seed, Term::Name, name)).collect();
-    // A prefix without a separator fits streams of any number of categories.
+    // A stream prefix without a separator does not determine a category, so it disables filtering by category.
     let category =
         |prefix: &bytes::Bytes| Some(class_hash(seed, Term::Category, category_of(prefix)?));
     let categories: Option<Vec<_>> = selector.prefixes.iter().map(category).collect();
@@ -207,13 +211,14 @@ impl Question {
                 return unless(bugs.skips_unsealed, found);
             }
             if let Some(end) = segments.live_end(partition, position) {
-                // The index may be restored soon, so the search asks again.
+                // This unsealed segment has no secondary index yet, so every event is a candidate. Return only a short
+                // range, because the index may be restored before the next lookup.
                 let end = end.min(position + CHUNK_ROWS as u64);
                 return unless(bugs.skips_unindexed, position..end);
             }
             segments.sealed.clone()
         };
-        // If no index has the position, reading it reports that.
+        // If no segment contains `position`, return it as a candidate, so that reading it reports the error.
         let found = sealed.with_sequence(partition, position).zip(segment_set.secondary.as_ref());
         let Some(((segment, entry), files)) = found else { return position..position + 1 };
         let number = segment.file.number;

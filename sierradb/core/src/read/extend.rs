@@ -1,4 +1,5 @@
-//! Adds newly committed events to the stream cache, so that the load after an append is still a hit.
+//! Adds newly committed events to the stream cache, so that reading a stream after appending to it still hits the
+//! cache.
 
 use bytes::Bytes;
 
@@ -14,7 +15,8 @@ use crate::segment::frame::{Frame, FrameHeader};
 /// version 0 are cached too.
 pub(crate) fn extend_streams(segment_set: &SegmentSet, frame: &Frame, starts_streams: bool) {
     let Ok((partition_key, mut events)) = event_keys(frame) else { return };
-    // An event with extensions must be checked by a read, because one that is not understood hides its whole frame.
+    // Do not cache a frame with extensions here. Only the read path checks for unknown required extensions, which make
+    // the whole frame unreadable.
     if events.any(|event| !event.is_ok_and(|event| event.extensions.is_empty())) {
         return;
     }
@@ -37,7 +39,8 @@ pub(crate) fn extend_streams(segment_set: &SegmentSet, frame: &Frame, starts_str
     }
 }
 
-/// As [`extend_streams`] for a frame of a replica. Its body is copied only if a cached stream continues in it.
+/// Like [`extend_streams`], for a frame committed on a replica. `body` is copied only if one of its events is the next
+/// version of a cached stream.
 pub(crate) fn extend_streams_of_replica(
     segment_set: &SegmentSet,
     header: FrameHeader,

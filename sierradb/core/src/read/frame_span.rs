@@ -65,7 +65,8 @@ async fn place_of_sequence(
     Ok(frame.map(|(file, offset)| (file.number, offset)))
 }
 
-/// The positions before `end` that are in the frame at `place`, if there are any.
+/// Binary-searches the versions or sequences in `0..end` for those that `place_of` maps to the frame at `place`.
+/// Returns `None` if there are none.
 async fn positions_at<F: Future<Output = Result<Option<FramePlace>, ReadError>>>(
     place: FramePlace,
     end: u64,

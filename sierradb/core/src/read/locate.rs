@@ -18,7 +18,7 @@ use crate::index::lookup::identify::Wanted;
 use crate::index::lookup::sources::Sealed;
 use crate::index::lookup::{DataFile, EventLocation, Places, SealedSegment, SegmentSet, overlap};
 
-/// The initial capacity for the parts of a stream, which usually avoids reallocation.
+/// The initial capacity of the list of a stream's per-segment index entries, which usually avoids reallocation.
 const USUAL_PARTS: usize = 16;
 
 /// Locates the `wanted` versions of a stream. The result is empty if no index has the first one.
@@ -110,7 +110,7 @@ pub(crate) async fn frame_of(
     Ok(places.and_then(|Places { file, frames }| Some((file, frames.first()?.offset))))
 }
 
-/// The position that is read first.
+/// Returns the version or sequence of `wanted` that a scan in `direction` reads first.
 pub(super) fn anchor(wanted: &RangeInclusive<u64>, direction: Direction) -> u64 {
     match direction {
         Direction::Forward => *wanted.start(),
@@ -118,7 +118,8 @@ pub(super) fn anchor(wanted: &RangeInclusive<u64>, direction: Direction) -> u64 
     }
 }
 
-/// Collects all parts that may hold some of `versions`, up to an index that cannot be read.
+/// Collects into `parts` the per-segment index entries that may contain any of the stream's `versions`, newest first.
+/// Stops with an error at the first unreadable index file.
 async fn collect<'a>(
     segment_set: &'a SegmentSet,
     sealed: &'a Sealed,
@@ -127,7 +128,8 @@ async fn collect<'a>(
     parts: &mut Vec<Part<'a>>,
 ) -> Result<(), ReadError> {
     let mut search = Search::new(segment_set, sealed);
-    // A range that begins above version 0 seldom needs old sources, so its search asks 1, 2, 4, … of them at a time.
+    // A read that starts above version 0 rarely needs old index files, so prefetch them in growing groups of 1, 2, 4
+    // and so on.
     let mut together = if versions.start == 0 { PREFETCHED_INDEX_PAGES } else { 1 };
     let mut requested = 0;
     loop {
@@ -155,7 +157,8 @@ async fn collect<'a>(
     }
 }
 
-/// Locates the `wanted` versions in the part that is read first. The places are ascending and never empty.
+/// Locates those `wanted` versions that are in the first segment that the scan reads. The locations are in ascending
+/// order and never empty.
 async fn in_part(
     segment_set: &SegmentSet,
     parts: &[Part<'_>],

@@ -16,7 +16,7 @@ pub(super) struct Window {
 }
 
 impl Window {
-    /// The part of `range` below `next`.
+    /// Returns the versions or sequences of `range` that are below `next`, or `None` if there are none.
     pub(super) fn of(range: ReadRange, next: u64) -> Option<Self> {
         let last = range.end.min(next.checked_sub(1)?);
         (range.start <= last).then_some(Self { first: range.start, last })
@@ -26,7 +26,7 @@ impl Window {
         self.last - self.first + 1
     }
 
-    /// The position that is read first.
+    /// Returns the version or sequence that a scan in `direction` reads first.
     pub(super) fn anchor(self, direction: Direction) -> u64 {
         match direction {
             Direction::Forward => self.first,
@@ -34,7 +34,7 @@ impl Window {
         }
     }
 
-    /// The `count` positions that are read first, but at least one.
+    /// Narrows the window to its first `count` positions in `direction`, keeping at least one.
     pub(super) fn take(self, count: usize, direction: Direction) -> Self {
         let more = (count.max(1) as u64).min(self.len()) - 1;
         match direction {
@@ -51,30 +51,30 @@ impl Window {
         })
     }
 
-    /// The part that `entry` has. The entry must have the anchor.
+    /// Narrows the window to the versions in the stream cache `entry`, which must contain the first version to be read.
     pub(super) fn within(self, entry: &Entry) -> Self {
         let held = entry.versions();
         Self { first: self.first.max(held.start), last: self.last.min(held.end - 1) }
     }
 }
 
-/// The visitor of a scan, and how much it has received.
+/// Delivers the events of a scan to its visitor, and enforces the scan's event and byte limits.
 pub(super) struct Outlet<'a> {
     pub(super) range: ReadRange,
     pub(super) visibility: &'a Visibility,
     visitor: &'a mut dyn EventVisitor,
     pub(super) events: usize,
-    /// The version and the sequence of the last event that was passed on.
+    /// The stream version and partition sequence of the last event delivered to the visitor.
     last: Option<(u64, u64)>,
     bytes: usize,
-    /// The bytes since the scan last yielded.
+    /// The bytes of event data processed since the scan last yielded to other tasks.
     turn_bytes: usize,
-    /// Whether a limit was reached.
+    /// Whether the scan has reached its event limit or its byte limit.
     pub(super) is_full: bool,
 }
 
 impl<'a> Outlet<'a> {
-    /// Tells `visitor` how many events of `window` to expect.
+    /// Creates the outlet for a scan of `window`, and gives `visitor` a capacity hint for the number of events.
     pub(super) fn new(
         range: ReadRange,
         window: Window,
@@ -100,7 +100,7 @@ impl<'a> Outlet<'a> {
         self.range.max_events.saturating_sub(self.events)
     }
 
-    /// Yields to other tasks if much was read since the last time.
+    /// Yields to other tasks if at least `SCAN_TURN_BYTES` were processed since the last yield.
     pub(super) async fn take_turn(&mut self) {
         if self.turn_bytes >= SCAN_TURN_BYTES {
             self.turn_bytes = 0;
@@ -133,7 +133,7 @@ impl<'a> Outlet<'a> {
         self.is_full = self.events >= self.range.max_events;
     }
 
-    /// Passes on the events of `window` from `entry`, until the outlet is full.
+    /// Delivers the events of `window` from the stream cache `entry` to the visitor, until the scan reaches a limit.
     pub(super) fn push_cached(&mut self, entry: &Entry, window: Window) {
         let events = entry.events(window.first..window.last + 1);
         match self.range.direction {
@@ -152,7 +152,8 @@ impl<'a> Outlet<'a> {
         }
     }
 
-    /// Returns the result of scanning `window`, a range of versions if `is_stream`. Its far end must not be trimmed.
+    /// Returns the number of delivered events and whether `window` has more. `window` is a range of versions if
+    /// `is_stream`, and of sequences otherwise. Its last event in reading order must not be trimmed.
     pub(super) fn finish(&self, window: Window, is_stream: bool) -> Visited {
         let far_end = match self.range.direction {
             Direction::Forward => window.last,

@@ -1,4 +1,5 @@
-//! Finds the sequences of the one stream that has a partition key by default. The secondary index has no postings for them.
+//! Supports a search by partition key: finds the sequences of the stream whose default key is the searched key. The
+//! secondary index does not list that stream's events under the key.
 
 use std::collections::VecDeque;
 
@@ -17,11 +18,12 @@ pub(super) struct OwnStream<'a> {
     segment_set: &'a SegmentSet,
     partition: PartitionId,
     stream_id: &'a StreamId,
-    /// Sequences that were read and not passed yet.
+    /// The stream's sequences that have been looked up, but that the search has not moved past yet.
     ahead: VecDeque<u64>,
-    /// The first version that was not read.
+    /// The stream version at which the next lookup continues.
     next_version: u64,
-    /// The step for all positions after `ahead`, once the stream has ended or cannot be read.
+    /// The result for all sequences after those in `ahead`: `Skip` once the stream has ended, or `Read` if it is
+    /// unreadable.
     rest: Option<Step>,
 }
 
@@ -54,7 +56,8 @@ impl<'a> OwnStream<'a> {
         }
     }
 
-    /// Returns whether to read or skip from `position`. The result is valid for events committed before the first call.
+    /// Returns `Read` if the event at sequence `position` may belong to the stream, and otherwise `Skip` up to the
+    /// stream's next event. Only valid for events committed before the first call.
     pub(super) async fn step(&mut self, position: u64, work: &mut Work) -> Step {
         loop {
             while self.ahead.pop_front_if(|sequence| *sequence < position).is_some() {}
@@ -64,12 +67,14 @@ impl<'a> OwnStream<'a> {
                 (None, Some(rest)) => return rest,
                 (None, None) => {}
             }
-            // After an error every event is a candidate, and reading those reports the corruption where it matters.
+            // If the stream cannot be read, treat every remaining event as a candidate. The search then reports the
+            // corruption only if it reaches it.
             self.rest = self.read_from(position, work).await.unwrap_or(Some(Step::Read(u64::MAX)));
         }
     }
 
-    /// Reads the next sequences from `position` on. Returns the last step if there are none.
+    /// Loads the stream's next sequences at or after `position` into `ahead`. If there are none, returns the `Step`
+    /// that applies to the rest of the partition.
     async fn read_from(
         &mut self,
         position: u64,
@@ -80,7 +85,8 @@ impl<'a> OwnStream<'a> {
         let Some((mut high, _)) = newest.filter(|(_, sequence)| *sequence >= position) else {
             return Ok(Some(Step::Skip(u64::MAX)));
         };
-        // The first unread version is tried first, because a search that goes on continues there.
+        // Binary-search for the first version at or after sequence `position`. Probe `next_version` first, because a
+        // sequential search usually continues there.
         let (mut low, mut tried) = (self.next_version, self.next_version);
         while low < high {
             match self.read(ReadRange::from(tried, 1), work).await?.pop() {

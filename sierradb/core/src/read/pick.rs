@@ -35,7 +35,7 @@ impl From<EventError> for Refused {
     }
 }
 
-/// The events of one source in a frame.
+/// The events in one frame that belong to the stream or partition being scanned.
 pub(crate) enum Picked<'a> {
     /// The events were collected by scanning the frame.
     Walked(Walked<'a>),
@@ -70,7 +70,8 @@ impl<'a> Picked<'a> {
     }
 }
 
-/// The event of a source with this version or sequence.
+/// Returns the event in `opened` at `position`, which is a version if `source` is a stream and a sequence if it is a
+/// partition.
 fn find<'a>(source: Source<'_>, opened: &'a OpenedFrame, position: u64) -> Option<EventKeys<'a>> {
     let header = &opened.frame.header;
     match source {
@@ -84,7 +85,7 @@ fn find<'a>(source: Source<'_>, opened: &'a OpenedFrame, position: u64) -> Optio
     }
 }
 
-/// The events of one source in a frame, collected by scanning all of its events.
+/// The events in a frame that belong to the scanned stream or partition, collected by decoding the whole frame.
 pub(crate) struct Walked<'a> {
     frame: &'a Frame,
     partition_key: Uuid,
@@ -174,7 +175,8 @@ pub(super) fn event_ref<'a>(
     })
 }
 
-/// Returns the record of `event_id` from its frame. Only the extensions of that event and of the first are parsed.
+/// Returns the event `event_id` from `frame`, unless it is absent or hidden. Parses only that event's extensions and
+/// the first event's, which may hold the transaction id.
 pub(crate) fn record_of(
     frame: &ReadFrame,
     event_id: Uuid,

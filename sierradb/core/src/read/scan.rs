@@ -67,7 +67,8 @@ async fn scan(
         }
         Source::Stream(_) | Source::Partition { .. } => None,
     };
-    // The range may continue after the corruption, so a scan that ends there must not look complete.
+    // If corruption cut the log short, the requested range may have more events after it. A scan that reaches that
+    // point must not be reported as complete.
     let hides_more = damage.filter(|_| range.end >= next && range.start <= range.end);
     let window = match (Window::of(range, next), visibility.trims(), source) {
         (window, ..) if segment_set.bugs.counts_trimmed.is_on() => window,
@@ -80,7 +81,8 @@ async fn scan(
         (window, ..) => window,
     };
     let window = match (window, &hides_more) {
-        // A backward scan would start after the corruption, so the readable events may not be the newest.
+        // A backward scan must start at the newest event, which may be hidden by the corruption, so fail instead of
+        // returning older events.
         (Some(_), Some(damage)) if range.direction == Direction::Backward => {
             return Err(segment_set.damaged(damage));
         }
@@ -104,7 +106,8 @@ async fn scan(
     }
 }
 
-/// Reads `window` until `out` is full. The stream cache is used if the source has a `name` in it.
+/// Reads the events of `window` into `out` until a scan limit is reached. Uses and fills the stream cache if `name`,
+/// the stream's cache key, is given.
 async fn read_window(
     segment_set: &SegmentSet,
     source: Source<'_>,
@@ -133,7 +136,8 @@ async fn read_window(
     Ok(())
 }
 
-/// Reads a chunk from the log, or only its first part in reading order. Returns the number of positions covered.
+/// Reads the events of `chunk` from the log into `out`, possibly stopping early. Returns how many versions or sequences
+/// the caller should advance by.
 async fn read_chunk(
     segment_set: &SegmentSet,
     source: Source<'_>,

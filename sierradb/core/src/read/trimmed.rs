@@ -1,4 +1,4 @@
-//! Narrows the range of a scan to the events that are not trimmed, without reading the others.
+//! Narrows the range of a scan to exclude trimmed events, so that the scan need not read them.
 
 use super::frame_span::sequences_beside;
 use super::locate;
@@ -17,10 +17,11 @@ pub(super) fn narrow_partition(removed: &Removed, window: Window) -> Option<Wind
     (first < end).then(|| Window { first, last: end - 1 })
 }
 
-/// Removes the trimmed versions at the start of `window`, as far as they matter for `range`.
+/// Advances the start of `window` past the stream's trimmed versions. For a backward scan, this happens only if the
+/// requested page reaches them.
 ///
-/// Other hidden events are left to the scan, which skips them one by one. A restored snapshot can have compacted events
-/// between visible ones, and so can a replica that lacks their notes.
+/// Hidden events between visible ones are not excluded here, and the scan skips them one by one. They can occur in a
+/// restored snapshot, or on a replica that has received compacted events but not yet their trim notes.
 pub(super) async fn narrow_stream(
     segment_set: &SegmentSet,
     stream: &Wanted<'_>,
@@ -28,7 +29,7 @@ pub(super) async fn narrow_stream(
     window: Window,
     range: ReadRange,
 ) -> Option<Window> {
-    // A backward scan needs to know only whether one more event follows its page.
+    // A backward scan checks only its requested page plus one older event, which is enough to determine `has_more`.
     let oldest = match range.direction {
         Direction::Forward => window.first,
         Direction::Backward => {
@@ -40,7 +41,8 @@ pub(super) async fn narrow_stream(
         match is_trimmed_through(segment_set, stream, removed, tried).await {
             Some(true) => (first, low) = (tried + 1, tried + 1),
             Some(false) => high = tried,
-            // An unreadable event does not matter if a later one is trimmed. Otherwise the scan reports it.
+            // Keep searching past an unreadable event. If a later event is trimmed, so is this one. Otherwise the scan
+            // reports the read error.
             None if tried == low => low += 1,
             None => high = tried,
         }
@@ -49,14 +51,16 @@ pub(super) async fn narrow_stream(
     (first <= window.last).then_some(Window { first, ..window })
 }
 
-/// Returns whether all events up to a version are trimmed, or `None` if that event is unreadable or lost.
+/// Returns whether all of the stream's events up to and including `version` are trimmed, or `None` if the event at
+/// `version` is unreadable or lost.
 async fn is_trimmed_through(
     segment_set: &SegmentSet,
     stream: &Wanted<'_>,
     removed: &Removed,
     version: u64,
 ) -> Option<bool> {
-    // A placeholder may have the sequence of another stream's event.
+    // Treat a placeholder for a lost event as unknown, because its sequence may originally have belonged to another
+    // stream's event.
     let judge = |event: EventRef<'_>| {
         (event.event_name != PLACEHOLDER_NAME.as_bytes())
             .then(|| removed.is_trimmed_through(event.partition_sequence))
@@ -75,7 +79,7 @@ async fn is_trimmed_through(
         .pop()?;
     let Ok(frame) = segment_set.single_frame(&places.file, places.frames.first()?.offset).await
     else {
-        // A corrupt frame does not matter if all of its events are trimmed.
+        // The frame is corrupt, but the indexes still give its sequences. If all of them are trimmed, so is `version`.
         let mut sequences =
             Box::pin(sequences_beside(segment_set, stream, version)).await.ok()??;
         return sequences.all(|it| removed.is_trimmed_through(it)).then_some(true);

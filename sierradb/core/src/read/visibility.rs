@@ -7,18 +7,19 @@ use crate::base::event::EventRef;
 use crate::base::extension::{COMPACTED_MARKER, ERASED_MARKER};
 use crate::index::removed::Removed;
 
-/// The events that a reader asks for.
+/// Selects whether a read returns trimmed events and erased content.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Showing {
     /// Only events that are not trimmed.
     Visible,
-    /// Trimmed events too.
+    /// Both visible and trimmed events.
     WithTrimmed,
-    /// All events as their frames have them, without the stream cache. This is never passed on to a client.
+    /// All events exactly as stored in the log, bypassing the stream cache. The results may include erased content, so
+    /// they are never sent to a client.
     Stored,
 }
 
-/// The removals of one partition at the start of a read.
+/// A snapshot of one partition's erased and trimmed events at the start of a read, and how that read shows them.
 #[derive(Debug, Clone)]
 pub(crate) struct Visibility {
     pub(crate) removed: Option<Arc<Removed>>,
@@ -26,19 +27,19 @@ pub(crate) struct Visibility {
 }
 
 impl Visibility {
-    /// For reads that look only at positions.
+    /// Hides no events. For internal reads that use only versions and sequences, not content.
     pub(crate) const POSITIONS: Self = Self { removed: None, showing: Showing::WithTrimmed };
 
     pub(crate) const STORED: Self = Self { removed: None, showing: Showing::Stored };
 
-    /// The sets that hide events from this reader, if there are any.
+    /// Returns the partition's removal bitmaps if it has trimmed events that this read must hide.
     pub(super) fn trims(&self) -> Option<&Removed> {
         self.removed
             .as_deref()
             .filter(|it| self.showing == Showing::Visible && !it.trimmed.is_empty())
     }
 
-    /// Whether `event` is certainly shown as it is.
+    /// A fast check that `event` can be returned unchanged. If it returns `false`, the caller must use `show`.
     pub(super) fn leaves(&self, event: &EventRef<'_>) -> bool {
         self.removed.is_none() && event.extensions.is_empty()
     }
@@ -63,7 +64,7 @@ impl Visibility {
         }
     }
 
-    /// The first of `sequences` that the bitmap does not hide, or their end.
+    /// Returns the first sequence in `sequences` that is not hidden by a trim, or `sequences.end` if all are hidden.
     pub(super) fn skip(&self, sequences: Range<u64>) -> u64 {
         self.trims().map_or(sequences.start, |it| it.skip_forward(sequences))
     }

@@ -66,11 +66,12 @@ pub(crate) struct Before {
     pub(crate) members_index: u64,
 }
 
-/// Returns the state of the log before its first corrupt segment, or `None` if there is none. That segment has either
-/// the corruption that recovery finds, or `passed`, which recovery does not detect. Changes nothing.
+/// Returns the state of the log before its first corrupt segment, or `None` if no segment is corrupt. Considers both
+/// the corruption that recovery finds and `passed`, a corrupt location that the caller knows of but recovery skips.
+/// Changes no files.
 ///
 /// # Errors
-/// As [`recover`](super::open::recover).
+/// Fails like [`recover`](super::open::recover).
 pub(crate) async fn before_damage(
     io: &Io,
     bucket_id: u16,

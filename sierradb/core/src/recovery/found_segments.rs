@@ -93,7 +93,8 @@ pub(crate) async fn find_segments(
             header == Err(SegmentHeaderError::Magic { found: compacted::format::MAGIC }.into());
         let mut segment =
             FoundSegment { number, file, scanned, view: None, len: entry.len, header, has_index };
-        // A compacted file with a corrupt head has a copy of it.
+        // Also try to open a file with a corrupt header as a compacted segment, because those store a second copy of
+        // their header.
         if is_compacted || has_journal || (segment.header.is_err() && has_successor) {
             let view = view_of(io, dir, number, segment.file, unreadable).await?;
             segment.file = view.clone();
@@ -108,7 +109,8 @@ pub(crate) async fn find_segments(
     Ok(found)
 }
 
-/// Reads the header of a segment. If `unreadable` says so, an unreadable header counts as corrupt after a few retries.
+/// Reads the header of a segment. With `Unreadable::IsDamage`, an I/O error is retried a few times and then reported as
+/// a corrupt header instead of failing recovery.
 async fn read_header(
     io: &Io,
     file: &Arc<dyn File>,
@@ -200,7 +202,7 @@ pub(crate) async fn recall_without_header(
     let lost = SegmentHeader { number, first_index, ..first };
     let recalled = checkpoint::file::recall(io, dir, &lost, manifest.hash_seed).await;
     let marked = recalled.marker.map_or(0, |marker| marker.index);
-    // A checkpoint that covers any entry of the segment covers the first one.
+    // If the checkpoint covers any entry of the segment, then at least the segment's first entry was durable.
     let covered = if recalled.end.is_some() { first_index } else { 0 };
     (recalled, marked.max(covered))
 }

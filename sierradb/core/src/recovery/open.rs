@@ -64,8 +64,8 @@ pub(crate) struct RecoverySettings {
     pub(crate) space_wanted: Arc<Notify>,
     /// Wakes the task that merges indexes and loads filters. All buckets share it.
     pub(crate) sources_changed: Arc<Notify>,
-    /// In a cluster, the expected replica id and voters of the listed buckets. Other buckets take theirs from the state
-    /// file.
+    /// In a cluster: this node's expected replica id, and the expected voters by bucket. A bucket that is not listed
+    /// gets both from its state file. `None` on a single node.
     pub(crate) members: Option<Members>,
     /// The last saved log ends. Each log reached at least this far.
     pub(crate) ends: Ends,
@@ -184,7 +184,8 @@ async fn read_state(
     }
     let is_shared = !fresh.is_alone();
     let mut is_stored = false;
-    // The state was durable before the first segment was made.
+    // The state file is synced before the first segment is created. So if the bucket ever had a segment, it also had a
+    // valid state file.
     let has_begun = async || {
         Ok::<_, DiskError>(settings.ends.of(bucket_id).is_some() || has_segments(io, dir).await?)
     };
@@ -294,7 +295,8 @@ impl Replay<'_> {
             self.damaged(number, 0, "the segment file is missing");
         }
         if let Some(file) = last {
-            // Never written to: the bucket is read-only.
+            // This active segment is only a placeholder. It is never written, because the corruption makes the bucket
+            // read-only.
             let header = SegmentHeader { number: file.number, ..header };
             self.active = Some((ActiveSegment::new(header), file.raw.clone()));
             return Ok(());
@@ -346,7 +348,8 @@ impl Replay<'_> {
             None => Standing::Sound,
         };
         let committed = tail.committed().min(end.next_index - 1);
-        // Replicas compare their last committed entry first, and must not walk through its whole segment for that.
+        // Record the offset of the last committed entry. Replicas compare that entry first, and would otherwise scan
+        // its whole segment to find it.
         let newest = self.live.iter().rev().find_map(|it| Some((it.file.number, it.end?)));
         if let (Some((segment, end)), None) = (newest, &self.damage) {
             let at = marks.partition_point(|mark| mark.index <= committed);
@@ -453,7 +456,8 @@ impl Replay<'_> {
             let live = live.filter_map(|it| it.index.partition_span(partition)).next();
             let sealed = self.sealed.iter().rev().find_map(|it| it.index.partition(partition));
             let sealed = sealed.map_or(0, |entry| entry.first_sequence + u64::from(entry.count));
-            // `repair` replays a segment whose index is corrupt, even if later segments are sealed.
+            // Take the maximum, because an unsealed segment is not always the newest: `repair` replays a segment with a
+            // corrupt index even if later segments are sealed.
             live.map_or(sealed, |span| span.next_sequence.max(sealed))
         };
         self.partitions().map(next_sequence).collect()

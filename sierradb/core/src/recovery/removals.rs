@@ -1,4 +1,5 @@
-//! Loads the saved bitmaps of removed events at startup, unless the log has lost notes that they reflect.
+//! Loads the saved bitmaps of erased and trimmed events at startup. They are discarded if they include removal notes
+//! that are no longer in the log.
 
 use sierradb_io::{DiskError, site};
 
@@ -9,15 +10,16 @@ use crate::index::removed::{RemovalState, Removals};
 use crate::index::secondary::purge;
 
 impl Replay<'_> {
-    /// Returns the removals of the replayed log.
+    /// Returns the bucket's erasure and trim state, loaded from the `removals` file if that matches the replayed log.
     ///
     /// # Errors
-    /// Fails if a file that no longer matches the log cannot be deleted.
+    /// Fails if an outdated file cannot be deleted.
     pub(super) async fn removals(&self, has_file: bool) -> Result<Removals, DiskError> {
         let (io, manifest) = (self.io, &self.settings.manifest);
         let hidden = note::count_with_hidden(manifest.partition_count, manifest.bucket_count)
             .and_then(|_| note::partition_of(self.bucket_id, manifest.partition_count));
-        // A replica fetches the rest of its log again, perhaps without tags that its indexes still list.
+        // Delete the secondary indexes from the corrupt segment on. A replica fetches those segments again, possibly
+        // with tags erased that the old indexes still contain.
         if let Some(damage) = self
             .damage
             .as_ref()
@@ -35,14 +37,16 @@ impl Replay<'_> {
     async fn saved_state(&self, hidden: u16) -> Result<Option<RemovalState>, DiskError> {
         let bytes = lines::read(self.io, &self.dir, REMOVALS_NAME, usize::MAX).await;
         let state = bytes.ok().flatten().and_then(|bytes| RemovalState::decode(&bytes));
-        // The saved notes were committed. If the tail of a replica has their sequences, it has those very notes.
+        // Also count the replica's uncommitted tail as part of the log. The saved state reflects only committed notes,
+        // so tail entries with the same sequences are those same notes.
         let tail = self.tail.iter().flat_map(|tail| tail.runs()).flat_map(|run| &run.frames);
         let in_tail = tail
             .filter(|it| it.header.partition == hidden)
             .map(|it| it.header.next_sequence())
             .max();
         let end = in_tail.or_else(|| self.next_sequences().pop()).unwrap_or(0);
-        // The corrupt log of a single node stays as it is until a repair, and its removals must stay in effect.
+        // On a single node with a corrupt log, keep the saved state even if its notes are unreadable. The log cannot
+        // change until it is repaired, and removed events must stay hidden.
         let is_frozen = self.damage.is_some() && self.tail.is_none();
         let state = state.filter(|state| state.next_sequence <= end || is_frozen);
         if state.is_none() {

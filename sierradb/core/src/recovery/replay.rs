@@ -163,7 +163,8 @@ impl<'a> Replay<'a> {
         Ok(())
     }
 
-    /// The header of a segment that continues the log; `None` ends the replay.
+    /// Returns the header of `candidate` if that segment continues the log. Returns `None`, which ends the replay, if
+    /// the segment is unused, torn or corrupt.
     async fn header(
         &mut self,
         candidate: &FoundSegment,
@@ -208,7 +209,8 @@ impl<'a> Replay<'a> {
         Ok(None)
     }
 
-    /// Reads an unsealed segment. Returns its end if the log goes on in the next one.
+    /// Replays an unsealed segment. Returns its end position if the log continues in the next segment, and `None` if
+    /// the log ends here.
     async fn unsealed(
         &mut self,
         candidate: &FoundSegment,
@@ -221,8 +223,8 @@ impl<'a> Replay<'a> {
             self.durable_index = self.durable_index.max(marker.index);
         }
         if later.iter().any(|later| later.has_index) {
-            // Only corruption leads here. No unsealed segment may precede a sealed one, so the log must end at the
-            // corruption. Ignore any checkpoint left over from the seal, because it would skip the corrupt frame.
+            // An unsealed segment precedes a sealed one only if it is corrupt, and the log must then end at the corrupt
+            // frame. Ignore any leftover checkpoint, because resuming from it would skip that frame.
             recalled.index = LiveIndex::new(hash_seed);
             recalled.end = None;
         }
@@ -254,7 +256,8 @@ impl<'a> Replay<'a> {
             return Ok(Some(end));
         }
         if self.tail.is_some() && !is_marked && self.damage.is_none() {
-            // Sync markers are erased before a truncation. Without one, the last truncation may not be durable: repeat it.
+            // A replica erases its sync markers before truncating its log. So if there is no marker, a truncation may
+            // have been interrupted before it was durable. Truncate again.
             self.clear(candidate, end.end_offset).await?;
         }
         if end.end_offset == FIRST_FRAME_OFFSET {
@@ -574,10 +577,10 @@ impl Replay<'_> {
     }
 }
 
-/// Returns the log's state at the end of a checkpoint, and the last covered frame if it is intact.
+/// Returns the log's state at the end of a checkpoint, and the last frame that the checkpoint covers if it is intact.
 ///
-/// The position is confirmed by that frame or, if it is corrupt, by the next frame's link to it. `None` means that
-/// neither confirms it: the end of the log is corrupt, or the checkpoint belongs to another log.
+/// The position is confirmed by that frame or, if it is corrupt, by the next frame's `prev_crc`. Returns `None` if
+/// neither matches: the end of the log is corrupt, or the checkpoint belongs to another log.
 pub(super) async fn log_end(file: &dyn File, end: LogPosition) -> Option<(LogEnd, Option<Frame>)> {
     let last = read_frame(file, end.last_frame_offset).await.ok().filter(|frame| {
         frame.header.header_crc == end.chain && frame.end_offset() == end.end_offset

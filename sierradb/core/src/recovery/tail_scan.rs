@@ -22,7 +22,7 @@ use crate::segment::frame::{self, FRAME_ALIGN, FRAME_HEADER_LEN, Frame, FrameHea
 use crate::segment::mask;
 use crate::segment::window::Window;
 
-/// The shortest frame: a header and one pad.
+/// The length of the shortest possible frame: a header, an empty body and the padding.
 const MIN_FRAME_LEN: u64 = frame::frame_len(0);
 
 /// The step size of the search: `FRAME_ALIGN` as a `usize`.
@@ -49,12 +49,12 @@ pub(crate) enum Nature {
     SegmentHeader(Slices),
 }
 
-/// Whether any slice of a frame (its part within one sector) was never written.
+/// Whether a bad frame is all zeros within some disk sector, which shows that this part (a slice) was never written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Slices {
-    /// At least one slice is all zero, as it was before the write.
+    /// In at least one sector the frame is all zeros, like the preallocated space before the write.
     SomeZero,
-    /// Every slice was written, or zeros prove nothing for this frame (mask 255).
+    /// The frame has non-zero bytes in every sector, or it has mask 255, for which zeros do not prove a missing write.
     NoneZero,
 }
 
@@ -67,9 +67,9 @@ impl Slices {
 /// Valid frames that follow each other without a gap.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Run {
-    /// Offset of its first frame.
+    /// The file offset of the first of the consecutive frames.
     pub(crate) offset: u64,
-    /// Header of its first frame.
+    /// The header of the first of the consecutive frames.
     pub(crate) first: FrameHeader,
     /// The state of the log after the run's last frame.
     pub(crate) end: LogEnd,
@@ -108,7 +108,7 @@ fn end_of(frame: &Frame) -> LogEnd {
     }
 }
 
-/// Facts about a segment file from its first bad position on.
+/// The result of scanning a segment file from the first position without a valid frame (the bad position) to its end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct TailScan {
     /// The state of the log before the bad position. Its `end_offset` is that position.
@@ -117,7 +117,7 @@ pub(crate) struct TailScan {
     pub(crate) nature: Nature,
     /// The end of the last non-zero bytes, or the bad position if only zeros follow.
     pub(crate) nonzero_end: u64,
-    /// End of the last page further on that the disk cannot read; the bad position if there is none.
+    /// The end of the last unreadable page after the bad position, or the bad position itself if there is no such page.
     pub(crate) unreadable_end: u64,
     /// The highest commit hint in a valid header after the bad position, or 0.
     pub(crate) commit_hint: u64,
@@ -228,7 +228,7 @@ pub(crate) async fn holds_bytes(
     Ok(false)
 }
 
-/// Returns the number of leading zero bytes, in whole steps.
+/// Returns the number of leading zero bytes, rounded down to a multiple of `STEP` unless all bytes are zero.
 pub(crate) fn leading_zero_steps(bytes: &[u8]) -> u64 {
     // Compare large blocks first: `==` on arrays compares words, and most input is all zeros.
     let blocks = bytes.chunks_exact(ZERO_BLOCK).take_while(|block| **block == [0; ZERO_BLOCK]);
@@ -249,7 +249,8 @@ fn is_header_lost(window: &Window) -> bool {
     end_of_unreadable(window, 0).and_then(|first| end_of_unreadable(window, first)).is_some()
 }
 
-/// Records a header at `offset` that can belong to the log; returns the frame if it is whole.
+/// If `offset` has a valid frame header whose index and term are plausible for this log, records its index and commit
+/// hint in `found`. Returns the frame if its body is valid too.
 async fn valid_frame_at(
     window: &mut Window,
     offset: u64,

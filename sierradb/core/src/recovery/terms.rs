@@ -16,24 +16,25 @@ use crate::segment::around::Unreadable;
 use crate::segment::file::{ActiveSegment, BASE_TERM, SegmentHeader};
 use crate::segment::reader::{BadFrame, FrameReader, ScanError, read_segment_header};
 
-/// The entry before the first one of any log.
+/// The log index just before the first entry of every log.
 pub(crate) const BASE_INDEX: u64 = 1;
 
 /// A segment to search for term changes.
 pub(crate) struct Span {
     pub(crate) header: SegmentHeader,
     pub(crate) file: Arc<dyn File>,
-    /// Its index file, if it is sealed.
+    /// The segment with its index file, or `None` if it is not sealed.
     pub(crate) sealed: Option<Arc<SealedSegment>>,
 }
 
-/// A header of a committed entry that cannot be read, and so may hide where a term begins.
+/// An unreadable frame header of a committed entry, which prevents finding the log index at which a Raft term begins.
 pub(crate) struct Hidden {
     pub(crate) segment: u64,
     pub(crate) bad: BadFrame,
 }
 
-/// Returns the first index and the number of each term in a log that ends at `last_index`.
+/// Returns (first log index, term) for each Raft term in a log that ends at `last_index`, or `Hidden` if a corrupt
+/// frame prevents that.
 ///
 /// # Errors
 /// Fails on a disk error.

@@ -24,7 +24,7 @@ use crate::recovery::tail_scan::{Nature, Slices, TailScan};
 use crate::segment::file::SegmentHeader;
 use crate::segment::frame::frame_len;
 
-/// The inputs for classifying a bad position.
+/// The evidence for classifying the first position in a log that has no valid frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Scene {
     /// The bad position and what follows it in its file.
@@ -61,18 +61,18 @@ pub(crate) enum Later {
 /// The position at which valid frames resume after corruption.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum NextGood {
-    /// In the same file.
+    /// Valid frames resume later in the same segment file.
     Frame {
-        /// File offset.
+        /// The file offset of the first valid frame.
         offset: u64,
-        /// Log index.
+        /// The log index of the first valid frame.
         index: u64,
     },
-    /// At the start of a later segment.
+    /// Valid frames resume at the start of a later segment.
     Segment {
         /// Segment number.
         number: u64,
-        /// Log index of its first frame.
+        /// The log index of the segment's first frame.
         first_index: u64,
     },
 }

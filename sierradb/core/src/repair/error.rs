@@ -54,7 +54,7 @@ pub enum RepairError {
     Disk(#[from] DiskError),
 }
 
-/// Takes the lock of a directory that has a database.
+/// Locks the data directory `dir`. Fails if it contains no database, or if another process has locked it.
 pub(super) async fn lock(io: &Io, dir: &Path) -> Result<DirLock, RepairError> {
     let buckets = io.disk().list(&dir.join(BUCKETS_NAME)).await;
     if buckets.is_err_and(|error| error.kind == DiskErrorKind::NotFound) {

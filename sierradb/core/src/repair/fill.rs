@@ -41,7 +41,7 @@ pub struct HoleLoss {
     pub bucket_id: u16,
     /// The segment where the corruption begins. It and all later segments are rewritten.
     pub segment: u64,
-    /// The byte offset of the corruption in that segment.
+    /// The byte offset in `segment` at which the corruption begins.
     pub offset: u64,
     /// A description of the corruption.
     pub cause: String,
@@ -87,10 +87,10 @@ pub async fn find_hole_loss(io: &Io, dir: &Path, bucket_id: u16) -> Result<HoleL
     Ok(Case::find(io, dir, &before).await?.loss())
 }
 
-/// As [`find_hole_loss`], and also finds what the repair would mean for erasures and trims.
+/// Like [`find_hole_loss`], but also returns the repair's effect on the bucket's erasures and trims.
 ///
 /// # Errors
-/// As [`find_hole_loss`].
+/// Fails in the same cases as [`find_hole_loss`].
 pub async fn find_hole_effects(
     io: &Io,
     dir: &Path,
@@ -160,10 +160,11 @@ async fn before(io: &Io, dir: &Path, bucket_id: u16) -> Result<(Before, Manifest
     let settings = tail::settings(io, dir, bucket_id).await?;
     let mut before = diagnosis::before_damage(io, bucket_id, None, &settings).await?;
     let is_enough = match &before {
-        // An earlier hole may hide removal notes, which only this repair can still take from the file `removals`.
+        // Always search for an earlier hole. It may contain removal notes, and this repair is the last chance to
+        // recover their effect from the file `removals`.
         Some(_) if settings.manifest.requires.allow_removals() => false,
-        // An earlier hole that startup does not detect may prevent looking up the streams of the events after the
-        // corruption.
+        // If a stream lookup fails, the cause may be an earlier hole that startup does not detect, so search for that
+        // hole.
         Some(before) => !matches!(Case::find(io, dir, before).await, Err(RepairError::Read(_))),
         None => false,
     };
@@ -273,7 +274,8 @@ impl<'a> Case<'a> {
         Ok(case)
     }
 
-    /// Moves the gaps that later frames have revealed to the start of the intact segments, because [`Rest`] fills none.
+    /// Schedules every gap to be filled before the intact segments at the end of the log, because [`Rest`] copies those
+    /// segments without filling gaps. Clears `intact` if a gap must follow one of their frames.
     fn close_gaps_before_intact(&mut self) {
         let gaps = &mut self.ledger.gaps;
         self.intact =
@@ -283,7 +285,8 @@ impl<'a> Case<'a> {
         }
     }
 
-    /// Adapts the gaps to the erasures and trims of the log. Returns the effect on those, and the notes that must end the log.
+    /// Adjusts the placeholders of the gaps so that erasures and trims stay in effect. Returns the repair's effect on
+    /// erasures and trims, and the removal notes to append to the new log.
     async fn keep_removals(
         &mut self,
         io: &Io,
@@ -325,7 +328,8 @@ impl<'a> Case<'a> {
         Ok((plan.loss, (0_u64..).zip(plan.notes).map(entry).collect()))
     }
 
-    /// Returns the log index of the next frame that belongs to the log, and the frame unless its body is lost.
+    /// Returns the next frame that the analysis did not reject, with its log index. The frame is `None` if its body is
+    /// corrupt.
     async fn next_taken(
         &self,
         io: &Io,
@@ -380,8 +384,8 @@ impl<'a> Case<'a> {
         }
     }
 
-    /// Writes new segments beside the old ones, up to the first step through the intact ones. Returns the number of the last, and the
-    /// frames that are left.
+    /// Writes the new segments beside the old ones, copying at most one segment from the intact end of the log. Returns
+    /// the number of the last new segment, and the frames that are still to be copied.
     async fn write(
         &self,
         io: &Io,

@@ -54,7 +54,7 @@ pub(super) struct LostRun {
 }
 
 impl LostRun {
-    /// The first `count` events of a stream that has no later one.
+    /// Creates a run of `count` lost events that starts at version 0, for a stream with no later event.
     pub(super) fn new(stream_id: Bytes, partition_key: Uuid, count: u64) -> Self {
         Self { stream_id, partition_key, first_version: 0, count, next_sequence: None, note: None }
     }
@@ -84,7 +84,7 @@ pub(super) struct Ledger<'a> {
     pub(super) first_time_ns: Option<u64>,
     /// The append time of the last kept event.
     pub(super) last_time_ns: u64,
-    /// All events lost so far.
+    /// The number of lost events found so far.
     lost_events: u64,
 }
 
@@ -98,7 +98,7 @@ struct Seen {
     gaps: usize,
 }
 
-/// Events of one stream in a frame.
+/// The range of versions that one stream has in a frame.
 struct Run {
     stream_id: Bytes,
     first_version: u64,
@@ -178,8 +178,8 @@ impl<'a> Ledger<'a> {
         Ok(())
     }
 
-    /// Like `believe`, but for index files. These only support lookups by name, so only streams already seen are
-    /// checked.
+    /// Assigns lost events to the streams for which the index files in `sealed` have later versions. Index files only
+    /// support lookups by name, so only streams already seen are checked.
     pub(super) async fn believe_sealed(&mut self, sealed: &SegmentSet) {
         let streams: Vec<_> = self.streams.iter().map(|(key, seen)| (key.clone(), *seen)).collect();
         for ((partition, stream_id), seen) in streams {
@@ -196,7 +196,8 @@ impl<'a> Ledger<'a> {
         }
     }
 
-    /// Assigns lost events to the end of a stream, if enough of them are unassigned.
+    /// Assigns the versions in `hint` to lost events at the end of its stream. Does nothing if too few lost events are
+    /// still unassigned.
     fn add_to_end(&mut self, hint: Hint, seen: Seen) {
         let Hint { partition, partition_key, run } = hint;
         let count = run.next_version.saturating_sub(run.first_version);
@@ -212,11 +213,11 @@ impl<'a> Ledger<'a> {
         self.streams.insert((partition, run.stream_id), now);
     }
 
-    /// Assigns the lost notes whose stream is still unknown to the streams of notes that have no later note. Otherwise they
-    /// would get a stream of their own, which would count as a stream of a client.
+    /// Assigns the remaining lost notes to the internal note streams that have no kept note after the gap. Otherwise
+    /// their placeholders would go into a new stream, which would be counted as a client's stream.
     ///
     /// # Errors
-    /// If a stream cannot be looked up.
+    /// Fails if a stream cannot be looked up.
     pub(super) async fn place_lost_notes(&mut self) -> Result<(), RepairError> {
         // A lost note may have undone a trim. One placeholder keeps that trim from becoming final.
         if self.place_notes(NoteStream::Removals, |_| 0).await? > 0 {
@@ -224,18 +225,19 @@ impl<'a> Ledger<'a> {
                 self.place_notes(stream, |known| known.min(1)).await?;
             }
         }
-        // The users come first, because a lost note may have revoked access. Then come ticks, which nearly all notes are.
+        // Try the stream of user notes first, because a lost note may have revoked access. The tick stream is next,
+        // because nearly all notes are ticks.
         for stream in NoteStream::ALL.into_iter().rev() {
             self.place_notes(stream, |_| u64::MAX).await?;
         }
         Ok(())
     }
 
-    /// Accounts for the removal notes and the removed sequences that the file `removals` records. Call it after the
-    /// last frame.
+    /// Records as lost the removal notes and removed events that the file `removals` lists but the log no longer has.
+    /// Call it after the last frame.
     ///
     /// # Errors
-    /// Fails if the stream cannot be looked up.
+    /// Fails if the stream of removal notes cannot be looked up.
     pub(super) async fn believe_removals(
         &mut self,
         saved: &RemovalState,
@@ -254,7 +256,8 @@ impl<'a> Ledger<'a> {
             .map(drop)
     }
 
-    /// The hidden partition and its next sequence, if the database has one.
+    /// Returns the id and the next sequence of the hidden partition that stores the bucket's notes, if there is such a
+    /// partition.
     pub(super) fn end_of_notes(&self) -> Option<(u16, u64)> {
         self.hidden().and_then(|hidden| Some((hidden, *self.next_sequences.get(&hidden)?)))
     }
@@ -263,8 +266,8 @@ impl<'a> Ledger<'a> {
         note::partition_of(self.segment_set.bucket_id(), self.partition_count).map(PartitionId::get)
     }
 
-    /// Adds lost notes to the end of `stream`, at most as many as `most` returns for its number of known notes. Returns that
-    /// number, or 0 if no lost note is left to assign.
+    /// Assigns up to `most(known)` lost notes to the end of `stream`, where `known` is the number of notes that the
+    /// stream has so far. Returns `known`, or 0 if no lost note is left to assign.
     async fn place_notes(
         &mut self,
         stream: NoteStream,
@@ -364,8 +367,8 @@ impl<'a> Ledger<'a> {
         Ok(true)
     }
 
-    /// Counts the targets of the removal notes in `frame` as lost, unless earlier frames had them. Returns `false` if the
-    /// log cannot have had them.
+    /// Records as lost the events that removal notes in `frame` refer to but that no earlier frame contained. Returns
+    /// `false` if their partition is unknown, or if more than `max_lost` events would be lost in total.
     fn pass_targets(&mut self, frame: &Frame, max_lost: u64) -> bool {
         for removal in removals(frame, self.partition_count.into()) {
             let (Removal::Erase(targets) | Removal::Trim(targets) | Removal::Restore(targets)) =
@@ -500,7 +503,7 @@ mod tests {
 
     const KEY: Uuid = Uuid::from_u128(7);
 
-    /// Events of one stream in partition 0.
+    /// Appends a frame with these versions of one stream in partition 0 to `segment`, and returns the frame.
     fn frame(segment: &mut TestSegment, first_sequence: u64, versions: Range<u64>) -> Frame {
         let event = |stream_version: u64| NewEventRef {
             event_id: Uuid::from_u128(stream_version.into()),

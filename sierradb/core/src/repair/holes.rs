@@ -41,9 +41,9 @@ pub struct Hole {
     pub segment: u64,
     /// The byte offset at which the hole begins in the segment.
     pub offset: u64,
-    /// Log index of its first frame.
+    /// The log index of the hole's first frame.
     pub first_index: u64,
-    /// Log index of its last frame.
+    /// The log index of the hole's last frame.
     pub last_index: u64,
     /// A description of the corruption at the start of the hole.
     pub cause: String,

@@ -11,17 +11,17 @@ use crate::directory::manifest::Manifest;
 use crate::directory::state_file::{Slots, SlotsRead};
 use crate::segment::around::Unreadable;
 
-/// Gives the database in `dir` a new [id](crate::Database::identity) and returns it. This is for a database that may give
-/// out sequences again which clients have seen before. Durable on return.
+/// Durably gives the database in `dir` a new [id](crate::Database::identity) and returns that id. Use it when the
+/// database may reuse sequences that clients have already seen.
 ///
 /// # Errors
-/// [`RepairError`]; the call can be repeated.
+/// Fails with a [`RepairError`]. The call can be retried.
 pub async fn renew_identity(io: &Io, dir: &Path) -> Result<Uuid, RepairError> {
     let _lock = lock(io, dir).await?;
     let old = Manifest::load(io, dir).await?;
     let old = old.ok_or_else(|| RepairError::NoDatabase { dir: dir.to_owned() })?;
     let Manifest { database_uuid, incarnation, .. } = Manifest::create(io, &old.sizes());
-    // A manifest that is rebuilt takes its id from the state files.
+    // Update the buckets' state files too, because a rebuilt manifest reads the id from them.
     for bucket_id in 0..old.bucket_count {
         let bucket = bucket_dir(dir, bucket_id);
         if let SlotsRead::State(state) = Slots::read(io, &bucket, Unreadable::IsDamage).await? {

@@ -36,7 +36,7 @@ pub struct ManifestPlan {
     pub bucket_count: u16,
     /// The segment size limit, on which all readable segment headers agree.
     pub segment_size_bytes: u64,
-    /// Segment headers that were read.
+    /// The number of readable segment headers.
     pub headers: u64,
     /// The hash seed, if an index file or a checkpoint has it. Otherwise the next startup rebuilds all index files.
     pub hash_seed: Option<u64>,
@@ -79,7 +79,8 @@ pub async fn rebuild_manifest(
         incarnation: accepted.incarnation.unwrap_or(fresh.incarnation),
         ..fresh
     };
-    // This flag keeps out releases without notes. Later releases read the other flags from the notes at startup.
+    // Requiring `Feature::Notes` stops releases that do not support notes from opening the directory. Newer releases
+    // restore the other required features from the notes at startup.
     if has_notes(io, dir, &manifest).await? {
         manifest.requires = Feature::Notes.into();
     }

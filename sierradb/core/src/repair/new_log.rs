@@ -1,4 +1,5 @@
-//! Writes replacement segments next to the corrupt ones. A full one is compacted if it has enough removed events.
+//! Writes the segments that replace corrupt segments. Each full new segment is compacted if it has enough removed
+//! events.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -111,8 +112,8 @@ impl<'a> NewLog<'a> {
         self.active.header().number
     }
 
-    /// Appends a frame of the old log. Until the first lost frame, it keeps its place and its bytes, so learners that have
-    /// copied the log so far still have the same files.
+    /// Appends a frame of the old log. Frames before the first lost frame keep their offsets and bytes, so the files of
+    /// learners that have copied that part of the log still match.
     pub(super) async fn keep(&mut self, frame: &Frame) -> Result<(), DiskError> {
         self.append_time_ns = append_time_ns(frame).unwrap_or(0).max(self.append_time_ns);
         let FrameHeader { index, term, prev_crc, kind, .. } = frame.header;
@@ -122,7 +123,7 @@ impl<'a> NewLog<'a> {
         }
         let end = self.active.end();
         if (end.next_index, end.chain) == (index, prev_crc) {
-            // A redacted body could get another mask, so the frame is not built again.
+            // Copy the stored bytes, because encoding a redacted body again could choose a different mask.
             self.make_room(frame.header.frame_len()).await?;
             frame.put_stored(&mut self.pending);
             return self.advance(&frame.header).await;
@@ -130,7 +131,8 @@ impl<'a> NewLog<'a> {
         match kind {
             FrameKind::Transaction | FrameKind::Control => self.push(frame.entry(), term).await,
             FrameKind::NoOp => self.write(no_op(), term).await,
-            // A change of members names its own index, so it cannot move. The state file has the members in force.
+            // A membership entry contains its own log index, so it becomes a no-op if it cannot keep that index. The
+            // state file still has the current members.
             FrameKind::Membership => {
                 self.pad_before(index).await?;
                 let is_in_place = self.active.end().next_index == index;
@@ -225,7 +227,7 @@ impl<'a> NewLog<'a> {
     }
 
     async fn push(&mut self, mut entry: LogEntry, term: u64) -> Result<(), DiskError> {
-        // All of the new log is durable before it is used.
+        // Mark all earlier entries as committed, because the whole new log is synced before it is used.
         entry.fields.commit_hint = self.active.end().next_index - 1;
         self.write(entry, term).await
     }
@@ -269,13 +271,13 @@ fn no_op() -> LogEntry {
     LogEntry::without_events(FrameKind::NoOp, 0, Bytes::new())
 }
 
-/// Lost events whose stream is unknown, in a new stream.
+/// Returns a run that puts `count` lost events, whose original stream is unknown, into a newly named stream.
 pub(super) fn unknown_run(io: &Io, partition: u16, count: u64) -> LostRun {
     let partition_key = uuid_v7_with_partition_hash_in(io, partition);
     LostRun::new(format!("{LOST_STREAM_PREFIX}{partition_key}").into(), partition_key, count)
 }
 
-/// The body of a transaction with one removal note of a bucket.
+/// Encodes a transaction body that contains `removal` as the bucket's removal note at `version`.
 pub(super) fn note_body(
     io: &Io,
     bucket_id: u16,

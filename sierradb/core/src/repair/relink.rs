@@ -1,7 +1,8 @@
 //! Copies the intact segments after the last corruption into the new log, in steps of at most one segment.
 //!
-//! Their frames only get another place in the chain. That needs no knowledge of the corruption, so the work can resume from
-//! a [`Rest`], and each old segment can be deleted once the new ones have its frames.
+//! Copying changes only a frame's position in the log and in the checksum chain. That needs no knowledge of the
+//! corruption, so an interrupted copy can resume from a [`Rest`], and each old segment can be deleted once its frames
+//! are in the new log.
 
 use std::path::Path;
 
@@ -17,14 +18,14 @@ use crate::directory::offline::open_segment;
 use crate::segment::file::{FIRST_FRAME_OFFSET, LogEnd, SegmentFile};
 use crate::segment::frame::{self, FramePlace, LogEntry};
 
-/// The file with the entries that follow the last copied frame. It holds them as frames.
+/// The name of the file that stores, as frames, the entries to append after the last copied frame.
 pub(super) const ENDING_NAME: &str = "ending.new";
 const ENDING_MAGIC: [u8; 8] = *b"SIERREND";
 
 /// The frames of the old log that are not copied yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Rest {
-    /// The first of the intact segments.
+    /// The number of the first intact segment after the corruption.
     pub(super) first_segment: u64,
     /// The segment, the offset and the log index of the next frame.
     pub(super) segment: u64,
@@ -32,9 +33,9 @@ pub(super) struct Rest {
     pub(super) index: u64,
     /// The log index after the last frame.
     pub(super) end_index: u64,
-    /// The new log must not end before this index.
+    /// The log index of the current membership entry. The new log must not end before it.
     pub(super) members_index: u64,
-    /// The length of the last new segment without these frames.
+    /// The length in bytes of the last new segment, at which copying resumes.
     pub(super) new_len: u64,
 }
 
@@ -117,7 +118,7 @@ pub(super) async fn store_ending(
 /// Reads the entries that [`store_ending`] has saved.
 ///
 /// # Errors
-/// The file is missing or corrupt, or the disk fails.
+/// Fails if their file is missing or corrupt, or on a disk error.
 pub(super) async fn load_ending(io: &Io, dir: &Path) -> Result<Vec<LogEntry>, RepairError> {
     let file = lines::read(io, dir, ENDING_NAME, usize::MAX).await?.unwrap_or_default();
     let frames = envelope::open(ENDING_MAGIC, &file).map(Bytes::copy_from_slice);

@@ -15,17 +15,17 @@ use crate::segment::mask;
 use crate::segment::reader::read_segment_header;
 use crate::segment::window::Window;
 
-/// The shortest frame: a header and one pad.
+/// The length of a frame with an empty body, including its header and padding.
 const MIN_FRAME_LEN: u64 = frame::frame_len(0);
 
-/// Walks over a segment file in steps of 8 bytes.
+/// Scans a corrupt segment file for frames, trying every 8-byte boundary.
 pub(super) struct Remains {
     window: Window,
     offset: u64,
     log: Known,
     /// The offset of the last frame and the value of `log` before it, which `refuse` restores.
     before: (u64, Known),
-    /// Whether it has corrected a frame header.
+    /// Whether the scan has corrected a flipped bit in a frame header.
     pub(super) has_corrected: bool,
 }
 

@@ -1,8 +1,9 @@
-//! Keeps erasures and trims in effect although a repair loses some of their notes.
+//! Keeps erasures and trims in effect when a repair loses some of the notes that record them in the log.
 //!
-//! The file `removals` has the effect of the lost notes, but backups and new replicas do not get that file. So the repair
-//! puts the effect back into the log: each lost note that the file reflects becomes a note without targets, and new notes at
-//! the end of the log make up the difference. Any other lost note becomes a placeholder, and the operator is told.
+//! The file `removals` still has the effect of the lost notes, but backups and new replicas do not get that file. So
+//! the repair writes the effect back into the log: each lost note that was applied to the file is replaced by a note
+//! without targets, and new notes at the end of the log redo the removals. Any other lost note becomes a placeholder
+//! and is reported to the operator.
 
 use std::cmp::Reverse;
 
@@ -23,41 +24,45 @@ use crate::segment::frame::Frame;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RemovalLoss {
-    /// The lost events that were trimmed. Their placeholders are trimmed too.
+    /// The number of lost events that had been trimmed. Their placeholders are trimmed too.
     pub trimmed_events: u64,
-    /// The lost notes of erasures and trims whose effect the repair takes from the file `removals`.
+    /// The number of lost erase and trim notes whose effect the repair recovers from the file `removals`.
     pub recovered_notes: u64,
-    /// The other lost notes of erasures and trims. The events that they removed return, unless their content is gone.
+    /// The number of lost erase and trim notes that cannot be recovered. The events that they removed become visible
+    /// again, unless their content has already been destroyed.
     pub lost_notes: u64,
-    /// Further trimmed events that return, because one of those notes may have undone their trims.
+    /// The number of additional trimmed events that become visible again, because an unrecoverable note may have undone
+    /// their trim.
     pub undone_events: u64,
 }
 
-/// Applies the kept notes of a log under each assumption about the lost ones.
+/// Replays a log's surviving removal notes into four states, which differ in their starting point and in how they treat
+/// lost notes.
 pub(super) struct Replays<'a> {
     manifest: &'a Manifest,
-    /// The number of notes that the file reflects.
+    /// The number of notes that had been applied to the file `removals`.
     saved_notes: u64,
-    /// Two states that start from the saved file. Later lost notes are placeholders in `goal`, and have no effect in
-    /// `unharmed`.
+    /// Two states that start from the file `removals`. Lost notes that are newer than that file are treated as
+    /// placeholders in `goal`, and are ignored in `unharmed`.
     goal: RemovalState,
     unharmed: RemovalState,
-    /// Two states that start empty. In `blanked`, the lost notes that the file reflects have no effect.
+    /// Two states that start empty. `blanked` ignores the lost notes that had been applied to the file `removals`, and
+    /// `plain` treats all lost notes as placeholders.
     blanked: RemovalState,
     plain: RemovalState,
 }
 
-/// The changes to the new log.
+/// The removal notes that a repair adds to the new log, and the repair's effect on erasures and trims.
 #[derive(Default)]
 pub(super) struct Plan {
     pub(super) loss: RemovalLoss,
-    /// The notes that end the log, and the version of the first one.
+    /// The notes to append to the new log. Their stream versions start at `first_version`.
     pub(super) notes: Vec<Removal>,
     pub(super) first_version: u64,
 }
 
 impl<'a> Replays<'a> {
-    /// `saved` is the content of the file `removals`, or empty.
+    /// Creates the initial states. `saved` is the content of the file `removals`, or empty if that file is unusable.
     pub(super) fn new(manifest: &'a Manifest, saved: RemovalState) -> Self {
         let (blanked, plain) = Default::default();
         Self {
@@ -70,13 +75,13 @@ impl<'a> Replays<'a> {
         }
     }
 
-    /// Each state, with the version below which lost notes have no effect on it.
+    /// Returns the four states, each with the note version below which that state ignores lost notes.
     fn each(&mut self) -> [(&mut RemovalState, u64); 4] {
         let Self { goal, unharmed, blanked, plain, saved_notes, .. } = self;
         [(goal, 0), (unharmed, u64::MAX), (blanked, *saved_notes), (plain, 0)]
     }
 
-    /// Adds the next frame that the repair keeps.
+    /// Applies the removal notes of the next kept frame to all four states.
     pub(super) fn add(&mut self, frame: &Frame) {
         let partition_count = self.manifest.partition_count.into();
         for (state, blank_below) in self.each() {
@@ -102,7 +107,8 @@ impl<'a> Replays<'a> {
         let mut undone = self.unharmed.select(|it| it.trimmed.clone());
         undone.subtract(&self.goal.select(|it| it.trimmed.clone()));
         loss.undone_events = undone.len();
-        // Without a lost undo, a trim may become final by mistake, which no later note can correct.
+        // If a lost note undid a trim, ignoring that note may make the trim final by mistake, which no later note can
+        // correct.
         let mut wrongly_final = final_trims(&self.blanked);
         wrongly_final.subtract(&final_trims(&self.goal));
         let (replayed, blank_below) = match wrongly_final.is_empty() {
@@ -141,7 +147,7 @@ fn final_trims(state: &RemovalState) -> EventSet {
     state.select(|it| &it.trimmed - &it.undoable)
 }
 
-/// The most targets of one note. A sequence takes at most 10 bytes.
+/// Returns the maximum number of sequences that one removal note can list, at up to 10 bytes per sequence.
 fn capacity(manifest: &Manifest) -> usize {
     let fitting = manifest.max_transaction_bytes.saturating_sub(NOTE_RESERVE_BYTES) / 10;
     usize::try_from(fitting).unwrap_or(usize::MAX).clamp(1, MAX_NOTE_TARGETS)
@@ -156,7 +162,8 @@ fn notes_between(from: &RemovalState, to: &RemovalState, capacity: usize) -> Vec
     finals.subtract(&final_trims(from));
     let [old, new] = [from, to].map(|state| state.select(|it| it.undoable.clone()));
     if !finals.is_empty() || old != new {
-        // A grace period of zero ends all trims, so the undoable ones are taken out for that moment.
+        // A grace period of zero makes all pending trims final. So undo the trims that must remain undoable first, and
+        // redo them afterwards.
         notes.extend(old.targets(capacity).map(Removal::Restore));
         notes.extend(finals.targets(capacity).map(Removal::Trim));
         notes.push(Removal::Elapsed { elapsed_ms: 0, grace_ms: 0 });
@@ -165,8 +172,8 @@ fn notes_between(from: &RemovalState, to: &RemovalState, capacity: usize) -> Vec
     notes
 }
 
-/// Gives the trimmed sequences of `gap` to the streams that were trimmed, and returns their number. Otherwise the
-/// placeholder of a kept event would be hidden, and that of a trimmed one would be shown.
+/// Assigns the trimmed sequences of `gap` to the streams that were trimmed, and returns the number of those sequences.
+/// Otherwise placeholders could be hidden in untrimmed streams and visible in trimmed streams.
 fn arrange(io: &Io, gap: &mut Gap, trimmed: &EventSet) -> u64 {
     let (partition, mut sequences) =
         (gap.partition, gap.first_sequence..gap.first_sequence + gap.count);

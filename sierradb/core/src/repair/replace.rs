@@ -1,9 +1,9 @@
-//! Swaps replacement segments in for corrupt ones. A marker file exists throughout the swap. It keeps the bucket from
-//! opening, and lets the next repair resume after an interruption. It also records how far the intact segments are
-//! [copied](super::relink).
+//! Replaces corrupt segments with their repaired versions. A marker file exists throughout the swap. The marker keeps
+//! the bucket from opening, lets the next repair resume after an interruption, and records how far the intact segments
+//! have been [copied](super::relink).
 //!
-//! The records that prove how long the old log was are changed only while the marker is durable. So after a crash, either they
-//! still show the loss, or the marker keeps the bucket closed.
+//! The files that record the old log's length are changed only while the marker is durable. So after a crash, either
+//! those files still reveal the data loss, or the marker keeps the bucket closed.
 
 use std::path::Path;
 
@@ -36,7 +36,7 @@ pub(super) struct Replacement {
     pub(super) last: u64,
     /// The log index of the last frame before the replaced segments.
     pub(super) kept_index: u64,
-    /// The frames that the new segments still lack.
+    /// The frames of the old log that have not been copied into the new segments yet.
     pub(super) rest: Option<Rest>,
 }
 
@@ -118,13 +118,15 @@ impl Replacement {
         io.disk().sync_dir(dir).await
     }
 
-    /// Completes the new segments, and deletes each intact old one as soon as they have its frames.
+    /// Copies the remaining frames into the new segments, and deletes each intact old segment as soon as it is fully
+    /// copied.
     async fn copy_rest(&mut self, io: &Io, dir: &Path) -> Result<(), RepairError> {
         let Some(rest) = self.rest else { return Ok(()) };
         let ending = relink::load_ending(io, dir).await?;
         let mut log = NewLog::reopen(io, dir, self.last, rest.new_len).await?;
         loop {
-            // The marker no longer refers to the files that these two steps delete and replace.
+            // Deleting copied segments and compacting new segments is safe here, because resuming from the marker needs
+            // neither.
             rest.delete_before(io, dir, self.rest.map_or(u64::MAX, |it| it.segment)).await?;
             log.compact().await?;
             let Some(left) = self.rest else { return Ok(()) };
@@ -145,7 +147,8 @@ impl Replacement {
                 let kept = self.kept_index;
                 let change = |state: &mut SlotState| {
                     state.durable_commit = state.durable_commit.min(kept);
-                    // The last change of members may have no entry in the new log. The only voter has stored it, so it counts.
+                    // The new log may lack the entry of the last membership change. Treat the change as committed,
+                    // because the only voter had stored it.
                     state.members_before = None;
                 };
                 slots.save(change).await?;
@@ -153,7 +156,8 @@ impl Replacement {
         }
         damage_notes::forget_from(io, dir, (self.first, 0)).await?;
         delete_tag_indexes(io, root, bucket_id, self.first).await?;
-        // Startup applies all notes again, so it also redacts the frames that the repair has corrected.
+        // Without the file `removals`, startup applies all removal notes again, which also redacts the frames that the
+        // repair has corrected.
         io.remove_if_present(&dir.join(REMOVALS_NAME)).await?;
         for entry in files_of(io, dir).await? {
             match SegmentFile::parse(&entry.name) {
@@ -202,7 +206,7 @@ pub(super) async fn finish(io: &Io, root: &Path, bucket_id: u16) -> Result<bool,
     };
     let bytes = read(file.as_ref(), 0, MAX_LEN).await?;
     let replacement = Replacement::decode(&bytes).ok_or(RepairError::Interrupted { path })?;
-    // The process that created the marker may have been killed before its name was durable.
+    // The process that created the marker may have been killed before it synced the directory.
     io.disk().sync_dir(dir).await?;
     replacement.carry_out(io, root, bucket_id).await?;
     Ok(true)
@@ -221,8 +225,8 @@ pub(super) async fn clear_new(io: &Io, dir: &Path) -> Result<(), DiskError> {
     Ok(())
 }
 
-/// Deletes the secondary indexes from segment `first` on, which could keep the tags of erased events whose frames are
-/// lost.
+/// Deletes the secondary index files that cover segment `first` or later. They could otherwise retain the tags of
+/// erased events whose frames are lost.
 ///
 /// # Errors
 /// Fails on a disk error.

@@ -28,9 +28,9 @@ use crate::store::folders::create_dirs;
 pub struct TailLoss {
     /// The bucket.
     pub bucket_id: u16,
-    /// The segment that the log will end in or before.
+    /// The number of the corrupt segment, in which the log is truncated.
     pub segment: u64,
-    /// The offset of the corruption in that segment, or 0 if the whole segment is discarded.
+    /// The offset of the corruption in `segment`, or 0 if the whole segment is discarded.
     pub offset: u64,
     /// A description of the corruption.
     pub cause: String,
@@ -58,9 +58,9 @@ pub struct LostFrame {
     pub offset: u64,
     /// The log index of the frame.
     pub index: u64,
-    /// The partition of its events.
+    /// The partition of the frame's events.
     pub partition_id: u16,
-    /// Sequence of its first event.
+    /// The sequence of the frame's first event.
     pub first_sequence: u64,
     /// The number of events in the frame, which may be 0.
     pub events: u16,
@@ -235,7 +235,7 @@ async fn look(
     }
 }
 
-/// Segments from `first` on that have a file, ascending.
+/// Returns the numbers of the segment files in `dir` from `first` on, in ascending order.
 pub(super) async fn segments_from(
     io: &Io,
     dir: &Path,
@@ -281,7 +281,7 @@ async fn cut(io: &Io, root: &Path, case: &Case) -> Result<(), RepairError> {
         }
     }
     io.disk().sync_dir(dir).await?;
-    // Write both slots, so that the older one does not claim a longer log either.
+    // Write both slots of the state file, so that neither has a commit index beyond the truncated log.
     let mut slots = Slots::open(io, dir, diagnosis.state.clone()).await?;
     for _ in 0..2 {
         slots
@@ -292,7 +292,7 @@ async fn cut(io: &Io, root: &Path, case: &Case) -> Result<(), RepairError> {
         file.set_len(loss.offset).await?;
         file.sync_data().await?;
     }
-    // This comes last, because a bucket that is still corrupt needs the file to hide its removed events.
+    // Delete the file `removals` last, because a bucket that is still corrupt needs it to hide removed events.
     io.remove_if_present(&dir.join(REMOVALS_NAME)).await?;
     io.disk().sync_dir(dir).await?;
     Ok(())

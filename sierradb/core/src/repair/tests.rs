@@ -1,4 +1,4 @@
-//! Repairs of real directories, with the embedded database before and after.
+//! Tests that write a database, corrupt its files, repair them and reopen the database.
 #![expect(clippy::disallowed_methods, reason = "damages real files")]
 
 use std::path::{Path, PathBuf};
@@ -44,7 +44,7 @@ fn read(db: &Database) -> Vec<EventRecord> {
     os::wait(db.read_partition(partition, ReadRange::from(0, 10_000))).unwrap().events
 }
 
-/// A closed directory with 50 events in three segments.
+/// Creates a database with 50 events in three segments and closes it. Returns its directory and its events.
 fn filled() -> (tempfile::TempDir, Vec<EventRecord>) {
     let dir = tempfile::tempdir().unwrap();
     let db = options().open(dir.path()).unwrap();
@@ -72,7 +72,7 @@ fn damage_early(dir: &Path) {
     flip(&file(dir, "0000000003.seg"), 4096 + 100);
 }
 
-/// Accepts the loss; returns it and how many events are left.
+/// Truncates the corrupt log and checks that appends work again. Returns the loss and the number of remaining events.
 fn accept(dir: &Path, before: &[EventRecord]) -> (TailLoss, usize) {
     let refused = options().open(dir).unwrap();
     assert!(matches!(append(&refused), Err(AppendError::ReadOnly { .. })));
@@ -109,7 +109,7 @@ fn placeholder_for_a_lost_note_does_not_count_as_a_stream() {
     assert_eq!(append(&db), Ok(0));
     os::wait(db.close());
     drop(db);
-    // More than one bit, so that the repair cannot correct it.
+    // Flip more than one bit, so that the repair cannot correct the frame.
     (100..104).for_each(|at| flip(&file(dir.path(), "0000000001.seg"), 4096 + at));
     let at = dir.path().to_owned();
     os::wait(async move {
@@ -294,7 +294,8 @@ async fn check_and_finish(host: &SimHost, loss: &HoleLoss, case: &str) {
     db.close().await;
 }
 
-/// Interrupts a repair at one of its disk operations. Returns false if it had ended by then.
+/// Crashes a repair at the given disk operation, and checks that it can be finished. Returns false if the repair
+/// completed before that operation.
 async fn interrupt_repair(host: SimHost, operation: u64, kind: CrashKind) -> bool {
     let (io, loss) = lose_all_files(&host).await;
     host.crash_at(CrashPoint::Completion(operation), kind);

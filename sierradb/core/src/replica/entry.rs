@@ -58,11 +58,11 @@ impl ReplicaEntry {
         Self { index, term, frame: Bytes::new() }
     }
 
-    /// Returns a membership entry with `members` and, unless it is empty, `table`. All earlier entries must be
-    /// committed.
+    /// Returns a membership entry whose body is `members` followed by the encoded cluster `table`, which may be empty.
+    /// All earlier entries must be committed.
     ///
     /// # Panics
-    /// With more than [`MAX_CHANGED_MEMBERS`], or an index of 0.
+    /// Panics if there are more than [`MAX_CHANGED_MEMBERS`] members, or if `members.index` is 0.
     pub fn change(term: u64, members: &Membership, table: &[u8]) -> Self {
         assert!(members.replicas().count() <= MAX_CHANGED_MEMBERS, "too many: {members:?}");
         let (index, body) = (members.index, [&members.encode(), table].concat());
@@ -82,7 +82,8 @@ impl ReplicaEntry {
         }
     }
 
-    /// Returns the members and the (possibly empty) table of a membership entry, or `None` for other entries.
+    /// Returns the members and the encoded cluster table (possibly empty) of a membership entry, or `None` for other
+    /// entries.
     pub fn members(&self) -> Option<(Membership, Vec<u8>)> {
         members_in(&self.frame)
     }
@@ -176,7 +177,7 @@ fn check_membership(header: &FrameHeader, mut body: &[u8]) -> Result<(), EntryEr
     Err(EntryError::Damaged { cause: "invalid member list".to_owned() })
 }
 
-/// As [`ReplicaEntry::members`], of a frame that was checked.
+/// Like [`ReplicaEntry::members`], but takes an encoded frame that has already been validated.
 pub(super) fn members_in(frame: &[u8]) -> Option<(Membership, Vec<u8>)> {
     if !ReplicaEntry::is_change(frame) {
         return None;
@@ -206,8 +207,10 @@ pub(super) struct Packed {
 }
 
 impl Packed {
+    /// Copies the frames of `entries` into one buffer.
+    ///
     /// # Panics
-    /// If the indexes of the entries are not consecutive.
+    /// Panics if the indexes of the entries are not consecutive.
     pub(super) fn new(entries: Vec<ReplicaEntry>) -> Self {
         let len = entries.iter().map(|entry| entry.frame.len()).sum();
         let mut packed = Self {

@@ -1,4 +1,4 @@
-//! Keeps erased content out of the entries that a replica sends to others.
+//! Keeps erased content out of the log entries that a replica sends to other nodes.
 
 use sierradb_io::mutant;
 
@@ -6,8 +6,8 @@ use super::{ReplicaEntry, ReplicaLog};
 use crate::segment::frame::{self, Frame, FrameHeader, FramePlace};
 
 impl ReplicaLog {
-    /// A number that rises before this replica reports a redaction as done. Committed entries that have been in memory since
-    /// before a rise may hold erased content.
+    /// Returns a counter that is incremented before this replica reports a redaction as complete. Committed entries
+    /// that were loaded into memory before an increment may still contain erased content.
     pub fn redaction_rounds(&self) -> u64 {
         self.shared.bucket.removals.rounds()
     }

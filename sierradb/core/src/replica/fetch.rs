@@ -49,13 +49,14 @@ impl ReplicaLog {
         self.fetch_with_copies(&[], index..end, max_bytes).await
     }
 
-    /// Like [`fetch`](Self::fetch), but corrupt entries before the range do not stop it if one of `copies` has them intact.
+    /// Like [`fetch`](Self::fetch), but skips corrupt entries before `range` if one of `copies` has them intact.
     ///
-    /// A fetch walks to its first entry from an earlier one. Replicas store an entry at the same place, so a copy tells where
-    /// a corrupt entry ends, and its checksum proves that the next frame continues it.
+    /// A fetch scans forward from an earlier entry to the start of `range`. All replicas store an entry at the same
+    /// offset, so an intact copy gives the length of a corrupt entry, and the checksum that the next frame must link
+    /// to.
     ///
     /// # Errors
-    /// [`ReadError`].
+    /// [`ReadError`] if the log cannot be read.
     #[doc(hidden)]
     pub async fn fetch_with_copies(
         &self,
@@ -79,7 +80,8 @@ impl ReplicaLog {
         }
     }
 
-    /// Walks from the frame at `offset`, which must continue `chain` if that is known.
+    /// Scans `file` from the frame at `offset` and returns the entries in the index range. If `chain` is given, the
+    /// first frame must link to that checksum.
     async fn fetch_from(
         &self,
         file: &DataFile,
@@ -132,8 +134,9 @@ impl ReplicaLog {
         }
     }
 
-    /// Reads the entry at a place of the log, if an intact one lies there. Replicas store an entry at the same place, so this
-    /// works even where corruption before the entry stops [`fetch`](Self::fetch). The entry need not be committed.
+    /// Reads the entry at `offset` in `segment`, if an intact entry starts there. All replicas store an entry at the
+    /// same offset, so this works even where earlier corruption stops [`fetch`](Self::fetch). The entry need not be
+    /// committed.
     pub async fn entry_at(&self, segment: u64, offset: u64) -> Option<ReplicaEntry> {
         self.frame_at(segment, offset).await.map(|frame| ReplicaEntry::read(&frame))
     }

@@ -12,15 +12,16 @@ use crate::segment::file::{ActiveSegment, LogEnd};
 use crate::segment::frame::{self, FRAME_HEADER_LEN, FrameHeader, FrameKind};
 use crate::segment::reader::{FrameReader, read_segment_header};
 
-/// A summary of one entry.
+/// The term and hashes of one log entry, for comparison with another replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Fingerprint {
     /// The term of the entry.
     pub term: u64,
     /// A hash of the entry alone. It is equal on all replicas that hold the entry.
     pub content: u64,
-    /// A checksum of the stored bytes of the whole log up to this entry. If it is equal, the logs are equal so far. If it
-    /// differs, the entries may still be equal: earlier releases of `repair` changed commit hints.
+    /// A checksum of the stored bytes of the whole log up to this entry. Equal checksums mean that two logs are equal
+    /// up to here. Different checksums do not prove that the entries differ, because earlier releases of `repair`
+    /// changed commit hints.
     pub chain: u32,
 }
 
@@ -69,8 +70,9 @@ impl ReplicaLog {
         found
     }
 
-    /// Waits until the scrub has found a segment intact, and returns the indexes of its committed entries. If the caller is
-    /// slower than the scrub, one range covers several segments. Cancel-safe; for one caller.
+    /// Waits until the scrub has found a segment intact, and returns the indexes of that segment's committed entries.
+    /// If the caller is slower than the scrub, one range covers several segments. Cancel-safe. Only one task may call
+    /// this.
     pub async fn scrubbed(&self) -> RangeInclusive<u64> {
         self.shared.bucket.scrubbed.take().await
     }

@@ -25,12 +25,12 @@ const FIRST_INDEX: u64 = 2;
 /// A write request from consensus. Its parts become durable in this order: the vote, the truncation, the entries.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Order {
-    /// Whether to first move aside everything after the last valid entry, because recovery found it corrupt.
+    /// Whether to first move the bytes after the last valid entry to `damaged/`, because recovery found them corrupt.
     pub clears_damage: bool,
     /// Whether these entries complete the restoration of a corrupt log. Until then, a restart still treats the log as
     /// corrupt.
     pub ends_repair: bool,
-    /// An increasing number that identifies this order in [`ReplicaLog::stored`].
+    /// An increasing number that identifies this write request in [`ReplicaLog::stored`].
     pub ticket: u64,
     /// A new term, and the replica voted for in it (0 for none).
     pub vote: Option<(u64, u64)>,
@@ -42,8 +42,8 @@ pub struct Order {
 
 /// The log of one bucket, used by a single owner.
 ///
-/// Orders are executed in sequence, and all queued ones share one sync. No part of an order is durable until
-/// [`ReplicaLog::stored`] reports it, or visible until [`ReplicaLog::commit`].
+/// Write requests (`Order`) are executed in sequence, and all queued requests share one sync. No part of a request is
+/// durable until [`ReplicaLog::stored`] reports it, or visible until [`ReplicaLog::commit`].
 #[derive(Debug, Clone)]
 pub struct ReplicaLog {
     pub(crate) shared: Arc<Shared>,
@@ -53,22 +53,22 @@ pub struct ReplicaLog {
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub(crate) bucket: Arc<Bucket>,
-    /// The bucket's files, which are kept as long as this reference exists.
+    /// The bucket's files, which are not deleted while this reference exists.
     pub(super) files: Arc<OpenBucket>,
     /// The membership at startup.
     members: Membership,
     state: Mutex<ReplicaLogState>,
-    /// Notified when an order is queued.
+    /// Notified when a write request is queued.
     pub(super) ordered: Notify,
-    /// Notified when an order has completed or the writer has failed.
+    /// Notified when a write request has completed or the writer has failed.
     pub(super) carried_out: Notify,
 }
 
 #[derive(Debug)]
 pub(super) struct ReplicaLogState {
-    /// The queued orders. The entries of each have been moved into its `Packed`.
+    /// The queued write requests. Each request's entries have been moved from the `Order` into the `Packed`.
     pub(super) orders: VecDeque<(Order, Packed)>,
-    /// Ticket of the last order that was carried out.
+    /// The ticket of the last completed write request.
     pub(super) stored: u64,
     /// The error that stopped the writer, if any.
     pub(super) failure: Option<String>,
@@ -80,7 +80,7 @@ pub(super) struct ReplicaLogState {
     pub(super) last_append_time_ns: u64,
     /// The last term in which this replica has led, or 0.
     led_term: u64,
-    /// Places of committed entries in unsealed segments: index, segment, offset.
+    /// The file positions of some committed entries in unsealed segments, from which a fetch can start scanning.
     pub(super) marks: Vec<Mark>,
     start: Option<LogStart>,
 }
@@ -124,7 +124,7 @@ impl ReplicaLog {
         Self { shared: Arc::new(Shared { bucket, files, members, state, ordered, carried_out }) }
     }
 
-    /// Number of the bucket.
+    /// Returns the id of this log's bucket.
     pub fn bucket_id(&self) -> u16 {
         self.shared.bucket.id
     }
@@ -154,7 +154,7 @@ impl ReplicaLog {
         self.shared.bucket.segment_set.damages.expect_mender();
     }
 
-    /// Queues an order.
+    /// Queues a write request for the writer task.
     pub fn store(&self, mut order: Order) {
         let bucket = &self.shared.bucket;
         if sierradb_io::mutant!(bucket.io, extended_before_commit) {
@@ -169,23 +169,24 @@ impl ReplicaLog {
         self.shared.ordered.notify_one();
     }
 
-    /// Wakes the writer after the bucket was closed. It completes the queued orders, as far as disk space allows, and
-    /// exits.
+    /// Wakes the writer after the bucket was closed. The writer completes the queued requests, as far as disk space
+    /// allows, and exits.
     pub(crate) fn close(&self) {
         self.shared.ordered.notify_one();
     }
 
-    /// Restarts tickets at 1 for a new owner of the log.
+    /// Restarts the numbering of write requests at 1, for a new owner of the log.
     ///
     /// # Panics
-    /// If orders are still queued.
+    /// Panics if requests are still queued.
     pub fn reset_tickets(&self) {
         let mut state = self.shared.lock();
         assert!(state.orders.is_empty(), "orders are left");
         state.stored = 0;
     }
 
-    /// Waits until an order after `ticket` is durable, and returns the ticket of the last durable one. Cancel-safe.
+    /// Waits until a write request newer than `ticket` is durable, and returns the ticket of the last durable request.
+    /// Cancel-safe.
     ///
     /// # Errors
     /// Fails after a disk error. Nothing more is stored until the process restarts.
@@ -242,7 +243,7 @@ impl ReplicaLog {
         self.shared.bucket.feed.wake_any(); // an ordered read may be waiting for these entries
     }
 
-    /// Whether there are planned entries.
+    /// Returns whether any planned entries are waiting for `take_planned`.
     pub fn has_planned(&self) -> bool {
         self.shared.bucket.admission().untaken_count() > 0
     }
@@ -256,7 +257,8 @@ impl ReplicaLog {
             .await;
     }
 
-    /// Waits until there are `count` planned entries, and at least one. Cancel-safe; for one caller at a time.
+    /// Waits until at least `count.max(1)` planned entries are ready for `take_planned`. Cancel-safe. Only one task may
+    /// wait at a time.
     pub async fn planned(&self, count: usize) {
         loop {
             let woken = self.shared.bucket.writer_wake.notified();

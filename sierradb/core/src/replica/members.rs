@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 pub struct Members {
     /// Id of this directory's replicas, the same in every bucket.
     pub own: u64,
-    /// Ids of all voters, ascending, by bucket. Buckets that are not listed are held elsewhere.
+    /// Maps each bucket to the ids of its voters, in ascending order. Buckets that are not listed are stored only on
+    /// other nodes.
     pub voters: BTreeMap<u16, Vec<u64>>,
 }

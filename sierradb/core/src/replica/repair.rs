@@ -36,7 +36,7 @@ pub struct Mender {
     pending: Vec<u8>,
     /// The end offset of the segment's committed frames.
     end: u64,
-    /// Entries are checked, but not written.
+    /// Whether to only check the replacement entries without writing them.
     is_dry_run: bool,
 }
 
@@ -88,7 +88,7 @@ impl ReplicaLog {
 }
 
 impl Mender {
-    /// Number of the segment.
+    /// Returns the number of the segment being repaired.
     pub fn segment(&self) -> u64 {
         self.file.number
     }
@@ -99,7 +99,8 @@ impl Mender {
         Self { is_dry_run: true, ..self }
     }
 
-    /// Returns the offset of the entry that [`Self::next`] named, or the end of the segment once that is intact.
+    /// Returns the offset of the entry whose index [`Self::next`] last returned, or the segment's end offset once the
+    /// repair is complete.
     pub fn offset(&self) -> u64 {
         self.segment.end().end_offset
     }
@@ -163,8 +164,9 @@ impl Mender {
         Err(MendError::Misfit { segment: self.file.number, index: entry.index })
     }
 
-    /// Whether the index file may have been built around corrupt frames. A seal that is still running may have read them
-    /// before their repair. The same task seals and rebuilds, so a rebuild follows that seal, or does nothing if there is none.
+    /// Returns whether the segment's index file may omit frames that were corrupt. That includes a segment that is
+    /// still being sealed, because the seal may have read the frames before their repair. One task runs both seals and
+    /// index rebuilds, so a requested rebuild runs after that seal, or does nothing if the segment is still unsealed.
     fn is_index_suspect(&self) -> bool {
         let (segments, number) = (self.log.shared.bucket.segment_set.read(), self.file.number);
         match segments.sealed.iter().find(|it| it.file.number == number) {
@@ -199,7 +201,8 @@ impl Mender {
         let shared = &self.log.shared;
         let (io, file) = (&shared.bucket.io, &self.file.raw);
         let (start, end) = (self.whole.end().end_offset, self.segment.end().end_offset);
-        // The targets of a note that cannot be read are redacted after its own repair.
+        // Ignore errors: if a removal note is unreadable, the events that it erases are redacted once the note is
+        // repaired.
         shared.bucket.load_removals().await.unwrap_or_default();
         let _turn = self.file.rewrite_turn().await;
         expand(io, &shared.files.dir, self.file.number, &self.file.view).await?;
@@ -207,7 +210,7 @@ impl Mender {
             read(file.as_ref(), start - 1, 1).await?; // a partly written page must be readable
         }
         keep_copy(io, &shared.files.dir, self.file.number, file, start..end).await?;
-        // The other node may have redacted fewer of these events than this one, or more.
+        // The node that sent these entries may have redacted fewer or more of their events than this node has.
         let mut frames = Bytes::from(std::mem::take(&mut self.pending));
         if !mutant!(io, mend_restores_content) {
             frames = shared.bucket.stored_without_erased(frames);

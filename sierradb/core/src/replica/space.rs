@@ -1,8 +1,8 @@
-//! Lets a replica with a nearly full disk and the rest of its cluster tell each other about space.
+//! Exchanges disk space status between a replica with a nearly full disk and the rest of its cluster.
 //!
-//! A replica whose log reaches its [floor](crate::directory::reserve) waits, and compacts meanwhile. If a majority of the
-//! voters has reached it, their leader refuses appends. They then store the entries in flight from the reserve, because a
-//! new retention rule can only be committed after those.
+//! When free space drops to the [floor](crate::directory::reserve), a replica stops writing its log and compacts
+//! segments. If that happens to a majority of the voters, the leader refuses appends. The voters then use reserved
+//! space to store the entries in flight, because those must commit before a new retention rule can.
 
 use std::sync::atomic::Ordering;
 
@@ -12,12 +12,12 @@ use crate::base::event::EventRecord;
 
 #[doc(hidden)]
 impl ReplicaLog {
-    /// Whether the log has had to stop growing since the disk last had room.
+    /// Returns whether the log has run out of disk space and the disk has not had room since.
     pub fn is_out_of_space(&self) -> bool {
         self.shared.bucket.is_out_of_space.load(Ordering::Relaxed)
     }
 
-    /// Sets the refusal for appends while the bucket has no majority without voters that are out of space.
+    /// Sets or clears the error that appends fail with while too few voters have disk space to form a majority.
     pub fn set_quorum_refusal(&self, refusal: Option<AppendError>) {
         let (bucket, is_refused) = (&self.shared.bucket, refusal.is_some());
         bucket.admission().space.quorum_refusal = refusal;
@@ -31,7 +31,8 @@ impl ReplicaLog {
         self.shared.bucket.known_commit.fetch_max(index, Ordering::Relaxed);
     }
 
-    /// The number of removal notes that compaction knows.
+    /// Returns the number of removal notes available to compaction, including previewed notes that are not in this log
+    /// yet.
     pub fn previewed_notes(&self) -> u64 {
         self.shared.bucket.removals.previewed_notes()
     }

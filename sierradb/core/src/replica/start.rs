@@ -22,11 +22,11 @@ pub enum Standing {
 pub struct LogStart {
     /// Id of this replica.
     pub replica: u64,
-    /// All voters, ascending.
+    /// The replica ids of all voters, in ascending order.
     pub voters: Vec<u64>,
     /// The replica's current term.
     pub term: u64,
-    /// The replica that it voted for in that term, or 0 for none.
+    /// The replica that this replica voted for in `term`, or 0 for none.
     pub vote: u64,
     /// The index of the last entry known to be committed. All entries up to it are visible.
     pub committed: u64,

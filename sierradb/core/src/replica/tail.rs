@@ -31,11 +31,11 @@ pub(crate) struct TailRun {
 pub(crate) struct TailFrame {
     pub(crate) header: FrameHeader,
     pub(crate) offset: u64,
-    /// Term of the entry before it.
+    /// The term of the preceding log entry.
     pub(crate) term_before: u64,
 }
 
-/// The in-memory content of a run's entries.
+/// The in-memory bytes of the entries in a `TailRun`.
 #[derive(Debug, Clone)]
 pub(crate) enum Content {
     /// The file offset and the bytes of frames that were written together.
@@ -96,7 +96,7 @@ impl TailRun {
 }
 
 impl TailFrame {
-    /// File offset after its last byte.
+    /// Returns the file offset just past the end of this frame.
     pub(crate) fn end_offset(&self) -> u64 {
         self.offset + self.header.frame_len()
     }
@@ -136,7 +136,7 @@ impl Tail {
         self.committed = self.committed.max(index);
     }
 
-    /// Adds the next entries.
+    /// Appends entries that directly follow the last entry of the tail.
     pub(crate) fn push(&mut self, run: TailRun) {
         let Some(first) = run.frames.first().map(|first| first.header.index) else { return };
         let is_next = self.runs.back().is_none_or(|last| last.last_index() + 1 == first);
@@ -177,7 +177,7 @@ impl Tail {
         rest
     }
 
-    /// Returns the runs in log order.
+    /// Returns the tail's groups of consecutive entries, in log order.
     pub(crate) fn runs(&self) -> impl DoubleEndedIterator<Item = &TailRun> {
         self.runs.iter()
     }

@@ -59,7 +59,7 @@ fn now(io: &Io) -> Arrival {
     Arrival { now: io.clock().now(), wall_ns: io.clock().wall_ns() }
 }
 
-/// Plans events with these numbers, and returns their entries in `term`.
+/// Plans one append for each event id in `numbers`, and returns the resulting log entries, in term 2.
 fn planned(io: &Io, database: &Database, log: &ReplicaLog, numbers: &[u32]) -> Vec<ReplicaEntry> {
     for number in numbers {
         drop(database.begin_append_in(2, event(*number, 9_000), now(io)));

@@ -55,14 +55,14 @@ impl Batch {
 
 /// Consecutive entries that are written without re-encoding.
 struct Run {
-    /// The run's `len` bytes, followed by the frames of later entries.
+    /// The frames collected so far (the first `len` bytes), followed by the frames of later entries.
     bytes: Bytes,
     len: usize,
     frames: Vec<TailFrame>,
 }
 
 impl Run {
-    /// The frame of the next entry.
+    /// Returns the frame of the next entry, which is `len` bytes long.
     fn next(&self, len: usize) -> &[u8] {
         self.bytes.get(self.len..).and_then(|rest| rest.get(..len)).unwrap_or_default()
     }
@@ -82,7 +82,7 @@ impl ReplicaWriter {
         Self { shared, io, writer, segment }
     }
 
-    /// Carries out orders until the bucket is closed and none is left, or until a failure.
+    /// Executes write requests until the bucket is closed and the queue is empty, or until a request fails.
     pub(crate) async fn run(mut self) {
         while let Some(orders) = self.next_orders().await {
             if let Err(failure) = self.carry_out(orders).await {
@@ -94,7 +94,7 @@ impl ReplicaWriter {
         self.finish().await;
     }
 
-    /// Waits for orders. When idle, it writes a sync marker that records how far the log is durable.
+    /// Waits for write requests. While idle, writes a sync marker that records how far the log is durable.
     async fn next_orders(&mut self) -> Option<Vec<(Order, Packed)>> {
         let shared = Arc::clone(&self.shared);
         loop {
@@ -167,10 +167,10 @@ impl ReplicaWriter {
         self.shared.carried_out.notify_waiters();
     }
 
-    /// Writes entries at the end of the log, in as many batches as needed. Durable on return.
+    /// Writes and syncs entries at the end of the log, in as many batches as needed.
     ///
-    /// Each batch reports the orders that it completes. A later one may have to wait for space, and only committed entries
-    /// can be compacted.
+    /// Completed requests are reported after each batch, so that their entries can commit. A later batch may have to
+    /// wait for disk space, which compaction can only reclaim from committed entries.
     async fn write(&mut self, entries: Vec<(u64, Packed)>) -> Result<(), Failure> {
         if let Some((_, len)) = entries.iter().find_map(|(_, packed)| packed.places.first()) {
             self.settle_boundary(stored_len(*len)).await?;
@@ -291,7 +291,7 @@ impl ReplicaWriter {
             if self.writer.log.has_header { self.writer.log.active.end().end_offset } else { 0 };
         let len = self.writer.log.file.len().await?;
         keep_copy(&self.io, &dir, number, &self.writer.log.file, start..len).await?;
-        // Whole pages: the last one may be unreadable.
+        // Zero up to a page boundary, because a partial write fails if the last page is unreadable.
         let end = len.max(start).next_multiple_of(PAGE_BYTES);
         self.writer.log.file.zero_range(start, end - start).await?;
         self.writer.log.file.sync_data().await?;
@@ -447,7 +447,8 @@ impl ReplicaWriter {
         if let Some((segment, Some(end_offset))) = last {
             return Ok((segment.header.number == number).then_some((segment, end_offset)));
         }
-        // All of that segment is committed and nothing after it is, so the index still lists it as the last one.
+        // The previous segment is fully committed and has no committed successor, so it is still the last entry of
+        // `segments.live`.
         let found = {
             let segments = self.shared.bucket.segment_set.read();
             let last = segments.live.last().filter(|it| it.file.number == number);

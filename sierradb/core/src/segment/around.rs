@@ -22,7 +22,7 @@ pub(crate) const PAGE_BYTES: u64 = 4 << 10;
 pub(crate) enum Unreadable {
     /// The scan fails with the disk error. A retry may succeed.
     Fails,
-    /// The scan treats that part as corrupt, and continues after it.
+    /// The scan treats the unreadable bytes as corrupt, and continues after them.
     IsDamage,
 }
 
@@ -125,7 +125,7 @@ impl Around {
         is_known.then(|| self.errors.range(pages).next().map(|(_, error)| error)).flatten()
     }
 
-    /// Where the page at `offset` ends, if it could not be read.
+    /// Returns the end offset of the page that contains `offset`, if that page was unreadable.
     pub(crate) fn end_of_unreadable(&self, offset: u64) -> Option<u64> {
         self.error_in(offset, 1).map(|_| (offset / PAGE_BYTES + 1) * PAGE_BYTES)
     }

@@ -26,13 +26,13 @@ use crate::base::limits::{
     MAX_EVENT_NAME_LEN, MAX_EVENTS_PER_TRANSACTION, MAX_EXTENSIONS_LEN, MAX_STREAM_ID_LEN,
 };
 
-/// Bytes before the first event.
+/// The size in bytes of the transaction header, which precedes the first event.
 pub(crate) const TRANSACTION_HEADER_LEN: usize = 24;
 
-/// Bytes of an event before its parts.
+/// The size in bytes of an event's fixed header, which precedes its variable-length fields.
 pub(crate) const EVENT_HEADER_LEN: usize = 46;
 
-/// The position of the lengths and the flags in an event.
+/// The offset of the length fields in an event header. The event's flags follow them.
 pub(super) const EVENT_LENGTHS_AT: usize = 32;
 
 const _: () = assert!(MAX_STREAM_ID_LEN == u8::MAX as usize);
@@ -47,13 +47,13 @@ pub(crate) struct EventFlags(u16);
 impl EventFlags {
     /// No flag is set.
     pub(crate) const NONE: Self = Self(0);
-    /// The timestamp is the append time, not the client's.
+    /// The client gave no timestamp, so the event's timestamp is the append time.
     pub(crate) const TIMESTAMP_ASSIGNED: Self = Self(1);
-    /// The event id was made by the node.
+    /// The server generated the event id.
     pub(crate) const ID_ASSIGNED: Self = Self(2);
-    /// The content was replaced with filler.
+    /// The event's content was overwritten with filler bytes.
     pub(crate) const REDACTED: Self = Self(4);
-    /// The content was replaced with filler because of a final trim.
+    /// The event's content was overwritten with filler bytes because the event was permanently trimmed.
     pub(crate) const COMPACTED: Self = Self(4 | 8);
     /// The last extension is the salt of the transaction.
     const SALTED: Self = Self(16);
@@ -74,7 +74,7 @@ impl EventFlags {
         Self(self.0 & !Self::SALTED.0)
     }
 
-    /// Whether all of `other` are set.
+    /// Returns whether every flag in `other` is set.
     pub(crate) const fn contains(self, other: Self) -> bool {
         self.0 & other.0 == other.0
     }
@@ -86,7 +86,7 @@ pub(crate) struct NewEventRef<'a> {
     pub(crate) event_id: Uuid,
     /// The event's version in its stream, starting at 0.
     pub(crate) stream_version: u64,
-    /// Client's time or append time, ns since 1970.
+    /// The client's timestamp, or else the append time, in nanoseconds since the Unix epoch.
     pub(crate) timestamp_ns: u64,
     pub(crate) flags: EventFlags,
     /// Stream id, 1..=255 bytes.
@@ -182,7 +182,7 @@ pub(crate) struct EventKeys<'a> {
     pub(crate) position: u16,
     pub(crate) event_id: Uuid,
     pub(crate) stream_version: u64,
-    /// Client's time or append time, ns since 1970.
+    /// The client's timestamp, or else the append time, in nanoseconds since the Unix epoch.
     pub(crate) timestamp_ns: u64,
     pub(crate) flags: EventFlags,
     pub(crate) stream_id: &'a [u8],
@@ -326,7 +326,7 @@ pub(crate) fn event_keys(
     Ok((partition_key, events))
 }
 
-/// Where the first event begins in a body.
+/// Returns the offset of the first event in a transaction body.
 pub(crate) fn first_event_at() -> u32 {
     u32::try_from(TRANSACTION_HEADER_LEN).expect("24 bytes")
 }
@@ -354,7 +354,8 @@ pub(crate) fn stream_ids(body: &[u8], event_count: u16) -> impl Iterator<Item = 
     events.map(|event| event.expect("a body that was just encoded").stream_id)
 }
 
-/// When the transaction in `frame` was appended, ns since 1970 by its leader's clock; `None` for other frames.
+/// Returns the append time of the transaction in `frame`, in nanoseconds since the Unix epoch on the leader's clock.
+/// Returns `None` if the frame is not a transaction.
 pub(crate) fn append_time_ns(frame: &Frame) -> Option<u64> {
     split_header(&frame.header, &frame.body).ok().map(|(_, append_time_ns, _)| append_time_ns)
 }
@@ -374,9 +375,10 @@ pub(crate) fn is_salted(body: &[u8]) -> bool {
 pub(crate) struct TransactionView<'a> {
     /// The partition key shared by all events of the transaction.
     pub(crate) partition_key: Uuid,
-    /// Leader's wall clock, ns since 1970; never decreases within a bucket.
+    /// The append time on the leader's wall clock, in nanoseconds since the Unix epoch. It never decreases within a
+    /// bucket.
     pub(crate) append_time_ns: u64,
-    /// Header of its frame.
+    /// The header of the transaction's frame.
     pub(crate) header: FrameHeader,
     body: &'a Bytes,
 }
@@ -390,23 +392,23 @@ impl TransactionView<'_> {
     }
 }
 
-/// Opens the transaction in `frame`.
+/// Decodes the transaction header in `frame`, and returns a view for reading its events.
 ///
 /// # Errors
-/// [`EventError`] if the frame holds no transaction.
+/// [`EventError`] if the frame is not a transaction.
 pub(crate) fn decode_transaction(frame: &Frame) -> Result<TransactionView<'_>, EventError> {
     let (partition_key, append_time_ns, _) = split_header(&frame.header, &frame.body)?;
     Ok(TransactionView { partition_key, append_time_ns, header: frame.header, body: &frame.body })
 }
 
-/// An event whose parts are slices of its frame's body.
+/// A decoded event whose variable-length fields share the buffer of its frame's body.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct EventView {
     /// The event's position in its frame, starting at 0.
     pub(crate) position: u16,
     pub(crate) event_id: Uuid,
     pub(crate) stream_version: u64,
-    /// Client's time or append time, ns since 1970.
+    /// The client's timestamp, or else the append time, in nanoseconds since the Unix epoch.
     pub(crate) timestamp_ns: u64,
     pub(crate) flags: EventFlags,
     pub(crate) stream_id: Bytes,
@@ -434,11 +436,11 @@ impl EventView {
     }
 }
 
-/// The reason why the body of a verified frame is not a valid transaction. Its checksums match, so it was written that
-/// way.
+/// The reason why the body of a verified frame is not a valid transaction. The frame's checksums match, so the body was
+/// already invalid when it was written.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum EventError {
-    /// Another kind of log entry.
+    /// The frame is not a transaction.
     #[error("frame holds a {kind:?} entry, expected a transaction")]
     Kind { kind: FrameKind },
     /// The body is shorter than a transaction header.
@@ -447,7 +449,7 @@ pub(crate) enum EventError {
     /// A field extends beyond the end of the body.
     #[error("event {position} needs {needed} more bytes, {available} available")]
     Short { position: u16, needed: usize, available: usize },
-    /// Stream ids have at least one byte.
+    /// An event has an empty stream id.
     #[error("stored event {position} of the frame is corrupt: its stream id is empty")]
     StreamId { position: u16 },
     /// There are extra bytes after the last event.

@@ -22,13 +22,13 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use super::frame::{FrameHeader, FramePlace};
 use crate::base::limits::MAX_SEGMENT_NUMBER;
 
-/// Bytes of a segment header; the first frame follows.
+/// The size of a segment header in bytes. The first frame follows it.
 pub(crate) const SEGMENT_HEADER_LEN: usize = 4096;
 
 /// File offset of the first frame.
 pub(crate) const FIRST_FRAME_OFFSET: u64 = 4096;
 
-/// Header bytes that carry fields.
+/// The number of bytes that the segment header's fields use. The rest of the header is zero.
 pub(crate) const SEGMENT_FIELDS_LEN: usize = 64;
 
 /// First bytes of every segment file.
@@ -37,18 +37,18 @@ pub(super) const SEGMENT_MAGIC: [u8; 8] = *b"SIERRSEG";
 const MAJOR: u16 = 1;
 const MINOR: u16 = 0;
 
-/// Index of the first frame of a log; the entry before it is implied.
+/// The log index of a log's first frame. Entry 1 is implicit and is never stored.
 pub(crate) const FIRST_LOG_INDEX: u64 = 2;
 
 /// Term of the entry before the first frame of a log.
 pub(crate) const BASE_TERM: u64 = 1;
 
-/// Digits of a segment number in a file name.
+/// The number of digits in the segment number of a file name.
 const NUMBER_DIGITS: usize = 10;
 
 const _: () = assert!(SEGMENT_HEADER_LEN as u64 == FIRST_FRAME_OFFSET);
 
-/// The files of one segment.
+/// The kinds of file that belong to a segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum SegmentFile {
     /// `.seg`: the frames.
@@ -68,10 +68,10 @@ impl SegmentFile {
         }
     }
 
-    /// Name of this file of segment `number`, as `0000000007.seg`.
+    /// Returns the name of this kind of file for segment `number`, such as `0000000007.seg`.
     ///
     /// # Panics
-    /// If `number` is 0 or has more than ten digits.
+    /// Panics if `number` is 0 or has more than ten digits.
     pub(crate) fn name(self, number: u64) -> String {
         assert!((1..=MAX_SEGMENT_NUMBER).contains(&number), "segment number {number}");
         format!("{number:0NUMBER_DIGITS$}.{}", self.extension())
@@ -93,7 +93,7 @@ impl SegmentFile {
 /// Header of a segment file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct SegmentHeader {
-    /// 0 for the meta group, bucket + 1 otherwise.
+    /// The log's Raft group: the bucket id plus 1, or 0 for the metadata group.
     pub(crate) group: u16,
     /// Segment number, from 1.
     pub(crate) number: u64,
@@ -101,9 +101,9 @@ pub(crate) struct SegmentHeader {
     pub(crate) first_index: u64,
     /// The term of the entry before the first frame.
     pub(crate) prev_term: u64,
-    /// Header CRC of the frame before; 0 in segment 1.
+    /// The header CRC of the previous segment's last frame, or 0 in segment 1.
     pub(crate) chain: u32,
-    /// Size limit that decides when to roll.
+    /// The segment size limit. A frame that would exceed it starts a new segment.
     pub(crate) segment_size_bytes: u64,
     /// The number of partitions in the database.
     pub(crate) partition_count: u32,
@@ -144,10 +144,11 @@ impl SegmentHeader {
         out.freeze()
     }
 
-    /// Reads the header at the start of a segment file.
+    /// Decodes the header at the start of a segment file.
     ///
     /// # Errors
-    /// [`SegmentHeaderError`], in this order: too short, magic, checksum, version, header length, non-zero rest.
+    /// [`SegmentHeaderError`] for the first check that fails: input length, magic, checksum, version, header length,
+    /// zero padding.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, SegmentHeaderError> {
         let Some(header) = bytes.first_chunk::<SEGMENT_HEADER_LEN>() else {
             return Err(SegmentHeaderError::Short { available: bytes.len() });
@@ -194,18 +195,18 @@ pub(crate) enum SegmentHeaderError {
     /// The file ends inside the header.
     #[error("segment header needs {SEGMENT_HEADER_LEN} bytes, {available} available")]
     Short { available: usize },
-    /// Not a segment; zeros if the header was never written.
+    /// The file does not start with the segment magic. `found` is all zeros if the header was never written.
     #[error("wrong segment magic {found:02x?}, expected {SEGMENT_MAGIC:02x?}")]
     Magic { found: [u8; 8] },
-    /// The header changed since it was written.
+    /// The header does not match its checksum.
     #[error("segment header checksum mismatch (stored {stored:08x}, actual {actual:08x})")]
     Checksum { stored: u32, actual: u32 },
-    /// Written by a later release.
+    /// The format version is unsupported, so a newer release wrote the segment.
     #[error(
         "unsupported segment format {major}.{minor} (reserved field {reserved}); this version reads {MAJOR}.{MINOR}"
     )]
     Version { major: u16, minor: u16, reserved: u16 },
-    /// Written by a later release.
+    /// The header length is unsupported, so a newer release wrote the segment.
     #[error("segment header of {found} bytes, expected {SEGMENT_HEADER_LEN}")]
     Length { found: u32 },
     /// The padding after the fields is not all zeros.
@@ -213,7 +214,7 @@ pub(crate) enum SegmentHeaderError {
     Rest { offset: usize },
 }
 
-/// The end of a log: everything that the next frame depends on, except its content.
+/// The state at the end of a log, which is needed to encode the next frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct LogEnd {
     /// Index of the next entry.
@@ -234,7 +235,7 @@ pub(crate) struct ActiveSegment {
 }
 
 impl ActiveSegment {
-    /// A segment without frames.
+    /// Creates the state of an empty segment.
     pub(crate) fn new(header: SegmentHeader) -> Self {
         let end = LogEnd {
             next_index: header.first_index,
@@ -245,7 +246,7 @@ impl ActiveSegment {
         Self { header, end }
     }
 
-    /// A segment whose frames up to `end` are known.
+    /// Creates the state of a segment that already has frames up to `end`.
     pub(crate) fn resume(header: SegmentHeader, end: LogEnd) -> Self {
         Self { header, end }
     }
@@ -254,7 +255,7 @@ impl ActiveSegment {
         &self.header
     }
 
-    /// Where the next frame goes.
+    /// Returns the end of the log, where the next frame will be written.
     pub(crate) fn end(&self) -> LogEnd {
         self.end
     }
@@ -264,10 +265,10 @@ impl ActiveSegment {
         self.end.end_offset.saturating_add(frame_len) <= self.header.segment_size_bytes
     }
 
-    /// The place of the next frame.
+    /// Returns the index, previous checksum and offset for the next frame, which is written in `term`.
     ///
     /// # Panics
-    /// If `term` is lower than that of the last entry.
+    /// Panics if `term` is lower than the last entry's term.
     pub(crate) fn place(&self, term: u64) -> FramePlace {
         assert!(term >= self.end.last_term, "term {term} after {}", self.end.last_term);
         FramePlace {
@@ -278,7 +279,7 @@ impl ActiveSegment {
         }
     }
 
-    /// Advances the end past a frame that was encoded for [`Self::place`] of `term`.
+    /// Advances the end of the log past a new frame, which was encoded for the position that [`Self::place`] returned.
     pub(crate) fn push(&mut self, header_crc: u32, frame_len: u64, term: u64) {
         self.advance(term, header_crc, frame_len);
     }

@@ -1,4 +1,5 @@
-//! A segment file of format 1.0, kept as it was first written: later releases must read it, and write the same.
+//! Compatibility tests against a pinned segment file in format 1.0. Every release must read it, and must encode the
+//! same entries to the same bytes.
 
 use bytes::Bytes;
 use uuid::Uuid;
@@ -25,7 +26,8 @@ fn event<'a>(id: u128, version: u64, extensions: &'a [u8], payload: &'a [u8]) ->
     }
 }
 
-/// A no-op, two events with an extension, and a payload of zeros that needs a mask.
+/// Builds the fixture's segment: a no-op, a transaction of two events (one tagged), and an event whose all-zero payload
+/// needs masking.
 fn written() -> TestSegment {
     let mut log = TestSegment::first(64 << 10);
     log.push_entry(&LogEntry::without_events(FrameKind::NoOp, 1, Bytes::new()));

@@ -49,7 +49,8 @@ fn flip(bytes: &mut [u8], bit: usize) {
     }
 }
 
-/// The bit of `len` bytes whose flip changes their checksum by `difference`.
+/// Returns the index of the bit in a `len`-byte message whose flip XORs the message's checksum with `difference`, if
+/// any.
 fn flipped_bit(len: usize, difference: u32) -> Option<usize> {
     let mut of_last = POLYNOMIAL;
     (0..len * 8).rev().find(|_| {
@@ -64,7 +65,7 @@ mod tests {
     use super::super::testing::TestSegment;
     use super::*;
 
-    /// The bytes of a frame, and the frame.
+    /// Returns a frame with this body, both encoded and decoded.
     fn written(body: &[u8]) -> (Vec<u8>, Frame) {
         let mut segment = TestSegment::first(64 << 10);
         let frame = segment.push(body, 0);

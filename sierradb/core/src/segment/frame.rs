@@ -30,13 +30,13 @@ use bytes::{Buf, BufMut, Bytes};
 pub(crate) use self::bugs::Bugs;
 use super::mask;
 
-/// Bytes of a frame header.
+/// The size of a frame header in bytes.
 pub(crate) const FRAME_HEADER_LEN: usize = 64;
 
 /// The offset at which the checksummed part of the header starts, after the magic and the checksum.
 const CHECKED_FROM: usize = 8;
 
-/// Frames start at multiples of this.
+/// The alignment of frames in a segment file, in bytes.
 pub(crate) const FRAME_ALIGN: u64 = 8;
 
 /// The sector size. A device writes each aligned sector atomically.
@@ -51,7 +51,7 @@ const FRAME_VERSION: u8 = 1;
 /// The only codec written so far: the body is not compressed.
 const CODEC_NONE: u8 = 0;
 
-/// The padding of each length, indexed by that length minus one.
+/// All possible frame paddings. `PADS[n - 1]` is the padding of `n` bytes.
 const PADS: [&[u8]; 8] = [&[1], &[2; 2], &[3; 3], &[4; 4], &[5; 5], &[6; 6], &[7; 7], &[8; 8]];
 
 const _: () = assert!((FRAME_HEADER_LEN as u64).is_multiple_of(FRAME_ALIGN));
@@ -59,7 +59,7 @@ const _: () = assert!(SECTOR.is_multiple_of(FRAME_ALIGN));
 const _: () = assert!(PADS.len() as u64 == FRAME_ALIGN);
 const _: () = assert!(FRAME_HEADER_LEN - CHECKED_FROM == 7 * size_of::<u64>());
 
-/// Bytes that a body of `body_len` occupies as a frame.
+/// Returns the size of a frame with a body of `body_len` bytes, including its header and padding.
 pub(crate) const fn frame_len(body_len: u32) -> u64 {
     // At least one pad byte ensures that a frame never ends in zero. The casts widen; `From` is unavailable in a `const
     // fn`.
@@ -97,13 +97,13 @@ pub(crate) struct FramePlace {
     pub(crate) index: u64,
     /// Term, from 1.
     pub(crate) term: u64,
-    /// Header CRC of the frame before, across segments; 0 for the first of a log.
+    /// The header CRC of the previous frame, even if that is in another segment. It is 0 for the first frame of a log.
     pub(crate) prev_crc: u32,
     /// File offset, a multiple of [`FRAME_ALIGN`].
     pub(crate) offset: u64,
 }
 
-/// Checksums of a frame that was just made.
+/// The checksums and the mask of a newly encoded frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Appended {
     /// CRC of the header: `prev_crc` of the next frame.
@@ -143,8 +143,8 @@ pub(crate) fn append(entry: &LogEntry, place: FramePlace, out: &mut Vec<u8>) -> 
     }
 }
 
-/// Appends an open frame to `out`: room for a header, the body that `put_body` appends, and its pad. [`close`] makes it
-/// a frame of the log.
+/// Appends an unfinished frame to `out`: a zeroed header, the body that `put_body` writes, and padding. Call [`close`]
+/// to fill in the header.
 pub(crate) fn open(out: &mut Vec<u8>, put_body: impl FnOnce(&mut Vec<u8>)) {
     out.extend_from_slice(&[0; FRAME_HEADER_LEN]);
     let start = out.len();
@@ -152,10 +152,10 @@ pub(crate) fn open(out: &mut Vec<u8>, put_body: impl FnOnce(&mut Vec<u8>)) {
     out.extend_from_slice(pad_for(out.len() - start));
 }
 
-/// Returns the body of an open frame.
+/// Returns the stored body bytes of `frame`, whose header need not be filled in yet.
 ///
 /// # Panics
-/// If the frame is too short for `body_len`.
+/// Panics if the frame is too short for `body_len`.
 pub(crate) fn open_body(frame: &[u8], body_len: u32) -> &[u8] {
     let end = usize::try_from(body_len).ok().and_then(|len| len.checked_add(FRAME_HEADER_LEN));
     let body = end.and_then(|end| frame.get(FRAME_HEADER_LEN..end));
@@ -259,27 +259,27 @@ pub(crate) struct FrameHeader {
     pub(crate) body_crc: u32,
     /// Body length without pad.
     pub(crate) body_len: u32,
-    /// Header CRC of the frame before.
+    /// The header CRC of the previous frame.
     pub(crate) prev_crc: u32,
-    /// Partition of a transaction, else 0.
+    /// The transaction's partition, or 0 for other kinds of entry.
     pub(crate) partition: u16,
     /// The number of events in a transaction, or 0 for other kinds.
     pub(crate) event_count: u16,
-    /// Sequence of the first event, else 0.
+    /// The sequence of the transaction's first event, or 0 for other kinds of entry.
     pub(crate) first_sequence: u64,
-    /// Commit index the leader knew when it made the entry.
+    /// The leader's commit index when it created the entry.
     pub(crate) commit_hint: u64,
     /// Log index.
     pub(crate) index: u64,
     /// Term, from 1.
     pub(crate) term: u64,
-    /// Which pattern the stored body is masked with: 0, 1..=7, or 255.
+    /// The number of the XOR pattern applied to the stored body (1..=7). The body is unmasked if this is 0 or 255.
     pub(crate) mask: u8,
     pub(crate) kind: FrameKind,
 }
 
 impl FrameHeader {
-    /// Bytes of the whole frame.
+    /// Returns the size of the whole frame in bytes.
     pub(crate) fn frame_len(&self) -> u64 {
         frame_len(self.body_len)
     }
@@ -295,16 +295,16 @@ impl FrameHeader {
         }
     }
 
-    /// Sequence after the last event.
+    /// Returns the partition sequence that follows the frame's last event.
     pub(crate) fn next_sequence(&self) -> u64 {
         self.first_sequence.saturating_add(u64::from(self.event_count))
     }
 }
 
-/// Reads the header at the start of `bytes`.
+/// Decodes and verifies the frame header at the start of `bytes`.
 ///
 /// # Errors
-/// [`FrameError`], in this order: too short, magic, checksum, version, kind, fields.
+/// [`FrameError`] for the first check that fails: input length, magic, checksum, version, kind, other fields.
 pub(crate) fn decode_header(bytes: &[u8]) -> Result<FrameHeader, FrameError> {
     decode_header_with(bytes, Bugs::default())
 }
@@ -359,24 +359,24 @@ fn decode_header_with(bytes: &[u8], bugs: Bugs) -> Result<FrameHeader, FrameErro
     })
 }
 
-/// A frame read back: header, body and pad are verified.
+/// A decoded frame whose header, body and padding have been verified.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Frame {
-    /// Checked header.
     pub(crate) header: FrameHeader,
-    /// File offset it was read from.
+    /// The offset of the frame in its segment file.
     pub(crate) offset: u64,
-    /// Body without mask; a slice of what was read unless it was masked.
+    /// The unmasked body. It shares the read buffer, unless it had to be copied for unmasking.
     pub(crate) body: Bytes,
 }
 
 impl Frame {
-    /// File offset after its last byte.
+    /// Returns the file offset just past the end of this frame.
     pub(crate) fn end_offset(&self) -> u64 {
         self.offset + self.header.frame_len()
     }
 
-    /// Appends the frame as it is stored. It keeps its mask, although a redacted body might get another one.
+    /// Appends the frame's on-disk bytes to `out`. Reuses the mask from the header, because choosing a mask again for a
+    /// redacted body could give a different result.
     pub(crate) fn put_stored(&self, out: &mut Vec<u8>) {
         let FrameHeader { body_crc, body_len, mask, index, term, prev_crc, .. } = self.header;
         let (mut header, place) =
@@ -410,7 +410,7 @@ pub(crate) fn all(bytes: &Bytes) -> impl Iterator<Item = Frame> {
     std::iter::successors(at(0), move |frame| at(frame.end_offset()))
 }
 
-/// The rest of [`decode`] for a caller that has checked the header already.
+/// Like [`decode`], but takes an already verified `header` and checks only the body and the padding.
 ///
 /// # Errors
 /// As [`decode`].
@@ -525,37 +525,37 @@ impl FrameKind {
 /// The reason why a frame or a log entry is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum FrameError {
-    /// The bytes end too early.
+    /// The input ends before the end of the frame.
     #[error("truncated frame: {needed} bytes needed, {available} available")]
     Short { needed: u64, available: usize },
-    /// Not the start of a frame; zeros if nothing was ever written here.
+    /// The bytes do not start with the frame magic. `found` is all zeros if nothing was ever written there.
     #[error("wrong frame magic {found:02x?}, expected {FRAME_MAGIC:02x?}")]
     Magic { found: [u8; 4] },
-    /// The header changed since it was written.
+    /// The header does not match its checksum.
     #[error("frame header checksum mismatch (stored {stored:08x}, actual {actual:08x})")]
     HeaderChecksum { stored: u32, actual: u32 },
-    /// Written by a later release.
+    /// The frame version is unknown, so a newer release wrote the frame.
     #[error("unsupported frame version {found}, expected {FRAME_VERSION}")]
     Version { found: u8 },
-    /// Written by a later release.
+    /// The entry kind is unknown, so a newer release wrote the frame.
     #[error("unknown frame kind {found}")]
     Kind { found: u8 },
-    /// Written by a later release.
+    /// The compression codec is unknown, so a newer release wrote the frame.
     #[error("unknown codec {codec} with {raw_len} bytes before compression")]
     Codec { codec: u8, raw_len: u32 },
     /// The mask number is out of range.
     #[error("invalid frame mask {found}, expected 0..=7 or 255")]
     Mask { found: u8 },
-    /// Terms begin at 1.
+    /// The frame has term 0, but terms start at 1.
     #[error("log entry {index} has the invalid term 0")]
     Term { index: u64 },
-    /// Only transactions have events, a partition and a sequence, and each has at least one event.
+    /// A transaction has no events, or another kind of entry has events, a partition or a sequence.
     #[error("{kind:?} with {event_count} events, partition {partition}, sequence {first_sequence}")]
     Events { kind: FrameKind, partition: u16, event_count: u16, first_sequence: u64 },
-    /// The body changed since it was made.
+    /// The body does not match its checksum.
     #[error("frame body checksum mismatch (stored {stored:08x}, actual {actual:08x})")]
     BodyChecksum { stored: u32, actual: u32 },
-    /// The pad changed since it was written.
+    /// The padding after the body is corrupt.
     #[error("wrong frame padding {found:02x?}, expected {expected:02x?}")]
     Pad { expected: &'static [u8], found: Bytes },
 }
@@ -570,17 +570,17 @@ impl FrameError {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct EntryFields {
     pub(crate) kind: FrameKind,
-    /// Partition of a transaction, else 0.
+    /// The transaction's partition, or 0 for other kinds of entry.
     pub(crate) partition: u16,
     /// The number of events: at least 1 for a transaction, and 0 for other kinds.
     pub(crate) event_count: u16,
-    /// Sequence of a transaction's first event, else 0.
+    /// The sequence of the transaction's first event, or 0 for other kinds of entry.
     pub(crate) first_sequence: u64,
-    /// Commit index its leader knew when it was made.
+    /// The leader's commit index when it created the entry.
     pub(crate) commit_hint: u64,
 }
 
-/// A log entry as its leader made it: equal on all nodes, without a place in the log.
+/// The content of a log entry, without its index, term or file position. It is identical on all nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct LogEntry {
     pub(crate) fields: EntryFields,
@@ -624,10 +624,10 @@ impl EntryFields {
 }
 
 impl LogEntry {
-    /// An entry with events; `body` as [`super::event_codec::encode_transaction`] makes it.
+    /// Creates a transaction entry. `body` must be in the format of [`super::event_codec::encode_transaction`].
     ///
     /// # Panics
-    /// If `event_count` is 0 or the body has 4 GiB or more.
+    /// Panics if `event_count` is 0 or the body is 4 GiB or larger.
     pub(crate) fn transaction(
         partition: u16,
         event_count: u16,
@@ -652,10 +652,10 @@ impl LogEntry {
         Self::new(fields, body)
     }
 
-    /// An entry with this body.
+    /// Creates an entry and computes the checksum of `body`.
     ///
     /// # Panics
-    /// If the body has 4 GiB or more.
+    /// Panics if the body is 4 GiB or larger.
     pub(crate) fn new(fields: EntryFields, body: Bytes) -> Self {
         assert!(u32::try_from(body.len()).is_ok(), "body of {} bytes", body.len());
         Self { fields, body_crc: crc32c::crc32c(&body), body }

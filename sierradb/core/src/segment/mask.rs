@@ -1,33 +1,34 @@
-//! Keeps every sector of a stored frame from being all zero.
+//! Masks frame bodies so that no sector of a stored frame is all zeros.
 //!
-//! Space that was never written reads as zeros. Recovery may therefore call a frame torn only if one of its
-//! slices is all zero, and a frame that was written whole must have no such slice. The header guarantees that for
-//! itself (magic at its start, kind and version at its end); a body of zeros cannot. So a body with a slice that
-//! is nearly all zero is XORed with a repeating pattern of eight bytes, the first of seven that helps, and the
-//! header says which. The choice depends on the file position, since sectors do.
+//! A *slice* is the part of a frame within one disk sector. Unwritten space reads as zeros, so recovery treats a frame
+//! as torn only if one of its slices is all zeros. A completely written frame must therefore have no such slice. The
+//! header is always non-zero at both ends (magic, and kind and version), but a body can contain any number of zeros. So
+//! a body with a nearly all-zero slice is XORed with a repeating 8-byte pattern. The first of seven patterns that fixes
+//! every slice is used, and the header records its number. The choice depends on the frame's file offset, which
+//! determines the sector boundaries.
 //!
-//! "Nearly": a slice needs [`SOLID`] non-zero bytes, pad included. Then no single byte that rots can make a slice
-//! of zeros out of a good one, and rot is not taken for a torn write.
+//! Each slice needs [`SOLID`] non-zero bytes, including padding. Then one corrupt byte cannot make a slice all zeros,
+//! so bit rot is not mistaken for a torn write.
 //!
-//! A body that cancels out all seven patterns is stored as it is and marked [`NONE_HELPS`]; the torn rule is off
-//! for that frame.
+//! If none of the patterns works, the body is stored unmasked and marked [`NONE_HELPS`]. Recovery never treats such a
+//! body as torn.
 
 use super::frame::{FRAME_HEADER_LEN, SECTOR, pad_for};
 
-/// The body is stored as it is.
+/// The mask value of a body that needs no masking.
 pub(crate) const NO_MASK: u8 = 0;
 
 /// The mask value used when every pattern leaves a zero slice. The body is stored unmasked, and is never classified as
 /// torn.
 pub(crate) const NONE_HELPS: u8 = 255;
 
-/// The minimum number of non-zero bytes in each slice of a frame.
+/// The minimum number of non-zero bytes that a frame must have in each sector that it occupies.
 const SOLID: usize = 2;
 
-/// Number of patterns, numbered from 1.
+/// The number of XOR patterns, which are numbered from 1.
 pub(crate) const PATTERNS: u8 = 7;
 
-/// Pattern `mask`: byte i = `((0x9d·mask + 0x35·i + 1) & 0xff) | 1`, so no byte of it is zero.
+/// Returns XOR pattern number `mask`. Byte i is `((0x9d·mask + 0x35·i + 1) & 0xff) | 1`, so no byte is zero.
 fn pattern(mask: u8) -> [u8; 8] {
     let start = 0x9d_u8.wrapping_mul(mask).wrapping_add(1);
     let mut step = 0_u8;
@@ -38,7 +39,7 @@ fn pattern(mask: u8) -> [u8; 8] {
     })
 }
 
-/// The pattern of a frame with this mask, if its body is masked.
+/// Returns the XOR pattern for a header's `mask` value, or `None` if the body is not masked.
 pub(super) fn key_of(mask: u8) -> Option<[u8; 8]> {
     (1..=PATTERNS).contains(&mask).then(|| pattern(mask))
 }
@@ -67,13 +68,13 @@ pub(crate) fn slices(bytes: &[u8], offset: u64) -> std::slice::Chunks<'_, u8> {
     bytes.get(shielded_len(offset)..).unwrap_or_default().chunks(sector)
 }
 
-/// Returns whether `bytes`, which follow the header of a frame at `offset`, are all zeros within any sector after the
-/// header's.
+/// Returns whether the part of `bytes` in any one sector is all zeros. `bytes` follows the header of a frame at
+/// `offset`, and the sector that it shares with the header is ignored.
 pub(crate) fn has_zero_slice(bytes: &[u8], offset: u64) -> bool {
     slices(bytes, offset).any(|slice| slice.iter().all(|byte| *byte == 0))
 }
 
-/// The mask for `body` in a frame at `offset`.
+/// Returns the first mask that gives `body`, in a frame at `offset`, enough non-zero bytes in every sector.
 pub(crate) fn choose(body: &[u8], offset: u64) -> u8 {
     let leaves_solid = |mask: u8| is_solid(body, offset, pattern(mask));
     if is_solid_as_it_is(body, offset) {
@@ -84,7 +85,7 @@ pub(crate) fn choose(body: &[u8], offset: u64) -> u8 {
 
 /// Returns how many non-zero bytes a body slice of this length needs, besides the padding.
 fn needed_of(slice_len: usize, pad_len: usize) -> usize {
-    // The pad shares the last slice unless that fills its sector.
+    // The padding is in the same sector as the body's last slice, unless that slice fills the sector.
     let has_pad = u64::try_from(slice_len).is_ok_and(|len| len < SECTOR);
     if has_pad { SOLID.saturating_sub(pad_len) } else { SOLID }
 }
@@ -181,7 +182,8 @@ mod tests {
         assert_eq!(choose(&[0, 0, 0, 0, 0, 0, 1], 4096 + 448), NO_MASK);
     }
 
-    /// Sectors that patterns 1..=`last` turn into zeros, after one that is zero already.
+    /// Returns a body with one all-zero sector, followed by one sector for each pattern in `1..=last` that the pattern
+    /// XORs to zeros.
     fn cancels_up_to(last: u8) -> Vec<u8> {
         let mut body = vec![0; 512];
         for mask in 1..=last {

@@ -1,4 +1,4 @@
-//! Changes to a range of bytes. A patch repeats a short pattern, so filler of any length takes a few bytes.
+//! Byte patches for stored frames. A patch repeats a short pattern, so a few bytes can describe filler of any length.
 
 use std::ops::Range;
 
@@ -10,7 +10,7 @@ use super::frame::{self, FRAME_HEADER_LEN};
 /// New bytes for a part of a frame.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Patch {
-    /// The distance from the start of the frame's body.
+    /// The offset of the patch from the start of the frame's body.
     pub(crate) start: usize,
     pub(crate) len: usize,
     /// The non-empty pattern, which is repeated to fill `len` bytes.
@@ -34,7 +34,7 @@ impl Patch {
     }
 }
 
-/// The patches of one stored frame, in the order in which they are applied. They contain none of its content.
+/// The patches for one stored frame, in the order in which they are applied. They contain no event content.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct FramePatch {
     /// The position of the frame in its segment.
@@ -47,7 +47,7 @@ impl FramePatch {
         self.place.start + FRAME_HEADER_LEN as u64
     }
 
-    /// Applies the patches to `bytes`, which the segment has at `offset`.
+    /// Applies the patches to `bytes`, which were read from the segment at `offset`.
     pub(crate) fn apply(&self, bytes: &mut [u8], offset: u64) {
         let distance = |a: u64, b: u64| usize::try_from(a.saturating_sub(b)).unwrap_or(usize::MAX);
         let Some(part) = bytes.get_mut(distance(self.body_offset(), offset)..) else { return };
@@ -72,7 +72,7 @@ impl FramePatch {
     }
 }
 
-/// Returns those of `frames`, which are ascending, that overlap `range`.
+/// Returns the frame patches that overlap `range`. `frames` must be sorted by offset.
 pub(crate) fn overlapping(frames: &[FramePatch], range: Range<u64>) -> &[FramePatch] {
     let first = frames.partition_point(|it| it.place.end <= range.start);
     frames.get(first..frames.partition_point(|it| it.place.start < range.end)).unwrap_or_default()

@@ -1,8 +1,9 @@
 //! Reads verified frames, either sequentially or at a given offset.
 //!
-//! [`FrameReader`] serves recovery, index building and verification: it starts where an [`ActiveSegment`] ends,
-//! checks that each frame continues the log, and stops at the first position where that fails, saying why. In an
-//! unsealed segment that is the usual end: zeros. What a bad position means is not judged here.
+//! Recovery, index building and verification use [`FrameReader`]. It starts at the end of an [`ActiveSegment`], checks
+//! that each frame continues the log, and returns an error at the first position without such a frame. An unsealed
+//! segment normally ends with this error, because zeros follow its last frame. The caller decides whether the error
+//! means corruption.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -17,7 +18,7 @@ use super::file::{
 use super::frame::{self, FRAME_HEADER_LEN, Frame, FrameError, FrameHeader};
 use super::window::Window;
 
-/// The shortest frame: a header and one pad.
+/// The length of a frame with an empty body, including its header and padding.
 const MIN_FRAME_LEN: u64 = frame::frame_len(0);
 
 /// The size of the first read for a single frame. Most frames fit into it.
@@ -56,7 +57,8 @@ impl FrameReader {
         Self { bugs, ..self }
     }
 
-    /// The next frame; `None` if the file ends exactly where it would begin. After an error the position stays.
+    /// Returns the next frame, or `None` if the reader is exactly at the end of the file. An error does not advance the
+    /// reader.
     ///
     /// # Errors
     /// [`ScanError::Bad`] if there is no valid frame that continues the log.
@@ -69,8 +71,8 @@ impl FrameReader {
         Ok(Some(frame))
     }
 
-    /// Loads the whole next frame into the buffer, with read-ahead, and returns its header. Returns `None` as
-    /// [`Self::next`] does.
+    /// Loads the whole next frame into the buffer, with read-ahead, and returns its header. Returns `None` at the end
+    /// of the file.
     ///
     /// # Errors
     /// As [`Self::next`].
@@ -103,8 +105,8 @@ impl FrameReader {
         Ok(Some(header))
     }
 
-    /// Advances past the next frame and returns its header, even if its body is corrupt. Returns `None` as
-    /// [`Self::next`] does.
+    /// Advances past the next frame and returns its header, even if its body is corrupt. Returns `None` at the end of
+    /// the file.
     ///
     /// # Errors
     /// As [`Self::next`].
@@ -137,7 +139,8 @@ impl FrameReader {
         Ok(Some(LoadedFrame { header, offset, body }))
     }
 
-    /// The bytes of the frames from `offset` to the last one returned, as far as they are still in memory.
+    /// Returns the stored bytes from `offset` to the end of the last returned frame, or an empty slice if they are no
+    /// longer buffered.
     pub(crate) fn passed(&self, offset: u64) -> &[u8] {
         let len = self.segment.end().end_offset.saturating_sub(offset);
         let loaded = self.window.loaded(offset);
@@ -151,7 +154,8 @@ impl FrameReader {
         bytes
     }
 
-    /// The segment up to the last frame returned; after [`ScanError::Bad`] its end is the bad position.
+    /// Returns the segment's state after the last returned frame. After [`ScanError::Bad`], its end is the position of
+    /// the invalid frame.
     pub(crate) fn segment(&self) -> &ActiveSegment {
         &self.segment
     }
@@ -177,11 +181,10 @@ impl FrameReader {
 /// A verified frame that borrows from its reader's buffer.
 #[derive(Debug)]
 pub(crate) struct LoadedFrame<'a> {
-    /// Checked header.
     pub(crate) header: FrameHeader,
-    /// File offset it was read from.
+    /// The offset of the frame in its segment file.
     pub(crate) offset: u64,
-    /// Body without mask.
+    /// The unmasked body.
     pub(crate) body: Cow<'a, [u8]>,
 }
 
@@ -197,7 +200,8 @@ pub(crate) async fn read_frame(file: &dyn File, offset: u64) -> Result<Frame, Re
         Err(FrameError::Short { needed, available }) if available == SINGLE_READ_LEN => needed,
         Err(cause) => return Err(ReadFrameError::of(&around, offset, cause)),
     };
-    // The header is good, so the length is what was written; the end of the file bounds the read anyway.
+    // The header's checksum matched, so its frame length can be trusted. The read is also capped at the end of the
+    // file.
     let left = file.len().await?.saturating_sub(offset);
     let len = usize::try_from(cause.min(left)).unwrap_or(0);
     let bytes = around.bytes(file, offset, len).await?;
@@ -264,10 +268,10 @@ pub(crate) enum BadCause {
 /// Why a single frame could not be read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ReadFrameError {
-    /// The disk failed, or cannot read what is there.
+    /// The disk failed, or the frame is on an unreadable page.
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// No valid frame there.
+    /// The bytes at `offset` are not a valid frame.
     #[error("no valid frame at offset {offset}")]
     Frame {
         offset: u64,

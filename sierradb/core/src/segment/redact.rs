@@ -23,7 +23,8 @@ use crate::base::extension::{self, SALT_HEADER, SALT_LEN};
 
 pub(crate) const FILLER: u8 = b'X';
 
-/// The number of fix bytes. In a frame without salt, an event with less content cannot be redacted.
+/// The number of bytes that a redaction sets to keep the body checksum valid. In a frame without salt, an event with
+/// fewer content bytes cannot be redacted.
 pub(crate) const FIX_LEN: usize = 4;
 
 /// A frame after a redaction.
@@ -50,7 +51,7 @@ impl Redacted {
     }
 }
 
-/// The bytes of an event that redaction turns into filler.
+/// Returns the number of an event's bytes that redaction overwrites with filler.
 pub(crate) fn content_len(extensions: &[u8], metadata: &[u8], payload: &[u8]) -> usize {
     extensions.len() - extension::transaction_id_entry(extensions).len()
         + metadata.len()
@@ -69,7 +70,7 @@ pub(crate) fn redact(
     redact_with(frame, flags_of, false)
 }
 
-/// As [`redact`]. `keeps_salt` is a deliberate bug.
+/// Like [`redact`]. Setting `keeps_salt` enables a deliberate bug for tests: the salt is not overwritten.
 pub(crate) fn redact_with(
     frame: &Frame,
     flags_of: impl Fn(u64) -> EventFlags,
@@ -100,7 +101,8 @@ pub(crate) fn redact_with(
             continue;
         }
         fix_at.get_or_insert(end - FIX_LEN);
-        // The first event that was redacted earlier may have fix bytes, which become filler again.
+        // An earlier redaction may have put its checksum fix bytes into the first event that it redacted. Overwrite
+        // them with filler.
         let may_have_fix = event.flags.contains(EventFlags::REDACTED)
             && !std::mem::replace(&mut has_old_fix, true);
         if flags != event.flags || may_have_fix {
@@ -140,7 +142,8 @@ fn patches_of(
     fields.put_u16_le(u16::try_from(kept.len()).expect(FITS));
     fields.put_u8(u8::try_from(event.stream_id.len()).expect(FITS));
     fields.put_u8(u8::try_from(event.name.len()).expect(FITS));
-    // No append sets the flag without a salt. If it stayed, the end of a transaction id could then be read as one.
+    // Clear `SALTED` on an event that has no salt, although no append produces that. Otherwise the end of the
+    // transaction id could be misread as a salt after the redaction.
     let flags = if event.salt.is_some() { event.flags } else { event.flags.without_salt() };
     fields.put_u16_le(flags.bits());
     let kept_at = start + EVENT_HEADER_LEN + event.stream_id.len() + event.name.len();
@@ -154,7 +157,7 @@ fn patches_of(
     patches.into_iter().filter(|patch| patch.len > 0)
 }
 
-/// The bytes of filler in a frame.
+/// Returns the total number of filler bytes in the redacted events of `frame`.
 pub(crate) fn filler_len(frame: &Frame) -> u64 {
     let events = event_keys(frame).into_iter().flat_map(|(_, events)| events.flatten());
     events

@@ -36,7 +36,8 @@ pub(crate) struct SegmentSpace {
     file: Arc<dyn File>,
     limit_bytes: u64,
     ready: ReadyMark,
-    /// The offset of the first step that reserved blocks without writing zeros, or `u64::MAX` if there is none.
+    /// The file offset at which preallocation first reserved blocks without writing zeros, or `u64::MAX` if it never
+    /// did.
     reserved_from: Arc<AtomicU64>,
     stop: StopSign,
 }
@@ -46,7 +47,7 @@ pub(crate) struct SegmentSpace {
 pub(crate) struct StopSign(Arc<AtomicBool>);
 
 impl StopSign {
-    /// Sets the flag permanently.
+    /// Permanently records that a write or sync of the log has failed.
     pub(crate) fn raise(&self) {
         self.0.store(true, Ordering::Release);
     }
@@ -125,11 +126,11 @@ impl SegmentSpace {
         end_offset >= self.limit_bytes / 4 * 3
     }
 
-    /// Preallocates one more step, syncs it, and then raises the mark. Does nothing at the size limit, and stops early
-    /// once `stop` is raised.
+    /// Preallocates and syncs the next chunk of the file, then advances `ready`. Does nothing at the size limit, and
+    /// stops early once `stop` is set.
     ///
     /// # Errors
-    /// Fails on a disk error, without moving the mark. `NoSpace` may be retried, but after any other error the file
+    /// Fails on a disk error, without advancing `ready`. `NoSpace` may be retried, but after any other error the file
     /// must not be written again.
     pub(crate) async fn step(&self, mode: Preallocate, haste: Haste<'_>) -> Result<(), DiskError> {
         let from = self.ready.get();
@@ -155,8 +156,9 @@ impl SegmentSpace {
         Ok(())
     }
 
-    /// Lowers the mark to exclude the space from `offset` on that is reserved but not zeroed, so that later steps zero
-    /// it. The writer must not have been granted that space. Returns false if there is none.
+    /// Lowers `ready` to exclude the space from `offset` on that is reserved but not zeroed, so that later
+    /// preallocation zeroes it. The writer must not have been granted that space. Returns false if there is no such
+    /// space.
     pub(crate) fn take_back(&self, offset: u64) -> bool {
         let from = self.reserved_from.swap(u64::MAX, Ordering::AcqRel).max(offset);
         self.ready.0.fetch_min(from, Ordering::AcqRel) > from
@@ -184,7 +186,7 @@ pub(crate) enum Haste<'a> {
     WriterWrites(&'a Io),
     /// The writer has not reached this file, or this part of it, yet.
     NobodyWrites,
-    /// The writer needs the space now, and performs a short step itself.
+    /// The writer needs the space now, and preallocates a small chunk itself.
     WriterWaits,
 }
 

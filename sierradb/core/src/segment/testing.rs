@@ -52,12 +52,12 @@ impl TestSegment {
     }
 }
 
-/// A file with these bytes.
+/// Returns an in-memory file that contains `bytes`.
 pub(crate) fn file(bytes: Vec<u8>) -> Arc<dyn File> {
     Arc::new(MemFile::new(bytes))
 }
 
-/// Result of a future that has nothing to wait for.
+/// Polls `future` once and returns its output. Panics if it is not ready.
 pub(crate) fn now<T>(future: impl Future<Output = T>) -> T {
     future.now_or_never().expect("memory answers at once")
 }

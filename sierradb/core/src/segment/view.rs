@@ -13,7 +13,7 @@ use sierradb_io::{DiskError, DiskFut, File, Fut};
 use super::compacted::CompactedFile;
 use super::patch::{FramePatch, overlapping};
 
-/// A segment with its original offsets.
+/// A segment file that is always read at its uncompacted offsets, even if it is compacted on disk.
 pub(crate) struct SegmentView {
     state: RwLock<Arc<ViewState>>,
 }
@@ -21,11 +21,11 @@ pub(crate) struct SegmentView {
 #[derive(Clone)]
 struct ViewState {
     file: Arc<dyn File>,
-    /// The same file, if it is compacted.
+    /// `file` as its concrete type, if the segment is compacted.
     compacted: Option<Arc<CompactedFile>>,
-    /// The changes that the file may have only in part, ascending.
+    /// Redaction patches that may not be fully written to the file yet, sorted by offset. Reads apply them in memory.
     patches: Arc<[FramePatch]>,
-    /// The number of earlier states.
+    /// A counter that is incremented whenever the file or the patches are replaced.
     generation: u64,
 }
 
@@ -49,7 +49,7 @@ impl SegmentView {
         self.state().compacted.clone()
     }
 
-    /// A number that rises with every change. It is 0 until the first one.
+    /// Returns how many times the view's file or patches have been replaced.
     pub(crate) fn generation(&self) -> u64 {
         self.state.read().unwrap_or_else(PoisonError::into_inner).generation
     }
@@ -89,7 +89,8 @@ impl File for SegmentView {
     ) -> Fut<'_, (BytesMut, Result<usize, DiskError>)> {
         Box::pin(async move {
             let len = buf.len();
-            // A read is repeated only if a change overtakes it, and each change waits for at least one sync.
+            // Retry if the file or the patches were replaced during the read. Retries are rare, because each
+            // replacement waits for at least one sync.
             loop {
                 let state = self.state();
                 let (mut bytes, read) = state.file.read_at(buf, offset).await;

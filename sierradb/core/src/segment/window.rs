@@ -16,7 +16,7 @@ pub(crate) struct Window {
     start: u64,
     bytes: Bytes,
     next_read: usize,
-    /// The bytes before this offset are from an earlier read than the others.
+    /// The file offset at which the latest disk read began. Buffered bytes before it are from an earlier read.
     seam: u64,
     /// The unreadable pages found so far, or `None` if read errors are not skipped.
     around: Option<Around>,
@@ -101,7 +101,7 @@ impl Window {
         offset < self.seam
     }
 
-    /// Makes the next load read everything again.
+    /// Discards the buffered bytes, so that the next load reads them from disk again.
     pub(crate) fn forget(&mut self) {
         self.bytes.clear();
     }

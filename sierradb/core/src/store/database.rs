@@ -52,7 +52,7 @@ use crate::store::{Holding, Store};
 #[derive(Debug, Clone)]
 pub struct Database {
     pub(crate) store: Arc<Store>,
-    /// Whether reads accept the hidden partitions.
+    /// Whether this handle may read the hidden partitions, which store internal notes.
     pub(super) sees_notes: bool,
     pub(super) showing: Showing,
 }
@@ -172,7 +172,7 @@ impl Database {
         self.read_event_among(&self.store.buckets(), event_id).await
     }
 
-    /// As [`Self::read_event`], in one bucket.
+    /// Like [`Self::read_event`], but searches only bucket `bucket_id`.
     ///
     /// # Errors
     /// [`ReadError`].
@@ -193,7 +193,8 @@ impl Database {
     ) -> Result<Option<EventRecord>, ReadError> {
         let hinted = self.store.partition_of_key(event_id);
         let found = find_event::read_event(buckets, hinted, event_id, self.showing).await?;
-        // Hidden partitions have the highest numbers, so a note is found only if no event has its id.
+        // Do not return internal notes. This cannot hide a client's event with the same id, because the note partitions
+        // have the highest numbers and match last.
         Ok(found.filter(|event| event.partition_id.get() < self.partition_count()))
     }
 
@@ -534,7 +535,8 @@ impl Database {
 /// Methods for the server, the cluster crate and the simulator. They stay public, but applications do not need them.
 #[doc(hidden)]
 impl Database {
-    /// As [`Database::visit_stream`], if all events of the read are in memory. Otherwise `visitor` receives nothing.
+    /// Like [`Database::visit_stream`], but never reads the disk. `visitor` receives nothing unless all requested
+    /// events are in memory.
     pub fn try_visit_stream(
         &self,
         partition: PartitionId,
@@ -561,7 +563,8 @@ impl Database {
         self.bucket_or_error(partition).ok()?.segment_set.known_len(partition.get(), stream_id)
     }
 
-    /// Returns the default options with the counts and sizes that `dir` was created with, or `None` if it holds no database.
+    /// Returns default options with the partition count, bucket count and size limits of the database in `dir`, or
+    /// `None` if there is no database.
     ///
     /// # Errors
     /// [`OpenError`] if the manifest cannot be read.
@@ -585,7 +588,8 @@ impl Database {
         Ok((Self::of(store), replicas))
     }
 
-    /// As [`Database::open_replicas`], but also opens all other replicas in the directory, with the members that they have stored.
+    /// Like [`Database::open_replicas`], but also opens the replicas in the directory that `members` does not list,
+    /// each with its stored membership.
     ///
     /// # Errors
     /// As [`Database::open_replicas`].

@@ -1,6 +1,7 @@
-//! Enables [features](crate::base::features) in the manifest, and restores them from the notes at startup.
+//! Enables [features](crate::base::features) in the manifest, and restores them at startup from the notes in the log.
 //!
-//! The key rule `braces` is such a feature. It is in the first manifest of a database, so no crash can separate the two.
+//! The partition key rule `braces` is such a feature. It is written with a database's first manifest, so a crash cannot
+//! leave the new database without its key rule.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -22,14 +23,15 @@ use crate::directory::log_ends::{self, files_of};
 use crate::directory::manifest::Manifest;
 
 impl Store {
-    /// The partition for the notes of a bucket, unless the database has too many partitions for that.
+    /// Returns the hidden partition that stores a bucket's internal notes, or `None` if the partition count leaves no
+    /// ids for hidden partitions.
     pub(crate) fn hidden_partition(&self, bucket_id: u16) -> Option<PartitionId> {
         let Manifest { partition_count, bucket_count, .. } = self.settings;
         note::count_with_hidden(partition_count, bucket_count)?;
         note::partition_of(bucket_id, partition_count)
     }
 
-    /// The hidden partition of a bucket, if it has notes.
+    /// Returns the bucket's hidden partition if it contains at least one note.
     pub(super) fn used_hidden_partition(&self, bucket: &Bucket) -> Option<PartitionId> {
         self.hidden_partition(bucket.id).filter(|hidden| self.feed.watermark(*hidden) > 0)
     }
@@ -38,10 +40,10 @@ impl Store {
         self.buckets().iter().any(|it| self.used_hidden_partition(it).is_some())
     }
 
-    /// Adds the features that the notes need to the manifest. A restored or rebuilt manifest lacks them.
+    /// Adds to the manifest the features that notes in the log have enabled. A restored or rebuilt manifest lacks them.
     ///
     /// # Errors
-    /// [`OpenError::Format`] if the notes name a feature that this release does not have.
+    /// [`OpenError::Format`] if a note enables a feature that this release does not support.
     pub(super) async fn recover_features(self: &Arc<Self>) -> Result<(), OpenError> {
         if !self.has_notes() {
             return Ok(());
@@ -56,7 +58,8 @@ impl Store {
             needs: format!("1.0 with '{name}'"),
         })?;
         if let Err(error) = database.require_features(features.union(Feature::Notes.into())).await {
-            // Without this flag, the database would report the wrong key rule.
+            // Fail if `BraceKeys` could not be added to the manifest, because the database would report the wrong key
+            // rule.
             if features.contains(Feature::BraceKeys) && database.key_rule() != KeyRule::Braces {
                 return Err(error);
             }
@@ -118,8 +121,8 @@ impl Database {
         on_own_thread(io, work).await
     }
 
-    /// Appends the note for the key rule `braces` to a single-node database that has this rule and lacks the note. A restore
-    /// and a rebuilt manifest take the rule from that note.
+    /// Records the key rule `braces` as a note in the log, if this single-node database uses that rule and has no such
+    /// note yet. Restores and manifest rebuilds recover the key rule from the note.
     ///
     /// # Errors
     /// [`AppendError`] if bucket 0 cannot be read or written.
@@ -130,12 +133,13 @@ impl Database {
         self.record_feature(Feature::BraceKeys).await
     }
 
-    /// Appends the note for a feature that the manifest of a single-node database requires, unless that note exists.
+    /// Appends a note that records `feature` as enabled, unless the log already has such a note. This is for a
+    /// single-node database whose manifest requires the feature.
     ///
     /// # Errors
     /// [`AppendError`] if bucket 0 cannot be read or written.
     pub async fn record_feature(&self, feature: Feature) -> Result<(), AppendError> {
-        // A corrupt note must not disable a feature. It is noted again, after the corruption.
+        // A corrupt note must not disable a feature, so treat the note as missing and append it again.
         let is_noted = match self.needed_features().await {
             Ok(noted) => noted.contains(feature),
             Err(ReadError::Damaged { .. }) => false,
@@ -148,7 +152,7 @@ impl Database {
         Ok(())
     }
 
-    /// Whether the newest notes, back to the first corrupt one, enable `feature`.
+    /// Returns whether `feature` is enabled by a note that is newer than the last corrupt feature note.
     async fn is_noted_after_corruption(&self, feature: Feature) -> bool {
         let Some(hidden) = self.hidden_partition(0) else { return false };
         let range = ReadRange { direction: Direction::Backward, ..ReadRange::from(0, usize::MAX) };
@@ -162,7 +166,8 @@ impl Database {
         Self { sees_notes: true, ..self.clone() }
     }
 
-    /// The partition for the notes of a bucket, unless the database has too many partitions for that.
+    /// Returns the hidden partition that stores a bucket's internal notes, or `None` if the partition count leaves no
+    /// ids for hidden partitions.
     pub fn hidden_partition(&self, bucket_id: u16) -> Option<PartitionId> {
         self.store.hidden_partition(bucket_id)
     }
@@ -202,17 +207,18 @@ impl Database {
         on_own_thread(&store.io, work).await
     }
 
-    /// The features that the notes need, even if a disk error has kept the startup from adding them to the manifest.
+    /// Returns the features that notes in the log have enabled, even if a disk error kept startup from adding them to
+    /// the manifest.
     pub(crate) async fn needed_features(&self) -> Result<Features, ReadError> {
         if !self.store.has_notes() {
             return Ok(Features::default());
         }
         let notes = self.with_notes().local_feature_notes().await?;
-        // Notes can name only features of this release, or the startup would have failed.
+        // `enabled_by` cannot fail here, because startup rejects notes with unknown features.
         Ok(note::enabled_by(&notes).unwrap_or_default().union(Feature::Notes.into()))
     }
 
-    /// The stream [`NoteStream::Features`], as far as this node has it.
+    /// Returns the notes of the stream [`NoteStream::Features`] that are stored on this node.
     async fn local_feature_notes(&self) -> Result<Vec<EventRecord>, ReadError> {
         let bucket = self.store.bucket(PartitionId::new(0));
         let Some(hidden) = bucket.and_then(|it| self.store.used_hidden_partition(&it)) else {

@@ -11,7 +11,8 @@ use crate::directory::data_dir::{self, BUCKETS_NAME, STAGING_NAME, bucket_dir, i
 use crate::directory::log_ends::{self, ENDS_NAME};
 use crate::directory::manifest::Manifest;
 
-/// Creates a database in a directory that has no manifest. It refuses to start afresh over data, or in the target of a restore.
+/// Creates a database in a directory that has no manifest. Fails if the directory has data from an earlier database, or
+/// an unfinished restore.
 pub(super) async fn create(
     io: &Io,
     dir: &Path,
@@ -96,9 +97,10 @@ pub(crate) async fn create_dirs(io: &Io, dir: &Path) -> Result<(), OpenError> {
         }
     };
     match sync_parent(io, lowest).await {
-        // If we lack permission to read the parent, an earlier server process did not create this directory.
+        // If the parent is not readable, the server cannot have created this directory, so no sync is needed.
         Err(OpenError::Disk(error)) if error.kind == DiskErrorKind::ReadOnly => {}
-        // The parent of a mount point may not support directory syncs. If `dir` itself does not, its own syncs fail.
+        // The parent of a mount point may not support directory syncs. Ignoring that is safe: if `dir` does not support
+        // them either, a later sync of `dir` fails.
         Err(OpenError::Disk(error)) if error.cannot_sync_directories() => {}
         other => other?,
     }

@@ -38,11 +38,11 @@ pub(super) struct Launcher {
 #[derive(Debug)]
 pub(super) struct Running {
     pub(super) helper: Arc<Task>,
-    /// In a cluster: the task that writes its log.
+    /// The task that writes the bucket's log. `None` outside a cluster.
     pub(super) writer: Option<Arc<Task>>,
     /// In a cluster, the replica's log until the bucket is closed.
     pub(super) log: Option<ReplicaLog>,
-    /// As [`OpenBucket::released`].
+    /// A clone of [`OpenBucket::released`], which is cancelled once no task uses the bucket's files.
     pub(super) released: Shutdown,
 }
 

@@ -1,4 +1,5 @@
-//! The parts of an [ordered read](crate::base::order) that need the store: closing a time, and reading append times.
+//! Store operations for [ordered reads](crate::base::order): reading append times, and closing a time, which guarantees
+//! that no new event appears at or before it.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -20,7 +21,7 @@ use crate::segment::event_codec::append_time_of_body;
 /// An event with the append time of its transaction, in nanoseconds since the Unix epoch.
 pub type TimedEvent = (u64, EventRecord);
 
-/// Collects the events of a partition read, whose references point into whole frame bodies.
+/// Collects the events of a partition read with their append times. Each `EventRef::body` must be a whole frame body.
 struct Timed(Vec<TimedEvent>);
 
 impl EventVisitor for Timed {
@@ -36,7 +37,7 @@ impl EventVisitor for Timed {
 
 #[doc(hidden)]
 impl Database {
-    /// The latest append time that this node has assigned or heard of.
+    /// Returns the latest append time that this node has assigned or received from another node.
     pub fn order_clock_ns(&self) -> u64 {
         self.store.feed.clock.last()
     }
@@ -57,12 +58,13 @@ impl Database {
         buckets.iter().map(|it| it.times.newest_event.load(Ordering::Acquire)).max().unwrap_or(0)
     }
 
-    /// Closes the time of the newest event in all buckets of a single-node database.
+    /// Ensures that no new event can appear at or before the newest event's append time, and returns that time with the
+    /// end of each partition. For single-node databases only.
     ///
     /// # Errors
-    /// [`ReadError::Unsettled`] if earlier appends have no outcome within the append timeout.
+    /// [`ReadError::Unsettled`] if in-flight appends neither commit nor fail within the append timeout.
     pub async fn horizon(&self) -> Result<Horizon, ReadError> {
-        // This time is in a log, so the clock is beyond it after a restart too.
+        // The newest event's time is stored in a log, so new appends get later times even after a restart.
         let time_ns = self.newest_event_ns();
         let mut buckets = Vec::new();
         for bucket_id in 0..self.bucket_count() {
@@ -124,7 +126,7 @@ impl Database {
         tick.await.map(drop).map_err(|error| unsettled(error.to_string()))
     }
 
-    /// As [`Database::read_partition`], with append times.
+    /// Like [`Database::read_partition`], but returns each event with its append time.
     ///
     /// # Errors
     /// As [`Database::read_stream`].

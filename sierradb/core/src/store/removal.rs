@@ -1,4 +1,4 @@
-//! The parts of erasure and trimming that the server needs from its local replica.
+//! Operations on the local store that the server uses to erase and trim events.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,30 +27,33 @@ use crate::read::visibility::Showing;
 use crate::segment::event_codec::{append_time_of_body, is_salted};
 use crate::segment::redact::{FIX_LEN, content_len};
 
-/// The longest varint of a sequence.
+/// The maximum size in bytes of one varint-encoded sequence in a removal note.
 const TARGET_BYTES: u64 = 7;
 
 #[doc(hidden)]
 impl Database {
-    /// Returns a handle whose reads include trimmed events. Those that are compacted look erased.
+    /// Returns a handle whose reads include trimmed events. Trimmed events whose content was already compacted away are
+    /// returned as erased.
     #[must_use]
     pub fn with_trimmed(&self) -> Self {
         Self { showing: Showing::WithTrimmed, ..self.clone() }
     }
 
-    /// Sets whether new transactions get a salt. A single-node database starts with salt, and a cluster node without.
+    /// Sets whether new transactions get a salt. Salting is initially on for a single-node database, and off for a
+    /// cluster node.
     pub fn set_salting(&self, is_on: bool) {
         self.store.feed.set_salting(is_on);
     }
 
-    /// The most targets that fit into one note, beside 600 bytes of metadata.
+    /// Returns the maximum number of events that one removal note can list, leaving room for 600 bytes of metadata.
     pub fn note_capacity(&self) -> usize {
         let fitting =
             self.max_transaction_bytes().saturating_sub(NOTE_RESERVE_BYTES) / TARGET_BYTES;
         usize::try_from(fitting).unwrap_or(usize::MAX).clamp(1, MAX_NOTE_TARGETS)
     }
 
-    /// Builds the note for a removal. Its feature must be enabled before it is appended.
+    /// Builds the transaction that records `removal` in a bucket's log. Enable the feature that the removal requires
+    /// before appending it.
     pub fn removal_note(
         &self,
         bucket_id: u16,
@@ -67,10 +70,10 @@ impl Database {
         )
     }
 
-    /// Returns the state of a bucket after all notes that are committed on this node.
+    /// Returns a bucket's erase and trim status, after applying all removal notes that are committed on this node.
     ///
     /// # Errors
-    /// This node does not hold the bucket, or a note cannot be read.
+    /// Fails if this node does not store the bucket, or a note cannot be read.
     pub async fn removal_status(&self, bucket_id: u16) -> Result<RemovalStatus, ReadError> {
         Ok(self.with_loaded_removals(PartitionId::new(bucket_id)).await?.removals.state().status())
     }
@@ -80,7 +83,7 @@ impl Database {
         self.store.reserve.bytes()
     }
 
-    /// The free bytes and the bytes that appends need, if the disk has too few.
+    /// If appends are refused for lack of disk space, returns the free bytes and the required free bytes.
     pub fn disk_shortage(&self) -> Option<(u64, u64)> {
         self.store.buckets().iter().find_map(|bucket| match bucket.admission().health() {
             Health::Full { free_bytes, needed_bytes } => Some((*free_bytes, *needed_bytes)),
@@ -93,7 +96,7 @@ impl Database {
         self.store.reserve.is_near()
     }
 
-    /// Statistics for monitoring.
+    /// Returns the erasure, trim and compaction statistics of all local buckets.
     pub fn removal_stats(&self) -> RemovalStats {
         let mut stats = RemovalStats::default();
         for bucket in self.store.buckets().iter() {
@@ -140,7 +143,8 @@ impl Database {
         Ok(outlines.found)
     }
 
-    /// Describes the frame that holds a version of a stream, without reading it. `None` if the indexes lack an entry.
+    /// Uses the indexes to describe the frame that contains `version` of a stream, without reading the frame. Returns
+    /// `None` if a needed index entry is missing.
     ///
     /// # Errors
     /// As [`Database::read_stream`].
@@ -206,7 +210,8 @@ impl Database {
         Ok(is_due.then(|| self.grace_note_of(&bucket, grace)))
     }
 
-    /// Returns the note that advances the grace period, even if it is not due.
+    /// Returns a note that records the time elapsed in the grace period of a bucket's trims, even if no such note is
+    /// due yet.
     ///
     /// # Errors
     /// As [`Database::removal_status`].
@@ -222,8 +227,8 @@ impl Database {
     fn grace_note_of(&self, bucket: &Bucket, grace: Duration) -> Transaction {
         let state = bucket.removals.state();
         let elapsed = bucket.removals.elapsed(&state, self.store.io.clock().now());
-        // An overdue note means that the bucket accepted no writes, and so no undo either. The extra time does not
-        // count.
+        // Cap the elapsed time. If this note is overdue, the bucket was not accepting writes, so nobody could undo a
+        // trim. That downtime must not use up the grace period.
         let [elapsed_ms, grace_ms] = [elapsed.min(GRACE_SAVE_INTERVAL), grace]
             .map(|it| u64::try_from(it.as_millis()).unwrap_or(u64::MAX));
         // The expected version keeps two leaders from counting the same time twice.
@@ -236,8 +241,8 @@ impl Database {
         )
     }
 
-    /// Waits until no file of a bucket on this node holds content that its first `notes` notes erase. Returns `false` if
-    /// that is not certain within `patience`.
+    /// Waits until the content erased by the bucket's first `notes` removal notes is gone from all of its files on this
+    /// node. Returns `false` if that cannot be confirmed within the timeout `patience`.
     pub async fn wait_until_redacted(
         &self,
         bucket_id: u16,
@@ -265,7 +270,8 @@ impl Database {
         self.store.io.timeout(patience, wait).await == Some(Some(true))
     }
 
-    /// Whether the folder of a bucket has no frames outside its open log. It logs those that only the operator may delete.
+    /// Returns whether the bucket's folder has no event data other than its open log. Logs a warning about leftover
+    /// files that only the operator may delete.
     async fn has_no_leftovers(&self, bucket_id: u16, is_open: bool) -> Result<bool, DiskError> {
         let (io, dir) = (&self.store.io, bucket_dir(&self.store.recovery.dir, bucket_id));
         let (entries, mut kept) = (files_of(io, &dir).await?, Vec::new());
@@ -311,7 +317,7 @@ impl Database {
     }
 }
 
-/// Describes events whose references point into whole frame bodies.
+/// Collects an `Outline` of each visited event. Each `EventRef::body` must be a whole frame body.
 struct Outlines {
     removed: Arc<Removed>,
     found: Vec<Outline>,

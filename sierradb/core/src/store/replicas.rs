@@ -17,7 +17,7 @@ use crate::replica::{Membership, ReplicaLog};
 use crate::segment::around::Unreadable;
 use crate::segment::file::SegmentFile;
 
-/// A replica that is set aside goes to a folder with this name and a number.
+/// The name prefix of the numbered folders into which a diverged replica's files are moved.
 pub(super) const DIVERGED_PREFIX: &str = "diverged-";
 
 impl Store {
@@ -84,7 +84,7 @@ impl Store {
         on_own_thread(&self.io, work).await
     }
 
-    /// Closes a bucket and moves its files into a new folder inside the bucket's folder, which it returns.
+    /// Closes a bucket and moves its files into a new subfolder of the bucket's folder. Returns the subfolder's path.
     pub(crate) async fn set_replica_aside(&self, bucket_id: u16) -> Result<PathBuf, OpenError> {
         self.close_replica(bucket_id).await;
         for partition in self.feed.partitions_of(bucket_id, self.settings.bucket_count) {
@@ -153,8 +153,8 @@ pub(super) async fn has_replica(io: &Io, dir: &Path) -> Result<bool, DiskError> 
     if entries.iter().all(|entry| entry.name != STATE_NAME) {
         return Ok(false);
     }
-    // The state is durable before the first segment is created. Without either, the creation of a replica was interrupted,
-    // and that replica has neither voted nor stored anything.
+    // The state file is made durable before the first segment is created. With neither a valid state file nor a
+    // segment, the replica's creation was interrupted, so it has not voted or stored anything.
     Ok(match Slots::read(io, dir, Unreadable::IsDamage).await? {
         SlotsRead::Nothing | SlotsRead::BothDamaged => false,
         SlotsRead::State(_) | SlotsRead::Unreadable(_) => true,
@@ -165,13 +165,15 @@ async fn finish_removal(io: &Io, dir: &Path) -> Result<(), DiskError> {
     has_replica(io, dir).await.map(drop)
 }
 
-/// If this is the state file of a replica that is being set aside, returns the name of the folder that its files go to.
+/// If `entry` is the renamed state file of a replica that is being moved aside, returns the name of the destination
+/// folder.
 fn set_aside_folder(entry: &Entry) -> Option<&str> {
     let folder = entry.name.strip_suffix(STATE_NAME)?.strip_suffix('.')?;
     folder.starts_with(DIVERGED_PREFIX).then_some(folder)
 }
 
-/// Moves the files of a replica that is being set aside, if there is one, and its state file last. Durable on return.
+/// Durably finishes moving a diverged replica's files into their subfolder, if such a move has begun. The state file is
+/// moved last.
 async fn finish_set_aside(io: &Io, dir: &Path) -> Result<(), DiskError> {
     let entries = files_of(io, dir).await?;
     let found = entries.iter().find_map(|entry| Some((entry, set_aside_folder(entry)?)));
@@ -215,7 +217,8 @@ async fn renew_state(io: &Io, dir: &Path, mut state: SlotState) -> Result<(), Di
     io.remove_if_present(&dir.join(STATE_NAME)).await?;
     let mut slots = Slots::open(io, dir, state).await?;
     if let Err(error) = slots.save(|_| {}).await {
-        // Beside a log, startup would take an empty state file for that of a replica that has lost its votes.
+        // Delete the empty state file. If startup found it next to a log, it would conclude that the replica has lost
+        // its votes.
         io.remove_if_present(&dir.join(STATE_NAME)).await?;
         return Err(error);
     }

@@ -58,7 +58,7 @@ impl Store {
 }
 
 async fn count(bucket: &Bucket) -> Result<u64, ReadError> {
-    // Both lists are taken under one lock, so a segment that is being sealed counts once.
+    // Read the live and sealed segment lists under one lock, so that a segment being sealed is counted exactly once.
     let (mut total, sealed) = {
         let segments = bucket.segment_set.read();
         let live = segments.live.iter().map(|it| u64::from(it.index.new_stream_count()));

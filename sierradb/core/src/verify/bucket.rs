@@ -45,13 +45,13 @@ struct Run {
 enum Step {
     /// The segment ended cleanly. The log continues from this position, or ends there.
     Next(LogEnd),
-    /// Corruption extends to the end of the segment, so the next segment's header is taken as given.
+    /// Corruption extends to the end of the segment, so the next segment's header cannot be checked against it.
     Damaged,
     /// The log ends here.
     Last(LogEnding),
 }
 
-/// The check of one bucket.
+/// The state of the verification of one bucket.
 pub(super) struct BucketCheck<'a> {
     io: &'a Io,
     dir: PathBuf,
@@ -68,7 +68,7 @@ pub(super) struct BucketCheck<'a> {
     /// Whether the segment being read has a redacted event.
     is_redacted: bool,
     runs: Vec<Run>,
-    /// The last saved end of the log.
+    /// The log's end position as recorded in the file `ends`.
     noted: Option<End>,
     /// The segment and offset after the last valid frame.
     reached: (u64, u64),
@@ -111,7 +111,7 @@ impl<'a> BucketCheck<'a> {
         }
     }
 
-    /// Sets the last saved end, which the log must reach.
+    /// Sets the end position recorded in the file `ends`. A shorter log is reported as corrupt.
     pub(super) fn with_end(self, noted: Option<End>) -> Self {
         Self { noted, ..self }
     }
@@ -206,7 +206,7 @@ impl<'a> BucketCheck<'a> {
     fn compare_end(&mut self, found: &[FoundSegment]) {
         let Some(noted) = self.noted.filter(|noted| noted.place > self.reached) else { return };
         let (segment, _) = noted.place;
-        // Ignore later files, which may be preallocated and unused.
+        // Ignore segment files after the recorded end, which may be preallocated and unused.
         let last = found.iter().map(|found| found.number).filter(|number| *number <= segment).max();
         for missing in (last.unwrap_or(0) + 1..=segment).take(MAX_FINDINGS) {
             self.findings.damage(FindingLocation::segment(missing), Problem::MissingSegment);
@@ -223,7 +223,8 @@ impl<'a> BucketCheck<'a> {
         }
     }
 
-    /// The header to read a segment with; `None` if the log ends before it.
+    /// Checks a segment's header and returns it, or returns `expected` if the stored header is corrupt. Returns `None`
+    /// if the log ends before this segment.
     async fn header(
         &mut self,
         segment: &FoundSegment,
@@ -339,7 +340,8 @@ impl<'a> BucketCheck<'a> {
         Ok(step)
     }
 
-    /// Takes a segment's counts and end from its index file. Returns `None` if that file is unusable.
+    /// Reads a segment's frame and event counts from its index file instead of scanning it, and returns the segment's
+    /// end. Returns `None` if the index file is unusable.
     async fn trust_index(
         &mut self,
         segment: &FoundSegment,
@@ -406,7 +408,7 @@ impl<'a> BucketCheck<'a> {
         Ok(())
     }
 
-    /// Reads the frames of a segment. The flag says whether they are all good.
+    /// Checks the frames of a segment. Returns how the segment ended, and whether it was free of corruption.
     async fn frames(
         &mut self,
         segment: &FoundSegment,
@@ -513,7 +515,7 @@ impl<'a> BucketCheck<'a> {
                 let frame = match reader.next().await {
                     Ok(Some(frame)) => frame,
                     Err(ScanError::Disk(error)) => return Err(error),
-                    // The frame was valid in the first pass. The next verification will report it.
+                    // The frame has become corrupt since the first pass. Leave it for the next verification to report.
                     Ok(None) | Err(ScanError::Bad(_)) => break,
                 };
                 let place = FindingLocation::at(run.number, frame.offset);
@@ -524,7 +526,8 @@ impl<'a> BucketCheck<'a> {
         Ok(())
     }
 
-    /// Scans and classifies the position where the valid frames of a segment end.
+    /// Scans the bytes after a segment's last valid frame, and classifies them as a clean end, a torn write or
+    /// corruption.
     async fn judge(
         &self,
         segment: &FoundSegment,

@@ -1,8 +1,9 @@
-//! Checks the rules that span frames: gapless sequences and versions, one partition key per stream, and unique ids.
+//! Checks the invariants that span frames: gapless sequences and versions, one partition key per stream, and unique
+//! ids.
 //!
-//! Sequences are checked in the first pass. Streams and ids may be too many for memory, so they are split by their
-//! hash: a pass takes the share that is its residue modulo a power of two, and that power doubles whenever a pass
-//! would hold more than its budget.
+//! Sequences are checked in the first pass over the log. Streams and ids may not fit into memory, so each pass checks
+//! only the streams and ids with `hash % passes == pass`. The number of passes doubles whenever a pass exceeds its
+//! memory budget.
 
 use std::collections::BTreeMap;
 
@@ -34,7 +35,7 @@ pub(super) struct Continuity {
     budget: usize,
     pass: u64,
     passes: u64,
-    /// Whether no event was skipped. Otherwise streams and ids cannot be checked.
+    /// Whether every event so far has been read. Streams and ids are checked only while this is true.
     has_all_events: bool,
     last_append_ns: u64,
     partitions: BTreeMap<u16, PartitionReport>,
@@ -65,7 +66,7 @@ impl Continuity {
         self.pass
     }
 
-    /// The partitions seen.
+    /// Returns a report for each partition in which events were found.
     pub(super) fn into_partitions(self) -> impl Iterator<Item = PartitionReport> {
         self.partitions.into_values()
     }

@@ -20,13 +20,13 @@ use crate::segment::reader::{FrameReader, ReadHeaderError, ScanError, read_segme
 pub enum DumpItem {
     /// The segment header.
     Header {
-        /// 0 for the meta group, bucket + 1 otherwise.
+        /// The log's Raft group: the bucket id plus 1, or 0 for the metadata group.
         group: u16,
         /// Segment number.
         number: u64,
         /// Log index of the first frame.
         first_index: u64,
-        /// Header checksum of the frame before.
+        /// The header checksum of the previous segment's last frame.
         chain: u32,
         /// Size limit of the segment.
         segment_size_bytes: u64,
@@ -45,30 +45,30 @@ pub enum DumpItem {
         kind: String,
         /// Partition of a transaction.
         partition_id: u16,
-        /// Commit index its leader knew when it was made.
+        /// The leader's commit index when it created the entry.
         commit_hint: u64,
-        /// Its header checksum, which the next frame repeats.
+        /// The frame's header checksum, which the next frame stores as its link to this frame.
         chain: u32,
-        /// Pattern that its body is masked with; 0 if none.
+        /// The number of the XOR pattern applied to the stored body. The body is unmasked if this is 0 or 255.
         mask: u8,
     },
     /// An event in the preceding frame.
     Event {
-        /// Sequence in its partition.
+        /// The event's sequence in its partition.
         sequence: u64,
         /// Event id.
         event_id: Uuid,
         /// Stream id.
         stream_id: String,
-        /// Version in its stream.
+        /// The event's version in its stream.
         stream_version: u64,
         /// Event name.
         name: String,
-        /// Nanoseconds since 1970.
+        /// The event's timestamp, in nanoseconds since the Unix epoch.
         timestamp_ns: u64,
-        /// Bytes of payload.
+        /// The payload size in bytes.
         payload_len: usize,
-        /// Bytes of metadata.
+        /// The metadata size in bytes.
         metadata_len: usize,
     },
     /// Invalid or unreadable data.
@@ -90,9 +90,9 @@ pub enum DumpItem {
         /// The length of the file on disk.
         stored_len: u64,
     },
-    /// The payload of the previous event is filler.
+    /// The content of the preceding event was removed and overwritten with filler bytes.
     Redacted {
-        /// Whether a final trim has removed the content. Otherwise an erasure has.
+        /// `true` if the content was removed by a permanent trim, and `false` if it was erased.
         is_trimmed: bool,
     },
 }

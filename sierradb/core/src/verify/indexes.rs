@@ -15,12 +15,12 @@ use crate::index::file::page::PAGE_LEN;
 use crate::index::file::sealed::{Expect, SealedIndex};
 use crate::segment::file::{FIRST_FRAME_OFFSET, LogEnd, SegmentFile, SegmentHeader};
 
-/// Bytes of frames in a sealed segment of this length.
+/// Returns the total size of the frames in a sealed segment of `used_len` bytes, excluding the segment header.
 pub(super) fn frame_bytes(used_len: u64) -> u64 {
     used_len.saturating_sub(FIRST_FRAME_OFFSET)
 }
 
-/// Opens the index of segment `number` that must end at `end`.
+/// Opens the index file of segment `number`, and checks that it describes a segment that ends at `end`.
 pub(super) async fn open(
     io: &Io,
     dir: &Path,
@@ -113,7 +113,7 @@ async fn compare_pages(stored: &dyn File, expected: &[Bytes]) -> Result<Option<u
     Ok(None)
 }
 
-/// An error and what caused it, in one line.
+/// Formats an error and its chain of sources on one line.
 pub(super) fn with_causes(error: impl std::error::Error) -> String {
     let causes = std::iter::successors(error.source(), |cause| cause.source());
     causes.fold(error.to_string(), |text, cause| format!("{text}: {cause}"))

@@ -11,7 +11,8 @@ use crate::index::removed::file::REMOVALS_NAME;
 use crate::recovery::found_segments::FoundSegment;
 use crate::segment::around::Unreadable;
 
-/// Reports an interrupted overwrite, and corruption that loses no events.
+/// Reports an interrupted redaction, a corrupt redaction journal or `removals` file, and a corrupt head or block table
+/// copy in a compacted segment. None of these loses events.
 pub(super) async fn check(
     io: &Io,
     dir: &Path,

@@ -1,4 +1,4 @@
-//! The options and the findings of a check.
+//! The options and the report of an integrity check (`sierradb verify`).
 
 use std::fmt;
 use std::path::PathBuf;
@@ -13,11 +13,11 @@ use crate::base::error::OpenError;
 pub struct VerifyOptions {
     /// The bucket to check, or `None` for all.
     pub bucket_id: Option<u16>,
-    /// How much is read.
+    /// Whether to read every segment, or only the data that startup reads.
     pub depth: VerifyDepth,
 }
 
-/// How much a check reads.
+/// How much of the stored data an integrity check reads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum VerifyDepth {
     /// Every byte of every segment.
@@ -38,18 +38,18 @@ pub enum Soundness {
     Damaged,
 }
 
-/// The result of a check.
+/// The result of an integrity check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VerifyReport {
     /// The buckets checked.
     pub buckets: Vec<BucketReport>,
-    /// The non-empty partitions of these buckets, in ascending order.
+    /// The non-empty partitions of the checked buckets, in ascending order.
     pub partitions: Vec<PartitionReport>,
     /// The problems, in the order in which they were found.
     pub findings: Vec<Finding>,
     /// The number of findings beyond [`MAX_FINDINGS`](crate::base::limits::MAX_FINDINGS).
     pub unlisted_findings: u64,
-    /// The worst of all findings, listed or not.
+    /// The severity of the worst finding, including findings that are not listed.
     pub soundness: Soundness,
 }
 
@@ -91,7 +91,7 @@ pub enum LogEnding {
 pub struct PartitionReport {
     /// The partition's id.
     pub partition_id: u16,
-    /// Events read, or counted by index files.
+    /// The partition's event count. A quick check gets the counts of sealed segments from their index files.
     pub events: u64,
     /// The sequence of the first event.
     pub first_sequence: u64,

@@ -19,8 +19,8 @@ use crate::recovery::found_segments::FoundSegment;
 use crate::segment::file::SegmentFile;
 use crate::segment::view::SegmentView;
 
-/// Merges each run of a bucket again and compares the result with its file. A run built from outdated index files is
-/// not reported: repairs leave those behind, and startup removes them.
+/// Rebuilds each merged index of a bucket and compares the result with the stored file. A merged index built from
+/// outdated index files is not reported, because repairs leave such files behind and startup removes them.
 ///
 /// # Errors
 /// Fails if the directory cannot be listed.
@@ -46,7 +46,8 @@ pub(super) async fn check(
     Ok(())
 }
 
-/// The segments of `span`, if each has an index file that opens.
+/// Opens the segments in `span` with their index files. Returns `None` if a segment is missing or its index cannot be
+/// opened.
 pub(super) async fn inputs(
     io: &Io,
     dir: &Path,

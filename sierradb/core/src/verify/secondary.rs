@@ -1,4 +1,4 @@
-//! Compares secondary indexes (`.sdx` files) with what they were built from.
+//! Verifies secondary indexes (`.sdx` files) by rebuilding them and comparing the bytes.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -35,7 +35,7 @@ fn file_of(kind: SegmentFile, number: u64) -> PathBuf {
     Path::new(DIR).join("buckets/00000").join(kind.name(number))
 }
 
-/// A closed directory with 600 events in about five segments.
+/// Creates and closes a database with 600 events in about five segments.
 async fn filled(host: &SimHost) -> Io {
     let io = host.boot();
     let db = Database::open_with(io.clone(), Path::new(DIR), options()).await.unwrap();
@@ -91,7 +91,7 @@ fn intact_directory_has_no_findings_and_correct_counts() {
         }
         assert!(told.len() >= 4);
         assert_eq!(host.files(), before);
-        // Index files alone give the same numbers.
+        // A quick check, which takes its counts from the index files, gives the same report.
         let quick = check(&io, VerifyDepth::Quick).await;
         assert_eq!(quick, report);
     });
@@ -183,7 +183,7 @@ fn a_damaged_segment_header_does_not_hide_the_frames() {
     });
 }
 
-/// Number and end of the last segment.
+/// Returns the number of the last segment and its state after its last frame.
 async fn last_segment(io: &Io) -> (u64, ActiveSegment) {
     let dir = Path::new(DIR).join("buckets/00000");
     let listed = io.disk().list(&dir).await.unwrap();

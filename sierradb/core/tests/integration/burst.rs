@@ -28,7 +28,7 @@ async fn open(io: &Io, bucket_count: u16) -> Database {
     Database::open_with(io.clone(), Path::new(DIR), options(bucket_count)).await.unwrap()
 }
 
-/// A key whose partition is in this bucket.
+/// Returns a partition key that maps to `bucket`.
 fn key_of(db: &Database, bucket: u16) -> Uuid {
     let mut keys = (1..0xffff).step_by(64).map(|hash| Uuid::from_u128(hash * (u128::MAX / 0xffff)));
     keys.find(|key| db.partition_of_key(*key) == PartitionId(bucket)).unwrap()
@@ -97,7 +97,8 @@ fn append_stops_idle_preallocation_in_all_buckets() {
         }
         append(&db, 1, 20..21).await;
         io.sleep(Duration::from_millis(200)).await;
-        // Bucket 1 gets the regular step for a busy log, which is larger because it has grown fast.
+        // Bucket 1 gets only the preallocation for a busy log. That chunk is larger than usual because its log has
+        // grown fast.
         assert_eq!((log_file_mib(&io, 0).await, log_file_mib(&io, 1).await), (30, 32));
         db.close().await;
     });

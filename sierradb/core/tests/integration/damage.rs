@@ -20,7 +20,8 @@ use sierradb_io::Prng;
 use sierradb_io::sim::search_size;
 use uuid::Uuid;
 
-/// The numbers of rounds in a long test run.
+/// The number of bit-flip rounds in a long test run. `SIDE_FILES` is the number of rounds that damage an auxiliary
+/// file.
 const FLIPS: u64 = 150;
 const SIDE_FILES: u64 = 60;
 
@@ -90,7 +91,7 @@ impl Known {
         }
     }
 
-    /// A transaction over one stream or, at times, two of the same key.
+    /// Returns a random transaction for one stream or, sometimes, for two streams with the same partition key.
     fn draw(&self, db: &Database, prng: &mut Prng) -> Transaction {
         let first = prng.below(STREAMS);
         let key = key_of(first);
@@ -128,7 +129,7 @@ impl Known {
 
 type Check = Result<(), String>;
 
-/// Two directories with the same kind of content: one closed, one as a crash would leave it.
+/// Two copies of one database: one closed cleanly, and one as a crash would leave it.
 struct Origin {
     _dir: tempfile::TempDir,
     closed: PathBuf,
@@ -428,8 +429,8 @@ fn backward(events: &[EventRecord], read: Read<'_>, tally: &mut Tally) -> Check 
     Ok(())
 }
 
-/// Makes random appends and retries. Each append must fail because of the corruption or get the next numbers, and no
-/// retry may be stored twice.
+/// Makes random appends and retries. Each append must either fail because of the corruption or get the next sequences
+/// and versions, and no retry may be stored twice.
 fn append(db: &Database, known: &mut Known, prng: &mut Prng, tally: &mut Tally) -> Check {
     for _ in 0..STREAMS {
         let transaction = known.draw(db, prng);

@@ -1,4 +1,4 @@
-//! The embedded database on real files, as a program uses it.
+//! Tests the public API of the embedded database on real files.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking, in its helpers too")]
 
 use sierradb::limits::MAX_TIMESTAMP_NS;

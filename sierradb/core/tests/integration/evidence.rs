@@ -1,5 +1,5 @@
-//! Tests that the evidence of a lost frame's durability survives restarts, so that the loss is never taken for a torn
-//! write.
+//! Tests that the files recording a lost frame as durable survive restarts, so that the loss is never mistaken for a
+//! torn write.
 #![expect(
     clippy::unwrap_used,
     clippy::indexing_slicing,
@@ -59,8 +59,8 @@ fn segments(host: &SimHost) -> Vec<(PathBuf, Vec<u8>)> {
     paths.map(|path| (path.clone(), host.current_image(path).unwrap())).collect()
 }
 
-/// Zeroes a sector of the last frame so that it looks torn, and deletes the checkpoint. The state file still proves it
-/// durable.
+/// Zeroes a sector of the last frame so that it looks torn, and deletes the checkpoint. The state file still records
+/// the frame as durable.
 async fn lose_the_last_frame(host: &SimHost) {
     let (_, db) = open(host).await;
     for n in 0..20 {
@@ -126,7 +126,8 @@ fn corrupt_bucket_is_not_preallocated() {
         }
         io.sleep(Duration::from_secs(5)).await;
         db.close().await;
-        // The log now ends in the full first segment: the second one, with its frames, looks like a successor.
+        // Corrupt the header of segment 2. The log then seems to end in segment 1, and preallocation could mistake
+        // segment 2 for an unused file.
         assert!(host.flip_bit(file("0000000002.seg"), 20, 3));
         let before = segments(&host);
         let (io, db) = open(&host).await;
@@ -169,7 +170,8 @@ fn sync_marker_proves_that_a_lost_header_was_written() {
         io.sleep(Duration::from_millis(100)).await; // the sync marker is written once the writer is idle
         host.kill();
         drop(db);
-        // This looks like a torn first batch, but was acknowledged. Only the sync marker proves that.
+        // A zeroed segment header looks like a torn first write. Only the sync marker proves that the append was
+        // acknowledged.
         assert!(host.overwrite(file("0000000001.seg"), 0, &[0; 512]));
         let before = segments(&host);
         let (_, db) = open(&host).await;

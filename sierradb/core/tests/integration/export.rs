@@ -56,7 +56,7 @@ async fn fill(io: &Io) -> Database {
     database
 }
 
-/// Writes everything that is exported to another directory.
+/// Exports the database with its payloads replaced, and writes the exported files to `COPY`.
 async fn copy(io: &Io, depth: ExportDepth) {
     for dir in ["", "/buckets", "/buckets/00000", "/buckets/00001"] {
         io.disk().create_dir(Path::new(&format!("{COPY}{dir}"))).await.unwrap();
@@ -227,7 +227,7 @@ async fn share_users(io: &Io, database: &Database) {
     }
 }
 
-/// A closed database with notes of shared users in its first segment and in its last one.
+/// Creates and closes a database that has user account notes in its first and last segments.
 async fn with_shared_users(io: &Io) {
     let database = Database::open_with(io.clone(), Path::new(DIR), options()).await.unwrap();
     share_users(io, &database).await;
@@ -242,7 +242,7 @@ async fn open_unredacted(io: &Io) -> Export {
     Export::open(io, Path::new(DIR), options).await.unwrap().0
 }
 
-/// Returns the files of a full export without a filler, after checking that none of them has a hash.
+/// Returns the files of an export that keeps payloads, after checking that none of them contains the password hash.
 async fn unredacted_files(mut export: Export) -> BTreeMap<String, Vec<u8>> {
     let mut files = BTreeMap::new();
     while let Some(part) = export.next().await.unwrap() {

@@ -51,7 +51,7 @@ async fn fill(db: &Database, from: u64) {
     }
 }
 
-/// A directory that was closed with 100 events in each bucket.
+/// Creates and closes a database with 100 events in each bucket.
 async fn filled(host: &SimHost) {
     let db = open(host).await.unwrap();
     fill(&db, 0).await;
@@ -101,7 +101,8 @@ async fn missing_segments(host: &SimHost) -> Vec<u64> {
     missing.filter_map(|it| it.segment).collect()
 }
 
-/// Checks that startup fails with the saved log end, changes nothing, and succeeds once the files are restored.
+/// Checks that startup fails with an error that states where the log used to end, changes no files, and succeeds once
+/// the `left_out` files are restored.
 async fn is_refused_until_it_is_whole(host: &SimHost, left_out: Vec<(PathBuf, Vec<u8>)>) {
     let before = host.files();
     let refused = open(host).await.unwrap_err();
@@ -276,7 +277,8 @@ fn a_replica_without_its_files_has_forgotten_its_votes() {
         let notes = format!("{notes}crc32c = {crc:08x}\n");
         host.put_file(Path::new(DIR).join("ends"), notes.as_bytes());
         leave_out(&host, |_| true);
-        // This must persist across restarts, because other nodes may rely on a vote that the replica has lost.
+        // `Standing::Forgotten` must persist across restarts, because other nodes may rely on a vote that the replica
+        // has lost.
         for _ in 0..2 {
             assert_eq!(standings(&host).await, [Standing::Sound, Standing::Forgotten]);
         }

@@ -1,5 +1,5 @@
-//! The embedded database against plain maps: appends, retries, refusals, scans and look-ups over many small
-//! segments, through seals, kills, power cuts and reopens, with a cache too small for the data.
+//! Compares the embedded database with an in-memory model. Random appends, retries, scans and lookups run over many
+//! small segments, with seals, kills, power losses and restarts, and with a cache too small for the data.
 #![expect(
     clippy::indexing_slicing,
     clippy::panic,
@@ -38,7 +38,7 @@ struct Stored {
 #[derive(Default)]
 struct Model {
     partitions: BTreeMap<u16, Vec<Stored>>,
-    /// Key of a stream and the sequences of its events.
+    /// The partition key of each stream, and the sequences of its events.
     streams: BTreeMap<(u16, StreamId), (Uuid, Vec<u64>)>,
     ids: BTreeMap<Uuid, BTreeMap<u16, u64>>,
     /// Every transaction with its first sequence.

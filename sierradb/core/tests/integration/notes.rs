@@ -1,4 +1,5 @@
-//! Notes are stored like events but are invisible, and their feature flags keep older releases away.
+//! Tests that internal notes are stored like events but hidden from clients, and that their feature flags stop older
+//! releases from opening the database.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking, in its helpers too")]
 
 use std::path::Path;
@@ -57,7 +58,7 @@ async fn notes(db: &Database) -> Vec<EventRecord> {
     db.read_stream(HIDDEN, &stream, ReadRange::from(0, 10)).await.unwrap().events
 }
 
-/// Checks that `db` has `note` and its flags, and shows only the `events` of one stream.
+/// Checks that `db` stores `note` and requires its features, and that clients see only one stream with `events` events.
 async fn assert_hidden(db: &Database, note: &EventRecord, events: u64) {
     assert_eq!(notes(db).await, std::slice::from_ref(note));
     assert_eq!(db.features().to_string(), "notes order");

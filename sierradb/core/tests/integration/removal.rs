@@ -317,7 +317,8 @@ fn adjacent_blocks_of_a_compacted_segment_take_one_disk_read() {
         trim_most(&mut world).await;
         world.idle().await;
         assert!(world.host.current_image(file("0000000001.seg")).unwrap().starts_with(b"SIERRCMP"));
-        // The background tasks use the disk at full seconds.
+        // Wait half a second, so that the background tasks, which use the disk on each whole second, do not affect the
+        // count.
         world.io.sleep(std::time::Duration::from_millis(500)).await;
         let before = world.host.completions();
         let start = LogPlace { bucket_id: 0, segment: 1, offset: 4096, index: 2 };

@@ -43,7 +43,7 @@ async fn open(host: &SimHost) -> (Io, Database) {
     (io, db)
 }
 
-/// The event of sequence `n`: of stream `a` if `n` is even, else of `b`.
+/// Returns the transaction for sequence `n`: one event in stream `a` if `n` is even, and in stream `b` otherwise.
 fn transaction(n: u64) -> Transaction {
     let event = NewEvent {
         event_id: Uuid::from_u128(u128::from(n) + 1_000),

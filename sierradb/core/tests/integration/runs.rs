@@ -1,4 +1,4 @@
-//! Tests for merged index files and their in-memory caches: the cost of lookups, and that results depend on neither.
+//! Tests that merged index files and in-memory index caches make lookups cheaper without changing their results.
 #![expect(
     clippy::unwrap_used,
     clippy::indexing_slicing,
@@ -22,7 +22,7 @@ const KEY: Uuid = Uuid::from_u128(1);
 const PARTITION: PartitionId = PartitionId::new(0);
 const RUN: &str = "/data/buckets/00000/0000000001-0000000016.idx";
 const STREAMS: u64 = 10;
-/// Four events fill a segment, so this many seal 17 segments.
+/// The number of events that seals 17 segments, at four events per segment.
 const EVENTS: u64 = 70;
 
 async fn open(host: &SimHost) -> (Io, Database) {

@@ -13,7 +13,7 @@ use crate::support::one_event;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Four events fill a segment, so these make five, the last one unsealed.
+/// The number of events that fills five segments, at four events each. The last segment is not sealed.
 const EVENTS: u64 = 20;
 
 fn file(segment: u64, extension: &str) -> String {

@@ -1,4 +1,5 @@
-//! Searches and conditions, compared with a plain read of the log, in every state of the secondary index.
+//! Tests that searches and append conditions agree with a full scan of the log, whether the secondary index is intact,
+//! missing, stale or corrupt.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking, in its helpers too")]
 
 use std::path::Path;
@@ -50,7 +51,8 @@ impl Store {
         self.draws.between(0, limit)
     }
 
-    /// Returns a random transaction. It draws from more names and categories than a segment's index has codes for.
+    /// Returns a random transaction. It uses more distinct event names and stream categories than a segment's secondary
+    /// index can assign codes to.
     fn transaction(&mut self, payload_len: usize) -> Transaction {
         let key_name = *self.draws.pick(&KEYS).unwrap();
         let events: Vec<_> = (0..=self.skewed(4))
@@ -172,7 +174,8 @@ fn tagged(transaction: Transaction, position: usize, tag: &str) -> Transaction {
     transaction.with_extension(position, &Extension::Tag(tag.to_owned())).unwrap()
 }
 
-/// A write of the key `users` that adds `tag` unless an event has it.
+/// Returns a transaction for the partition key `users` that appends an event with `tag`, on condition that no event has
+/// that tag yet.
 fn claim(id: u64, tag: &str) -> Transaction {
     let key = key("users").uuid();
     let transaction =
@@ -287,7 +290,7 @@ fn all_conditions_of_a_write_are_checked_in_one_pass() {
         store.fill(150, 3_000).await;
         store.settle().await;
         let end = store.all().await.len() as u64;
-        // No index helps with a prefix that has no separator.
+        // A stream prefix without a category separator cannot use the secondary index.
         let unindexed = |nth: u64, from| Condition::Absent {
             selector: Selector::new().prefix(format!("x{nth}")),
             from,
@@ -305,7 +308,7 @@ fn all_conditions_of_a_write_are_checked_in_one_pass() {
             "{one} reads for one condition, {many} for 64"
         );
 
-        // The early start of an indexed condition does not make the other one read from there.
+        // The indexed condition starts at sequence 0, but that must not make the unindexed condition scan from 0 too.
         let tagged = Condition::Absent { selector: Selector::new().tag("none"), from: 0 };
         let mixed = reads(vec![tagged, unindexed(0, end)]).await;
         assert!(mixed <= one / 3, "{mixed} reads, and {one} for the whole key");
@@ -452,7 +455,7 @@ fn the_index_of_the_active_segment_is_saved_and_continued_after_a_restart() {
         let whole = host.durable_image(UNSEALED).unwrap();
         assert_eq!(host.mark_hits("secondary.loaded"), 1);
 
-        // A crash leaves an older file. Without a usable one, the whole segment is scanned.
+        // Test an outdated index file, as a crash leaves, and a corrupt file, which forces a scan of the whole segment.
         let mut corrupt = whole.clone();
         corrupt[9] ^= 1;
         for (file, loads) in [(&older, 2), (&corrupt, 2)] {

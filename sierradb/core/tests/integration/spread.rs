@@ -1,4 +1,4 @@
-//! A stream with an event in each of many segments.
+//! Tests the cost of reading a stream whose events are spread over many segments.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking, in its helpers too")]
 
 use std::path::Path;
@@ -64,7 +64,8 @@ fn stream_read_searches_each_segment_only_once() {
         assert_eq!(forward, (0..SEGMENTS).collect::<Vec<_>>());
         let (backward, taken_back) = read(Direction::Backward, 1_000).await;
         assert_eq!(backward, (0..SEGMENTS).rev().collect::<Vec<_>>());
-        // Each segment takes about ten 1 ms reads. Restarting the search for each event would take a hundred.
+        // Each segment costs about ten 1 ms reads. Restarting the search for each event would cost about a hundred
+        // reads per segment.
         assert!(taken.max(taken_back) < Duration::from_secs(3), "{taken:?} {taken_back:?}");
         db.close().await;
     });

@@ -139,7 +139,7 @@ fn a_bucket_that_stops_while_it_waits_for_sealing_closes_at_once() {
     });
 }
 
-/// Opens a database with two buckets, and returns a key for each.
+/// Opens a database with two buckets, and returns it with a partition key for each bucket.
 async fn open_two(io: &Io, segment_size_bytes: u64) -> (Database, [Uuid; 2]) {
     let two = DatabaseOptions {
         partition_count: 2,
@@ -287,7 +287,8 @@ fn startup_fails_if_a_rebuilt_index_is_unreadable() {
             host.inject(Fault::On { op, target, after, fault });
         }
         let refused = Database::open_with(host.boot(), Path::new(DIR), options()).await;
-        // If the second segment stayed indexed in memory, lookups would treat it as newer than the third.
+        // Startup must fail. If it kept segment 2 indexed in memory instead, lookups would treat it as newer than the
+        // sealed segment 3.
         let refused = refused.err().unwrap();
         assert!(matches!(refused, OpenError::Index { segment: 2, .. }), "{refused}");
         assert_eq!(host.mark_hits("recovery.index_rebuilt"), 1);

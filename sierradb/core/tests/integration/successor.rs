@@ -50,7 +50,8 @@ fn segment(number: u64) -> PathBuf {
     Path::new(DIR).join(format!("buckets/00000/{number:010}.seg"))
 }
 
-/// A successor file whose first batch lost its first sector, header included.
+/// Returns the contents of a new segment file whose first write was torn: frame data is present, but the header is all
+/// zeros.
 fn torn_first_batch() -> Vec<u8> {
     let mut bytes = vec![0; 128 << 10];
     bytes[4096..].iter_mut().step_by(3).for_each(|byte| *byte = 0xab);
@@ -170,7 +171,7 @@ fn startup_makes_the_truncation_of_an_interrupted_seal_durable() {
     for seed in 0..8 {
         run(seed, |host| async move {
             let (_, db) = open(&host).await;
-            // A stream that ends in the third of six segments.
+            // Write a stream whose last event is in the third of six segments.
             let partition = db.partition_of_key(Uuid::from_u128(2));
             let quiet = StreamId::new("quiet").unwrap();
             for nth in 0..30 {

@@ -1,4 +1,4 @@
-//! The times that a server gives to events never decrease, within a bucket or across buckets, whatever its clock does.
+//! Tests that append times never decrease, within a bucket or across buckets, even if the wall clock jumps back.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking, in its helpers too")]
 
 use std::path::Path;
@@ -30,7 +30,7 @@ async fn open(host: &SimHost, bucket_count: u16) -> (Io, Database) {
     (io, db)
 }
 
-/// Appends an event whose time is that of its append.
+/// Appends an event without a timestamp, so that the store assigns the append time.
 async fn append(db: &Database, id: u128) {
     let event = EventDraft {
         event_id: Uuid::from_u128(id),
@@ -46,7 +46,7 @@ async fn append(db: &Database, id: u128) {
     db.append_events(Transaction::from_drafts(KEY, KEY, vec![event]).unwrap()).await.unwrap();
 }
 
-/// The times of all events that can be read.
+/// Returns the timestamps of all events in the partition of `KEY`.
 async fn times(db: &Database) -> Vec<u64> {
     let partition = db.partition_of_key(KEY);
     let read = db.read_partition(partition, ReadRange::from(0, 1_000)).await.unwrap();

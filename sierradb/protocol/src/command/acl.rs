@@ -10,10 +10,10 @@ use crate::command::table::Command;
 use crate::command::words::Words;
 use crate::parse_error::ParseError;
 
-/// The defaults of all ACL entries.
+/// The default `Spec` fields for `ACL` and its subcommands.
 const COMMON: Spec = Spec { since: "0.5.0", ..BASE };
 
-/// The defaults of the subcommands for administrators.
+/// The default `Spec` fields for the admin-only `ACL` subcommands.
 const ADMIN: Spec = Spec { arity: 2, flags: &[Flag::Admin], ..COMMON };
 
 const USER: Argument = Argument::new("username", Kind::String);

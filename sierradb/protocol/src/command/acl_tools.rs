@@ -49,7 +49,7 @@ pub(super) const SHARE: Spec = Spec {
     ..BASE
 };
 
-/// `ACL SHARE`.
+/// `ACL SHARE`: replicates this node's stored users to all nodes, and includes them in backups.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct AclShare {}
@@ -71,7 +71,7 @@ pub struct AclDryRun {
     pub request: Vec<Bytes>,
 }
 
-/// `ACL GENPASS [<bits>]`. The default has 256 bits.
+/// `ACL GENPASS [<bits>]`: generates a random password, of 256 bits by default.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct AclGenPass {
@@ -98,7 +98,7 @@ impl AclDryRun {
 
 impl std::fmt::Debug for AclDryRun {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        // The request may hold a password.
+        // Omit the `request` field, because it may contain a password.
         formatter.debug_struct("AclDryRun").field("user", &self.user).finish_non_exhaustive()
     }
 }

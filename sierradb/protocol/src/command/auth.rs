@@ -1,4 +1,4 @@
-//! `AUTH`.
+//! The `AUTH` command, which authenticates a connection.
 
 use crate::command::spec::BASE;
 use bytes::Bytes;
@@ -24,7 +24,7 @@ pub(super) const SPEC: Spec = Spec {
     ..BASE
 };
 
-/// `AUTH`, or the AUTH clause of HELLO.
+/// The credentials of an `AUTH` command, or of the `AUTH` clause of `HELLO`.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Auth {
     /// The user name. `AUTH <password>` has none, which means the user `default`.

@@ -85,7 +85,7 @@ pub(super) fn encode_condition(condition: &Condition, words: &mut Words) {
         }
         Condition::Absent { selector, from } => {
             encode_selector(selector, words);
-            // A condition needs at least one option.
+            // Emit even the default `FROM 0` if the selector is empty, because a `CHECK` without options is invalid.
             words.option("FROM", (*from > 0 || selector.is_empty()).then_some(from));
         }
     }

@@ -1,4 +1,4 @@
-//! `COMMAND`.
+//! The `COMMAND` command, which describes the commands that the server supports.
 
 use crate::command::spec::{BASE, HELP};
 use bytes::Bytes;

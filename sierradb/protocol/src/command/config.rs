@@ -1,4 +1,4 @@
-//! `CONFIG`.
+//! The `CONFIG` command, which shows and changes server settings.
 
 use crate::command::spec::{BASE, HELP};
 use bytes::Bytes;

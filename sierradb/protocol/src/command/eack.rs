@@ -1,4 +1,4 @@
-//! `EACK`.
+//! The `EACK` command, which acknowledges the events of a subscription.
 
 use uuid::Uuid;
 

@@ -1,4 +1,4 @@
-//! `EALL`.
+//! The `EALL` command, which pages through the events of all partitions.
 
 use crate::args::{Args, Upper, set_once};
 use crate::command::arguments::{BLOCK, BYTES, COUNT, CURSOR, ReadLimits, cursor};
@@ -45,11 +45,11 @@ pub struct EAll {
     pub count: Option<u64>,
 }
 
-/// `EALL … ORDERED`: the events of all partitions in one order, which is the same in every replay.
+/// `EALL … ORDERED`: reads the events of all partitions in a global order, which is the same in every replay.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct EAllOrdered {
-    /// The cursor and the count.
+    /// The underlying `EALL` request, with its cursor and page size.
     pub all: EAll,
 }
 
@@ -57,11 +57,11 @@ pub struct EAllOrdered {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct EAllFiltered {
-    /// The cursor and the count.
+    /// The underlying `EALL` request, with its cursor and page size.
     pub all: EAll,
     /// Selects the events to return.
     pub filter: Filter,
-    /// Whether the events come in the order of [`EAllOrdered`].
+    /// Whether events are returned in global order, as with [`EAllOrdered`].
     pub is_ordered: bool,
     /// The maximum bytes of event data. The first event is returned even if it is larger.
     pub bytes: Option<u64>,

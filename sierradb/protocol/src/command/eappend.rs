@@ -1,4 +1,4 @@
-//! `EAPPEND`.
+//! The `EAPPEND` command, which appends one event to a stream.
 
 use uuid::Uuid;
 

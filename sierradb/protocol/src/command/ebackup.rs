@@ -6,7 +6,7 @@ use crate::command::table::Command;
 use crate::command::words::Words;
 use crate::parse_error::ParseError;
 
-/// The defaults of all `EBACKUP` entries.
+/// The default `Spec` fields for `EBACKUP` and its subcommands.
 const ADMIN: Spec = Spec { flags: &[Flag::Admin, Flag::Repeatable], since: "0.5.0", ..BASE };
 
 pub(super) const SPEC: Spec = Spec {
@@ -52,9 +52,9 @@ pub enum EBackup {
     Read {
         /// The bucket whose log is read.
         bucket: u16,
-        /// The segment in which the previous entry ends.
+        /// The segment that contains the log entry before `index`.
         segment: u64,
-        /// The offset at which the previous entry ends in that segment.
+        /// The offset in `segment` at which the log entry before `index` ends.
         offset: u64,
         /// The log index of the first entry to read.
         index: u64,

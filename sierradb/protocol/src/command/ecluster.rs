@@ -11,13 +11,13 @@ use crate::command::words::Words;
 use crate::parse_error::ParseError;
 use crate::partition::PartitionSelector;
 
-/// The defaults of all `ECLUSTER` entries.
+/// The default `Spec` fields for `ECLUSTER` and its subcommands.
 const ONE: Spec = Spec { arity: 2, flags: &[Flag::Admin], group: "cluster", ..BASE };
 
-/// The defaults of the subcommands that 0.5.0 added.
+/// The default `Spec` fields for the subcommands available since 0.5.0.
 const ADDED: Spec = Spec { since: "0.5.0", ..ONE };
 
-/// The defaults of the subcommands that take a node.
+/// The default `Spec` fields for the subcommands whose only argument is a node id.
 const OF_NODE: Spec =
     Spec { arity: 3, arguments: &[Argument::new("node", Kind::Integer)], ..ADDED };
 
@@ -170,7 +170,8 @@ pub enum ECluster {
         /// assigned.
         node: Option<u16>,
     },
-    /// Replaces the given node with the new data directory that asked to join under its id.
+    /// Gives this node id to the new data directory that requested it with `ECLUSTER JOIN`, replacing the node's old
+    /// directory.
     Replace(u16),
     /// Moves all replicas away from the given node.
     Drain(u16),

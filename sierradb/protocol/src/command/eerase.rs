@@ -1,4 +1,4 @@
-//! `EERASE`.
+//! The `EERASE` command, which permanently erases the content of events.
 
 use uuid::Uuid;
 
@@ -45,17 +45,17 @@ const OPTIONS: &[&str] = &["PARTITION_KEY", "REASON"];
 pub struct EErase {
     /// The events to erase.
     pub target: EraseTarget,
-    /// The partition key of the events. Without one, a stream has its default key, and ids are looked up in all
-    /// partitions.
+    /// The partition key of the events. With `None`, a stream is looked up under its default key, and event ids are
+    /// looked up in all partitions.
     pub partition_key: Option<Uuid>,
-    /// A text that is stored permanently with the erasure, so it must hold no personal data.
+    /// The reason for the erasure. It is stored permanently, so it must not contain personal data.
     pub reason: Option<String>,
 }
 
-/// The events of an [`EErase`].
+/// The events that an [`EErase`] erases.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum EraseTarget {
-    /// The events with these ids, at least one. An id that is listed twice counts once.
+    /// The events with these ids. The list must not be empty, and repeated ids are ignored.
     Events(Vec<Uuid>),
     /// All events that the stream has when the command begins.
     Stream(StreamId),
@@ -79,7 +79,7 @@ impl EErase {
         Self { partition_key: Some(key), ..self }
     }
 
-    /// Sets the reason.
+    /// Sets the reason that is stored with the erasure.
     #[must_use]
     pub fn reason(self, reason: impl Into<String>) -> Self {
         Self { reason: Some(reason.into()), ..self }
@@ -115,7 +115,7 @@ impl EErase {
     }
 }
 
-/// Parses at least one id, up to the first option.
+/// Parses one or more event ids, stopping at the first option keyword.
 fn event_ids(args: &mut Args<'_>) -> Result<Vec<Uuid>, ParseError> {
     let is_option = |word: &[u8]| OPTIONS.iter().any(|it| word.eq_ignore_ascii_case(it.as_bytes()));
     let mut ids = Vec::new();

@@ -1,4 +1,4 @@
-//! `EERASURE`: finds the events for an erasure, and lists earlier erasures.
+//! The `EERASURE` command, which finds events to erase and lists past erasures.
 
 use std::fmt;
 
@@ -53,19 +53,20 @@ pub enum EErasure {
     Find {
         /// The tag to search for.
         tag: String,
-        /// The start of the page.
+        /// The position at which this page of results starts.
         cursor: ErasureCursor,
     },
     /// Lists the erased events from this cursor on.
     List(ErasureCursor),
 }
 
-/// The start of a page of `EERASURE`. The default is the first page, and each reply has the cursor of the next one.
+/// A pagination cursor for `EERASURE`. The default selects the first page, and each reply contains the cursor of the
+/// next page.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ErasureCursor {
     /// The partition for `FIND`, or the bucket for `LIST`.
     pub source: u16,
-    /// The position in that source.
+    /// The position within the partition or bucket given by `source`.
     pub position: u64,
 }
 

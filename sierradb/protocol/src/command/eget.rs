@@ -1,4 +1,4 @@
-//! `EGET`.
+//! The `EGET` command, which looks up an event by its id.
 
 use uuid::Uuid;
 

@@ -1,4 +1,4 @@
-//! `EGROUP`: consumer groups. `table` has the entries of its subcommands.
+//! The `EGROUP` command, which manages consumer groups. The `table` module defines the specs of its subcommands.
 
 mod table;
 #[cfg(test)]
@@ -40,34 +40,35 @@ pub enum EGroup {
     List,
     /// Describes a group and its progress.
     Info(GroupName),
-    /// Takes the next batch.
+    /// Leases the group's next batch of events to a consumer.
     Read(GroupRead),
-    /// Marks the events of a batch before `next` as done. This renews the lease if some are left.
+    /// Acknowledges a batch's events before sequence `next`. Renews the batch's lease if unacknowledged events remain.
     Ack {
         /// The name of the consumer group.
         group: GroupName,
-        /// The delivery of the batch to acknowledge.
+        /// The partition and delivery number that identify the batch to acknowledge.
         delivery: Delivery,
-        /// The first sequence that is not done.
+        /// The sequence of the first event that has not been processed.
         next: u64,
     },
-    /// Marks the events before `next` as done, and returns the rest of the batch without counting a failed try.
+    /// Acknowledges a batch's events before sequence `next`, and releases the rest for redelivery without counting a
+    /// failed attempt.
     Release {
         /// The name of the consumer group.
         group: GroupName,
-        /// The delivery of the batch to release.
+        /// The partition and delivery number that identify the batch to release.
         delivery: Delivery,
-        /// The first sequence that is not done.
+        /// The sequence of the first event that has not been processed.
         next: u64,
     },
-    /// Ends a delivery at an event that failed. The earlier events are done, and the failed event's stream is held back
-    /// until `RETRY`.
+    /// Reports that an event could not be processed, and ends its batch. Earlier events of the batch are acknowledged,
+    /// and delivery of the failed event's stream is suspended until `RETRY`.
     Park {
         /// The name of the consumer group.
         group: GroupName,
         /// The delivery that contains the failed event.
         delivery: Delivery,
-        /// The sequence of the event.
+        /// The sequence of the event that failed.
         sequence: u64,
         /// Why the event failed, shown to operators.
         reason: Bytes,
@@ -81,7 +82,7 @@ pub enum EGroup {
         /// The stream to retry, or `None` for all parked streams.
         stream: Option<RetryStream>,
     },
-    /// Waits until an event is done.
+    /// Waits until the group has processed the given event.
     Wait {
         /// The name of the consumer group.
         group: GroupName,
@@ -94,39 +95,40 @@ pub enum EGroup {
     },
 }
 
-/// `EGROUP CREATE`.
+/// `EGROUP CREATE`: creates a consumer group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct GroupCreate {
     /// The name of the group.
     pub group: GroupName,
-    /// The first sequence of each partition.
+    /// The sequence at which delivery starts in each partition.
     pub from: FollowFrom<PartitionSelector>,
-    /// How long a worker may take for a batch.
+    /// How long a consumer has to process a batch before it is redelivered, in milliseconds.
     pub lease_ms: u64,
-    /// The number of failed tries after which the server parks a stream. `None` never parks one.
+    /// The number of failed delivery attempts after which the server parks a stream. With `None`, attempts are
+    /// unlimited.
     pub tries: Option<NonZeroU32>,
     /// Selects the events to deliver.
     pub filter: Filter,
 }
 
-/// `EGROUP READ`.
+/// `EGROUP READ`: leases a group's next batch of events to a consumer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct GroupRead {
     /// The name of the consumer group.
     pub group: GroupName,
-    /// The name of the worker that takes the batch.
+    /// The name of the consumer that receives the batch.
     pub consumer: ConsumerName,
     /// The maximum number of events in the batch. The default is 100.
     pub count: Option<NonZeroU64>,
     /// How long to wait for a batch. 0 waits for ever, and `None` does not wait.
     pub block_ms: Option<u64>,
-    /// Returns each event as a row of these fields instead of a map.
+    /// If set, each event is returned as an array of these fields instead of as a map.
     pub fields: Option<FieldList>,
 }
 
-/// The stream of an `EGROUP RETRY`.
+/// The parked stream for which `EGROUP RETRY` resumes delivery.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RetryStream {
     /// The partition of the parked stream.

@@ -1,4 +1,4 @@
-//! `EMAPPEND`.
+//! The `EMAPPEND` command, which appends several events atomically.
 
 use uuid::Uuid;
 
@@ -51,7 +51,7 @@ pub(super) const SPEC: Spec = Spec {
 pub struct EMAppend {
     /// The partition key of all events.
     pub partition_key: Uuid,
-    /// The events in order, at least one.
+    /// The events to append, in order. There must be at least one.
     pub events: Vec<AppendEvent>,
 }
 

@@ -5,14 +5,15 @@ use bytes::Bytes;
 use crate::command::spec::{Flag, Spec};
 use crate::command::table::{AnyCommand, COMMANDS, Command, find};
 
-/// The first nine of [`ALL_CATEGORIES`]. Its length is part of its type, so it cannot grow.
+/// The first nine ACL categories of [`ALL_CATEGORIES`]. Adding to this array would change its public type.
 pub const CATEGORIES: [&str; 9] =
     ["read", "write", "pubsub", "admin", "dangerous", "fast", "slow", "connection", "transaction"];
 
-/// The releases whose commands are granted by all of their categories.
+/// The releases whose commands can be granted through their usual ACL categories. Newer commands are granted by no
+/// category except `@admin`.
 const STABLE_CATEGORY_RELEASES: [&str; 4] = ["0.3.1", "0.4.0", "0.5.0", "0.6.0"];
 
-/// All categories, without their `@`.
+/// The names of all ACL categories, without the leading `@`.
 pub const ALL_CATEGORIES: &[&str] = &[
     "read",
     "write",
@@ -93,8 +94,8 @@ impl Entry {
         }
     }
 
-    /// Returns this entry's categories from [`ALL_CATEGORIES`]. Admin commands are kept out of the categories that
-    /// applications need.
+    /// Returns this command's ACL categories from [`ALL_CATEGORIES`]. Admin commands are excluded from the categories
+    /// that are typically granted to applications, such as `@connection` and `@stream`.
     pub fn categories(self) -> impl Iterator<Item = &'static str> {
         let has = move |flag| self.spec.flags.contains(&flag);
         let groups = [self.parent.map(|parent| parent.group), Some(self.spec.group)];

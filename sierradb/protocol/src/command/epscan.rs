@@ -1,4 +1,4 @@
-//! `EPSCAN`.
+//! The `EPSCAN` command, which reads a range of events from a partition.
 
 use crate::args::{Args, Upper, set_once};
 use crate::command::arguments::{COUNT, PARTITION, REV, count, partition};

@@ -1,4 +1,4 @@
-//! `EPSEEK`.
+//! The `EPSEEK` command, which finds a position in a partition by timestamp.
 
 use crate::args::Args;
 use crate::command::arguments::{PARTITION, TIME, time_and_key};
@@ -22,7 +22,7 @@ pub(super) const SPEC: Spec = Spec {
     ..BASE
 };
 
-/// `EPSEEK`: the first sequence of a partition at or after a time.
+/// `EPSEEK`: returns the sequence of a partition's first event with a timestamp at or after the given time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct EPSeek {
     /// The partition to search.

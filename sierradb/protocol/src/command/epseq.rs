@@ -1,4 +1,4 @@
-//! `EPSEQ`.
+//! The `EPSEQ` command, which returns the sequence of a partition's last event.
 
 use crate::args::Args;
 use crate::command::arguments::{PARTITION, partition};

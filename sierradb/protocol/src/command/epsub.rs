@@ -1,4 +1,4 @@
-//! `EPSUB`.
+//! The `EPSUB` command, which subscribes to partitions.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
@@ -44,7 +44,7 @@ pub struct EPSub {
     pub partitions: PartitionSet,
     /// The start position of each partition.
     pub from: FollowFrom<PartitionSelector>,
-    /// How many events may be sent beyond the acknowledged cursor; without it, no limit.
+    /// The maximum number of unacknowledged events, or `None` for no limit.
     pub window: Option<NonZeroU32>,
     /// The type of push frame that carries the events.
     pub push: PushKind,
@@ -61,7 +61,7 @@ pub struct EPSubFiltered {
 }
 
 impl EPSubFiltered {
-    /// Returns a subscription to those events of `subscription` that pass `filter`.
+    /// Restricts `subscription` to the events that match `filter`.
     pub fn new(subscription: EPSub, filter: Filter) -> Self {
         Self { subscription, filter }
     }

@@ -1,4 +1,4 @@
-//! `EREAD`.
+//! The `EREAD` command, which reads from several streams or partitions, or from one partition key.
 
 use crate::args::{Args, Upper};
 use crate::command::arguments::{
@@ -56,7 +56,7 @@ pub(super) const SPEC: Spec = Spec {
     ..BASE
 };
 
-/// The options of [`ERead`] besides those of subscriptions.
+/// The option keywords that [`ERead`] accepts but subscription commands do not.
 pub(crate) const READ_OPTIONS: [&[u8]; 3] = [b"COUNT", b"BYTES", b"BLOCK"];
 
 /// `EREAD`: reads from several streams or partitions, and optionally waits for new events.
@@ -140,7 +140,7 @@ pub enum ReadSources {
     Partitions(EPSub),
 }
 
-/// The sources of any form of `EREAD`, while the request is parsed.
+/// The streams, partitions or partition key that an `EREAD` request reads. Used only during parsing.
 enum Sources {
     Streams(ESub),
     Partitions(EPSub),
@@ -148,7 +148,7 @@ enum Sources {
 }
 
 impl Sources {
-    /// Parses the sources. They start at position 0 until `FROM` changes that.
+    /// Parses the streams, partitions or key to read. Their start position is 0 unless a later `FROM` overrides it.
     fn parse(args: &mut Args<'_>) -> Result<Self, ParseError> {
         let kind = args.word()?;
         Ok(match Upper::of(&kind).as_bytes() {
@@ -173,7 +173,7 @@ impl Sources {
         Ok(())
     }
 
-    /// Returns the error for a `word` that is not an option of these sources.
+    /// Returns the error for a `word` that is not a valid option for this form of `EREAD`.
     fn unexpected(&self, word: &[u8]) -> ParseError {
         let expected: &[&str] = match (self, filter_option(Upper::of(word).as_bytes())) {
             (Self::Streams(_), Some(option)) => return ParseError::FilterWithStreams { option },

@@ -1,4 +1,4 @@
-//! `EREAD` with a filter or a key.
+//! The forms of `EREAD` that have a filter or read by partition key.
 
 use crate::args::{Args, Upper, parse_number};
 use crate::command::arguments::encode_key;
@@ -17,7 +17,7 @@ use crate::parse_error::ParseError;
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct EReadFiltered {
-    /// The events to search, and where to start.
+    /// The partitions or the partition key to search, with the start positions.
     pub sources: FilteredSources,
     /// Selects the events to return.
     pub filter: Filter,
@@ -34,7 +34,7 @@ pub struct EReadFiltered {
 pub enum FilteredSources {
     /// Partitions, whose positions are sequences. `window` and `push` must keep their defaults.
     Partitions(EPSub),
-    /// The events with one partition key, by sequence.
+    /// The events of one partition key, read in partition sequence order.
     Key {
         /// The partition key to read.
         key: Key,
@@ -49,7 +49,7 @@ impl EReadFiltered {
         Self { sources, filter, count: None, bytes: None, block_ms: None }
     }
 
-    /// Returns the maximum number of events, with the default filled in.
+    /// Returns the requested `COUNT`, or the default if none was given.
     pub fn count(&self) -> u64 {
         self.count.unwrap_or(SCAN_COUNT_DEFAULT)
     }

@@ -69,24 +69,24 @@ pub(super) const SPEC: Spec = Spec {
 pub enum ERetain {
     /// Lists the subcommands.
     Help,
-    /// Lists the rules.
+    /// Lists the retention rules.
     List,
-    /// Creates the rule for a prefix, or replaces it.
+    /// Creates or replaces the retention rule for a stream prefix.
     Set(RetentionRule),
-    /// `SET … DRYRUN`: counts the events that exceed a rule, and stores nothing.
+    /// `SET … DRYRUN`: counts the events that a retention rule would trim, without saving the rule.
     DryRun(RetentionRule),
-    /// Deletes the rule with this prefix.
+    /// Deletes the retention rule for this stream prefix.
     Delete(String),
     /// `DELETE … UNDO`: deletes the rule, and undoes the trims of its streams that are still in their grace period.
     Undo(String),
 }
 
-/// Limits for the streams with a prefix. An event is trimmed if it exceeds any of them. The server refuses a rule without
-/// a limit, and a limit of 0.
+/// Retention limits for all streams whose id starts with a prefix. An event is trimmed if it exceeds any limit. The
+/// server rejects a rule that has no limit or has a limit of 0.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RetentionRule {
-    /// The literal start of the stream ids. It must not be empty.
+    /// The stream id prefix that the rule applies to. It has no wildcards and must not be empty.
     pub prefix: String,
     /// The maximum age of an event, measured from when the server appended it.
     pub age_ms: Option<u64>,
@@ -108,13 +108,13 @@ impl RetentionRule {
         Self { age_ms: Some(u64::try_from(age.as_millis()).unwrap_or(u64::MAX)), ..self }
     }
 
-    /// Limits the length of each stream.
+    /// Limits the number of events in each stream.
     #[must_use]
     pub fn count(self, events: u64) -> Self {
         Self { count: Some(events), ..self }
     }
 
-    /// Limits the size in each partition.
+    /// Limits the total content size of the matching streams in each partition.
     #[must_use]
     pub fn bytes(self, bytes: u64) -> Self {
         Self { bytes: Some(bytes), ..self }

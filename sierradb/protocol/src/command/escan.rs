@@ -1,4 +1,4 @@
-//! `ESCAN`.
+//! The `ESCAN` command, which reads a range of events from a stream.
 
 use uuid::Uuid;
 
@@ -74,13 +74,14 @@ pub struct EScan {
     pub count: Option<u64>,
 }
 
-/// `ESCAN … FIELDS <numfields> <field>…`: a scan whose reply has a row of values for each event instead of a map.
+/// `ESCAN … FIELDS <numfields> <field>…`: a scan that returns each event as an array of the selected fields instead of
+/// as a map.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct EScanFields {
     /// The scan without its `FIELDS` option.
     pub scan: EScan,
-    /// The fields of each row, in order.
+    /// The fields to return for each event, in order.
     pub fields: FieldList,
 }
 
@@ -178,7 +179,7 @@ fn field_count(word: &[u8]) -> Option<usize> {
     (1..=FIELD_COUNT).contains(&count).then_some(count)
 }
 
-/// Parses one of the `count` names of a list.
+/// Parses the next field name of a `FIELDS` option. `count` is the declared number of names, for error messages.
 fn next_field(args: &mut Args<'_>, count: usize) -> Result<EventField, ParseError> {
     let Some(word) = args.next_word() else {
         return Err(ParseError::FieldCountMismatch { count });

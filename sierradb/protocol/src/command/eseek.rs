@@ -1,4 +1,4 @@
-//! `ESEEK`.
+//! The `ESEEK` command, which finds a position in a stream by timestamp.
 
 use uuid::Uuid;
 
@@ -23,7 +23,7 @@ pub(super) const SPEC: Spec = Spec {
     ..BASE
 };
 
-/// `ESEEK`: the first version of a stream at or after a time.
+/// `ESEEK`: returns the version of a stream's first event with a timestamp at or after the given time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ESeek {
     /// The stream to search.

@@ -1,4 +1,4 @@
-//! `ESINFO`.
+//! The `ESINFO` command, which returns a summary of a stream.
 
 use uuid::Uuid;
 

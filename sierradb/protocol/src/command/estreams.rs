@@ -1,4 +1,4 @@
-//! `ESTREAMS`.
+//! The `ESTREAMS` command, which lists streams.
 
 use bytes::Bytes;
 

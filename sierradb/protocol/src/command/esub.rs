@@ -1,4 +1,4 @@
-//! `ESUB`.
+//! The `ESUB` command, which subscribes to streams.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU32;
@@ -48,7 +48,7 @@ pub struct ESub {
     pub sources: Vec<StreamSource>,
     /// The start position of each stream.
     pub from: FollowFrom<StreamId>,
-    /// How many events may be sent beyond the acknowledged cursor; without it, no limit.
+    /// The maximum number of unacknowledged events, or `None` for no limit.
     pub window: Option<NonZeroU32>,
     /// The type of push frame that carries the events.
     pub push: PushKind,

@@ -1,4 +1,4 @@
-//! `ESVER`.
+//! The `ESVER` command, which returns the version of a stream's last event.
 
 use uuid::Uuid;
 

@@ -1,4 +1,4 @@
-//! `ETRIM`.
+//! The `ETRIM` command, which removes the oldest events of a stream or undoes such a trim.
 
 use uuid::Uuid;
 
@@ -43,7 +43,7 @@ pub struct ETrim {
     pub stream_id: StreamId,
     /// Whether to trim or to undo trims.
     pub action: TrimAction,
-    /// The partition key. Without one, the stream has its default key.
+    /// The partition key, or `None` for the stream's default key.
     pub partition_key: Option<Uuid>,
 }
 

@@ -1,4 +1,4 @@
-//! `EUNSUB`.
+//! The `EUNSUB` command, which ends a subscription.
 
 use uuid::Uuid;
 

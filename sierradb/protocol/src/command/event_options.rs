@@ -1,4 +1,4 @@
-//! One event of an append, with its options.
+//! Parses and encodes the events of append commands, with options such as `PAYLOAD` and `EVENT_ID`.
 
 use bytes::Bytes;
 use uuid::Uuid;
@@ -73,7 +73,7 @@ pub(super) enum Keyword {
     OfEvent(EventOption),
 }
 
-/// An option of one event.
+/// An append option that applies to a single event.
 pub(super) enum EventOption {
     EventId,
     ExpectedVersion,

@@ -1,4 +1,4 @@
-//! The range of ESCAN and EPSCAN.
+//! Parses and encodes the start and end arguments of `ESCAN` and `EPSCAN`.
 
 use crate::args::{Args, Upper, parse_number};
 use crate::command::words::Words;

@@ -1,4 +1,4 @@
-//! `EWRITE`.
+//! The `EWRITE` command, which atomically appends tagged events if its conditions are satisfied.
 
 use bytes::Bytes;
 
@@ -57,10 +57,10 @@ pub(super) const SPEC: Spec = Spec {
     ..BASE
 };
 
-/// The words that begin a clause of the request.
+/// The keywords that start a clause of an `EWRITE` request.
 const CLAUSES: &[&str] = &["KEY", "PARTITION_KEY", "CHECK", "EVENT"];
 
-/// The words that may follow the name of an event.
+/// The keywords that may follow an event name in an `EWRITE` request.
 const EVENT_OPTIONS: &[&str] =
     &["TAG", "EVENT_ID", "EXPECTED_VERSION", "TIMESTAMP", "PAYLOAD", "METADATA", "EVENT"];
 
@@ -72,7 +72,7 @@ pub struct EWrite {
     pub write_id: Option<Bytes>,
     /// The partition key. Without one, all streams of the write must have the same default key.
     pub key: Option<Key>,
-    /// The conditions that must all hold.
+    /// The preconditions of the write, all of which must be satisfied.
     pub conditions: Vec<Condition>,
     /// The events in order, at least one. They may have event ids only if there is no write id.
     pub events: Vec<WriteEvent>,
@@ -99,7 +99,8 @@ impl EWrite {
         Self { write_id, key, conditions, events }
     }
 
-    /// Whether a retry cannot store the events twice. That needs a write id, or an id for every event.
+    /// Returns whether the write is safe to retry, which is the case if it has a write id or every event has an event
+    /// id.
     pub fn is_repeatable(&self) -> bool {
         self.write_id.is_some() || self.events.iter().all(|it| it.event.event_id.is_some())
     }
@@ -140,9 +141,10 @@ impl EWrite {
         Ok(())
     }
 
-    /// Returns the error for an unknown `word` after the arguments that were parsed so far.
+    /// Returns the error for an unexpected argument `word`.
     ///
-    /// A keyword is a valid write id or event name. If the request then fails, the client probably left that argument out.
+    /// If the write id or the last event name is itself a keyword, the client probably omitted that value, so the error
+    /// reports it as missing.
     fn unexpected(&self, word: &[u8]) -> ParseError {
         let is_one_of =
             |keywords: &[&str], text: &[u8]| keywords.iter().any(|it| it.as_bytes() == text);
@@ -173,7 +175,7 @@ impl EWrite {
 }
 
 impl WriteEvent {
-    /// Joins an event and its tags.
+    /// Creates a `WriteEvent` from an event and its tags.
     pub fn new(event: AppendEvent, tags: Vec<Bytes>) -> Self {
         Self { event, tags }
     }

@@ -32,7 +32,7 @@ pub(super) const FILTER: Argument = Argument::new(
 /// Collects the filter options of a request.
 #[derive(Debug, Default)]
 pub(super) struct FilterOptions {
-    /// The alternatives that an `OR` has ended.
+    /// The selectors that precede the most recent `OR`.
     ended: Vec<Selector>,
     current: Selector,
     since_ms: Option<u64>,
@@ -40,7 +40,8 @@ pub(super) struct FilterOptions {
 }
 
 impl FilterOptions {
-    /// Takes the upper-case `option` and its value. Returns false if it is not a filter option.
+    /// Parses the upper-case keyword `option` and its value, if it has one. Returns false if `option` is not a filter
+    /// option.
     pub(super) fn take(&mut self, option: &[u8], args: &mut Args<'_>) -> Result<bool, ParseError> {
         match option {
             b"OR" => self.end_alternative()?,
@@ -71,7 +72,7 @@ impl FilterOptions {
             return Err(FilterError::EmptyAlternative);
         }
         self.ended.push(std::mem::take(&mut self.current));
-        // Another alternative must follow this OR.
+        // Fail already at the maximum, because another alternative must follow this `OR`.
         if self.ended.len() == ALTERNATIVES_MAX {
             return Err(FilterError::TooManyAlternatives);
         }
@@ -101,7 +102,7 @@ pub(super) fn take_selector_option(
     Ok(true)
 }
 
-/// Adds the value of the option `word` to `values`, which may grow to `limit`.
+/// Parses the value of the option `word` and adds it to `values`. Fails if `values` already has `limit` entries.
 pub(super) fn take_value(
     values: &mut Vec<Bytes>,
     word: &'static str,

@@ -14,7 +14,7 @@ use crate::quote::Quoted;
 /// Builds the error for a `FROM MAP` entry with an invalid name. Its argument is the whole entry.
 pub(crate) type EntryFault = fn(Quoted) -> ParseError;
 
-/// Where each source of a subscription starts.
+/// The start position for each stream or partition of a subscription.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub enum FollowFrom<Name> {
     /// Starts after the last event that was committed when the subscription was created.
@@ -22,7 +22,7 @@ pub enum FollowFrom<Name> {
     Latest,
     /// Starts at this version or sequence (inclusive), even if that event does not exist yet.
     At(u64),
-    /// Gives each source its own start position.
+    /// A separate start position for each stream or partition.
     Map {
         /// The sources and their positions, at least one. If a source is listed more than once, the last entry wins.
         entries: Vec<(Name, u64)>,
@@ -41,7 +41,7 @@ impl<Name> FollowFrom<Name> {
         }
     }
 
-    /// The entries of a map.
+    /// Returns the entries of `FROM MAP`, or an empty slice for the other variants.
     pub fn entries(&self) -> &[(Name, u64)] {
         match self {
             Self::Latest | Self::At(_) => &[],
@@ -109,7 +109,7 @@ fn is_keyword(upper: &[u8]) -> bool {
         || filter_option(upper).is_some()
 }
 
-/// `<name>=<number>`, split at the last `=`.
+/// Parses a `FROM MAP` entry of the form `<name>=<number>`, splitting it at the last `=`.
 fn entry<Name>(
     word: Bytes,
     read: impl Fn(Bytes) -> Result<Name, EntryFault>,

@@ -12,8 +12,8 @@ use crate::parse_error::ParseError;
 /// The type of push frame in which a subscription delivers its events.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub enum PushKind {
-    /// Chosen by the client library's reported name: `event` if that library treats `message` frames as pub/sub, and
-    /// otherwise `message`.
+    /// The server chooses the frame type from the client library's name: `event` if that library treats `message`
+    /// frames as pub/sub, and otherwise `message`.
     #[default]
     Suited,
     /// `subscribe` and `message` frames, which client libraries may mistake for pub/sub.

@@ -1,4 +1,4 @@
-//! `HELLO`.
+//! The `HELLO` command, which performs the connection handshake.
 
 use crate::command::spec::BASE;
 use bytes::Bytes;
@@ -67,18 +67,20 @@ pub struct Hello {
     pub name: Option<Bytes>,
 }
 
-/// `HELLO <protover> … DATABASE_ID <id>`. A server with another database refuses it and closes the connection.
+/// `HELLO <protover> … DATABASE_ID <id>`. If the server's database has a different id, the server rejects the request
+/// and closes the connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CheckedHello {
-    /// The other arguments. They must include a protocol version.
+    /// The `HELLO` arguments other than `DATABASE_ID`. They must include a protocol version.
     pub hello: Hello,
     /// The database that the client expects.
     pub database_id: Uuid,
 }
 
 impl CheckedHello {
-    /// Switches to `version` if the server has this database.
+    /// Creates a `HELLO` that selects protocol `version`, and fails unless the server's database has the id
+    /// `database_id`.
     pub fn new(version: RespVersion, database_id: Uuid) -> Self {
         Self { hello: Hello { version: Some(version), ..Hello::default() }, database_id }
     }

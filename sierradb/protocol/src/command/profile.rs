@@ -17,9 +17,10 @@ use crate::command::{
 use crate::{Filter, PartitionSelector, StreamId};
 
 const READ_ALL: Needs<'_> = Needs::ReadPrefix(b"");
-/// A request that runs alone on its connection and needs no permission for streams.
+/// The profile of a request that never runs concurrently with other requests of its connection, and requires no stream
+/// permissions.
 const EXCLUSIVE: Profile<'_> = Profile::new(Scope::Everything, Needs::Nothing);
-/// A request that is independent of all others and needs no permission for streams.
+/// The profile of a request that is independent of other requests, and requires no stream permissions.
 const INDEPENDENT: Profile<'_> = Profile::new(Scope::Nothing, Needs::Nothing);
 
 /// The properties of one request that do not depend on the state of the server.
@@ -27,9 +28,9 @@ const INDEPENDENT: Profile<'_> = Profile::new(Scope::Nothing, Needs::Nothing);
 pub struct Profile<'a> {
     /// The data that the request touches.
     pub scope: Scope<'a>,
-    /// The permissions that it needs besides the command itself.
+    /// The permissions that the request requires, in addition to permission to run its command.
     pub needs: Needs<'a>,
-    /// The stream that the slow log shows.
+    /// The stream id to show for this request in the slow log.
     pub stream_id: Option<&'a StreamId>,
     /// The credentials with which the request logs in.
     pub login: Option<&'a Auth>,
@@ -39,28 +40,29 @@ pub struct Profile<'a> {
     pub may_block: bool,
     /// Whether the request works through many events, so that a client must allow it a long timeout.
     pub is_long_running: bool,
-    /// Whether it relies on its user's permissions after it starts, as subscriptions, blocking reads and transactions do.
+    /// Whether the request keeps using its user's permissions after the initial check, as subscriptions, blocking reads
+    /// and transactions do.
     pub lasts: bool,
-    /// Whether it runs at once between `MULTI` and `EXEC`, instead of being queued.
+    /// Whether the request runs immediately between `MULTI` and `EXEC`, instead of being queued.
     pub skips_queue: bool,
-    /// Whether the server logs the request with its user, because it destroys data or records.
+    /// Whether the request and its user are written to the audit log, because the request is destructive.
     pub is_audited: bool,
 }
 
 /// The data that a request touches. This decides which requests of a connection may run concurrently.
 #[derive(Debug, Clone, Copy)]
 pub enum Scope<'a> {
-    /// An append under the default key of this stream.
+    /// An append that uses this stream's default partition key.
     AppendToStream(&'a StreamId),
-    /// An append under this key.
+    /// An append that uses this partition key.
     AppendToKey(Uuid),
-    /// An append whose key follows from all of its streams.
+    /// An `EWRITE`, whose partition key is either explicit or derived from its streams.
     Write(&'a EWrite),
-    /// A read of one stream, under the given key or its default key.
+    /// A read of one stream, with the given partition key or else the stream's default key.
     Stream(&'a StreamId, Option<Uuid>),
     /// A read of one partition.
     Partition(PartitionSelector),
-    /// A read of any partitions. The server may repeat it if there is no memory for its reply.
+    /// A read that may access any partition. The server may run the read again if it lacks memory for the reply.
     AnyPartition,
     /// The request neither depends on other requests nor affects them.
     Nothing,
@@ -71,9 +73,10 @@ pub enum Scope<'a> {
 /// The permissions that a request needs.
 #[derive(Debug, Clone, Copy)]
 pub enum Needs<'a> {
-    /// The request touches no stream, or its handler checks the streams once it has found them.
+    /// No stream permission is checked up front. Either the request accesses no stream, or its handler checks
+    /// permissions once it knows the streams.
     Nothing,
-    /// The permission to run this other command.
+    /// Permission to run the named command as well.
     Command(&'static str),
     /// Read access to this stream.
     Read(&'a StreamId),
@@ -93,12 +96,12 @@ pub enum Needs<'a> {
     WriteEach(&'a [AppendEvent]),
     /// Write access to all streams with this prefix.
     WritePrefix(&'a str),
-    /// Write access to the streams of the events, and access to those of the conditions.
+    /// Write access to the streams that an `EWRITE` appends to, and access to the streams that its conditions check.
     WriteAndCheck(&'a EWrite),
 }
 
 impl<'a> Profile<'a> {
-    /// Describes a request.
+    /// Returns the profile of `command`.
     #[inline]
     pub fn of(command: &'a AnyCommand) -> Self {
         match command {
@@ -115,7 +118,7 @@ impl<'a> Profile<'a> {
             }
             AnyCommand::EPSubFiltered(it) => Self::subscription(Needs::Filter(&it.filter)),
             AnyCommand::EGroup(command) => Self::of_group(command),
-            // The handler logs an erasure, without the event ids.
+            // `is_audited` is not set, because the handler logs the erasure itself, omitting the event ids.
             AnyCommand::EErase(erase) => match &erase.target {
                 EraseTarget::Stream(id) => Self { is_long_running: true, ..Self::removal(id) },
                 EraseTarget::Events(_) => Self { is_long_running: true, ..EXCLUSIVE },
@@ -138,11 +141,13 @@ impl<'a> Profile<'a> {
         }
     }
 
-    /// The handler checks the filter of an existing group, once it knows the definition.
+    /// Returns the profile of an `EGROUP` subcommand. For an existing group, the handler checks read access to the
+    /// group's streams after loading its filter.
     fn of_group(command: &'a EGroup) -> Self {
         match command {
             EGroup::Create(it) => Self { needs: Needs::Filter(&it.filter), ..EXCLUSIVE },
-            // `+@write` alone must not let a user read events. A repeated read gives the consumer the same batch.
+            // Also require permission for `EREAD`, so that `+@write` alone does not let a user read events. The server
+            // may rerun this request like any read, because the consumer gets the same batch again.
             EGroup::Read(it) => Self::read(Needs::Command("eread"), it.block_ms),
             // Unlike `BLOCK 0`, a timeout of 0 does not wait.
             EGroup::Wait { timeout_ms: ms, .. } => {
@@ -205,7 +210,7 @@ impl<'a> Profile<'a> {
             }
             Command::Auth(auth) => Self { login: Some(auth), ..EXCLUSIVE },
             Command::Hello(hello) => Self { login: hello.auth.as_ref(), ..EXCLUSIVE },
-            // The handler logs `ACL SETUSER`, without the passwords.
+            // `ACL SETUSER` is not listed here, because its handler logs it with the passwords removed.
             Command::Acl(Acl::DelUser(_) | Acl::Load | Acl::LogReset)
             | Command::Config(ConfigQuery::Set(_) | ConfigQuery::ResetStat)
             | Command::ECluster(ECluster::Drain(_) | ECluster::Remove(_) | ECluster::Replace(_)) => {

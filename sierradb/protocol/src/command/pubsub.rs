@@ -19,7 +19,7 @@ use crate::quote::Quoted;
 use crate::refusal::Refusal;
 use crate::stream_id::StreamId;
 
-/// The defaults of the pub/sub entries.
+/// The default `Spec` fields for the pub/sub commands.
 const FOLLOW: Spec = Spec { flags: &[Flag::PubSub], group: "pubsub", ..BASE };
 
 const CHANNEL: Argument = Argument::new("channel", Kind::String);
@@ -118,7 +118,7 @@ pub struct Channel {
     pub name: Bytes,
     /// The events that the channel delivers.
     pub topic: Topic,
-    /// `from=<n>`: the first version or sequence; `None` is latest.
+    /// `from=<n>`: the version or sequence to start at. With `None`, only new events are delivered.
     pub from: Option<u64>,
     /// `window=<n>`: how many events may be sent beyond the acknowledged cursor.
     pub window: Option<NonZeroU32>,
@@ -248,8 +248,8 @@ fn meant(name: &[u8]) -> Option<Quoted> {
     is_stream.then(|| Quoted::new(&[b"es:stream:", name].concat()))
 }
 
-/// Splits off the options. A stream id may contain `?`, so only the text after the last one counts, and only if it
-/// contains `=`.
+/// Splits a channel name from its `?` options. A stream id may contain `?`, so only the text after the last `?` is
+/// treated as options, and only if that text contains `=`.
 fn split_options(rest: &[u8]) -> (&[u8], Option<&[u8]>) {
     let Some(at) = rest.iter().rposition(|byte| *byte == b'?') else { return (rest, None) };
     match (rest.get(..at), rest.get(at + 1..)) {

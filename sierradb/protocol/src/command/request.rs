@@ -57,7 +57,7 @@ impl AnyCommand {
         words.finish()
     }
 
-    /// The request as a [`Command`], if it is one.
+    /// Returns the inner [`Command`] if this is the `Base` variant.
     pub fn as_base(&self) -> Option<&Command> {
         if let Self::Base(command) = self { Some(command) } else { None }
     }

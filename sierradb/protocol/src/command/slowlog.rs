@@ -6,7 +6,7 @@ use crate::command::table::Command;
 use crate::command::words::Words;
 use crate::parse_error::ParseError;
 
-/// The defaults of the `SLOWLOG` entries.
+/// The default `Spec` fields for `SLOWLOG` and its subcommands.
 const ADMIN: Spec = Spec { flags: &[Flag::Admin], ..BASE };
 
 pub(super) const SPEC: Spec = Spec {

@@ -4,7 +4,7 @@ use crate::args::Args;
 use crate::command::table::{AnyCommand, Command};
 use crate::parse_error::ParseError;
 
-/// One command or subcommand.
+/// The definition of a command or subcommand: its name, arity, flags, documentation and parser.
 #[derive(Debug, Clone, Copy)]
 pub struct Spec {
     /// The name in upper case. A subcommand's name does not include its parent's.
@@ -29,7 +29,7 @@ pub struct Spec {
     pub(crate) also_in: &'static [&'static str],
     /// Parses the arguments after the command name, if [`Command`] can express every form of the command.
     pub(crate) parse: Parser<Command>,
-    /// Replaces `parse` for a command that is new or has new arguments.
+    /// The parser to use instead of `parse`, if the command has forms that only `AnyCommand` can represent.
     pub(crate) parse_any: Option<Parser<AnyCommand>>,
 }
 
@@ -51,7 +51,7 @@ pub(crate) const BASE: Spec = Spec {
     parse_any: None,
 };
 
-/// The defaults of the `HELP` subcommands.
+/// The default `Spec` fields for `HELP` subcommands.
 pub(crate) const HELP: Spec =
     Spec { name: "HELP", arity: 2, summary: "Lists the subcommands.", ..BASE };
 
@@ -78,7 +78,7 @@ pub enum Flag {
     InTransaction,
 }
 
-/// One argument, for documentation and hints.
+/// The description of a command argument, used in documentation and syntax hints.
 #[derive(Debug, Clone, Copy)]
 pub struct Argument {
     /// The name shown in syntax lines.

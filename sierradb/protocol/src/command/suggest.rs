@@ -11,7 +11,7 @@ pub(crate) enum ArgPosition<'a> {
     /// Directly after the stream id and event name. The user may have forgotten to quote a name with spaces, or passed
     /// two arguments for the stream.
     BehindEventName(&'a StreamId, &'a EventName),
-    /// Anywhere else.
+    /// Any position other than directly after the event name.
     Elsewhere,
 }
 

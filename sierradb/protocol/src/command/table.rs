@@ -68,7 +68,8 @@ macro_rules! commands {
         $($(#[$doc:meta])* $name:ident $(($content:ty))?)? = $spec:path
         $(, added { $($(#[$added_doc:meta])* $added:ident($added_content:ty),)+ })?;
     )*) => {
-        /// One request of the base set. This type never changes; [`AnyCommand`] has the requests that were added later.
+        /// A request from the original command set. This enum is frozen for compatibility, and newer requests are
+        /// variants of [`AnyCommand`].
         #[derive(Debug, Clone, PartialEq, Eq)]
         pub enum Command {
             $($($(#[$doc])* $name $(($content))?,)?)*
@@ -101,7 +102,7 @@ macro_rules! commands {
         }
 
         impl AnyCommand {
-            /// The entry of the table for this request. For a subcommand, it is the entry of its command.
+            /// Returns the `Spec` of this request's command. For a subcommand, it is the `Spec` of the parent command.
             pub fn spec(&self) -> &'static Spec {
                 match self {
                     Self::Base(command) => command.spec(),
@@ -109,7 +110,7 @@ macro_rules! commands {
                 }
             }
 
-            /// Writes the arguments after the name.
+            /// Encodes the arguments that follow the command name.
             pub(crate) fn encode(&self, words: &mut Words) {
                 match self {
                     Self::Base(command) => command.encode(words),
@@ -154,9 +155,9 @@ commands! {
     EAck(EAck) = eack::SPEC;
     /// Read events of all partitions.
     EAll(EAll) = eall::SPEC, added {
-        /// Read events of all partitions in one order.
+        /// Read the events of all partitions in a global order.
         EAllOrdered(EAllOrdered),
-        /// Read the events of all partitions that pass a filter, or wait for them.
+        /// Read the events of all partitions that match a filter, optionally waiting for new events.
         EAllFiltered(EAllFiltered),
     };
     /// Append one event.
@@ -172,7 +173,7 @@ commands! {
         EErase(EErase),
     };
     = eerasure::SPEC, added {
-        /// Find the events for an erasure, or list erasures.
+        /// Find events to erase, or list past erasures.
         EErasure(EErasure),
     };
     /// Read an event by id.
@@ -196,7 +197,8 @@ commands! {
     };
     /// Read events of several streams or partitions, or wait for them.
     ERead(ERead) = eread::SPEC, added {
-        /// Read the events of partitions or of a key that pass a filter, or wait for them.
+        /// Read the events that match a filter, from partitions or from one partition key, optionally waiting for new
+        /// events.
         EReadFiltered(EReadFiltered),
     };
     = eretain::SPEC, added {
@@ -279,7 +281,7 @@ commands! {
     Watch(Vec<Bytes>) = transaction::WATCH;
 }
 
-/// Names in the order of [`COMMANDS`].
+/// The command names, prepared for case-insensitive comparison, in the order of [`COMMANDS`].
 static NAMES: [Letters; COMMANDS.len()] = names();
 
 /// The perfect hash table. It maps the hash of a name to the index of the only command that can match.

@@ -4,7 +4,7 @@ use crate::command::arguments::rest;
 use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, Spec};
 use crate::command::table::Command;
 
-/// The defaults of the transaction commands.
+/// The default `Spec` fields for the transaction commands.
 const COMMON: Spec = Spec { group: "transactions", since: "0.5.0", ..BASE };
 
 pub(super) const MULTI: Spec = Spec {

@@ -5,8 +5,8 @@ use std::fmt::Write;
 use crate::command::spec::{Argument, ArgumentKind, Spec};
 use crate::command::table;
 
-/// The SierraDB-specific command groups, whose arity errors include the syntax because users cannot know it from Redis.
-/// Other commands use Redis's exact messages, because client libraries compare them.
+/// The SierraDB-specific command groups. Their arity errors include the command's syntax, which Redis users do not
+/// know. Other commands use Redis's exact error messages, because client libraries match on that text.
 const OWN_GROUPS: [&str; 3] = ["event", "subscription", "cluster"];
 
 /// Formats the syntax of `arguments`, each preceded by a space: ` <stream_id> [COUNT <count>]`.

@@ -2,7 +2,8 @@
 
 const FILTER: &[&str] = &["NAME", "PREFIX", "TAG", "SINCE", "NOPAYLOAD"];
 
-/// The commands, the options that they do not have, and where those options belong.
+/// Each entry has a list of commands, options that those commands reject, and a hint that says where the options are
+/// valid.
 const HINTS: &[(&[&str], &[&str], &str)] = &[
     (
         &["EAPPEND"],

@@ -47,7 +47,8 @@ pub struct MultiAppended {
 pub struct Written {
     /// The positions of the events.
     pub appended: MultiAppended,
-    /// Whether an earlier attempt had already stored the events. That can also be a retry inside the cluster.
+    /// Whether an earlier attempt had already stored the events. It can be true even if the client sent the write only
+    /// once, because cluster nodes also retry.
     pub repeated: bool,
 }
 
@@ -153,11 +154,11 @@ impl Written {
         sink.boolean(self.repeated);
     }
 
-    /// Reads the reply.
+    /// Decodes the reply.
     ///
     /// # Errors
     ///
-    /// Fails if the value is an error or another reply.
+    /// Fails if `value` is an error or a different kind of reply.
     pub fn read(value: &Value) -> Result<Self, ReplyError> {
         let repeated = Fields::of(value)?.get("repeated")?.boolean()?;
         Ok(Self { appended: MultiAppended::read(value)?, repeated })
@@ -178,8 +179,8 @@ impl AppendedEvent {
         sink.word("event_id");
         sink.uuid(self.event_id);
         sink.word("stream_id");
-        // Clients expect a simple string. That cannot hold control characters, so such an id is sent intact as a bulk
-        // string.
+        // Clients expect a RESP simple string, which cannot contain control characters. A stream id that contains any
+        // is sent unchanged as a bulk string instead.
         let name = self.stream_id.as_str();
         if name.chars().any(char::is_control) {
             sink.bulk(name.as_bytes());

@@ -7,7 +7,7 @@ use crate::value::Value;
 /// Reply of `ECLUSTER STATUS`: the cluster as the answering node sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClusterStatus {
-    /// The id of the cluster, the same on all nodes. It is usually a hash of the settings that must match.
+    /// The id of the cluster, the same on all nodes. It is usually a hash of the settings that all nodes must agree on.
     pub cluster_id: String,
     /// Name of the cluster.
     pub name: String,

@@ -134,7 +134,7 @@ fn write_argument<S: Sink + ?Sized>(sink: &mut S, argument: &Argument) {
         sink.bulk(token.as_bytes());
     }
     if has_flags {
-        // redis-cli insists on simple strings here and on bulk strings everywhere else.
+        // redis-cli requires simple strings for an argument's flags, and bulk strings in the rest of the reply.
         sink.bulk(b"flags");
         write_words(sink, flags.into_iter().flatten());
     }

@@ -9,7 +9,7 @@ use crate::reply::fields::{Fields, ReplyError};
 use crate::reply::group::write_number;
 use crate::value::{Sink, Value};
 
-/// The fields that identify an event. An erasure keeps them.
+/// The fields that identify an event. They remain readable after the event is erased.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ListedEvent {
@@ -57,11 +57,12 @@ impl ListedEvent {
 pub struct TagPage {
     /// The cursor of the next page, or `None` after the last one.
     pub next: Option<ErasureCursor>,
-    /// The number of corrupt events that may have the tag.
+    /// The number of events that are corrupt, and so could not be checked for the requested tag.
     pub unreadable: u64,
-    /// The number of nodes that did not reply. They may hold trimmed events that the other nodes have compacted.
+    /// The number of nodes that did not reply to the search. Such a node may still store trimmed events that compaction
+    /// has already removed from the other nodes.
     pub unsearched: u64,
-    /// The events with the tag, at most as many as one `EERASE` takes.
+    /// The events that have the requested tag. A page never has more events than one `EERASE` request accepts.
     pub events: Vec<ListedEvent>,
 }
 
@@ -105,9 +106,9 @@ impl TagPage {
 pub struct Erasure {
     /// The time of the erasure, in milliseconds since the Unix epoch.
     pub erased_at_ms: u64,
-    /// The user who sent the command.
+    /// The user who sent the `EERASE` command.
     pub user: String,
-    /// The `REASON` of the command. It is empty if there was none.
+    /// The `REASON` argument of the `EERASE` command, or an empty string if it was omitted.
     pub reason: String,
     /// The partition of the event.
     pub partition_id: PartitionId,
@@ -159,7 +160,8 @@ pub struct ErasurePage {
     pub next: Option<ErasureCursor>,
     /// The number of corrupt erasure or trim records that this page skipped.
     pub unreadable: u64,
-    /// The records of this page, oldest first. A later page can have older ones.
+    /// The erasure records of this page, oldest first. The order applies only within a page: a later page can have
+    /// older records.
     pub erasures: Vec<Erasure>,
 }
 

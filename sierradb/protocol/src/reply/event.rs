@@ -16,9 +16,9 @@ use crate::value::{Sink, Value};
 pub struct EventFields<'a> {
     /// The id of the event.
     pub event_id: Uuid,
-    /// Key shared by all events of its stream.
+    /// The partition key of the event's stream.
     pub partition_key: Uuid,
-    /// The partition the key belongs to.
+    /// The partition that stores the event.
     pub partition_id: PartitionId,
     /// The id that all events of one append share.
     pub transaction_id: Uuid,
@@ -43,9 +43,9 @@ pub struct EventFields<'a> {
 pub struct Event {
     /// The id of the event.
     pub event_id: Uuid,
-    /// Key shared by all events of its stream.
+    /// The partition key of the event's stream.
     pub partition_key: Uuid,
-    /// The partition the key belongs to.
+    /// The partition that stores the event.
     pub partition_id: PartitionId,
     /// The id that all events of one append share.
     pub transaction_id: Uuid,
@@ -74,7 +74,7 @@ const UUID_BYTES: usize = 39;
 const INTEGER_MAX_BYTES: usize = 22;
 pub(super) const BULK_OVERHEAD: usize = 15;
 
-/// The maximum size of a row's array header.
+/// The maximum size of the RESP array header for an event that is written as an array of selected fields.
 const ROW_OVERHEAD: usize = 5;
 
 impl EventFields<'_> {
@@ -84,7 +84,8 @@ impl EventFields<'_> {
         fields.iter().fold(MAP_OVERHEAD, |sum, field| sum.saturating_add(field.len()))
     }
 
-    /// Returns an upper bound for the bytes that the row of `fields` takes in a reply.
+    /// Returns an upper bound for the event's encoded size when it is written as a row: an array of the values of
+    /// `fields`.
     #[inline]
     pub fn row_len<'t>(
         &self,
@@ -109,12 +110,12 @@ impl EventFields<'_> {
         fields.as_slice().iter().map(len).fold(ROW_OVERHEAD, usize::saturating_add)
     }
 
-    /// Writes the event map of an event without tags. Nothing is allocated here.
+    /// Writes the event as a map with no `tags` entry, without allocating.
     pub fn write_to<S: Sink + ?Sized>(&self, sink: &mut S) {
         sink.event_map(self, &[]);
     }
 
-    /// Writes the event map, with the entry `tags` if there are some. Nothing is allocated here.
+    /// Writes the event as a map, without allocating. The map has a `tags` entry only if `tags` is not empty.
     #[inline]
     pub fn write_tagged<'t, S: Sink + ?Sized>(
         &self,

@@ -42,7 +42,7 @@ impl<'a> Fields<'a> {
         named.collect::<Result<_, _>>().map(Self)
     }
 
-    /// The keys in the order sent.
+    /// Returns the map's keys in the order that the server sent them.
     pub fn keys(&self) -> impl Iterator<Item = &'a str> {
         self.0.iter().map(|(key, _)| *key)
     }

@@ -1,7 +1,7 @@
-//! How replies show erased events and report trimmed ones.
+//! The parts of replies that mark erased events and count trimmed events.
 //!
-//! The entries `erased`, `trimmed` and `first_version` come last in their map, and only if something was removed. So all
-//! other replies keep their bytes, and clients that read a RESP2 map by position keep working.
+//! The entries `erased`, `trimmed` and `first_version` come last in their map, and appear only if events were erased or
+//! trimmed. They never shift the other entries, so clients that read a RESP2 map by position keep working.
 
 use bytes::Bytes;
 use uuid::Uuid;
@@ -22,7 +22,7 @@ pub struct TrimmedFrame {
     pub subscription_id: Uuid,
     /// The cursor that the next event will have.
     pub next_cursor: u64,
-    /// By stream id or partition, the number of trimmed events that no earlier frame has reported.
+    /// For each stream id or partition, the number of skipped trimmed events that no earlier frame has reported.
     pub counts: Vec<(Bytes, u64)>,
 }
 
@@ -72,7 +72,7 @@ impl EventFields<'_> {
         sink.boolean(true);
     }
 
-    /// Writes the row of an erased event, in which the payload is null.
+    /// Writes the selected `fields` of an erased event as an array, with null for the payload.
     #[cold]
     pub fn write_erased_row<S: Sink + ?Sized>(&self, fields: FieldList, sink: &mut S) {
         sink.array(fields.as_slice().len());
@@ -89,16 +89,16 @@ impl EventFields<'_> {
 /// Returns the number of trimmed events that a reply to `ESCAN`, `EPSCAN`, `EREAD` or `EALL` skipped.
 ///
 /// # Errors
-/// Fails if the reply is not a map, or the entry is not a number.
+/// Fails if the reply is not a map, or its `trimmed` entry is not a number.
 pub fn read_trimmed(reply: &Value) -> Result<u64, ReplyError> {
     trimmed_of(&Fields::of(reply)?)
 }
 
-/// Reads the first version that is not trimmed from a reply of `ESINFO`. It is 0 if there is no such stream, and one above
-/// the stream's version if all its events are trimmed.
+/// Returns the stream's first untrimmed version, as reported by an `ESINFO` reply. The result is 0 if the stream does
+/// not exist, and the stream's last version plus one if all its events are trimmed.
 ///
 /// # Errors
-/// If the reply is neither null nor a map, or the entry is not a number.
+/// Fails if the reply is neither null nor a map, or its `first_version` entry is not a number.
 pub fn read_first_version(reply: &Value) -> Result<u64, ReplyError> {
     if *reply == Value::Null {
         return Ok(0);
@@ -106,10 +106,10 @@ pub fn read_first_version(reply: &Value) -> Result<u64, ReplyError> {
     Fields::of(reply)?.find("first_version").map_or(Ok(0), Value::number)
 }
 
-/// Reads whether the event in a frame is erased. A frame without an event gives false.
+/// Returns true if the push frame contains an event and that event is erased.
 ///
 /// # Errors
-/// If the frame is malformed.
+/// Fails if the frame is malformed.
 pub fn read_frame_erased(frame: &Value) -> Result<bool, ReplyError> {
     match frame.items()? {
         [kind, _, _, event] if matches!(kind.text()?, "message" | "event") => {

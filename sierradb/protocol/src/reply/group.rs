@@ -15,9 +15,9 @@ use crate::value::{Sink, Value};
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct GroupBatch<E = TaggedEvent> {
-    /// Names the batch in `ACK`, `RELEASE` and `PARK`.
+    /// The id that a worker passes to `EGROUP ACK`, `RELEASE` or `PARK` to refer to this batch.
     pub delivery: Delivery,
-    /// The sequence that acknowledges the whole batch.
+    /// The partition sequence to pass to `EGROUP ACK` to acknowledge the whole batch.
     pub next: u64,
     /// The attempt number: 1 plus the number of failed deliveries of the batch's first event.
     pub tries: u32,
@@ -25,7 +25,7 @@ pub struct GroupBatch<E = TaggedEvent> {
     pub events: Vec<E>,
 }
 
-/// Writes the start of the reply to `EGROUP READ`. The caller must then write `events` events or rows.
+/// Writes the start of the reply to `EGROUP READ`. `events` is the number of events that the caller must write next.
 pub fn write_group_batch_head<S: Sink + ?Sized>(
     sink: &mut S,
     delivery: Delivery,
@@ -112,11 +112,12 @@ pub struct GroupInfo {
 pub struct GroupPartition {
     /// The id of the partition.
     pub partition: PartitionId,
-    /// Every event before this sequence is done, is parked, or does not pass the filter.
+    /// The group's position. Every event before this sequence has been acknowledged, parked, or excluded by the group's
+    /// filter.
     pub next: u64,
-    /// The number of events from `next` on, whether or not they pass the filter.
+    /// The number of events at or after sequence `next`, including events that do not match the group's filter.
     pub lag: u64,
-    /// The worker that currently holds a batch of this partition, if any.
+    /// The name of the worker that currently has a lease on a batch of this partition, if any.
     pub consumer: Option<String>,
     /// The number of failed deliveries of the first event at or after `next`.
     pub tries: u32,
@@ -183,7 +184,7 @@ impl GroupInfo {
 }
 
 impl GroupPartition {
-    /// A partition without a worker, failed tries or parked streams.
+    /// Creates the entry for a partition that has no worker, failed deliveries or parked streams.
     pub fn new(partition: PartitionId, next: u64, lag: u64) -> Self {
         Self { partition, next, lag, consumer: None, tries: 0, parked: 0 }
     }
@@ -224,11 +225,13 @@ pub struct ParkedStream {
     pub partition: PartitionId,
     /// The id of the parked stream.
     pub stream_id: Bytes,
-    /// The version of the parked event. It rises during a retry.
+    /// The stream version of the event at which the stream is parked. It advances as events are processed after `EGROUP
+    /// RETRY`.
     pub stream_version: u64,
-    /// The sequence of the parked event. It rises during a retry.
+    /// The partition sequence of the event at which the stream is parked. It advances as events are processed after
+    /// `EGROUP RETRY`.
     pub partition_sequence: u64,
-    /// The reason that the worker gave.
+    /// The reason that the worker gave for parking the stream.
     pub reason: String,
     /// Whether `EGROUP RETRY` has released the stream, and its waiting events are being delivered.
     pub is_retrying: bool,
@@ -252,7 +255,7 @@ impl ParkedStream {
         }
     }
 
-    /// Writes the item.
+    /// Writes this stream's element of the `EGROUP PARKED` reply.
     pub fn write_to<S: Sink + ?Sized>(&self, sink: &mut S) {
         sink.map(6);
         write_number(sink, "partition", self.partition.get());

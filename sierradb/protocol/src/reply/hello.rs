@@ -11,7 +11,7 @@ use crate::value::{Sink, Value};
 pub struct HelloReply {
     /// Version of the server.
     pub version: String,
-    /// Protocol the connection speaks from this reply on.
+    /// The RESP version that the connection uses, starting with this reply.
     pub proto: RespVersion,
     /// The id of the connection.
     pub id: u64,

@@ -6,10 +6,10 @@ use crate::cursor::Cursor;
 use crate::reply::pull::{write_place, write_positions};
 use crate::value::Sink;
 
-/// The entries of a page that tell the client how to continue.
+/// The entries of a paged read reply that the client needs to request the next page.
 ///
-/// A page consists of [`write_start`](Self::write_start), the events, and [`write_end`](Self::write_end). Both calls must get
-/// the same `trimmed`, which is the number of trimmed events that the read skipped.
+/// To write a page, call [`write_start`](Self::write_start), write the events, and call [`write_end`](Self::write_end).
+/// Both calls must get the same `trimmed`, which is the number of trimmed events that the read skipped.
 #[derive(Debug, Clone, Copy)]
 pub enum PageHead<'a> {
     /// The reply to `ESCAN` or `EPSCAN`.
@@ -28,9 +28,11 @@ pub enum PageHead<'a> {
     Read {
         /// For each stream id or partition, the version or sequence to continue from.
         next: &'a [(Bytes, u64)],
-        /// The end of each source that ends before the requested position.
+        /// The streams or partitions whose requested start position is beyond their end, each with the version or
+        /// sequence that its next event will have.
         ahead: &'a [(Bytes, u64)],
-        /// Whether events are left to examine. Only a read with a filter or a key reports this.
+        /// Whether the read stopped before it had examined all events. `None` unless the read has a filter or selects a
+        /// partition key.
         has_more: Option<bool>,
     },
 }

@@ -72,7 +72,7 @@ pub struct StreamInfo {
     pub last_partition_sequence: u64,
 }
 
-/// Writes positions by stream id or partition.
+/// Writes a map from stream id or partition to position.
 pub(crate) fn write_positions<S: Sink + ?Sized>(
     sink: &mut S,
     positions: impl ExactSizeIterator<Item = (Bytes, u64)>,
@@ -99,8 +99,8 @@ pub(crate) fn read_positions(value: &Value) -> Result<Vec<(Bytes, u64)>, ReplyEr
     }
 }
 
-/// Reads the `ahead` entry of an `EREAD` reply: the sources that end before the requested position, each with its next
-/// version or sequence.
+/// Decodes the `ahead` entry of an `EREAD` reply. It lists the streams or partitions whose requested start position is
+/// beyond their end, each with its next version or sequence.
 ///
 /// # Errors
 ///
@@ -126,7 +126,7 @@ pub fn write_stream_page_head<S: Sink + ?Sized>(
     sink.array(streams);
 }
 
-/// Writes a stream of the reply of ESTREAMS.
+/// Writes one element of the `streams` array in the reply to `ESTREAMS`.
 pub fn write_listed_stream<S: Sink + ?Sized>(sink: &mut S, stream_id: &[u8], partition_key: Uuid) {
     sink.map(2);
     sink.word("stream_id");

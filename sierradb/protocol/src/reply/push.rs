@@ -28,18 +28,20 @@ pub enum Frame {
     Event {
         /// The subscription that delivers the event.
         subscription_id: Uuid,
-        /// The zero-based delivery number within the subscription, which `EACK` takes.
+        /// The zero-based delivery number within the subscription. Pass it to `EACK` to acknowledge the event.
         cursor: u64,
         /// The delivered event.
         event: Box<Event>,
     },
-    /// Warns that some sources end before the requested start position. Events appended in between will be skipped.
+    /// Warns that the requested start position is beyond the end of some streams or partitions. The subscription will
+    /// skip their new events until they reach that position.
     Ahead {
         /// The subscription that the warning applies to.
         subscription_id: Uuid,
         /// The cursor the next event will have.
         next_cursor: u64,
-        /// For each such stream id or partition, the version or sequence of its next event.
+        /// For each stream or partition that has not reached its requested start position, the version or sequence of
+        /// its next event.
         ends: Vec<(Bytes, u64)>,
     },
     /// The subscription has ended.
@@ -50,9 +52,9 @@ pub enum Frame {
         subscription_id: Uuid,
         /// The cursor the next event would have had.
         next_cursor: u64,
-        /// The error code of the reason.
+        /// The code of the error that ended the subscription.
         code: ErrorCode,
-        /// The error message of the reason.
+        /// The message of the error that ended the subscription.
         text: String,
     },
 }
@@ -66,7 +68,8 @@ pub enum FrameEnd {
     End,
 }
 
-/// Writes the frame that begins a subscription. `PUSH event` has none.
+/// Writes the `subscribe` frame, which confirms a new subscription. Subscriptions with `PUSH event` do not receive this
+/// frame.
 pub fn write_subscribed<S: Sink + ?Sized>(sink: &mut S, subscription_id: Uuid, count: u64) {
     sink.push(3);
     sink.word("subscribe");
@@ -103,7 +106,7 @@ pub fn read_frame_tags(frame: &Value) -> Result<Vec<Bytes>, ReplyError> {
     }
 }
 
-/// Writes the `ahead` frame, which lists the sources that end before their requested position.
+/// Writes the `ahead` frame, which lists the streams or partitions whose requested start position is beyond their end.
 pub fn write_ahead<S: Sink + ?Sized>(
     sink: &mut S,
     subscription_id: Uuid,

@@ -16,13 +16,13 @@ pub struct Erased {
     /// The number of events that were too small to overwrite. Reads show them as erased, but their 1 to 3 bytes of
     /// content stay on disk.
     pub skipped: u64,
-    /// The number of nodes whose files may still hold the content. Repeat the command until this is 0.
+    /// The number of nodes whose files may still contain the erased content. Repeat the `EERASE` until this is 0.
     pub pending: u64,
     /// The number of corrupt events in the stream, which were not erased. If there are any, `pending` is at least 1.
     pub unreadable: u64,
     /// The number of streams with the same id but other partition keys. This command did not erase them.
     pub other_streams: u64,
-    /// The number of partitions that could not be checked for streams with the same id.
+    /// The number of partitions that could not be searched for other streams with the erased stream's id.
     pub unchecked_partitions: u64,
 }
 
@@ -32,7 +32,8 @@ impl Erased {
         self.write_with_keys(&[], sink);
     }
 
-    /// Writes the reply with the keys of the other streams. The entries after `pending` are left out if they are 0 or empty.
+    /// Writes the reply, including `other_keys`: the partition keys of other streams with the erased stream's id. The
+    /// entries after `pending` are omitted if they are 0 or empty.
     pub fn write_with_keys<S: Sink + ?Sized>(&self, other_keys: &[Uuid], sink: &mut S) {
         let optional = [
             ("unreadable", self.unreadable),
@@ -52,8 +53,8 @@ impl Erased {
         }
     }
 
-    /// Reads the partition keys of other streams with the same id. The reply has them only if the user may read those
-    /// streams.
+    /// Decodes the partition keys of other streams that have the erased stream's id. The reply includes these keys only
+    /// if the user may read those streams.
     ///
     /// # Errors
     ///
@@ -86,9 +87,10 @@ impl Erased {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RetentionEstimate {
-    /// The number of visible events that exceed the rule now, whether or not a consumer group holds them back.
+    /// The number of visible events that are beyond the retention rule's limits now, including events that a consumer
+    /// group still protects from trimming.
     pub events: u64,
-    /// The total content size of the events that exceed the rule.
+    /// The total content size of the events that are beyond the retention rule's limits.
     pub bytes: u64,
 }
 
@@ -127,7 +129,7 @@ impl ListedRule {
         Self { rule, held_by }
     }
 
-    /// Writes the item.
+    /// Writes this rule's element of the `ERETAIN LIST` reply.
     pub fn write_to<S: Sink + ?Sized>(&self, sink: &mut S) {
         let RetentionRule { prefix, age_ms, count, bytes } = &self.rule;
         sink.map(5);

@@ -47,7 +47,7 @@ pub struct EventRow {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RowBatch {
-    /// Whether the range has more events after these.
+    /// Whether the requested range has more events after this page.
     pub has_more: bool,
     /// The number of trimmed events that the read skipped.
     pub trimmed: u64,

@@ -44,7 +44,8 @@ pub fn read_event(value: &Value) -> Result<Option<Event>, ReplyError> {
     }
 }
 
-/// Writes the last version of a stream or the last sequence of a partition; `None` if it is empty.
+/// Writes the last version of a stream or the last sequence of a partition. If there are no events, `last` is `None`
+/// and the reply is null.
 pub fn write_position<S: Sink + ?Sized>(sink: &mut S, last: Option<u64>) {
     match last {
         Some(position) => sink.integer(position),

@@ -1,6 +1,7 @@
-//! The tags of an event in a reply, and the replies of reads with the tags of their events.
+//! Encoding and decoding of event tags, and the read reply types that include tags.
 //!
-//! An event map has the entry `tags` only if the event has some. A row always has an array for the field.
+//! An event map has a `tags` entry only if the event has tags. If a request selects `tags` with `FIELDS`, the value is
+//! always an array, which may be empty.
 
 use std::ops::Deref;
 
@@ -26,7 +27,7 @@ pub struct TaggedEvent {
     pub event: Event,
     /// The event's tags in UTF-8, sorted and without duplicates.
     pub tags: Vec<Bytes>,
-    /// Whether `EERASE` has removed its payload, metadata and tags.
+    /// Whether `EERASE` has removed the event's payload, metadata and tags.
     pub is_erased: bool,
 }
 
@@ -34,11 +35,12 @@ pub struct TaggedEvent {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct FoundEvents {
-    /// The events. Those of one source are in order.
+    /// The events, in order within each stream or partition.
     pub events: Vec<TaggedEvent>,
     /// For each stream id or partition, the version or sequence to continue from.
     pub next: Vec<(Bytes, u64)>,
-    /// Whether the server stopped before it had examined all events. Only a read with a filter or a key reports this.
+    /// Whether the server stopped before it had examined all events. Always false unless the read has a filter or
+    /// selects a partition key.
     pub has_more: bool,
     /// The number of trimmed events that the read skipped.
     pub trimmed: u64,
@@ -54,7 +56,7 @@ pub struct FoundPage {
     pub has_more: bool,
     /// The number of trimmed events that the read skipped.
     pub trimmed: u64,
-    /// The events. Those of one partition are in order.
+    /// The events, in order within each partition.
     pub events: Vec<TaggedEvent>,
 }
 
@@ -62,7 +64,7 @@ pub struct FoundPage {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct TaggedBatch {
-    /// Whether the range has more events after these.
+    /// Whether the requested range has more events after this page.
     pub has_more: bool,
     /// The number of trimmed events that the read skipped.
     pub trimmed: u64,
@@ -100,11 +102,11 @@ impl Deref for TaggedEvent {
 }
 
 impl FoundEvents {
-    /// Reads the reply.
+    /// Decodes the reply.
     ///
     /// # Errors
     ///
-    /// Fails if the value is an error or another reply.
+    /// Fails if `value` is an error or a different kind of reply.
     pub fn read(value: &Value) -> Result<Self, ReplyError> {
         let fields = Fields::of(value)?;
         Ok(Self {
@@ -117,11 +119,11 @@ impl FoundEvents {
 }
 
 impl FoundPage {
-    /// Reads the reply.
+    /// Decodes the reply.
     ///
     /// # Errors
     ///
-    /// Fails if the value is an error or another reply.
+    /// Fails if `value` is an error or a different kind of reply.
     pub fn read(value: &Value) -> Result<Self, ReplyError> {
         let fields = Fields::of(value)?;
         let has_more = fields.get("has_more")?.boolean()?;
@@ -135,11 +137,11 @@ impl FoundPage {
 }
 
 impl TaggedBatch {
-    /// Reads the reply.
+    /// Decodes the reply.
     ///
     /// # Errors
     ///
-    /// Fails if the value is an error or another reply.
+    /// Fails if `value` is an error or a different kind of reply.
     pub fn read(value: &Value) -> Result<Self, ReplyError> {
         let fields = Fields::of(value)?;
         Ok(Self {
@@ -172,7 +174,8 @@ pub(super) fn with_slice<'t>(
     }
 }
 
-/// This is a function of its own so that events without tags do not pay for the array.
+/// Collects the tags in an array on the stack and passes them to `write`. It is separate from `with_slice` so that
+/// events without tags avoid the cost of that array.
 #[inline(never)]
 fn with_filled_slice<'t>(
     first: &'t [u8],

@@ -1,11 +1,12 @@
-//! The one view of an event from which replies, push frames and JSON are written.
+//! `EventView`, the borrowed form of an event from which all replies, push frames and JSON are written.
 
 use crate::field::FieldList;
 use crate::reply::event::EventFields;
 use crate::reply::tags::tags_len;
 use crate::value::Sink;
 
-/// A borrowed event with all of its fields. [`EventFields`] is released and cannot grow, so new fields are added here.
+/// A borrowed event with all of its fields. Adding a field to [`EventFields`] would break the public API, so new fields
+/// are added here.
 #[derive(Debug, Clone, Copy)]
 pub struct EventView<'a, T> {
     /// The fields that every event has.
@@ -17,7 +18,8 @@ pub struct EventView<'a, T> {
 }
 
 impl<'a, T: IntoIterator<Item = &'a [u8]>> EventView<'a, T> {
-    /// Estimates the number of bytes that [`write`](Self::write) produces. For a row, this is an upper bound.
+    /// Estimates the number of bytes that [`write`](Self::write) produces. If `row` is `Some`, the estimate is an upper
+    /// bound.
     #[inline]
     pub fn encoded_len(self, row: Option<FieldList>) -> usize {
         match row {
@@ -26,7 +28,8 @@ impl<'a, T: IntoIterator<Item = &'a [u8]>> EventView<'a, T> {
         }
     }
 
-    /// Writes the event map, or the `row` of selected fields, without allocating.
+    /// Writes the event without allocating: as an array of the fields selected by `row`, or as a map if `row` is
+    /// `None`.
     #[inline]
     pub fn write<S: Sink + ?Sized>(self, row: Option<FieldList>, sink: &mut S) {
         let Self { fields, tags, is_erased } = self;

@@ -55,10 +55,10 @@ pub(crate) struct Named {
     pub(crate) lib_ver: String,
     /// The authenticated user; `default` before a login.
     pub(crate) user: String,
-    /// The users under which the connection has subscribed, blocked for events or begun a transaction. Cleared once all
-    /// of those operations have ended.
+    /// The users that the connection was logged in as when it subscribed, started a blocking read or began a
+    /// transaction. Cleared once all of those operations have ended.
     pub(crate) lasting: BTreeSet<String>,
-    /// Whether the connection has ever subscribed or blocked for events.
+    /// Whether the connection has ever subscribed or waited for events in a blocking read.
     pub(crate) has_followed: bool,
     /// The RESP version in use.
     pub(crate) resp: u64,
@@ -127,8 +127,8 @@ impl Clients {
         self.all().iter().for_each(|client| client.kill.cancel());
     }
 
-    /// Closes the connections that have subscribed or blocked for events, so that their clients reconnect and are
-    /// checked again.
+    /// Closes the connections that have subscribed or made a blocking read, so that their clients reconnect and their
+    /// requests are validated again.
     pub(crate) fn kill_followers(&self) {
         let clients = self.matching(&Filter::default()).into_iter();
         let followers = clients.filter(|client| client.named(|it| it.has_followed));
@@ -193,7 +193,7 @@ impl Client {
         self.gauges.has_closed.store(true, Ordering::Relaxed);
     }
 
-    /// Whether the client has closed its side. It may still read replies.
+    /// Returns whether the client has closed its sending side of the connection. The client may still read replies.
     pub(crate) fn has_closed(&self) -> bool {
         self.gauges.has_closed.load(Ordering::Relaxed)
     }
@@ -306,14 +306,14 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The number of subscriptions of each form.
+/// A connection's subscription counts, by the command that created the subscriptions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Counts {
     /// Subscriptions created by `ESUB` and `EPSUB`.
     pub(crate) events: usize,
-    /// Channels of SUBSCRIBE.
+    /// Channel subscriptions created by `SUBSCRIBE`.
     pub(crate) channels: usize,
-    /// Globs of PSUBSCRIBE.
+    /// Pattern subscriptions created by `PSUBSCRIBE`.
     pub(crate) patterns: usize,
 }
 
@@ -323,7 +323,7 @@ impl Counts {
         self.channels + self.patterns
     }
 
-    /// Returns the number of subscriptions of all forms.
+    /// Returns the total number of event, channel and pattern subscriptions.
     pub(crate) fn total(self) -> usize {
         self.events + self.pub_sub()
     }

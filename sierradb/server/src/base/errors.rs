@@ -1,4 +1,4 @@
-//! Maps errors of the store to error replies. The texts and codes are those of [`Refusal`].
+//! Converts store errors to [`Refusal`], which defines the code and message of each error reply.
 
 use sierradb::limits::MAX_EVENTS_PER_TRANSACTION;
 use sierradb::{AppendError, Feature, InvalidTransaction, ReadError};
@@ -97,7 +97,7 @@ pub(crate) fn of_enable(feature: Feature, error: EnableError) -> Refusal {
 
 /// Logs an unexpected error as a bug, and returns a reply with an id that identifies the log line.
 pub(crate) fn internal(text: &str) -> Refusal {
-    // FNV-1a: the same bug has the same id everywhere.
+    // The id is the FNV-1a hash of the error text, so the same error has the same id on every server.
     let hash = text.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
     });

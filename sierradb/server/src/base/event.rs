@@ -1,4 +1,4 @@
-//! Converts stored events to the form that replies and pushes have.
+//! Converts stored events to `EventView`, from which replies and push frames are written.
 
 use sierradb::{EventRecord, EventRef};
 use sierradb_net::Encoder;

@@ -1,5 +1,5 @@
-//! Counts the memory of the filters that subscriptions and reads hold. The largest filter takes 5 MB, and one connection
-//! can have a thousand subscriptions or blocked reads.
+//! Limits the memory used by the event filters of subscriptions and reads. A filter can use up to 5 MB, and one
+//! connection can have a thousand subscriptions or blocked reads.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::base::limits::{
 #[derive(Debug)]
 pub(crate) struct Filters(Arc<Semaphore>);
 
-/// A search whose filter is counted until it is dropped.
+/// A search, with the memory reservation for its filter. Dropping it releases the reservation.
 #[derive(Debug)]
 pub(crate) struct HeldSearch {
     search: Search,
@@ -30,10 +30,10 @@ impl Default for Filters {
 }
 
 impl Filters {
-    /// Builds the search for the filter of a request.
+    /// Builds the search for a request's filter, and reserves memory if the filter is large.
     ///
     /// # Errors
-    /// [`Refusal::FiltersInUse`] if the filter is large and does not fit.
+    /// Fails with [`Refusal::FiltersInUse`] if the filter would exceed the node's memory budget for large filters.
     pub(crate) fn hold(&self, filter: &Filter) -> Result<HeldSearch, Refusal> {
         let size_bytes = filter_bytes(filter);
         let acquire = || {
@@ -47,7 +47,7 @@ impl Filters {
 }
 
 impl HeldSearch {
-    /// As [`Search::with_key`].
+    /// Restricts the search to one partition key. See [`Search::with_key`].
     pub(crate) fn with_key(self, key: Key) -> Self {
         Self { search: self.search.with_key(key), ..self }
     }

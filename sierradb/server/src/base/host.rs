@@ -26,7 +26,7 @@ pub(crate) struct Usage {
 /// The read buffer size, larger than `/proc/self/status` and `/proc/self/stat` ever get.
 const TEXT_BYTES: usize = 8 << 10;
 
-/// The number of files that a server keeps open besides those of its buckets, plus a margin.
+/// The number of files that a server keeps open in addition to segment and index files, plus a margin.
 const FILES_BESIDE_SEGMENTS: u64 = 40;
 
 /// The unit of processor times in /proc, the same on all architectures of Linux that we support.
@@ -57,7 +57,7 @@ pub(crate) async fn explain(io: &Io, config: &Config, error: StartError) -> Star
     if !lacks_handles(&error) {
         return error;
     }
-    // Each segment keeps its log open, and its index once it is sealed.
+    // Each segment needs one descriptor for its log file, and a sealed segment needs another for its index file.
     let mut needed = FILES_BESIDE_SEGMENTS;
     let buckets = config.dir.join("buckets");
     for bucket in io.disk().list(&buckets).await.unwrap_or_default() {

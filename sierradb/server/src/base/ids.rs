@@ -1,4 +1,4 @@
-//! Generates event and subscription ids from a random stream per connection.
+//! Generates event and subscription ids. Each connection has its own random number generators.
 
 use sierradb_io::{Io, Prng};
 use sierradb_protocol::id;

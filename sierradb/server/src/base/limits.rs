@@ -8,36 +8,40 @@ pub const MAX_REQUESTS_IN_FLIGHT: usize = 1_024;
 /// Maximum bytes of in-flight appends on the node. At the limit, no connection is read until some appends finish.
 pub const MAX_APPEND_BYTES_IN_WORK: usize = 512 << 20;
 
-/// The smallest append budget that the simulator may choose.
+/// The smallest memory budget for in-flight appends that the simulator may choose.
 pub const APPENDS_LEAST_BYTES: u64 = 64 << 10;
 
-/// Commands queued in `MULTI` may use only the append budget divided by this. Their clients may never send `EXEC`, and
-/// must not block other appends.
+/// Commands queued in `MULTI` may use only `1 / QUEUED_PART` of the memory budget for in-flight appends. A client that
+/// never sends `EXEC` must not block other appends.
 pub const QUEUED_PART: usize = 4;
 
-/// The smallest output budget that the simulator may choose.
+/// The smallest memory budget for unsent replies that the simulator may choose.
 pub const OUTPUT_LEAST_BYTES: u64 = 64 << 10;
 
 /// The overhead charged for a command queued in `MULTI`, in addition to its arguments.
 pub const QUEUED_COMMAND_BYTES: usize = 128;
 
-/// Bytes of an incomplete request that a connection may buffer without an upload slot. Equal to the read-ahead limit.
+/// Bytes of an incomplete request that a connection may buffer freely. To receive more, it needs one of a limited
+/// number of permits (upload slots).
 pub const OWN_REQUEST_BYTES: usize = READ_AHEAD_BYTES;
 
 /// Maximum size of a medium request. Medium requests have their own pool of upload slots.
 pub const MEDIUM_REQUEST_BYTES: usize = 1 << 20;
 
-/// The number of upload slots for medium requests. A further request is not received until a slot is free.
+/// The number of medium requests that can be received concurrently. Each occupies an upload slot, and further requests
+/// wait for a free slot.
 pub const MEDIUM_REQUESTS: usize = 128;
 
-/// Total memory for receiving requests above the medium size. Each counts as the maximum request size.
+/// Total memory for receiving requests larger than `MEDIUM_REQUEST_BYTES`. Each such request is charged the maximum
+/// request size.
 pub const MAX_UPLOAD_BYTES: usize = 512 << 20;
 
 /// A client that stalls this long in the middle of a long request is disconnected if others are waiting for its upload
 /// slot.
 pub const UPLOAD_PATIENCE: Duration = Duration::from_secs(10);
 
-/// The argument count above which a request is parsed on another thread. Fewer take less than a millisecond.
+/// The argument count above which a request is parsed on another thread. Parsing a shorter request takes less than a
+/// millisecond.
 pub const LONG_REQUEST_WORDS: usize = 4_096;
 
 /// The event count above which an append is built and validated on another thread.
@@ -46,8 +50,8 @@ pub const LARGE_APPEND_EVENTS: usize = 1_024;
 /// The size of payloads and metadata above which an append is built and validated on another thread.
 pub const LARGE_APPEND_BYTES: usize = 1 << 20;
 
-/// Maximum event bytes in finished reads that wait for earlier replies on one connection. At the limit, no more
-/// requests start.
+/// Maximum event bytes that a connection buffers in completed read replies that are queued behind earlier requests. At
+/// the limit, the connection starts no more requests.
 pub const MAX_HELD_REPLY_BYTES: usize = 8 << 20;
 
 /// Maximum reads per connection that wait for the disk. A further request waits for one to finish.
@@ -56,11 +60,11 @@ pub const MAX_ACTIVE_READS: usize = 16;
 /// Event bytes that a connection reads before it yields: about 0.1 ms of work.
 pub const MAX_TURN_READ_BYTES: usize = 32 << 10;
 
-/// The size of a reply that is built directly from memory is divided by this before it counts towards
-/// [`MAX_TURN_READ_BYTES`].
+/// A reply built directly from memory is cheaper than other reads, so its size is divided by this factor before it is
+/// charged against [`MAX_TURN_READ_BYTES`].
 pub(crate) const IMMEDIATE_REPLY_SPEEDUP: usize = 4;
 
-/// Maximum users in the users file, and separately in the settings. More are refused.
+/// Maximum number of users. The limit applies separately to the users file and to the `auth.users` setting.
 pub const MAX_USERS: usize = 1_000;
 
 /// Maximum size of the users file, for both reading and writing.
@@ -90,50 +94,57 @@ pub const HASH_MAX_KIB: u32 = 256 << 10;
 /// Maximum number of passes (time cost) of a stored password hash.
 pub const HASH_MAX_PASSES: u32 = 16;
 
-/// Wrong guesses cached per stored password until the correct one is seen. An evicted guess is hashed again.
+/// The number of wrong guesses that are cached for each stored password, so that repeating a guess needs no hashing.
+/// The cache is used only until the correct password is seen.
 pub const WRONG_GUESSES_KEPT: usize = 32;
 
-/// The number of recent failed password hashes that are kept to prioritise waiting logins. The oldest is evicted first.
+/// The number of recent failed password checks that are remembered to decide which waiting login is hashed next. The
+/// oldest is evicted first.
 pub const FAILED_HASHES_KEPT: usize = 64;
 
-/// After a failed password hash, logins of clients that have closed their connection wait this long.
+/// After a failed password check, logins from clients that have already closed their connection are delayed by this
+/// long.
 pub const CLOSED_LOGIN_PAUSE: Duration = Duration::from_secs(2);
 
-/// During `CLOSED_LOGIN_PAUSE`, other logins wait this long before hashing, in case their clients disconnect too.
+/// During `CLOSED_LOGIN_PAUSE`, a login on an open connection waits this long before its password is hashed, in case
+/// that client also disconnects.
 pub const LOGIN_GRACE: Duration = Duration::from_millis(5);
 
-/// How long a change of users waits for another server that changes the same file. It is then refused.
+/// How long an ACL change waits for another server to release the lock on the users file. The change is then refused.
 pub const USERS_LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The pause between attempts to lock the users file.
 pub const USERS_LOCK_PAUSE: Duration = Duration::from_millis(5);
 
-/// How long a change of users retries when access to the lock file is denied, since the file's creator may be about to
-/// grant it. The change is then refused.
+/// How long an ACL change retries if opening the users lock file fails with a permission error. The file's creator may
+/// not have set its permissions yet. The change is then refused.
 pub(crate) const USERS_LOCK_DENIED_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// How long a change of shared users waits for earlier changes, and again how long it retries after changes on other nodes.
+/// The timeout for each of two phases of a change to the cluster's shared users: waiting for earlier changes on this
+/// node, and retrying after conflicting changes on other nodes.
 pub const USERS_CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The longest random pause before a change of shared users is retried, in milliseconds.
 pub const USERS_RETRY_PAUSE_MS: u64 = 20;
 
-/// Time between two comparisons of a node's users with the shared ones. A change also waits this long for the other nodes.
+/// How often a node compares its local users with the shared users in the log. Also how long an ACL change waits for
+/// the other nodes to apply it.
 pub const USERS_TICK: Duration = Duration::from_secs(1);
 
-/// How long a starting node that has a copy of the shared users tries to update it.
+/// How long a starting node tries to bring its local copy of the shared users up to date.
 pub const USERS_STARTUP_WAIT: Duration = Duration::from_secs(2);
 
 /// The pause between attempts to update the shared users at startup.
 pub const USERS_STARTUP_PAUSE: Duration = Duration::from_millis(20);
 
-/// Maximum bytes of text in one log note of the shared users.
+/// Maximum bytes of user definitions in one internal log record (note).
 pub const USERS_NOTE_MAX_BYTES: usize = 64 << 10;
 
-/// All shared users are written again after this many changes, or after as many changes as there are users if that is more.
+/// The number of incremental changes after which a full snapshot of the shared users is written to the log. If there
+/// are more users than this, the number of users is the threshold instead.
 pub const USERS_CHANGES_PER_REPLACEMENT: u64 = 64;
 
-/// Symbolic links that are followed to the users file. More are refused as a loop.
+/// Maximum symbolic links to follow when resolving the path of the users file. A longer chain is rejected as a loop.
 pub const MAX_LINKS: usize = 40;
 
 /// Maximum entries in `ACL LOG`. The oldest is evicted first.
@@ -167,17 +178,17 @@ pub const DEBUG_PENDING_BYTES: usize = 4 << 20;
 /// How long lines of a debug ring are batched before a write. A crash can lose the lines of this period.
 pub const DEBUG_GATHER_TIME: Duration = Duration::from_millis(10);
 
-/// How long a starting server waits for the files of a ring to be opened. After that it accepts clients anyway.
+/// How long a starting server waits for a debug log file to open. After that it accepts clients anyway.
 pub const DEBUG_OPEN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long a stopping server waits for the last lines of a ring.
+/// How long a stopping server waits for a debug log to flush its buffered lines.
 pub const DEBUG_CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How often the server samples its own state for debug bundles.
 pub const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The number of consecutive samples in which buckets refuse appends before an outage is logged. An election takes less
-/// time.
+/// An outage is logged once buckets have refused appends in this many consecutive state samples. A normal leader
+/// election ends sooner, so it is not logged as an outage.
 pub const OUTAGE_TOLD_AFTER: u32 = 5;
 
 /// A task that wakes up this late indicates that the whole runtime stalled.
@@ -192,7 +203,8 @@ pub const ASK_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum size of a reply that `debug-bundle` accepts.
 pub const ASK_REPLY_BYTES: usize = 16 << 20;
 
-/// Maximum filler that is generated only to compute its hash. No request is longer.
+/// The longest payload or metadata for which a debug bundle generates redaction filler in order to hash it. No valid
+/// request is longer.
 pub const MAX_HASHED_BYTES: usize = 1 << 30;
 
 /// Compressed bytes of a debug bundle that are buffered before a write.
@@ -225,7 +237,7 @@ pub const LATENCY_BUCKETS: usize = 200;
 /// A client that reads nothing for this long is disconnected if other connections need its output memory.
 pub const OUTPUT_PATIENCE: Duration = Duration::from_secs(10);
 
-/// Minimum output budget for all connections together: two replies of the usual size.
+/// The minimum of `network.output_max_bytes`, which is enough for two replies of the default maximum size.
 pub const OUTPUT_MIN_BYTES: u64 = 32 << 20;
 
 /// How long a stopping server waits for in-flight requests.
@@ -240,8 +252,8 @@ pub const SUBSCRIPTION_READS_PER_ROUND: usize = 4;
 /// Subscriptions of one connection that hold a batch in memory at a time; others wait their turn.
 pub const SUBSCRIPTION_READERS: usize = 4;
 
-/// How long a connection stays open after the last message of a failed channel. Client libraries reconnect and
-/// resubscribe immediately, so they would otherwise spin.
+/// How long a connection stays open after a pub/sub channel has failed and sent its last message. Client libraries
+/// reconnect and resubscribe immediately, so without this pause they would retry in a busy loop.
 pub const BROKEN_CHANNEL_PAUSE: Duration = Duration::from_secs(2);
 
 /// How long a closing connection keeps reading input, so that its final reply reaches the client.
@@ -253,7 +265,7 @@ pub const READ_AHEAD_BYTES: usize = 64 << 10;
 /// Bytes that a connection receives before it yields: about a millisecond of parsing if the arguments are short.
 pub const RECEIVE_TURN_BYTES: u64 = 256 << 10;
 
-/// Rounds of reading, working and writing before a connection lets others run.
+/// The number of read, execute and write iterations after which a connection yields to other tasks.
 pub const ROUNDS_PER_WAKE: usize = 32;
 
 /// The number of times a connection yields before it writes a small batch of replies, so that replies to further
@@ -275,17 +287,19 @@ pub const SCAN_ROOM_MAX_BYTES: usize = 256 << 10;
 /// The size of the first read of a timestamp search, in events. It doubles with each read, up to `TIME_RUN_EVENTS`.
 pub(crate) const FIRST_TIMES_READ: u64 = 16;
 
-/// The number of events in a run. `ESEEK` and `EPSEEK` cache one latest timestamp per run.
+/// `ESEEK` and `EPSEEK` divide events into runs of this many consecutive events, and cache the highest timestamp of
+/// each run.
 pub const TIME_RUN_EVENTS: u64 = 4_096;
 
-/// Maximum runs in the timestamp cache, at 8 bytes each. The least recently used are evicted.
+/// Maximum entries in the timestamp cache of `ESEEK` and `EPSEEK`. Each uses 8 bytes and covers `TIME_RUN_EVENTS`
+/// events. The least recently used are evicted.
 pub const TIME_RUNS_KEPT: usize = 1 << 20;
 
-/// Maximum milliseconds that an `EREAD` blocks if its position is beyond the next event.
+/// Maximum milliseconds that an `EREAD` blocks if its start position is beyond the end of the stream or partition.
 pub const AHEAD_WAIT_MS: u64 = 1_000;
 
-/// The timeout for looking up optional details of a reply: the event that already has an id, or whether a subscription
-/// starts beyond the next event. On timeout, the details are omitted.
+/// The timeout for looking up optional details of a reply: the stored event behind a duplicate id error, or whether a
+/// subscription starts beyond the end of its source. On timeout, the details are omitted.
 pub const EXPLAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Bytes written to a long reply before its task yields: about 0.1 ms of work.
@@ -306,7 +320,8 @@ pub const UNPACK_PIECE_BYTES: usize = 4 << 10;
 /// The size of the reusable output buffer for zstd decompression.
 pub const UNPACKED_PIECE_BYTES: usize = 128 << 10;
 
-/// The longest JSON object, and the largest transaction, that `import` takes: more than 16 MiB with each byte escaped.
+/// The maximum size of a JSON object or a transaction in `import`. It fits 16 MiB of event data even if every byte is
+/// escaped.
 pub const IMPORT_MAX_BYTES: usize = 256 << 20;
 
 /// Maximum consecutive events with the same transaction id in an import. Equal to the server's limit per transaction.
@@ -321,7 +336,8 @@ pub const IMPORT_BATCH_BYTES: usize = 8 << 20;
 /// Maximum unacknowledged appends of `import`. A server reads at most 1,024 requests ahead.
 pub const IMPORT_WINDOW: usize = 1_000;
 
-/// Maximum unacknowledged events of `import`, so that the replies fit in the server's buffer for a slow reader.
+/// Maximum unacknowledged events of `import`, so that their replies fit in the server's output buffer even if `import`
+/// reads them slowly.
 pub const IMPORT_WINDOW_EVENTS: usize = 16_384;
 
 /// Maximum unacknowledged bytes of `import`, so that appends do not time out on a slow link.
@@ -330,120 +346,136 @@ pub const IMPORT_WINDOW_BYTES: usize = 4 << 20;
 /// An ordered read fetches events from this many partitions at a time.
 pub(crate) const ORDERED_READS_AT_ONCE: usize = 8;
 
-/// An ordered read encodes this many events at a time, and then lets other tasks run if the reply has grown enough.
+/// The number of events that an ordered read encodes between checks of whether to yield to other tasks.
 pub(crate) const ORDERED_ENCODED_EVENTS: usize = 128;
 
 /// A filtered read searches for this many milliseconds, and then replies with the position that it has reached.
 pub(crate) const SEARCH_TIME_MS: u64 = 1_000;
 
-/// A blocking ordered read waits this long before it closes a new horizon, if the last one let it make no progress.
+/// How long a blocking ordered read pauses after an attempt that made no progress although newer events exist. It
+/// prevents a busy loop while the order of those events is not final.
 pub(crate) const ORDERED_RETRY_PAUSE: Duration = Duration::from_millis(10);
 
-/// The most events that one step of an erasure, a trim or a retention rule examines. The next step goes on from there.
+/// Maximum events that one step of an erasure, a trim or a retention rule examines. Larger operations use several
+/// steps.
 pub(crate) const REMOVAL_STEP_EVENTS: u64 = 1_024;
 
 /// Maximum event bytes that one removal step examines, unless its first event is larger.
 pub(crate) const REMOVAL_STEP_BYTES: usize = 1 << 20;
 
-/// A step of many lookups ends after this time, well before a request between nodes times out.
+/// The time limit for a removal step that looks up many events. It is well below the timeout of requests between nodes.
 pub(crate) const REMOVAL_STEP_TIME: Duration = Duration::from_millis(100);
 
-/// The pause before a removal step is retried. After the append timeout, its command gets `CLUSTERDOWN`.
+/// The pause before a removal step is retried. Retries end after the append timeout, and the command then fails with
+/// `CLUSTERDOWN`.
 pub(crate) const REMOVAL_RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 /// How often a node checks its feature flags, its clock, the grace period of trims, and its request log.
 pub(crate) const REMOVAL_TICK: Duration = Duration::from_secs(1);
 
-/// A short grace period shortens the intervals of trims and retention, but not below this.
+/// The minimum interval of the background tasks for trims and retention, which run more often if `trim.grace_ms` is
+/// short.
 pub(crate) const REMOVAL_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 /// The largest `trim.grace_ms`, which is ten years. A larger one is refused.
 pub(crate) const TRIM_GRACE_MAX_MS: u64 = 315_360_000_000;
 
-/// How many times per grace period a leader checks whether to save its progress. The interval is clamped between
-/// `REMOVAL_INTERVAL_MIN` and `REMOVAL_TICK`.
+/// How many times per trim grace period a leader checks whether to save how much of that period has elapsed. The
+/// interval is clamped between `REMOVAL_INTERVAL_MIN` and `REMOVAL_TICK`.
 pub(crate) const GRACE_CHECKS: u32 = 32;
 
-/// How often a node compares its `trim.grace_ms` with that of the other nodes, if no trim makes it ask earlier.
+/// How often a node fetches `trim.grace_ms` from the other nodes to compare it with its own setting. A trim can trigger
+/// an earlier comparison.
 pub(crate) const GRACE_SURVEY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// A warning about a lasting state of trims or retention is repeated after this time.
+/// How often the warning about an ongoing problem with trims or retention is repeated.
 pub(crate) const REMOVAL_WARNING_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// Maximum warnings about trims and retention per `REMOVAL_WARNING_INTERVAL`. Further ones are dropped.
 pub(crate) const REMOVAL_WARNINGS_MAX: usize = 1_024;
 
-/// The name of the user in a removal note is cut to this length.
+/// The user name in the log record of an erasure or trim is truncated to this length.
 pub(crate) const AUDIT_USER_MAX_BYTES: usize = 255;
 
 /// While a leader has this many erased events that it has not overwritten, further erasures get `TRYAGAIN`.
 pub(crate) const UNREDACTED_MAX: u64 = 2_000_000;
 
-/// `EERASE` waits this long for the nodes, and reports the others as pending.
+/// How long `EERASE` waits for all nodes to overwrite the erased content. Nodes that have not confirmed by then are
+/// reported as pending.
 pub(crate) const ERASURE_WAIT: Duration = Duration::from_secs(1);
 
-/// The most ids in one event `sierradb.erased`. More take several events.
+/// Maximum event ids listed in one `sierradb.erased` notification event. A larger erasure appends several
+/// notifications.
 pub(crate) const ERASURE_NOTICE_IDS: usize = 1_000;
 
-/// `EERASURE` ends its page after this time, and `EERASE STREAM` gives up a lookup of its stream id in another partition.
+/// The time limit for building one page of an `EERASURE` reply. Also the timeout when `EERASE STREAM` looks for the
+/// same stream id in another partition.
 pub(crate) const ERASURE_LOOKUP_TIME: Duration = Duration::from_secs(2);
 
 /// Maximum lookups that `EERASURE` and `EERASE` have in flight for one bucket. Further ones wait.
 pub(crate) const ERASURE_LOOKUPS: usize = 32;
 
-/// The most events that are tried for the partition key of a stream with corrupt events. Then its command gets `READERR`.
+/// Maximum events of a stream that are read to learn its partition key. If all of them are corrupt, the command fails
+/// with `READERR`.
 pub(crate) const STREAM_KEY_PROBES: u64 = 16;
 
-/// The log line of a destructive command cuts the request to this length.
+/// When a destructive command is logged, the request text is truncated to this length.
 pub(crate) const AUDIT_REQUEST_MAX_BYTES: usize = 1_024;
 
-/// The most retention rules of a database. Another one is refused.
+/// Maximum retention rules per database.
 pub(crate) const RETENTION_RULES_MAX: usize = 256;
 
 /// Maximum product of retention rules and partitions. It lowers the rule limit of a database with many partitions.
 pub(crate) const RETENTION_CURSORS_MAX: usize = 1 << 18;
 
-/// How often a change of the rules is tried while others change them too. Then it gets `TRYAGAIN`.
+/// Maximum attempts to change the retention rules when concurrent changes conflict. The request then fails with
+/// `TRYAGAIN`.
 pub(crate) const RULE_CHANGE_ATTEMPTS: usize = 8;
 
-/// The time between two passes of the retention rules.
+/// How often the retention rules are applied.
 pub(crate) const RETENTION_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The longest wait for rules, groups or clocks of other nodes. Without those that it needs, retention trims nothing.
+/// The timeout for fetching retention rules, consumer group positions or clock readings from other nodes. If a required
+/// lookup times out, retention trims nothing.
 pub(crate) const RETENTION_LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A rule continues its pass for this long. Then the other rules of the bucket get their turns.
+/// How long one retention rule is applied to a bucket before the next rule gets its turn.
 pub(crate) const RETENTION_TURN: Duration = Duration::from_millis(250);
 
-/// After each slice, retention pauses at most this many times as long as it has read.
+/// After each batch of reads, retention pauses for at most this multiple of the time that the reads took.
 pub(crate) const RETENTION_PAUSE_FACTOR: u32 = 30;
 
-/// A rule halves its pauses after each turn in which it has not passed this many times as many events as were appended.
+/// A retention rule aims to scan events this many times as fast as they are appended. After each turn in which it was
+/// slower, its pauses are halved.
 pub(crate) const RETENTION_HEADROOM: u64 = 3;
 
-/// A rule that makes no pauses takes steps of this many times the usual size, so that it waits for fewer syncs.
+/// When a retention rule runs at full speed, without pauses, its batches are larger by this factor, so that it waits
+/// for fewer disk syncs.
 pub(crate) const RETENTION_STEP_GROWTH: usize = 8;
 
-/// A group that holds a rule back is logged once the rule lags by this much.
+/// A consumer group that prevents a retention rule from trimming is logged once the rule lags by this much.
 pub(crate) const RETENTION_HELD_LAG: Duration = Duration::from_secs(1);
 
 /// The shortest retention pause. Shorter ones accumulate until they reach it.
 pub(crate) const RETENTION_PAUSE_MIN: Duration = Duration::from_millis(1);
 
-/// The longest retention pause. A slice that would earn a longer one has mostly waited for the disk or for other
-/// requests.
+/// The longest pause between retention batches. Pauses are proportional to a batch's duration, but a very slow batch
+/// has mostly waited for the disk or for other requests, and needs no longer pause.
 pub(crate) const RETENTION_PAUSE_MAX: Duration = Duration::from_millis(50);
 
-/// For a large slice, the cap on the retention pause rises to this much per event read.
+/// For a large retention batch, the longest pause is this duration times the number of events read, instead of
+/// `RETENTION_PAUSE_MAX`.
 pub(crate) const RETENTION_PAUSE_MAX_PER_EVENT: Duration = Duration::from_micros(200);
 
-/// The most groups that one bucket names as holding a rule back. The others are left out.
+/// Maximum consumer groups that one bucket reports as preventing a retention rule from trimming. Further groups are
+/// omitted.
 pub(crate) const RETENTION_HOLDERS_MAX: usize = 16;
 
-/// The wall clock has jumped if it gains more than this on the monotonic clock between two readings.
+/// The wall clock is considered to have jumped if, between two readings, it advances this much further than the
+/// monotonic clock.
 pub(crate) const CLOCK_JUMP_MIN: Duration = Duration::from_secs(1);
 
-/// The most consumer groups of a database. Another `EGROUP CREATE` is refused.
+/// Maximum consumer groups per database. At the limit, `EGROUP CREATE` is refused.
 pub(crate) const GROUPS_MAX: usize = 10_000;
 
 /// Maximum product of consumer groups and partitions. It lowers the group limit of a database with many partitions.
@@ -452,58 +484,67 @@ pub(crate) const GROUP_CURSORS_MAX: usize = 1 << 20;
 /// The memory that one value of a filter takes besides its text.
 pub(crate) const FILTER_VALUE_OVERHEAD_BYTES: usize = 160;
 
-/// The memory for the filters of all groups. `EGROUP CREATE` is refused beyond it, but stored groups always load.
+/// The memory budget for the filters of all consumer groups. An `EGROUP CREATE` that would exceed it is refused, but
+/// existing groups are always loaded.
 pub(crate) const GROUP_FILTERS_MAX_BYTES: usize = 64 << 20;
 
-/// The memory for the large filters of all subscriptions and reads on a node. Another one gets `TRYAGAIN`.
+/// The memory budget for the large filters of all subscriptions and reads on a node. A request that would exceed it
+/// fails with `TRYAGAIN`.
 pub(crate) const LARGE_FILTERS_MAX_BYTES: usize = 64 << 20;
 
-/// A filter up to this size does not count as large, so it is never refused.
+/// A filter up to this size is exempt from the `LARGE_FILTERS_MAX_BYTES` budget, so it is never refused.
 pub(crate) const SMALL_FILTER_MAX_BYTES: usize = 8 << 10;
 
-/// The log reports each kind of probable mistake in requests at most this often.
+/// The minimum interval between log warnings about the same kind of likely client mistake.
 pub(crate) const MISTAKE_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
-/// How long a founder of a new cluster tries to enable the first feature flags. After that, their first use enables them.
+/// How long a founding node of a new cluster tries to enable the initial feature flags. A flag that is still off
+/// afterwards is enabled when its feature is first used.
 pub(crate) const FIRST_FEATURES_WAIT: Duration = Duration::from_secs(10);
 
-/// The pause between attempts to enable the first feature flags.
+/// The pause between attempts to enable a new cluster's initial feature flags.
 pub(crate) const FIRST_FEATURES_PAUSE: Duration = Duration::from_millis(20);
 
-/// The most parked streams of a group in one partition. Another `EGROUP PARK` is refused.
+/// Maximum parked streams per consumer group and partition. At the limit, `EGROUP PARK` is refused.
 pub(crate) const PARKED_MAX: usize = 1_000;
 
-/// The most streams in the reply of `EGROUP PARKED`. The others are left out.
+/// Maximum streams listed in the reply to `EGROUP PARKED`. Further streams are omitted.
 pub(crate) const PARKED_LISTED_MAX: usize = 10_000;
 
 /// The reason given to `EGROUP PARK` is truncated to this length.
 pub(crate) const PARK_REASON_MAX_BYTES: usize = 1_000;
 
-/// A batch of a group ends before the event that would exceed this size, unless that is its first.
+/// Maximum event bytes in a batch that is delivered to a consumer group. A batch can always contain one event, however
+/// large.
 pub(crate) const GROUP_BATCH_MAX_BYTES: usize = 1 << 20;
 
-/// A note of progress ends with the item that exceeds this size, or a quarter of the transaction limit.
+/// The target size of a log record (note) of consumer group progress. It is capped at a quarter of the transaction size
+/// limit. A record's last item may exceed the target.
 pub(crate) const PROGRESS_NOTE_BYTES: usize = 256 << 10;
 
-/// A bucket's group progress is rewritten in full once the items that a new leader would replay exceed twice the full
-/// size plus this margin.
+/// A full snapshot of a bucket's consumer group progress is saved once a new leader would have to replay more than `2 *
+/// snapshot items + PROGRESS_SPARE_ITEMS` items.
 pub(crate) const PROGRESS_SPARE_ITEMS: u64 = 1_024;
 
-/// A group position that has only skipped non-matching events is saved after this many.
+/// If a consumer group's position advances only by skipping events that do not match its filter, the position is saved
+/// after this many skipped events.
 pub(crate) const GROUP_SKIPS_UNSAVED: u64 = 10_000;
 
-/// How often a node reads new definitions of groups and checks which buckets it leads. It is also the longest wait of a
-/// request on another node, and must be shorter than the timeout of such requests.
+/// How often a node refreshes the consumer group definitions and checks which buckets it leads. It also limits how long
+/// a forwarded group request blocks, so it must be shorter than the timeout of requests between nodes.
 pub(crate) const GROUP_TICK: Duration = Duration::from_secs(1);
 
-/// How often changed positions are saved. After a crash, the events that were acknowledged since then come again.
+/// How often changed consumer group positions are saved. After a crash, events acknowledged since the last save are
+/// delivered again.
 pub(crate) const GROUP_SAVE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// How long a leader delivers nothing after it has prepared a transfer. If it still leads then, it goes on.
+/// How long a leader suspends consumer group deliveries after preparing a leadership transfer. Deliveries resume if it
+/// is still the leader afterwards.
 pub(crate) const GROUP_TRANSFER_PAUSE: Duration = Duration::from_secs(2);
 
 /// The pause before a request is sent again to a bucket without a leader.
 pub(crate) const GROUP_LEADER_WAIT: Duration = Duration::from_millis(20);
 
-/// How often a change of the definitions is tried while other nodes change them too. Then it gets `TRYAGAIN`.
+/// Maximum attempts to create or delete a consumer group when changes on other nodes conflict. The request then fails
+/// with `TRYAGAIN`.
 pub(crate) const GROUP_CHANGE_ATTEMPTS: usize = 8;

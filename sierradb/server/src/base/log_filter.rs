@@ -1,7 +1,7 @@
-//! Checks the value of the setting `log`.
+//! Validates the `log` setting.
 //!
-//! The filter syntax of `tracing` takes every unknown word for the name of a module, and then logs that module alone.
-//! A typing mistake or a stray space would switch the whole log off without a message.
+//! `tracing` treats any unknown word in a filter as a module name, and then logs only that module. Without validation,
+//! a typo or a stray space would silently disable all logging.
 
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
@@ -10,7 +10,7 @@ use crate::base::config::ConfigError;
 
 const LEVELS: &str = "off, error, warn, info, debug, trace";
 
-/// The first part of the target of every line that SierraDB logs.
+/// The crate names that SierraDB's log targets start with.
 const CRATES: [&str; 6] = [
     "sierradb",
     "sierradb_cluster",
@@ -20,7 +20,7 @@ const CRATES: [&str; 6] = [
     "sierradb_server",
 ];
 
-/// Returns `filter` without the whitespace around its parts, or says what is wrong with it.
+/// Validates a log filter, and returns it with the whitespace around its directives removed.
 pub(crate) fn normalize(filter: &str) -> Result<String, ConfigError> {
     let invalid =
         |why: String| ConfigError(format!("invalid log filter '{}': {why}", filter.trim()));
@@ -34,7 +34,8 @@ pub(crate) fn normalize(filter: &str) -> Result<String, ConfigError> {
     Ok(normalized)
 }
 
-/// Whether a normalized filter names neither a general level nor a part of SierraDB, as `level=info` does.
+/// Returns whether a normalized filter hides all SierraDB messages, because it has neither a global level nor a
+/// SierraDB module. An example is `level=info`.
 pub(crate) fn hides_everything(filter: &str) -> bool {
     let target = |part| str::split(part, ['=', '[']).next().unwrap_or_default();
     !filter.split(',').any(|part| is_level(part) || is_own_module(target(part)))
@@ -56,7 +57,7 @@ fn is_level(word: &str) -> bool {
     !word.is_empty() && word.parse::<LevelFilter>().is_ok()
 }
 
-/// A target selects all modules whose path starts with it.
+/// Returns whether the log filter `target` selects a SierraDB module. Targets match module paths by prefix.
 fn is_own_module(target: &str) -> bool {
     let is_path = target.chars().all(|c| c.is_ascii_alphanumeric() || c == '_' || c == ':');
     let first = target.split("::").next().unwrap_or_default();

@@ -48,7 +48,7 @@ pub fn start(filter: &str, times: Times) -> Result<LogControl, ConfigError> {
     let handle = builder.reload_handle();
     let reload = move |filter| handle.reload(filter).map_err(|gone| ConfigError(gone.to_string()));
     let subscriber = builder.finish().with(filter_fn(is_shown));
-    // A second start in one process (tests) keeps the first subscriber; there is nothing to report.
+    // This fails if logging was already started, as happens in tests. The first subscriber then remains in use.
     drop(tracing::subscriber::set_global_default(subscriber));
     Ok(LogControl(Arc::new(reload)))
 }
@@ -87,7 +87,7 @@ impl fmt::Debug for LogControl {
 fn parse(filter: &str) -> Result<EnvFilter, ConfigError> {
     let filter = log_filter::normalize(filter)?;
     if log_filter::hides_everything(&filter) {
-        // The log itself would not show this. If stderr is closed too, there is nothing left to try.
+        // Warn on stderr, because this filter would hide a logged warning. A failed write is ignored.
         drop(writeln!(
             std::io::stderr(),
             "WARN sierradb: the log filter '{filter}' hides all SierraDB messages; add a level, as in 'info,{filter}'"
@@ -96,7 +96,7 @@ fn parse(filter: &str) -> Result<EnvFilter, ConfigError> {
     Ok(EnvFilter::new(filter))
 }
 
-/// The format of a line.
+/// The formatter for log lines.
 #[derive(Debug, Clone, Copy)]
 struct Line {
     times: Times,

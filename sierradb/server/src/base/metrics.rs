@@ -245,8 +245,8 @@ impl Metrics {
         self.rate.last.load(Ordering::Relaxed)
     }
 
-    /// Takes a sample for [`Self::per_second`]. The server calls it every second, so the rate does not depend on how often
-    /// somebody asks for it.
+    /// Updates the request rate that [`Self::per_second`] returns. The server calls this every second, so the rate does
+    /// not depend on how often clients query it.
     pub(crate) fn sample_rate(&self, now: Mono) {
         let (millis, total) = (now.0 / 1_000_000, self.commands.get());
         let elapsed = millis.saturating_sub(self.rate.sampled_ms.swap(millis, Ordering::Relaxed));
@@ -320,7 +320,8 @@ impl CommandStats {
         steps
     }
 
-    /// The latency in microseconds that `permille` of 1,000 requests did not exceed; within 13 %.
+    /// Returns a latency percentile in microseconds, accurate to within 13 %. A `permille` of 990 gives the 99th
+    /// percentile.
     pub(crate) fn percentile(&self, permille: u64) -> u64 {
         let total: u64 = self.latency.iter().map(Counter::get).sum();
         let wanted = (total.saturating_mul(permille)).div_ceil(1000).max(1);
@@ -346,7 +347,7 @@ fn bucket_of(micros: u64) -> usize {
     usize::try_from(number).unwrap_or(usize::MAX).min(LATENCY_BUCKETS - 1)
 }
 
-/// Largest value of a bucket.
+/// Returns the highest latency, in microseconds, that falls into the histogram `bucket`.
 fn top_of(bucket: usize) -> u64 {
     let bucket = u64::try_from(bucket).unwrap_or(u64::MAX);
     if bucket < 8 {

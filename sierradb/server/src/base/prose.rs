@@ -1,12 +1,12 @@
 //! Phrases that the server and its tools both print, so that an operator reads the same words everywhere.
 
-/// The reason why a node is not ready although it forwards appends.
+/// The readiness failure message for a node that has a stuck replica, although the node can still forward appends.
 pub(crate) const STUCK_REPLICA: &str = "a replica on this node is stuck, because its disk is full or has failed; free disk space, or check the disk";
 
 /// Why a bucket has no leader although a majority of its voters is up.
 pub(crate) const NO_ELECTED_LEADER: &str = "an election is in progress, replicas are suspended, or the other nodes refuse this one; check their logs";
 
-/// Maximum numbers in a list. Longer lists end with the count of the rest.
+/// Maximum numbers that `numbered` prints. A longer list ends with "and N more".
 const LISTED: usize = 8;
 
 /// Formats a list such as `node 1`, `nodes 1 and 2` or `nodes 1, 2 and 3`.
@@ -27,12 +27,12 @@ pub(crate) fn nodes_are(nodes: &[u64]) -> String {
     format!("{} {}", numbered("node", nodes), if nodes.len() > 1 { "are" } else { "is" })
 }
 
-/// Why a bucket has no leader when these voters are down.
+/// Returns the message for a bucket that has no leader because the voting nodes in `down` are down.
 pub(crate) fn no_majority(down: &[u64]) -> String {
     format!("no majority: {} down", nodes_are(down))
 }
 
-/// Whether a value of a filter looks like a pattern.
+/// Returns whether a filter value contains `*`, which suggests that the user expects wildcard matching.
 pub(crate) fn has_wildcard(value: &[u8]) -> bool {
     value.contains(&b'*')
 }

@@ -1,4 +1,4 @@
-//! Slow requests: SLOWLOG keeps the newest ones, and LATENCY the slowest of each second.
+//! Records the most recent slow requests for `SLOWLOG`, and the highest latency of each second for `LATENCY`.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;

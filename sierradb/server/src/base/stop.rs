@@ -1,5 +1,5 @@
-//! Signals. By default most of them end a process without a log line, so the server handles those that operators,
-//! service managers and log rotation send.
+//! Signal handling. By default most signals end a process without a log line, so the server handles the signals that
+//! operators, service managers and log rotation send.
 //!
 //! SIGPIPE is not listed, because the Rust runtime ignores it.
 
@@ -60,8 +60,8 @@ impl Signals {
         installed.collect::<Result<_, _>>().map(Self)
     }
 
-    /// Cancels `stop` at the first stop signal, and ends the process at the second with code 128 + its number. Notifies
-    /// `reload` at each SIGHUP.
+    /// Handles signals forever. The first stop signal cancels `stop`, and a second exits the process with code 128 +
+    /// the signal number. Each SIGHUP notifies `reload`.
     pub async fn watch(mut self, stop: Shutdown, reload: Arc<Notify>) {
         loop {
             let Handled { name, kind, action } = self.next().await;
@@ -102,14 +102,14 @@ pub fn outlive_file_size_limit() -> std::io::Result<()> {
     ignore([FILE_TOO_LARGE])
 }
 
-/// Ignores the signals that do not stop a server until [`Signals::install`] takes them over. A SIGHUP in that time needs
-/// no reload, because certificates and users have not been read yet.
+/// Ignores SIGHUP and the other non-stop signals during early startup, until [`Signals::install`] is called. An ignored
+/// SIGHUP needs no reload, because certificates and users have not been read yet.
 pub(crate) fn outlive_early_signals() -> std::io::Result<()> {
     ignore(HANDLED.iter().filter(|it| it.action != Action::Stop).map(|it| it.kind))
 }
 
 fn ignore(kinds: impl IntoIterator<Item = SignalKind>) -> std::io::Result<()> {
-    // Handlers stay when the runtime that installed them has gone.
+    // A temporary runtime is enough: signal handlers remain installed after it is dropped.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
     let _entered = runtime.enter();
     kinds.into_iter().try_for_each(|kind| signal(kind).map(drop))

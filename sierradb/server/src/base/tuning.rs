@@ -22,7 +22,7 @@ pub(crate) struct Tuning {
     trim_grace_ms: AtomicU64,
 }
 
-/// The names of these settings in `CONFIG`. The first three are the same as in Redis.
+/// The names of the settings that `CONFIG SET` can change. The first three are the same as in Redis.
 const NAMES: [&str; 5] = [
     "slowlog-log-slower-than",
     "slowlog-max-len",

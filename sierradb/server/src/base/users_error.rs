@@ -1,4 +1,4 @@
-//! The error of reading and changing users.
+//! Errors from loading or changing users.
 
 use std::path::PathBuf;
 
@@ -54,13 +54,13 @@ impl UsersError {
     }
 }
 
-/// Why a change of users was not acknowledged.
+/// The reason why a change to the users failed or could not be confirmed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ChangeError {
     /// The change was rejected, and the users are unchanged.
     #[error(transparent)]
     Users(#[from] UsersError),
-    /// The log could not be read or written.
+    /// The bucket log that stores the shared users could not be read or written.
     #[error(transparent)]
     Log(#[from] Refusal),
 }

@@ -24,7 +24,8 @@ pub(super) fn tell_readiness() {
     }
 }
 
-/// A name that begins with `@` is in the abstract namespace of Linux. Any other name is a path.
+/// Converts the value of `NOTIFY_SOCKET` to a socket address. A leading `@` means Linux's abstract namespace, and any
+/// other value is a path.
 fn address(name: &OsStr) -> io::Result<SocketAddr> {
     #[cfg(target_os = "linux")]
     if let Some(name) = name.as_encoded_bytes().strip_prefix(b"@") {

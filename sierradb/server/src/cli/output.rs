@@ -20,12 +20,13 @@ pub(super) fn fail(error: impl Display) -> std::io::Result<u8> {
     writeln!(std::io::stderr(), "error: {error}").map(|()| FAILED)
 }
 
-/// Whether a loss concerns the server's notes, whose partitions come after the `partition_count` visible ones.
+/// Returns whether `lost` is a hidden partition of internal records (notes). Hidden partitions have ids from
+/// `partition_count` upwards.
 pub(super) fn is_of_notes(lost: &LostPartition, partition_count: u16) -> bool {
     lost.partition_id >= partition_count
 }
 
-/// Describes a loss of notes without the number of their hidden partition.
+/// Returns the message for lost internal records (notes). It does not mention the id of their hidden partition.
 pub(super) fn describe_lost_notes(lost: &LostPartition) -> String {
     format!(
         "{} internal records of the server are affected; such records hold changes of users, consumer groups and retention \
@@ -34,7 +35,7 @@ pub(super) fn describe_lost_notes(lost: &LostPartition) -> String {
     )
 }
 
-/// Prints what the loss of some events and notes means for erasures and trims.
+/// Prints how the lost data affects earlier erasures and trims, such as removed events that become visible again.
 pub(super) fn write_removal_loss(out: &mut dyn Write, loss: &RemovalLoss) -> std::io::Result<()> {
     let lines = [
         (loss.trimmed_events, "of the lost events were trimmed, so their placeholders are hidden"),

@@ -207,7 +207,8 @@ fn end_process_on_panic() {
     let report = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         report(panic);
-        // The console is only a client, and a panic there ends one connection of a browser.
+        // Do not exit for a panic in the web console. The console is only a client of the server, so the panic ends
+        // just one browser connection.
         #[cfg(feature = "console")]
         if std::thread::current().name() == Some(web::THREAD) {
             return;

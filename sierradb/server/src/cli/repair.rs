@@ -49,7 +49,7 @@ pub async fn run_repair(io: &Io, args: &RepairArgs) -> std::io::Result<u8> {
 enum Stopped {
     Output(std::io::Error),
     Repair(RepairError),
-    /// Other nodes depend on this copy of the bucket.
+    /// The repair is refused, for the given reason, because the bucket is replicated in a cluster.
     Clustered(&'static str),
 }
 
@@ -66,8 +66,8 @@ impl From<RepairError> for Stopped {
 }
 
 async fn repair_log(io: &Io, dir: &Path, args: &RepairArgs, bucket: u16) -> Result<u8, Stopped> {
-    // Check the directory's cluster membership first: a bucket that has lost its state does not show that it is
-    // replicated.
+    // Check the data directory's cluster membership first. The bucket's own files are not enough: if its state file is
+    // lost, it looks unreplicated.
     let is_replicated = Node::belonging(io, dir).await.ok().flatten().is_some_and(|known| {
         known.has_peers && known.charter.is_some_and(|charter| charter.factor > 1)
     });
@@ -149,7 +149,7 @@ async fn show_hole_preview(io: &Io, dir: &Path, bucket: u16, visible: u16) -> st
     write_removal_loss(&mut out, &removals)
 }
 
-/// Warns of a hole before the part of the log that was repaired.
+/// Warns if a corrupt range (`hole`) remains earlier in the log than the part that was repaired.
 fn show_remaining(hole: Option<&Hole>) -> std::io::Result<()> {
     let Some(Hole { segment, offset, .. }) = hole else { return Ok(()) };
     writeln!(

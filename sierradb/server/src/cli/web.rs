@@ -32,10 +32,10 @@ use crate::serve::pubsub::json;
 
 pub(super) const DEFAULT_ADDRESS: &str = "127.0.0.1:9080";
 
-/// The name of the console's thread in a server.
+/// The name of the web console's thread when it runs inside the server process.
 pub(super) const THREAD: &str = "console";
 
-/// A browser that takes longer for its TLS handshake is disconnected.
+/// The time limit for a browser's TLS handshake, after which the browser is disconnected.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The pause after a failure to accept a connection, for example without free file descriptors.
@@ -145,7 +145,7 @@ impl Port {
         Self::bind(address, "--console=IP:PORT")
     }
 
-    /// Serves the console of the server that listens on `server`, until the process ends.
+    /// Starts a thread that serves the console until the process ends. `server` is the database's client address.
     pub(super) fn start(self, mut server: SocketAddr) {
         match &mut server {
             SocketAddr::V4(it) if it.ip().is_unspecified() => {

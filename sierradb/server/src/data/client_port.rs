@@ -1,7 +1,8 @@
-//! The client port during startup.
+//! Controls when the client port is bound during startup.
 //!
-//! The port stays closed while the server recovers or waits, so that clients fail over to another node. But a node that
-//! cannot bind it must not be assigned a node id, so a joining node binds it just before it requests an id.
+//! The port stays closed while the server recovers or waits for its cluster, so that clients fail over to another node.
+//! A joining node binds the port early, just before it requests a node id, so that no id is assigned to a node whose
+//! port is unavailable.
 
 use std::net::SocketAddr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -31,12 +32,12 @@ impl ClientPort {
         Ok(())
     }
 
-    /// Closes the port if it is held.
+    /// Closes the listener that `hold` has bound, if any.
     pub(crate) fn release(&self) {
         *self.held() = None;
     }
 
-    /// Takes the held listener, or binds a new one.
+    /// Returns the listener that `hold` has bound, or else binds a new listener.
     pub(crate) async fn open(&self) -> Result<Box<dyn Listener>, StartError> {
         let held = self.held().take();
         let failed = |source| StartError::Listen { address: self.name.clone(), source };

@@ -15,18 +15,19 @@ use sierradb_protocol::Refusal;
 use super::store::Store;
 use crate::base::errors;
 
-/// The service of consumer groups and shared users.
+/// The service id (first byte) of inter-node requests about consumer groups and shared users.
 pub(crate) const GROUPS: u8 = 0;
 
-/// The request of [`GROUPS`] that asks a node to apply the newest shared users.
+/// The request type, within the [`GROUPS`] service, that asks a node to load the latest shared users.
 pub(crate) const REFRESH_USERS: u8 = 3;
-/// The service of erasure, trims and retention.
+/// The service id (first byte) of inter-node requests about erasure, trims and retention.
 pub(crate) const REMOVAL: u8 = 1;
 
-/// The service that returns a node's `trim.grace_ms`. Release 0.6.0 replies with no bytes.
+/// The service id (first byte) of the request for a node's `trim.grace_ms`. Release 0.6.0 sends an empty reply.
 pub(crate) const GRACE: u8 = 2;
 
-/// A value at the end of a message, which an earlier release neither sends nor reads.
+/// An optional trailing field of an inter-node message. Older releases ignore it, and in their messages it decodes as
+/// `None`.
 #[derive(Serialize)]
 pub(crate) struct Added<T>(pub(crate) Option<T>);
 
@@ -36,7 +37,7 @@ impl<'de, T: Deserialize<'de>> Deserialize<'de> for Added<T> {
     }
 }
 
-/// Another node, or `None` for this node.
+/// The target of a request: the id of another node, or `None` for this node.
 pub(crate) type Destination = Option<NodeId>;
 
 /// How a service retries its requests.
@@ -52,7 +53,7 @@ pub(crate) struct RetryPolicy {
 pub(crate) enum Failure {
     /// The node does not lead the bucket, or has not replied. The attempt may have taken effect.
     NoLeader,
-    /// A retry may succeed. The client gets this error if none does.
+    /// A transient error. The client receives it only if all retries fail.
     Transient(Refusal),
     Final(Refusal),
 }
@@ -84,7 +85,8 @@ impl Coordinator {
         self.retry(bucket_id, policy, find_and_attempt).await
     }
 
-    /// Retries `attempt` until the timeout. Its argument is true once an attempt has found no leader.
+    /// Retries `attempt` until the timeout. `attempt` is passed true once an earlier attempt has failed with
+    /// `NoLeader`, which means that the cached leader may be stale.
     pub(crate) async fn retry<T, F: Future<Output = Result<T, Failure>>>(
         &self,
         bucket_id: u16,
@@ -159,18 +161,20 @@ impl Leadership {
         Self::of(store, self.bucket_id) == Some(self)
     }
 
-    /// Whether a later term has begun. A failed transfer or a change of members only interrupts a leadership.
+    /// Returns whether a later Raft term has begun. This differs from `!is_current`: a failed leadership transfer or a
+    /// membership change suspends the leadership without ending its term.
     pub(crate) fn has_ended(self, store: &Store) -> bool {
         self.term < store.node().and_then(|node| node.leader(self.bucket_id)).map(|(_, term)| term)
     }
 
-    /// Returns whether a majority confirms the term. If so, local reads see everything that was committed before.
+    /// Returns whether a majority confirms that this node is still the leader. If so, local reads see everything that
+    /// was committed before this call.
     pub(crate) async fn confirm(self, store: &Store) -> bool {
         let Some((node, term)) = store.node().zip(self.term) else { return true };
         node.confirm_leading(self.bucket_id, term).await
     }
 
-    /// Appends a note to the bucket. The append fails if the term has ended.
+    /// Appends an internal record (note) to the bucket. The append fails if this leadership's term has ended.
     pub(crate) fn append(self, io: &Io, store: &Store, note: Transaction) -> PendingAppend {
         match self.term {
             Some(term) => store.local().begin_append_in(term, note, Arrival::now(io)),

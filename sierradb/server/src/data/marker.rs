@@ -1,4 +1,5 @@
-//! The files in the data directory that record a fact about the users. Only the existence of such a file counts.
+//! The marker files `users.required` and `users.new` in the data directory. The server checks only whether they exist,
+//! and ignores their content.
 
 use std::path::Path;
 
@@ -23,7 +24,8 @@ pub(crate) const REQUIRED: Marker = Marker {
     text: "This server requires a login. While this file exists, the server refuses to start if losing its users would give everyone access.\n",
 };
 
-/// Marks a new database that will share its users without `ACL SHARE`, but has not started to yet.
+/// Marks a new database that will automatically store its users in the log, as after `ACL SHARE`, but has not done so
+/// yet.
 pub(crate) const NEW: Marker = Marker {
     name: "users.new",
     text: "This database will store its users in its log. Delete this file while the server is stopped to prevent that.\n",
@@ -75,7 +77,8 @@ pub(crate) async fn mark_if_new(
     Ok(compute::on_own_thread(io, "users", mark).await.unwrap_or(Ok(()))?)
 }
 
-/// Whether [`mark_if_new`] has marked the database, and it has not begun to share its users.
+/// Returns whether the marker file from [`mark_if_new`] exists, which means that the database is new and does not store
+/// its users in the log yet.
 ///
 /// # Errors
 /// Fails on a disk error.

@@ -37,11 +37,11 @@ use crate::data::client_port::ClientPort;
 use crate::data::marker::{is_new, mark_if_new};
 use crate::data::node_key::{self, IdentityError};
 
-/// Starts the node that the settings or the directory describe, and returns it with its peer id. Returns `None` for a
-/// single-node server.
+/// Starts a cluster node, if the settings or the data directory call for one, and returns it with its peer id. Returns
+/// `None` for a single-node server.
 ///
-/// The first start of a cluster waits for all of its nodes. An empty directory that replaces a member waits for an
-/// operator.
+/// At a cluster's first start, this waits for all of its nodes. If an empty data directory is to replace a member, this
+/// waits until an operator approves the replacement.
 pub(crate) async fn start(
     io: &Io,
     config: &mut Config,
@@ -109,7 +109,8 @@ async fn start_on(
     }
     let is_named = cluster.is_name_chosen || name.is_some();
     let index = cluster.index.map(node_of);
-    // A node that has joined keeps its cluster's sizes and key rule, even when all other nodes have left.
+    // A node that has joined a cluster keeps that cluster's partition count, bucket count, size limits and key rule,
+    // even after all other nodes have left.
     let had_peers = member.is_some_and(|member| member.has_peers || member.has_changed);
     let (own, beginning) = match (welcome, &cluster.join, member) {
         (Some(welcome), ..) => {
@@ -160,7 +161,8 @@ async fn start_on(
     Ok(Some((node, peer_id)))
 }
 
-/// Overrides the local settings with the cluster's fixed sizes.
+/// Overrides the local settings with the cluster's partition count, bucket count, segment size and transaction size
+/// limit.
 fn take_sizes(config: &mut Config, charter: &Charter) {
     config.database = with_sizes(&config.database, charter);
     let most = config.database.max_transaction_bytes.unwrap_or(0);
@@ -210,7 +212,8 @@ pub(crate) fn node_of(index: u16) -> NodeId {
     NodeId(u32::from(index) + 1)
 }
 
-/// Derives the cluster id. Nodes get the same id exactly if they have the same cluster name, fixed sizes and key rule.
+/// Derives the cluster id from the settings that all nodes must share: cluster name, node count, replication factor,
+/// partition count, bucket count, segment size and key rule.
 fn cluster_id(config: &Config, cluster: &ClusterConfig) -> u128 {
     let sizes = &config.database;
     let numbers = [

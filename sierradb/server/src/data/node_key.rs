@@ -13,7 +13,8 @@ use sierradb_io::{DiskError, DiskErrorKind, Io, OpenOptions};
 const FILE: &str = "node.key";
 const SECRET_LEN: usize = 32;
 
-/// Multihash "identity" of 36 bytes, then protobuf: key type 1 (ed25519), 32 bytes.
+/// The bytes before the public key in a peer id: the header of a 36-byte identity multihash, then the protobuf header
+/// of a 32-byte ed25519 key.
 const PEER_ID_PREFIX: [u8; 6] = [0x00, 0x24, 0x08, 0x01, 0x12, 0x20];
 
 const BASE58: &[u8; 58] = b"123456789ABCDEFGHJKLMNPQRSTUVWXYZabcdefghijkmnopqrstuvwxyz";
@@ -29,7 +30,8 @@ pub(crate) enum IdentityError {
     Zeros { file: &'static str },
 }
 
-/// Returns the secret key of `dir`, which must exist. The first call generates the key and makes it durable.
+/// Returns the secret node key stored in the existing directory `dir`. The first call generates the key and makes it
+/// durable.
 ///
 /// # Errors
 /// Fails with [`IdentityError`] on a disk error or a corrupt key file.

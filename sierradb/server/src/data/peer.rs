@@ -79,12 +79,12 @@ pub(crate) struct Peer {
 }
 
 impl Peer {
-    /// Connects and logs in. Each reply may take [`REPLY_TIMEOUT`] and have any size.
+    /// Connects and logs in, with [`REPLY_TIMEOUT`] as the timeout for each reply and no limit on reply size.
     pub(crate) async fn connect(io: &Io, server: &ServerArgs) -> Result<Self, PeerError> {
         Self::connect_with_limits(io, server, REPLY_TIMEOUT, usize::MAX).await
     }
 
-    /// Connects and logs in. The limits apply to each reply, including that to the login.
+    /// Connects and logs in. `reply_timeout` and `max_reply_bytes` apply to every reply, including the login reply.
     pub(crate) async fn connect_with_limits(
         io: &Io,
         server: &ServerArgs,
@@ -148,12 +148,12 @@ impl Peer {
         Ok(peer)
     }
 
-    /// Adds a request to those that are sent next.
+    /// Buffers a request, which the next call to `answer` sends.
     pub(crate) fn queue(&mut self, command: &Command) {
         self.put(command.to_args());
     }
 
-    /// As [`Peer::queue`], for a request that older servers may not know.
+    /// Like [`Peer::queue`], but also accepts the newer commands that only `AnyCommand` can represent.
     pub(crate) fn queue_any(&mut self, command: &AnyCommand) {
         self.put(command.to_args());
     }

@@ -126,7 +126,7 @@ impl Store {
         node.begin_append(transaction, arrival)
     }
 
-    /// One above the last sequence that is committed in a partition now.
+    /// Returns the partition's last committed sequence plus one, or 0 if the partition is empty.
     pub(crate) async fn next_sequence(&self, partition: PartitionId) -> Result<u64, ReadError> {
         match &self.node {
             Some(node) => {
@@ -194,7 +194,7 @@ impl Store {
         }
     }
 
-    /// As [`Self::visit`], with the trimmed events. Their content must not reach a client.
+    /// Like [`Self::visit`], but also visits trimmed events. The caller must not send their content to a client.
     pub(crate) async fn visit_with_trimmed(
         &self,
         partition: PartitionId,
@@ -228,7 +228,8 @@ impl Store {
         }
     }
 
-    /// The first version of a stream that is not trimmed. If all events are trimmed, this is the version of the next one.
+    /// Returns the first untrimmed version of a stream. If all events are trimmed, returns the version that the next
+    /// appended event will get.
     pub(crate) async fn first_version(
         &self,
         partition: PartitionId,
@@ -254,7 +255,8 @@ impl Store {
         }
     }
 
-    /// Establishes the horizon of an ordered read at the time of the newest committed event.
+    /// Returns the horizon for an ordered read: the point up to which the order across partitions is final. It covers
+    /// the newest committed event.
     pub(crate) async fn horizon(&self) -> Result<Horizon, Refusal> {
         let Some(node) = &self.node else {
             return self.database.horizon().await.map_err(errors::of_read);
@@ -263,7 +265,7 @@ impl Store {
         node.horizon().await.map_err(errors::of_read)
     }
 
-    /// Enables a feature on all nodes. Its data may be stored when this returns.
+    /// Enables a feature flag on all nodes. Once this succeeds, data that requires the feature may be written.
     pub(crate) async fn enable(&self, feature: Feature) -> Result<(), Refusal> {
         let refusal = |error| errors::of_enable(feature, error);
         if let Some(node) = &self.node {
@@ -275,7 +277,7 @@ impl Store {
         self.database.record_feature(feature).await.map_err(errors::of_append)
     }
 
-    /// Reads committed notes of a bucket.
+    /// Reads committed internal records (notes) from a bucket's hidden partition.
     pub(crate) async fn read_notes(
         &self,
         (bucket_id, stream): (u16, NoteStream),
@@ -302,7 +304,8 @@ impl Store {
         }
     }
 
-    /// Whether the local replica has all events that a subscriber was woken for. Call this before reading them.
+    /// Returns whether the local replica has caught up with all events and removals that subscribers have been notified
+    /// of. Call this before the local read, not after it.
     fn is_level(&self, partition: PartitionId) -> bool {
         self.node.as_ref().is_none_or(|node| {
             self.database.is_level(partition) && node.has_known_removals(partition)
@@ -327,7 +330,8 @@ impl Store {
         }
     }
 
-    /// Whether a source may have events, visible or trimmed, at or after its position. This asks no other node.
+    /// Returns whether the stream or partition of `source` may have events, visible or trimmed, at or after
+    /// `source.next`. Uses only local state.
     pub(crate) async fn may_go_on(&self, source: &Source) -> bool {
         let Source { partition, next, .. } = *source;
         let Subject::Stream(stream_id) = &source.subject else {
@@ -345,7 +349,8 @@ impl Store {
             .is_ok_and(|last| last < Some(next))
     }
 
-    /// Reads a stream for a subscriber, up to the watermark that woke it. Uses the local replica if it has the events.
+    /// Reads a stream for a subscriber, including at least the events that the subscriber was notified of. Uses the
+    /// local replica if it has those events, and otherwise reads through the cluster.
     pub(crate) async fn read_stream(
         &self,
         partition: PartitionId,
@@ -378,7 +383,8 @@ impl Store {
         }
     }
 
-    /// Searches a partition, on this node if it has all events that the reader was woken for.
+    /// Searches a partition. Uses the local replica if it has all events that readers were notified of, and otherwise
+    /// searches through the cluster.
     pub(crate) async fn search(
         &self,
         partition: PartitionId,

@@ -7,8 +7,9 @@ use tokio::sync::Notify;
 use crate::serve::shared::Shared;
 use crate::services::users::reload_users;
 
-/// Reloads after each request, until the server stops. `requested` remembers a request that arrives during startup or
-/// during a reload, so no change of a file is missed. A file that cannot be used changes nothing.
+/// Reloads the TLS files and the users each time `requested` is notified, until the server stops. A notification that
+/// arrives during startup or during a reload is kept, so no file change is missed. If a file is invalid, its previous
+/// content stays in effect.
 pub(crate) async fn reload_on_request(shared: Arc<Shared>, requested: Arc<Notify>) {
     while shared.stopping.run_until_cancelled(requested.notified()).await.is_some() {
         if let Some(tls) = &shared.tls {

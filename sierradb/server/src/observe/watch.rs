@@ -1,4 +1,4 @@
-//! Samples the server once a second, and records changes in the ring `events`, which is always on.
+//! Samples the server's state once a second, and records changes in the `events` debug log, which is always enabled.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,5 +1,7 @@
-//! Detects positions beyond the next event, which come from another database or from a later state of this one. A client
-//! that resumed there would miss events, so the server reports them. Waiting for the very next event is not such a position.
+//! Detects requested start positions that are beyond the end of a stream or partition.
+//!
+//! Such a position comes from another database, or from before a restore. A client that resumed there would miss
+//! events, so the server reports it. The position of the next event to be appended is valid, and is not reported.
 
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -8,7 +10,7 @@ use sierradb::{ReadError, Source, Subject};
 use crate::data::store::Store;
 use crate::read::batch::read_on;
 
-/// A source whose requested position is beyond its end.
+/// A stream or partition that ends before the position from which the client asked to read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Ahead {
     /// The stream id or the partition number.
@@ -46,7 +48,8 @@ pub(crate) async fn find<'a>(
 
 async fn look_at(database: &Store, source: &Source) -> Result<Option<Ahead>, ReadError> {
     let (partition, next) = (source.partition, source.next);
-    // This node nearly always knows the preceding event, which avoids asking another node.
+    // Check the local replica first. It nearly always has the event before the requested position, so no other node has
+    // to be asked.
     let here = match &source.subject {
         Subject::Stream(id) => after(database.local().stream_version(partition, id).await),
         Subject::Partition => Ok(database.local().watch_all().watermark(partition)),
@@ -62,7 +65,8 @@ async fn look_at(database: &Store, source: &Source) -> Result<Option<Ahead>, Rea
     if end >= next {
         return Ok(None);
     }
-    // The source may end early because of corruption. Then this read fails, as will the client's read at that position.
+    // Corruption can make the stream or partition look shorter than it is. In that case this probe read fails, so the
+    // position is not reported as being beyond the end.
     read_on(database, source, 1, 1).await?;
     Ok(Some(Ahead { name: name(source), end, next }))
 }

@@ -12,13 +12,13 @@ use sierradb_protocol::PartitionId;
 use super::plan::Reader;
 use crate::data::store::Store;
 
-/// The result of one read of a source, with or without a filter.
+/// The result of one read from a stream or partition, with or without a filter.
 pub(crate) struct SourceBatch {
     pub(crate) events: Vec<EventRecord>,
     /// The position after the read. With a filter it can be far past the last returned event.
     pub(crate) next: u64,
     pub(crate) has_more: bool,
-    /// The trimmed events between the old position and `next`.
+    /// The number of trimmed events that the read skipped before `next`.
     pub(crate) trimmed: u64,
 }
 
@@ -50,10 +50,11 @@ pub(crate) async fn find_on(
     Ok(SourceBatch { events, next, has_more, trimmed })
 }
 
-/// Finds the position after an `empty` read, which may have passed trimmed events up to the end of the source.
+/// Advances past trimmed events at the end of a stream or partition, after a read has returned the `empty` batch.
+/// Returns a batch and the next position.
 ///
-/// Only an end that was known before a read may be passed, because an event can be appended in between. So this asks for
-/// the end and then reads again.
+/// It looks up the end and then reads again. Jumping straight to the end could skip an event that was appended after
+/// the first read.
 async fn pass_trimmed_end(
     database: &Store,
     source: &Source,

@@ -1,4 +1,5 @@
-//! Converts the cursor of `EALL` and `ESTREAMS` to positions, and refuses a cursor that does not fit this database.
+//! Converts the cursor of `EALL` and `ESTREAMS` to partition positions, and rejects a cursor that is not valid for this
+//! database.
 
 use sierradb::{Source, Sources, Subject};
 use sierradb_io::mutant;
@@ -25,8 +26,8 @@ pub(super) async fn sources_at(reader: &Reader, cursor: &Cursor) -> Result<Sourc
     Ok(Sources::new(all.collect()).beginning_with(cursor.turn.into()))
 }
 
-/// Returns the positions of a cursor issued by the database that this one was restored from. Fails if any position is
-/// past the fork point.
+/// Returns the positions of a cursor that was issued before this database was restored, and so has the previous
+/// database id. Fails if the cursor covers events that the restore discarded.
 async fn inherited<'a>(reader: &Reader, cursor: &'a Cursor) -> Result<&'a [u64], Refusal> {
     let fork = match (&reader.fork, reader.database.node()) {
         (None, Some(node)) => node.fork().await,

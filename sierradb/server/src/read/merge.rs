@@ -1,8 +1,9 @@
-//! Merges the partitions by append time, partition and sequence. It does no I/O: it says which partitions to read next.
+//! Merges the events of all partitions in order of append time, partition and sequence. It does no I/O itself, but
+//! returns the reads that the caller must perform.
 //!
-//! An event is returned only while the next event of every partition is known, so the order does not depend on the size
-//! of reads or pages. With a filter, only matches count as events, and positions advance past the others.
-//! Positions also advance past trimmed events.
+//! An event is returned only when the next event of every partition is known, so the order does not depend on the size
+//! of reads or pages. With a filter, only matching events are merged. Positions also advance past non-matching and
+//! trimmed events.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
@@ -31,12 +32,12 @@ struct Partition {
     /// The sequence at which the last read ended.
     read_to: u64,
     end: u64,
-    /// The events from `next` on.
+    /// The events that have been read but not yet returned, starting at sequence `next`.
     events: VecDeque<TimedEvent>,
     /// The number of events that the last read of this partition requested.
     asked: usize,
-    /// Whether the next event exceeds `share_bytes`. If so, only its time is kept, and the event is read again when it
-    /// is due.
+    /// Whether the next event is larger than `share_bytes`. If so, only its append time is buffered, and the event is
+    /// read again when it is next in the merged order.
     is_large: bool,
 }
 
@@ -80,7 +81,8 @@ impl Merge {
     /// Takes the next step of a read that wants up to `wanted` more events.
     pub(super) fn step(&mut self, wanted: usize) -> Step {
         if !self.unread.is_empty() {
-            // A little more than an even share saves most partitions a second read.
+            // Read slightly more than an equal share of `wanted` from each partition, so that most partitions need no
+            // second read.
             let even = wanted / (self.unread.len() + self.heads.len());
             let first = even.saturating_add(even / 8 + 2);
             let unread = std::mem::take(&mut self.unread).into_iter();
@@ -104,7 +106,7 @@ impl Merge {
     fn plan_read(&mut self, id: u16, count: usize, wanted: usize) -> (PartitionId, ReadRange) {
         let max_bytes = self.share_bytes;
         let partition = self.partition(id);
-        // A partition that needs another read is busier than the others, so its reads double.
+        // Double the read size each time: a partition that needs another read contributes more events than average.
         partition.asked = count.max(2 * partition.asked).min(wanted).min(SUBSCRIPTION_BATCH_EVENTS);
         let range = ReadRange::from(partition.next, partition.asked);
         (PartitionId::new(id), ReadRange { end: partition.end - 1, max_bytes, ..range })
@@ -140,7 +142,8 @@ impl Merge {
         self.partitions.get_mut(usize::from(id)).expect("the ids come from this list")
     }
 
-    /// Takes back the event that was returned last. The merge must not be continued after that.
+    /// Rewinds the position of `event`, which `step` returned last, so that the next page starts with it. Do not call
+    /// `step` afterwards.
     pub(super) fn take_back(&mut self, event: &EventRecord) {
         self.partition(event.partition_id.get()).next = event.partition_sequence;
     }

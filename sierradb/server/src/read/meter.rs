@@ -19,8 +19,8 @@ pub(crate) struct Meter {
     allowed: usize,
     /// The largest size that the reply has asked for.
     pub(crate) needed: usize,
-    /// Whether this is a retry that has already waited for its memory. A retry may exceed its lease, because few events
-    /// arrive during the wait.
+    /// Whether this is a retried read that has already waited for its memory. It may exceed the leased amount, because
+    /// the reply grows only by the few events that were appended during the wait.
     has_waited: bool,
     is_short: bool,
 }
@@ -33,7 +33,7 @@ impl Meter {
         Self { budget, leases, allowed, needed: 0, has_waited, is_short: false }
     }
 
-    /// Whether the reply may be `bytes` long.
+    /// Returns whether the reply may grow to `bytes`, leasing more output memory if necessary.
     #[inline]
     pub(crate) fn allows(&mut self, bytes: usize) -> bool {
         (bytes <= self.allowed && !self.is_short) || self.grows_to(bytes)

@@ -1,9 +1,9 @@
 //! `EALL … ORDERED`: reads all partitions in the order of their append times.
 //!
-//! The read first establishes a horizon: the time of the newest event, up to which no bucket will append any more. It
-//! then [merges](super::merge) the events up to that time. Unlike a plain `EALL` it cannot skip a partition, so it ends
-//! at the first one that it cannot read. A blocking read that finds nothing waits for new events, and then establishes
-//! a new horizon.
+//! The read first establishes a horizon: the append time of the newest event, with a guarantee that all future events
+//! get later times. It then [merges](super::merge) the events up to that time. Unlike a plain `EALL` it cannot skip an
+//! unreadable partition, so a read error ends the page. A blocking read that finds nothing waits for new events, and
+//! then establishes a new horizon.
 
 use std::sync::Arc;
 
@@ -90,7 +90,8 @@ impl Ordered<'_> {
         Ok(page.finish(PageHead::All { cursor: &cursor, has_more }))
     }
 
-    /// Counts the trimmed events of a merge that has moved from `sources` to `next` and returned this many `events`.
+    /// Returns the number of trimmed events that a merge skipped while advancing from the positions in `sources` to
+    /// `next`. `events` is the number of events that the merge returned.
     async fn count_trimmed(
         &self,
         sources: &Sources,
@@ -135,7 +136,8 @@ impl Ordered<'_> {
             source.advance(*next, false, 0);
         }
         let feed = reader.database.local().watch_all();
-        // Events that are visible but beyond the horizon would end the wait at once.
+        // Pause to avoid a busy loop. Committed events that are newer than the horizon cannot be returned yet, but
+        // would end the wait below immediately.
         if !has_moved && (has_more || sources.is_behind(|partition| feed.watermark(partition))) {
             reader.io.sleep(ORDERED_RETRY_PAUSE.min(left)).await;
         }
@@ -158,7 +160,7 @@ impl Ordered<'_> {
             let (mut reads, mut is_done, before) = (Vec::new(), false, bytes);
             while reads.is_empty() && !is_done && events.len() < ORDERED_ENCODED_EVENTS {
                 match if wanted == 0 { Step::End } else { merge.step(wanted) } {
-                    // Only the first event of a reply may exceed the limit.
+                    // Only the first event of a reply may exceed `max_bytes`. Leave this event for the next page.
                     Step::Event(event) if bytes > 0 && bytes + event.data_len() > max_bytes => {
                         merge.take_back(&event);
                         is_done = true;
@@ -201,14 +203,16 @@ impl Ordered<'_> {
                 passed.settle(&self.reader.database, search, *partition, range.start).await?;
             }
         }
-        // The future of a read is large. Without a box, the stream would copy it several times.
+        // Box each read future, because it is large and the `buffered` combinator would otherwise copy it several
+        // times.
         let read = |(partition, range)| {
             Box::pin(self.read_one(partition, range)).map(move |read| (partition, range, read))
         };
         let mut results = stream::iter(reads).map(read).buffered(ORDERED_READS_AT_ONCE);
         while let Some((partition, range, read)) = results.next().await {
             let Part { events, read_to, trimmed } = read?;
-            // The bucket was replaced or repaired since its end was read.
+            // A read that makes no progress means that the bucket's log was replaced or repaired after the partition's
+            // end was looked up.
             if read_to == range.start {
                 let bucket_id = partition.get() % self.reader.database.bucket_count();
                 return Err(ReadError::NoLeader { bucket_id });
@@ -218,8 +222,9 @@ impl Ordered<'_> {
             passed.add(partition, range.start..read_to, trimmed);
             if let Some(time) = time {
                 tokio::task::yield_now().await;
-                // The next request must find the first match of every partition again. So a read that stopped after a
-                // finished search could stop at the same place for ever.
+                // Stop on timeout only after a search step that found no match, which has advanced the position. The
+                // next request must find each partition's first match again, so stopping after any other step could
+                // prevent progress forever.
                 if is_unfinished && time.is_over(&self.reader.io) {
                     return Ok(false);
                 }
@@ -235,7 +240,8 @@ impl Ordered<'_> {
             let events = store.read_timed(partition, range).await?;
             let read_to = match events.last() {
                 Some((_, last)) => last.partition_sequence + 1,
-                // The range was committed before the read, so all of it is trimmed unless the log has become shorter.
+                // The read returned no events although the range was committed. If the log still covers the range, all
+                // its events are trimmed, so skip them.
                 None if store.may_have_trims()
                     && Box::pin(store.next_sequence(partition)).await? > range.end =>
                 {

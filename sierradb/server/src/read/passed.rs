@@ -1,7 +1,8 @@
-//! Counts the trimmed events that an ordered read with a filter has passed.
+//! Counts the trimmed events that a filtered, ordered read has skipped.
 //!
-//! A search reports one count for all that it has examined, but the merge may use only its first matches. That part is
-//! then searched again, so that the next page does not count the same events a second time.
+//! A search reports one trimmed count for the whole range that it examined, but the page may end in the middle of that
+//! range. The consumed part of the range is then searched again to get its own count, so that the next page does not
+//! count the same events twice.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -12,24 +13,27 @@ use sierradb_protocol::PartitionId;
 use crate::base::limits::{SUBSCRIPTION_BATCH_BYTES, SUBSCRIPTION_BATCH_EVENTS};
 use crate::data::store::Store;
 
-/// The trimmed events of one merge.
+/// Counts the trimmed events that one ordered merge has skipped.
 #[derive(Default)]
 pub(super) struct Passed {
     /// The number of trimmed events before the merge's current positions.
     pub(super) trimmed: u64,
-    /// The sequences and the count of the last search in each partition, if it met trimmed events.
+    /// For each partition whose last search skipped trimmed events: the searched range of sequences, and the number of
+    /// trimmed events in it.
     searched: BTreeMap<PartitionId, (Range<u64>, u64)>,
 }
 
 impl Passed {
-    /// Records a search. The previous one of the partition must have been [settled](Self::settle).
+    /// Records that a search of `sequences` skipped `trimmed` events. Call [`settle`](Self::settle) for the partition's
+    /// previous search first.
     pub(super) fn add(&mut self, partition: PartitionId, sequences: Range<u64>, trimmed: u64) {
         if trimmed > 0 {
             self.searched.insert(partition, (sequences, trimmed));
         }
     }
 
-    /// Counts the part of the last search that lies before `next`. An error changes nothing.
+    /// Adds to `self.trimmed` the trimmed events that the partition's last search skipped before sequence `next`. On
+    /// error, the state is unchanged.
     pub(super) async fn settle(
         &mut self,
         store: &Store,

@@ -1,4 +1,4 @@
-//! Describes an `EREAD` or `EALL`, whichever form of the command the client has sent.
+//! `ReadPlan`, the common representation of all variants of `EREAD` and `EALL`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +19,8 @@ use crate::data::store::Store;
 pub(crate) struct Reader {
     pub(crate) io: Io,
     pub(crate) database: Store,
-    /// The fork point, if the database was restored from a backup.
+    /// If the database was restored from a backup, the positions at which its history diverges from the original
+    /// database.
     pub(crate) fork: Option<Fork>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) stopping: Shutdown,
@@ -33,19 +34,19 @@ pub(crate) struct ReadPlan {
     pub(crate) count: u64,
     pub(crate) max_bytes: usize,
     pub(crate) block_ms: Option<u64>,
-    /// The time from which `block_ms` counts.
+    /// The time at which the request was received, which starts the `block_ms` timeout.
     pub(crate) received: Mono,
     pub(crate) dialect: Dialect,
 }
 
-/// The positions at which a read begins. They also decide the form of its reply.
+/// The start positions of a read. The variant also determines the reply format.
 pub(crate) enum Start {
     Sources(ReadSources),
     Key { key: Uuid, from: Option<u64> },
     Cursor { cursor: Cursor, is_ordered: bool },
 }
 
-/// The time for which a read may search. A blocking read that has found nothing starts a new one.
+/// The time budget of a filtered read. A blocking read gets a new budget each time that it wakes up and searches again.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct SearchTime {
     started: Mono,

@@ -78,9 +78,9 @@ struct Pull<'a> {
 }
 
 impl Pull<'_> {
-    /// Writes events to the page, and waits for one if the request blocks.
+    /// Writes events to the page. If there are none and the request has `BLOCK`, waits for new events.
     ///
-    /// Returns whether events are left to examine, and the sources that end before their position.
+    /// Returns whether events are left to examine, and the sources whose requested position is beyond their end.
     async fn fill(&mut self, sources: &mut Sources) -> Result<(bool, Vec<Ahead>), Refusal> {
         let Self { reader, plan, .. } = *self;
         let (io, feed) = (&reader.io, reader.database.local().watch_all());
@@ -90,7 +90,7 @@ impl Pull<'_> {
         let begun: Vec<u64> = sources.iter().map(|source| source.next).collect();
         let (is_search, mut is_first, mut ahead) = (plan.search.is_some(), true, Vec::new());
         loop {
-            // A search stops at the watermarks of this moment. Otherwise a steady flow of events that do not match would
+            // A filtered read stops at the current watermarks. Otherwise a steady flow of non-matching events would
             // delay every reply by the full search time, and `has_more` would never be false.
             let fixed = sources.iter().filter(|_| is_search).map(|it| it.partition);
             let fixed: BTreeMap<_, _> = fixed.map(|it| (it, feed.watermark(it))).collect();
@@ -111,7 +111,8 @@ impl Pull<'_> {
             {
                 return Err(errors::of_read(error));
             }
-            // A search wakes for every event, so it repeats this lookup only if it must. A cursor was checked before.
+            // Look for start positions beyond the end. A filtered read wakes for every new event, so it repeats the
+            // lookup only if the last lookup found such a position. Cursors were already checked by `refuse_ahead`.
             let may_be_ahead = std::mem::take(&mut is_first) || !is_search || !ahead.is_empty();
             if may_be_ahead && !matches!(plan.start, Start::Cursor { .. }) {
                 // A source that has advanced cannot be beyond its end.
@@ -135,7 +136,7 @@ impl Pull<'_> {
         let search = plan.search.as_deref();
         let time = search.map(|_| SearchTime::start(&reader.io));
         let mut events_left = usize::try_from(plan.count).unwrap_or(usize::MAX);
-        // With at least one byte, the first event is returned whatever its size, and the read makes progress.
+        // Allow at least one byte, so that the loop runs once and returns the first event whatever its size.
         let mut bytes_left = plan.max_bytes.max(1);
         while events_left > 0 && bytes_left > 0 {
             let Some(source) = sources.next_behind(&end_of) else { return };
@@ -149,7 +150,7 @@ impl Pull<'_> {
                     continue;
                 }
             };
-            // Only the first event of a reply may exceed the limit.
+            // Only the first event of a reply may exceed the byte limit. Leave this batch for the next page.
             if page.items() > 0 && batch.events.first().is_some_and(|it| it.data_len() > bytes_left)
             {
                 return repeat_turn(sources);
@@ -170,11 +171,11 @@ impl Pull<'_> {
             page.add(&batch.events);
             drop(batch);
             match search {
-                // A search can take long although it adds nothing to the page.
+                // Always yield after a search step, which can take a long time even if it finds no events.
                 Some(_) => tokio::task::yield_now().await,
                 None => page.take_turn().await,
             }
-            // This check comes last, so that every request makes progress.
+            // Check the time limit after the read, so that every request makes progress.
             if time.is_some_and(|time| time.is_over(&reader.io)) {
                 return;
             }
@@ -182,10 +183,10 @@ impl Pull<'_> {
     }
 }
 
-/// The source that an EREAD reads first.
+/// Chooses which stream or partition an `EREAD` reads first.
 ///
-/// The server keeps nothing between requests, so the choice is a hash of the positions. It changes whenever the client
-/// makes progress, and so a source that could fill every reply does not starve the others.
+/// The server keeps no state between requests, so the choice is a hash of the positions. The hash changes whenever the
+/// client makes progress, so a source that could fill every reply does not starve the other sources.
 fn first_source(sources: &Sources) -> usize {
     let progress = sources.iter().fold(0u64, |sum, source| sum.wrapping_add(source.next));
     let hash = xxhash_rust::xxh3::xxh3_64(&progress.to_le_bytes());
@@ -198,7 +199,7 @@ fn shortened(wait_ms: u64) -> u64 {
 }
 
 /// Updates the watermarks of `sources`, because a cluster node may not yet know of appends that other nodes have
-/// acknowledged. Marks a source as cut if its lookup fails.
+/// acknowledged. A source whose lookup fails is marked as unreadable (cut).
 async fn learn_ends(reader: &Reader, sources: &mut Sources) {
     if reader.database.node().is_none() || mutant!(reader.io, pull_stale) {
         return;
@@ -237,7 +238,8 @@ async fn learn_ends(reader: &Reader, sources: &mut Sources) {
     }
 }
 
-/// Probes each source that appears fully read, and marks it as cut if it ends only because of corruption.
+/// Tries to read one more event from each source that appears fully read. If that fails, as it does after corruption,
+/// the source is marked as unreadable (cut).
 async fn look_for_cuts(reader: &Reader, sources: &mut Sources) {
     let mut why = None;
     let feed = reader.database.local().watch_all();
@@ -253,7 +255,8 @@ async fn look_for_cuts(reader: &Reader, sources: &mut Sources) {
     why.into_iter().for_each(|error| sources.note_error(error));
 }
 
-/// Gives the source that was read last the next turn, so that its large event starts the next page.
+/// Moves the round-robin position back to the source that was read last, so that the event that did not fit in this
+/// page starts the next page.
 fn repeat_turn(sources: &mut Sources) {
     let last = sources.turn() + sources.iter().count().saturating_sub(1);
     *sources = std::mem::replace(sources, Sources::new(Vec::new())).beginning_with(last);

@@ -62,7 +62,7 @@ pub(crate) struct Scan {
 
     pub(crate) source: Source,
     pub(crate) range: ReadRange,
-    /// The values of each row, or `None` for event maps.
+    /// The event fields selected with `FIELDS`, or `None` to write each event as a full map.
     pub(crate) fields: Option<FieldList>,
     pub(crate) dialect: Dialect,
     /// Deliberate bug: a truncated reply reports `has_more` as false.
@@ -76,7 +76,8 @@ impl Scan {
     async fn end(&self) -> Result<u64, ReadError> {
         let (partition, subject) = (self.source.partition(), self.source.subject());
         match self.database.next_position(partition, &subject).await {
-            // The events before the corruption can still be read.
+            // Corruption hides the partition's true end. Use the local watermark, so that the events before the
+            // corruption can still be read.
             Err(ReadError::Damaged { .. }) if subject == Subject::Partition => {
                 Ok(self.database.local().watch_all().watermark(partition))
             }
@@ -91,8 +92,9 @@ impl Scan {
         let mut bytes = BytesMut::new();
         let is_stream = matches!(source, Source::Stream(..));
         let mut writer = Writer::new(&mut bytes, *fields, dialect, is_stream, meter);
-        // Trimmed events after the last visible one are counted up to an end that was known before the read. A stream has
-        // such events only if it has no visible ones, so most scans of streams save that lookup.
+        // Counting trimmed events after the last visible event requires looking up the end before the read. A stream
+        // ends with trimmed events only if it is fully trimmed, so a stream scan does that lookup only after an empty
+        // read.
         let (mut needs_end, mut end) = (!is_stream && database.may_have_trims(), 0);
         let mut visited = loop {
             if needs_end {
@@ -126,8 +128,8 @@ impl Scan {
     }
 }
 
-/// Answers a scan of a stream from the stream cache, if this is a single-node server and the cache has all of its events.
-/// Otherwise returns the number of events to expect.
+/// Answers a stream scan from the stream cache, if this is a single-node server and all requested events are cached.
+/// Otherwise returns `Err` with an estimate of the number of events that the scan will read.
 pub(crate) fn from_cache(
     reader: &Reader,
     partition: PartitionId,
@@ -139,7 +141,8 @@ pub(crate) fn from_cache(
 ) -> Result<BytesMut, u64> {
     let most = range.max_events as u64;
     if reader.database.node().is_some() {
-        // A replica may lag, so this is an estimate. It only decides which thread runs the scan.
+        // The local stream length is only an estimate, because this replica may lag. It is used only to choose the
+        // thread that runs the scan.
         let len = reader.database.local().known_stream_len(partition, stream_id);
         return Err(len.map_or(most, |len| most.min(len.saturating_sub(range.start))));
     }
@@ -147,7 +150,8 @@ pub(crate) fn from_cache(
     let mut bytes = BytesMut::new();
     let mut writer = Writer::new(&mut bytes, fields, dialect, true, meter);
     match reader.database.local().try_visit_stream(partition, stream_id, range, &mut writer) {
-        // A start beyond the end of the stream gets a different reply, and so does a range of trimmed events.
+        // Leave an empty result to the full scan, which reports a start beyond the stream's end and counts trimmed
+        // events.
         Immediate::Done(visited)
             if visited.events == 0 && (range.start > 0 || reader.database.may_have_trims()) =>
         {
@@ -164,9 +168,10 @@ pub(crate) fn from_cache(
     }
 }
 
-/// Counts the trimmed events that a scan has passed: up to its last event if more follow, and otherwise in all of `range`.
+/// Returns the number of trimmed events that a scan skipped. If the scan has more pages, this counts up to the last
+/// returned event, and otherwise over all of `range`.
 ///
-/// `seen` spans the positions of its events. All positions before `end` existed when the scan began.
+/// `seen` spans the positions of the returned events. All positions before `end` existed when the scan began.
 fn count_trimmed(range: ReadRange, end: u64, seen: Range<u64>, visited: &Visited) -> u64 {
     let end = end.min(range.end.saturating_add(1)).max(seen.end);
     let passed = match (visited.has_more, range.direction) {
@@ -177,19 +182,20 @@ fn count_trimmed(range: ReadRange, end: u64, seen: Range<u64>, visited: &Visited
     passed.end.saturating_sub(passed.start).saturating_sub(visited.events as u64)
 }
 
-/// Writes the events of a reply one after another, and then its head.
+/// Encodes a scan reply: first the events, and then the header, which goes in front of them.
 struct Writer<'a> {
     encoder: Encoder<'a>,
-    /// The values of each row, or `None` for event maps.
+    /// The event fields selected with `FIELDS`, or `None` to write each event as a full map.
     fields: Option<FieldList>,
-    /// The expected number of events. The first event uses it to size the buffer, and resets it.
+    /// The expected number of events. It is used to preallocate the buffer when the first event is written, and is then
+    /// set to 0.
     expected: usize,
     meter: &'a mut Meter,
     /// The size of the events that were dropped for lack of output memory.
     left_out: usize,
     /// Whether positions are versions instead of sequences.
     is_stream: bool,
-    /// Spans the positions of the events so far.
+    /// The range of versions or sequences spanned by the events visited so far.
     seen: Range<u64>,
 }
 
@@ -243,7 +249,7 @@ impl EventVisitor for Writer<'_> {
             return;
         }
         if self.expected > 0 {
-            // Events of a stream are often of about the same length.
+            // Estimate the reply size from the first event, because a stream's events often have similar sizes.
             let each = view_in_place(event).encoded_len(self.fields);
             let room = each.saturating_mul(std::mem::take(&mut self.expected));
             self.encoder.expect(room.saturating_add(HEAD_ROOM).min(SCAN_ROOM_MAX_BYTES));

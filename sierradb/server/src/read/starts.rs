@@ -1,5 +1,5 @@
-//! Resolves the streams or partitions of a subscription and their start positions. A position above the largest possible
-//! one is clamped to it.
+//! Resolves the streams or partitions of a read or subscription, and their start positions. Positions are clamped to
+//! `POSITION_MAX`.
 
 use sierradb::{Source, Sources, Subject};
 use sierradb_io::{Io, mutant};
@@ -43,7 +43,7 @@ pub(crate) async fn partitions(database: &Store, command: &EPSub) -> Result<Sour
     Ok(Sources::new(sources))
 }
 
-/// The one source of a read by partition key.
+/// Resolves a read by partition key to its only source: the partition that `key` belongs to.
 pub(crate) async fn key(
     database: &Store,
     key: Uuid,

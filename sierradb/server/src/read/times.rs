@@ -29,9 +29,10 @@ pub(crate) struct Times(Mutex<Known>);
 
 #[derive(Debug)]
 struct Known {
-    /// The running maximum timestamp at the end of each run. The most recently used entry is last.
+    /// For each stream or partition, the running maximum timestamp after every `TIME_RUN_EVENTS` events. The most
+    /// recently used entry is last.
     latest: Map<Searched, Vec<u64>>,
-    /// The total number of cached runs.
+    /// The total number of timestamps in `latest`.
     runs: usize,
 }
 
@@ -40,8 +41,8 @@ impl Times {
         Self(Mutex::new(Known { latest: map(0), runs: 0 }))
     }
 
-    /// Returns where to start a search for `time_ms`. All events before `start.next` are earlier than `time_ms`. If the
-    /// run that begins there is cached, it contains an event that is not.
+    /// Returns where to start a search for `time_ms`. All events before the returned position are older than `time_ms`.
+    /// If the cache covers the next `TIME_RUN_EVENTS` events, one of them is at or after `time_ms`.
     pub(crate) fn start(&self, searched: &Searched, time_ms: u64) -> Start {
         let mut known = self.lock();
         let Some(latest) = known.latest.shift_remove(searched) else { return Start::default() };
@@ -52,7 +53,8 @@ impl Times {
         Start { next: runs.saturating_mul(TIME_RUN_EVENTS), latest_ms: before.unwrap_or(0) }
     }
 
-    /// Caches the run that ends before `next`. `latest_ms` is the maximum timestamp of all events before `next`.
+    /// Caches `latest_ms` as the maximum timestamp of all events before position `next`, which must be the first
+    /// uncached multiple of `TIME_RUN_EVENTS`. Other positions are ignored.
     pub(crate) fn learn(&self, searched: &Searched, next: u64, latest_ms: u64) {
         let mut known = self.lock();
         let Known { latest, runs } = &mut *known;

@@ -23,7 +23,7 @@ impl sierradb_cluster::Coordinator for Shared {
                 [GRACE, ..] => to_allocvec(&removal::answer_survey(&self.removals)),
                 _ => Ok(Vec::new()),
             };
-            // The other node reports an empty reply as an internal error.
+            // If encoding failed, send an empty reply, which the requesting node reports as an internal error.
             reply.unwrap_or_default().into()
         })
     }

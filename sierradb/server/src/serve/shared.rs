@@ -66,7 +66,7 @@ pub(crate) struct Shared {
     pub(crate) uploads: Uploads,
     /// The memory for the large filters of subscriptions and reads.
     pub(crate) filters: Filters,
-    /// The probable mistakes in requests that the log has reported.
+    /// The rate limiter for log warnings about likely client mistakes.
     pub(crate) mistakes: Mistakes,
     /// The memory budget for unsent output.
     pub(crate) output: OutputBudget,

@@ -13,7 +13,7 @@ use crate::resp::{Client, Fields, items, text};
 use crate::small_disk::SmallDisk;
 
 const PATIENCE: Duration = Duration::from_secs(60);
-/// This is smaller than the preallocation step, so the server allocates one segment at a time.
+/// A segment size below the preallocation step, so that the server allocates one segment at a time.
 const SEGMENT_SIZE_BYTES: u64 = 256 << 10;
 
 fn start(dir: &Path, min_free_bytes: u64) -> Process {
@@ -22,7 +22,7 @@ fn start(dir: &Path, min_free_bytes: u64) -> Process {
     Process::start(dir, &env)
 }
 
-/// A connection without HELLO: RESP2 replies, subscription frames with `>`.
+/// A connection that has not sent `HELLO`. It receives RESP2 replies, and subscription events as `>` push frames.
 struct Connection(Client);
 
 impl Connection {

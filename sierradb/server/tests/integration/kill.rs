@@ -49,7 +49,7 @@ const WRITERS: u64 = 12;
 /// Startup takes well under 2 s on an idle machine. This limit allows for busy test machines.
 const START_LIMIT: Duration = Duration::from_secs(20);
 
-/// Starts a server with `threads` serving threads. A single thread also writes and syncs.
+/// Starts a server with `threads` serving threads. If `threads` is 1, that thread also writes and syncs the log.
 fn start(dir: &Path, threads: u64) -> Process {
     start_node(dir, &[("SIERRA_THREADS_SERVE", &threads.to_string())]).ready()
 }

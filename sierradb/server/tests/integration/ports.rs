@@ -7,7 +7,8 @@ use std::sync::Mutex;
 /// This range is below the ephemeral ports of Linux and macOS, which any other socket may get at any time.
 const RANGE: Range<u16> = 20_000..32_000;
 
-/// A UDP socket on the same port reserves it against other tests and test processes, until this process ends.
+/// UDP sockets that act as locks: each keeps other tests and test processes from picking the same TCP port until this
+/// process ends.
 static RESERVED: Mutex<Vec<UdpSocket>> = Mutex::new(Vec::new());
 
 /// Reserves a TCP port on 127.0.0.1 that is free now.

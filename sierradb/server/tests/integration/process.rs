@@ -63,7 +63,7 @@ impl std::ops::Deref for TestDir {
     }
 }
 
-/// Returns a command that runs the binary in `dir`, with an empty environment and piped output.
+/// Returns a command that runs `sierradb` in the working directory `dir`, with an empty environment and piped output.
 pub(crate) fn command(dir: &Path, args: &[&str]) -> Command {
     let mut command = Command::new(BINARY);
     command.env_clear().current_dir(dir).args(args).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -75,7 +75,7 @@ pub(crate) fn run(dir: &Path, line: &str) -> Outcome {
     Outcome::of(command(dir, &[]).args(line.split_whitespace()))
 }
 
-/// Runs a tool against the server at `addr`.
+/// Runs a `sierradb` subcommand against the server at `addr`.
 pub(crate) fn run_at(addr: SocketAddr, line: &str) -> Outcome {
     run(Path::new("/"), &format!("{line} --server {addr}"))
 }

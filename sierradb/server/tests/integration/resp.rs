@@ -63,7 +63,7 @@ impl Client {
         assert_eq!(self.call(line), ok(), "{line}");
     }
 
-    /// Sends a command whose reply must be a map, as that of a successful append is in RESP3.
+    /// Sends a command, typically an append, and asserts that the reply is a RESP3 map.
     #[track_caller]
     pub(crate) fn store(&mut self, line: &str) -> Value {
         let reply = self.call(line);
@@ -265,7 +265,7 @@ fn read_values(reader: &mut impl BufRead, count: i64) -> std::io::Result<Vec<Val
     (0..count).map(|_| read_value(reader)).collect()
 }
 
-/// The value of `key` in a map, or in the flat array RESP2 makes of it.
+/// Returns the value of `key` in a RESP3 map or in a flat RESP2 array of keys and values.
 pub(crate) fn get(value: &Value, key: &str) -> Value {
     let found = match value {
         Value::Map(entries) => entries.iter().find(|it| text(&it.0) == key).map(|it| &it.1),

@@ -24,7 +24,8 @@ pub(crate) fn simulate(settings: &str, test: impl AsyncFnOnce(&SimServer, SimCli
     });
 }
 
-/// Sends `count` copies of the inline `requests` in one pipeline, and asserts that their appends share syncs.
+/// Pipelines `count` copies of the inline `requests`, and asserts from the elapsed time that their appends are batched
+/// into few disk syncs.
 pub(crate) fn assert_shares_syncs(requests: &'static str, count: u16) {
     let latency = Some(Latency { base_us: 10_000, per_mib_us: 0, tail_us: 0 });
     run_with(1, SimConfig { latency, ..SimConfig::default() }, async |host| {

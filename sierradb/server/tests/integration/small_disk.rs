@@ -49,7 +49,7 @@ impl SmallDisk {
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        // A failed unmount leaves only a small file system in memory.
+        // Ignore a failed unmount, which only leaks a small tmpfs.
         drop(Command::new("umount").arg("-l").arg(self.path()).status());
     }
 }

@@ -46,7 +46,7 @@ const BY_ID: usize = 100;
 /// Maximum number of streams to read. If there are more, the audit samples them.
 const STREAMS: usize = 200;
 
-/// Appends to every key, then reads everything back.
+/// Appends an event under every partition key, then reads all events back and checks them.
 pub(super) fn run(course: &mut Course<'_>, sim: &mut Sim<'_>, nodes: &mut [Node]) -> Checked {
     let stage = Rc::clone(&course.stage);
     let event = EventPlan { stream: 0, expect: Expect::Any, len: 10 };
@@ -181,7 +181,7 @@ fn whole(what: &str, partition: u16, start: u64, floor: u64) -> Scan {
 }
 
 impl<'a> Reader<'a> {
-    /// Connects to the first member.
+    /// Connects to the server of the first cluster member.
     pub(super) async fn connect(stage: &'a Stage) -> Result<Self, Violation> {
         Self::connect_to(stage, stage.fleet.member(0)).await
     }

@@ -1,7 +1,7 @@
-//! The checker `cache-equal`: the stream cache of every server returns exactly what its log holds.
+//! The checker `cache-equal`: the stream cache of every server must return exactly the events in its log.
 //!
-//! Scans of partitions never use that cache, so they are the reference. Each stream is read as the run has left the cache,
-//! then again when it is certainly cached, and then backwards.
+//! Partition scans never use the stream cache, so they supply the expected events. Each stream is scanned three times:
+//! with whatever the workload left in the cache, again once the stream is certainly cached, and in reverse.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ use crate::workload::stage::Stage;
 /// Maximum number of streams read from each server. The longest streams are chosen.
 const STREAMS: usize = 8;
 
-/// A scan asks for more events than one entry of the cache holds.
+/// The `COUNT` of each scan, which exceeds the number of events in one stream cache entry.
 const COUNT: u64 = 70;
 
 /// The events that scans of partitions have returned, by partition and stream, and then by version.

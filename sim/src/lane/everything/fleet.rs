@@ -30,11 +30,11 @@ const POLL_MS: u64 = 10;
 pub enum Launch {
     /// A single-node server.
     Single,
-    /// The node with this index, of a cluster whose nodes start together.
+    /// A founding node with this index, in a cluster whose nodes all start together.
     Founder(usize),
     /// A first node that lets others join, with this replication factor.
     First(u8),
-    /// A node that joins through this machine.
+    /// A node that joins the cluster through the machine with this number.
     Join(usize),
 }
 
@@ -48,7 +48,7 @@ pub enum Standing {
     /// A node that is joining, waiting to replace a member, or being removed. It may serve, but clients do not rely on
     /// it.
     Changing,
-    /// A server whose disk the cluster must reject.
+    /// A server whose data directory the cluster must refuse to admit.
     Impostor,
     /// A member that is permanently switched off.
     Dead,
@@ -84,7 +84,7 @@ pub struct Machine {
     pub bare_start_ms: Cell<u64>,
     /// Whether the log has suffered bit rot.
     pub has_rot: Cell<bool>,
-    /// Whether the service manager keeps its server running.
+    /// Whether the harness should keep this machine's server running, restarting it after crashes.
     pub(super) is_wanted: Cell<bool>,
     /// Whether restarts are disabled after the next start.
     pub(super) starts_once: Cell<bool>,
@@ -106,9 +106,9 @@ pub struct Fleet {
     pub machines: Vec<Machine>,
     /// The replication factor of the present cluster.
     pub factor: Cell<u8>,
-    /// The end of the last fault on the link between two machines, the lower number first.
+    /// When the last network fault between two machines ends, keyed by `(lower, higher)` machine number.
     pub(super) parted_until_ms: RefCell<BTreeMap<(usize, usize), u64>>,
-    /// The end of the last fault on any link of a client or role.
+    /// When the last network fault of each client or role ends, keyed by client number.
     pub(super) cut_until_ms: RefCell<BTreeMap<usize, u64>>,
     /// When the last membership change was seen to be complete. It is `u64::MAX` during a change, and 0 before the first.
     settled_ms: Cell<u64>,
@@ -152,7 +152,7 @@ impl Machine {
         self.starts_once.set(true);
     }
 
-    /// Stops its server, which stays down until [`Machine::start`].
+    /// Stops this machine's server, which stays down until [`Machine::start`].
     pub async fn stop(&self, how: Halt) {
         self.ask_to_stop(how);
         self.stopped().await;
@@ -213,7 +213,7 @@ impl Fleet {
         self.machines.get(number % self.machines.len().max(1)).expect("a run has a machine")
     }
 
-    /// The numbers of the machines with this standing.
+    /// Returns the numbers of the machines that have the membership status `standing`.
     pub fn with_standing(&self, standing: Standing) -> Vec<usize> {
         let has_it = |number: &usize| self.machine(*number).standing.get() == standing;
         (0..self.machines.len()).filter(has_it).collect()
@@ -236,7 +236,8 @@ impl Fleet {
         self.settled_ms.get() != 0
     }
 
-    /// Whether replicas may be moving. After the faults, the role `members` waits for them to settle.
+    /// Returns whether a membership change may still be moving replicas. After the fault phase, the role `members`
+    /// waits for such moves to finish.
     pub fn is_changing(&self) -> bool {
         self.settled_ms.get() == u64::MAX
     }
@@ -251,7 +252,7 @@ impl Fleet {
         self.parted_until_ms.borrow().get(&(one.min(other), one.max(other))).copied().unwrap_or(0)
     }
 
-    /// The end of the last fault on any link of a client or role. It may be in the future.
+    /// Returns when the last network fault of `client` ends. That time may be in the future.
     pub fn cut_until_ms(&self, client: usize) -> u64 {
         self.cut_until_ms.borrow().get(&client).copied().unwrap_or(0)
     }
@@ -308,7 +309,8 @@ impl Fleet {
         }
     }
 
-    /// Whether the first nodes know only the first machine's address, and need that machine to find each other.
+    /// Returns whether the founding nodes have only the first machine as their seed address, and so need it to discover
+    /// each other.
     pub fn has_one_seed(&self) -> bool {
         self.spec.seed.is_multiple_of(4)
     }

@@ -29,7 +29,7 @@ pub(super) struct Node {
     life: Rc<Life>,
     /// The earliest restart time, if the server is down.
     up_at_ms: Option<u64>,
-    /// The kind and the downtime in milliseconds of the armed crash.
+    /// The kind of the scheduled crash, and the downtime after it in milliseconds.
     pub(super) armed: (CrashKind, u64),
     /// Whether the machine's connections hang because it lost power.
     hangs: bool,
@@ -105,8 +105,8 @@ impl Node {
                         let result = result.map_err(|error| error.to_string());
                         *life.ended.borrow_mut() = Some(result);
                     }
-                    // Keep the remaining tasks and sockets until the harness drops them: immediately, or when power
-                    // returns.
+                    // Never return, so that the process's tasks and sockets live until the harness drops them: at once
+                    // after a kill, or at the restart after a power loss.
                     std::future::pending::<turmoil::Result>().await
                 }
             }
@@ -237,7 +237,7 @@ impl Node {
             return Some(failure).filter(|_| machine.standing.get() == Standing::Member);
         }
         if self.is_up() && self.life.has_booted.get() && !self.host.is_up() {
-            // An armed crash has triggered.
+            // The host went down by itself, so its scheduled crash point was reached.
             let (kind, down_ms) = self.armed;
             match kind {
                 CrashKind::Kill => sim.crash(self.name.as_str()),

@@ -1,4 +1,4 @@
-//! The part of the audit that compares the logs of all replicas, as the independent reader finds them on the disks.
+//! The part of the final audit that reads the logs of all replicas directly from their disks and compares them.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +19,7 @@ use crate::workload::stage::{Stage, sleep_ms};
 /// How long replicas may take to catch up and to repair bit rot, in seconds.
 const EQUAL_WITHIN_S: u64 = 30;
 
-/// Starts a scrub wherever bits have flipped, and waits until all replicas of each bucket have the same intact log.
+/// Starts a scrub on each machine with bit rot, and waits until all replicas of each bucket have the same intact log.
 ///
 /// # Errors
 /// Fails if the replicas do not converge in time.
@@ -55,8 +55,9 @@ pub(super) async fn compare(stage: &Stage) -> Checked {
     Ok(())
 }
 
-/// Reads a log to its end. Equal checksums prove equal headers. Redaction keeps the checksum of a body, so this compares the
-/// events of such frames, and requires that only erased and finally trimmed ones lack their content.
+/// Reads a replica's log to its end, so that the caller can compare checksums. Redaction changes a frame's body but not
+/// its stored checksum, so this also compares redacted frames with the model, and checks that only erased or
+/// permanently trimmed events lack their content.
 fn read_log(stage: &Stage, image: &Durable<'_>, bucket: u16) -> Result<LogReader, Violation> {
     let (mut reader, mut redacted) = (LogReader::new(bucket), Vec::new());
     loop {

@@ -42,8 +42,8 @@ const QUIET_LIMIT_MS: u64 = 60_000;
 /// Additional time allowed for roles to finish.
 const ROLES_LIMIT_MS: u64 = 240_000;
 
-/// Additional time allowed per stored event, because a subscription or scan may deliver only one per round trip. In a
-/// cluster, the server may also forward the read to the leader, which contacts its followers.
+/// Additional time allowed per stored event, because a subscription or scan may deliver only one event per round trip.
+/// Clusters get more, because a server may forward the read to the leader, which contacts its followers.
 const PER_EVENT_MS: u64 = 100;
 const PER_PASSED_ON_EVENT_MS: u64 = 400;
 
@@ -65,7 +65,7 @@ pub struct Options {
     pub keeps_events: bool,
 }
 
-/// Statistics of a run.
+/// The statistics of one simulation in the lane `everything`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Report {
     /// Simulated time.
@@ -119,7 +119,7 @@ pub struct Outcome {
     pub events: Vec<Event>,
 }
 
-/// Runs `spec`.
+/// Runs the simulation that `spec` describes, and returns its statistics and any violation.
 pub fn run(spec: &RunSpec, options: &Options) -> Outcome {
     let actors = spec.clients.len() + spec.roles.len();
     let clients: Vec<String> = (1..=actors).map(|it| format!("c{it}")).collect();
@@ -133,7 +133,7 @@ pub fn run(spec: &RunSpec, options: &Options) -> Outcome {
     };
     let servers: Vec<SimHost> = (1..=u64::from(spec.machines())).map(machine).collect();
     servers.iter().for_each(|host| host.make_dir(DIR));
-    // Each role has a machine of its own for tools.
+    // Give each role (a simulated operator or specialised client) its own machine to run command-line tools on.
     let desks: Vec<SimHost> = (101..).take(spec.roles.len()).map(machine).collect();
     let hosts = [servers.as_slice(), &desks].concat();
     let fleet = Fleet::new(Rc::new(spec.clone()), &servers);
@@ -221,7 +221,7 @@ fn builder(spec: &RunSpec) -> turmoil::Builder {
     builder
 }
 
-/// A run in progress.
+/// The state of one running simulation in the lane `everything`.
 pub(super) struct Course<'a> {
     spec: &'a RunSpec,
     pub(super) stage: Rc<Stage>,
@@ -313,11 +313,11 @@ impl Course<'_> {
         ));
         let roles_ms = if self.spec.roles.is_empty() { 0 } else { ROLES_LIMIT_MS };
         self.until_done(sim, nodes, QUIET_LIMIT_MS + roles_ms)?;
-        // Wait out the grace period, because a full store only checks for free space periodically.
+        // Wait for the rest of `grace_ms`, because a store whose disk was full checks for free space only periodically.
         while self.stage.phase.get() > Phase::Quiet(self.now_ms) {
             self.step(sim, nodes)?;
         }
-        // A role may have restarted a server since.
+        // A role may have restarted a server after the faults healed, so give such servers time to recover too.
         let (stage, until) = (Rc::clone(&self.stage), self.now_ms + 2 * grace_ms);
         let is_recovering = |number: &usize, now_ms: u64| {
             stage.fleet.machine(*number).down_until_ms.get() + grace_ms / 2 > now_ms

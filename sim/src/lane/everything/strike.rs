@@ -63,7 +63,8 @@ impl Nemesis {
         }
     }
 
-    /// Records, for the roles, how long a fault affects its machine or link.
+    /// Records in the `Fleet` until when a fault affects its machine or link, so that roles know when to expect
+    /// failures.
     fn record(&self, node: &Node, stage: &Stage, now_ms: u64, act: &Act) {
         let (fleet, machine) = (&stage.fleet, node.machine());
         let extend = |until_ms: &mut u64| *until_ms = (now_ms + act.lasts_ms()).max(*until_ms);
@@ -149,7 +150,8 @@ impl Nemesis {
         self.clients.get(at).map_or("", String::as_str)
     }
 
-    /// Whether a link is cut or held already: turmoil knows one state per link.
+    /// Returns whether the link between `node` and `client` is already cut or delayed. Turmoil supports only one fault
+    /// per link.
     fn is_taken(&self, node: u8, client: u8) -> bool {
         let count = self.clients.len().max(1);
         let same = |other: u8| usize::from(other) % count == usize::from(client) % count;
@@ -258,7 +260,8 @@ fn rot(node: &Node, stage: &Stage, back: u64, byte: u64, bit: u8) {
     {
         offset %= len;
     }
-    // In a cluster, corruption does not justify errors, because other replicas still have the data.
+    // Let the checkers accept read errors only if there is a single replica. Otherwise the other replicas still have
+    // the data.
     let is_flipped = node.host.flip_bit(path, offset, bit % 8);
     if is_flipped {
         node.machine().has_rot.set(true);

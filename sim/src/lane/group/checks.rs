@@ -1,4 +1,4 @@
-//! The checks at the end of a run.
+//! The consistency checks at the end of a simulation in the lanes `replica` and `members`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

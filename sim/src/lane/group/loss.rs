@@ -18,7 +18,7 @@ const PAGE_BYTES: u64 = 4 << 10;
 /// The data that the victim's disk loses while the machine is down.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Loss {
-    /// Single bits.
+    /// Flipped bits or unreadable pages in segment files.
     Bits,
     /// All files.
     Everything,
@@ -68,8 +68,9 @@ pub(super) fn strike(
     }
 }
 
-/// Returns whether the faults are over and a bucket is read-only because a file lost a page during the current boot. No
-/// other case gets a restart, which could hide a bug: startup must detect pages that were lost earlier.
+/// Returns whether to restart a node because the faults are over and a bucket is read-only after a page became
+/// unreadable during this boot. Restarting in other cases could hide a bug, because startup must detect pages that were
+/// lost earlier.
 pub(super) fn needs_restart(seat: &Seat, node: &Node, book: &Book) -> bool {
     let own = usize::try_from(seat.link.local().0 - 1).unwrap_or(usize::MAX);
     let Some(machine) = seat.machines.get(own) else { return false };
@@ -110,7 +111,8 @@ fn flip(machine: &SimHost, victim: usize, book: &RefCell<Book>, draw: &mut Prng)
     let used = bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0);
     let mut offset = draw.below(u64::try_from(used).unwrap_or(0) + 1);
     if is_page {
-        // Spare the headers of sealed segments: only startup repairs headers, and it usually does not read these.
+        // Do not corrupt the header of a sealed segment. Only startup repairs headers, and it usually does not read
+        // sealed segments' headers.
         let is_sealed = !open(path);
         offset = if is_sealed { offset.max(PAGE_BYTES) } else { offset };
         machine.inject(Fault::LatentSector { path: path.clone(), offset });
@@ -124,8 +126,8 @@ fn flip(machine: &SimHost, victim: usize, book: &RefCell<Book>, draw: &mut Prng)
     book.borrow_mut().rots(victim, machine);
 }
 
-/// Takes a snapshot of the disk, or restores it. Restores only once all peers know the victim's latest boot, because
-/// otherwise they could not detect the rollback.
+/// Snapshots the disk of `victim` on the first call, and rolls it back on a later call. The rollback waits until all
+/// peers know the victim's latest boot count, because otherwise they could not detect it.
 fn go_back(machines: &[SimHost], victim: usize, book: &mut Book) {
     let Some(machine) = machines.get(victim) else { return };
     let Some(last) = started(machine, None).filter(|_| book.outsider.is_none()) else { return };
@@ -150,7 +152,8 @@ fn go_back(machines: &[SimHost], victim: usize, book: &mut Book) {
     book.count("restored");
 }
 
-/// Reads a boot count from the cluster file of `machine`: its own, or that of the peer `of`.
+/// Reads a boot count from the cluster file of `machine`: the count recorded for the peer `of`, or the machine's own
+/// count if `of` is `None`.
 fn started(machine: &SimHost, of: Option<usize>) -> Option<u64> {
     let record = machine.durable_image(Path::new(DIR).join("cluster"))?;
     let record: toml::Table = std::str::from_utf8(&record).ok()?.parse().ok()?;

@@ -10,7 +10,7 @@ use crate::violation::{Checked, Violation, require};
 /// Maximum number of attempts to read a complete partition from the local replica.
 const LOOKS_HERE: u32 = 60;
 
-/// Delay between those attempts.
+/// The delay between attempts to read a complete partition from the local replica.
 const LOOK_PAUSE: Duration = Duration::from_millis(50);
 
 impl Client<'_> {

@@ -7,7 +7,7 @@ use sierradb_io::Prng;
 
 use super::loss::Loss;
 
-/// Sizes of a run.
+/// The cluster, storage and workload parameters of one simulation.
 #[derive(Debug)]
 pub(super) struct Sizes {
     pub(super) buckets: u16,
@@ -16,7 +16,7 @@ pub(super) struct Sizes {
     pub(super) factor: u16,
     /// Minimum and maximum payload size.
     pub(super) payload_bytes: (u64, u64),
-    /// Streams that all clients write to.
+    /// The number of streams that all clients write to.
     pub(super) streams: u64,
     /// Number of clients per node, and their maximum pause between requests in milliseconds.
     pub(super) clients: (u64, u64),
@@ -43,7 +43,7 @@ impl Sizes {
         }
     }
 
-    /// Generates the sizes for a seed.
+    /// Generates the cluster, storage and workload parameters for `seed`.
     pub(super) fn draw(seed: u64, nodes: u8) -> Self {
         let mut draw = Prng::new(seed ^ 0x6772_6f75_7000_0001);
         let buckets = draw.pick(&[1, 1, 2]).copied().unwrap_or(1);
@@ -67,8 +67,8 @@ impl Sizes {
             reads_streams: seed % 2 == 1,
         };
         if draw.chance(1, 4) {
-            // With so few events per segment, rolled-back entries often start a segment. A slow disk can only start two
-            // segments per second.
+            // Use large events in small segments, so that rolled-back entries are often the first in a segment. Slow
+            // the clients down, because a slow disk can create only two segments per second.
             (sizes.segment_size_bytes, sizes.payload_bytes) = (64 << 10, (12_000, 15_500));
             sizes.clients = (2, 2_000);
             sizes.is_unreadable = sizes.victim.is_none() && draw.chance(1, 2);

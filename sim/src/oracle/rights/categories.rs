@@ -60,7 +60,7 @@ const ADMIN_FAMILIES: &str =
 const ADMIN: &str = "acl|deluser acl|dryrun acl|getuser acl|list acl|load acl|log acl|save acl|setuser acl|share \
                      acl|users client|kill client|list client|no-evict";
 
-/// Every `HELP` subcommand is fast too.
+/// The commands in `@fast`, in addition to every `HELP` subcommand.
 const FAST: &str = "acl|cat acl|whoami auth client|getname client|id client|info client|no-touch client|reply \
                     client|setinfo client|setname cluster command|count discard echo hello multi ping pubsub|channels \
                     pubsub|numpat pubsub|numsub quit readonly readwrite reset role select time unwatch watch";

@@ -1,4 +1,4 @@
-//! The users file and the settings, and what a change does to them.
+//! A model of the users file and the `auth` settings, and of how ACL commands change the file.
 
 use std::collections::BTreeMap;
 
@@ -157,12 +157,12 @@ impl Document {
     }
 }
 
-/// The settings that concern users. All machines of a run have the same.
+/// The `auth` settings that define users. They are the same on all machines of a simulation.
 #[derive(Debug, Clone)]
 pub struct Setup {
     /// The path of the users file.
     pub path: String,
-    /// Whether `auth.users_file` names that path.
+    /// Whether `path` is set explicitly by `auth.users_file`.
     pub is_named: bool,
     /// The users of `auth.users`.
     pub fixed: Table,
@@ -171,7 +171,7 @@ pub struct Setup {
 }
 
 impl Setup {
-    /// Reads the settings of a run.
+    /// Extracts the `auth` settings from the simulation's server settings.
     pub fn of(settings: &Settings) -> Self {
         let get = |key: &str| settings.extra.get(key).map(|it| it.trim_matches('\'').to_owned());
         let fixed = get("auth.users").and_then(|text| Document::parse(&text).ok());
@@ -210,7 +210,7 @@ impl Setup {
         }
     }
 
-    /// The users of a server whose file holds `stored`.
+    /// Returns a server's effective users: the users in the file `stored`, combined with the `auth` settings.
     pub fn users(&self, stored: &Document) -> Table {
         let mut users: Table = stored.users().cloned().chain(self.fixed.clone()).collect();
         let default = users.entry("default".to_owned()).or_insert_with(|| self.first_default());
@@ -231,7 +231,8 @@ impl Setup {
         self.fixed.get("default").or_else(|| stored.get("default"))
     }
 
-    /// Whether a line restricts `default`. The data directory then has the file `users.required`.
+    /// Returns whether the users file or `auth.users` restricts the `default` user. If so, the data directory has the
+    /// file `users.required`.
     pub fn is_restricted(&self, stored: &Document) -> bool {
         self.default_line(stored).is_some_and(|user| !user.is_open() || !user.is_unlimited())
     }

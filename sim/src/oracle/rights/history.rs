@@ -1,7 +1,7 @@
 //! Tracks the users of each machine through changes, restarts and new disks.
 //!
-//! The model detects a restart when it is next queried about the machine. The administrator role queries it before
-//! touching the users file, so the file is then still the one that the server read at startup.
+//! The model detects a restart when it is next queried about the machine. The administrator role queries the model
+//! before touching the users file, so the model reads the same content that the server read at startup.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -30,15 +30,15 @@ pub(super) struct Model {
     floor: (usize, Anonymous),
 }
 
-/// The history of one machine.
+/// The history of one machine's users.
 #[derive(Debug, Default)]
 pub(super) struct Server {
-    /// The boot that the end of the history belongs to.
+    /// The server boot to which the latest entry in `spans` belongs.
     boot: u64,
     disk: Option<u32>,
-    /// The file as the server last read or wrote it. `None` if a change has an unknown outcome.
+    /// The users file as the server last read or wrote it. `None` if a change has an unknown outcome.
     stored: Option<Document>,
-    /// The users that the file may hold after a crash. `None` if they are unknown.
+    /// The user tables that the users file may contain after a crash. `None` if they are unknown.
     durable: Option<Vec<Rc<Table>>>,
     spans: Vec<Span>,
     /// Index of the first span that may currently be in effect.
@@ -52,7 +52,7 @@ struct Span {
     until_ms: u64,
 }
 
-/// A point in the history of a machine.
+/// A position in the history of a machine's users, usually recorded when a request is sent.
 #[derive(Debug, Clone, Copy)]
 pub struct Watch {
     machine: usize,
@@ -60,7 +60,7 @@ pub struct Watch {
     first: usize,
 }
 
-/// A change that has been sent.
+/// A request to change users that has been sent but not yet answered.
 #[derive(Debug)]
 pub struct Pending {
     machine: usize,
@@ -71,7 +71,7 @@ pub struct Pending {
     pub expected: Result<(Document, usize), String>,
 }
 
-/// How a change has ended.
+/// The outcome of a request to change users.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Ending {
     /// The server acknowledged the change.
@@ -89,19 +89,19 @@ impl Server {
         self.spans.iter().rev().find_map(|span| span.users.clone())
     }
 
-    /// All users that may have been in effect since `since_ms`.
+    /// Returns every user table that may have been in effect since `since_ms`, or `None` if any is unknown.
     pub(super) fn since(&self, since_ms: u64) -> Option<Vec<Rc<Table>>> {
         let spans = self.spans.iter().filter(|it| it.until_ms.saturating_add(SKEW_MS) >= since_ms);
         spans.map(|span| span.users.clone()).collect()
     }
 
-    /// The users that are certainly in effect.
+    /// Returns the user table now in effect, or `None` if it is not known for certain.
     fn certain(&self) -> Option<Rc<Table>> {
         let [span] = self.spans.get(self.current..)? else { return None };
         span.users.clone()
     }
 
-    /// Ends the current spans, and starts one with `users`.
+    /// Ends the periods of all current user tables, and starts a new period with `users`.
     fn replace(&mut self, users: Option<Rc<Table>>) {
         self.spans.iter_mut().skip(self.current).for_each(|span| span.until_ms = now_ms());
         self.current = self.spans.len();
@@ -117,10 +117,11 @@ impl Model {
         }
     }
 
-    /// Whether `lines` are the users of `source`, or a new node's own users and those of `source` that it lacked.
+    /// Returns whether `lines` could result from a new node copying the users in `source`: they equal either `source`
+    /// itself, or `source` merged with the node's own users.
     fn is_copy(&self, lines: &[String], source: &[String]) -> bool {
         let is_merged = |own: &Vec<String>| {
-            // Of two lines with one name, the later one stays.
+            // If both define a user, the node's own line overrides the line from `source`.
             let by_name: BTreeMap<_, _> =
                 source.iter().chain(own).map(|line| (line.split(' ').nth(1), line)).collect();
             by_name.into_values().eq(lines)
@@ -132,7 +133,7 @@ impl Model {
         if self.floor.0 == stage.era() { self.floor.1 } else { self.first_access }
     }
 
-    /// Takes the users of a serving machine from its file, and checks that the file may hold them.
+    /// Loads a serving machine's users from its users file, and checks them against the changes acknowledged so far.
     fn load(&mut self, stage: &Stage, number: usize) -> Checked {
         let (machine, floor) = (stage.fleet.machine(number), self.floor(stage));
         let stored = self.setup.read(machine.host.current_image(&self.setup.path).as_deref());
@@ -214,7 +215,7 @@ impl Model {
 }
 
 impl Rights {
-    /// Starts the model if it has not started, and returns the settings.
+    /// Initialises the users model on the first call, and returns the `auth` settings.
     pub fn begin(&self, stage: &Stage) -> Rc<Setup> {
         let new = || {
             let settings = &stage.fleet.spec.settings;
@@ -223,7 +224,8 @@ impl Rights {
             let tables: Vec<Table> =
                 files.iter().filter_map(|it| Some(setup.users(&setup.read(*it).ok()?))).collect();
             let first_access = tables.first().map_or(Anonymous::Unlimited, Anonymous::of);
-            // A new node keeps the users of its own file. If `default` is open there, it only resets that user's password.
+            // A new node keeps the users in its own users file. If that file lets `default` log in without a password,
+            // the node only removes `nopass`.
             let closed = |line: &String| line.replace("user default on nopass", "user default on");
             let mut sources: Vec<Vec<String>> = tables.iter().map(list).collect();
             let file = sources.first().filter(|_| settings.files.contains_key(&setup.path));
@@ -258,19 +260,20 @@ impl Rights {
         self.with(stage, machine, |model| model.servers.get(machine)?.certain())
     }
 
-    /// The file as `machine` has last read or written it.
+    /// Returns the users file as `machine` last read or wrote it.
     pub fn stored(&self, stage: &Stage, machine: usize) -> Option<Document> {
         self.with(stage, machine, |model| model.servers.get(machine)?.stored.clone())
     }
 
-    /// The present point in the history of `machine`.
+    /// Returns the current position in the history of the users of `machine`.
     pub fn watch(&self, stage: &Stage, machine: usize) -> Watch {
         let current = self.with(stage, machine, |it| Some(it.servers.get(machine)?.current));
         let first = current.or_else(|| self.read(machine, |it| it.spans.len())).unwrap_or(0);
         Watch { machine, boot: stage.fleet.machine(machine).host.boots(), first }
     }
 
-    /// All users that may have been in effect since `watch`. `None` if they are unknown, or the machine has restarted.
+    /// Returns every user table that may have been in effect since `watch`. Returns `None` if a table is unknown or the
+    /// machine has restarted.
     pub fn candidates(&self, stage: &Stage, watch: Watch) -> Option<Vec<Rc<Table>>> {
         self.with(stage, watch.machine, |model| {
             let server = model.servers.get(watch.machine).filter(|it| it.boot == watch.boot)?;
@@ -295,10 +298,10 @@ impl Rights {
         })
     }
 
-    /// Records how a change has ended.
+    /// Records the outcome of a request to change users.
     ///
     /// # Errors
-    /// If an acknowledged change is not durable.
+    /// Fails if an acknowledged change is not durable.
     pub fn changed(&self, stage: &Stage, pending: Pending, ending: Ending) -> Checked {
         let mut model = self.model.borrow_mut();
         let Some(model) = model.as_mut() else { return Ok(()) };
@@ -326,7 +329,8 @@ impl Rights {
         Ok(())
     }
 
-    /// Records that the file of `machine` was edited by hand, durably. `is_racing` means that a change may be in flight.
+    /// Records that the users file of `machine` was edited directly and synced. `is_racing` is true if an ACL change
+    /// may have been in flight.
     pub fn edited(&self, stage: &Stage, machine: usize, is_racing: bool) {
         let mut model = self.model.borrow_mut();
         let Some(model) = model.as_mut() else { return };
@@ -346,10 +350,10 @@ impl Rights {
         }
     }
 
-    /// Records that the users of `machine` are those of its file, and that no change is in flight.
+    /// Records that the users in effect on `machine` match its users file, and that no change is in flight.
     ///
     /// # Errors
-    /// If the file holds neither the users before an unacknowledged change nor those after it.
+    /// Fails if the file matches neither the state before an unacknowledged change nor the state after it.
     pub fn saved(&self, stage: &Stage, machine: usize) -> Checked {
         self.with(stage, machine, |model| Some(model.load(stage, machine))).unwrap_or(Ok(()))
     }

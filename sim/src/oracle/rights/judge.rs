@@ -1,4 +1,4 @@
-//! Compares replies with the users that may have been in effect while their requests were in flight.
+//! Checks each reply against the permissions that may have been in effect while its request was in flight.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,7 @@ use super::{Access, Rights, Watch};
 use crate::violation::{Checked, require};
 use crate::workload::stage::Stage;
 
-/// A request of a limited user that is in flight.
+/// An in-flight request from a user with limited permissions.
 #[derive(Debug, Clone)]
 pub struct Ticket {
     watch: Watch,
@@ -21,7 +21,8 @@ pub struct Ticket {
     request: Vec<Bytes>,
     /// The required permissions, or `None` if the request is invalid.
     needs: Option<Vec<Need>>,
-    /// The permission required by the group's filter. The server checks it last, once it has found the group.
+    /// The permission required by the consumer group's filter. The server checks this permission last, after looking up
+    /// the group.
     group_need: Option<Need>,
 }
 
@@ -33,7 +34,7 @@ impl Ticket {
         }
     }
 
-    /// The text of the denial that `user` gets.
+    /// Returns the expected `NOPERM` text if `user` lacks a permission for this request.
     fn denial(&self, user: &User) -> Option<String> {
         let lacked =
             user.lacks(self.needs.as_deref()?).or_else(|| user.lacks(self.group_need.as_slice()));
@@ -84,7 +85,7 @@ impl Rights {
             return require(is_explained, "rights", "denied", describe);
         }
         stage.count("users: allowed");
-        // A fault may keep the server from finding the group.
+        // If a fault prevents the group lookup, the server cannot check the permission for the group's filter.
         let is_fault = matches!(
             reply,
             Value::Error {
@@ -96,7 +97,8 @@ impl Rights {
             group_need: ticket.group_need.clone().filter(|_| !is_fault),
             ..ticket.clone()
         };
-        // A connection with a transaction is closed when its user loses a permission.
+        // A successful `EXEC` implies that all queued requests were allowed, because the server closes a connection
+        // with an open transaction when its user loses a permission.
         let executed = if matches!(reply, Value::Array(_)) { queued } else { &[] };
         let allows =
             |user: &&&User| executed.iter().chain([ticket]).all(|it| it.denial(user).is_none());
@@ -183,12 +185,12 @@ fn read_prefixes(reply: &Value) -> Option<BTreeSet<Vec<u8>>> {
     Some(prefixes.iter().flat_map(Value::bytes).map(Vec::from).collect())
 }
 
-/// Whether the server has refused the connection itself.
+/// Returns whether the server rejected the connection because it has too many clients.
 fn is_overload(reply: &Value) -> bool {
     matches!(reply, Value::Error { text, .. } if text.contains("max number of clients"))
 }
 
-/// The text of a denial. A denied EXEC reports it within `EXECABORT`.
+/// Returns the `NOPERM` text in `reply`, if any. A denied `EXEC` wraps that text in an `EXECABORT` error.
 fn denial_in(reply: &Value) -> Option<&str> {
     match reply {
         Value::Error { code: ErrorCode::NoPerm, text } => Some(text),

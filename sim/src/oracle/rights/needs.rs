@@ -21,7 +21,7 @@ const NEED_ALL_STREAMS: [&str; 7] = [
     "pubsub|numsub",
 ];
 
-/// A group whose name starts with this text has the rest of its name as the only `PREFIX` of its filter.
+/// Naming convention of the simulation: a consumer group named `of:<prefix>` has `PREFIX <prefix>` as its only filter.
 pub const GROUP_OF_PREFIX: &str = "of:";
 
 /// A permission that a request needs.
@@ -49,7 +49,7 @@ impl Need {
             Self::Rule(prefix) => format!("append to all streams with the prefix {}", Quoted::new(prefix)),
             Self::Prefix(_) => "read all streams that this request can return: name specific streams, or grant the user ~*".to_owned(),
         };
-        // An error is one line.
+        // Error replies cannot contain line breaks.
         format!("User {user} has no permissions to {what}").replace(['\r', '\n'], " ")
     }
 }

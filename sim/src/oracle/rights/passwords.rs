@@ -16,7 +16,7 @@ pub struct Password {
 }
 
 impl Password {
-    /// Whether its hash is an Argon2id hash.
+    /// Returns whether this password's hash is an Argon2id hash.
     pub fn is_argon2(&self) -> bool {
         self.hash.starts_with('$')
     }
@@ -47,7 +47,8 @@ pub const JOINING: (&str, &str) =
 /// The only password that is given to a server in clear text.
 pub const TYPED: &str = "typed-secret";
 
-/// The start of a hash that a server has made. The model keeps only this part, because the salt is random.
+/// The prefix of a server-generated password hash. The model keeps only this prefix, because the salt after it is
+/// random.
 pub(super) const TYPED_HASH: &str = "$argon2id$v=19$m=19456,t=2,p=1$";
 
 /// Whether `hash` is a hash of `text`.
@@ -71,7 +72,7 @@ pub(super) fn stored(hash: &str) -> Option<String> {
     (kib <= 256 << 10 && passes <= 16).then(|| hash.to_owned())
 }
 
-/// Removes the salt and the digest from each hash in `text` that a server has made.
+/// Removes the salt and the digest from each server-generated password hash in `text`.
 pub fn without_salts(text: &str) -> String {
     let mut parts = text.split(TYPED_HASH);
     let first = parts.next().unwrap_or_default().to_owned();

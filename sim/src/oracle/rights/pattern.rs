@@ -32,7 +32,7 @@ impl Pattern {
         matches(self.glob.as_bytes(), stream)
     }
 
-    /// Whether the glob is plain text and a star, and so matches every stream that starts with `prefix`.
+    /// Returns whether the glob is literal text followed by `*`, and matches every stream that starts with `prefix`.
     pub(super) fn matches_all_from(&self, prefix: &[u8]) -> bool {
         let head = literal_head(self.glob.as_bytes());
         self.glob.as_bytes().strip_prefix(head) == Some(b"*") && prefix.starts_with(head)

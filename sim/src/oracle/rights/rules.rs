@@ -1,4 +1,5 @@
-//! Applies ACL rules to a [`User`]. A refused rule gives the first words of the error that the server must report.
+//! Applies ACL rules to a [`User`]. For an invalid rule, the result is the start of the error text that the server must
+//! report.
 
 use sierradb_protocol::command::Entry;
 
@@ -44,7 +45,7 @@ impl User {
         Ok(())
     }
 
-    /// Applies one rule of a stored line.
+    /// Applies one ACL rule, as when loading a line of the users file.
     pub(super) fn apply(&mut self, rule: &str) -> Applied {
         if rule.len() > MAX_RULE_BYTES {
             return Err("the rule is longer than");
@@ -121,7 +122,7 @@ impl User {
         Ok(())
     }
 
-    /// A rule replaces the earlier rule for the same command or category. So `+@read` undoes all of `-@read`.
+    /// Adds a rule, replacing any earlier rule for the same command or category. So `+@read` fully undoes `-@read`.
     fn add_command_rule(&mut self, rule: String) -> Applied {
         let target = rule.split_at(1).1;
         let exists = match target.strip_prefix('@') {
@@ -155,8 +156,8 @@ impl User {
         }
     }
 
-    /// Rejects a pattern that a wider one already covers. A request may list both, as `ACL LIST` output can, unless it
-    /// first grants full access and then appears to restrict it.
+    /// Rejects a stream pattern that a wider pattern already covers. A request may list both patterns, as `ACL LIST`
+    /// output can, unless the request first grants full access and then appears to restrict that access.
     fn check_adds_streams(&self, new: &Pattern, earlier: &[String], later: &[String]) -> Applied {
         let patterns = |rules: &[String]| -> Vec<Pattern> {
             rules.iter().filter_map(|rule| pattern_of(rule).ok()?).collect()
@@ -177,7 +178,7 @@ impl User {
     }
 }
 
-/// The pattern of a rule, or `None` if the rule is of another kind.
+/// Parses an ACL rule as a stream pattern. Returns `None` if the rule is not a pattern.
 fn pattern_of(rule: &str) -> Result<Option<Pattern>, &'static str> {
     let rule = if rule.eq_ignore_ascii_case("allkeys") { "~*" } else { rule };
     if !rule.starts_with(['~', '%']) {

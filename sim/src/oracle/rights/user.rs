@@ -1,4 +1,4 @@
-//! A user as `acl.md` describes it: what it may do, and how `ACL LIST` shows it.
+//! A model of an ACL user, following `acl.md`: the user's permissions and `ACL LIST` line.
 
 use std::collections::BTreeSet;
 
@@ -44,7 +44,7 @@ impl User {
         ALWAYS_ALLOWED.contains(&name) || self.is_granted(name)
     }
 
-    /// The last rule that covers a command decides.
+    /// Returns whether the last rule that covers the command `name` allows it.
     fn is_granted(&self, name: &str) -> bool {
         let decides = |rule: &&String| {
             let (sign, target) = rule.split_at(1);

@@ -1,4 +1,4 @@
-//! Reads the shared users from their notes and from a node's copy. This code shares nothing with the server's.
+//! Reads the shared users from the notes in the log and from a node's users file. Shares no code with the server.
 
 use std::collections::BTreeMap;
 
@@ -6,30 +6,32 @@ use uuid::Uuid;
 
 use crate::history::Seen;
 
-/// The name of the stream of notes.
+/// The name of the note stream that stores the shared users.
 pub const STREAM: &[u8] = b"users";
 
-/// The start of the comment that names the last note which a copy includes.
+/// The prefix of the users-file comment that names the last note applied to the file.
 const STAMP: &str = "# Copy of the shared users (do not edit this line):";
 
-/// The line of each user, by name.
+/// The ACL line of each user, by user name.
 pub type Lines = BTreeMap<String, String>;
 
-/// The notes of the stream, in order.
+/// Returns the notes of the `users` stream, sorted by version.
 pub fn stream<'a>(notes: impl Iterator<Item = &'a Seen>) -> Vec<&'a Seen> {
     let mut stream: Vec<&Seen> = notes.filter(|note| note.stream == STREAM).collect();
     stream.sort_by_key(|note| note.version);
     stream
 }
 
-/// The number and the text of a note `replaced` or `changed`. Its first line has the epoch and that number.
+/// Parses a `replaced` or `changed` note, whose first line is `<epoch> <number>`. Returns the number and the text after
+/// that line.
 pub fn split(note: &Seen) -> Option<(u64, &str)> {
     let (head, text) = str::from_utf8(&note.payload).ok()?.split_once('\n')?;
     let (epoch, number) = head.split_once(' ')?;
     Some((epoch.parse::<u64>().ok().and(number.parse().ok())?, text))
 }
 
-/// The users after the last note. `None` if no replacement is complete, or if a note since the last one is lost.
+/// Replays the notes and returns the resulting users. Returns `None` if there is no complete `replaced` note, or if a
+/// note after the last `replaced` note is lost.
 pub fn users(stream: &[&Seen]) -> Option<Lines> {
     let last = stream.iter().rposition(|note| note.name == "replaced")?;
     let (part_count, rest) = split(stream.get(last)?)?;
@@ -55,7 +57,7 @@ pub fn users(stream: &[&Seen]) -> Option<Lines> {
     Some(lines)
 }
 
-/// The event id of the last note that a users file includes, if the file is a copy.
+/// Returns the event id of the last note applied to a users file, if the file is a copy of the shared users.
 pub fn stamp(file: &str) -> Option<u128> {
     let mut words = file.lines().find_map(|line| line.strip_prefix(STAMP))?.split_whitespace();
     words.find(|word| *word == "note")?;

@@ -1,7 +1,7 @@
-//! Runs `sierradb backup`, and judges its output and the mirror that it leaves.
+//! Runs `sierradb backup`, and checks its output and the resulting mirror.
 //!
-//! However a run ends, it loses no snapshot and corrupts nothing, and the durable catalog refers only to durable data. A
-//! successful run adds one snapshot, and repairs exactly the segments that it has to read.
+//! Even a failed backup must lose no snapshot and corrupt nothing, and the durable catalog must refer only to durable
+//! data. A successful backup adds one snapshot, and repairs exactly the corrupt segments that it has to read.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -23,7 +23,7 @@ use crate::violation::{Checked, Violation, require};
 /// How long the operator usually waits for a backup while the servers have faults.
 const PATIENCE_MS: u64 = 4_000;
 
-/// The state of the model before a run.
+/// The state of the model and the mirror before a backup starts.
 struct Before {
     start: Start,
     floors: Vec<u64>,
@@ -81,7 +81,7 @@ impl Operator<'_> {
         Ok(output.is_success() && is_same_era)
     }
 
-    /// Once the faults have ended, a backup must succeed.
+    /// Takes the final backup, which must succeed because the faults have ended.
     pub(super) async fn back_up_at_last(&mut self) -> Checked {
         let mut draw = Prng::new(self.seat.spec().seed);
         for _ in 0..8 {
@@ -127,14 +127,14 @@ impl Operator<'_> {
         }
     }
 
-    /// Checks what must hold however the run has ended.
+    /// Checks that the backup run, even if it failed, lost no snapshots and added no corruption to the mirror.
     fn check_nothing_lost(&mut self, before: &Before, run: &Run) -> Checked {
         let (old, now) = (&before.survey.catalogs, self.survey(&self.mirror));
         // After a failed read of the catalog, the tool rightly falls back to the spare copy.
         if let Some(old) = old.finished().filter(|_| run.struck != Mishap::ReadError) {
             let kept = now.catalogs.finished().map_or(&[][..], |it| &it.snapshots);
             let lost = old.snapshots.iter().filter(|it| !kept.contains(it)).count();
-            // A power loss may undo the last rename of an earlier run that was killed.
+            // A power loss may undo the unsynced catalog rename of an earlier backup that was killed.
             let allowed = usize::from(kept.len() == MAX_SNAPSHOTS || run.output.code.is_none());
             require(lost <= allowed, "backup", "lost", || {
                 format!("{lost} snapshots have disappeared")
@@ -199,7 +199,8 @@ impl Operator<'_> {
         }
         let has_warned = output.has_report(|it| *it == Report::DirectoriesNotSynced);
         output.require(has_warned != is_synced, "warning", || format!("synced: {is_synced}"))?;
-        // A failed read, here or at the server, makes the tool fetch more than it otherwise needs.
+        // A read error on the operator's machine or on the server makes the backup fetch more than predicted, so skip
+        // the exact checks.
         if run.struck == Mishap::ReadError
             || (has_bad_disks(self.seat) && !self.has_resumed_fully(before, output))
         {
@@ -209,7 +210,8 @@ impl Operator<'_> {
         self.check_repairs(before, output, &catalog, reread_bytes)
     }
 
-    /// Whether the run has reported exactly the events that an interrupted run had copied.
+    /// Returns whether the backup reported resuming after exactly as many events as an earlier, interrupted backup had
+    /// copied.
     fn has_resumed_fully(&self, before: &Before, output: &Output) -> bool {
         let old = before.survey.catalogs.usable.as_ref().filter(|it| self.is_current(it));
         let listed = |it: &Catalog| it.logs.iter().map(|end| end.events).sum::<u64>();
@@ -262,7 +264,8 @@ impl Operator<'_> {
         let Some(old) = old else { return Ok(()) };
         let (mirror, reference) = (&self.mirror, self.reference(&catalog.database));
         let (corrupt, left) = (&before.survey.all_corrupt, self.survey(mirror).all_corrupt);
-        // A catalog of 0.5.0 makes the run search all segments for tombstones, which records their lengths.
+        // With a catalog written by 0.5.0, the backup scans all segments for tombstones, and records their lengths as
+        // it does so.
         let is_known = |it: &(u16, u64)| {
             !old.fields.contains_key("removals")
                 || old.length(*it).is_some()
@@ -282,7 +285,7 @@ impl Operator<'_> {
                 due.push(file);
             }
         }
-        // A segment whose first frame is corrupt produces no report.
+        // The backup reports no verification progress for a segment whose first frame is corrupt.
         let has_reread = last == catalog.last_reread()
             && (output.verified().map_or(0, |it| it.1) == bytes || !corrupt.is_empty());
         output.require(has_reread || !is_turn_known, "reread", || {
@@ -321,7 +324,7 @@ impl Operator<'_> {
     }
 }
 
-/// Checks that the copy obeyed its rate limit, and that its resume point never lagged by more than a second.
+/// Checks that the backup obeyed its rate limit, and that its saved resume point never lagged by more than a second.
 fn check_pace(run: &Run, rate: u64) -> Checked {
     let reports = run.output.copying();
     for (nth, pair) in reports.windows(2).enumerate() {

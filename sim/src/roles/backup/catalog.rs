@@ -8,7 +8,7 @@ pub(super) const SPARE: &str = "backup.spare";
 /// The number of snapshots that a catalog keeps.
 pub(super) const MAX_SNAPSHOTS: usize = 256;
 
-/// A time, and the number of events in each bucket.
+/// A snapshot in the catalog: its time, and the number of events in each bucket.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Snapshot {
     pub(super) time_ms: u64,
@@ -25,7 +25,7 @@ pub(super) struct Position {
     pub(super) next_index: u64,
     pub(super) term: u64,
     pub(super) checksum: u64,
-    /// The number of events up to here.
+    /// The number of events in the log, up to and including this frame.
     pub(super) events: u64,
 }
 
@@ -36,7 +36,7 @@ pub(super) struct Catalog {
     pub(super) database: String,
     /// Where each log ends at the newest snapshot.
     pub(super) logs: Vec<Position>,
-    /// Where each log ends, including what an unfinished run has copied.
+    /// The end of each log, including frames copied by an unfinished backup.
     pub(super) ends: Vec<Position>,
     pub(super) snapshots: Vec<Snapshot>,
 }
@@ -48,7 +48,7 @@ pub(super) struct Catalogs {
     pub(super) usable: Option<Catalog>,
     /// Whether the usable catalog is the spare copy.
     pub(super) is_spare: bool,
-    /// The files that exist but are corrupt.
+    /// The names of the catalog files that exist but are corrupt.
     pub(super) corrupt: Vec<&'static str>,
 }
 
@@ -87,7 +87,7 @@ impl Catalog {
         Some(Self { database: fields.get("database")?.clone(), fields, logs, ends, snapshots })
     }
 
-    /// The value of a key that holds one number, or 0.
+    /// Returns the catalog field `key` as a number, or 0 if it is missing or not a number.
     pub(super) fn number(&self, key: &str) -> u64 {
         self.fields.get(key).and_then(|value| value.parse().ok()).unwrap_or(0)
     }
@@ -98,7 +98,7 @@ impl Catalog {
         lengths.get(usize::try_from(segment - 1).ok()?).copied().filter(|len| *len > 0)
     }
 
-    /// The bucket and the segment that were re-read last.
+    /// Returns the bucket and number of the last old segment that a backup re-read to verify it.
     pub(super) fn last_reread(&self) -> (u16, u64) {
         match numbers(&self.fields, "reread").as_deref() {
             Some(&[bucket, segment]) => (u16::try_from(bucket).unwrap_or(0), segment),
@@ -106,7 +106,7 @@ impl Catalog {
         }
     }
 
-    /// The number of events that have been copied, including those of an unfinished run.
+    /// Returns the number of events in the mirror, including events copied by an unfinished backup.
     pub(super) fn copied_events(&self) -> u64 {
         self.ends.iter().map(|end| end.events).sum()
     }

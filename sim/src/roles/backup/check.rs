@@ -1,5 +1,5 @@
-//! Runs `sierradb backup --check`. It must name exactly the corrupt files and the good and bad snapshots, and write nothing
-//! but a mark beside each corrupt segment.
+//! Runs `sierradb backup --check`. The check must list exactly the corrupt files and the good and bad snapshots, and
+//! write nothing except a `.corrupt` marker file next to each corrupt segment.
 
 use std::path::PathBuf;
 
@@ -19,7 +19,7 @@ pub(super) fn check_args(mirror: &View) -> BackupArgs {
     BackupArgs { target: mirror.dir.clone(), rate: 32, check: true, server: ServerArgs::default() }
 }
 
-/// Checks the refusal of a mirror that has no usable snapshot.
+/// Checks that the tool failed with the right error for a mirror that has no usable snapshot.
 pub(super) fn require_no_backup(survey: &Survey, output: &Output) -> Checked {
     let (code, text) = match survey.catalogs.are_lost() {
         true => (2, "is corrupt"),
@@ -60,7 +60,7 @@ impl Operator<'_> {
         })
     }
 
-    /// Checks the output, and returns the corrupt segments that it names.
+    /// Checks the output of `backup --check`, and returns the paths of the corrupt segments that it lists.
     fn check_listing(
         &self,
         survey: &Survey,
@@ -75,7 +75,7 @@ impl Operator<'_> {
             let (line, verdict) =
                 (lines.next().unwrap_or_default(), if is_good { ", good" } else { ", bad" });
             let (line, lacking) = split_lacking(line);
-            // The model's reader stops at corruption.
+            // Verify the count only for an intact mirror, because the independent reader stops at corruption.
             if lacking > 0 && survey.corrupt.is_empty() {
                 let most = erasures::count_blank(&self.mirror, reference, snapshot)?;
                 output.require(lacking <= most, "check/lacking", || {
@@ -141,7 +141,7 @@ impl Operator<'_> {
         for path in named {
             let mark = path.strip_prefix(&mirror.dir).unwrap_or(path).with_extension("corrupt");
             let is_in_bucket = |name: &PathBuf| name.parent() == mark.parent();
-            // The directory of a bucket without files may be gone.
+            // Expect no marker in a bucket without files, because its directory may have been removed.
             if found.keys().any(is_in_bucket) {
                 output
                     .require(mirror.durable().has(&mark), "check/marks", || format!("{mark:?}"))?;
@@ -161,8 +161,8 @@ fn split_lacking(line: &str) -> (&str, usize) {
     parts.and_then(|(line, count)| Some((line, count.parse().ok()?))).unwrap_or((line, 0))
 }
 
-/// Returns whether a truncation is undetectable: the segment lacks only whole frames, and the next header is corrupt
-/// too.
+/// Returns whether a truncation is undetectable: the segment lacks only whole frames, and the next segment's header is
+/// corrupt too.
 fn is_end_unknown(fault: &Corrupt, survey: &Survey) -> bool {
     let next = (fault.file.0, fault.file.1 + 1);
     (fault.is_cut_cleanly || fault.has_bad_header)

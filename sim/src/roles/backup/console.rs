@@ -14,13 +14,13 @@ use crate::roles::console::Printed;
 use crate::roles::files::View;
 use crate::violation::{Checked, Violation, require};
 
-/// A report of a tool.
+/// A progress report or warning captured from the backup or restore tool.
 #[derive(Debug, Clone)]
 pub(super) struct Observed {
     /// The time since the tool started.
     pub(super) at: Duration,
     pub(super) report: Report,
-    /// The number of events that the durable catalog covered at that time.
+    /// The number of events that the durable catalog covered when the report was made.
     pub(super) saved_events: u64,
 }
 
@@ -34,7 +34,7 @@ pub(super) struct Output {
     pub(super) reports: Vec<Observed>,
 }
 
-/// The console of one run.
+/// A console that captures the output and reports of one tool invocation.
 pub(super) struct Capture {
     io: Io,
     began: Mono,
@@ -108,7 +108,7 @@ impl Output {
         self.reports.iter().any(|it| is_wanted(&it.report))
     }
 
-    /// The progress reports of the copy.
+    /// Returns the progress reports from the copying phase.
     pub(super) fn copying(&self) -> Vec<(&Observed, Progress)> {
         let progress =
             |it: &Observed| if let Report::Copying(it) = it.report { Some(it) } else { None };
@@ -137,7 +137,8 @@ impl Output {
         })
     }
 
-    /// Checks that every warning was printed, and a progress line after the first second and then every five seconds.
+    /// Checks that stderr contains every warning, one progress line after the first second, and another every five
+    /// seconds.
     pub(super) fn check_stderr(&self) -> Checked {
         let (mut expected, mut due) = (String::new(), Duration::from_secs(1));
         let (mut stage, mut began, mut last) = ("", Duration::ZERO, Duration::ZERO);

@@ -18,7 +18,7 @@ pub enum Change {
     Flip,
     /// A range of a segment is overwritten with zeros or random bytes.
     Overwrite,
-    /// A segment loses its end.
+    /// A segment is truncated.
     Truncate,
     /// A segment gets extra bytes at its end.
     Extend,
@@ -28,7 +28,7 @@ pub enum Change {
     RemoveBucket,
     /// The catalog or its spare copy is corrupted or removed.
     Catalog,
-    /// The file system adds entries of its own.
+    /// Unrelated files such as `.DS_Store` appear in the mirror.
     Foreign,
     /// The catalog is rewritten in the format of version 0.5.0.
     OldRelease,
@@ -39,7 +39,7 @@ pub enum Change {
 }
 
 impl Change {
-    /// All changes. The more interesting ones are listed twice.
+    /// All kinds of mirror change. Some are listed twice so that they are picked more often.
     pub(super) const ALL: [Self; 14] = [
         Self::Flip,
         Self::Flip,
@@ -132,14 +132,14 @@ impl Change {
     }
 }
 
-/// Draws a segment and an offset in it. Headers and frame boundaries are more likely than their share of the bytes.
+/// Picks a random segment and offset to corrupt, with a bias towards headers and frame boundaries.
 fn draw_place(
     mirror: &View,
     catalog: &Catalog,
     reference: &Reference,
     draw: &mut Prng,
 ) -> Option<(PathBuf, u64)> {
-    // The offsets of the reference do not apply to a compacted file.
+    // Skip compacted segments, because their offsets differ from the reference copy's offsets.
     let file = *draw.pick(
         &segments(&catalog.ends).filter(|it| !mirror.is_compacted(*it)).collect::<Vec<_>>(),
     )?;

@@ -1,7 +1,7 @@
-//! Uses the backup functions of the library, with an embedded database as the origin.
+//! Tests the library's backup functions with an embedded database as the origin.
 //!
-//! Unlike a cluster, that origin has one copy, which the role can corrupt. A repair then has to combine the good frames of
-//! both sides, or to fail and keep failing if both have lost the same frame.
+//! Unlike a cluster, an embedded database has a single copy of its data, which the role can corrupt. A repair must then
+//! combine the intact frames of the origin and the mirror, or keep failing if the same frame is corrupt in both.
 
 use sierradb::Database;
 use sierradb::backup::{BackupError, Pace, back_up, check, restore};
@@ -22,7 +22,8 @@ impl Operator<'_> {
         for ((bucket, log), end) in
             (0..).zip(&self.reference(&catalog.database).logs).zip(&catalog.logs)
         {
-            // The last frame stays intact, because it proves that the origin continues the mirror.
+            // Never corrupt the last frame: the backup compares it to confirm that the origin has not diverged from the
+            // mirror.
             frames.extend(
                 log.up_to(end.events)
                     .rev()
@@ -30,7 +31,8 @@ impl Operator<'_> {
                     .map(|it| ((bucket, it.at.segment), it.at.end - 1)),
             );
         }
-        // The embedded database may redact or compact the other segments at any time.
+        // Exclude segments with removable events or removal notes, because the embedded database may redact or compact
+        // them at any time.
         let logs = (0..).zip(&self.reference(&catalog.database).logs);
         for (bucket, frame) in
             logs.flat_map(|(bucket, log)| log.frames.iter().map(move |it| (bucket, it)))
@@ -49,7 +51,7 @@ impl Operator<'_> {
             restore(io, &mirror.dir, &data.dir, None, &mut |_| {})
                 .await
                 .map_err(|it| failed(&it))?;
-            // With the id of the original, the restored directory is like a file copy of it.
+            // Give the restored directory the original database's id, so that it acts as a file copy of the original.
             let mut manifest = data.file("manifest").and_then(|it| decode(&it)).unwrap_or_default();
             manifest.insert("incarnation".to_owned(), catalog.database.clone());
             data.put("manifest", &encode(&manifest));

@@ -10,8 +10,8 @@ use crate::roles::files::View;
 use crate::violation::{Checked, Violation, require};
 use crate::workload::stage::Stage;
 
-/// Checks the directory `dir` against the tombstones of a mirror whose logs end at `ends`. Erased content `may_remain` if
-/// the tool has warned of that.
+/// Checks that `dir` has no content erased by the tombstones of a mirror whose logs end at `ends`, and no unjustified
+/// redactions. `may_remain` allows erased content, for when the tool has warned that erasures may be missing.
 pub(super) fn check(
     stage: &Stage,
     code: &str,
@@ -32,7 +32,8 @@ pub(super) fn check(
     for (bucket, _) in segments(ends).filter(|(_, segment)| *segment == 1) {
         redacted.extend(dir.events(bucket).filter(|it| it.is_erased).map(|it| it.id));
     }
-    // A release without these flags would serve the filler as content.
+    // The manifest must require one of these feature flags, or an older release would serve redaction filler as event
+    // content.
     let flags = required_flags(&dir.host, &dir.dir);
     let is_guarded = ["redaction", "trim", "end-of-restore"].iter().any(|it| flags.contains(*it));
     require(is_guarded || redacted.is_empty() || !dir.has("manifest"), "erased", "flag", || {

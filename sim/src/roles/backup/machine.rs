@@ -13,7 +13,7 @@ use crate::roles::files::View;
 use crate::violation::Violation;
 use crate::workload::stage::within_ms;
 
-/// A tool that runs for longer than this hangs.
+/// A tool that runs longer than this is considered hung.
 const LIMIT_MS: u64 = 100_000;
 
 /// A fault on the operator's machine while a tool runs.
@@ -24,7 +24,7 @@ pub enum Mishap {
     None,
     PowerLoss,
     Kill,
-    /// A backup is killed or loses power after it has listed its snapshot, while it applies the tombstones.
+    /// A backup is killed or loses power while it applies tombstones, after it has added its snapshot to the catalog.
     CrashWhileErasing,
     /// An operation takes more than a second, so that the tool saves and prints its progress.
     Stall,
@@ -38,7 +38,7 @@ pub enum Mishap {
     NoDirectorySync,
 }
 
-/// The conditions of one run of a tool.
+/// The fault and limits for one invocation of a tool.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Conditions {
     pub(super) mishap: Mishap,
@@ -124,7 +124,7 @@ impl Mishap {
 }
 
 impl Run {
-    /// Whether the tool crashed, or met a disk fault that excuses a failure.
+    /// Returns whether the tool crashed or hit an injected disk fault, in which case it is allowed to fail.
     pub(super) fn is_disturbed(&self) -> bool {
         self.output.code.is_none()
             || matches!(self.struck, Mishap::DiskError | Mishap::ReadError | Mishap::FullDisk)

@@ -1,4 +1,5 @@
-//! Runs the tools on directories that they must refuse without changing them, and runs several tools on one mirror.
+//! Checks that backup and restore refuse unsuitable directories without modifying them, and runs several tools
+//! concurrently on one mirror.
 
 use sierradb_io::{Io, Prng};
 use sierradb_server::tool::{run_backup_on, run_restore_on};
@@ -27,7 +28,7 @@ enum Mistake {
     OtherDatabase,
     OtherSizes,
     OtherFormat,
-    /// The server's log has another frame where the mirror ends.
+    /// The mirror's last frame differs from the frame at the same position in the server's log.
     Diverged,
     /// The server's log has fewer events than the mirror.
     Ahead,
@@ -45,7 +46,7 @@ impl Mistake {
         Self::Ahead,
     ];
 
-    /// Prepares `dir`, and returns a part of the expected error.
+    /// Sets up this mistake in `dir`, and returns a substring of the expected error.
     fn prepare(
         self,
         dir: &View,

@@ -15,7 +15,7 @@ use crate::roles::{Seat, pick};
 use crate::violation::{Checked, require};
 use crate::workload::stage::now_ms;
 
-/// The state of the role.
+/// The state of the backup operator role.
 pub(super) struct Operator<'a> {
     pub(super) seat: &'a Seat,
     /// The directory that backups go to.
@@ -27,17 +27,17 @@ pub(super) struct Operator<'a> {
     pub(super) eras: BTreeMap<String, usize>,
     /// The ids of the restored databases.
     pub(super) restored_ids: BTreeSet<String>,
-    /// The disk operations of the last complete backup and restore.
+    /// The number of disk operations in the last complete backup and in the last complete restore.
     pub(super) operations: (u64, u64),
     directories: u64,
 }
 
-/// A mirror, compared with the reference.
+/// The result of comparing a mirror with the reference copy of the logs.
 pub(super) struct Survey {
     pub(super) catalogs: Catalogs,
     /// The corrupt segments up to the newest snapshot.
     pub(super) corrupt: Vec<Corrupt>,
-    /// The corrupt segments, including what an unfinished run has copied.
+    /// All corrupt segments, including data that an unfinished backup copied after the newest snapshot.
     pub(super) all_corrupt: Vec<Corrupt>,
 }
 
@@ -57,7 +57,7 @@ impl Start {
         Self { era: seat.stage.era(), tick, was_calm: seat.is_calm(), at_ms: now_ms() }
     }
 
-    /// Returns whether the servers have had no fault since this start.
+    /// Returns whether the servers have had no fault since this `Start` was recorded.
     pub(super) fn has_stayed_calm(&self, seat: &Seat) -> bool {
         let since = seat.fleet().calm_since_ms();
         self.was_calm
@@ -65,7 +65,7 @@ impl Start {
             && since.is_some_and(|it| it.max(seat.fleet().cut_until_ms(seat.number)) < self.at_ms)
     }
 
-    /// Whether faults of the servers explain this error, which a request or a backup got.
+    /// Returns whether injected server faults can explain `error`, received by a request or a backup.
     pub(super) fn explains(&self, seat: &Seat, error: &str) -> bool {
         const OUTAGES: [&str; 7] = [
             "failed to connect to",
@@ -78,15 +78,15 @@ impl Start {
         ];
         let is_unreadable = ["READERR", "has no valid entry", "The server cannot supply"];
         let has_any = |texts: &[&str]| texts.iter().any(|text| error.contains(text));
-        // A snapshot counts the events twice. With slow messages or disks, that can exceed the time for which appends
-        // may be paused.
+        // To take a snapshot, the server pauses appends and counts the events twice. With a slow network or disks,
+        // counting can outlast the maximum pause.
         let is_slow = seat.spec().settings.latency_max_ms > 50 || !seat.stage.is_quiet();
         (has_any(&OUTAGES) && !self.has_stayed_calm(seat))
             || (has_any(&is_unreadable) && (has_bad_disks(seat) || self.era != seat.stage.era()))
             || (error.contains("did not stand still") && is_slow)
     }
 
-    /// Whether faults of the servers explain that a backup has failed.
+    /// Returns whether injected server faults can explain a backup's failure.
     pub(super) fn explains_failure(&self, seat: &Seat, output: &Output) -> bool {
         let error = output.err.split_once("error: ").map_or("", |(_, error)| error);
         let code = if error.contains("The server cannot supply") { 2 } else { 3 };
@@ -99,7 +99,7 @@ pub(super) fn has_bad_disks(seat: &Seat) -> bool {
     matches!(seat.stage.world.trouble, Trouble::Errors | Trouble::Rot)
 }
 
-/// Draws a member, and prefers one that is up.
+/// Picks a random cluster member, preferring one that is serving.
 pub(super) fn draw_member(seat: &Seat, draw: &mut Prng) -> usize {
     let (fleet, first) = (seat.fleet(), draw.below(60));
     let mut members = (first..first + 5).map(|choice| fleet.member(choice));
@@ -135,7 +135,7 @@ impl<'a> Operator<'a> {
         View::new(&self.seat.host, format!("/{parent}/{}", self.directories))
     }
 
-    /// Gives up the mirror and continues with a new directory.
+    /// Deletes the current mirror, and directs later backups to a new directory.
     pub(super) fn replace_mirror(&mut self) {
         self.mirror.remove_files();
         self.mirror = self.new_directory("backups");
@@ -145,7 +145,7 @@ impl<'a> Operator<'a> {
         self.references.get(database).unwrap_or(&self.no_reference)
     }
 
-    /// Whether a catalog is known to be of the database that the servers have now.
+    /// Returns whether `catalog` is known to belong to the servers' current database.
     pub(super) fn is_current(&self, catalog: &Catalog) -> bool {
         self.eras.get(&catalog.database) == Some(&self.seat.stage.era())
     }
@@ -162,7 +162,7 @@ impl<'a> Operator<'a> {
         Survey { catalogs, corrupt, all_corrupt }
     }
 
-    /// Adds what a backup has copied to the reference.
+    /// Adds the frames that are new in the mirror to the reference copy of the logs.
     pub(super) fn extend_reference(&mut self) -> Checked {
         let Some(catalog) = Catalogs::read(&self.mirror).usable else { return Ok(()) };
         let new = || Reference::new(self.seat.stage.world.buckets);
@@ -170,7 +170,7 @@ impl<'a> Operator<'a> {
         reference.extend(&self.mirror, &catalog)
     }
 
-    /// Records that the servers have this database now. Each era has an id of its own.
+    /// Records `database` as the id of the servers' current database, and checks that each era has one distinct id.
     pub(super) fn identify(&mut self, database: &str) -> Checked {
         let era = self.seat.stage.era();
         let is_consistent = self.eras.iter().all(|(id, it)| (id == database) == (*it == era));
@@ -187,7 +187,7 @@ impl<'a> Operator<'a> {
         RestoreArgs { target, dir, until, accept_hole: false }
     }
 
-    /// The arguments of a backup through some member.
+    /// Returns the arguments for a backup into `target` from a random cluster member.
     pub(super) fn backup_args(&self, target: &View, draw: &mut Prng) -> BackupArgs {
         let address = self.seat.fleet().machine(draw_member(self.seat, draw)).address();
         let (user, password) = self.seat.stage.login.clone().unzip();

@@ -19,19 +19,19 @@ pub(super) const FRAME_HEADER_LEN: u64 = 64;
 /// One frame of a log.
 pub(super) struct Frame {
     pub(super) at: Position,
-    /// Its events, which may be notes.
+    /// The frame's events, which may be internal notes.
     pub(super) events: Vec<Seen>,
     pub(super) is_note: bool,
 }
 
-/// The known part of one log.
+/// The reference copy of one bucket's log, as far as backups have copied it.
 pub(super) struct Log {
     reader: LogReader,
     pub(super) frames: Vec<Frame>,
     segments: BTreeMap<u64, Vec<u8>>,
 }
 
-/// The known parts of all logs of a database.
+/// The reference copies of all bucket logs of a database.
 pub(super) struct Reference {
     /// The logs, by bucket.
     pub(super) logs: Vec<Log>,
@@ -45,9 +45,10 @@ pub(super) struct Corrupt {
     /// The offset of the first bad frame, or 0 if the file is missing. `None` if only the header is corrupt.
     pub(super) offset: Option<u64>,
     pub(super) has_bad_header: bool,
-    /// Whether the length of the file shows the corruption.
+    /// Whether the file's length differs from the reference copy.
     pub(super) has_wrong_length: bool,
-    /// Whether the file only lacks whole frames at its end. Only the header of the next segment shows that.
+    /// Whether the file is truncated at a frame boundary and otherwise intact. Such a truncation can be detected only
+    /// from the next segment's header.
     pub(super) is_cut_cleanly: bool,
 }
 
@@ -72,7 +73,7 @@ impl Log {
         self.frames.last().map_or(0, |frame| frame.at.events)
     }
 
-    /// The known bytes of a segment file.
+    /// Returns the reference bytes of segment `number`.
     pub(super) fn segment(&self, number: u64) -> &[u8] {
         self.segments.get(&number).map_or(&[], Vec::as_slice)
     }
@@ -81,13 +82,14 @@ impl Log {
         range(self.segment(frame.at.segment), frame.at.start, frame.len()).unwrap_or_default()
     }
 
-    /// The bytes of a segment file in a copy of this log that ends at `end`.
+    /// Returns the reference bytes of segment `number`, truncated at `end` if `end` lies in that segment.
     pub(super) fn segment_up_to(&self, number: u64, end: &Position) -> &[u8] {
         let bytes = self.segment(number);
         if number == end.segment { range(bytes, 0, end.end).unwrap_or(bytes) } else { bytes }
     }
 
-    /// A segment of a copy of this log, without the differences that compaction and redaction cause.
+    /// Reads segment `number` from `files` and undoes compaction and redaction, so that the bytes can be compared with
+    /// the reference.
     pub(super) fn comparable(&self, files: &View, number: u64) -> Option<Vec<u8>> {
         let mut bytes = files.segment(number)?;
         self.ignore_redactions(files, number, 0, &mut bytes);
@@ -214,7 +216,7 @@ impl Reference {
         Ok(())
     }
 
-    /// The known bytes of a segment file.
+    /// Returns the reference bytes of a segment file.
     pub(super) fn segment(&self, (bucket, number): (u16, u64)) -> &[u8] {
         self.logs.get(usize::from(bucket)).map_or(&[], |log| log.segment(number))
     }
@@ -228,7 +230,8 @@ impl Reference {
         segments(ends).filter_map(compare).collect()
     }
 
-    /// The first corrupt segment that keeps a snapshot with `events` from being restored.
+    /// Returns the first corrupt segment that prevents restoring the snapshot whose per-bucket event counts are
+    /// `events`.
     pub(super) fn obstacle<'a>(
         &self,
         corrupt: &'a [Corrupt],
@@ -260,7 +263,8 @@ impl Reference {
         self.frames(counts).filter(|frame| frame.is_note).flat_map(|frame| &frame.events)
     }
 
-    /// The events and bytes that a copy from `starts` to `counts` has copied after each frame.
+    /// Returns the cumulative event and byte counts after each frame, when the logs are copied from the positions
+    /// `starts` up to the event counts `counts`.
     pub(super) fn steps(&self, starts: &[Position], counts: &[u64]) -> Vec<(u64, u64)> {
         let (mut steps, mut done) = (Vec::new(), (0, 0));
         for (bucket, (log, events)) in self.logs.iter().zip(counts).enumerate() {

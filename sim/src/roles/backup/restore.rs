@@ -1,7 +1,8 @@
-//! Runs `sierradb restore`, and judges the directory that it leaves.
+//! Runs `sierradb restore`, and checks the resulting directory.
 //!
-//! A complete directory has the bytes of the snapshot, a new identity and a correct `history` file. It is durable and
-//! verifies. An incomplete one never opens as a database, and the same command completes it.
+//! A completely restored directory has the bytes of the snapshot, a new identity and a correct `history` file. It is
+//! durable and passes verification. An incomplete directory never opens as a database, and rerunning the same command
+//! completes it.
 
 use sierradb::backup::Report;
 use sierradb::{Database, DatabaseOptions, OpenError, Soundness, VerifyOptions, verify};
@@ -46,7 +47,7 @@ impl Operator<'_> {
         let until = draw.pick(recent).map(|it| it.time_ms + 1 - draw.below(3));
         let mut args = self.restore_args(&target, until.filter(|_| draw.chance(3, 5)));
         args.accept_hole = draw.chance(if survey.corrupt.is_empty() { 1 } else { 3 }, 4);
-        // A database cannot be built where no directory can be synced.
+        // A restore requires directory syncs, so inject a kill instead of disabling them.
         let mishap = if mishap == Mishap::NoDirectorySync { Mishap::Kill } else { mishap };
         let foreign = target.contents();
         let is_complete = self.restore_until_done(&args, &target, mishap, draw).await?;
@@ -61,7 +62,8 @@ impl Operator<'_> {
         Ok(())
     }
 
-    /// Lets a backup crash while it applies tombstones, and restores the previous snapshot, which does not contain them.
+    /// Crashes a backup while it applies tombstones, then restores the previous snapshot, which predates those
+    /// tombstones.
     pub(super) async fn interrupt_erasure(&mut self, draw: &mut Prng) -> Checked {
         let until = self
             .survey(&self.mirror)
@@ -78,7 +80,7 @@ impl Operator<'_> {
         Ok(())
     }
 
-    /// Restores the newest good snapshot, and continues the run with that database.
+    /// Restores the newest snapshot, and continues the simulation with the restored database.
     pub(super) async fn refound(&mut self, draw: &mut Prng) -> Checked {
         let (seat, survey) = (self.seat, self.survey(&self.mirror));
         let Some(catalog) = survey.catalogs.finished().filter(|it| self.is_current(it)) else {
@@ -186,7 +188,7 @@ impl Operator<'_> {
         )
     }
 
-    /// Checks a failure that no mishap explains.
+    /// Checks a restore that failed without an injected fault: corruption in the mirror must explain the error.
     fn check_failure(&self, job: &Job<'_>, output: &Output) -> Checked {
         let reference = self.reference(&job.catalog.database);
         let Some(fault) = reference.obstacle(&job.survey.corrupt, &job.snapshot.events) else {
@@ -212,7 +214,8 @@ impl Operator<'_> {
         })
     }
 
-    /// Checks a target that has its final manifest, and the output of the run if it has succeeded.
+    /// Checks a restored directory that has its final manifest. Also checks the tool's output if the restore succeeded
+    /// (`run` is `Some`).
     async fn check_restored(&mut self, job: &Job<'_>, run: Option<&Run>) -> Checked {
         let Job { catalog, snapshot, survey, .. } = *job;
         let target = if run.is_some() { job.target.durable() } else { job.target.clone() };
@@ -221,7 +224,7 @@ impl Operator<'_> {
         require(!is_bad || job.args.accept_hole, "backup", "corruption-restored", || {
             format!("{:?}", survey.corrupt)
         })?;
-        // The output of an interrupted restore is not known.
+        // An interrupted restore has no output to check, so assume that it warned if the mirror is corrupt.
         let is_warned =
             run.map_or(!survey.corrupt.is_empty(), |it| it.output.out.contains(ERASURES_HIDDEN));
         let may_warn =
@@ -244,7 +247,8 @@ impl Operator<'_> {
             check_logs(job, &target, reference)?;
             salvage::Loss::none(job, reference)
         };
-        // An earlier snapshot may have redacted events, so it takes these flags from the whole mirror.
+        // Later removals may have redacted events in an earlier snapshot, so a restore derives the removal feature
+        // flags from the whole mirror.
         let removal_flags = required_flags(&target.host, &target.dir)
             .into_iter()
             .filter(|it| ["notes", "redaction", "trim"].contains(&it.as_str()));
@@ -314,8 +318,8 @@ impl Operator<'_> {
         )
     }
 
-    /// Restores into a complete target. This must be refused, unless it finishes an interrupted restore of the same
-    /// snapshot.
+    /// Restores into an already restored directory. The tool must refuse, unless it is finishing an interrupted restore
+    /// of the same snapshot.
     async fn restore_over(
         &self,
         mut args: RestoreArgs,
@@ -361,7 +365,8 @@ pub(super) fn options_of(catalog: &Catalog) -> DatabaseOptions {
     }
 }
 
-/// Whether a segment that may have unapplied tombstones is corrupt. A catalog of release 0.5.0 does not list them.
+/// Returns whether a corrupt segment may contain tombstones that have not been applied. A catalog written by 0.5.0 does
+/// not track unapplied tombstones, so any segment may contain some.
 fn may_hide_tombstones(Job { catalog, survey, .. }: &Job<'_>) -> bool {
     survey.corrupt.iter().map(|it| it.file).any(|(bucket, segment)| {
         let first = numbers(&catalog.fields, &format!("unapplied.{bucket}"));

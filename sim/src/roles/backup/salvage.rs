@@ -1,7 +1,8 @@
-//! Judges the result of `restore --accept-hole` on a corrupt snapshot.
+//! Checks the result of `restore --accept-hole` on a corrupt snapshot.
 //!
-//! Every readable event of the snapshot keeps its place, and a single flipped bit in a small transaction is corrected. All
-//! other events are placeholders, none is from after the snapshot, and the output states the losses exactly.
+//! Every readable event of the snapshot must keep its position, and a single flipped bit in a small transaction must be
+//! corrected. All other restored events must be placeholders, no event may be newer than the snapshot, and the output
+//! must state the losses exactly.
 
 use std::collections::BTreeMap;
 
@@ -33,7 +34,7 @@ pub(super) struct Loss {
 }
 
 impl Loss {
-    /// The figures of a restore that has lost nothing.
+    /// Returns the `Loss` of a restore that lost no events.
     pub(super) fn none(job: &Job<'_>, reference: &Reference) -> Self {
         let mut next_sequences = vec![0; narrow(job.catalog.number("partition_count"))];
         for seen in reference.events(&job.snapshot.events) {
@@ -43,7 +44,7 @@ impl Loss {
         Self { next_sequences, placeholders: BTreeMap::new(), missing: 0, flags }
     }
 
-    /// Checks the `lines` that list the losses. Returns what the summary must say about them.
+    /// Checks the output `lines` that list the lost events. Returns the expected suffix of the summary line.
     pub(super) fn check_output(&self, lines: &str, output: &Output) -> Result<String, Violation> {
         let (mut expected, mut lost) = (Vec::new(), self.missing);
         for (partition, sequences) in &self.placeholders {

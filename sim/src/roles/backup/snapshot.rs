@@ -1,7 +1,8 @@
 //! Compares a snapshot with the model.
 //!
-//! A snapshot has every event that was acknowledged before it began. If it has an event, it also has every event that was
-//! acknowledged before that one was sent. It ends between transactions. Its counts include notes.
+//! A snapshot must contain every event acknowledged before the snapshot began. If it contains event B, it must also
+//! contain every event acknowledged before B was sent. It must end at a transaction boundary. Its event counts include
+//! notes.
 
 use super::operator::Start;
 use super::reference::Reference;
@@ -33,10 +34,12 @@ pub(super) fn check_floors(counts: &[u64], floors: &[u64]) -> Checked {
     })
 }
 
-/// Passes an event of a backup to the model, which knows times only to the millisecond, as clients do.
+/// Checks an event from a backup against the model and records it. The timestamp is rounded down to milliseconds, the
+/// precision that clients and the model use.
 pub(super) fn pin(world: &World, seen: &Seen) -> Checked {
     let timestamp_ns = seen.timestamp_ns - seen.timestamp_ns % 1_000_000;
-    // Redacted frames may belong to trimmed events, which no client sees as erased.
+    // Skip redacted events: they may have been trimmed, and the model does not expect clients to see a trimmed event as
+    // erased.
     if seen.is_erased {
         return Ok(());
     }

@@ -1,4 +1,5 @@
-//! Sends `EBACKUP` without the tool: snapshots during a chain of appends, and reads with good and bad arguments.
+//! Sends `EBACKUP` commands directly: takes snapshots during sequential appends, and reads frames with valid and
+//! invalid arguments.
 
 use std::cell::Cell;
 
@@ -14,13 +15,13 @@ use crate::roles::{Link, Seat, narrow};
 use crate::violation::{Checked, Violation, require};
 use crate::workload::stage::{now_ms, sleep_ms};
 
-/// A race ends after this time, or after this many appends.
+/// The maximum duration in milliseconds, and the maximum number of appends, of a race between snapshots and appends.
 const RACE: (u64, u32) = (1_500, 40);
 
 /// The largest reply of `EBACKUP READ` that has more than one frame.
 const MAX_READ_BYTES: usize = 512 << 10;
 
-/// A reply to `EBACKUP MOMENT`. It is judged once a backup has shown the order of the events.
+/// A reply to `EBACKUP MOMENT`. It is checked later, once a backup has copied the events and revealed their log order.
 pub(super) struct Moment {
     start: Start,
     database: String,
@@ -83,7 +84,8 @@ async fn ask_moment(seat: &Seat, link: &mut Link) -> Result<Option<Moment>, Viol
     snapshot::check_floors(&moment.counts, &floors).map(|()| Some(moment))
 }
 
-/// Sends a request. Returns `None` if there is no reply, or an error that faults of the servers explain.
+/// Sends a request and returns the reply. Returns `None` if no reply arrives, or if the reply is an error that injected
+/// server faults explain.
 async fn ask(seat: &Seat, link: &mut Link, request: &str) -> Option<Value> {
     let start = Start::now(seat);
     link.ask_line(request).await.filter(|reply| {
@@ -97,7 +99,8 @@ fn wrong(request: &str, reply: &Value) -> Violation {
 }
 
 impl Operator<'_> {
-    /// Judges a snapshot of the present era, if a backup has copied all of its events.
+    /// Checks an `EBACKUP MOMENT` snapshot against the model. Does nothing unless the snapshot is from the current era
+    /// and a backup has copied all its events.
     pub(super) fn check_moment(&mut self, moment: &Moment) -> Checked {
         if moment.start.era != self.seat.stage.era() {
             return Ok(());
@@ -114,7 +117,7 @@ impl Operator<'_> {
         }
     }
 
-    /// Sends `EBACKUP READ` for known frames, for positions that have none, and with invalid arguments.
+    /// Sends `EBACKUP READ` for known frames, for positions at which no frame starts, and with invalid arguments.
     pub(super) async fn read_frames(&self, draw: &mut Prng) -> Checked {
         let (seat, buckets) = (self.seat, self.seat.stage.world.buckets);
         let Some(mut link) = seat.connect(draw_member(seat, draw)).await else { return Ok(()) };
@@ -136,7 +139,8 @@ impl Operator<'_> {
         let database = self.eras.iter().find(|(_, era)| **era == seat.stage.era());
         let logs = database.map_or(&[][..], |(id, _)| &self.reference(id).logs);
         for (bucket, log) in logs.iter().enumerate() {
-            // The second frame begins a segment, and is asked for at the end of the previous one.
+            // Read a random frame, and the first frame of the last segment. The latter is requested at the end offset
+            // of the previous segment.
             let rolled = log.frames.iter().rposition(|it| it.at.start == HEADER_LEN).unwrap_or(0);
             for nth in [narrow(draw.below(log.frames.len().max(1) as u64)), rolled] {
                 let Some(frame) = log.frames.get(nth) else { continue };

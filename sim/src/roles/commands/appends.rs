@@ -1,4 +1,5 @@
-//! Registers drawn appends in the ledger, and judges their replies and the reasons for their refusal.
+//! Registers randomly generated appends in the ledger, and checks their replies, including the reason for each
+//! rejection.
 
 use std::collections::BTreeSet;
 
@@ -31,7 +32,7 @@ pub(super) struct Append {
     key: Uuid,
     events: Vec<AppendEvent>,
     conditions: Vec<Condition>,
-    /// Whether no earlier request had any of its event ids.
+    /// Whether none of this append's event ids was used by an earlier request.
     is_new: bool,
 }
 
@@ -48,7 +49,8 @@ pub(super) fn events_of(command: &Command) -> Option<(Uuid, &[AppendEvent])> {
 }
 
 impl Append {
-    /// Registers the first attempt. Ids that the ledger knows must belong to stored events with other content.
+    /// Registers the first attempt of an append. Any event id that is already in the ledger must belong to a stored
+    /// event with different content.
     pub(super) fn begin(world: &World, key: Uuid, events: Vec<AppendEvent>) -> Self {
         Self::begin_write(
             world,
@@ -83,7 +85,7 @@ impl Append {
         self.is_new && self.events.iter().all(|it| it.event_id.is_some())
     }
 
-    /// Registers a further attempt.
+    /// Registers a retry of this append.
     pub(super) fn retry(&self, world: &World) -> Self {
         let attempt = world.begin(self.attempt.op, world.disks.boots());
         Self { attempt, is_new: false, ..self.clone() }
@@ -104,7 +106,8 @@ impl Append {
     }
 }
 
-/// The partition key of a write. No name of this role has braces, so the key rule does not matter.
+/// Returns the partition key of a write. This role uses no stream names with braces, so `partition.key_rule` does not
+/// matter.
 pub(super) fn key_of(write: &EWrite) -> Result<Uuid, Refusal> {
     let mut streams =
         write.events.iter().map(|it| &it.event.stream_id).chain(checked_streams(&write.conditions));
@@ -128,14 +131,15 @@ pub(in crate::roles) fn checked_streams(
     })
 }
 
-/// Compares the reply to one append with its stored events, which it takes from the front of `events`.
+/// Checks the reply to one append against its stored events, and removes those events from the front of `events`.
 pub(super) fn check_reply(command: &Command, events: &mut &[Seen], reply: Reply<'_>) -> Checked {
     let count = events_of(command).map_or(0, |(_, events)| events.len());
     let own = events.split_off(..count).unwrap_or_default();
     reply.is("append", map(reply_fields(own, matches!(command, Command::EAppend(_)))))
 }
 
-/// The entries of the reply to an append that has stored the events `own`. `EAPPEND` has a form of its own.
+/// Returns the expected reply fields for an append that stored the events `own`. `is_single` selects the reply format
+/// of `EAPPEND`.
 fn reply_fields(own: &[Seen], is_single: bool) -> Vec<(&'static str, Value)> {
     let (Some(first), Some(last)) = (own.first(), own.last()) else {
         return Vec::new();
@@ -169,7 +173,8 @@ impl Client<'_> {
         self.setting("append.max_transaction_bytes").unwrap_or(default)
     }
 
-    /// Whether the other clients can still find and use the streams if these events are stored.
+    /// Returns whether the append is safe to send: it must not create a stream under a partition key that other clients
+    /// do not expect.
     pub(super) fn is_harmless(&self, key: Uuid, events: &[AppendEvent]) -> bool {
         let partition = PartitionId::of_key(key, self.world.partitions).get();
         events.iter().all(|event| {
@@ -195,7 +200,7 @@ impl Client<'_> {
         })
     }
 
-    /// Judges the reply to `EWRITE`.
+    /// Checks the reply to `EWRITE`.
     pub(super) fn judge_write(
         &mut self,
         pending: &mut Pending,
@@ -219,7 +224,8 @@ impl Client<'_> {
         append.model().check_stored(self.world)
     }
 
-    /// Judges whether the append was stored or refused. Returns its events if it was stored.
+    /// Checks that the append's acknowledgement or rejection is correct. Returns the stored events, or `None` if the
+    /// append was rejected.
     pub(super) fn judge_outcome(
         &mut self,
         pending: &mut Pending,
@@ -275,7 +281,8 @@ impl Client<'_> {
         if !acked.is_duplicate {
             self.seat.stage.in_order(self.seat.number, partition, first)?;
         }
-        // `WRONGVER` reports the committed version, which does not count earlier appends that are still in flight.
+        // Later pipelined reads must see this append. Later appends are exempt, because `WRONGVER` reports the
+        // committed version, which excludes appends still in flight.
         for later in self.pending.iter_mut().filter(|it| it.append.is_none()) {
             let floor = later.floors.entry(partition).or_default();
             *floor = acked.sequences.end.max(*floor);
@@ -419,7 +426,7 @@ impl Client<'_> {
         Some(Failure::WrongVersion { stream: event.stream_id.as_str().to_owned(), next })
     }
 
-    /// The errors that `sent` may get because its id is taken.
+    /// Returns the acceptable `DUPEVENT` errors for `sent` if its event id is already stored.
     fn duplicate_errors(&self, key: Uuid, sent: &AppendEvent, is_described: bool) -> Vec<Value> {
         let ghost = self.world.ghost.borrow();
         let Some(stored) = sent.event_id.and_then(|id| ghost.events().get(&id.as_u128())) else {
@@ -432,7 +439,7 @@ impl Client<'_> {
             ("timestamp", sent.timestamp_ms.is_none_or(|ms| ms == stored.timestamp_ns / MS)),
             ("payload", stored.payload == sent.payload),
             ("metadata", stored.metadata == sent.metadata),
-            // Only appends without tags reuse ids.
+            // This role reuses event ids only in appends without tags, so the sent event has no tags.
             ("tags", stored.tags.is_empty()),
         ];
         let first = FirstEvent {

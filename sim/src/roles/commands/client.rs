@@ -1,7 +1,8 @@
-//! The connection of the application: it pipelines requests, and matches replies and frames to them.
+//! The client connection of the `commands` role. It pipelines requests, and matches replies and subscription frames to
+//! them.
 //!
-//! Every request must get exactly one reply, in order. While the cluster is calm, a reply must arrive in time, and the
-//! connection must stay open unless a request closes it.
+//! Every request must get exactly one reply, in order. While the cluster is free of faults, a reply must arrive in
+//! time, and the connection must stay open unless a request closes it.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -25,17 +26,17 @@ use crate::violation::{Checked, Violation};
 use crate::workload::judge::World;
 use crate::workload::stage::{now_ms, sleep_ms};
 
-/// How long a reply may take while faults strike, and while the cluster is calm.
+/// The reply timeouts during faults and in a fault-free cluster, respectively.
 const PATIENCE_MS: (u64, u64) = (3_000, 15_000);
 
-/// A request whose reply has not been judged yet.
+/// A request whose reply has not been checked yet.
 #[derive(Debug)]
 pub(super) struct Pending {
     pub(super) request: Vec<Bytes>,
     pub(super) command: Result<AnyCommand, ParseError>,
     pub(super) sent_ms: u64,
     pub(super) floors: Ends,
-    /// The removal notes that its reply must reflect.
+    /// For each bucket, the number of removal notes that the reply must reflect.
     pub(super) removals: Floors,
     /// The append that the request performs, if any.
     pub(super) append: Option<Append>,
@@ -44,11 +45,11 @@ pub(super) struct Pending {
     /// For `EACK`, the number of events that the subscription had delivered when the request was sent.
     pub(super) received: u64,
     pub(super) is_muted: bool,
-    /// The confirmations of channels that have arrived so far.
+    /// The per-channel subscribe or unsubscribe confirmations received so far for this request.
     pub(super) confirmations: Vec<Value>,
 }
 
-/// The application, with at most one connection at a time.
+/// The client of the `commands` role. It has at most one connection at a time.
 pub(super) struct Client<'a> {
     pub(super) seat: &'a Seat,
     pub(super) world: &'a World,
@@ -60,10 +61,11 @@ pub(super) struct Client<'a> {
     pub(super) output: Vec<u8>,
     /// Earlier appends that are safe to retry.
     pub(super) retries: Vec<(Vec<Bytes>, Append)>,
-    /// The number of connections so far, and for each channel the first one that named it.
+    /// The number of connections opened so far. `first_named` maps each channel to the number of the first connection
+    /// that subscribed to it.
     pub(super) connections: u64,
     pub(super) first_named: BTreeMap<Bytes, u64>,
-    /// The machine of all further connections, if it is fixed.
+    /// If set, new connections go to this machine instead of a random member.
     pub(super) machine: Option<usize>,
     /// The settings of the connected server.
     settings: BTreeMap<String, String>,
@@ -89,7 +91,7 @@ impl<'a> Client<'a> {
         }
     }
 
-    /// Connects and logs in, unless it has a connection.
+    /// Connects and logs in, unless the client is already connected.
     pub(super) async fn connect(&mut self, draw: &mut Prng) -> Checked {
         if self.link.as_ref().is_some_and(Link::is_open) {
             return Ok(());
@@ -108,7 +110,8 @@ impl<'a> Client<'a> {
         self.connections += 1;
         let limited = draw.pick(&stage.rights.logins(machine)).cloned();
         let limited = limited.filter(|_| draw.chance(1, 3));
-        // The role `users` judges logins. The PING finds out whether the server has room for this client.
+        // Login failures are checked by the `users` role, not here. Without a login, `PING` detects whether the server
+        // has reached its client limit.
         let first = match limited.clone().or_else(|| stage.login.clone()) {
             Some((user, password)) => vec!["AUTH".into(), user.into(), password.into()],
             None => words("PING"),
@@ -175,7 +178,7 @@ impl<'a> Client<'a> {
         link.send_bytes(second).await;
     }
 
-    /// Sends the pipeline and judges all its replies.
+    /// Sends the pipelined requests and checks all their replies.
     pub(super) async fn flush(&mut self) -> Checked {
         self.send().await;
         loop {
@@ -191,8 +194,8 @@ impl<'a> Client<'a> {
         }
     }
 
-    /// Receives and checks the next value. A timeout is excused if `is_void` says that the value is no longer due.
-    /// Returns false if the connection was dropped.
+    /// Receives and checks the next reply or frame. A timeout is tolerated if `is_void` reports that the value is no
+    /// longer expected. Returns false if the connection was dropped.
     pub(super) async fn receive_unless(
         &mut self,
         what: &str,
@@ -237,7 +240,7 @@ impl<'a> Client<'a> {
         Ok(())
     }
 
-    /// Requires that the server closes the connection, after at most the reply `last`.
+    /// Checks that the server closes the connection, and sends no reply other than `last` before closing.
     pub(super) async fn expect_close(&mut self, mut last: Option<Value>) -> Checked {
         let patience_ms = self.patience_ms();
         while let Some(link) = &mut self.link {
@@ -287,7 +290,7 @@ impl<'a> Client<'a> {
         if self.is_undisturbed() { PATIENCE_MS.1 } else { PATIENCE_MS.0 }
     }
 
-    /// Whether the cluster has been calm for the whole life of the connection.
+    /// Returns whether the cluster has been free of faults since the connection was opened.
     pub(super) fn is_undisturbed(&self) -> bool {
         self.link.as_ref().is_some_and(|link| self.is_calm_since(link.since_ms))
     }
@@ -308,8 +311,8 @@ impl<'a> Client<'a> {
         !self.is_undisturbed() || self.seat.spec().roles.iter().any(may_kill)
     }
 
-    /// Whether the server will notice the end of this connection. If it does not, it holds a partial request or an open
-    /// transaction for ever, because the simulated network has no keep-alive.
+    /// Returns whether the server is sure to notice when this connection closes. Otherwise the server could keep a
+    /// partial request or an open transaction forever, because the simulated network has no keep-alive.
     pub(super) fn is_reliable(&self) -> bool {
         let spec = self.seat.spec();
         let actors = spec.clients.len() + spec.roles.len();
@@ -321,7 +324,7 @@ impl<'a> Client<'a> {
         self.link.as_ref().is_some_and(|link| self.seat.is_single(link.machine))
     }
 
-    /// The states of the log that the reply to `pending` may show.
+    /// Returns the oldest and newest log states that the reply to `pending` may reflect.
     pub(super) fn bounds(&self, pending: &Pending) -> Result<Bounds, Violation> {
         self.world.advance()?;
         let mut ceilings = log::ceilings(self.world);

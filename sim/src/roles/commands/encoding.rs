@@ -66,7 +66,8 @@ fn write_inline(argument: &[u8], to: &mut Vec<u8>) {
     to.push(b' ');
 }
 
-/// Bytes after which the server closes the connection, and its reply to them. `limit` is `network.max_request_bytes`.
+/// Returns malformed input that makes the server close the connection, and the expected error reply, if any. `limit` is
+/// `network.max_request_bytes`.
 pub(super) fn garbage(draw: &mut Prng, limit: u64) -> (Vec<u8>, Option<Value>) {
     let length = limit + 1;
     let too_large = format!(

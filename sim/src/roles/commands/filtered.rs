@@ -1,4 +1,5 @@
-//! Judges `EREAD` and `EALL` with a filter. Such a reply may end anywhere, as long as it says that there is more.
+//! Checks replies to `EREAD` and `EALL` with a filter. A filtered page may stop at any position, provided that it sets
+//! `has_more`.
 
 use sierradb_protocol::command::{EAllFiltered, EReadFiltered, FilteredSources};
 use sierradb_protocol::{Cursor, PartitionId, Value};
@@ -10,7 +11,7 @@ use crate::history::Seen;
 use crate::oracle::filter::{Span, Wanted};
 use crate::violation::{Checked, Violation};
 
-/// A reply, with the limits of its request.
+/// The reply to a filtered read, with the count and byte limits of its request.
 struct FilteredReply {
     events: Vec<Seen>,
     next: Vec<u64>,

@@ -1,4 +1,4 @@
-//! Steps that would disturb other clients, and therefore run after those have ended.
+//! Steps that would disturb other clients, and therefore run after all other clients have finished.
 
 use sierradb_io::Prng;
 
@@ -11,13 +11,13 @@ use crate::roles::Seat;
 use crate::violation::Checked;
 use crate::workload::stage::{now_ms, sleep_ms};
 
-/// The memory for requests of more than 1 MiB that are being received.
+/// The server's memory budget for partly received requests larger than 1 MiB.
 const UPLOAD_BYTES: u64 = 512 << 20;
 
 /// How long a client may stall in the middle of a large request while others wait.
 const UPLOAD_PATIENCE_MS: u64 = 10_000;
 
-/// Settings that the other clients could not work with.
+/// Server settings that would break the other simulated clients.
 const SETTINGS: [(&str, &str); 5] = [
     ("append.strict_versioning", "true"),
     ("append.require_event_id", "true"),
@@ -27,7 +27,8 @@ const SETTINGS: [(&str, &str); 5] = [
 ];
 
 impl Client<'_> {
-    /// Restarts a server with some of [`SETTINGS`], sends it requests, and restarts it as it was.
+    /// Restarts a server with a random subset of [`SETTINGS`], sends it requests, and then restarts it with its
+    /// original settings.
     pub(super) async fn with_other_settings(&mut self, draw: &mut Prng) -> Checked {
         let fleet = self.seat.fleet();
         let (_turn, number) = (fleet.turn().await, fleet.member(draw.next_u64()));
@@ -52,7 +53,8 @@ impl Client<'_> {
     }
 }
 
-/// Stalled clients take all slots for large requests. A further request must wait until the server disconnects them.
+/// Occupies all slots for large requests with stalled clients, and checks that another large request waits until the
+/// server disconnects a stalled client.
 pub(super) async fn stall_uploads(seat: &Seat, draw: &mut Prng) -> Checked {
     let (spec, machine) = (seat.spec(), seat.fleet().member(draw.next_u64()));
     if spec.machine.has_knobs || spec.server_settings().contains_key("network.max_request_bytes") {

@@ -1,4 +1,4 @@
-//! Judges the form of the replies to `EGROUP`. The role `groups` checks what groups deliver.
+//! Checks the format of replies to `EGROUP`. The `groups` role checks which events consumer groups deliver.
 
 use sierradb_protocol::command::EGroup;
 use sierradb_protocol::reply::{GroupBatch, GroupInfo, ParkedStream};
@@ -38,7 +38,7 @@ impl Client<'_> {
                 Some(fields) => GroupBatch::read_rows(value, fields).is_ok(),
                 None => GroupBatch::read(value).is_ok(),
             },
-            // The drawn delivery numbers are never valid.
+            // Commands that take a delivery number must fail, because this role never generates a valid one.
             _ => false,
         };
         ensure(is_right, "group", || shown(value))

@@ -37,17 +37,19 @@ pub(super) struct Source {
 /// Sources with their start positions. `None` is `LATEST`.
 pub(super) type Starts = Vec<(Source, Option<u64>)>;
 
-/// The states of the log that a reply may show.
+/// The oldest and newest log states that a reply may reflect.
 #[derive(Debug)]
 pub(super) struct Bounds {
-    /// The lower bounds: all events that any client had seen when the request was sent, and earlier appends of its
-    /// pipeline.
+    /// The lower bound for each partition. It covers all events that any client had seen when the request was sent, and
+    /// earlier appends in the same pipeline.
     pub(super) floors: Ends,
-    /// The end of the durable log, up to the first later append of the same pipeline.
+    /// The upper bound for each partition: the end of the durable log, or the first event of a later append in the same
+    /// pipeline.
     pub(super) ceilings: Ends,
     /// The removal notes that were acknowledged when the request was sent.
     pub(super) removals: Floors,
-    /// Whether no fault can have kept the server from reading a source.
+    /// Whether the reply must be complete, because no fault can have prevented the server from reading a stream or
+    /// partition.
     pub(super) is_complete: bool,
 }
 
@@ -57,7 +59,7 @@ impl Bounds {
         Read { ghost, floors: &self.removals, partition: source.partition, stream: None }
     }
 
-    /// The least and the greatest number of events that `source` may have had.
+    /// Returns the minimum and maximum number of events that `source` may have had when the request ran.
     pub(super) fn of(&self, world: &World, source: &Source) -> (u64, u64) {
         (source.end(world, &self.floors), source.end(world, &self.ceilings))
     }
@@ -74,7 +76,8 @@ impl Source {
         Self { partition, stream: Some(id.to_bytes()) }
     }
 
-    /// Returns whether the source has erased or trimmed events. The streams that this role reads never do.
+    /// Returns whether the source has erased or trimmed events. Always false for a stream, because this role reads no
+    /// removable streams.
     pub(super) fn has_removals(&self, world: &World) -> bool {
         self.stream.is_none() && world.ghost.borrow().removals.affects(self.partition)
     }
@@ -113,7 +116,7 @@ pub(super) fn floors(world: &World) -> Ends {
     world.ledger.borrow().partitions().collect()
 }
 
-/// The ends of the durable log, as far as it has been read.
+/// Returns each partition's durable event count, as of the model's last read of the disks.
 pub(super) fn ceilings(world: &World) -> Ends {
     world.ghost.borrow().progress().sequences().clone()
 }

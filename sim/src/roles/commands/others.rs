@@ -1,5 +1,5 @@
-//! Judges the commands about the connection exactly. For reports about the server, whose values other roles check, it only
-//! requires a reply without an unexpected error.
+//! Checks the exact replies to connection commands. For commands that report server state, it only requires that the
+//! reply is not an unexpected error, because other roles check the values.
 
 use bytes::Bytes;
 use sierradb_protocol::command::{
@@ -103,7 +103,8 @@ impl Client<'_> {
         Reply { dialect, ..reply }.is("hello", Value::Map(fields.collect()))
     }
 
-    /// Returns the entry `read_prefixes` of a limited user. Its order is not defined.
+    /// Checks and returns the `read_prefixes` field of a limited user's `HELLO` reply. The prefixes may come in any
+    /// order.
     fn judge_prefixes<'r>(&self, reply: Reply<'r>) -> Result<Option<&'r Value>, Violation> {
         let (Some(user), Some(link)) = (&self.session.user, &self.link) else { return Ok(None) };
         let entry = reply.field("read_prefixes");

@@ -1,5 +1,5 @@
-//! Judges `EREAD`, `EALL` and `ESTREAMS`: a reply holds exactly what lies between the old and the new positions, and it ends
-//! early only at one of its limits.
+//! Checks replies to `EREAD`, `EALL` and `ESTREAMS`. A page must contain exactly the items between its start and next
+//! positions, and may stop before the end of the log only at a count or byte limit.
 
 use bytes::Bytes;
 use sierradb_protocol::command::{EAll, ERead, EStreams, ReadSources};
@@ -19,7 +19,8 @@ const AHEAD_WAIT_MS: u64 = 1_000;
 const MARKER_BYTES: u64 = 4;
 
 impl Client<'_> {
-    /// Checks the limits of a reply that ends at `next`. Returns whether a further event may not have fitted.
+    /// Checks that a page ending at `next` respects the count and byte limits. Returns whether one more event might
+    /// have exceeded a limit.
     fn is_full(
         &self,
         starts: &Starts,
@@ -32,7 +33,8 @@ impl Client<'_> {
         ensure(len <= count && (len <= 1 || bytes <= max_bytes), "page-size", || {
             format!("got {len} events with {bytes} bytes; the limits are {count} and {max_bytes}")
         })?;
-        // The marker of an erased event counts a few bytes, and the event that did not fit may follow trimmed ones.
+        // Each erased event adds a marker to the reply size. The next event, which did not fit, may come after a run of
+        // trimmed events.
         let bytes = bytes + MARKER_BYTES * (events.iter().filter(|it| it.is_erased).count() as u64);
         let ghost = self.world.ghost.borrow();
         let window = ghost.removals.window();
@@ -49,8 +51,8 @@ impl Client<'_> {
         Ok(len == count || (len > 0 && following.any(|it| bytes + size(&it) > max_bytes)))
     }
 
-    /// Checks that `events` are those from each source's start to its position in `next`. Returns whether all sources have
-    /// reached their floors.
+    /// Checks that `events` are exactly the events between each source's start and its position in `next`. Returns
+    /// whether every source was read up to the end that clients had already observed.
     fn check_progress(
         &self,
         starts: &Starts,
@@ -103,7 +105,8 @@ impl Client<'_> {
         Ok(has_all)
     }
 
-    /// Checks the sources that a reply or a frame reports as ahead.
+    /// Checks the `ahead` field of a reply or frame, which lists the sources whose start position lies beyond their
+    /// end.
     pub(super) fn check_ahead(
         &self,
         starts: &Starts,
@@ -169,14 +172,16 @@ impl Client<'_> {
         let block_ms = if block_ms == 0 { u64::MAX } else { block_ms };
         let due_ms = if is_ahead { block_ms.min(AHEAD_WAIT_MS) } else { block_ms };
         let waited_ms = now_ms() - pending.sent_ms;
-        // A server that shuts down replies early, and the clocks tick and drift.
+        // Allow slack for clock ticks and drift. During faults, also accept an early reply, which a server sends when
+        // it shuts down.
         let slack_ms = 2 * self.seat.spec().settings.tick_ms + 2;
         ensure(waited_ms + slack_ms >= due_ms || !self.is_undisturbed(), "block", || {
             format!("the reply is empty after {waited_ms} of {due_ms} ms")
         })
     }
 
-    /// The positions of a request's cursor. `None` if the server has rightly refused it.
+    /// Returns each partition's start position from a request's cursor, or `None` if the server correctly rejected the
+    /// cursor.
     pub(super) fn cursor_starts(
         &self,
         cursor: &Cursor,
@@ -210,7 +215,8 @@ impl Client<'_> {
         reply.is_refusal(&Refusal::CursorAhead { partition, next, end }).map(|()| None)
     }
 
-    /// Checks the form of a page with `items`. Returns its cursor without the seal, and `has_more`.
+    /// Checks the format of a paged reply, whose expected list field is built by `items`. Returns the reply's cursor
+    /// without its integrity seal, and `has_more`.
     pub(super) fn read_page(
         &mut self,
         reply: Reply<'_>,
@@ -258,7 +264,8 @@ impl Client<'_> {
         Ok((events, next))
     }
 
-    /// Whether a fault explains the refusal of an ordered read, which needs every disk, and every node for its first use.
+    /// Returns whether a fault explains the rejection of an ordered read. Ordered reads depend on every bucket's disk,
+    /// and the first ordered read also needs every node to be reachable.
     pub(super) fn is_unordered(&self, pending: &Pending, reply: Reply<'_>) -> bool {
         let Value::Error { code: ErrorCode::TryAgain, text } = reply.value else { return false };
         self.seat.may_be_unconfirmed(text)

@@ -1,4 +1,5 @@
-//! Judges the reads of one stream, partition or event. Each reply must be exact for some state of the log within its bounds.
+//! Checks reads of a single stream, partition or event. Each reply must exactly match a state that the log may have had
+//! while the request was in flight.
 
 use sierradb_protocol::command::{Command, EScan, EScanFields, MEMORY_SAMPLES, Memory};
 use sierradb_protocol::reply::read_position;
@@ -19,7 +20,7 @@ struct Scan {
     range: Range,
     is_reversed: bool,
     count: u64,
-    /// The values of each row, or `None` for event maps.
+    /// The fields selected with `FIELDS`, or `None` if the scan returns whole events as maps.
     fields: Option<FieldList>,
 }
 
@@ -100,7 +101,7 @@ impl Client<'_> {
         self.judge_scan(source, scan, bounds, reply)
     }
 
-    /// Judges the reply to `ESCAN … FIELDS`.
+    /// Checks the reply to `ESCAN … FIELDS`.
     pub(super) fn judge_rows(
         &self,
         pending: &Pending,
@@ -114,7 +115,8 @@ impl Client<'_> {
         self.judge_scan(&source, scan, &bounds, reply)
     }
 
-    /// The reply to a read that returns no events, if `source` has `end` events.
+    /// Returns the expected reply to a read that returns no events, such as `ESVER` or `ESINFO`, assuming that `source`
+    /// has `end` events.
     fn expected(&self, command: &Command, source: &Source, end: u64) -> Value {
         let at = |position| source.at(self.world, position);
         let seek = |ms| (0..end).find(|it| at(*it).is_some_and(|it| it.timestamp_ns / MS >= ms));
@@ -211,9 +213,11 @@ impl Client<'_> {
         ensure(is_right, "ahead", || format!("ahead is {ahead:?} with {least} to {most} events"))
     }
 
-    /// The stored events that the rows of a reply show, and the field `events`.
+    /// Matches the rows of an `ESCAN … FIELDS` reply to stored events. Returns those events and the reply's raw
+    /// `events` field.
     ///
-    /// A row need not identify its event, so the rows are compared with the scan of each state within `bounds`.
+    /// A row need not identify its event, so the rows are compared with the expected scan of each log state within
+    /// `bounds`.
     fn events_of_rows(
         &self,
         source: &Source,
@@ -240,7 +244,8 @@ impl Client<'_> {
                 format!("got {} for {scan:?} of {least} to {most} events", shown(reply.value));
             return Err(Violation::new("commands", "rows", detail));
         };
-        // The rows of a backward scan may fit several states. The ledger must not record a guess as read.
+        // Without an identifying field, the rows of a backward scan may match several log states. Record the events in
+        // the ledger only if the match is certain.
         let unique =
             [EventField::EventId, EventField::PartitionSequence, EventField::StreamVersion];
         if !scan.is_reversed || unique.into_iter().any(|field| fields.contains(field)) {
@@ -282,8 +287,8 @@ impl Client<'_> {
     }
 }
 
-/// The event `stored` as a client sees it, if `row` shows it. The model of the log has no transaction ids, so that value
-/// is taken from the row and left to the ledger.
+/// If `row` matches the event `stored`, returns the event as a client sees it. The log model has no transaction ids, so
+/// the transaction id is taken from the row, and the ledger checks it later.
 fn event_of_row(stored: Seen, row: &Value, fields: FieldList) -> Option<Seen> {
     let column = fields.as_slice().iter().position(|field| *field == EventField::TransactionId);
     let transaction_id = match column {

@@ -1,5 +1,6 @@
-//! Judges drawn requests of `EERASE`, `EERASURE`, `ETRIM` and `ERETAIN`. They name nothing that exists, so they must remove nothing and
-//! enable no feature. The role `forget` sends those that take effect.
+//! Checks replies to randomly generated `EERASE`, `EERASURE`, `ETRIM` and `ERETAIN` requests. These requests name only
+//! nonexistent events and streams, so they must remove nothing and enable no feature. The `forget` role tests actual
+//! removals.
 
 use sierradb_protocol::command::{AnyCommand, EErasure, ERetain};
 use sierradb_protocol::reply::{ErasurePage, ListedRule, TagPage};
@@ -24,13 +25,14 @@ impl Client<'_> {
             (_, Value::Error { code: ErrorCode::Timeout, .. }) => {
                 !self.is_calm_since(pending.sent_ms)
             }
-            // A command of several steps ends when its server begins to stop.
+            // A multi-step command is aborted when its server starts to shut down.
             (_, Value::Error { code: ErrorCode::TryAgain, text })
                 if text.ends_with("is shutting down") =>
             {
                 !self.is_calm_since(pending.sent_ms)
             }
-            // A deletion waits for the outcome of earlier notes, which may need a write.
+            // Deleting a rule first waits for earlier notes to be resolved. That may require a write, which can fail on
+            // a faulty disk.
             (
                 AnyCommand::ERetain(ERetain::Delete(_)),
                 Value::Error { code: ErrorCode::MisConf | ErrorCode::WriteErr, .. },

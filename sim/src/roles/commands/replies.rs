@@ -1,4 +1,4 @@
-//! Builds expected replies, and compares a reply with one, including the types of all its parts.
+//! Builds expected replies and compares actual replies with them, including the RESP type of every element.
 
 use bytes::Bytes;
 use sierradb_protocol::reply::{Fields, TaggedEvent};
@@ -26,7 +26,7 @@ pub(super) enum Dialect {
     Resp3,
 }
 
-/// A reply and the protocol that it must have.
+/// A reply and the RESP version in which it must be encoded.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Reply<'a> {
     pub(super) value: &'a Value,
@@ -46,7 +46,7 @@ impl<'a> Reply<'a> {
         self.is("refusal", refused(refusal))
     }
 
-    /// A value inside the reply.
+    /// Wraps a nested `value` as a reply with the same RESP version.
     pub(super) fn part(self, value: &'a Value) -> Self {
         Self { value, ..self }
     }
@@ -69,12 +69,13 @@ impl<'a> Reply<'a> {
         self.field("trimmed").and_then(|it| it.number().ok()).unwrap_or(0)
     }
 
-    /// The entry `trimmed`, which must be absent instead of 0.
+    /// Returns the expected `trimmed` field, or `None` if the count is 0, because the server must then omit the field.
     pub(super) fn trimmed_entry(self) -> Option<(&'static str, Value)> {
         (self.trimmed() > 0).then(|| ("trimmed", number(self.trimmed())))
     }
 
-    /// Checks the form of a reply to `EREAD`. Returns its next positions, and the sources that it reports as ahead.
+    /// Checks the format of a reply to `EREAD`. Returns the next positions, and the sources that the reply lists under
+    /// `ahead`.
     pub(super) fn pulled(
         self,
         starts: &Starts,
@@ -124,7 +125,7 @@ impl<'a> Reply<'a> {
     }
 }
 
-/// Requires that an event is stored exactly as a client sees it.
+/// Checks that an event returned to a client exactly matches the event in the durable log.
 pub(super) fn check_event(world: &World, seen: &Seen) -> Checked {
     world.event(seen)?;
     let stored = world.ghost.borrow().events().get(&seen.id).cloned().map(|it| Seen {
@@ -137,7 +138,7 @@ pub(super) fn check_event(world: &World, seen: &Seen) -> Checked {
     })
 }
 
-/// The row that `ESCAN … FIELDS` returns for an event. It is the same in both protocols.
+/// Returns the expected `ESCAN … FIELDS` row for an event. The row is identical in RESP2 and RESP3.
 pub(super) fn event_row(seen: &Seen, fields: FieldList) -> Value {
     let entries = event_entries(seen);
     let value = |field: &EventField| {
@@ -147,7 +148,7 @@ pub(super) fn event_row(seen: &Seen, fields: FieldList) -> Value {
     Value::Array(fields.as_slice().iter().map(value).collect())
 }
 
-/// The entries of the event map.
+/// Returns the fields of the map that represents `seen` in a reply.
 fn event_entries(seen: &Seen) -> [(&'static str, Value); 12] {
     [
         ("event_id", uuid(seen.id)),
@@ -224,7 +225,7 @@ pub(super) fn number_after(value: &Value, marker: &str) -> Option<u64> {
     text.split_once(marker)?.1.split(|it: char| !it.is_ascii_digit()).next()?.parse().ok()
 }
 
-/// The start of a value's debug text.
+/// Returns the first 500 characters of a value's `Debug` output.
 pub(super) fn shown(value: &impl std::fmt::Debug) -> String {
     format!("{value:?}").chars().take(500).collect()
 }

@@ -16,13 +16,14 @@ use crate::violation::{Checked, Violation};
 /// The fixed overhead that a queued command other than an append adds to the size of its transaction.
 const QUEUED_COMMAND_BYTES: usize = 128;
 
-/// The state of a connection after the requests whose replies have been judged.
+/// The modelled state of a connection, as of the last checked reply.
 #[derive(Debug, Default)]
 pub(super) struct Session {
     pub(super) dialect: Dialect,
-    /// The ends of the log at the last change of protocol. Earlier events may be framed in the old protocol.
+    /// The partition ends when the connection last switched RESP version. Earlier events may still be pushed in the
+    /// previous version.
     pub(super) switched_at: Ends,
-    /// The user, unless it has all permissions.
+    /// The logged-in user, or `None` if the connection has all permissions.
     pub(super) user: Option<String>,
     pub(super) id: Option<u64>,
     pub(super) name: Bytes,
@@ -39,7 +40,7 @@ pub(super) struct Transaction {
     tickets: Vec<Ticket>,
     key: Option<Uuid>,
     bytes: u64,
-    /// The reply to `EXEC`, if a command was refused.
+    /// The error that `EXEC` must return because a command was rejected while queuing.
     fault: Option<Refusal>,
 }
 
@@ -52,7 +53,8 @@ impl Session {
         }
     }
 
-    /// Records a request that was refused without running. It ends an open transaction, or makes its `EXEC` fail.
+    /// Records that the command `name` was rejected without running. A rejected `EXEC` or `DISCARD` ends an open
+    /// transaction, and any other rejection makes the later `EXEC` fail.
     fn reject(&mut self, name: Option<&str>) {
         if matches!(name, Some("EXEC" | "DISCARD")) {
             self.transaction = None;
@@ -90,7 +92,7 @@ impl Transaction {
 }
 
 impl Client<'_> {
-    /// Judges the next reply. Returns false if more values belong to the same request.
+    /// Checks the next reply. Returns false if more reply values are expected for the same request.
     pub(super) fn judge(
         &mut self,
         pending: &mut Pending,
@@ -200,7 +202,8 @@ impl Client<'_> {
             None => transaction.add(command, limit_bytes),
         };
         let refusal = match added {
-            // Only a lowered memory limit can be reached.
+            // Accept `TooManyQueued` only if the simulation may have lowered the memory limit, because this role never
+            // reaches the default limit.
             Ok(()) if has_knobs && *reply.value == refused(&Refusal::TooManyQueued) => {
                 Refusal::TooManyQueued
             }

@@ -1,4 +1,4 @@
-//! Judges the reply to `ACL SHARE`. The role `sharing` checks what the command does.
+//! Checks the reply to `ACL SHARE`. The `sharing` role checks the command's effect on users.
 
 use sierradb_protocol::{ErrorCode, Value};
 

@@ -1,4 +1,4 @@
-//! The steps of the application: pipelines of drawn requests, and the sequences that need more than one request.
+//! The steps of the `commands` role: pipelines of random requests, and scenarios that need several requests.
 
 use bytes::Bytes;
 use sierradb_io::Prng;
@@ -42,7 +42,7 @@ const SHARED: [&str; 20] = [
     "SLOWLOG RESET",
 ];
 
-/// With more subscriptions than this, the application starts over.
+/// Above this many subscriptions, the client resets or closes its connection.
 const MOST_SUBSCRIPTIONS: usize = 8;
 
 /// The default of `network.max_request_bytes`.
@@ -56,7 +56,7 @@ fn is_shared(request: &[Bytes]) -> bool {
     })
 }
 
-/// One of the table entries that `is_wanted` accepts.
+/// Picks a random command table entry that `is_wanted` accepts.
 fn entry(draw: &mut Prng, is_wanted: impl Fn(&Entry) -> bool) -> Entry {
     pick(draw, &table::entries().filter(is_wanted).collect::<Vec<_>>())
 }
@@ -110,7 +110,7 @@ impl Client<'_> {
         self.flush().await
     }
 
-    /// Draws a request, sometimes with a mistake.
+    /// Generates a random request for `entry`, which is sometimes deliberately malformed.
     fn drawn(&mut self, draw: &mut Prng, entry: Entry) -> Vec<Bytes> {
         let subscriptions = &self.session.subscriptions;
         self.samples.subscriptions =
@@ -149,7 +149,8 @@ impl Client<'_> {
         let is_valid = |auth: &Auth| login.is_none() || auth.user.is_some();
         match AnyCommand::from_args(&request) {
             Ok(_) if is_shared(&request) => {}
-            // The model of the permissions needs the user of a request when it is sent.
+            // Skip commands that could switch users, because the permissions model must know each request's user when
+            // it is sent.
             Ok(it)
                 if self.session.user.is_some()
                     && matches!(it.spec().name, "AUTH" | "HELLO" | "RESET") => {}
@@ -170,14 +171,16 @@ impl Client<'_> {
             Ok(AnyCommand::Base(command)) if events_of(&command).is_some() => {
                 self.append(draw, request, &command)
             }
-            // The role `forget` has the model of the retention rules.
+            // Only the `forget` role may set retention rules, because it keeps the model of them.
             Ok(AnyCommand::ERetain(ERetain::Set(_))) => {}
             Ok(AnyCommand::EWrite(write)) => self.write(draw, request, &write),
             Ok(AnyCommand::EGroup(EGroup::Create(_))) if !self.seat.spec().has_groups() => {}
-            // These roles have a model of the users, which this command could replace.
+            // Skip `ACL SHARE` if the `users` or `sharing` role is active, because it could replace the users that they
+            // model.
             Ok(AnyCommand::AclShare(_))
                 if self.seat.spec().has_local_users() || self.seat.spec().has_shared_users() => {}
-            // The model of the permissions does not know the filters of these groups.
+            // Skip `EGROUP` for limited users: access depends on the group's filter, which the permissions model does
+            // not know.
             Ok(AnyCommand::EGroup(_))
                 if self.session.user.is_some() && self.seat.spec().has_groups() => {}
             _ => drop(self.push(draw, request)),
@@ -220,7 +223,7 @@ impl Client<'_> {
         encoding::write_array(&words(&request), &mut self.output);
     }
 
-    /// Sends a request that closes the connection. The server must not run what follows it.
+    /// Sends a request that closes the connection, followed by an append that the server must not run.
     async fn close_with(&mut self, draw: &mut Prng, request: Vec<Bytes>) -> Checked {
         self.flush().await?;
         if self.push(draw, request).is_some() && !self.session.is_subscriber() {
@@ -287,7 +290,7 @@ impl Client<'_> {
         self.flush().await
     }
 
-    /// Requests for a transaction. Most can be queued, and none ends it.
+    /// Generates requests to send after `MULTI`. Most of them can be queued, and none ends the transaction.
     fn queued_requests(&mut self, draw: &mut Prng) -> Vec<Vec<Bytes>> {
         let key = self.samples.choose_key(draw);
         let mut requests = Vec::new();
@@ -321,7 +324,7 @@ impl Client<'_> {
                 .for_each(|it| it.append = Some(append.retry(world)));
             return Ok(());
         }
-        // The content of an erased event is not compared.
+        // Avoid removable events, because the server does not compare content once an event is erased.
         let Some(seen) = self.samples.stored(draw).filter(|it| !it.is_removable()) else {
             return Ok(());
         };
@@ -386,7 +389,7 @@ impl Client<'_> {
         self.flush().await
     }
 
-    /// An append through any node must end a read that would otherwise wait for a minute or for ever.
+    /// Checks that an append through any node wakes a blocking read that would otherwise wait for a minute or forever.
     async fn wake(&mut self, draw: &mut Prng) -> Checked {
         let [key, stream] = [0; 2].map(|_| u32::try_from(draw.below(16)).unwrap_or(0));
         let (place, home) =
@@ -421,7 +424,7 @@ impl Client<'_> {
         }
     }
 
-    /// Waits for the frames that are due, and acknowledges them when a window is full.
+    /// Waits until every subscription has delivered its outstanding events, and sends `EACK` whenever a window is full.
     async fn catch_up(&mut self, draw: &mut Prng) -> Checked {
         self.flush().await?;
         let (floors, mut acks) = (log::floors(self.world), 0);
@@ -433,7 +436,7 @@ impl Client<'_> {
             .find(|(_, it)| it.is_behind(self.world, &floors))
         {
             let (true, Some(subscription_id)) = (behind.is_window_full(), behind.id) else {
-                // A frame is no longer due if its event is trimmed meanwhile.
+                // Stop expecting the frame if its event is trimmed during the wait.
                 self.receive_unless("frame", |it| {
                     it.session
                         .subscriptions
@@ -457,7 +460,8 @@ impl Client<'_> {
         Ok(())
     }
 
-    /// Another connection to the same node can acknowledge a channel, but no other subscription.
+    /// Sends `EACK` on a second connection to the same node. It must succeed for a channel, and fail for any other kind
+    /// of subscription.
     async fn acknowledge_elsewhere(&mut self, ack: EAck, is_channel: bool) -> Checked {
         let Some(machine) = self.link.as_ref().map(|it| it.machine) else { return Ok(()) };
         let Some(mut other) = self.seat.connect(machine).await else { return Ok(()) };
@@ -467,7 +471,7 @@ impl Client<'_> {
         let reply = Reply { value: &value, dialect: Dialect::Resp3 };
         match value {
             _ if !is_channel => reply.is_refusal(&Refusal::NoSuchSubscription),
-            // The first connection may have been closed.
+            // The connection that owns the subscription may have been closed.
             Value::Error { .. } if self.may_be_killed() => self.hang_up(),
             _ => self.judge_ack(ack, ack.cursor + 1, reply),
         }

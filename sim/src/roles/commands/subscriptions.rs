@@ -24,7 +24,7 @@ use crate::workload::message::{self, Message};
 
 mod commands;
 
-/// The name and the form of a subscription's frames.
+/// The kind of a subscription, which determines the format of its frames.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Form {
     Frames(PushKind, Wanted),
@@ -43,14 +43,14 @@ struct Position {
 /// One subscription, channel or pattern.
 #[derive(Debug)]
 pub(super) struct Subscription {
-    /// A channel shows its id only in its messages, and only if it has a window.
+    /// The subscription id, once known. A channel reveals its id only in its messages, and only if it has a window.
     pub(super) id: Option<Uuid>,
     pub(super) received: u64,
     pub(super) acknowledged: u64,
     form: Form,
     window: Option<u64>,
     positions: Vec<Position>,
-    /// The count in the `subscribe` frame, until that frame has arrived.
+    /// The subscription count expected in the initial `subscribe` frame. `None` once that frame has arrived.
     greeting: Option<u64>,
     has_told_ahead: bool,
     /// The messages that a pattern must still deliver for its last event, as channels and event ids.
@@ -72,7 +72,8 @@ impl Form {
         matches!(self, Self::Pattern { .. })
     }
 
-    /// The channels on which a pattern delivers an event. `None` for the other forms.
+    /// Returns the channels on which a pattern subscription delivers `seen`, or `None` if this is not a pattern
+    /// subscription.
     fn matches(&self, seen: &Seen) -> Option<Vec<Bytes>> {
         let Self::Pattern { glob, .. } = self else { return None };
         let stream = [b"es:stream:".as_slice(), &seen.stream].concat();
@@ -81,7 +82,7 @@ impl Form {
         Some(all.into_iter().filter(|it| glob_matches_exactly(glob, it)).collect())
     }
 
-    /// Whether an event of `position` before `end` is still to be delivered.
+    /// Returns whether the subscription must still deliver an event between `position` and `end`.
     fn owes(&self, world: &World, position: &Position, end: u64) -> bool {
         let mut events = (position.most..end).map_while(|it| position.source.at(world, it));
         let ghost = world.ghost.borrow();
@@ -126,7 +127,7 @@ impl Subscription {
         self.window.is_some_and(|window| self.received >= self.acknowledged + window)
     }
 
-    /// Whether a frame is due when the log has at least these ends.
+    /// Returns whether the server still has to send a frame, given that the partitions have reached `floors`.
     pub(super) fn is_behind(&self, world: &World, floors: &Ends) -> bool {
         let ceilings = log::ceilings(world);
         let is_ahead = |(source, start): &(Source, Option<u64>)| {
@@ -201,7 +202,7 @@ impl Session {
 }
 
 impl Client<'_> {
-    /// Checks a value if it is a frame of a subscription, and returns whether it is one.
+    /// If `value` is a subscription frame, checks it and returns true. Otherwise returns false.
     pub(super) fn take_frame(&mut self, value: &Value) -> Result<bool, Violation> {
         let judged = match value.items().unwrap_or_default() {
             [Value::Simple(kind), Value::Simple(id), Value::Integer(_), rest @ ..]
@@ -224,7 +225,7 @@ impl Client<'_> {
         judged.map(|()| true)
     }
 
-    /// The cursors that requests in flight may have acknowledged.
+    /// Returns one past the highest cursor of subscription `id` in any in-flight `EACK`, or 0 if there is none.
     fn permitted(&self, id: Option<Uuid>) -> u64 {
         let acks = self.pending.iter().filter_map(|it| match &it.command {
             Ok(AnyCommand::Base(Command::EAck(ack))) if Some(ack.subscription_id) == id => {
@@ -235,7 +236,8 @@ impl Client<'_> {
         acks.max().unwrap_or(0)
     }
 
-    /// Whether the frame of an event must be in the present protocol.
+    /// Returns whether the frame for `seen` must use the connection's current RESP version, because no protocol switch
+    /// can have raced with it.
     fn has_fixed_dialect(&self, seen: &Seen) -> bool {
         let switches = |it: &AnyCommand| matches!(it.spec().name, "HELLO" | "RESET");
         self.session.switched_at.get(&seen.partition).is_none_or(|end| seen.sequence >= *end)
@@ -363,7 +365,7 @@ impl Client<'_> {
     }
 }
 
-/// The confirmation of a request for a channel or a pattern.
+/// Builds the expected confirmation of subscribing to or unsubscribing from a channel or pattern.
 fn confirmation(kind: &str, name: Option<&Bytes>, count: usize) -> Value {
     Value::Push(vec![bulk(kind), name.map_or(Value::Null, bulk), number(count as u64)])
 }

@@ -1,4 +1,5 @@
-//! Sample values for drawn requests. Most name what exists in the run, and some lie just beyond it or are invalid.
+//! Argument values for randomly generated requests. Most values refer to existing streams, events and positions, and
+//! some are just out of range or invalid.
 
 use bytes::Bytes;
 use sierradb_io::Prng;
@@ -15,7 +16,7 @@ use crate::roles::Seat;
 use crate::roles::table::{Entry, Values};
 use crate::workload::payload::payload;
 
-/// With more events than this, requests do not ask for all of them.
+/// Once the database has more events than this, generated requests avoid reading the whole log.
 pub(super) const MANY_EVENTS: usize = 1_000;
 
 /// A time that is earlier than the clocks of the servers.
@@ -30,16 +31,16 @@ pub(in crate::roles) struct Samples<'a> {
     pub(super) cursors: Vec<Cursor>,
     /// The ids of subscriptions, each with its number of received events.
     pub(super) subscriptions: Vec<(Uuid, u64)>,
-    /// Channels and patterns that the connection has.
+    /// The channels and patterns that the connection is subscribed to.
     pub(super) channels: Vec<Bytes>,
-    /// Whether the next requests keep the partition key, as those of a transaction must.
+    /// Whether subsequent requests reuse the current partition key, as required within a transaction.
     pub(super) keeps_key: bool,
     serial: u64,
     key: Uuid,
-    /// The streams of `key`, and the one that was drawn last.
+    /// The streams with the partition key `key`. `stream` is the most recently picked of them.
     streams: Vec<String>,
     stream: String,
-    /// The sources that the request has named so far.
+    /// The streams and partitions named so far by the request being generated.
     sources: Vec<Source>,
     received: u64,
     has_event_id: bool,
@@ -100,7 +101,7 @@ impl<'a> Samples<'a> {
         self.key
     }
 
-    /// A stream of the chosen key.
+    /// Returns the most recently picked stream of the current partition key.
     pub(super) fn stream(&self) -> String {
         self.stream.clone()
     }
@@ -116,7 +117,7 @@ impl<'a> Samples<'a> {
         Uuid::from_u64_pair(draw.next_u64(), ((self.seat.number as u64) << 32) | self.serial)
     }
 
-    /// An event that a client has seen.
+    /// Picks a random stored event that some client has already seen.
     pub(super) fn stored(&self, draw: &mut Prng) -> Option<Seen> {
         let world = &self.seat.stage.world;
         let floors: Vec<_> = log::floors(world).into_iter().filter(|it| it.1 > 0).collect();
@@ -166,7 +167,7 @@ impl<'a> Samples<'a> {
         }
     }
 
-    /// The known end of the source that was named last.
+    /// Returns the observed event count of the stream or partition that the request named last.
     fn end(&self) -> u64 {
         let world = &self.seat.stage.world;
         self.sources.last().map_or(0, |source| source.end(world, &log::floors(world)))
@@ -298,7 +299,7 @@ impl<'a> Samples<'a> {
                 Some(seen) => Uuid::from_u128(seen.id).to_string(),
                 None => self.new_event_id(draw).to_string(),
             },
-            // This key selects the same partition.
+            // Flipping the lowest bit gives a different key in the same partition.
             "partition_key" if draw.chance(1, 15) => {
                 Uuid::from_u128(self.key.as_u128() ^ 1).to_string()
             }
@@ -337,7 +338,7 @@ impl<'a> Samples<'a> {
         })
     }
 
-    /// A value for an argument of the other commands.
+    /// Generates a value for an argument that `event_value` does not handle.
     fn other_value(&mut self, draw: &mut Prng, entry: Entry, name: &str) -> String {
         let login = self.seat.stage.login.clone();
         let (user, password) = login.unwrap_or(("default".to_owned(), "any".to_owned()));

@@ -12,14 +12,14 @@ use crate::roles::reply::{field, info_value};
 use crate::spec::RunSpec;
 use crate::violation::{Checked, require};
 
-/// The default key of a stream.
+/// Returns the partition key that the database's key rule derives from the stream name.
 pub(super) fn default_key(spec: &RunSpec, name: &str) -> Uuid {
     let braced = name.split_once('{').and_then(|(_, rest)| Some(rest.split_once('}')?.0));
     let text = braced.filter(|it| spec.has_brace_keys() && !it.is_empty()).unwrap_or(name);
     default_partition_key(text.as_bytes())
 }
 
-/// Asks a node for its rule, and for the ends of some streams without giving their keys.
+/// Checks the key rule that a node reports, and that the node finds streams whose partition keys are not given.
 pub(super) async fn probe(words: &Vocabulary<'_>, machine: usize, draw: &mut Prng) -> Checked {
     let (seat, world) = (words.seat, &words.seat.stage.world);
     let Some(mut link) = seat.connect(machine).await else { return Ok(()) };
@@ -58,7 +58,7 @@ pub(super) async fn probe(words: &Vocabulary<'_>, machine: usize, draw: &mut Prn
     Ok(())
 }
 
-/// One above the stream version in a reply, or 0 if it has none.
+/// Returns the stream length that a reply implies: its stream version plus one, or 0 if it has no version.
 fn shown_len(reply: &Value) -> u64 {
     let events = TaggedBatch::read(reply).map(|it| it.events);
     let version = match events.or_else(|_| FoundEvents::read(reply).map(|it| it.events)) {

@@ -17,14 +17,14 @@ use crate::violation::{Checked, Violation, require};
 use crate::workload::answer;
 use crate::workload::stage::now_ms;
 
-/// The most pages of one read, and the most events of one subscription.
+/// The maximum number of pages per read, and of events per subscription.
 const MOST: (usize, usize) = (6, 150);
 /// How long a page or a frame may take in a healthy cluster.
 const PATIENCE_MS: u64 = 10_000;
 /// How long a subscription waits for new events.
 const LISTEN_MS: u64 = 500;
 
-/// The command of a read.
+/// The kind of command that a filtered read uses.
 #[derive(Debug, Clone)]
 enum Form {
     Key(Key),
@@ -33,7 +33,7 @@ enum Form {
     Ordered,
 }
 
-/// A position for each of these partitions: the beginning, or some way before the end.
+/// Picks a start position for each of `partitions`: either the beginning, or a short distance before the end.
 fn starts(
     words: &Vocabulary<'_>,
     partitions: impl Iterator<Item = u16>,
@@ -88,7 +88,7 @@ fn request(
     (AnyCommand::EReadFiltered(read), count)
 }
 
-/// Passes a received event to the model.
+/// Checks a received event against the filter and the model, and records it.
 fn take(words: &Vocabulary<'_>, wanted: &Wanted, event: Seen) -> Result<Seen, Violation> {
     let world = &words.seat.stage.world;
     let seen = wanted.complete(world, event)?;
@@ -96,7 +96,7 @@ fn take(words: &Vocabulary<'_>, wanted: &Wanted, event: Seen) -> Result<Seen, Vi
     world.event(&seen).map(|_| seen)
 }
 
-/// Reads the first pages of a drawn search through `machine`.
+/// Reads and checks the first pages of a random filtered read on `machine`.
 pub(super) async fn read(words: &Vocabulary<'_>, machine: usize, draw: &mut Prng) -> Checked {
     let (world, topic) = (&words.seat.stage.world, words.topic(draw));
     let Some(mut link) = words.seat.connect(machine).await else { return Ok(()) };
@@ -165,7 +165,8 @@ pub(super) async fn read(words: &Vocabulary<'_>, machine: usize, draw: &mut Prng
     Ok(())
 }
 
-/// Subscribes for a while. In a healthy cluster, it must get the matches that clients had seen.
+/// Subscribes briefly with a random filter. In a healthy cluster, the subscription must deliver every matching event
+/// that clients had already seen.
 pub(super) async fn follow(words: &Vocabulary<'_>, machine: usize, draw: &mut Prng) -> Checked {
     let (world, since_ms) = (&words.seat.stage.world, words.seat.healthy_since_ms());
     let Some(mut link) = words.seat.connect(machine).await else { return Ok(()) };
@@ -200,7 +201,7 @@ pub(super) async fn follow(words: &Vocabulary<'_>, machine: usize, draw: &mut Pr
             continue;
         }
         let Some(event) = answer::pushed(&frame)? else {
-            // The role `commands` judges the frames that end a subscription.
+            // The `commands` role checks the frames that end a subscription.
             return Ok(());
         };
         let seen = take(words, &wanted, event)?;

@@ -13,16 +13,16 @@ use crate::violation::{Checked, require};
 /// Event names. The other clients use the last two as well.
 pub(super) const NAMES: [&str; 5] = ["Opened", "Enrolled", "Geändert", "Event0", "Event1"];
 pub(super) const TAGS: [&str; 6] = ["a", "ab", "course:1", "course:2", "student:1", "größe 9"];
-/// Stream prefixes that are equal to, shorter than or longer than a category.
+/// Stream prefixes for filters. They end at, before or after the end of a stream's category, such as `cart-`.
 const PREFIXES: [&str; 10] =
     ["cart-", "cart", "c", "cart-{", "bill:", "bill:{t", "t", "k0-", "k1-s0", "none/"];
 /// A time that is earlier than the clocks of the servers.
 pub(super) const EARLY_MS: u64 = 1_700_000_000_000;
 
-/// A partition key with the streams that this role gives it.
+/// A partition key and the streams that this role writes under it.
 #[derive(Debug)]
 pub(super) struct Topic {
-    /// The name that the key is made from, unless it is a key of the other clients.
+    /// The name from which the key is derived, or `None` for the key shared with other clients.
     name: Option<String>,
     pub(super) key: Uuid,
     pub(super) partition: u16,
@@ -40,7 +40,8 @@ pub(super) fn stream_id(name: &str) -> StreamId {
 }
 
 impl<'a> Vocabulary<'a> {
-    /// Two named keys in one partition, a third one anywhere, and a key of the other clients.
+    /// Creates four topics: two with name-derived keys in the same partition, a third in any partition, and one whose
+    /// key other clients also use.
     pub(super) fn new(seat: &'a Seat) -> Self {
         let world = &seat.stage.world;
         let topic = |name: Option<String>, text: &str, key| Topic {
@@ -70,7 +71,7 @@ impl<'a> Vocabulary<'a> {
         draw.pick(&self.topics).expect("there are topics")
     }
 
-    /// Whether `stream` has the key of `topic` by the rule of the database.
+    /// Returns whether the database's key rule maps `stream` to the partition key of `topic`.
     pub(super) fn follows(&self, topic: &Topic, stream: &str) -> bool {
         keys::default_key(self.seat.spec(), stream) == topic.key
     }

@@ -1,4 +1,4 @@
-//! Sends `EWRITE` through several connections at once, and judges each reply against the log.
+//! Sends `EWRITE` on several connections at once, and checks each reply against the log.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -24,7 +24,7 @@ use crate::workload::judge::Attempt;
 use crate::workload::payload::payload;
 use crate::workload::stage::sleep_ms;
 
-/// How long a reply may take while faults strike, and in a healthy cluster.
+/// The reply timeouts during faults and in a healthy cluster, respectively.
 const PATIENCE_MS: (u64, u64) = (2_000, 15_000);
 
 /// A write that is registered in the ledger.
@@ -34,7 +34,7 @@ struct Write {
     key: Uuid,
     partition: u16,
     model: Conditional,
-    /// Whether it reuses the ids of a stored write for other events.
+    /// Whether this write reuses the event ids of a stored write with different content.
     is_conflict: bool,
 }
 
@@ -46,7 +46,7 @@ struct Prize<'a> {
     number: u64,
 }
 
-/// One attempt, with what the model knew when it was sent.
+/// One attempt of a write, with the model's state at the time it was sent.
 struct Sent {
     write: Write,
     attempt: Attempt,
@@ -73,7 +73,7 @@ impl<'a> Writer<'a> {
         futures_util::future::try_join_all(pipelines).await.map(drop)
     }
 
-    /// Judges every write that is in the log, including those that got no reply.
+    /// Checks the conditions of every stored write, including writes that got no reply.
     pub(super) fn replay(&self) -> Checked {
         let (world, writes) = (&self.words.seat.stage.world, self.writes.borrow());
         world.advance()?;
@@ -128,7 +128,8 @@ impl<'a> Writer<'a> {
         Ok(())
     }
 
-    /// Sometimes returns an earlier write, or the ids of a stored one with another tag.
+    /// Occasionally picks an earlier write to retry. If that write is stored, may add a tag to it, so that its event
+    /// ids conflict.
     fn earlier(&self, draw: &mut Prng) -> Option<Write> {
         let writes = self.writes.borrow();
         let recent = writes.rchunks(pick(draw, &[3, 100])).next()?;
@@ -189,7 +190,7 @@ impl<'a> Writer<'a> {
         let (seat, serial) = (self.words.seat, self.next());
         let mut event =
             AppendEvent::new(stream_id(&pick(draw, &topic.streams)), name(pick(draw, &NAMES)));
-        // Large payloads get segments sealed, but take long to read in small pieces.
+        // Large payloads fill and seal segments, but are too slow when sockets read only 7 bytes at a time.
         let large = if seat.spec().machine.chunk_bytes == 7 { 300 } else { 9_000 };
         event.payload = payload(serial, 0, pick(draw, &[0, 20, 300, large, large]));
         // The ledger recognises an event without an id by its metadata.

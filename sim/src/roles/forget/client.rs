@@ -1,4 +1,4 @@
-//! The state that the clients of this role share, and the connection of each.
+//! The shared state of the `forget` role, and the connection of each of its clients.
 
 use std::cell::{Cell, RefCell};
 
@@ -18,16 +18,16 @@ use crate::violation::{Checked, Violation, require};
 use crate::workload::judge::World;
 use crate::workload::stage::sleep_ms;
 
-/// How long a reply may take while faults strike, and afterwards. An erasure needs many round trips.
+/// The reply timeouts during and after the fault phase. They are long because an erasure needs many round trips.
 const PATIENCE_MS: (u64, u64) = (3_000, 15_000);
 
 /// How often the logs are read while faults strike, and afterwards.
 const WATCH_MS: (u64, u64) = (100, 500);
 
-/// How often new replicas are searched while members change.
+/// How often new replicas are searched for erased content during membership changes.
 const MOVE_WATCH_MS: u64 = 10;
 
-/// A stream of this role. No id is the prefix of another.
+/// A stream written by this role. No stream's id is a prefix of another stream's id.
 #[derive(Debug)]
 pub(super) struct Stream {
     pub(super) name: String,
@@ -52,12 +52,12 @@ pub(super) struct Client<'a> {
     pub(super) seat: &'a Seat,
     pub(super) world: &'a World,
     pub(super) link: Option<Link>,
-    /// The last error that a fault excused.
+    /// The last error that was tolerated as the result of an injected fault.
     pub(super) last_error: String,
 }
 
 impl<'a> Application<'a> {
-    /// Creates the role's streams. They have two separate keys, but share partitions with the other clients.
+    /// Creates the role's streams. They use two partition keys of their own, in partitions that other clients also use.
     pub(super) fn new(seat: &'a Seat) -> Self {
         let stems = ["a", "b"].map(|it| format!("{REMOVABLE}{it}")).into_iter();
         let mut streams = Vec::new();
@@ -73,14 +73,14 @@ impl<'a> Application<'a> {
         Self { seat, streams, writes, serial, rules, files, era }
     }
 
-    /// Draws a stream. Those that no rule covers are more likely.
+    /// Picks a random stream, preferring streams without a retention rule.
     pub(super) fn stream(&self, draw: &mut Prng) -> &Stream {
         draw.pick(&self.streams)
             .filter(|_| draw.chance(1, 2))
             .unwrap_or_else(|| self.plain_stream(draw))
     }
 
-    /// Draws a stream that no rule covers.
+    /// Picks a random stream that no retention rule covers.
     pub(super) fn plain_stream(&self, draw: &mut Prng) -> &Stream {
         self.streams
             .get(super::pick(draw, &[0_usize, 0, 0, 1, 2, 3]))
@@ -96,7 +96,7 @@ impl<'a> Application<'a> {
         }
     }
 
-    /// Checks notes and files soon after they are written. It returns only with a violation.
+    /// Periodically checks new removal notes and searches files for erased content. Returns only on a violation.
     pub(super) async fn watch(&self) -> Checked {
         loop {
             let pause_ms = if self.seat.stage.is_quiet() { WATCH_MS.1 } else { WATCH_MS.0 };
@@ -166,7 +166,8 @@ impl<'a> Client<'a> {
         self.link.as_mut()?.reply(patience_ms).await
     }
 
-    /// The next reply, unless it is an error that a fault can cause. The finale requires that such errors end.
+    /// Returns the next reply, or `None` on a timeout or an error that a fault can cause. The finale checks that such
+    /// errors stop after the faults.
     pub(super) async fn outcome(&mut self) -> Result<Option<Value>, Violation> {
         let reply = self.next().await;
         mandates::check(&self.seat.stage)?;
@@ -187,7 +188,7 @@ impl<'a> Client<'a> {
     }
 }
 
-/// Requires that `reply` is right for the request `line`.
+/// Fails with a violation that quotes the request `line` and its `reply`, unless `is_right` is true.
 pub(super) fn require_reply(is_right: bool, checker: &str, line: &str, reply: &Value) -> Checked {
     require(is_right, checker, "reply", || format!("{line} got {:.400}", format!("{reply:?}")))
 }

@@ -1,7 +1,9 @@
-//! A retention rule must get past a corrupt transaction, and must trim none of its events on a guess.
+//! Checks that retention continues past a corrupt transaction, and trims its events only if the rule certainly covers
+//! them.
 //!
-//! The servers of a run repair bit rot from each other, or have no promise of progress. So this step runs a single server on
-//! a machine of its own, makes one frame corrupt, and restores the frame at the end to see what is left of it.
+//! The simulation's main servers either repair bit rot from their peers or are not required to make progress. So this
+//! step runs a single server on a separate machine and corrupts one frame. At the end it undoes the corruption to see
+//! which of the frame's events were trimmed.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +20,8 @@ use crate::workload::stage::{now_ms, sleep_ms};
 
 const KEY: &str = "PARTITION_KEY 550e8400-e29b-41d4-a710-046655440000";
 
-/// The rule covers the streams that begin with `t`. Their names have no category, so no index can rule out the last one.
+/// The retention rule covers the streams that begin with `t`. The names have no category prefix, so the secondary index
+/// cannot tell `kept` apart from the covered streams.
 const STREAMS: [&str; 3] = ["t1", "t2", "kept"];
 
 /// The payload of the corrupt transaction.
@@ -30,7 +33,7 @@ struct Bench {
     lens: BTreeMap<&'static str, u64>,
 }
 
-/// Runs the step on a machine that has the deliberate bugs of `like`.
+/// Runs the check on a new machine with the same deliberate bugs enabled as the host `like`.
 pub(super) async fn check(like: &SimHost, seed: u64) -> Checked {
     let mut bench = Bench { server: Scratch::start(like, seed, 0).await?, lens: BTreeMap::new() };
     let result = bench.run(&mut Prng::new(seed)).await;
@@ -91,7 +94,8 @@ impl Bench {
         })
     }
 
-    /// Fills the first segment, because the newest frames are read from memory. Returns the place of the marker.
+    /// Fills and seals the first segment, so that its frames are read from disk instead of memory. Returns the file
+    /// path and offset of `MARKER`.
     async fn seal(&mut self) -> Result<(String, u64), Violation> {
         for _ in 0..8 {
             self.write(&["filler"], &"x".repeat(20_000)).await?;

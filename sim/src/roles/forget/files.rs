@@ -16,20 +16,22 @@ use crate::roles::files::View;
 use crate::violation::{Checked, require};
 use crate::workload::stage::now_ms;
 
-/// How often members are searched again. Content could come back with a restart, a repair or a new replica.
+/// How often the members' files are searched for erased content, which a restart, a repair or a new replica could bring
+/// back.
 const SEARCH_MS: u64 = 2_000;
 
-/// The state of the searches in one era.
+/// The state of the searches for erased content in the current era.
 #[derive(Debug, Default)]
 pub(super) struct Files {
-    /// The files of each machine before an erasure. One that has been deleted since may still be on the device.
+    /// The paths of each machine's files before an erasure. A file deleted since then may still be on the device.
     names: BTreeMap<usize, BTreeSet<PathBuf>>,
-    /// The disk operations of each machine when it was last searched.
+    /// Each machine's count of disk operations at its last search, used to skip unchanged disks.
     operations: BTreeMap<usize, u64>,
     searched_ms: u64,
-    /// A reader for each machine and bucket that had no log at the last erasure without pending nodes.
+    /// Log readers for possible new replicas: one for each machine and bucket that had no log when an erasure last
+    /// completed on all nodes.
     new_logs: BTreeMap<(usize, u16), LogReader>,
-    /// The compacted files that have been read: their machines, segments and heads.
+    /// The compacted segments already checked, each identified by its machine, segment number and first 32 bytes.
     compacted: BTreeSet<(usize, u64, [u8; 32])>,
 }
 
@@ -60,7 +62,8 @@ impl Files {
         self.search(seat, "left")
     }
 
-    /// A new replica redacts what it receives, so content that a leader has wrongly sent is on its disk only briefly.
+    /// Searches the logs of new replicas for erased content that a leader wrongly sent. Must run often, because a
+    /// replica redacts such content soon after receiving it.
     pub(super) fn search_new_replicas(&mut self, seat: &Seat) -> Checked {
         for ((number, bucket), reader) in &mut self.new_logs {
             let (machine, words) = (seat.fleet().machine(*number), seat.stage.purged.borrow());
@@ -82,8 +85,8 @@ impl Files {
         Ok(())
     }
 
-    /// Checks the log right after each compaction of its first segments. Later, a wrongly compacted trim may have
-    /// become final.
+    /// Checks which events are redacted as soon as one of the bucket's first two segments is compacted. A later check
+    /// could miss a premature compaction, because the trim may have become final by then.
     pub(super) fn check_compactions(&mut self, seat: &Seat, bucket: u16) -> Checked {
         for number in seat.members() {
             let files = View::new(&seat.fleet().machine(number).host, DIR).durable();

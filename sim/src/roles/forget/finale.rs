@@ -1,4 +1,5 @@
-//! After the faults, rules must trim, trims must become final, segments must be compacted, and no node may stay pending.
+//! Checks that, after the faults, retention rules trim events, trims become final, segments are compacted, and every
+//! node completes its erasures.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +21,7 @@ use crate::roles::reply::field;
 use crate::violation::{Checked, Violation, require};
 use crate::workload::stage::{now_ms, sleep_ms};
 
-/// How long a healthy cluster may take to reach a goal.
+/// How long a healthy cluster may take to finish the background work of one `Goal`.
 const PATIENCE_MS: u64 = 30_000;
 
 const POLL_MS: u64 = 500;
@@ -37,7 +38,7 @@ enum Goal {
 impl Client<'_> {
     pub(super) async fn finish(&mut self, steps: impl Iterator<Item = &Step>) -> Checked {
         let draw = &mut Prng::new(self.seat.spec().seed);
-        // Replicas may still be moving during the first steps, and segments are compacted before the others.
+        // Run the first step while replicas may still be moving. Wait for compaction before the remaining steps.
         for (nth, step) in steps.enumerate() {
             self.perform(step).await?;
             if nth == 0 && self.seat.spec().grace_ms() < DAY_MS {
@@ -90,7 +91,7 @@ impl Client<'_> {
         }
     }
 
-    /// The durable events of this role whose latest state has this property.
+    /// Returns this role's durable events whose latest removal state satisfies `holds`.
     fn events(&self, holds: impl Fn(EventState) -> bool) -> Vec<Seen> {
         let ghost = self.world.ghost.borrow();
         let events = self.app.streams.iter().flat_map(|it| it.stored(self.world));
@@ -134,7 +135,8 @@ impl Client<'_> {
         Ok(true)
     }
 
-    /// Whether every replica has compacted the full segments of which a third is finally trimmed.
+    /// Returns whether every replica has compacted each sealed segment in which irreversibly trimmed events take up at
+    /// least a third.
     fn is_compacted(&mut self) -> bool {
         let (fleet, least) = (self.seat.fleet(), self.seat.spec().settings.segment_size_bytes / 3);
         let sizes: BTreeMap<_, _> =
@@ -169,7 +171,7 @@ impl Client<'_> {
         true
     }
 
-    /// Repeats all erasures. Only nodes that are down for good may stay pending.
+    /// Repeats all erasures, and returns whether they have completed on all nodes that are not permanently down.
     async fn purge(&mut self, draw: &mut Prng) -> Result<bool, Violation> {
         let erased = self.events(|it| it.is_erased);
         if erased.is_empty() {

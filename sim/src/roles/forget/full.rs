@@ -13,7 +13,7 @@ use crate::workload::stage::{now_ms, sleep_ms};
 
 const RESERVE_BYTES: u64 = 1 << 20;
 
-/// Runs the step on a machine that has the deliberate bugs of `like`.
+/// Runs the check on a new machine with the same deliberate bugs enabled as the host `like`.
 pub(super) async fn check(like: &SimHost, seed: u64) -> Checked {
     let mut server = Scratch::start(like, seed, RESERVE_BYTES).await?;
     let result = run(&mut server, &mut Prng::new(seed)).await;

@@ -6,7 +6,8 @@ use crate::roles::Role;
 use crate::violation::Checked;
 
 impl Client<'_> {
-    /// A run has at most one such step, so every majority includes a node with the right setting.
+    /// Sets `trim.grace_ms` to 0 on the connected node. This happens at most once per run, so every majority still
+    /// includes a node with the full grace period.
     pub(super) async fn shorten_grace(&mut self) -> Checked {
         let spec = self.seat.spec();
         let may_shrink = spec.roles.iter().any(|role| matches!(role, Role::Members(_)));

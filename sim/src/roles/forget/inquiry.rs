@@ -12,7 +12,8 @@ use crate::violation::{Checked, require};
 use crate::workload::answer::unreadable;
 
 impl Client<'_> {
-    /// Searches for the unique tag of an event, preferably a trimmed one. Only an erasure or a final trim may hide it.
+    /// Sends `EERASURE FIND` for the unique tag of an event, preferably a trimmed event. The event must be found unless
+    /// it was erased or its trim is final.
     pub(super) async fn find_tag(&mut self, stream: &Stream, draw: &mut Prng) -> Checked {
         let mut events = stream.committed(self.world);
         events.retain(|it| !it.tags.is_empty());
@@ -43,7 +44,7 @@ impl Client<'_> {
         })
     }
 
-    /// The list must have all acknowledged erasures, and only durable ones.
+    /// Checks that `EERASURE LIST` returns every acknowledged erasure, and no erasure that is not durable.
     pub(super) async fn list_erasures(&mut self) -> Checked {
         let floors = self.world.acknowledged_removals();
         let (mut next, mut records) = (Some(ErasureCursor::default()), Vec::new());
@@ -58,7 +59,8 @@ impl Client<'_> {
             records.extend(page.erasures);
             next = page.next;
         }
-        // A restore or a repair can keep an erasure and lose its note.
+        // After a restore or repair, an event can stay redacted although its erasure note is lost, so the list cannot
+        // be predicted.
         if self.seat.stage.era() > 0 {
             return Ok(());
         }

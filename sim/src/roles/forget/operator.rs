@@ -1,4 +1,4 @@
-//! Sends `EERASE` and `ETRIM`. The durable notes must contain the state that each reply describes.
+//! Sends `EERASE` and `ETRIM`, and checks that the result in each reply is recorded in durable removal notes.
 
 use sierradb_io::Prng;
 use sierradb_protocol::reply::Erased;
@@ -53,7 +53,8 @@ impl Client<'_> {
                     let mut targets = vec![pick(draw, &events), pick(draw, &events)];
                     let others = self.app.stream(draw).committed(self.world);
                     targets.extend(draw.pick(&others).cloned());
-                    // Include a payload with zeros: its frame has a mask, which the redacted content would not need.
+                    // Also erase an event with a run of zeros. Its frame has an XOR mask, which redaction must keep
+                    // although the filler would not need one.
                     targets.extend(
                         events
                             .iter()
@@ -126,8 +127,8 @@ impl Client<'_> {
         Ok(reply)
     }
 
-    /// Finds the shortest prefix of the removal notes, of at least `floors`, after which all `events` of one partition
-    /// satisfy `is_right`. Later reads must reflect that prefix. Returns false if there is none.
+    /// Finds the smallest number of removal notes, no lower than `floors`, after which all `events` (of one partition)
+    /// satisfy `is_right`. Records that later reads must reflect those notes. Returns false if no such number exists.
     pub(super) fn acknowledge(
         &self,
         events: &[Seen],
@@ -148,7 +149,8 @@ impl Client<'_> {
         found.is_some()
     }
 
-    /// Erases `targets` by their ids, or the `stream` that has at least those events. Returns `pending`.
+    /// Erases the whole `stream` if given, which must contain `targets`, and otherwise erases `targets` by id. Returns
+    /// the number of nodes that have not completed the erasure.
     pub(super) async fn erase(
         &mut self,
         targets: &[Seen],
@@ -174,7 +176,7 @@ impl Client<'_> {
         let Some(reply) = self.order(&line, mandate).await? else { return Ok(None) };
         let Erased { erased, skipped, pending, unreadable: corrupt, other_streams, .. } =
             Erased::read(&reply).map_err(unreadable(&reply))?;
-        // Each stream of this role has one key.
+        // `other_streams` must be 0, because this role uses each stream id with only one partition key.
         require_reply(
             other_streams == 0 && (corrupt == 0 || pending > 0),
             "erased",

@@ -1,4 +1,5 @@
-//! Reads the streams of this role in every way. Each reply must reflect all removals that were acknowledged before it began.
+//! Reads this role's streams with every read command. Each reply must reflect all removals acknowledged before the
+//! request was sent.
 
 use bytes::Bytes;
 use sierradb_io::Prng;
@@ -40,7 +41,7 @@ enum Form {
     Seek,
 }
 
-/// A read, with what the model knew when it was sent.
+/// A read request, with the model's state at the time it was sent.
 #[derive(Debug)]
 struct Query<'a> {
     form: Form,
@@ -55,7 +56,7 @@ struct Query<'a> {
     floors: Floors,
     /// The minimum number of events in the stream or partition.
     least: u64,
-    /// The positions of `EALL`.
+    /// The start sequence of each partition, for the `EALL` cursor.
     cursor: Vec<u64>,
 }
 
@@ -171,7 +172,7 @@ impl Client<'_> {
         Ok(())
     }
 
-    /// Passes received events to the model.
+    /// Checks received events against the model, and records them.
     fn take(&self, events: &[TaggedEvent]) -> Result<Vec<Seen>, Violation> {
         events.iter().map(answer::seen).map(|it| self.world.event(&it).map(|_| it)).collect()
     }
@@ -294,10 +295,10 @@ impl Client<'_> {
         require_reply(may_be_first(window, &events, first, query.least), "trimmed", "it", reply)
     }
 
-    /// Subscribes to a stream for a moment. Each gap must follow a frame that reports it.
+    /// Subscribes briefly to a stream, and checks that a `trimmed` frame announces each gap in the versions.
     async fn follow(&mut self, stream: &Stream) -> Checked {
         let Some(mut link) = self.link.take() else { return Ok(()) };
-        // A subscription on a node of a cluster may lag behind the notes.
+        // In a cluster, the subscription's node may not have applied the acknowledged removals yet.
         let is_single = self.seat.is_single(link.machine);
         let floors = &if is_single { self.world.acknowledged_removals() } else { Floors::new() };
         let line =
@@ -324,7 +325,8 @@ impl Client<'_> {
     }
 }
 
-/// Whether `version` may be the first visible one of `events`. `None` claims that there is none before the version `least`.
+/// Returns whether `version` can be the first untrimmed version among `events`. For `None`, returns whether all
+/// versions below `least` can be trimmed.
 fn may_be_first(window: Window<'_>, events: &[Seen], version: Option<u64>, least: u64) -> bool {
     let mut earlier = events.iter().filter(|it| it.version < version.unwrap_or(least));
     earlier.all(|it| window.may_hide(it.position()))
@@ -333,7 +335,8 @@ fn may_be_first(window: Window<'_>, events: &[Seen], version: Option<u64>, least
         })
 }
 
-/// The events that a reply with `FIELDS` shows, and `has_more`. Each row must have all of its content, or none.
+/// Matches the rows of a `FIELDS` reply to `stored` events, and returns them with `has_more`. Returns `None` unless
+/// every row is either complete or fully erased.
 fn rows(stored: &[Seen], reply: &Value) -> Option<(Vec<Seen>, bool)> {
     let event = |row: &Value| {
         let [version, payload, metadata, tags] = row.items().ok()? else { return None };

@@ -1,4 +1,4 @@
-//! Sets, lists and deletes retention rules. [`crate::oracle::retention`] judges what they trim.
+//! Sets, lists and deletes retention rules. [`crate::oracle::retention`] checks the events that the rules trim.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,8 @@ use crate::oracle::removals::RETAINED;
 use crate::violation::{Checked, Violation};
 use crate::workload::answer::unreadable;
 
-/// By prefix, whether a rule exists. `None` means that a request with an unknown outcome may change it at any time.
+/// Whether a retention rule exists for each stream prefix. `None` means that an unanswered request may create or delete
+/// the rule at any time.
 #[derive(Debug, Default)]
 pub(super) struct Rules(BTreeMap<String, Option<bool>>);
 
@@ -85,7 +86,7 @@ impl<'a> Client<'a> {
         require_reply(reply.text() == Ok("OK"), "retention", &line, &reply)
     }
 
-    /// Returns whether the server has confirmed that the rule is gone.
+    /// Sends `ERETAIN DELETE`, and returns whether the server confirmed that the retention rule no longer exists.
     pub(super) async fn delete_rule(
         &mut self,
         rule: &RetentionRule,

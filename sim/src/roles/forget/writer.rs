@@ -1,4 +1,5 @@
-//! Appends events whose content can be found in any file, and repeats appends whose events may be erased or trimmed.
+//! Appends events with marker content that a search of raw files can recognise, and retries appends whose events may
+//! have been erased or trimmed.
 
 use bytes::Bytes;
 use sierradb_io::Prng;
@@ -33,7 +34,7 @@ pub(super) struct Write {
     rival: Option<Seen>,
 }
 
-/// The tag that only this event has.
+/// Returns the unique tag of the event with this id.
 pub(super) fn tag_of(id: u128) -> String {
     word_of(id).repeat(3)
 }
@@ -61,7 +62,8 @@ impl Client<'_> {
         self.store(&writes).await
     }
 
-    /// Appends half a segment to the first stream, with small events of its neighbour in the same frames.
+    /// Appends half a segment of large events to the first stream. Each transaction also has a small event for another
+    /// stream.
     pub(super) async fn fill(&mut self, draw: &mut Prng) -> Checked {
         let [large, _, small, ..] = self.app.streams.as_slice() else { return Ok(()) };
         for _ in 0..2 {
@@ -78,8 +80,8 @@ impl Client<'_> {
         Ok(())
     }
 
-    /// Appends an event, and another one with the id that the notice of its erasure would get. Returns the first one if both
-    /// are committed.
+    /// Appends an event, plus a second event that occupies the id of the first event's future erasure notice. Returns
+    /// the first event if the transaction committed.
     pub(super) async fn take_notice_id(
         &mut self,
         stream: &Stream,
@@ -104,7 +106,7 @@ impl Client<'_> {
 
     fn draft_with_id(&self, id: u128, stream: &Stream, len: usize, draw: &mut Prng) -> Draft {
         let mut payload: Vec<u8> = word_of(id).bytes().cycle().take(len).collect();
-        // A sector of zeros makes the frame need a mask.
+        // A whole sector of zeros forces the store to apply an XOR mask to the frame.
         if let Some(zeros) = payload.get_mut(100..1_200).filter(|_| draw.chance(2, 3)) {
             zeros.fill(0);
         }
@@ -116,7 +118,7 @@ impl Client<'_> {
             timestamp_ns: draw.chance(1, 2).then(|| (EARLY_MS + draw.below(100)) * 1_000_000),
             payload: payload.into(),
             metadata: if draw.chance(1, 2) { tag_of(id).into() } else { Bytes::new() },
-            // The filters of other roles use the second tag.
+            // The tag `a` makes the event match the filters of other roles.
             tags: if draw.chance(1, 2) { vec![tag_of(id).into(), "a".into()] } else { Vec::new() },
         }
     }

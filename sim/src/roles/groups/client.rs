@@ -1,4 +1,5 @@
-//! The connection of a worker or of the operator. It reconnects, and rejects the errors that no fault can explain.
+//! The connection of a worker or of the operator. It reconnects as needed, and tolerates only errors that a fault can
+//! explain.
 
 use sierradb_io::Prng;
 use sierradb_protocol::{ErrorCode, Value};
@@ -16,13 +17,14 @@ pub(super) struct Client<'a> {
     pub(super) group: &'a Group<'a>,
     pub(super) link: Option<Link>,
     pub(super) consumer: String,
-    /// The `COUNT` of its reads. It is fixed, because a repeated batch ignores it.
+    /// The `COUNT` of this client's `EGROUP READ` requests. It never changes, because the server ignores `COUNT` when
+    /// it redelivers a batch.
     pub(super) count: usize,
-    /// A batch that the worker has neither finished nor given back.
+    /// A batch that the worker has neither acknowledged nor released.
     pub(super) kept: Option<Batch>,
-    /// The last error that a fault excused.
+    /// The last error that was tolerated as the result of an injected fault.
     pub(super) last_error: String,
-    /// The era of the current step. No request of that step is sent in a later one.
+    /// The era in which the current step began. The step sends no more requests once the era has changed.
     era: usize,
 }
 
@@ -61,7 +63,7 @@ impl<'a> Client<'a> {
                 self.seat.stage.world.advance()?;
                 self.group.created();
             }
-            // The restored log ends before the start of the group.
+            // After a restore, the group's start position may lie beyond the end of the log.
             Some(Value::Error { code: ErrorCode::InvalidArg, .. })
                 if era > 0 && arguments.contains("MAP") =>
             {
@@ -73,7 +75,7 @@ impl<'a> Client<'a> {
         Ok(self.group.exists.get())
     }
 
-    /// Connects to any member, unless it has a connection.
+    /// Connects to a random member, unless the client is already connected.
     pub(super) async fn connect(&mut self, draw: &mut Prng) {
         if !self.is_connected() {
             self.link = self.seat.connect_any(draw).await;
@@ -93,7 +95,7 @@ impl<'a> Client<'a> {
         let Some(Value::Error { code, text }) = &reply else { return Ok(reply) };
         match code {
             ErrorCode::ReadErr => self.seat.stage.world.read_failed(None, text)?,
-            // The finale requires that these errors end.
+            // Tolerate these errors here. The finale checks that they stop after the faults.
             ErrorCode::TryAgain
             | ErrorCode::ClusterDown
             | ErrorCode::Timeout

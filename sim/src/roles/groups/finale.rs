@@ -11,11 +11,13 @@ use crate::workload::stage::{now_ms, sleep_ms};
 /// How long a healthy cluster may deliver nothing although events are left.
 const PATIENCE_MS: u64 = 15_000;
 const POLL_MS: u64 = 200;
-/// A drain stops after this many batches and checks how far it has come, because some servers reply with one event at a time.
+/// The maximum number of batches in one drain, after which only the progress so far is checked. Needed because some
+/// server configurations return one event per batch.
 const MOST_BATCHES: u32 = 80;
 
 impl Client<'_> {
-    /// Works until the events that clients have seen are done or parked. With `retries`, none may stay parked.
+    /// Processes batches until every event that clients have seen is done or parked. If `retries` is true, also retries
+    /// parked streams until none is left.
     pub(super) async fn drain(&mut self, retries: bool, draw: &mut Prng) -> Checked {
         self.seat.until_calm().await;
         let (ends, mut progress_ms, mut batches) = (self.seat.floors(), now_ms(), 0);
@@ -79,7 +81,7 @@ impl Client<'_> {
             .copied()
             .chain(parked.iter().map(|it| it.partition_sequence))
             .collect();
-        // A crash between the two requests may have set the group back.
+        // A crash between `INFO` and `PARKED` may have rolled the group back, making the two replies inconsistent.
         if self.seat.healthy_since_ms() != Some(since_ms) {
             return Ok(false);
         }

@@ -23,7 +23,7 @@ const FILTERS: [&str; 7] = [
 pub(super) struct Group<'a> {
     pub(super) seat: &'a Seat,
     pub(super) name: RefCell<String>,
-    /// The arguments of `CREATE` after the name. They are empty until they are drawn.
+    /// The arguments of `EGROUP CREATE` after the group name. Empty until they are generated on first use.
     arguments: RefCell<String>,
     /// Whether a `CREATE` has succeeded in this era.
     pub(super) exists: Cell<bool>,
@@ -57,14 +57,14 @@ impl<'a> Group<'a> {
             return era;
         }
         self.model.borrow_mut().begin_era();
-        // The model cannot know where a group starts whose `CREATE` got no reply in the old history.
+        // Abandon a group whose `CREATE` went unanswered in the previous era, because its start position is unknown.
         if !self.exists.replace(false) {
             self.abandon();
         }
         era
     }
 
-    /// Continues with a group of another name.
+    /// Stops using the current group, and switches to a new group name.
     pub(super) fn abandon(&self) {
         self.name.borrow_mut().push('x');
         self.forget();

@@ -43,7 +43,7 @@ impl Client<'_> {
         Ok(Some(listed))
     }
 
-    /// Returns the position of each partition.
+    /// Sends `EGROUP INFO`, checks the reply, and returns the group's position in each partition.
     pub(super) async fn info(&mut self) -> Result<Option<Vec<u64>>, Violation> {
         let (world, floors) = (&self.seat.stage.world, self.seat.floors());
         let Some(reply) = self.ask("INFO", "").await? else { return Ok(None) };
@@ -61,7 +61,8 @@ impl Client<'_> {
         Ok(Some(info.partitions.iter().map(|it| it.next).collect()))
     }
 
-    /// Retries all streams, or one without its first `skipped` waiting versions.
+    /// Sends `EGROUP RETRY` for the stream `parked`, or for all parked streams if it is `None`. `skipped` is the number
+    /// of the stream's parked events to skip.
     pub(super) async fn retry(
         &mut self,
         parked: Option<&ParkedStream>,
@@ -91,7 +92,7 @@ impl Client<'_> {
         Ok(())
     }
 
-    /// Waits for one of the first events that are not done.
+    /// Sends `EGROUP WAIT` for one of the earliest events that the group has not processed.
     async fn wait_for_any(&mut self, draw: &mut Prng) -> Checked {
         let floors = self.seat.floors();
         let pending: Vec<(u16, u64)> = {
@@ -109,7 +110,7 @@ impl Client<'_> {
         self.wait(*place, pick(draw, &[0, 0, 500])).await.map(drop)
     }
 
-    /// Returns whether the event is done, if the server has said so.
+    /// Sends `EGROUP WAIT` and returns whether the group has processed the event, or `None` if the request failed.
     pub(super) async fn wait(
         &mut self,
         (partition, sequence): (u16, u64),
@@ -130,8 +131,8 @@ impl Client<'_> {
         Ok(Some(reply == Value::Integer(1)))
     }
 
-    /// Transfers the leadership of a random bucket. It is skipped beside the role `members`, which checks its own
-    /// transfers.
+    /// Transfers the leadership of a random bucket. Does nothing if the `members` role is active, because that role
+    /// checks the results of its own transfers.
     async fn transfer(&mut self, draw: &mut Prng) {
         let spec = self.seat.spec();
         let may_move =

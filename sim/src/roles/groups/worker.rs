@@ -1,4 +1,5 @@
-//! A worker takes batches, and finishes them, gives them back, parks them or keeps them for too long.
+//! A consumer group worker. It reads batches and then acknowledges, releases or parks them, or lets their leases
+//! expire.
 
 use sierradb_io::Prng;
 use sierradb_protocol::reply::GroupBatch;
@@ -12,7 +13,7 @@ use crate::violation::{Checked, Violation, require};
 use crate::workload::answer;
 use crate::workload::stage::{now_ms, sleep_ms};
 
-/// Asks for rows that only identify the events, which is much cheaper.
+/// The read option that returns only event ids, which is much cheaper than whole events.
 pub(super) const IDS_ONLY: &str = " FIELDS 1 event_id";
 
 impl Client<'_> {
@@ -49,7 +50,8 @@ impl Client<'_> {
         let Some(reply) =
             self.ask("READ", &format!("{} COUNT {count}{options}", self.consumer)).await?
         else {
-            // The request may still arrive, and would then replace a later delivery to this name.
+            // Switch consumer names: the unanswered request may still arrive, and would replace a later delivery to the
+            // old name.
             self.consumer = self.group.new_consumer();
             return Ok(None);
         };
@@ -131,7 +133,8 @@ impl Client<'_> {
                     if text.starts_with("delivery") =>
                 {
                     self.seat.stage.count("groups: expired");
-                    // In a cluster, an earlier leader may have carried out the request.
+                    // Only on a single server does this error prove that the request had no effect. In a cluster, a
+                    // previous leader may have applied it.
                     if may_succeed && is_single {
                         model.not_finished(batch, next);
                     }

@@ -37,7 +37,7 @@ fn install(machine: &Machine, files: &Files) {
     files.iter().for_each(|(path, bytes)| machine.host.put_file(path, bytes));
 }
 
-/// Appends to a key through a member until that succeeds.
+/// Appends an event with partition key number `key` through `machine`, retrying until it succeeds.
 async fn append(operator: &Operator<'_>, machine: usize, key: u32) -> Checked {
     let began_ms = now_ms();
     loop {
@@ -50,11 +50,12 @@ async fn append(operator: &Operator<'_>, machine: usize, key: u32) -> Checked {
     }
 }
 
-/// Starts a copy of a member's disk on a spare machine. The original must keep its place.
+/// Starts a server on a copy of a member's disk, on a spare machine. The cluster must reject the copy and keep the
+/// original.
 pub(super) async fn start(operator: &mut Operator<'_>, node: u8, is_older: bool) -> Checked {
     let fleet = operator.seat.fleet();
     let spare = fleet.with_standing(Standing::Spare).pop();
-    // The copy of a bucket's only voter is a majority by itself until it is told to stop.
+    // Require several voters: a copy of a bucket's only voter would form a majority on its own until a peer rejects it.
     let is_kept = |it: &&usize| operator.wishes.get(it).is_none_or(|wish| wish.verb == Verb::Keep);
     let kept = fleet.with_standing(Standing::Member).iter().filter(is_kept).count();
     let Some(spare) = spare.filter(|_| kept > 2 && operator.voter_count(kept) > 1) else {
@@ -98,7 +99,8 @@ pub(super) async fn start(operator: &mut Operator<'_>, node: u8, is_older: bool)
     Ok(())
 }
 
-/// Runs a server on an outdated directory for a while. It must return no stale data, and then it is retired.
+/// Briefly runs a server on an outdated data directory, checks that it returns no stale data, and then wipes its
+/// machine.
 pub(super) async fn run_refused(operator: &mut Operator<'_>, spare: usize) -> Checked {
     operator.begin_changes().await?;
     operator.seat.fleet().machine(spare).start();
@@ -121,8 +123,8 @@ async fn require_no_stale_read(operator: &Operator<'_>, machine: usize) -> Check
     }
 }
 
-/// Gives one of three nodes committed events that the other two lack. It must never serve them, must keep a copy of them,
-/// and must get the history of the majority. No other client is active.
+/// Creates committed events that only one of three nodes has. That node must never serve these events, must set its
+/// diverged log aside, and must adopt the majority's log. Runs while no other client is active.
 pub(super) async fn diverge(operator: &mut Operator<'_>, node: u8, key: u32) -> Checked {
     let (fleet, world) = (operator.seat.fleet(), &operator.seat.stage.world);
     let is_kept = operator.wishes.values().all(|wish| wish.verb == Verb::Keep);
@@ -156,7 +158,8 @@ pub(super) async fn diverge(operator: &mut Operator<'_>, node: u8, key: u32) -> 
     let is_set_aside = |(path, _): &(PathBuf, u64)| {
         path.starts_with(DIR) && path.to_string_lossy().contains("/diverged-")
     };
-    // The cluster looks settled while the node still compares its log with the leader's.
+    // Wait for the diverged log to be set aside, because the cluster already looks settled while the node is still
+    // comparing logs with the leader.
     let until_ms = now_ms() + COMPARED_WITHIN_MS;
     while now_ms() < until_ms && !fleet.machine(forked).host.files().iter().any(is_set_aside) {
         require_fork_hidden(operator, forked, key).await?;
@@ -171,7 +174,7 @@ pub(super) async fn diverge(operator: &mut Operator<'_>, node: u8, key: u32) -> 
     )
 }
 
-/// Appends events that the model does not know. The later ones record on disk that the first is committed.
+/// Appends three events without recording them in the model. The last two persist the fact that the first is committed.
 async fn append_unrecorded(operator: &Operator<'_>, machine: usize, key: u32) -> Checked {
     let (key, began_ms) = (operator.seat.stage.world.places.home_at(key).key, now_ms());
     for id in (FORKED_ID..).take(3).map(Uuid::from_u128) {

@@ -16,7 +16,7 @@ use crate::violation::{Checked, Violation, require};
 use crate::workload::answer::seen;
 use crate::workload::stage::now_ms;
 
-/// The sizes of the pages that an old client reads.
+/// The page sizes of the `EALL` reads that collect cursors before the database is replaced.
 const PAGES: [u64; 3] = [2, 10_000, 10_000];
 
 /// For each partition, the number of events that a cursor has seen.
@@ -30,7 +30,7 @@ pub(in crate::roles) struct Memory {
 }
 
 impl Memory {
-    /// Collects the id and some cursors from a member. Faults may leave them incomplete.
+    /// Fetches the database id and a few `EALL` cursors from a member. Faults may leave the result incomplete.
     pub(in crate::roles) async fn of(seat: &Seat) -> Self {
         let mut memory = Self::default();
         let Some(mut link) = seat.connect(seat.fleet().member(0)).await else { return memory };
@@ -121,7 +121,8 @@ async fn check_old_client(
     Ok(Some(()))
 }
 
-/// The cursor in a refusal must skip nothing that the client has not seen, and nothing that was written after the restore.
+/// Checks the replacement cursor that the server suggests when it rejects an old cursor. It must skip neither events
+/// that the client has not seen nor events written after the restore.
 async fn check_rewound(
     seat: &Seat,
     link: &mut Link,

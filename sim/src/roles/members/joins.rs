@@ -65,12 +65,12 @@ pub(super) async fn abandon(operator: &mut Operator<'_>, via: u8, after_ms: u64)
     let Some(spare) = spare.filter(|_| operator.is_cluster()) else { return Ok(()) };
     operator.begin_changes().await?;
     start_joiner(operator, spare, via);
-    // Crash the node at its admission at the latest. Another step covers the loss of a full member.
+    // Kill the node no later than its admission to the cluster. `LoseMachine` covers the loss of a full member.
     let (machine, until_ms) = (fleet.machine(spare), now_ms() + after_ms);
     machine.forbid_restart();
     machine.host.crash_at(CrashPoint::Mark("node.admitted", 1), CrashKind::Kill);
     let boots = machine.host.boots();
-    // The end of the faults disarms that crash, so the node is lost at that moment instead.
+    // The scheduled crash is cancelled when the fault phase ends, so kill the node then if it is still running.
     let was_quiet = operator.seat.stage.is_quiet();
     while now_ms() < until_ms
         && operator.seat.stage.is_quiet() == was_quiet
@@ -84,7 +84,7 @@ pub(super) async fn abandon(operator: &mut Operator<'_>, via: u8, after_ms: u64)
     Ok(())
 }
 
-/// Starts a node with another cluster name. It must exit, and leave no member behind.
+/// Starts a joining node with the wrong cluster name. It must exit without being added as a member.
 pub(super) async fn with_other_name(operator: &mut Operator<'_>, via: u8) -> Checked {
     let fleet = operator.seat.fleet();
     let spare = fleet.with_standing(Standing::Spare).pop();

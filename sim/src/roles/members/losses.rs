@@ -1,4 +1,4 @@
-//! Destroys a disk, a replica or a machine, once every bucket can do without it.
+//! Destroys a disk, a replica or a machine, after waiting until every bucket has enough replicas to survive the loss.
 
 use super::operator::Operator;
 use super::{Verb, orders};
@@ -11,12 +11,14 @@ use crate::workload::stage::{now_ms, sleep_ms};
 /// How long the operator waits for every bucket to have three voters.
 const REDUNDANT_WITHIN_MS: u64 = 4_000;
 
-/// A wait that exceeds the time for which an empty first node listens for its old peers.
+/// Longer than the time for which a cluster's first node, restarted on an empty disk, waits to be contacted by its
+/// former peers.
 const LISTENS_MS: u64 = 5_000;
 
-/// Kills the server of a member if the cluster can lose its data, and returns its machine and its node number.
+/// Kills a member's server if the cluster can survive losing that member's data. Returns the member's machine number
+/// and node number.
 ///
-/// An era has at most one such loss, and none if another fault may take a second copy away.
+/// An era has at most one such loss, and none if another fault could destroy a second replica.
 async fn stop_victim(
     operator: &mut Operator<'_>,
     node: u8,
@@ -53,7 +55,8 @@ async fn stop_victim(
     Ok(Some((machine, number)))
 }
 
-/// Restarts a node on an empty disk. It must serve nobody until it is replaced, and then have its old number.
+/// Restarts a node on an empty disk. The node must not serve clients before `ECLUSTER REPLACE`, and must keep its node
+/// number afterwards.
 pub(super) async fn disk(
     operator: &mut Operator<'_>,
     node: u8,
@@ -61,7 +64,8 @@ pub(super) async fn disk(
     old_disk_returns: bool,
 ) -> Checked {
     let fleet = operator.seat.fleet();
-    // An empty first node that no member reaches in time creates a new database, as `members.md` warns.
+    // Let the cluster settle before wiping its first node. If no member contacts that node in time, it creates a new
+    // database, as `members.md` warns.
     let launch = fleet.machine(fleet.member(node.into())).launch.get();
     if matches!(launch, Launch::First(_)) {
         operator.settle().await?;
@@ -121,7 +125,7 @@ pub(super) async fn replica(
     Ok(())
 }
 
-/// Switches a machine off for good, if the others can hold all copies.
+/// Permanently powers off a member, provided that enough members remain for the replication factor.
 pub(super) async fn machine(operator: &mut Operator<'_>, node: u8, via: u8) -> Checked {
     let fleet = operator.seat.fleet();
     let is_kept = operator.wishes.values().all(|wish| wish.verb == Verb::Keep);

@@ -21,27 +21,29 @@ pub(super) const RETRY_MS: u64 = 200;
 /// How long after the end of the faults every step must have succeeded.
 const PATIENCE_MS: u64 = 60_000;
 
-/// How long the operator waits for its turn before it lets the cluster settle, which another role may be waiting for.
+/// How long the operator waits for the lock on stopping and starting servers. It then settles the cluster, because the
+/// role holding the lock may be waiting for that.
 const TURN_MS: u64 = 5_000;
 
 /// The state that the operator last requested for a node.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Wish {
     pub(super) verb: Verb,
-    /// An order without a reply, which may still take effect. The node gets no other order until the cluster has settled.
+    /// An unanswered command that may still take effect. No other command is sent for this node until the cluster has
+    /// settled.
     pub(super) in_doubt: Option<Verb>,
 }
 
-/// The reply to an order that was repeated until it got one.
+/// The outcome of a membership command that was retried until a node answered.
 #[derive(Debug)]
 pub(super) struct Outcome {
-    /// The text of the refusal, if it was refused.
+    /// The error text, if the command was rejected.
     pub(super) refusal: Option<String>,
     /// Whether an earlier attempt may still take effect.
     pub(super) is_in_doubt: bool,
 }
 
-/// The operator and its record of the present era.
+/// The cluster operator's state in the current era.
 pub(super) struct Operator<'a> {
     pub(super) seat: &'a Seat,
     era: usize,
@@ -55,7 +57,7 @@ pub(super) struct Operator<'a> {
     pub(super) dead: Option<usize>,
     /// Joins that were abandoned. Each may have left a member that never comes up.
     pub(super) abandoned: usize,
-    /// Whether an order to pause may still take effect.
+    /// Whether an unanswered `ECLUSTER MOVES` command may still take effect.
     pub(super) may_pause: bool,
     /// Spare machines that hold the old disk of a replaced node.
     pub(super) old_disks: BTreeSet<usize>,
@@ -76,7 +78,7 @@ impl<'a> Operator<'a> {
         }
     }
 
-    /// Forgets the cluster that a restore or a recovery has replaced.
+    /// Resets the operator's state if a restore or recovery has replaced the cluster.
     fn follow_era(&mut self) {
         if self.era != self.seat.stage.era() {
             *self = Self::new(self.seat);
@@ -133,7 +135,7 @@ impl<'a> Operator<'a> {
         if factor % 2 == 1 && copies.is_multiple_of(2) { copies.saturating_sub(1) } else { copies }
     }
 
-    /// Tells the model that members may change. It first waits until the founders have created the buckets.
+    /// Prepares the model for membership changes, after waiting until the founding nodes have created the buckets.
     pub(super) async fn begin_changes(&mut self) -> Checked {
         let (fleet, disks) = (self.seat.fleet(), &self.seat.stage.world.disks);
         let began_ms = now_ms();
@@ -145,7 +147,7 @@ impl<'a> Operator<'a> {
         }
         let rotten = fleet.machines.iter().position(|machine| machine.has_rot.get());
         let rotten = rotten.and_then(|machine| disks.node_on(machine));
-        // Other roles stop servers too.
+        // Treat the run as fault-free only if this is the only role, because other roles also stop servers.
         let spec = self.seat.spec();
         let is_undisturbed =
             spec.nemesis.is_empty() && spec.roles.len() == 1 && !self.seat.replaces_soon();
@@ -160,7 +162,7 @@ impl<'a> Operator<'a> {
         Ok(())
     }
 
-    /// The replica ids that each bucket started with, once they are on a disk.
+    /// Returns the replica ids of each bucket's initial voters, or `None` if they are not on any disk yet.
     fn first_voters(&self) -> Option<Vec<Vec<u64>>> {
         let (fleet, buckets) = (self.seat.fleet(), self.seat.stage.world.buckets);
         let members = fleet.with_standing(Standing::Member);
@@ -208,7 +210,7 @@ impl<'a> Operator<'a> {
         self.seat.connect(machine).await?.ask_line(line).await
     }
 
-    /// Sends an order to one member after another until one acknowledges or refuses it.
+    /// Sends the command `line` to each member in turn until one acknowledges or rejects it.
     pub(super) async fn insist(&self, via: u8, line: &str) -> Result<Outcome, Violation> {
         let (began_ms, mut is_in_doubt, mut via) = (now_ms(), false, u64::from(via));
         loop {

@@ -1,4 +1,4 @@
-//! Sends `ECLUSTER` orders and judges their replies.
+//! Sends `ECLUSTER` membership commands and checks their replies.
 
 use futures_util::future::join_all;
 use sierradb_protocol::{ErrorCode, Value};
@@ -15,10 +15,11 @@ use crate::workload::stage::{now_ms, sleep_ms};
 /// A node number that no cluster has.
 const NO_NODE: u16 = 999;
 
-/// A cluster without a fault for this long has its leaders and links.
+/// After this long without faults, a cluster is assumed to have elected all leaders and connected all nodes.
 const STEADY_MS: u64 = 6_000;
 
-/// How long the leaders of an undisturbed cluster take to learn of a pause and finish their steps in flight.
+/// How long the leaders of a fault-free cluster need to learn of `ECLUSTER MOVES PAUSE` and finish their in-flight
+/// membership changes.
 const PAUSE_SPREADS_MS: u64 = 2_000;
 
 impl Verb {
@@ -40,7 +41,7 @@ fn is_steady(operator: &Operator<'_>, since_ms: u64) -> bool {
     is_sound && since.is_some_and(|it| it + STEADY_MS <= since_ms)
 }
 
-/// Sends orders at the same time.
+/// Sends membership commands concurrently, skipping any that conflict with another or with an unanswered command.
 pub(super) async fn give(operator: &mut Operator<'_>, orders: &[Order]) -> Checked {
     let (fleet, mut chosen) = (operator.seat.fleet(), Vec::new());
     for order in orders {
@@ -54,7 +55,8 @@ pub(super) async fn give(operator: &mut Operator<'_>, orders: &[Order]) -> Check
     if operator.is_cluster() { send(operator, &chosen).await } else { Ok(()) }
 }
 
-/// Sends each order for a machine through a member, and records what was acknowledged.
+/// Sends membership commands concurrently, and records their outcomes. Each entry holds the target machine, the
+/// subcommand and the member to send it to.
 pub(super) async fn send(operator: &mut Operator<'_>, orders: &[(usize, Verb, u8)]) -> Checked {
     operator.begin_changes().await?;
     let (fleet, mut lines) = (operator.seat.fleet(), Vec::new());
@@ -107,7 +109,8 @@ fn record(
         }
     }
     wish.in_doubt = wish.in_doubt.or(is_in_doubt.then_some(verb));
-    // Of two orders to remove a node, the first may be refused and the second acknowledged.
+    // Use the accumulated state instead of this reply: of two commands to remove a node, the first may be rejected and
+    // the second acknowledged.
     let is_leaving = wish.verb == Verb::Remove || wish.in_doubt == Some(Verb::Remove);
     if operator.dead != Some(machine) {
         let standing = if is_leaving { Standing::Changing } else { Standing::Member };
@@ -116,7 +119,8 @@ fn record(
     Ok(())
 }
 
-/// Whether the order leaves enough nodes. `None` if the operator cannot know how many are active.
+/// Returns whether applying `verb` to `machine` leaves enough active nodes, or `None` if the number of active nodes is
+/// uncertain.
 async fn is_safe(operator: &Operator<'_>, machine: usize, verb: Verb, via: u8) -> Option<bool> {
     let fleet = operator.seat.fleet();
     let is_certain = operator.wishes.values().all(|wish| wish.in_doubt.is_none());
@@ -127,7 +131,8 @@ async fn is_safe(operator: &Operator<'_>, machine: usize, verb: Verb, via: u8) -
     let mut kept = fleet.with_standing(Standing::Member);
     kept.extend(operator.dead);
     kept.retain(is_kept);
-    // A node that has just joined counts only once it is active.
+    // Ask the cluster for the node states, because a newly joined node counts towards the minimum only once it is
+    // active.
     let nodes = view::nodes(&mut operator.seat.connect(fleet.member(via.into())).await?).await?;
     let active = nodes.values().filter(|row| row.state == "active").count();
     let is_known = active == kept.len() && nodes.values().all(|row| row.state != "joining");
@@ -135,7 +140,7 @@ async fn is_safe(operator: &Operator<'_>, machine: usize, verb: Verb, via: u8) -
     is_known.then(|| !is_lost || active > operator.voter_count(active))
 }
 
-/// Sends orders that must be refused, whatever the faults.
+/// Sends invalid `ECLUSTER` commands, which must be rejected even during faults.
 pub(super) async fn nonsense(operator: &mut Operator<'_>, via: u8) -> Checked {
     let machine = operator.seat.fleet().member(via.into());
     let (own, buckets) = (operator.number_of(machine).await?, operator.seat.stage.world.buckets);
@@ -161,7 +166,8 @@ pub(super) async fn nonsense(operator: &mut Operator<'_>, via: u8) -> Checked {
     Ok(())
 }
 
-/// Pauses all moves and gives an order. In an undisturbed cluster, no bucket's members may change until moves are resumed.
+/// Pauses replica moves and sends a membership command. In a fault-free cluster, no bucket's membership may change
+/// until moves are resumed.
 pub(super) async fn pause(operator: &mut Operator<'_>, order: Order, for_ms: u64) -> Checked {
     if !operator.is_cluster() {
         return Ok(());
@@ -184,7 +190,7 @@ pub(super) async fn pause(operator: &mut Operator<'_>, order: Order, for_ms: u64
     set_paused(operator, order.via, "RESUME").await
 }
 
-/// Pauses or resumes moves.
+/// Sends `ECLUSTER MOVES` with `word`, which is `PAUSE` or `RESUME`.
 pub(super) async fn set_paused(operator: &mut Operator<'_>, via: u8, word: &str) -> Checked {
     let outcome = operator.insist(via, &format!("ECLUSTER MOVES {word}")).await?;
     operator.may_pause |= outcome.is_in_doubt;
@@ -204,7 +210,8 @@ fn holders(operator: &Operator<'_>) -> Result<Vec<[Vec<u64>; 2]>, Violation> {
         .collect())
 }
 
-/// Transfers the leadership of a bucket. In a settled cluster, that must succeed exactly for its voters.
+/// Transfers the leadership of a bucket. In a settled cluster, the transfer must succeed if and only if the target node
+/// is a voter of the bucket.
 pub(super) async fn transfer(
     operator: &mut Operator<'_>,
     via: u8,

@@ -1,4 +1,5 @@
-//! Checks that the cluster ends up as the operator ordered, in the view of every node and on every disk.
+//! Checks that the cluster reaches the membership that the operator requested, both as every node reports it and on
+//! every disk.
 
 use std::collections::BTreeMap;
 
@@ -14,13 +15,13 @@ use crate::workload::stage::{now_ms, sleep_ms};
 /// How long a healthy cluster may take to settle.
 const SETTLES_WITHIN_MS: u64 = 60_000;
 
-/// After the faults, an order without a reply has taken effect or timed out within this time.
+/// Once the faults have ended, an unanswered membership command takes effect or times out within this time.
 const DOUBT_MS: u64 = 11_000;
 
 /// The state of each node, by number.
 type States = BTreeMap<usize, &'static str>;
 
-/// Repeats the orders that had no reply, and waits until nothing differs from what was ordered.
+/// Resends unanswered membership commands, and waits until the cluster matches the requested state.
 pub(super) async fn run(operator: &mut Operator<'_>) -> Checked {
     operator.seat.does("waiting for the cluster to settle");
     resolve_doubts(operator).await?;
@@ -92,7 +93,7 @@ async fn compare(operator: &Operator<'_>) -> Checked {
     }
     let kept =
         fleet.with_standing(Standing::Member).iter().filter(|it| verb(it) == Verb::Keep).count();
-    // A dead node is marked as gone only if the others can hold all copies.
+    // A dead node is marked as `gone` only if enough nodes remain for the replication factor.
     if operator.dead.is_some_and(|dead| verb(&dead) == Verb::Keep)
         && kept < fleet.factor.get().into()
     {
@@ -105,7 +106,8 @@ async fn compare(operator: &Operator<'_>) -> Checked {
     Ok(())
 }
 
-/// Returns the voters and the learners of each bucket, if they are on the disks of active nodes and on no others.
+/// Checks that each bucket's replicas are on active nodes, and that no other member has the bucket's log. Returns each
+/// bucket's voters and learners.
 fn compare_disks(
     operator: &Operator<'_>,
     states: &States,
@@ -165,7 +167,8 @@ async fn compare_view(
     let mut nodes = view::nodes(&mut link).await.ok_or_else(silent)?;
     let known = nodes.len();
     nodes.retain(|node, row| states.contains_key(node) || row.state != "joining");
-    // A node that dies before the leader has seen it up never becomes active, so it holds nothing and is never `gone`.
+    // Accept `joining` for a dead node. If it died before the leader saw it up, it never became active, has no
+    // replicas, and is never marked `gone`.
     for (node, row) in &mut nodes {
         if row.state == "joining" && states.get(node) == Some(&"gone") {
             "gone".clone_into(&mut row.state);

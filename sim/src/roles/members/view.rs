@@ -37,7 +37,7 @@ pub(super) async fn rows(link: &mut Link, subcommand: &str) -> Option<Vec<Value>
     }
 }
 
-/// The nodes by number, as the node of `link` sees them.
+/// Returns the connected server's `ECLUSTER NODES` rows, by node number.
 pub(super) async fn nodes(link: &mut Link) -> Option<BTreeMap<usize, NodeRow>> {
     let node = |row: &Value| {
         let (address, status) = (text(field(row, "client_address")), text(field(row, "status")));

@@ -11,7 +11,7 @@ use crate::violation::{Checked, Violation, require};
 /// The name of this role's checker.
 const CHECKER: &str = "monitor";
 
-/// A violation of this role.
+/// Creates a violation attributed to the `monitor` checker.
 pub(super) fn violation(code: &str, detail: impl Into<String>) -> Violation {
     Violation::new(CHECKER, code, detail)
 }
@@ -66,7 +66,7 @@ pub(super) fn number(object: &Json, name: &str) -> u64 {
     field(object, name).as_u64().unwrap_or(u64::MAX)
 }
 
-/// A string, or an empty one for any other value.
+/// Returns `value` as a string, or `""` if it is not a string.
 pub(super) fn text(value: &Json) -> &str {
     value.as_str().unwrap_or_default()
 }
@@ -83,7 +83,7 @@ pub(super) fn extend(object: &mut Json, more: Json) {
     }
 }
 
-/// Checks the fields of `found` that `expected` has.
+/// Checks that every field of `expected` has the same value in `found`.
 pub(super) fn same_fields(code: &str, found: &Json, expected: &Json) -> Checked {
     let mut fields = expected.as_object().into_iter().flatten();
     let has_all = fields.all(|(name, value)| field(found, name) == value);

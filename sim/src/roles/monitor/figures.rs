@@ -1,5 +1,5 @@
-//! Parses `INFO` and `/metrics`, and checks what must hold for them at any time: their syntax, their fixed values, and the
-//! relations between their fields. The names and types of the metrics come from the reference page.
+//! Parses `INFO` and `/metrics`, and checks their invariants: valid syntax, constant values, and the relations between
+//! fields. The expected names and types of the metrics come from `metrics.md`.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -97,7 +97,8 @@ const SAME_IN_INFO: [(&str, &str); 27] = [
     ("sierradb_subscription_throttled_total", "subscriptions.throttled"),
 ];
 
-/// Values by name. A field of `INFO` is named `section.field`, and a sample as in the scrape, with its labels.
+/// The values parsed from `INFO` or `/metrics`, by name. An `INFO` field is named `section.field`. A metric sample's
+/// name includes its labels.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Figures {
     /// The sections of `INFO` in lower case, in the order of the reply.
@@ -152,24 +153,24 @@ impl Figures {
         Ok(())
     }
 
-    /// A value, if it is present.
+    /// Returns the value of the field or metric `name`, if present.
     pub(super) fn get(&self, name: &str) -> Option<&str> {
         self.values.get(name).map(String::as_str)
     }
 
-    /// A whole number that must be present.
+    /// Returns the field or metric `name` as an integer. Fails if it is missing or not an integer.
     pub(super) fn number(&self, name: &str) -> Result<u64, Violation> {
         let parsed = self.get(name).and_then(|value| value.parse().ok());
         parsed.ok_or_else(|| violation("figure/missing", format!("{name} is {:?}", self.get(name))))
     }
 
-    /// The values whose names start with `prefix`, by the rest of their names.
+    /// Returns the values whose names start with `prefix`, keyed by the name without the prefix.
     pub(super) fn below(&self, prefix: &str) -> BTreeMap<&str, &str> {
         let from = self.values.range(prefix.to_owned()..);
         from.map_while(|(name, value)| Some((name.strip_prefix(prefix)?, value.as_str()))).collect()
     }
 
-    /// Checks one value.
+    /// Checks that the field or metric `name` equals `expected`.
     pub(super) fn expect(&self, name: &str, expected: impl Display) -> Checked {
         let expected = expected.to_string();
         ensure(self.get(name) == Some(&expected), &code_of(name), || {
@@ -177,7 +178,7 @@ impl Figures {
         })
     }
 
-    /// Checks several numbers.
+    /// Checks that each named field or metric has its expected value.
     pub(super) fn expect_all(&self, expected: &[(&str, u64)]) -> Checked {
         expected.iter().try_for_each(|(name, value)| self.expect(name, value))
     }
@@ -224,7 +225,8 @@ impl Figures {
         same("info/cause", "the presence of append_refusing_cause", has_cause, is_refusing)
     }
 
-    /// Checks a scrape against the `INFO` of a server that was idle between the two, except for the `skipped` metrics.
+    /// Checks that these metrics, except `skipped`, agree with `info`. The server must have been idle between the
+    /// scrape and the `INFO` request.
     pub(super) fn check_agreement(&self, info: &Self, skipped: &[&str]) -> Checked {
         for (metric, name) in SAME_IN_INFO.iter().filter(|(it, _)| !skipped.contains(it)) {
             self.expect(metric, info.number(name)?)?;
@@ -240,7 +242,7 @@ impl Figures {
     }
 }
 
-/// The signature for a wrong value, which leaves out the labels.
+/// Returns the violation code for a wrong value of `name`, without any metric labels.
 fn code_of(name: &str) -> String {
     format!("figure/{}", name.split('{').next().unwrap_or_default())
 }

@@ -1,4 +1,4 @@
-//! Finds out what a machine's data directory holds, with the independent reader, and checks `INFO` against it.
+//! Reads a machine's data directory with the independent reader, and checks `INFO` against the contents.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -23,20 +23,20 @@ pub(super) struct Segment {
     /// The offset and the length of each frame.
     pub(super) frames: Vec<(u64, u64)>,
     pub(super) events: u64,
-    /// The size of its index file, if it is sealed.
+    /// The size of the segment's index file, if the segment is sealed.
     pub(super) index_bytes: Option<u64>,
     /// The sizes of the secondary index files whose range ends with this segment, widest range first.
     pub(super) secondary_bytes: BTreeMap<PathBuf, u64>,
 }
 
 impl Segment {
-    /// The end of its last frame.
+    /// Returns the end offset of the segment's last frame.
     pub(super) fn used_bytes(&self) -> u64 {
         self.frames.last().map_or(HEADER_BYTES, |(offset, len)| offset + len)
     }
 }
 
-/// The contents of some buckets on one machine.
+/// The events, segments and index files of selected buckets on one machine's disk.
 #[derive(Debug, Default)]
 pub(super) struct Holdings {
     readers: BTreeMap<u16, (PathBuf, LogReader)>,
@@ -48,9 +48,10 @@ pub(super) struct Holdings {
     pub(super) segments: BTreeMap<(u16, u64), Segment>,
     /// The sizes of the merged index files.
     pub(super) runs: Vec<u64>,
-    /// Whether nodes are down. Entries of a leader without a majority are then on disk but are not counted.
+    /// Whether some nodes are down. A leader without a majority may then have uncommitted entries on disk that `INFO`
+    /// does not count.
     pub(super) has_outage: bool,
-    /// By bucket, the size of the frames at its end that a leader has appended without a request.
+    /// For each bucket, the size of the frames at the end of the log that the leader appended without a client request.
     trailing_bytes: BTreeMap<u16, u64>,
 }
 
@@ -63,7 +64,7 @@ impl Holdings {
         Self { readers: buckets.into_iter().map(reader).collect(), ..Self::default() }
     }
 
-    /// Reads what was written since the last call.
+    /// Reads the frames written since the last call, and updates the sizes of the index files.
     pub(super) fn refresh(&mut self, host: &SimHost) {
         let files: BTreeMap<PathBuf, u64> = host.files().into_iter().collect();
         self.runs.clear();
@@ -77,7 +78,8 @@ impl Holdings {
                 segment.frames.push((frame.offset, frame.len));
                 self.newest_ns = self.newest_ns.max(frame.append_time_ns);
                 let trailing = self.trailing_bytes.entry(bucket).or_default();
-                // A leader saves the progress of groups and of trims by itself, also when it has just lost its majority.
+                // A leader appends notes on group progress and trims without a client request, even just after losing
+                // its majority.
                 let is_own = frame.events.iter().all(|it| {
                     let is_upkeep =
                         it.stream == "removals" && (it.name == "elapsed" || it.name == "trimmed");
@@ -96,7 +98,8 @@ impl Holdings {
             self.runs.extend(files.iter().filter(|(path, _)| is_run(path)).map(|(_, len)| *len));
         }
         for segment in self.segments.values_mut() {
-            // If recovery has cut off all later segments, this one is written again, and its old index file is not used.
+            // If recovery discarded all later segments, this segment is active again, and the server ignores its old
+            // index file.
             let has_next =
                 files.contains_key(&segment.path.with_file_name(segment_name(segment.number + 1)));
             segment.index_bytes =
@@ -136,7 +139,8 @@ impl Holdings {
         self.readers.keys().filter(|it| !self.segments.contains_key(&(**it, 1))).count() as u64
     }
 
-    /// Checks the figures of an idle server. With `may_roll_early`, a bucket may have begun a segment that has no frame yet.
+    /// Checks an idle server's event, stream and segment statistics against the disk. If `may_roll_early`, each bucket
+    /// may have started a new segment that has no frame yet.
     pub(super) fn check(&self, info: &Figures, may_roll_early: bool) -> Checked {
         let (sealed, live): (Vec<_>, Vec<_>) =
             self.segments.values().partition(|it| it.index_bytes.is_some());
@@ -157,7 +161,7 @@ impl Holdings {
         info.expect_between("segments.live_index_bytes", live_events, u64::MAX)
     }
 
-    /// Checks the figures of the index files of a server that has finished its merges.
+    /// Checks the index statistics in `INFO` against the index files. The server must have finished merging them.
     pub(super) fn check_index(&self, info: &Figures) -> Checked {
         let mut sealed = BTreeMap::<u16, u64>::new();
         for segment in self.segments.values().filter(|it| it.index_bytes.is_some()) {

@@ -31,7 +31,7 @@ const ACCEPT: [(&str, bool); 12] = [
     ("Accept: text/plain; q=0.1\r\nAccept: application/openmetrics-text; q=0.2, */*\r\n", true),
 ];
 
-/// A response, or a request that the trace collector received.
+/// An HTTP message: either a server's response, or a request received by the trace collector.
 #[derive(Debug, Clone)]
 pub(super) struct Message {
     pub(super) first_line: String,
@@ -41,7 +41,8 @@ pub(super) struct Message {
 }
 
 impl Message {
-    /// Parses a message. It returns `None` if the message is incomplete, unless it `is_head` and so has no body.
+    /// Parses an HTTP message, or returns `None` if it is incomplete. `is_head` marks a response to `HEAD`, which has
+    /// no body.
     pub(super) fn parse(bytes: &[u8], is_head: bool) -> Option<Self> {
         let (head, body) = std::str::from_utf8(bytes).ok()?.split_once("\r\n\r\n")?;
         let mut lines = head.lines();
@@ -77,7 +78,7 @@ pub(super) async fn exchange(
     Message::parse(&bytes, request.starts_with("HEAD"))
 }
 
-/// Draws the `Accept` headers of a scrape, and returns them with whether they prefer OpenMetrics.
+/// Picks random `Accept` headers for a scrape. Also returns whether they prefer OpenMetrics.
 pub(super) fn draw_accept(draw: &mut Prng) -> (&'static str, bool) {
     pick(draw, &ACCEPT)
 }

@@ -1,7 +1,8 @@
-//! Inspects the servers after the faults have ended, while nobody else uses them. Every figure must then agree with the disks
-//! and with the model, and every tool must give the right verdict. The inspection may be repeated with some nodes stopped.
+//! Inspects the servers after the faults have ended, while no other client uses them. Every reported statistic must
+//! then agree with the disks and the model, and every command-line tool must report the correct status. The inspection
+//! may be repeated with some nodes stopped.
 //!
-//! Elections, repairs and merges take time, so a check fails only if it has failed for [`PATIENCE_MS`].
+//! Elections, repairs and merges take time, so a failing check is retried for [`PATIENCE_MS`].
 
 use std::collections::BTreeMap;
 
@@ -62,7 +63,7 @@ pub(super) async fn run(seat: &Seat, seed: u64, stops: u64) -> Checked {
     inspection.scrub(&layout).await?;
     seat.stage.count("inspections");
     let mut running: Vec<usize> = inspection.machines.values().copied().collect();
-    // Stopped nodes could be replaced in a cluster whose members change.
+    // Stop no nodes if the membership can change, because the cluster might replace them.
     if running.len() < 2 || stops == 0 || fleet.has_changed() || seat.replaces_soon() {
         return Ok(());
     }
@@ -152,7 +153,7 @@ impl Inspection<'_> {
         Ok(layout)
     }
 
-    /// Reads a member's disk, which must have exactly the buckets that the member is said to hold.
+    /// Reads a member's disk, and checks that it has logs for exactly the buckets that `layout` assigns to the member.
     fn read_disk(&self, layout: &Layout, node: u64, machine: usize) -> Result<Member, Violation> {
         let (fleet, world) = (self.seat.fleet(), &self.seat.stage.world);
         let (server, is_up) = (fleet.machine(machine), !self.stopped.contains(&machine));
@@ -191,7 +192,7 @@ impl Inspection<'_> {
         Ok(Member { machine, address: server.address(), is_up, holdings })
     }
 
-    /// Checks the figures of a node's own data, and returns its `INFO` and its metrics.
+    /// Checks a node's statistics about its local data against its disk, and returns its `INFO` and its metrics.
     async fn check_store(
         &mut self,
         layout: &Layout,
@@ -216,7 +217,8 @@ impl Inspection<'_> {
             shown.map(Iterator::collect),
             Some(flags),
         )?;
-        // `INFO` was read after the scrape, so the order clock's lead may have shrunk.
+        // Allow one second of difference: `INFO` was read after the scrape, and the order clock's lead over the wall
+        // clock may have shrunk in between.
         let ahead_s = info.number("server.order_clock_ahead_ms")? / 1_000;
         metrics.expect_between("sierradb_order_clock_ahead_seconds", ahead_s, ahead_s + 1)?;
         if let Some(Member { holdings, .. }) = layout.members.get(&node) {
@@ -311,7 +313,7 @@ impl Inspection<'_> {
         }
     }
 
-    /// Checks that `cluster wait` succeeds exactly if all nodes are up, and otherwise names those that are down.
+    /// Checks that `cluster wait` succeeds if all nodes are up, and otherwise fails and lists the nodes that are down.
     async fn check_wait(&mut self, layout: &Layout) -> Checked {
         let (_, machine) = self.any_running(layout);
         let exit = self
@@ -328,7 +330,7 @@ impl Inspection<'_> {
         down.try_for_each(|node| exit.expect(FAILED, &format!("\n  node {node} is down")))
     }
 
-    /// Scrubs one node, which must read all of its data and find nothing.
+    /// Runs a scrub on one node, and checks that it reads all of the node's data and finds no corruption.
     async fn scrub(&mut self, layout: &Layout) -> Checked {
         let (node, machine) = self.any_running(layout);
         let mut link = self.connect(machine).await?;
@@ -351,7 +353,8 @@ impl Inspection<'_> {
     }
 }
 
-/// Each node reports the buckets that it leads, so the sums over all nodes must agree with `EGROUP INFO`.
+/// Checks the consumer group metrics. Each node reports only the buckets that it leads, so the sum over all nodes must
+/// match `EGROUP INFO`.
 async fn check_groups(link: &mut Link, scrapes: &[Figures]) -> Checked {
     let mut groups = BTreeMap::new();
     for name in items(&ask(link, "EGROUP LIST").await?).iter().map(text) {

@@ -88,7 +88,7 @@ impl Layout {
         }
     }
 
-    /// The index of the last entry that a node has of a bucket. The first frame has the index 2.
+    /// Returns the index of the last log entry of `bucket` on `node`. The first frame has index 2.
     fn last_index(&self, node: u64, bucket: &Bucket) -> Option<u64> {
         let segments =
             self.members.get(&node)?.holdings.segments.values().filter(|it| it.bucket == bucket.id);
@@ -121,7 +121,7 @@ impl Layout {
         })
     }
 
-    /// The reply to `ECLUSTER LEADERS`.
+    /// Returns the expected reply to `ECLUSTER LEADERS`.
     pub(super) fn leaders(&self) -> Json {
         let address = |it: &Bucket| {
             it.leader.and_then(|node| self.members.get(&node)).map_or("", |it| &it.address)
@@ -202,7 +202,7 @@ impl Layout {
             .map(|it| format!("bucket {} has no leader: {}", it.id, self.no_majority(&[it])))
     }
 
-    /// Checks what node `own` says about the cluster in `INFO` and in its metrics.
+    /// Checks the cluster statistics in the `INFO` and metrics of node `own`.
     pub(super) fn check_figures(
         &self,
         own: u64,
@@ -246,7 +246,7 @@ impl Layout {
                     "sierradb_replication_lag_entries{{bucket=\"{}\",node=\"{node}\"}}",
                     bucket.id
                 );
-                // A new leader knows nothing about a replica that has been down since its election.
+                // The lag metric may be absent for a replica that has been down since the leader was elected.
                 if self.is_up(node) || metrics.get(&name).is_some() {
                     let [ahead, behind] =
                         [own, node].map(|it| self.last_index(it, bucket).unwrap_or(0));

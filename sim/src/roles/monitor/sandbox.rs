@@ -33,7 +33,7 @@ use crate::workload::stage::sleep_ms;
 
 const PORT: u16 = 9090;
 
-/// The id of the first connection of each process. It uses RESP3 and stays open.
+/// The id of the control connection: the first connection to each server process. It uses RESP3 and stays open.
 const CONTROL: u64 = 1;
 
 /// The uptime at which the server is restarted, so that its periodic scrub does not begin unexpectedly after ten
@@ -88,11 +88,11 @@ pub(super) struct Sandbox {
     connections: BTreeMap<u64, Connection>,
     holdings: Holdings,
     requests: RequestLog,
-    /// The lines that the ring `events` must have, except those about buckets and corruption.
+    /// The expected lines of the `events` ring log, excluding `bucket` and `damage` events.
     events: Vec<serde_json::Value>,
     /// The `run_id`, `database_id` and `peer_id` of the running process.
     identity: [String; 3],
-    /// The requests that were sent, until the role records them.
+    /// Sent requests that have not yet been added to the simulation's command coverage.
     pub(super) sent: Vec<String>,
 }
 
@@ -103,11 +103,12 @@ struct Process {
     started_wall_us: u64,
     /// The number of accepted connections, which is also the id of the latest one.
     accepted: u64,
-    /// The connections that were refused since the last sample.
+    /// The number of connections refused since the server last sampled its state.
     refused: u64,
-    /// The ids of the connections that tools made.
+    /// The ids of the connections opened by command-line tools.
     tool_ids: Vec<u64>,
-    /// The monotonic and the wall clock when the server last sampled itself, which it does once a second.
+    /// The monotonic and wall-clock times at which the server last sampled its state for the journal. It samples once a
+    /// second.
     sampled_us: (u64, u64),
     /// The number of stored appends. Each one needs its own fsync, because they never overlap.
     appends: u64,
@@ -119,7 +120,8 @@ struct Process {
     scrub_bytes: u64,
 }
 
-/// Lets all tasks run until they block. Simulated time advances only after that.
+/// Lets all tasks run until they block. Sleeping achieves this, because simulated time advances only when all tasks are
+/// blocked.
 async fn settle() {
     sleep_ms(1).await;
 }

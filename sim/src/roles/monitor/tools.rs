@@ -30,7 +30,7 @@ pub(super) struct Exit {
 }
 
 impl Exit {
-    /// Checks the exit code, and that stderr contains `message`. If that is empty, stderr must be empty.
+    /// Checks the exit code, and that stderr contains `message`. If `message` is empty, stderr must be empty.
     pub(super) fn expect(&self, code: u8, message: &str) -> Checked {
         let has_message = self.err.contains(message) && self.err.is_empty() == message.is_empty();
         self.ensure(self.code == code && has_message, &format!("{code} and {message:?}"))
@@ -49,7 +49,7 @@ impl Exit {
     }
 }
 
-/// The stdout and stderr of one run.
+/// The stdout and stderr of one tool invocation.
 #[derive(Default)]
 struct Buffers {
     out: Printed,
@@ -66,7 +66,8 @@ impl Console for Buffers {
     }
 }
 
-/// Runs a command line such as `cluster status --server n1:9090`. `http_address` is that of the local settings.
+/// Runs a command line such as `cluster status --server n1:9090`. `http_address` stands in for the `http.address` that
+/// `ping` would read from the local configuration.
 pub(super) async fn run(io: &Io, line: &str, http_address: Option<&str>) -> Exit {
     let words = ["sierradb"].into_iter().chain(line.split_whitespace());
     let tool = Tool::try_parse_from(words).expect("the role writes valid command lines");

@@ -1,5 +1,5 @@
-//! Polls the servers of the run while faults strike. It checks what must hold at any time: that the figures are consistent
-//! and within the bounds of the model, that counters never fall, and that only a real fault raises an alarm.
+//! Polls the main servers during the fault phase. Checks that their statistics are consistent and within the model's
+//! bounds, that counters never decrease, and that only a real fault raises an alarm.
 
 use std::collections::BTreeMap;
 
@@ -93,7 +93,8 @@ impl Watch {
         let stored: u64 = world.ghost.borrow().progress().sequences().values().sum();
         let submitted = stored.max(world.ledger.borrow().ids().len() as u64);
         let most = if seat.stage.era() == 0 { submitted } else { u64::MAX };
-        // A disk error can cut a recovery short, which is reported as corruption.
+        // A disk error can stop recovery early. The server then reports corruption, and may count fewer events than
+        // clients have seen.
         let is_complete = is_single && info.number("segments.quarantined")? == 0;
         info.expect_between("partitions.events", if is_complete { seen } else { 0 }, most)?;
         if world.trouble != Trouble::Errors && !fleet.machines.iter().any(|it| it.has_rot.get()) {
@@ -116,7 +117,8 @@ impl Watch {
     }
 }
 
-/// Checks that the HTTP port is alive whenever it is open, and says `starting` only before the server serves.
+/// Checks that `/livez` succeeds whenever the HTTP port is open, and that `/metrics` replies `starting` only until the
+/// server accepts clients.
 async fn scrape(seat: &Seat, machine: usize, draw: &mut Prng) -> Checked {
     let server = seat.fleet().machine(machine);
     let since_ms = server.calm_since_ms();

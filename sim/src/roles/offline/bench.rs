@@ -1,7 +1,7 @@
-//! The operator's machine, on which the tools run.
+//! The operator's machine, on which the offline tools run.
 //!
-//! It has its own runtime and clock. The tools pause for seconds and lose power, and none of that takes time in the world of
-//! the servers, whose idle seconds would cost more CPU than the tools do.
+//! It has its own runtime and clock, so the tools' long pauses and power losses do not advance the servers' simulated
+//! time. Simulating idle servers for that long would cost more CPU than running the tools.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -18,7 +18,8 @@ use crate::violation::{Checked, Violation};
 /// The path of the directory that the tools work on.
 pub(super) const DIR: &str = "/copy";
 
-/// Sets of tunables to minimise: the index files per merge, and the ids per pass of `verify`.
+/// Alternative sets of tunables to set to their minimum. The tunables are the number of index files per merge and of
+/// event ids per pass of `verify`.
 const KNOBS: [&[&str]; 4] = [
     &[],
     &["index.run_inputs"],
@@ -96,7 +97,7 @@ impl Bench {
         Directory::read(&self.host, DIR)
     }
 
-    /// Requires that the files at [`DIR`] are still those of `directory`.
+    /// Checks that the files at [`DIR`] are identical to `directory`.
     pub(super) fn require_unchanged(&self, code: &str, directory: &Directory) -> Checked {
         same(code, self.snapshot().differences(directory), Vec::new())
     }
@@ -118,8 +119,8 @@ impl Bench {
         fault
     }
 
-    /// Arranges a power loss or a disk error during work that takes `operations` disk operations. The tools read much before
-    /// they write, so the last operations are chosen more often.
+    /// Schedules a power loss or a disk error within the next `operations` disk operations. Late operations are
+    /// favoured, because the tools do most of their reading before they write.
     pub(super) fn arm_interruption(&mut self, operations: u64) {
         let draw = &mut self.draw;
         let point = match draw.below(6) {

@@ -10,16 +10,16 @@ const MAX_CORRECTED_BYTES: u64 = 4_096;
 /// The CRC-32C polynomial, with its bits reversed.
 const POLYNOMIAL: u32 = 0x82f6_3b78;
 
-/// One bucket of a copy, and of the intact directory that it was made from.
+/// One bucket of a corrupted copy, paired with the same bucket in the intact original.
 #[derive(Clone, Copy)]
 pub(super) struct Case<'a> {
     pub(super) original: &'a Directory,
     pub(super) copy: &'a Directory,
-    /// The log in the original.
+    /// The bucket's log in the intact original directory.
     pub(super) log: &'a Log,
 }
 
-/// The next segment file that is not all zero.
+/// The result of searching for the next segment file that is not all zeros.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Later {
     Nothing,
@@ -27,7 +27,7 @@ pub(super) enum Later {
     CorruptHeader,
 }
 
-/// The corruption at which startup ends the readable log.
+/// The position of the corruption at which startup stops reading the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Stop {
     pub(super) segment: u64,
@@ -118,7 +118,7 @@ impl<'a> Case<'a> {
         frames.rsplit(|frame| !self.is_intact(frame)).find(|run| !run.is_empty())
     }
 
-    /// Whether startup takes a segment's index file in place of its frames.
+    /// Returns whether startup loads a segment's index file instead of scanning its frames.
     pub(super) fn is_sealed(&self, segment: u64) -> bool {
         let name = self.name(segment, "idx");
         let (index, original) = (self.copy.bytes(&name), self.original.bytes(&name));
@@ -148,7 +148,8 @@ impl<'a> Case<'a> {
         if !is_before_sealed && around_end.any(|frame| self.is_intact(frame)) { count } else { 0 }
     }
 
-    /// Returns where startup meets corruption. This holds if the case [is proven](Self::is_proven).
+    /// Returns the position at which startup detects corruption. The result is valid only if
+    /// [`is_proven`](Self::is_proven) is true.
     pub(super) fn stop(&self) -> Option<Stop> {
         if !self.has_header(1) {
             return Some(Stop { segment: 1, offset: 0, last_index: 1 });
@@ -191,7 +192,8 @@ impl<'a> Case<'a> {
         self.durable_index() >= self.log.last_index()
     }
 
-    /// Whether the copy still proves that every affected frame was durable. Otherwise corruption may pass for a torn write.
+    /// Returns whether the copy still has evidence that every corrupt frame was once durable. Without it, corruption
+    /// may be mistaken for a torn write.
     pub(super) fn is_proven(&self) -> bool {
         let (durable_index, end) = (self.durable_index(), recorded_end(self.copy, self.log.bucket));
         let is_proven_in_segment = |frame: &Frame| {
@@ -209,7 +211,8 @@ impl<'a> Case<'a> {
         })
     }
 
-    /// Returns the fate of each frame, or `None` if it depends on more than the corrupt bytes.
+    /// Predicts the outcome of `--accept-hole` for each frame. Returns `None` if the corrupt bytes alone do not
+    /// determine it.
     pub(super) fn fates(&self) -> Option<Vec<Fate>> {
         let mut fates: Vec<Fate> = Vec::new();
         for (nth, frame) in self.log.frames.iter().enumerate() {
@@ -217,7 +220,8 @@ impl<'a> Case<'a> {
             let next = self.log.frames.get(nth + 1).filter(|next| next.segment == frame.segment);
             let is_identified = match self.header_flips(frame) {
                 _ if self.is_intact(frame) => true,
-                // The previous frame does not matter if the repair begins with this segment.
+                // The first frame of a segment is unpredictable here: the unidentified previous frame matters only if
+                // the repair starts in an earlier segment.
                 0 | 1 if frame.offset == PAGE && !follows => return None,
                 0 => follows || next.is_some_and(|next| self.header_flips(next) == 0),
                 1 => follows,
@@ -236,8 +240,8 @@ impl<'a> Case<'a> {
         self.is_recorded().then_some(fates)
     }
 
-    /// Whether a body with several wrong bits has the checksum of a body with one. A repair then corrects the wrong bit, as
-    /// `storage.md` says that it does about once in 100,000 cases.
+    /// Returns whether a frame body with several flipped bits has the same checksum as one with a single flipped bit. A
+    /// repair then corrects the wrong bit, which happens about once in 100,000 cases (see `storage.md`).
     pub(super) fn invites_miscorrection(&self) -> bool {
         self.affected().filter(|frame| self.header_flips(frame) <= 1).any(|frame| {
             let (segment, body) = (frame.segment, frame.offset + FRAME_HEADER);
@@ -250,7 +254,8 @@ impl<'a> Case<'a> {
         })
     }
 
-    /// Whether the index files and checkpoints that a repair finds know the end of every partition.
+    /// Returns whether a repair can determine every partition's last sequence from the remaining index files and
+    /// checkpoints.
     pub(super) fn knows_all_sequences(&self) -> bool {
         let is_only_header_lost = |last: &Frame, stop: Stop| {
             let first = self.log.segment(last.segment).first();
@@ -258,7 +263,7 @@ impl<'a> Case<'a> {
                 && first.is_some_and(|first| first.index == stop.last_index + 1)
         };
         let is_known = |last: &Frame, stop: Stop| {
-            // A checkpoint is also read if its segment has lost the header.
+            // A repair reads a checkpoint even if the header of the checkpoint's segment is corrupt.
             stop.segment == last.segment
                 && (self.has_header(last.segment) || is_only_header_lost(last, stop))
                 && self.checkpoint(last.segment).covered == last.end()

@@ -1,10 +1,10 @@
-//! Short forms for the checks of this role. All violations belong to the checker `offline`.
+//! Assertion helpers for the `offline` role. They attribute all violations to the `offline` checker.
 
 use std::fmt::Debug;
 
 use crate::violation::{Checked, Violation};
 
-/// The most characters of one value in a violation.
+/// The maximum number of characters of a value quoted in a violation message.
 const MAX_VALUE_CHARS: usize = 1_500;
 
 /// Returns a violation with this code and message unless the condition holds.

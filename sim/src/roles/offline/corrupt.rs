@@ -12,7 +12,8 @@ use super::formats::{FRAME_HEADER, Frame, Log, flip};
 
 const SECTOR: u64 = 512;
 
-/// Returns a corrupt copy of `original`, and adds what was done to `actions`. Only the frames of `log` are corrupted.
+/// Returns a corrupted copy of `original`, and describes each change in `actions`. Frames are corrupted only in the
+/// bucket of `log`.
 pub(super) fn corrupt(
     draw: &mut Prng,
     original: &Directory,
@@ -26,7 +27,8 @@ pub(super) fn corrupt(
     for _ in 0..draw.pick(&[0, 0, 1, 1, 2, 4]).copied().unwrap_or(0) {
         actions.extend(corrupt_other_file(draw, &mut copy, log.bucket));
     }
-    // Whether a corrupt index file still hides corrupt frames from startup depends on the page, which is not documented.
+    // If a segment and its index file are both corrupt, remove the index file. Otherwise, whether startup scans the
+    // frames would depend on which index page is corrupt, which is unspecified.
     for segment in 1..=log.last_segment() {
         let (frames, index) =
             (segment_file(log.bucket, segment, "seg"), segment_file(log.bucket, segment, "idx"));

@@ -1,4 +1,4 @@
-//! Opens the copy as an embedded database, to add events to it or to read it back.
+//! Opens a copied data directory as an embedded database, to append events or read them back.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,7 +20,7 @@ use crate::oracle::notes::{needed_flags, required_flags};
 use crate::violation::{Checked, Violation, require};
 use crate::workload::convert;
 
-/// The payloads, metadata and tags of this role's events contain this text. A redacted export must not.
+/// Marker text in the payloads, metadata and tags of this role's events. It must not appear in a redacted export.
 pub(super) const SECRET: &str = "top secret!";
 
 /// Time for the store to seal its segments and merge their index files.
@@ -29,7 +29,7 @@ const SETTLE: Duration = Duration::from_millis(300);
 /// An idle store writes its checkpoints and the file `ends` within this time.
 const IDLE: Duration = Duration::from_secs(6);
 
-/// The most streams of a bucket that are read one by one.
+/// The maximum number of streams per bucket that are looked up individually.
 const CHECKED_STREAMS: usize = 12;
 
 pub(super) fn options(sizes: Sizes) -> DatabaseOptions {
@@ -135,7 +135,8 @@ fn new_event(event_id: Uuid, stream: &str, payload: Vec<u8>) -> Result<NewEvent,
     })
 }
 
-/// Opens the copy, and requires that it serves exactly the events of `logs` and continues after them. Returns its id.
+/// Opens the copied directory, and checks that it returns exactly the events of `logs` and appends at the next
+/// sequence. Returns the database id.
 pub(super) async fn read_back(
     bench: &mut Bench,
     sizes: Sizes,
@@ -214,7 +215,7 @@ async fn require_hidden(database: &Database, log: &Log) -> Checked {
     })
 }
 
-/// Returns an event as the independent reader would.
+/// Converts a store event to the independent reader's representation, which has no transaction id.
 pub(super) fn seen(event: EventRecord) -> Seen {
     Seen { transaction_id: None, ..convert::seen(&event) }
 }

@@ -14,7 +14,7 @@ pub(super) const PAGE: u64 = 4_096;
 /// The simulated disk puts this byte into a page that it makes unreadable.
 pub(super) const UNREADABLE_BYTE: u8 = 0x5a;
 
-/// A copy keeps this much of the preallocated space after the contents of a segment.
+/// The number of preallocated zero bytes that are kept after a segment's contents when a directory is copied.
 const KEPT_ZEROS: u64 = 2 * PAGE;
 
 /// The files of a data directory, by their paths inside it.
@@ -109,7 +109,7 @@ impl Directory {
         self.names_in(bucket).filter_map(number).collect()
     }
 
-    /// Returns the names of the files that differ from those of `other`, apart from preallocated space.
+    /// Returns the names of the files that differ between `self` and `other`, ignoring preallocated space in segments.
     pub(super) fn differences<'a>(&'a self, other: &'a Self) -> Vec<&'a str> {
         let names: BTreeSet<&String> = self.files.keys().chain(other.files.keys()).collect();
         let content = |dir: &'a Self, name: &str| {

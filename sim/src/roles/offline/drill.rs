@@ -1,5 +1,5 @@
-//! Tests the offline tools on copied directories: inspects them, recovers those of a cluster, and then corrupts and
-//! repairs the result.
+//! Tests the offline tools on copied data directories: inspects the copies, runs `recover` if they come from a cluster,
+//! and then corrupts and repairs the result.
 
 use super::bench::Bench;
 use super::case::Case;
@@ -16,7 +16,7 @@ use crate::violation::{Checked, Violation};
 /// The segment size of a new database. A few appends fill such a segment.
 const SMALL_SEGMENT_BYTES: u64 = 64 << 10;
 
-/// The rounds start from a new database if the copy has more bytes than this.
+/// If the copied directory is larger than this, the corruption rounds use a new database instead.
 const MAX_BYTES: usize = 400 << 10;
 
 /// Tests the tools on copies of the servers' directories. `older` has earlier copies of the same directories.
@@ -48,7 +48,8 @@ pub(super) async fn run(
     if rounds == 0 {
         return Ok(());
     }
-    // An index file that was built during bit rot differs from a rebuilt one.
+    // Do not reuse a directory that may have had bit rot: an index file built during the rot would differ from a
+    // rebuilt one.
     let is_wanted = bench.draw.chance(2, 3) && nodes.iter().all(|node| !node.may_be_corrupt);
     let single = single.filter(|it| is_wanted && it.size() <= MAX_BYTES);
     let buckets = bench.draw.pick(&[1, 2, 3]).copied().unwrap_or(1);
@@ -68,7 +69,8 @@ pub(super) async fn run(
     index_pages::drill(bench, &original, &logs).await
 }
 
-/// Recovers the first of `nodes` with those others that are intact and of the same cluster. Returns the result, if any.
+/// Runs `recover` on the first of `nodes`, using the other intact nodes of the same cluster as sources. Returns the
+/// recovered directory, if any.
 pub(super) async fn recover(
     bench: &mut Bench,
     nodes: &[Node],
@@ -130,7 +132,8 @@ async fn corrupt_and_repair(
         1 if case.is_proven() => preview::check_startup(bench, case).await?,
         _ => {}
     }
-    // Startup does not notice that the last segment is gone if the records of it are gone too.
+    // Skip the repair if the last segment is lost and no other file proves that it existed, because startup cannot
+    // detect that loss.
     if !case.has_header(log.last_segment()) && !case.is_proven() {
         return Ok(());
     }

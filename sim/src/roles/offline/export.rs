@@ -1,7 +1,8 @@
 //! Exports a directory as `sierradb debug-bundle` does, and checks the export.
 //!
-//! It holds exactly the documented files. Without redaction they have their original bytes. With redaction they hold no
-//! payload, and `verify` finds in them what it finds in the directory. The notes of shared users are always redacted.
+//! The export must contain exactly the documented files. Without redaction, the files keep their original bytes. With
+//! redaction, they contain no payloads, and `verify` reports the same findings as for the source directory. The notes
+//! that store shared users are always redacted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,7 +26,7 @@ use crate::violation::{Checked, Violation};
 /// An exported part with its bytes.
 type Part = (ExportedPart, Vec<u8>);
 
-/// The bytes of a file that an export takes.
+/// The part of a file that an export includes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Share {
     All,
@@ -42,7 +43,8 @@ enum Redaction {
     All,
 }
 
-/// Exports the loaded `source` with random options. Afterwards the disk may hold the export instead.
+/// Exports `source`, which must be on the bench's disk, with random options. May replace the disk's contents with the
+/// export.
 pub(super) async fn check(bench: &mut Bench, source: &Directory) -> Checked {
     let depths = [ExportDepth::Meta, ExportDepth::Tail, ExportDepth::Full, ExportDepth::Full];
     let depth = bench.draw.pick(&depths).copied().unwrap_or(ExportDepth::Full);
@@ -57,7 +59,7 @@ pub(super) async fn check(bench: &mut Bench, source: &Directory) -> Checked {
 
     let log = Log::read(source, 0);
     let users = stored::stream(log.notes());
-    // A manifest that cannot be read may have the flag.
+    // If the manifest is unreadable, the export must assume that the `users` feature flag is set.
     let flags = manifest_value::<String>(source, "requires")
         .filter(|_| !source.unreadable.contains_key("manifest"));
     let redaction = match filler {
@@ -228,7 +230,7 @@ async fn check_redacted(
             }
         }
         for segment in export.numbers(bucket, "ckp") {
-            // For each record of the checkpoint: whether it names the checksum of its frame.
+            // Returns, for each checkpoint record, whether its stored frame checksum matches the frame in the log.
             let matches = |directory, log: &Log| -> Vec<bool> {
                 let links = Checkpoint::read(directory, bucket, segment).links;
                 let frames = log.segment(segment);
@@ -240,7 +242,7 @@ async fn check_redacted(
     }
     let mut reports = Vec::new();
     for directory in [source, export] {
-        // Neither merged indexes nor the markers of unfinished work are exported.
+        // Remove merged indexes and the markers of unfinished work before comparing, because exports omit them.
         let mut comparable = directory.clone();
         comparable.remove(|name| {
             name.starts_with("buckets/") && !export.has(name) && !name.ends_with("/redaction")
@@ -268,11 +270,13 @@ fn comparable_parts(
                 && matches!(other.problem, Problem::Transaction { .. })
         };
         match finding.problem {
-            // The export finishes the redaction of these frames.
+            // Ignore unfinished redactions, because the export completes them.
             Problem::UnfinishedRedaction => {}
-            // The export takes the digest of the whole file, and `verify` that of its frames.
+            // For an overlong segment the digests differ: the export hashes the whole file, while `verify` hashes only
+            // its frames.
             Problem::IndexContent { .. } if report.findings.iter().any(is_too_long) => {}
-            // All events of a malformed transaction are overwritten.
+            // The export overwrites all events of a malformed transaction, so only the finding's position is
+            // comparable.
             _ if report.findings.iter().any(is_malformed) => {
                 findings
                     .insert((finding.bucket_id, (finding.segment, finding.offset, String::new())));

@@ -12,10 +12,11 @@ use super::formats::{Frame, Sizes, is_valid_slot, recorded_end, slots};
 /// The two newest rolled segments need no index file.
 const MAX_ROLLED_SEGMENTS: usize = 2;
 
-/// A finding without its cause: the segment, the offset, and the problem with its numbers.
+/// A `verify` finding in comparable form: the segment, the offset, and a description of the problem without its cause
+/// text.
 pub(super) type Item = (Option<u64>, Option<u64>, String);
 
-/// Returns a finding in the form that is predicted, and whether it is of a kind that means corruption.
+/// Converts a finding to its comparable form. Also returns whether this kind of finding means that the log is corrupt.
 pub(super) fn item(finding: &Finding) -> (Item, bool) {
     let (text, is_corruption) = match &finding.problem {
         Problem::StateSlot { slot, .. } => (format!("state slot {slot}"), false),
@@ -57,7 +58,8 @@ pub(super) struct Prediction<'a> {
     pub(super) partitions: BTreeMap<u16, PartitionReport>,
     pub(super) required: BTreeSet<Item>,
     pub(super) optional: BTreeSet<Item>,
-    /// The log cannot be followed to its end, so there may be further findings and the counts are unknown.
+    /// Whether the prediction stops before the end of the log. If so, `verify` may report more findings, and the counts
+    /// are unknown.
     pub(super) is_partial: bool,
     next_versions: BTreeMap<(u16, Bytes), u64>,
     /// The segment and offset after the last frame that was read.
@@ -70,7 +72,7 @@ enum Ending {
     Intact,
     /// The last frame is intact, but an earlier one is not.
     Resumed,
-    /// The last frames are lost, or the next segment is.
+    /// The segment's last frames are lost, or the next segment is lost.
     Broken,
     /// Nothing after this segment is read.
     Last,
@@ -104,7 +106,7 @@ impl<'a> Prediction<'a> {
             prediction.recorded_end();
         }
         prediction.merged_indexes();
-        // Gaps among notes are findings, but the counts leave notes out.
+        // `verify` reports gaps in the hidden note partitions, but omits those partitions from its counts.
         let visible = Sizes::of(case.original).partitions;
         prediction.partitions.retain(|partition, _| *partition < visible);
         if case.affected().next().is_some() {
@@ -197,7 +199,8 @@ impl<'a> Prediction<'a> {
         ending
     }
 
-    /// Reads up to the first corrupt frame, and again from the last stretch of intact frames.
+    /// Predicts how `verify` reads a segment: up to the first corrupt frame, and then from the start of the last run of
+    /// intact frames.
     fn frames(&mut self, segment: u64) -> Ending {
         let case = self.case;
         let (mut left, mut ending) = (case.log.segment(segment), Ending::Intact);
@@ -249,7 +252,7 @@ impl<'a> Prediction<'a> {
         }
     }
 
-    /// Counts frames, and adds the gaps that skipped frames have left before them.
+    /// Adds `frames` to the expected counts, and predicts the sequence and version gaps left by earlier corrupt frames.
     fn take(&mut self, frames: &[Frame]) {
         for frame in frames {
             self.report.frames += 1;
@@ -291,7 +294,8 @@ impl<'a> Prediction<'a> {
         self.add(None, None, "shortened");
     }
 
-    /// A corrupt merged index must be reported if it can be rebuilt from intact index files.
+    /// Predicts findings for corrupt merged indexes. A finding is required if the merge's input index files are intact,
+    /// and optional otherwise.
     fn merged_indexes(&mut self) {
         let (case, bucket) = (self.case, self.case.log.bucket);
         let is_input_intact = |segment| {

@@ -10,7 +10,8 @@ use crate::violation::Checked;
 
 const CONTENT: &[u8] = b"This file does not belong to the database.";
 
-/// Adds files whose names resemble those of the store, and then uses the directory.
+/// Adds unrelated files with names similar to the store's, then checks that appends, reads and `verify` work and leave
+/// those files unchanged.
 pub(super) async fn drill(bench: &mut Bench, original: &Directory, log: &Log) -> Checked {
     let own: Vec<&String> = original.files.keys().collect();
     let mut names = vec!["README".to_owned(), "buckets/.DS_Store".to_owned()];

@@ -1,4 +1,5 @@
-//! Gives a copy wrong contents with correct checksums, as a bug or a misplaced file would. `verify` must name each.
+//! Writes wrong contents with valid checksums into a copied directory, as a bug or a misplaced file would. `verify`
+//! must report each forgery.
 
 use sierradb::{DumpItem, Finding, Problem, VerifyOptions};
 use uuid::Uuid;
@@ -16,7 +17,8 @@ const EVENT: u64 = FRAME_HEADER + 24;
 /// The length of the fixed fields of an event.
 const EVENT_FIELDS: u64 = 46;
 
-/// The names, offsets and lengths of the fields of a segment header that follow from the rest of the directory.
+/// The name, offset and length of each segment header field that `verify` can cross-check against the rest of the
+/// directory.
 const HEADER_FIELDS: [(&str, u64, u64); 7] = [
     ("group", 12, 2),
     ("number", 16, 8),
@@ -27,7 +29,7 @@ const HEADER_FIELDS: [(&str, u64, u64); 7] = [
     ("partition count", 56, 4),
 ];
 
-/// A problem and its place. The cause of a malformed transaction is left out.
+/// An expected finding: segment, offset and problem. The cause text of a malformed transaction is omitted.
 type Expected = (Option<u64>, Option<u64>, Problem);
 
 /// Forges a frame, a segment header or an index page of `copy`, loads it, and verifies it.
@@ -45,7 +47,7 @@ pub(super) async fn check(bench: &mut Bench, copy: &mut Directory, log: &Log) ->
     let is_expected = |finding: &Finding| {
         let problem = match (finding.problem.clone(), &expected.2) {
             (Problem::Transaction { index, .. }, _) => malformed(index),
-            // The checks of the file's own structure may notice the change first.
+            // The index file's structural checks may detect the forgery before the content comparison does.
             (Problem::Index { .. }, Problem::IndexContent { .. }) => expected.2.clone(),
             (problem, _) => problem,
         };
@@ -67,12 +69,13 @@ fn malformed(index: u64) -> Problem {
 
 fn header(bench: &mut Bench, copy: &mut Directory, log: &Log) -> Option<Expected> {
     let (field, at, len) = *bench.draw.pick(&HEADER_FIELDS)?;
-    // A later segment that does not continue the log is reported as frames that are missing before it.
+    // Forge these linking fields only in the first segment. In a later segment, `verify` would report missing frames
+    // instead of a wrong field.
     let is_link = matches!(field, "first index" | "checksum chain");
     let segment = if is_link { 1 } else { bench.draw.between(1, log.last_segment()) };
     let name = segment_file(log.bucket, segment, "seg");
     let expected = number(copy.bytes(&name), at, len);
-    // The second byte keeps every field within its valid range.
+    // Flip a bit in the field's second byte, which keeps any field within its valid range.
     forge_header(copy, log.bucket, segment, at + 1);
     let problem = Problem::HeaderField { field, expected, found: expected ^ 0x100 };
     Some((Some(segment), Some(0), problem))
@@ -91,7 +94,7 @@ fn index_page(bench: &mut Bench, copy: &mut Directory, log: &Log) -> Option<Expe
     (segment < log.last_segment()).then_some((Some(segment), None, Problem::IndexContent { page }))
 }
 
-/// Forges the last frame, which no other frame is chained to.
+/// Forges the log's last frame, which is the only one whose checksum no later frame includes.
 fn last_frame(bench: &mut Bench, copy: &mut Directory, log: &Log) -> Option<Expected> {
     let (frame, earlier) = log.frames.split_last().filter(|(frame, _)| frame.mask == 0)?;
     let (at, bytes, problem) = draw_change(bench, copy, log.bucket, frame, earlier)?;

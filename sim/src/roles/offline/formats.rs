@@ -1,4 +1,4 @@
-//! Reads the files of a [`Directory`] by the tables in `formats.md`, without any code of the store.
+//! Parses the files of a [`Directory`] as specified in `formats.md`, without using the store's code.
 
 use uuid::Uuid;
 
@@ -24,7 +24,7 @@ pub(super) struct Frame {
     pub(super) mask: u64,
     pub(super) commit_hint: u64,
     pub(super) header_crc: u64,
-    /// Its events, which may be notes.
+    /// The frame's events, which may be internal notes.
     pub(super) events: Vec<Seen>,
     pub(super) is_note: bool,
 }
@@ -86,7 +86,7 @@ impl Log {
         self.frames.get(start..end).unwrap_or_default()
     }
 
-    /// Whether both have the same frames, except that more events may be redacted in this one.
+    /// Returns whether `self` and `other` have the same frames, allowing additional redacted events in `self`.
     pub(super) fn is_later_copy_of(&self, other: &Self) -> bool {
         let headers = |log: &Self| -> Vec<_> {
             log.frames.iter().map(|it| (it.segment, it.offset, it.header_crc)).collect()
@@ -103,7 +103,7 @@ impl Log {
         self.frames.last().map_or(1, |frame| frame.index)
     }
 
-    /// Returns its events and its notes.
+    /// Returns all events in the log, including internal notes.
     pub(super) fn events(&self) -> impl Iterator<Item = &Seen> {
         self.frames.iter().flat_map(|frame| &frame.events)
     }
@@ -118,7 +118,7 @@ impl Log {
     }
 }
 
-/// The fixed sizes in a manifest.
+/// The partition count, bucket count and segment size from a manifest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Sizes {
     pub(super) partitions: u16,
@@ -150,14 +150,14 @@ pub(super) fn recorded_end(directory: &Directory, bucket: u16) -> Option<(u64, u
 /// The newer valid slot of a state file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct StateSlot {
-    /// The replica has lost its votes, or is being repaired.
+    /// Whether the replica has lost its record of Raft votes or is being repaired.
     pub(super) is_suspended: bool,
     pub(super) durable_index: u64,
     pub(super) replica: u64,
     pub(super) incarnation: Uuid,
     pub(super) members_index: u64,
     pub(super) voters: Vec<u64>,
-    /// The voters before a change of members that may not be committed.
+    /// The previous voters, if the latest membership change may still be uncommitted.
     pub(super) earlier_voters: Vec<u64>,
     pub(super) has_learners: bool,
 }
@@ -198,7 +198,7 @@ pub(super) fn is_valid_slot(slot: &[u8]) -> bool {
     slot.starts_with(b"SIERSTAT") && ends_in_checksum(slot, PAGE)
 }
 
-/// Whether the first `len` bytes end with the checksum of the bytes before it.
+/// Returns whether the last four of the first `len` bytes are the CRC-32C of the preceding bytes.
 fn ends_in_checksum(bytes: &[u8], len: u64) -> bool {
     let actual = crc32c::crc32c(span(bytes, 0, len - 4));
     wide(bytes.len()) >= len && number(bytes, len - 4, 4) == u64::from(actual)
@@ -242,7 +242,7 @@ impl Checkpoint {
     }
 }
 
-/// Changes the bytes of a frame without a mask, and gives it correct checksums again.
+/// Overwrites bytes in an unmasked frame, and recomputes the frame's checksums.
 pub(super) fn forge_frame(
     directory: &mut Directory,
     bucket: u16,

@@ -1,6 +1,7 @@
-//! Corrupts one page of an index file, and requires that loads and searches still return everything.
+//! Corrupts one page of an index file, and checks that stream reads and searches still return every event.
 //!
-//! A load requests its index pages ahead of time, on another path than lookups that wait. That path must verify them too.
+//! A stream read prefetches index pages through a different code path than blocking lookups, so that path must verify
+//! the pages too.
 
 use std::collections::BTreeMap;
 
@@ -16,11 +17,11 @@ use crate::history::Seen;
 use crate::oracle::filter::selects;
 use crate::violation::{Checked, Violation};
 
-/// The number of pages that one drill tries.
+/// The number of rounds, each of which corrupts one index page.
 const ROUNDS: usize = 4;
-/// The bits that are flipped in a page.
+/// The number of bits flipped in the corrupted page.
 const FLIPS: usize = 6;
-/// The searches that follow the loads.
+/// The number of searches to run after reading all streams.
 const SEARCHES: usize = 6;
 
 pub(super) async fn drill(bench: &mut Bench, original: &Directory, logs: &[Log]) -> Checked {

@@ -1,4 +1,5 @@
-//! Gives `recover` wrong or doubtful directories. It must refuse them or warn of them, and a preview must keep every log.
+//! Passes wrong or suspicious directories to `recover`. It must refuse them or warn about them, and a preview must not
+//! change any log.
 
 use std::path::PathBuf;
 
@@ -81,7 +82,7 @@ fn with_record(directory: &Directory, change: impl FnOnce(&str) -> String) -> Di
     copy
 }
 
-/// Requires that the first directory is still a member with the same logs.
+/// Checks that the directory being recovered still has the same cluster membership and logs as `own`.
 fn require_kept(bench: &Bench, own: &Directory) -> Checked {
     let after = bench.snapshot();
     same("recover/preview-changed", Record::read(&after), Record::read(own))?;
@@ -116,7 +117,7 @@ async fn warned(bench: &mut Bench, [own, other]: [&Directory; 2], text: &str) ->
 /// Checks that `recover` warns about the copy with the lower boot count, and not about the current one.
 async fn older_copy(bench: &mut Bench, own: &Directory, older: &Directory) -> Checked {
     let others: Vec<PathBuf> = load(bench, &[own.clone(), older.clone()]);
-    // The older copy may be corrupt, or have entries that were since replaced.
+    // Tolerate a failure: the older copy may be corrupt, or have entries that were since replaced.
     let Ok(report) = run(&bench.io, &others, false).await else { return Ok(()) };
     let is_called = |nth, text: &str| {
         report.warnings.iter().any(|it| it.starts_with(&format!("{} {text}", path(nth))))
@@ -127,7 +128,8 @@ async fn older_copy(bench: &mut Bench, own: &Directory, older: &Directory) -> Ch
     Ok(())
 }
 
-/// Two directories with different contents in the last entry of a log are refused, whether or not it is committed.
+/// Checks that `recover` refuses two directories whose last log entry differs in content, whether or not that entry is
+/// committed.
 async fn diverged(bench: &mut Bench, node: &Node) -> Checked {
     let replicas: Vec<Replica> = node.replicas().into_iter().flatten().collect();
     let Some(Replica { log, .. }) = bench.draw.pick(&replicas) else { return Ok(()) };

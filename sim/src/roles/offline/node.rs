@@ -18,7 +18,7 @@ use crate::violation::{Checked, Violation};
 #[derive(Clone)]
 pub(super) struct Node {
     pub(super) directory: Directory,
-    /// A fault of the run may have corrupted it.
+    /// Whether an injected fault may have corrupted the directory.
     pub(super) may_be_corrupt: bool,
 }
 
@@ -26,7 +26,7 @@ pub(super) struct Node {
 pub(super) struct Replica {
     pub(super) log: Log,
     pub(super) state: Option<StateSlot>,
-    /// The directory proves that the entries up to this one are committed.
+    /// The highest log index that the directory's files prove to be committed.
     pub(super) committed: u64,
 }
 
@@ -37,7 +37,7 @@ pub(super) struct Record {
     pub(super) database: Uuid,
     pub(super) incarnation: Uuid,
     pub(super) boot: i64,
-    /// The directory is marked as unusable or as a substitute.
+    /// Whether the file sets `is_recovering`, `is_outrun` or `is_stand_in`.
     pub(super) is_marked: bool,
 }
 
@@ -60,7 +60,8 @@ impl Record {
 }
 
 impl Replica {
-    /// Returns `None` if the directory has no replica of the bucket, or only the remains of one that is being removed.
+    /// Reads the replica of `bucket`. Returns `None` if the directory has no replica of it, or only a partly removed
+    /// one.
     pub(super) fn read(directory: &Directory, bucket: u16) -> Option<Self> {
         let names = || directory.names_in(bucket).filter(|name| !name.contains('/'));
         let is_leaving = names().any(|name| name == "removed" || name.starts_with("diverged-"));
@@ -123,7 +124,7 @@ impl Node {
         Ok(is_intact)
     }
 
-    /// Checks that `verify` does not report buckets as missing that only other nodes hold.
+    /// Checks that `verify` reports no findings for buckets that are replicated only on other nodes.
     fn check_other_buckets(&self, report: &VerifyReport, replicas: &[Option<Replica>]) -> Checked {
         let mut states = replicas.iter().flatten().filter_map(|it| it.state.as_ref());
         let has_peers = states.any(|state| !state.is_alone());
@@ -148,7 +149,7 @@ impl Node {
         })
     }
 
-    /// Runs the tools that only read on the loaded directory, which is intact.
+    /// Runs and checks the read-only tools on the loaded directory, which must be intact.
     pub(super) async fn inspect(&self, bench: &mut Bench) -> Checked {
         let replicas: Vec<Replica> = self.replicas().into_iter().flatten().collect();
         if let Some(Replica { log, state: Some(state), .. }) = bench.draw.pick(&replicas) {
@@ -158,7 +159,8 @@ impl Node {
                     log.segment(frame.segment).iter().flat_map(verify::frame_items).collect();
                 let items = verify::dump(bench, &name).await?;
                 let mut items: Vec<_> = items.into_iter().skip(1).take(expected.len()).collect();
-                // The dump shows the result of an unfinished redaction, also in frames that are still untouched.
+                // While a redaction is unfinished, `dump` shows its events as redacted even if their frames have not
+                // been overwritten yet.
                 if self.directory.has(&bucket_file(log.bucket, "redaction")) {
                     items.iter_mut().chain(&mut expected).for_each(ignore_removable_content);
                 }
@@ -170,7 +172,7 @@ impl Node {
         export::check(bench, &self.directory).await?;
         if replicas.iter().filter_map(|it| it.state.as_ref()).any(|state| !state.is_alone()) {
             bench.load(&self.directory);
-            // Startup may first notice the buckets that other nodes hold.
+            // If this node holds only some buckets, opening may fail with `Incomplete` before it detects the cluster.
             let lacks_buckets = replicas.len() < Sizes::of(&self.directory).buckets.into();
             let opened = database::open(bench, Sizes::of(&self.directory)).await;
             fails("refusal/clustered", opened, |error| match error {
@@ -182,7 +184,8 @@ impl Node {
     }
 }
 
-/// Checks that a repair refuses a bucket with other voters, and finds an intact bucket with one voter sound.
+/// Checks that `repair` refuses a bucket with several voters, and finds nothing to repair in an intact bucket with one
+/// voter.
 async fn check_voters(bench: &Bench, bucket: u16, state: &StateSlot) -> Checked {
     let is_sole = is_sole_voter(&bench.io, dir(), bucket).await;
     ensure!(

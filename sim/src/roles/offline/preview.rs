@@ -16,8 +16,8 @@ use super::directory::{PAGE, span, wide};
 use super::formats::{Frame, Sizes, recorded_end};
 use crate::violation::Checked;
 
-/// Runs the three previews on corruption that cannot be mistaken for a torn write. An altered report must not be
-/// accepted.
+/// Checks the three repair previews (tail loss, holes, hole loss) on corruption that cannot be mistaken for a torn
+/// write. Also checks that a repair rejects a modified preview report.
 pub(super) async fn check(bench: &mut Bench, case: Case<'_>) -> Checked {
     let (io, bucket, stop) = (bench.io.clone(), case.log.bucket, case.stop());
     let is_sound = |error: &RepairError| match error {
@@ -91,7 +91,7 @@ fn holes_before<'a>(case: Case<'a>, last_index: u64) -> Vec<&'a [Frame]> {
     holes.filter(|hole| !hole.is_empty()).collect()
 }
 
-/// Counts the events of frames by partition. Each frame comes with whether it is readable.
+/// Summarises the events of `frames` by partition. Each frame is paired with a flag that says whether it is readable.
 fn by_partition<'a>(frames: impl Iterator<Item = (&'a Frame, bool)>) -> Vec<LostPartition> {
     let mut partitions = BTreeMap::new();
     for (frame, is_readable) in frames {
@@ -123,7 +123,7 @@ fn check_tail(case: Case<'_>, stop: Stop, loss: &TailLoss) -> Checked {
     };
     let lost = case.log.frames.iter().filter(|frame| frame.index > stop.last_index);
     let named: Vec<&Frame> = lost.filter(is_named).collect();
-    // The header may have been corrected, which leaves the frame readable.
+    // Readability depends only on the body, because a flipped bit in the header may have been corrected.
     let is_readable = |frame: &Frame| case.is_body_intact(frame);
     let expected = named.iter().map(|frame| LostFrame {
         segment: frame.segment,
@@ -165,7 +165,7 @@ fn check_hole(case: Case<'_>, stop: Option<Stop>, loss: &HoleLoss) -> Checked {
     let unnamed = frames().filter(|(_, fate)| **fate == Fate::Unidentified).count();
     let found = (loss.kept_events, loss.unnamed_frames, loss.refused_frames);
     same("preview/hole-counts", found, (wide(kept.sum()), wide(unnamed), 0))?;
-    // Lost events at the end of a partition are counted only if some file still knows of them.
+    // Lost events at the end of a partition are reported only if an index file or checkpoint still records them.
     let is_reported = |frame: &Frame| {
         let (partition, sequence) = frame.position();
         loss.partitions
@@ -181,7 +181,8 @@ fn check_hole(case: Case<'_>, stop: Option<Stop>, loss: &HoleLoss) -> Checked {
     same_items("preview/lost-partitions", &loss.partitions, &expected)
 }
 
-/// Opens the corrupt copy. It must refuse appends exactly if startup meets the corruption, and serve only intact events.
+/// Opens the corrupt copy. The bucket must refuse appends if and only if startup reads the corrupt data, and must
+/// return only intact events.
 pub(super) async fn check_startup(bench: &mut Bench, case: Case<'_>) -> Checked {
     let (bucket, stop) = (case.log.bucket, case.stop());
     let opened = database::open(bench, Sizes::of(case.original)).await;

@@ -1,9 +1,9 @@
-//! Runs `sierradb recover` on copies of the directories of a cluster, and checks its report and its result.
+//! Runs `sierradb recover` on copies of a cluster's directories, and checks its report and the recovered directory.
 //!
-//! The result has the most advanced log of each bucket, and with it all that any directory knew to be committed. It has a new
-//! id, and a file `history` with the old id and the committed sequences. Corruption is repaired if another directory has the
-//! entry, and is reported otherwise. An interrupted recovery keeps servers from starting, and gives the same result when it is
-//! repeated.
+//! The recovered directory has the most advanced log of each bucket, which includes every entry that any input records
+//! as committed. It has a new database id, and a file `history` with the old id and the committed sequences. A corrupt
+//! entry is repaired if another directory has it, and is reported otherwise. An interrupted recovery prevents servers
+//! from starting, and gives the same result when it is repeated.
 
 use std::path::PathBuf;
 
@@ -63,7 +63,8 @@ pub(super) async fn run(
     run_with(io, others, is_accepted.then_some(|| ())).await
 }
 
-/// Runs a recovery, and calls `on_accept` just before it begins to write. With `None`, it is a preview.
+/// Runs a recovery, and calls `on_accept` just before the first write. If `on_accept` is `None`, only previews the
+/// recovery.
 async fn run_with(
     io: &Io,
     others: &[PathBuf],
@@ -90,7 +91,8 @@ async fn run_with(
     Ok(Report { warnings, salvage, integrity, identity, is_progress_valid })
 }
 
-/// Recovers the first of `nodes`, which are intact, with the others. Returns `None` if the recovery was rightly refused.
+/// Runs `recover` on the first of the intact `nodes`, with the rest as sources. Returns the recovered directory, or
+/// `None` if the recovery was correctly refused.
 pub(super) async fn drill(
     bench: &mut Bench,
     nodes: &[Node],
@@ -141,7 +143,8 @@ fn corrupt(bench: &mut Bench, model: &Model, directories: &mut [Directory]) -> O
     let chosen = bench.draw.pick(committed)?;
     let (bucket, at, is_everywhere) =
         (replica.log.bucket, bench.draw.below(chosen.len), bench.draw.chance(1, 4));
-    // A compacted file has other offsets, and an unfinished redaction could overwrite the corrupt byte.
+    // Give up if the segment is compacted, which changes its offsets, or if an unfinished redaction could overwrite the
+    // corrupt byte.
     let (name, journal) =
         (segment_file(bucket, chosen.segment, "seg"), bucket_file(bucket, "redaction"));
     if directories.iter().any(|it| it.is_compacted(&name) || it.has(&journal)) {
@@ -160,7 +163,7 @@ fn corrupt(bench: &mut Bench, model: &Model, directories: &mut [Directory]) -> O
     Some(Victim { bucket, index: chosen.index, places })
 }
 
-/// Interrupts a recovery and repeats it. Returns the new database id, if a run has printed it.
+/// Interrupts a recovery and then repeats it. Returns the new database id if either attempt reported it.
 async fn interrupt(
     bench: &mut Bench,
     first: &Directory,

@@ -81,7 +81,7 @@ async fn locked(bench: &Bench, sizes: Sizes) -> Checked {
     all_repairs_fail(io, dir(), 0, code, is_locked).await?;
     fails(code, find_manifest(io, dir()).await, is_locked)?;
     fails(code, renew_identity(io, dir()).await, is_locked)?;
-    // Startup waits a moment for a process that is about to end.
+    // Startup must wait briefly for the directory lock, in case its holder is about to exit.
     let close_soon = async {
         io.sleep(std::time::Duration::from_millis(500)).await;
         database.close().await;
@@ -117,7 +117,8 @@ async fn wrong_arguments(bench: &Bench, original: &Directory, sizes: Sizes) -> C
     bench.require_unchanged("refusal/changed", original)
 }
 
-/// A manifest of a later release is opened only if this release supports all that it requires.
+/// Edits one manifest field, and checks that the database opens only if the manifest is valid and this release supports
+/// its format and features.
 async fn other_manifest(bench: &mut Bench, original: &Directory, sizes: Sizes) -> Checked {
     let cases = [
         ("format", Some("2.0"), Some("needs format 2.0")),
@@ -150,7 +151,8 @@ async fn other_manifest(bench: &mut Bench, original: &Directory, sizes: Sizes) -
     bench.require_unchanged("refusal/changed", &copy)
 }
 
-/// No new database is created in a backup, in an unfinished restore, or where one has vanished.
+/// Checks that opening does not create a new database in a backup, in an unfinished restore, or in a directory whose
+/// data has disappeared.
 async fn not_a_database(bench: &mut Bench, original: &Directory, sizes: Sizes) -> Checked {
     let mut copy = original.clone();
     let is_expected: fn(&OpenError) -> bool = match bench.draw.below(3) {
@@ -174,7 +176,7 @@ async fn not_a_database(bench: &mut Bench, original: &Directory, sizes: Sizes) -
     bench.require_unchanged("refusal/changed", &copy)
 }
 
-/// A repair whose marker file is corrupt cannot be finished, and the bucket stays closed.
+/// Checks that a corrupt `replacing` marker makes both finishing the repair and opening the database fail.
 async fn corrupt_marker(bench: &mut Bench, original: &Directory, sizes: Sizes) -> Checked {
     let (mut copy, mut marker, code) = (original.clone(), vec![0; 32], "refusal/marker");
     bench.draw.fill(&mut marker);
@@ -187,7 +189,8 @@ async fn corrupt_marker(bench: &mut Bench, original: &Directory, sizes: Sizes) -
     fails(code, opened, |it| matches!(it, OpenError::Repairing { bucket_id: 0, .. }))
 }
 
-/// A database is created below missing parents, or beside the files of a file system, and survives a power loss.
+/// Checks that a new database can be created under missing parent directories or next to entries such as `lost+found`,
+/// and that it survives a power loss.
 async fn new_directory(bench: &mut Bench, sizes: Sizes) -> Checked {
     let path = Path::new("/mnt/new/data");
     if bench.draw.chance(1, 2) {

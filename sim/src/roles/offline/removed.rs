@@ -1,4 +1,5 @@
-//! Directories with erased or trimmed events. The store changes their segments by itself, so their bytes cannot be predicted.
+//! Tests the offline tools on directories with erased or trimmed events. The store redacts and compacts such segments
+//! in the background, so their exact bytes cannot be predicted.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -22,7 +23,7 @@ const REDACTION_TIME: Duration = Duration::from_secs(2);
 
 /// Requires that a partition's events match its log after applying the erasures and trims.
 pub(super) fn check_partition(log: &Log, sizes: Sizes, found: &[Seen], stored: &[Seen]) -> Checked {
-    // The effect of a lost note is unknown.
+    // If a note was replaced by a placeholder, it is unknown which events are erased or trimmed.
     let is_exact = log.notes().all(|it| it.name != LOST_EVENT_NAME);
     let mut removals = Removals::new(sizes.buckets);
     for note in log.notes().filter(|it| is_exact && it.stream == "removals") {
@@ -47,13 +48,15 @@ pub(super) fn check_partition(log: &Log, sizes: Sizes, found: &[Seen], stored: &
     same_items("read-back/events", found, &stored.iter().filter_map(shown).collect::<Vec<_>>())
 }
 
-/// Corrupts a frame or a compressed block, and repairs it. All other events must stay as they are, and erased ones erased.
+/// Corrupts and repairs one frame or compressed block. All events outside it must be unchanged, and erased events must
+/// stay erased.
 pub(super) async fn drill(bench: &mut Bench, original: &Directory) -> Checked {
     let (logs, sizes) = (Log::read_all(original), Sizes::of(original));
     let Some(log) = logs.iter().find(|it| it.notes().any(|note| note.stream == "removals")) else {
         return Ok(());
     };
-    // Only a later frame that counts it as committed proves that a frame was not torn.
+    // Corrupt only a frame that a later frame's commit hint covers. Otherwise the corruption could pass for a torn
+    // write.
     let committed = log.frames.iter().map(|it| it.commit_hint).max().unwrap_or(0);
     let Some(victim) = bench.draw.pick(&log.frames).filter(|it| it.index <= committed) else {
         return Ok(());
@@ -86,7 +89,8 @@ pub(super) async fn drill(bench: &mut Bench, original: &Directory) -> Checked {
     database::read_back(bench, sizes, &repaired).await.map(drop)
 }
 
-/// Corrupts a redacted frame, and lets `recover` take it from an older copy that still has the content.
+/// Corrupts a redacted frame, and runs `recover` with an older copy in which the frame is not redacted. Checks that the
+/// erased content does not remain in the result.
 pub(super) async fn repair_from_older(
     bench: &mut Bench,
     own: &Directory,
@@ -115,7 +119,7 @@ pub(super) async fn repair_from_older(
     let mut copy = own.clone();
     copy.edit(name, |file| flip(file, *at, 7));
     let others = recover::load(bench, &[copy, older.clone()]);
-    // The older copy may be corrupt, or have entries that were since replaced.
+    // Tolerate a failure: the older copy may be corrupt, or have entries that were since replaced.
     if !recover::run(&bench.io, &others, true).await.is_ok_and(|it| it.is_complete(*bucket)) {
         return Ok(());
     }

@@ -1,8 +1,8 @@
 //! Repairs a corrupt bucket as an operator would, and checks the result.
 //!
-//! Every intact event keeps its position, unless the operator has cut the log before it. Placeholder events stand only where
-//! events were lost, and are those that the repair has announced. Removed bytes are in `damaged/`. A finished repair survives
-//! a power loss, and an interrupted one keeps the directory closed or leaves it as it was.
+//! Every intact event keeps its position, unless the operator has truncated the log before it. Placeholder events
+//! replace only lost events, and match the repair's report. Removed bytes are saved in `damaged/`. A finished repair
+//! survives a power loss. After an interrupted repair, the directory either refuses to open or is unchanged.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -92,7 +92,8 @@ impl Operator {
     }
 }
 
-/// Repairs the loaded copy. Sometimes does it again from the start, with an interruption. Returns the repaired directory.
+/// Repairs the corrupt copy on the bench and returns the repaired directory. Sometimes reloads the copy and repeats the
+/// repair with an interruption.
 pub(super) async fn drill(bench: &mut Bench, case: Case<'_>) -> Result<Directory, Violation> {
     let (bucket, sizes) = (case.log.bucket, Sizes::of(case.original));
     let cuts_tail = bench.draw.chance(1, 3);
@@ -104,7 +105,8 @@ pub(super) async fn drill(bench: &mut Bench, case: Case<'_>) -> Result<Directory
     let has_repaired = operator.cut.is_some() || !operator.holes.is_empty();
     if has_repaired && bench.draw.chance(1, 2) {
         check_files(bench, case, &operator)?;
-        // The last run only finds that nothing is left to repair.
+        // Measure and subtract the final pass, which only confirms that nothing is left to repair, so that the
+        // interruption hits actual repair work.
         let last_run = bench.host.completions();
         succeeds("repair/failed", Operator::new(bucket, sizes, cuts_tail).repair(&bench.io).await)?;
         let operations = operations.saturating_sub(bench.host.completions() - last_run);
@@ -158,7 +160,8 @@ fn check_files(bench: &Bench, case: Case<'_>, operator: &Operator) -> Result<Dir
         let changed = repaired.differences(case.copy).into_iter().find(is_foreign);
         same("repair/other-file-changed", changed, None)?;
     }
-    // A repair removes the evidence outside the state file, so a second run may take corruption for a torn write.
+    // A repair removes all evidence of durability except the state file, so a second repair may mistake corruption for
+    // a torn write.
     let is_one_run = operator.cut.is_none() && !operator.is_interrupted;
     let is_proven = case.is_recorded() || (is_one_run && case.is_proven());
     let log = Log::read(&repaired, operator.bucket);
@@ -172,7 +175,8 @@ fn check_files(bench: &Bench, case: Case<'_>, operator: &Operator) -> Result<Dir
     Ok(repaired)
 }
 
-/// Requires the right events at the right positions, and returns the new placeholder events.
+/// Checks that each event of the repaired log is either the original or a valid placeholder at the same position.
+/// Returns the new placeholders.
 fn check_events<'a>(
     case: Case<'_>,
     operator: &Operator,
@@ -228,7 +232,7 @@ fn check_events<'a>(
     Ok(placeholders)
 }
 
-/// Requires that the accepted reports have counted exactly the placeholder events.
+/// Checks that the loss reports that the operator accepted count exactly the placeholder events that were written.
 fn check_announced(operator: &Operator, placeholders: &[&Seen]) -> Checked {
     let (mut announced, mut written) = (BTreeMap::new(), BTreeMap::new());
     for lost in operator.holes.iter().flat_map(|loss| &loss.partitions) {
@@ -242,7 +246,7 @@ fn check_announced(operator: &Operator, placeholders: &[&Seen]) -> Checked {
     same("repair/announced-streams", wide(unknown.count()), announced)
 }
 
-/// Requires that `damaged/` has what was left of each frame that is corrupt or was cut off.
+/// Checks that `damaged/` contains the remaining bytes of every corrupt or truncated frame.
 fn check_saved(case: Case<'_>, operator: &Operator, repaired: &Directory) -> Checked {
     let cut = operator.cut.unwrap_or(u64::MAX);
     let is_removed = |frame: &&Frame| frame.index > cut || !case.is_intact(frame);

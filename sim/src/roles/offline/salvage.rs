@@ -1,4 +1,4 @@
-//! The model of a recovery: what `recover` must report and keep, given the logs in its directories.
+//! Predicts the report and the resulting logs of `recover` from the logs in its input directories.
 
 use sierradb::backup::Fork;
 use sierradb_cluster::{Corruption, RecoveryError, Salvage};
@@ -16,11 +16,11 @@ use crate::violation::{Checked, Violation};
 pub(super) struct Victim {
     pub(super) bucket: u16,
     pub(super) index: u64,
-    /// The directories that have it corrupt, each with its segment and offset there.
+    /// The corrupt copies of the frame, each as a directory index, segment and offset.
     pub(super) places: Vec<(usize, u64, u64)>,
 }
 
-/// The intact directories, by which a recovery is judged.
+/// The input directories before any corruption, against which a recovery is checked.
 pub(super) struct Model {
     /// The replicas, indexed by directory and then by bucket.
     pub(super) replicas: Vec<Vec<Option<Replica>>>,
@@ -41,7 +41,7 @@ impl Model {
         self.victim.as_ref().filter(|it| it.bucket == bucket)
     }
 
-    /// Returns the directories that have the corrupt frame intact, and know that it is committed.
+    /// Returns the replicas that have an intact copy of the corrupted frame and record it as committed.
     fn donors(&self, victim: &Victim) -> impl Iterator<Item = &Replica> {
         let is_donor = |(nth, replica): &(usize, &Replica)| {
             replica.committed >= victim.index && victim.places.iter().all(|it| it.0 != *nth)
@@ -62,7 +62,8 @@ impl Model {
         }
     }
 
-    /// Returns the most advanced log of those that have the entry `committed`; of equal ones the first.
+    /// Returns the most advanced replica whose log includes the entry `committed`, with its directory index. Ties go to
+    /// the first directory.
     fn best(&self, bucket: u16, committed: u64) -> Option<(usize, &Replica)> {
         let surest = self.holders(bucket).max_by_key(|(_, it)| it.committed)?.1;
         let term = |replica| frame(replica, surest.committed).map(|it| it.term);
@@ -121,7 +122,8 @@ impl Model {
                 .is_some_and(|(own, members)| !members.voters.contains(&own.replica)),
             ends_in_corruption: false,
         };
-        // A change of members may or may not be known to be committed.
+        // Accept either result while a membership change is pending, because `recover` may or may not know that it is
+        // committed.
         if states().any(|state| !state.earlier_voters.is_empty()) {
             expected.is_bystander = found.is_bystander;
             expected.reached = found.reached.filter(|it| Some(*it) <= expected.reached);
@@ -129,7 +131,8 @@ impl Model {
         same("recover/salvage", found, &expected)
     }
 
-    /// A bucket must be complete if the most advanced log is intact, and must not if no directory has the corrupt frame.
+    /// Checks the report for the corrupted bucket. It must show no loss if the most advanced log is intact, and a loss
+    /// if no directory has an intact copy of the frame.
     fn check_corruption(&self, victim: &Victim, report: &Report) -> Checked {
         let holders = || self.holders(victim.bucket);
         let longest = holders().map(|(_, it)| it.log.last_index()).max();
@@ -149,7 +152,7 @@ impl Model {
         Ok(())
     }
 
-    /// Requires that each complete bucket has the entries of the log that the report has named.
+    /// Checks that each bucket recovered without loss has the same entries as the source log named in the report.
     pub(super) fn check_logs(&self, result: &Directory, report: &Report) -> Checked {
         for (bucket, salvage) in (0..).zip(&report.salvage) {
             if self.victim_in(bucket).is_some() && !report.is_complete(bucket) {

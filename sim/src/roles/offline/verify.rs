@@ -72,7 +72,7 @@ fn check_bucket(
     buckets: usize,
 ) -> Checked {
     let (predicted, bucket) = (Prediction::of(case, depth), case.log.bucket);
-    // A quick check takes events from index files, which know neither their frames nor their versions.
+    // A quick `verify` reads events from the index files, so it reports neither frame offsets nor version gaps.
     let comparable = |(segment, offset, text): Item| match depth {
         VerifyDepth::Quick if text.starts_with("version") => None,
         VerifyDepth::Quick if text.starts_with("sequence") => Some((segment, None, text)),
@@ -86,7 +86,7 @@ fn check_bucket(
         ensure!(missed.is_empty(), "verify/missed", "{missed:?} is not among {found:?}");
     }
     let counts = report.buckets.iter().find(|it| it.bucket_id == bucket);
-    // An index file hides corrupt frames from a quick check.
+    // A quick `verify` does not read sealed segments, so it misses their corrupt frames.
     let is_hidden = depth == VerifyDepth::Quick
         && predicted.report.ending == LogEnding::Holed
         && case.affected().all(|frame| case.is_sealed(frame.segment));
@@ -113,14 +113,14 @@ fn check_bucket(
     )
 }
 
-/// Verifies a directory that a tool has produced. Its logs must be intact and be those of `logs`.
+/// Runs `verify` on a directory that a tool has produced. It must report no corruption, and counts that match `logs`.
 pub(super) async fn check_result(bench: &Bench, code: &str, logs: &[Log]) -> Checked {
     let report = run(bench, VerifyOptions::default()).await?;
     ensure!(report.soundness != Soundness::Damaged, code, "{:?}", report.findings);
     logs.iter().try_for_each(|log| check_counts(&report, log))
 }
 
-/// Requires that the counts of a bucket are those of the independent reader.
+/// Checks that the report's frame, event and byte counts for a bucket match the independent reader's `log`.
 pub(super) fn check_counts(report: &VerifyReport, log: &Log) -> Checked {
     let found = report.buckets.iter().find(|it| it.bucket_id == log.bucket);
     let found = found.map(|it| (it.frames, it.events, it.frame_bytes, it.last_index));
@@ -132,8 +132,8 @@ pub(super) fn check_counts(report: &VerifyReport, log: &Log) -> Checked {
     )
 }
 
-/// Requires that a directory which a database has opened and closed has no findings, except in files that are only
-/// rebuilt when they are used or written.
+/// Checks that `verify` finds nothing once the database has been opened and closed. Corrupted index and state files are
+/// exempt, because they are rebuilt only when used or written.
 pub(super) async fn check_settled(bench: &Bench, corrupt_files: &[&str]) -> Checked {
     let report = run(bench, VerifyOptions::default()).await?;
     let was_corrupt = |suffix| corrupt_files.iter().any(|name| name.ends_with(suffix));
@@ -147,7 +147,8 @@ pub(super) async fn check_settled(bench: &Bench, corrupt_files: &[&str]) -> Chec
     same("verify/after-startup", left, None)
 }
 
-/// Runs `dump` on a segment. Causes are left out, and a redacted event is listed without its filler.
+/// Runs `dump` on a segment and normalises its items: error causes are cleared, and redacted events get a payload
+/// length of 0.
 pub(super) async fn dump(bench: &Bench, name: &str) -> Result<Vec<DumpItem>, Violation> {
     let mut items = Vec::new();
     let mut add = |item| match (item, items.last_mut()) {
@@ -167,7 +168,7 @@ pub(super) async fn dump(bench: &Bench, name: &str) -> Result<Vec<DumpItem>, Vio
     Ok(items)
 }
 
-/// Dumps a segment, and requires exactly its intact frames and their events.
+/// Dumps a segment, and checks that the output lists exactly the intact frames and their events.
 pub(super) async fn check_dump(bench: &Bench, case: Case<'_>, segment: u64) -> Checked {
     let name = case.name(segment, "seg");
     if !case.copy.has(&name) || case.copy.unreadable.get(&name) == Some(&0) {
@@ -205,7 +206,7 @@ fn expected_dump(case: Case<'_>, segment: u64) -> Vec<DumpItem> {
     }
 }
 
-/// Returns the items of an intact frame.
+/// Returns the items that `dump` must list for an intact frame.
 pub(super) fn frame_items(frame: &Frame) -> impl Iterator<Item = DumpItem> {
     let kind = match frame.kind {
         1 => "NoOp",

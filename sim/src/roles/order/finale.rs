@@ -1,5 +1,5 @@
-//! The steps after the faults: every member must serve ordered reads, also while another one is down, and without writing
-//! ticks for ever.
+//! Checks after the faults that every member serves ordered reads, even while another member is down, and that an idle
+//! cluster stops writing ticks.
 
 use sierradb_io::Prng;
 
@@ -13,10 +13,10 @@ use crate::workload::stage::{now_ms, sleep_ms};
 /// The time allowed to detect a dead link, elect leaders and serve a read.
 const SERVED_WITHIN_MS: u64 = 15_000;
 
-/// The pause between two polls. Three of them are longer than a leader's lease.
+/// The pause between two polls. Three pauses exceed a leader's lease.
 const POLL_MS: u64 = 400;
 
-/// Reads through a machine until that succeeds. Returns false if it does not in time.
+/// Retries an ordered read on `machine` until it succeeds. Returns false on timeout.
 async fn insist(
     reader: &mut Reader<'_>,
     machine: usize,
@@ -38,8 +38,8 @@ async fn insist(
     Ok(false)
 }
 
-/// Returns whether ordered reads may be impossible to enable, because that needs all nodes and one may be down for
-/// good.
+/// Returns whether ordered reads may be impossible to enable: enabling them requires all nodes, and a node may be
+/// permanently down.
 fn cannot_enable(reader: &Reader<'_>) -> bool {
     !reader.is_enabled() && reader.seat.fleet().has_changed()
 }
@@ -62,7 +62,7 @@ pub(super) async fn settle(reader: &mut Reader<'_>, draw: &mut Prng) -> Checked 
     hidden::probe(seat, seat.fleet().member(draw.next_u64())).await
 }
 
-/// Once every member has served a read, further reads of an idle cluster must write nothing.
+/// Checks that ordered reads of an idle cluster write no more notes once every member has served one read.
 pub(super) async fn poll_idle(reader: &mut Reader<'_>, draw: &mut Prng) -> Checked {
     let (fleet, world) = (reader.seat.fleet(), &reader.seat.stage.world);
     let mut counts = Vec::new();
@@ -73,7 +73,8 @@ pub(super) async fn poll_idle(reader: &mut Reader<'_>, draw: &mut Prng) -> Check
             }
         }
         world.advance()?;
-        // A new leader, or a replica that is reopened for a repair, may need one tick. Groups save their progress late.
+        // Track the legitimate causes of new notes: a new leader or a repaired replica may write one tick, and groups
+        // and removals write notes after a delay.
         let unrelated = world
             .ghost
             .borrow()
@@ -96,7 +97,8 @@ pub(super) async fn poll_idle(reader: &mut Reader<'_>, draw: &mut Prng) -> Check
     })
 }
 
-/// Stops one node, if every bucket can do without it, and reads through the others.
+/// Stops one node, if every bucket keeps a majority without it, and checks that the other nodes still serve ordered
+/// reads.
 pub(super) async fn stop_one(reader: &mut Reader<'_>, draw: &mut Prng) -> Checked {
     let (seat, fleet) = (reader.seat, reader.seat.fleet());
     let _turn = fleet.turn().await;
@@ -106,7 +108,7 @@ pub(super) async fn stop_one(reader: &mut Reader<'_>, draw: &mut Prng) -> Checke
         && seat.stage.world.disks.members(|it| it.is_redundant()).unwrap_or(true)
         && fleet.with_standing(Standing::Dead).is_empty()
         && fleet.machines.iter().all(|it| !it.has_rot.get());
-    // A stopped node must not be replaced.
+    // Skip the outage if the cluster would automatically replace the stopped node.
     let stays = !seat.replaces_soon();
     if !is_redundant || !stays || !reader.is_enabled() {
         return Ok(());
@@ -114,7 +116,8 @@ pub(super) async fn stop_one(reader: &mut Reader<'_>, draw: &mut Prng) -> Checke
     let stopped = fleet.member(draw.next_u64());
     seat.note("order.stop", &[("n", stopped as u64 + 1)]);
     fleet.machine(stopped).stop(if draw.chance(1, 2) { Halt::Kill } else { Halt::Shutdown }).await;
-    // A node that restarts must learn from the log that all nodes have enabled the feature.
+    // Sometimes restart another node. With a peer down, it must learn from the log that all nodes have enabled ordered
+    // reads.
     let others: Vec<usize> = members.into_iter().filter(|it| *it != stopped).collect();
     let finds_peers = stopped != 0 || !fleet.has_one_seed();
     if let Some(restarted) = draw.pick(&others).filter(|_| finds_peers && draw.chance(1, 2)) {

@@ -1,4 +1,4 @@
-//! Tries to read and to count the notes that the independent reader has found. A client must notice none of them.
+//! Checks that the internal notes in the log are invisible to clients, both in reads and in counts.
 
 use sierradb_protocol::{ErrorCode, Value};
 use uuid::Uuid;
@@ -9,7 +9,7 @@ use crate::roles::reply::info_value;
 use crate::roles::{Link, Seat};
 use crate::violation::{Checked, require};
 
-/// A partition number that is neither visible nor hidden.
+/// A partition number that does not exist, even among the hidden note partitions.
 const NO_PARTITION: u16 = 60_000;
 
 /// Commands that name a partition, with the arguments that follow it.
@@ -68,7 +68,8 @@ async fn read(link: &mut Link, note: &Seen) -> Checked {
     Ok(())
 }
 
-/// No count may exceed that of the clients' durable events. The role `monitor` checks the exact figures of idle servers.
+/// Checks that `DBSIZE` and `INFO` count no more streams and events than clients have stored. The `monitor` role checks
+/// the exact values on idle servers.
 async fn count(seat: &Seat, link: &mut Link) -> Checked {
     let size = link.ask_line("DBSIZE").await.and_then(|reply| reply.number::<u64>().ok());
     let info = link.ask_line("INFO all").await;

@@ -1,4 +1,4 @@
-//! Sends `EALL … ORDERED`, and judges each page and each error. [`crate::oracle::order`] checks the order across pages.
+//! Sends `EALL … ORDERED`, and checks each page and each error. [`crate::oracle::order`] checks the order across pages.
 
 use sierradb_io::Prng;
 use sierradb_protocol::reply::FoundPage;
@@ -15,15 +15,15 @@ use crate::workload::stage::{now_ms, sleep_ms};
 /// How long a read may take. It needs several round trips, and waits for leaders.
 const PATIENCE_MS: u64 = 6_000;
 
-/// The most pages of one step.
+/// The maximum number of pages read in one step.
 const MAX_PAGES: u64 = 10;
 
 pub(super) struct Reader<'a> {
     pub(super) seat: &'a Seat,
     link: Option<Link>,
-    /// Whether `link` is known to lead to a node of a cluster.
+    /// Whether `link` is known to be connected to a cluster node instead of a single server.
     is_cluster: bool,
-    /// The era of the replay, and where it continues.
+    /// The era and the next cursor of the replay in progress.
     replayed: (usize, Cursor),
 }
 
@@ -33,7 +33,7 @@ struct Sent {
     floors: Vec<u64>,
     /// The start of the fault-free period, or `None` if a fault could excuse an error.
     calm_since_ms: Option<u64>,
-    /// Whether the node could know that all nodes have enabled the feature.
+    /// Whether the node should already know that all nodes have enabled ordered reads.
     is_enabled: bool,
 }
 
@@ -88,7 +88,8 @@ impl<'a> Reader<'a> {
         self.replay_through(machine, draw).await
     }
 
-    /// Continues the replay. It starts again once it has reached the end.
+    /// Reads the next pages of the full replay from `machine`. After reaching the end, the next replay starts from the
+    /// beginning.
     pub(super) async fn replay_through(&mut self, machine: usize, draw: &mut Prng) -> Checked {
         if !self.connect(machine).await {
             return Ok(());
@@ -117,7 +118,8 @@ impl<'a> Reader<'a> {
             .filter(|_| seat.is_calm() && !is_slow && !self.seat.may_lack_majority())
     }
 
-    /// Reads one page of any size. Returns `None` if there is no reply, or an error that a fault explains.
+    /// Reads one page with a random `COUNT`. Returns `None` if no reply arrives, or if the reply is an error that a
+    /// fault explains.
     pub(super) async fn read(
         &mut self,
         cursor: &Cursor,
@@ -183,7 +185,7 @@ impl<'a> Reader<'a> {
         require(is_valid, "order", "page", || {
             format!("{} events up to {next:?} came with {:?}", events.len(), page.cursor)
         })?;
-        // An empty page has more only if events were committed during the read.
+        // Treat an empty page as the end: it sets `has_more` only if events were committed during the read.
         let is_end = !page.has_more || events.is_empty();
         let has_all = next.iter().zip(&sent.floors).all(|(next, floor)| next >= floor);
         require(has_all || !is_end, "order", "stale", || {

@@ -13,13 +13,13 @@ use crate::violation::{Checked, Violation, require};
 use crate::workload::answer;
 use crate::workload::stage::now_ms;
 
-/// The most appends of one chain.
+/// The maximum number of appends in one causal chain.
 const MAX_APPENDS: u64 = 8;
 
 pub(super) struct Writer<'a> {
     seat: &'a Seat,
     link: Option<Link>,
-    /// The latest append time that the node of `link` has acknowledged or shown.
+    /// The latest append time of any event that the connected node has acknowledged or returned.
     cause_ns: u64,
 }
 
@@ -67,7 +67,8 @@ impl<'a> Writer<'a> {
             return Some(link);
         }
         let link = self.seat.connect_any(draw).await?;
-        // A disk error can keep a startup from reading the end of a log.
+        // Only a single server keeps causal order across restarts, and only if no disk error can prevent startup from
+        // reading the end of a log.
         let remembers =
             self.seat.is_single(link.machine) && self.seat.stage.world.trouble != Trouble::Errors;
         if !remembers {
@@ -76,8 +77,8 @@ impl<'a> Writer<'a> {
         Some(link)
     }
 
-    /// Reads the newest event of a partition, which later appends must follow. Other clients check the errors of this
-    /// command.
+    /// Reads the newest event of a random partition, and records that later appends must be ordered after it. Ignores
+    /// `EPSCAN` errors, which other clients check.
     async fn read_newest(&mut self, link: &mut Link, draw: &mut Prng) -> Checked {
         let world = &self.seat.stage.world;
         let partition = draw.below(world.partitions.into());

@@ -1,4 +1,4 @@
-//! Sends changes of users, and rejects the errors that no fault can explain.
+//! Sends changes to shared users, and reports a violation for any error that no fault can explain.
 
 use sierradb_io::Prng;
 use sierradb_protocol::{ErrorCode, Value};
@@ -10,7 +10,8 @@ use crate::roles::{Link, Seat};
 use crate::violation::{Checked, Violation, require};
 use crate::workload::stage::now_ms;
 
-/// How long a change may take while faults strike. After them, it may also wait for its turn and retry for 5 s each.
+/// The timeout for a user change during faults. `CALM_PATIENCE_MS` applies afterwards, and allows 5 s for queuing and 5
+/// s for the server's retries.
 const PATIENCE_MS: u64 = 3_000;
 const CALM_PATIENCE_MS: u64 = 12_000;
 
@@ -36,10 +37,11 @@ pub(super) fn via(seat: &Seat, machine: usize) -> Via {
     Via { machine, disk: own.disk_changes.get(), boot: own.host.boots() }
 }
 
-/// Changes a user through a member, and sometimes looks at the result.
+/// Sends a random change to a user through a member, and sometimes follows it with a check or another command.
 pub(super) async fn send_drawn(seat: &Seat, member: u64, user: usize, draw: &mut Prng) -> Checked {
     let user = USERS.get(user).copied().unwrap_or(USERS[0]);
-    // A deletion without a reply excuses the loss of any grant, so half of the users only gain grants.
+    // Reset or delete only the `temp` users. An unanswered deletion would excuse any lost grant, so the other users are
+    // only ever given grants.
     let kind = match draw.below(4) {
         0 if user.starts_with("temp") => Kind::Reset,
         1 if user.starts_with("temp") => Kind::Delete,
@@ -50,7 +52,7 @@ pub(super) async fn send_drawn(seat: &Seat, member: u64, user: usize, draw: &mut
     };
     match draw.below(12) {
         0 => back_up(seat, &mut link).await,
-        // This node has the shared users, so neither command may change them.
+        // This node already has the shared users, so neither `ACL SHARE` nor `ACL SAVE` may change them.
         1 => request(seat, &mut link, "ACL SHARE").await.map(drop),
         2 => request(seat, &mut link, "ACL SAVE").await.map(drop),
         3..6 => watch::look(seat, link.machine).await.map(drop),
@@ -125,7 +127,7 @@ pub(super) async fn request(seat: &Seat, link: &mut Link, line: &str) -> Result<
             ErrorCode::Err if text.ends_with("the server is shutting down") => {
                 Some(Ending::Unknown)
             }
-            // After a disk error, the file may hold the change although the server does not apply it.
+            // After a disk error, the users file may contain the change although the server has not applied it.
             ErrorCode::Err => {
                 (may_fail && !is_calm && text.contains('/')).then_some(Ending::Unknown)
             }
@@ -146,11 +148,12 @@ pub(super) async fn request(seat: &Seat, link: &mut Link, line: &str) -> Result<
     })
 }
 
-/// Begins a backup. Once a server has an event, the log must then have every change, also that of a single-node server.
+/// Sends `EBACKUP MOMENT`, and checks that the log then has every acknowledged user change, even on a single-node
+/// server. Applies only once the database has an event.
 async fn back_up(seat: &Seat, link: &mut Link) -> Checked {
     let (sent_ms, has_events) = (now_ms(), seat.stage.acks.get() > 0);
     let reply = link.ask_line("EBACKUP MOMENT").await;
-    // A server whose disk fails or stalls backs up the events that it has.
+    // If its disk fails or stalls, the server takes the snapshot without first writing the users to the log.
     let is_sound = !matches!(seat.stage.world.trouble, Trouble::Errors | Trouble::Full)
         && seat.fleet().machine(link.machine).calm_since_ms().is_some_and(|it| it < link.since_ms);
     if matches!(reply, Some(Value::Map(_))) && has_events && is_sound {
@@ -160,7 +163,7 @@ async fn back_up(seat: &Seat, link: &mut Link) -> Checked {
     Ok(())
 }
 
-/// The durable log must have the changes that were acknowledged until `until_ms`.
+/// Checks that the durable log contains every user change acknowledged up to `until_ms`.
 pub(super) fn check_log(seat: &Seat, until_ms: u64) -> Checked {
     let world = &seat.stage.world;
     if !crate::disks::Device::refresh(&world.disks)? {

@@ -27,7 +27,7 @@ pub(super) async fn run(seat: &Seat, upgrade: Option<Upgrade>, draw: &mut Prng) 
     }
     let members = seat.members();
     let race = members.iter().map(|it| changes::send(seat, *it, USERS[0], Kind::Grant));
-    // A cluster that has lost a node before it began to share refuses all changes.
+    // A cluster that lost a node before shared users were enabled rejects all user changes.
     if try_join_all(race).await?.iter().any(Option::is_none) {
         return Ok(());
     }
@@ -55,7 +55,8 @@ fn silent(machine: usize) -> Violation {
     Violation::new("sharing", "no-reply", format!("n{} does not reply", machine + 1))
 }
 
-/// As soon as a change is acknowledged, a user can log in on every member, or has lost its connections to all of them.
+/// Checks that a new user can log in on every member as soon as its creation is acknowledged, and is locked out of
+/// every member as soon as its deletion is acknowledged.
 async fn delete_leaver(seat: &Seat, members: &[usize], draw: &mut Prng) -> Checked {
     let (fleet, login) = (seat.fleet(), format!("AUTH {LEAVER} any"));
     let create = format!("ACL SETUSER {LEAVER} on nopass +ping");
@@ -83,7 +84,8 @@ async fn delete_leaver(seat: &Seat, members: &[usize], draw: &mut Prng) -> Check
     Ok(())
 }
 
-/// Adds a user to the file of one member and sends `ACL LOAD`. That must change no other user.
+/// Adds a user to one member's users file, sends `ACL LOAD`, and checks that another member gets the user. All other
+/// users must stay unchanged.
 async fn load_edit(seat: &Seat, machine: usize) -> Checked {
     const LINE: &str = "user edited off ~edited -@all";
     let file = read_file(seat, machine, FILE).unwrap_or_default();
@@ -97,7 +99,8 @@ async fn load_edit(seat: &Seat, machine: usize) -> Checked {
     })
 }
 
-/// All members must have the users of the log, in effect and in their files. Returns their `ACL LIST`.
+/// Checks that every member's effective users and users file match the shared users in the log. Returns the common `ACL
+/// LIST`.
 async fn compare(seat: &Seat, members: &[usize]) -> Result<Vec<String>, Violation> {
     let (world, mut first) = (&seat.stage.world, None);
     world.advance()?;
@@ -106,7 +109,7 @@ async fn compare(seat: &Seat, members: &[usize]) -> Result<Vec<String>, Violatio
         let stream = stored::stream(ghost.notes().iter());
         (stored::users(&stream), stream.len())
     };
-    // A new single-node server shares nothing before its first event.
+    // A new single-node server does not write its users to the log until it has stored an event.
     let is_single = seat.is_single(seat.fleet().member(0));
     if !is_single || seat.stage.acks.get() > 0 {
         changes::check_log(seat, now_ms())?;
@@ -139,7 +142,8 @@ async fn compare(seat: &Seat, members: &[usize]) -> Result<Vec<String>, Violatio
     Ok(first.unwrap_or_default())
 }
 
-/// `ACL SHARE` keeps the users of its node. Every other node sets its own users aside.
+/// Checks that `ACL SHARE` kept the local users of the node that received it, and that every other node moved its local
+/// users to `users.acl.local`.
 fn check_locals(seat: &Seat, upgrade: &Upgrade, lines: &[String]) -> Checked {
     for (machine, disk) in &upgrade.locals {
         let (own, start) = (seat.fleet().machine(*machine), format!("user {LOCAL}{machine} "));
@@ -164,10 +168,12 @@ fn check_locals(seat: &Seat, upgrade: &Upgrade, lines: &[String]) -> Checked {
     Ok(())
 }
 
-/// Restarts a server of an open database without its users file. Its first reply must show the users of the log.
+/// Restarts a server without its users file, and checks that its first reply already reflects the shared users in the
+/// log.
 async fn lose_file(seat: &Seat, machine: usize) -> Checked {
     let (_turn, own) = (seat.fleet().turn().await, seat.fleet().machine(machine));
-    // A server that requires a login refuses to start without its users file, and a stopped node must not be replaced.
+    // Skip this step if logins are required, because the server would refuse to start without its users file, or if the
+    // cluster would replace the stopped node.
     if seat.stage.login.is_some() || seat.replaces_soon() {
         return Ok(());
     }

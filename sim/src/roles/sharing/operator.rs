@@ -19,7 +19,7 @@ const RETRY_MS: u64 = 200;
 /// How long after the faults the operator keeps trying. Any error of a healthy cluster is reported at once.
 const PATIENCE_MS: u64 = 20_000;
 
-/// The start of the name of a user that only one node has before the users are shared.
+/// The name prefix of the users that are created on individual nodes before `ACL SHARE`.
 pub(super) const LOCAL: &str = "local-";
 
 /// An upgraded database whose users have been shared.
@@ -27,7 +27,7 @@ pub(super) const LOCAL: &str = "local-";
 pub(super) struct Upgrade {
     /// The machine whose users were shared.
     pub(super) source: usize,
-    /// The machines that had a user of their own, each with the number of its disk changes.
+    /// The machines on which a local user was created, each with its count of disk replacements at that time.
     pub(super) locals: BTreeMap<usize, u32>,
 }
 
@@ -35,7 +35,7 @@ pub(super) struct Upgrade {
 #[derive(Debug)]
 pub(in crate::roles) struct Successor {
     machine: usize,
-    /// Whether its log has users.
+    /// Whether the node's log contains shared users.
     pub(in crate::roles) has_users: bool,
     /// The node's local users, if they still need `ACL SHARE`.
     unshared: Option<View>,
@@ -69,9 +69,9 @@ pub(super) async fn upgrade(seat: &Seat, draw: &mut Prng) -> Result<Option<Upgra
     Ok(is_shared.then_some(Upgrade { source, locals }))
 }
 
-/// Sends `ACL SHARE` until it is acknowledged, and then begins the model with `view`. Returns whether it was.
+/// Retries `ACL SHARE` until it is acknowledged, then initialises the model with `view`. Returns false if it gave up.
 ///
-/// All attempts go to one node. A late attempt on another node could replace the users again.
+/// All attempts go to one node, because a delayed attempt on another node could replace the users again.
 async fn share(seat: &Seat, machine: usize, era: usize, view: &View) -> Result<bool, Violation> {
     let until_ms = seat.spec().settings.faults_ms.max(now_ms()) + PATIENCE_MS;
     let own = seat.fleet().machine(machine);
@@ -91,7 +91,7 @@ async fn share(seat: &Seat, machine: usize, era: usize, view: &View) -> Result<b
     Ok(false)
 }
 
-/// Determines from its log and its file which users the restored or recovered directory of `machine` has.
+/// Resets the users model after a restore or recovery, based on the log and the users file of `machine`.
 pub(in crate::roles) fn begin_era(seat: &Seat, machine: usize) -> Successor {
     let (ghost, mut history) = (seat.stage.world.ghost.borrow(), seat.stage.sharing.borrow_mut());
     let (stream, file) = (stored::stream(ghost.notes().iter()), read_file(seat, machine, FILE));
@@ -113,7 +113,7 @@ pub(in crate::roles) fn begin_era(seat: &Seat, machine: usize) -> Successor {
 }
 
 impl Successor {
-    /// Shares the users of the first node if that is needed.
+    /// Sends `ACL SHARE` to the new first node, if its users are not shared yet.
     pub(in crate::roles) async fn share(&self, seat: &Seat) -> Checked {
         let Some(view) = &self.unshared else { return Ok(()) };
         share(seat, self.machine, seat.stage.era(), view).await.map(drop)

@@ -1,6 +1,7 @@
-//! Reads the users of a machine, and decides which changes it must have applied.
+//! Reads the users of a machine, and determines which changes it must have applied.
 //!
-//! A starting node binds its client port long before it serves. A request waits there, and so gets one of its first replies.
+//! A starting node binds its client port long before it serves. A request sent early is queued, so it observes the
+//! node's users right at the end of startup.
 
 use sierradb_protocol::{ErrorCode, Value};
 
@@ -25,7 +26,8 @@ const GIVE_UP_MS: u64 = 5_000;
 /// How long the watchers go on after the faults while nodes may still join.
 const OVERTIME_MS: u64 = 20_000;
 
-/// A change waits this long for the other nodes, and each node reads the log this often.
+/// How long a user change waits for the other nodes to apply it. Also the interval at which each node reads the users
+/// from the log.
 const TICK_MS: u64 = 1_000;
 
 /// Returns the start of the current fault-free period, or `None` if a fault could excuse an error.
@@ -55,7 +57,7 @@ pub(super) async fn follow(seat: &Seat, machine: usize) -> Checked {
     Ok(())
 }
 
-/// Judges the users of a machine, and returns its `ACL LIST` if it has replied.
+/// Fetches and checks a machine's `ACL LIST`. Returns the list, or `None` if the machine did not reply.
 pub(super) async fn look(seat: &Seat, machine: usize) -> Result<Option<Vec<String>>, Violation> {
     let (own, server) = (seat.fleet().machine(machine), via(seat, machine));
     let Some(mut link) = seat.dial(machine).await else { return Ok(None) };

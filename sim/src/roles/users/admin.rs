@@ -1,7 +1,8 @@
-//! Sends changes of users, and compares their replies and the files that they leave with the model.
+//! Sends changes to users, and compares the replies and the resulting users files with the model.
 //!
-//! Only one change is in flight at a time. If its reply is lost, the next visit to the machine closes that connection and sends
-//! `ACL SAVE`. After that the change has either happened or can no longer happen, and the users file says which.
+//! Only one change is in flight at a time. If its reply is lost, the administrator's next connection to that machine
+//! kills the old connection and sends `ACL SAVE`. After that the change has either happened or can no longer happen,
+//! and the users file shows which.
 
 use std::rc::Rc;
 
@@ -40,7 +41,8 @@ impl<'a> Admin<'a> {
         Self { seat, setup: seat.stage.rights.begin(&seat.stage), abandoned: Rc::default() }
     }
 
-    /// A connection with all permissions to a machine whose users are known, and on which no earlier request can still run.
+    /// Connects to `machine` with all permissions. Also kills abandoned connections and resolves unanswered changes, so
+    /// that the machine's users are known exactly.
     pub(super) async fn visit(&self, machine: usize) -> Attempt<Connection> {
         let (stage, login) = (&self.seat.stage, self.seat.stage.login.as_ref());
         if !self.seat.fleet().machine(machine).is_serving() {
@@ -102,7 +104,8 @@ impl<'a> Admin<'a> {
         self.seat.fleet().machine(connection.client.machine).host.current_image(&self.setup.path)
     }
 
-    /// Whether the other roles could go on if `change` were applied to `file`.
+    /// Returns whether applying `change` to the users file `file` keeps the logins and anonymous access that other
+    /// roles depend on.
     pub(super) fn is_safe(&self, visit: &Connection, file: Option<&[u8]>, change: &Change) -> bool {
         let stage = &self.seat.stage;
         let Some(known) = stage.rights.stored(stage, visit.client.machine) else { return false };
@@ -145,13 +148,13 @@ impl<'a> Admin<'a> {
         Ok(())
     }
 
-    /// Sends a change that must be valid.
+    /// Sends `ACL SETUSER` with valid `rules`. Interrupts the step if the change is not acknowledged.
     pub(super) async fn set(&self, visit: &mut Connection, name: &str, rules: &str) -> Attempt {
         let is_done = self.change(visit, &rules::set(name, rules)).await?;
         if is_done { Ok(()) } else { Err(Stop::Interrupted) }
     }
 
-    /// Sends a change and judges its reply. Returns whether it was acknowledged.
+    /// Sends a user change and checks the reply. Returns whether the change was acknowledged.
     pub(super) async fn change(
         &self,
         connection: &mut Connection,

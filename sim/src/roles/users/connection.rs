@@ -53,7 +53,7 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    /// Connects, and logs in unless `login` is `None`. The model judges the login.
+    /// Connects, and logs in unless `login` is `None`. Checks the login's result against the model.
     pub(super) async fn open(
         seat: &Seat,
         machine: usize,
@@ -113,7 +113,7 @@ impl Connection {
         Ok(replies)
     }
 
-    /// Whether no fault has hit its server or its network link since it was made.
+    /// Returns whether neither the server nor the network link has had a fault since this connection was opened.
     pub(super) fn is_undisturbed(&self, seat: &Seat) -> bool {
         is_undisturbed(seat, self.client.machine, self.link.since_ms)
             && seat.fleet().machine(self.client.machine).host.boots() == self.client.boot

@@ -1,6 +1,7 @@
-//! Causes denials, and checks that `ACL LOG` and the counters of `INFO` record exactly those.
+//! Sends requests that are denied, and checks that `ACL LOG` and the `INFO` counters record exactly these denials.
 //!
-//! Other actors cause denials at the same time, so the entries of two users are compared that nobody else uses.
+//! Other actors cause denials at the same time, so only the entries of two user names reserved for this module are
+//! compared.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,13 +25,14 @@ const RULES: &str = "reset on nopass %R~log-* +acl|log +esver +eappend +epscan +
 /// A user that does not exist.
 const GHOST: &str = "ghost";
 
-/// The number of entries that the log keeps.
+/// The maximum number of entries in `ACL LOG`.
 const KEPT: usize = 128;
 
-/// The server groups similar denials for a minute, so grouping is certain until this time of a run.
+/// Before this simulation time, similar denials always share one log entry, because the server groups them for a
+/// minute.
 const GROUPED_MS: u64 = 55_000;
 
-/// Denied requests, with the reason and the object of their entries.
+/// Requests that are denied, each with the `reason` and `object` of its `ACL LOG` entry.
 const DENIED: [(&str, &str, &str); 6] = [
     ("PING", "command", "ping"),
     ("CLIENT LIST", "command", "client|list"),
@@ -46,7 +48,7 @@ const COUNTERS: [(&str, &str); 3] = [
     ("key", "acl_access_denied_key:"),
 ];
 
-/// The user, reason, context and object of an entry.
+/// The user, reason, context and object that identify an `ACL LOG` entry.
 type Key = [String; 4];
 
 fn key_of(entry: &Value) -> Key {
@@ -59,10 +61,10 @@ fn own_entries(log: &Value) -> impl Iterator<Item = &Value> {
         .filter(|entry| [USER, GHOST].contains(&text(field(entry, "username")).as_str()))
 }
 
-/// The log, and for each reason the number of denials that `INFO` counts but the log does not.
+/// A reply to `ACL LOG`, and for each reason the number of denials that `INFO` counts but that reply does not.
 struct Snapshot {
     log: Value,
-    /// `None` if a denial came between the requests.
+    /// The `INFO` counters minus the logged counts, or `None` if a denial occurred between reading the two.
     unlogged: Option<[i64; 3]>,
 }
 
@@ -106,7 +108,8 @@ pub(super) async fn run(admin: &Admin<'_>, draw: &mut Prng, machine: usize) -> A
     }
 }
 
-/// Causes denials and returns their keys in order. `None` if a failed read leaves it open whether it was logged.
+/// Sends denied requests, and returns the expected `ACL LOG` keys in order. Returns `None` if an `EGET` failed, because
+/// its denial may or may not have been logged.
 async fn cause(
     admin: &Admin<'_>,
     draw: &mut Prng,
@@ -120,7 +123,7 @@ async fn cause(
         keys.push([USER, reason, if is_queued { "multi" } else { "toplevel" }, object]);
     }
     ask_judged(admin, connection, &lines.into_iter().map(words).collect::<Vec<_>>()).await?;
-    // A trimmed event is not found, so it is not denied either.
+    // Avoid removable events: `EGET` does not find a trimmed event, and so logs no denial.
     let event = stored_event(admin.seat, draw).filter(|it| !it.stream.starts_with(REMOVABLE));
     if let Some(event) = event.filter(|_| draw.chance(1, 2)) {
         if connection.ask(&format!("EGET {}", event.id)).await? != Value::Null {
@@ -162,7 +165,8 @@ fn check_counts(before: &Snapshot, after: &Snapshot, caused: &[Key]) -> Checked 
     )
 }
 
-/// Each key has one entry, which keeps its id and creation time. The entry of the latest denial comes first.
+/// Checks that `ACL LOG` has one entry per key, most recently denied first, and that an updated entry keeps its id and
+/// creation time.
 fn check_entries(before: &Value, after: &Value, caused: &[Key], client: usize) -> Checked {
     let mut order: Vec<Key> = Vec::new();
     for key in caused.iter().rev().cloned().chain(own_entries(before).map(key_of)) {
@@ -199,7 +203,8 @@ fn check_entries(before: &Value, after: &Value, caused: &[Key], client: usize) -
     })
 }
 
-/// A limited user sees the same entries, but only the ids of streams that it may read.
+/// Checks that a limited user sees the same `ACL LOG` entries as the administrator, with the ids of unreadable streams
+/// redacted.
 fn check_redaction(seen: &Value, log: &Value) -> Checked {
     let redacted = |entry| {
         let [user, reason, context, object] = key_of(entry);

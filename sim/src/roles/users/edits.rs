@@ -15,7 +15,7 @@ use crate::oracle::rights::passwords::PASSWORDS;
 use crate::roles::{Seat, narrow};
 use crate::workload::stage::{now_ms, sleep_ms, within_ms};
 
-/// A server that stays down for this long cannot start before its file is restored.
+/// The minimum server downtime that leaves this role enough time to restore the users file before the restart.
 const SAFE_DOWN_MS: u64 = 30;
 
 /// Replaces the users file with valid content.
@@ -39,7 +39,7 @@ pub(super) fn remove_user(lines: &mut Vec<String>, name: &str) {
     lines.retain(|line| line.starts_with('#') || line.split_whitespace().nth(1) != Some(name));
 }
 
-/// Makes a valid edit, which a change or the next restart applies.
+/// Makes a valid edit to the users file. The server applies it at the next ACL change or restart.
 pub(super) async fn edit(admin: &Admin<'_>, draw: &mut Prng, machine: usize) -> Attempt {
     let mut visit = admin.visit(machine).await?;
     let mut lines = lines_of(admin.file(&visit).as_deref());
@@ -109,7 +109,7 @@ pub(super) fn broken(draw: &mut Prng, setup: &Setup, file: Option<&[u8]>) -> Opt
     Some(lines.join("\n").into_bytes())
 }
 
-/// Breaks or deletes the file, sends one change, and restores the file unless the server has rewritten it.
+/// Corrupts or deletes the users file, sends one ACL change, and restores the file unless the server has rewritten it.
 pub(super) async fn break_briefly(admin: &Admin<'_>, draw: &mut Prng, machine: usize) -> Attempt {
     let (stage, path) = (&admin.seat.stage, &admin.setup.path);
     let mut visit = admin.visit(machine).await?;
@@ -148,7 +148,7 @@ pub(super) async fn break_briefly(admin: &Admin<'_>, draw: &mut Prng, machine: u
     inspect::compare(admin, &mut visit, draw).await
 }
 
-/// Whether a server may yet be restarted before this role can notice that it is down.
+/// Returns whether an upcoming crash may restart a server too quickly for this role to restore its users file.
 fn restarts_quickly(seat: &Seat) -> bool {
     let soon = now_ms().saturating_sub(SAFE_DOWN_MS)..now_ms() + 2 * super::connection::PATIENCE_MS;
     seat.spec().nemesis.iter().any(|it| {

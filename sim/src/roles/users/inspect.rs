@@ -96,7 +96,7 @@ fn described(user: &User) -> Value {
     Value::Map(fields.map(|(key, value)| (bulk(key), value)).into())
 }
 
-/// The reply to `ACL DRYRUN`.
+/// Returns the expected reply to `ACL DRYRUN`.
 fn dry_run(users: &Table, name: &str, request: &[Bytes]) -> Value {
     let Some(user) = users.get(name) else { return error(format!("User '{name}' not found")) };
     let denial = |needs: &[Need]| user.lacks(needs).map(|need| bulk(need.denial(name)));
@@ -154,7 +154,7 @@ pub(super) async fn look_up(admin: &Admin<'_>, draw: &mut Prng, machine: usize) 
     Ok(require(has_line, "rights", "acl-help", || format!("{help:?}"))?)
 }
 
-/// After the faults, checks the users of every member, and what `ECLUSTER NODES` says about them.
+/// After the faults, checks every member's users, and the `anonymous` and `users_digest` fields of `ECLUSTER NODES`.
 pub(super) async fn audit(admin: &Admin<'_>, draw: &mut Prng) -> Attempt {
     admin.seat.alone().await;
     let mut visits = Vec::new();
@@ -183,7 +183,8 @@ pub(super) async fn audit(admin: &Admin<'_>, draw: &mut Prng) -> Attempt {
     Ok(())
 }
 
-/// Gives two machines the same users, and then changes one of them a little or not at all.
+/// Gives two machines identical users, then makes one small or equivalent change on the second machine, to test
+/// `users_digest`.
 async fn make_similar(
     admin: &Admin<'_>,
     draw: &mut Prng,

@@ -69,7 +69,7 @@ fn user_of(admin: &Admin<'_>, connection: &Connection) -> Attempt<User> {
     admin.users(connection)?.get(&connection.user).cloned().ok_or(Stop::Interrupted)
 }
 
-/// Sends a pipeline, has the model judge it, and returns the replies.
+/// Sends pipelined requests, checks each reply against the permissions model, and returns the replies.
 pub(super) async fn ask_judged(
     admin: &Admin<'_>,
     connection: &mut Connection,
@@ -88,7 +88,7 @@ pub(super) async fn ask_judged(
     Ok(replies)
 }
 
-/// Sends requests from the command table: any that must be denied, and those that are harmless if they are allowed.
+/// Sends random requests, keeping only those that must be denied or that have no side effects.
 pub(super) async fn send_drawn(
     admin: &Admin<'_>,
     draw: &mut Prng,
@@ -129,7 +129,7 @@ impl Session<'_> {
         Ok(require(is_right, "rights", "transaction", || format!("{lines:?} got {replies:?}"))?)
     }
 
-    /// EGET must find a stored event exactly if the user may read it.
+    /// Checks that `EGET` returns a stored event if and only if the user may read its stream.
     async fn get_events(&mut self, draw: &mut Prng) -> Attempt {
         let Self { admin, connection, user, .. } = self;
         let events: Vec<Stored> = (0..3).filter_map(|_| stored_event(admin.seat, draw)).collect();
@@ -153,7 +153,8 @@ impl Session<'_> {
         Ok(())
     }
 
-    /// DUPEVENT must not describe an event that the user may not read. The id is in use, so the append cannot be stored.
+    /// Reuses a stored event's id in an append, and checks that the `DUPEVENT` error describes the stored event only if
+    /// the user may read it.
     async fn reuse_event_id(&mut self, draw: &mut Prng) -> Attempt {
         let Self { admin, connection, user, .. } = self;
         let Some(Stored { id, stream, partition_key }) = stored_event(admin.seat, draw) else {
@@ -171,7 +172,8 @@ impl Session<'_> {
         })?)
     }
 
-    /// EPSEEK must not find an event that the user may not read. The administrator looks up the event.
+    /// Checks that `EPSEEK` never returns the position of an event that the user may not read. Uses the administrator's
+    /// connection to fetch that event.
     async fn seek(&mut self, draw: &mut Prng) -> Attempt {
         let Self { admin, visit, connection, user } = self;
         let Some(Stored { partition_key, .. }) = stored_event(admin.seat, draw) else {

@@ -1,7 +1,7 @@
-//! Logs in with right and wrong passwords.
+//! Logs in with correct and wrong passwords.
 //!
-//! The model judges each login. A failed login must leave the connection as it was, and its reply must be delayed. A right login
-//! must not wait, however many wrong ones there are.
+//! Each login is checked against the model. A failed login must leave the connection's user unchanged, and its reply
+//! must be delayed. A correct login must not be delayed, however many logins are failing.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ use crate::roles::{Link, Seat, words};
 use crate::violation::{Checked, require};
 use crate::workload::stage::{now_ms, sleep_ms};
 
-/// The delay of the first wrong password. Each further one doubles it.
+/// The reply delay after the first wrong password. Each further wrong password doubles the delay.
 const FIRST_DELAY_MS: u64 = 50;
 
 const MAX_DELAY_MS: u64 = 2_000;
@@ -29,7 +29,7 @@ const MAX_DELAY_MS: u64 = 2_000;
 /// password.
 const REMEMBERED_MS: u64 = 50_000;
 
-/// How much longer than another request a right login may take, besides the latency of the network.
+/// The extra time that a correct login may take compared with another request, excluding network latency.
 const RIGHT_LOGIN_MS: u64 = 1_000;
 
 /// The actor that logs in while the administrator changes users.
@@ -103,7 +103,8 @@ impl<'a> Visitor<'a> {
         Ok(None)
     }
 
-    /// Other actors send wrong passwords too, so only the least delay is known.
+    /// Checks that the reply to a wrong password was delayed. Only a lower bound is known, because other actors also
+    /// send wrong passwords.
     fn check_delay(&mut self, machine: usize, boot: u64, sent_ms: u64) -> Checked {
         if self.seat.fleet().machine(machine).host.boots() != boot {
             return Ok(());
@@ -113,7 +114,7 @@ impl<'a> Visitor<'a> {
         (*count, *last_ms) = (earlier + 1, sent_ms);
         let (least_ms, took_ms) =
             ((FIRST_DELAY_MS << earlier.min(6)).min(MAX_DELAY_MS), now_ms() - sent_ms);
-        // The clock of a server may drift, and those of two hosts differ by up to a tick.
+        // Allow slack: a server's clock may drift, and the clocks of two hosts differ by up to one tick.
         require(
             took_ms + 2 + self.seat.spec().settings.tick_ms >= least_ms,
             "rights",
@@ -145,7 +146,8 @@ impl<'a> Visitor<'a> {
     }
 }
 
-/// Sends many wrong passwords for a user whose password the server knows only by its hash, and then the right one.
+/// Sends many wrong passwords for a user with an Argon2id hash, and checks that a correct login is still answered
+/// promptly.
 pub(super) async fn flood(admin: &Admin<'_>, draw: &mut Prng, machine: usize) -> Attempt {
     let slow: Vec<_> = PASSWORDS.iter().filter(|it| it.is_argon2()).collect();
     let (seat, password) = (admin.seat, pick(draw, &slow));
@@ -187,7 +189,7 @@ pub(super) async fn flood(admin: &Admin<'_>, draw: &mut Prng, machine: usize) ->
     )?)
 }
 
-/// Sets a password in clear text, and checks that the hash which the server has made of it admits that password.
+/// Sets a cleartext password, and checks that the user can log in with the hash that the server generated from it.
 pub(super) async fn hash(admin: &Admin<'_>, draw: &mut Prng, machine: usize) -> Attempt {
     const USER: &str = "cleo";
     let mut visit = admin.visit(machine).await?;

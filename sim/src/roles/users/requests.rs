@@ -12,7 +12,7 @@ use crate::oracle::rights::user::User;
 use crate::roles::table::{self, Entry, Values};
 use crate::roles::words;
 
-/// Streams of a run, and others with similar names.
+/// Stream names that the workload uses, and similar names that test pattern matching.
 pub(super) const STREAMS: [&str; 11] = [
     "k0-s0", "k0-s1", "k1-s0", "k2-s1", "k3-s2", "k5-s0", "shared", "rare-1", "K0-s0", "k0-s0x",
     "other",
@@ -20,7 +20,8 @@ pub(super) const STREAMS: [&str; 11] = [
 
 pub(super) const PREFIXES: [&str; 7] = ["k", "k0", "k0-", "k0-s0", "k1-s", "rare-", "sh"];
 
-/// The commands whose permissions depend on their streams. Those with several streams or two forms come twice.
+/// The commands whose permissions depend on stream names. Commands with several streams or two forms are listed twice,
+/// so that they are picked more often.
 const STREAM_COMMANDS: &str = "EALL EALL EAPPEND EBACKUP EMAPPEND EMAPPEND EPSCAN EPSUB EREAD EREAD ESCAN ESCAN ESEEK ESINFO ESTREAMS \
                                ESUB ESUB ESVER EWRITE MEMORY PSUBSCRIBE PSUBSCRIBE PUBSUB SUBSCRIBE SUBSCRIBE EERASE EERASURE ERETAIN ETRIM";
 
@@ -73,7 +74,7 @@ impl Values for Arguments {
     }
 }
 
-/// A request, which is most likely valid.
+/// Generates a random request, which is usually valid.
 pub(super) fn draw(draw: &mut Prng) -> Vec<Bytes> {
     let commands: Vec<&str> = STREAM_COMMANDS.split(' ').collect();
     let command = draw.chance(3, 5).then(|| pick(draw, &commands));
@@ -86,7 +87,8 @@ pub(super) fn draw(draw: &mut Prng) -> Vec<Bytes> {
     request
 }
 
-/// A request whose filter, condition or stream decides whether it is allowed. Most of its prefixes are readable for `user`.
+/// Generates a request whose permissions depend on its filter, condition or stream. Prefers stream prefixes that `user`
+/// may read.
 pub(super) fn draw_filtered(draw: &mut Prng, user: &User) -> Vec<Bytes> {
     let readable: Vec<&str> =
         PREFIXES.into_iter().filter(|it| user.may_read_all_from(it.as_bytes())).collect();
@@ -104,7 +106,8 @@ pub(super) fn draw_filtered(draw: &mut Prng, user: &User) -> Vec<Bytes> {
         format!("EREAD PARTITIONS * FROM 0 PREFIX {first} PREFIX {second} COUNT 2"),
         format!("EPSUB * PREFIX {first} PREFIX {second}"),
         format!("EERASE STREAM {own}"),
-        // The log is never this long, so these writes store nothing if they are allowed.
+        // The conditions refer to the unreachable position `FAR`, so these writes store nothing even if they are
+        // permitted.
         format!(
             "EWRITE * KEY {own} CHECK PREFIX {first} PREFIX {second} FROM {FAR} EVENT {own} Denied"
         ),

@@ -196,7 +196,8 @@ async fn check(
     Ok(require(is_open || !must_stay || may_end, "rights", "disconnected", describe)?)
 }
 
-/// Revokes a command while a request for it waits behind a wrong password, whose reply is delayed.
+/// Revokes the permission for `ROLE` while a `ROLE` request is pipelined behind a delayed failed login, and checks that
+/// the request is denied.
 async fn revoke_while_waiting(admin: &Admin<'_>, mut visit: Connection) -> Attempt {
     let (stage, settings) = (&admin.seat.stage, &admin.seat.spec().settings);
     let mut connection = admin.log_in(&visit, OWN_USER).await?;

@@ -18,7 +18,7 @@ pub(super) const OWN_USER: &str = "cy";
 /// The limited users that are changed at random.
 pub(super) const USERS: [&str; 3] = [SHARED_USERS[0], SHARED_USERS[1], OWN_USER];
 
-/// Globs that match some of the streams of a run, and that contain each other in various ways.
+/// Stream patterns that match some of the workload's streams and overlap each other in various ways.
 const GLOBS: [&str; 18] = [
     "*",
     "*",
@@ -58,11 +58,11 @@ const KEYWORDS: [&str; 15] = [
     "clearselectors",
 ];
 
-/// Rules that have no effect. `ACL SETUSER` refuses them, but a stored line may have them.
+/// ACL rules that have no effect. `ACL SETUSER` rejects them, but the users file may contain them.
 pub(super) const IDLE_RULES: [&str; 7] =
     ["sanitize-payload", "skip-sanitize-payload", "-auth", "-HELLO", "-quit", "-reset", "+@string"];
 
-/// Rules that are invalid everywhere.
+/// ACL rules that are invalid both in `ACL SETUSER` and in the users file.
 pub(super) const INVALID_RULES: [&str; 18] = [
     "bogus",
     "~",
@@ -84,7 +84,7 @@ pub(super) const INVALID_RULES: [&str; 18] = [
     "(+ping)",
 ];
 
-/// The rules in `text`, which spaces separate.
+/// Splits `text` into ACL rules at spaces.
 pub(super) fn split(text: &str) -> Vec<String> {
     text.split(' ').map(str::to_owned).collect()
 }
@@ -94,7 +94,8 @@ pub(super) fn set(name: &str, text: &str) -> Change {
     Change::Set(name.to_owned(), split(text))
 }
 
-/// The rules of a user that can log in and is likely to have some permissions. They are valid in a stored line.
+/// Generates the ACL rules of a user who can log in and probably has some permissions. The rules are valid in the users
+/// file.
 pub(super) fn definition(draw: &mut Prng) -> Vec<String> {
     let mut rules = split("reset on");
     rules.push(if draw.chance(1, 4) { "nopass".to_owned() } else { format!("#{}", hash(draw)) });
@@ -106,7 +107,7 @@ pub(super) fn definition(draw: &mut Prng) -> Vec<String> {
     rules
 }
 
-/// A few rules of any kind. Some of them are refused.
+/// Generates a few random ACL rules, which may be invalid.
 pub(super) fn increments(draw: &mut Prng) -> Vec<String> {
     let mut rules = Vec::new();
     for _ in 0..draw.below(5) {
@@ -118,7 +119,7 @@ pub(super) fn increments(draw: &mut Prng) -> Vec<String> {
             17 => rules.push(format!("#{}", hash(draw))),
             18 => rules.push(format!("!{}", hash(draw))),
             19 => rules.push(format!("<{}", password.text)),
-            // The user has this password by then, so the server need not hash it.
+            // Add the hash first, so that the server recognises the cleartext password instead of computing a new hash.
             20 => rules.extend([format!("#{}", password.hash), format!(">{}", password.text)]),
             21 => rules.push(pick(draw, &IDLE_RULES).to_owned()),
             22 => rules.push(pick(draw, &INVALID_RULES).to_owned()),
@@ -150,7 +151,8 @@ pub(super) fn change(draw: &mut Prng) -> Change {
     }
 }
 
-/// A change that just exceeds a limit, one that just reaches it, and the deletion of the user.
+/// Picks an ACL size limit, and returns three changes: one just above the limit, one exactly at it, and one that
+/// deletes the test user.
 pub(super) fn around_limit(draw: &mut Prng) -> [Change; 3] {
     let limit = draw.below(5);
     let name =

@@ -1,8 +1,9 @@
 //! Starts a single-node server on the administrator's own machine, for checks that would disturb the other roles.
 //!
-//! A server must refuse to start with a broken users file, or if losing its users would open it. Of several events with one id,
-//! EGET must return one that the user may read; the ledger of the shared database knows only one event for each id. A change must
-//! not undo what another process writes to the users file at the same time.
+//! - A server must refuse to start with a broken users file, or if losing its users would allow access without a login.
+//! - If several events have the same id, `EGET` must return one that the user may read. The main ledger supports only
+//!   one event per id, so it cannot check this.
+//! - An ACL change must not overwrite another process's concurrent edit of the users file.
 
 use std::path::Path;
 use std::time::Duration;
@@ -37,7 +38,8 @@ fn boot(seat: &Seat) -> Io {
     seat.host.boot_at(turmoil::sim_elapsed().unwrap_or_default())
 }
 
-/// Starts a server with a member's settings and marker file, and with a broken copy of its users file.
+/// Checks that a server refuses to start with a member's `auth` settings, its `users.required` marker, and a broken
+/// copy of its users file.
 pub(super) async fn start_broken(admin: &Admin<'_>, draw: &mut Prng, machine: usize) -> Attempt {
     let (seat, setup) = (admin.seat, &admin.setup);
     let member = &seat.fleet().machine(machine).host;
@@ -117,7 +119,8 @@ async fn check_same_id(draw: &mut Prng, client: &mut Client) -> Attempt {
     Ok(())
 }
 
-/// As in Redis, `ACL LOAD` opens the server if the file has other users but not `default`.
+/// Checks that, as in Redis, `ACL LOAD` allows access without a login if the users file defines other users but not
+/// `default`.
 async fn check_opening(seat: &Seat, io: &Io, client: &mut Client) -> Attempt {
     client.ask("AUTH default any").await?;
     client.ask("ACL SETUSER default off").await?;
@@ -150,7 +153,8 @@ pub(super) async fn share_file(seat: &Seat, draw: &mut Prng) -> Attempt {
     result.unwrap_or(Err(Stop::Interrupted))
 }
 
-/// A change waits for the lock and then starts from the other node's file, or gives up.
+/// Holds the users file's lock for `held_ms`, and checks that `ACL SETUSER` either waits and keeps the lock holder's
+/// edit, or times out.
 async fn check_lock(seat: &Seat, io: &Io, client: &mut Client, held_ms: u64) -> Attempt {
     let lock = io.disk().lock(Path::new(&format!("{SHARED_FILE}.lock"))).await.map_err(broken)?;
     let other_node = async {
@@ -165,7 +169,7 @@ async fn check_lock(seat: &Seat, io: &Io, client: &mut Client, held_ms: u64) -> 
     }
 }
 
-/// A change is refused if the file is edited before its replacement is ready.
+/// Checks that `ACL SETUSER` fails if the users file is edited while the server is writing the new version.
 async fn check_editor(seat: &Seat, client: &mut Client) -> Attempt {
     let temporary = format!("{SHARED_FILE}.tmp");
     let (target, fault) =

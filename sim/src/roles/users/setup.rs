@@ -17,7 +17,7 @@ pub(super) const JOINER: &str = "joiner";
 /// A limited user in `auth.users`.
 pub(super) const VIEWER: &str = "viewer";
 
-/// The rules of a `default` that needs no login but may do little.
+/// ACL rules that give the `default` user a few read permissions without a login.
 pub(super) const LIMITED_DEFAULT: &str = "reset on nopass %R~k0-* +ping +esver +escan +acl|whoami";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -48,7 +48,8 @@ const MODES: [Mode; 9] = [
     Mode::Later,
 ];
 
-/// Adds the settings and files. Returns whether the administrator must restrict `default` later.
+/// Adds random authentication settings and a users file to `settings`. Returns whether the administrator must restrict
+/// the `default` user during the run.
 pub(super) fn draw(draw: &mut Prng, settings: &mut Settings) -> bool {
     let mode = pick(draw, &MODES);
     let trusted = format!(

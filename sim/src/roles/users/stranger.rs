@@ -1,6 +1,7 @@
 //! Sends requests without a login to every machine that is up.
 //!
-//! A joining node binds its client port long before it serves. A probe waits there, and so gets one of the node's first replies.
+//! A joining node binds its client port long before it serves. A request sent early is queued, so it tests the node's
+//! access rules right at the end of startup.
 
 use std::collections::BTreeMap;
 
@@ -22,10 +23,10 @@ use crate::workload::stage::{now_ms, sleep_ms};
 /// How long a probe waits for its reply.
 const GIVE_UP_MS: u64 = 5_000;
 
-/// How long the stranger goes on after its script while nodes may still join.
+/// How long probing continues after the script has ended, while nodes may still be joining.
 const OVERTIME_MS: u64 = 20_000;
 
-/// The most arguments, and the longest argument, of a request before the login.
+/// The maximum number of arguments in a request before login. `MAX_ARGUMENT_BYTES` limits the length of each.
 const MAX_ARGUMENTS: usize = 10;
 const MAX_ARGUMENT_BYTES: usize = 16 << 10;
 
@@ -50,7 +51,7 @@ impl<'a> Stranger<'a> {
         Self { seat, probes: BTreeMap::new(), has_probed: false }
     }
 
-    /// Judges the replies that have arrived, and sends a new probe to each machine that has none.
+    /// Checks the replies that have arrived, and sends a new request to each machine that has no request outstanding.
     pub(super) async fn probe(&mut self, draw: &mut Prng) -> Checked {
         let stage = &self.seat.stage;
         self.has_probed = true;
@@ -89,7 +90,8 @@ impl<'a> Stranger<'a> {
         Ok(())
     }
 
-    /// Any request if the machine is known to refuse it, and otherwise a harmless one.
+    /// Generates a random request. It may have side effects only if the machine is known to reject clients without a
+    /// login.
     fn draw_request(&self, draw: &mut Prng, machine: usize) -> Vec<Bytes> {
         let stage = &self.seat.stage;
         let is_closed = stage
@@ -103,7 +105,7 @@ impl<'a> Stranger<'a> {
                 words(&format!("ECHO {}", "x".repeat(MAX_ARGUMENT_BYTES + extra)))
             }
             2 => words(pick(draw, &["HELLO", "HELLO 3"])),
-            // An invalid argument is not reported before the login.
+            // Before login, the server must reply `NOAUTH` even if an argument is invalid.
             3 => words("ESCAN k0-s0 first last"),
             _ => {
                 let request = requests::draw(draw);

@@ -37,7 +37,7 @@ fn change() -> impl Strategy<Value = Change> {
     ]
 }
 
-/// Every content a file may have after a crash: the durable one and each later one.
+/// The versions of a file that may survive a crash: the last synced content and the content after each later change.
 #[derive(Debug, Clone)]
 struct Versions(Vec<Vec<u8>>);
 

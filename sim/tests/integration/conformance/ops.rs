@@ -9,7 +9,7 @@ use sierradb_io::{OpenMode, OpenOptions};
 /// How many files and locks are held at a time.
 pub(crate) const SLOTS: usize = 4;
 
-/// The path of one of two directories, or of one of four entries in it.
+/// A path in the test tree: one of two directories, or one of four entries in such a directory.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct TestPath {
     pub(crate) dir: u8,

@@ -63,8 +63,8 @@ impl Admission {
     }
 
     /// Rolls back and rejects the planned entries that will not be written, because the disk is full or appends were
-    /// stopped. New appends are rejected too, until [`Admission::set_space`] reports free space. A state that is worse
-    /// than `health` is kept.
+    /// stopped. New appends are rejected too, until [`Admission::set_space`] reports free space. The bucket's state
+    /// becomes `health`, unless the bucket is already read-only or closing.
     pub(crate) fn refuse_unwritten(
         &mut self,
         start: PlanStart,
@@ -107,7 +107,8 @@ impl Admission {
     pub(crate) fn expire(&mut self, now: Mono, answers: &mut Answers) {
         let (bucket_id, timeout) = (self.bucket_id, self.limits.timeout);
         let is_late = |begun: Mono| now.since(begun) >= timeout;
-        // Appends that were queued behind a search also report the search as the cause.
+        // If an append times out during the log search for its conditions, the appends that time out behind it in the
+        // same partition also get `SlowConditions`.
         let (mut position, mut searched) = (0, BTreeSet::new());
         while let Some(waiting) = self.waiting.get(position) {
             if !is_late(waiting.job.begun) {

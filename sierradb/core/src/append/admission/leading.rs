@@ -82,7 +82,8 @@ impl Admission {
         self.in_flight_bytes = 0;
         self.outbox.clear();
         for held in std::mem::take(&mut self.held).into_values().flatten() {
-            // A held success depends on an in-flight entry: the append's own, or the one that it retries.
+            // A held success reply depends on an in-flight entry (the append's own, or the original of a retry), so its
+            // outcome is now unknown.
             let error = if held.answer.is_ok() { &unknown } else { &refusal };
             answers.push(held.waiter, Err(error.clone()));
         }

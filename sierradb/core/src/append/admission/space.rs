@@ -7,21 +7,22 @@ use crate::base::note::{BARRIER_NAME, NoteStream};
 use crate::base::removal::{NOTICE_NAME, TRIM_NOTE_NAME};
 use crate::base::transaction::Transaction;
 
-/// The admission's knowledge of disk space, apart from its [`Health`].
+/// The disk space information that decides, together with [`Health`], which appends are admitted.
 #[derive(Debug, Default)]
 pub(crate) struct Space {
     /// The error to return while a majority of the bucket's voters is out of disk space.
     pub(crate) quorum_refusal: Option<AppendError>,
-    /// Whether more than half of the reserve is used.
+    /// Whether more than half of the reserved disk space is used.
     pub(crate) is_half_used: bool,
-    /// Whether the trims in their grace period would fill a segment. More of them would not free space sooner.
+    /// Whether the trimmed events that are still in their undo grace period would fill a segment. If so, further trims
+    /// would not free space any sooner.
     pub(crate) has_many_undoable: bool,
     /// The last entry that was planned before the disk became full.
     pub(super) last_ordinary_index: u64,
 }
 
 impl Admission {
-    /// Returns why a transaction is refused now, if it is.
+    /// Returns the error with which `transaction` must be rejected now, or `None` if it can be admitted.
     pub(super) fn refusal_of(&self, transaction: &Transaction) -> Option<AppendError> {
         let refusal =
             self.health.refusal(self.bucket_id).or_else(|| self.space.quorum_refusal.clone())?;
@@ -48,7 +49,8 @@ impl Admission {
 }
 
 impl Space {
-    /// Whether a transaction may use the reserve, because an operator needs it to free space or to erase events.
+    /// Returns true if a transaction may use the reserved disk space, because operators need such transactions to free
+    /// space or to erase events.
     fn admits(&self, transaction: &Transaction) -> bool {
         let [event] = transaction.events.as_slice() else { return false };
         let name = event.event_name.as_bytes();

@@ -53,16 +53,17 @@ impl Waiting {
         self.facts.is_none() && self.need.as_ref().is_some_and(is_much)
     }
 
-    /// Requests a disk read for `need`. Earlier needs are read again with it, because two needs that replaced each
-    /// other in turn would never both be satisfied.
+    /// Requests a disk read for `need` plus all data that this append requested earlier. If each request replaced the
+    /// previous one, two requests could alternate forever without both being satisfied.
     fn ask_for(&mut self, need: ColdNeed) {
         let all = Some(self.need.iter().cloned().fold(need, ColdNeed::with));
         self.is_read &= self.facts.take().is_none() && all == self.need;
         self.need = all;
     }
 
-    /// Discards read results that predate the latest seal, since they do not cover the new segment. If `may` is set,
-    /// also recomputes the needed reads, once per seal. Returns whether it recomputed them.
+    /// Discards disk read results from before the latest segment was sealed, because they do not cover that segment. If
+    /// `may` is set, also recomputes the reads that the append needs, once per sealed segment. Returns true if they
+    /// were recomputed.
     fn look_again(&mut self, planner: &Planner, view: &dyn View, may: bool) -> bool {
         let last_sealed = view.last_sealed();
         if self.facts.take_if(|facts| facts.through_segment < last_sealed).is_some() {

@@ -129,7 +129,8 @@ fn a_batch_takes_the_frames_that_fit_and_predicts_its_size() {
     let segment_size = FIRST_FRAME_OFFSET + (40 << 10);
     let before = ActiveSegment::new(SegmentHeader::first(1, segment_size, 32));
     let first = before.end().next_index;
-    // A large frame has its own buffer. Cover splits after one, before one, and between small frames.
+    // A large frame has its own buffer. Split the batch after a large frame, before a large frame, and between small
+    // frames.
     let long = JOINED_FRAME_BYTES;
     for lens in [[300; 60], [1_000; 60], [long; 60]] {
         for at_long in [0, 7, 30] {

@@ -15,11 +15,12 @@ use super::{Attempt, Planner, Verdict, check_key, check_version};
 use crate::base::error::AppendError;
 use crate::base::hash::{Term, term_hash};
 
-/// A search that a condition needs.
+/// A log search that must run before a condition can be checked.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct SearchNeed {
     pub(crate) selector: Selector,
-    /// The key of the transaction, so it is the same for all of its conditions.
+    /// The transaction's partition key, to which the search is limited. It is the same for all conditions of the
+    /// transaction.
     pub(crate) key: Option<Key>,
     /// No event before this sequence breaks the condition.
     pub(crate) start: u64,
@@ -34,7 +35,7 @@ pub(crate) enum Searched {
     ClearUntil(u64),
 }
 
-/// Deliberate bugs of conditions.
+/// Switches for deliberate bugs in condition checks, which the simulator must detect.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Bugs {
     ignores_tags_in_flight: MutantFlag,

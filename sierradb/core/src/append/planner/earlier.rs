@@ -24,7 +24,8 @@ impl<'a> Earlier<'a> {
         Self { events, streams: HashTable::with_capacity(events.len()) }
     }
 
-    /// Next version of the stream of event `position`, whose hash is `hash`, if an earlier event has written it.
+    /// Returns the next version of the stream of the event at `position`, if an earlier event of the transaction wrote
+    /// to that stream. `hash` is the stream's hash.
     pub(super) fn next_version(&self, position: usize, hash: u64) -> Option<u64> {
         let is_same = |written: &Written| is_same(self.events, written, position, hash);
         self.streams.find(hash, is_same).map(|written| written.next_version)

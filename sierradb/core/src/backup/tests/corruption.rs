@@ -1,6 +1,7 @@
-//! Corruption in a mirror: a check lists it, a run repairs it or fails, and a restore passes it only when told to.
+//! Tests of corrupt backups: a check reports the corruption, a backup run repairs it or fails, and a restore skips it
+//! only with `accept_holes`.
 //!
-//! The mirror has four segments of 6, 6, 6 and 2 events, and snapshots after 8 and 20 events.
+//! The test backup has four segments of 6, 6, 6 and 2 events, and snapshots after 8 and 20 events.
 
 use std::path::PathBuf;
 
@@ -140,8 +141,8 @@ fn a_corrupt_catalog_is_replaced_from_its_spare_copy() {
     });
 }
 
-/// Restores with holes into a directory that must verify and take appends. Returns the sequences of the placeholder events,
-/// and the number of all events.
+/// Restores `moment` with `accept_holes`, and checks that the result passes verification and accepts appends. Returns
+/// the sequences of the placeholder events, and the total number of restored events.
 async fn restored_with_holes(io: &Io, moment: &Moment) -> Result<(Vec<u64>, u64), BackupError> {
     let dir = Path::new("/new");
     let refused = restored(io, "/new", Some(moment.time_ms)).await;

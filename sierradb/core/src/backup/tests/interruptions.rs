@@ -59,7 +59,8 @@ fn a_resume_point_is_dropped_if_the_origin_has_diverged() {
     });
 }
 
-/// Crashes a restore at the given disk operation and checks the result. Returns the number of completed operations.
+/// Crashes a restore at the given disk operation, and checks that the target never opens with partial data and that a
+/// retry succeeds. Returns the number of completed disk operations.
 async fn interrupt_restore(host: SimHost, operation: u64, kind: CrashKind) -> u64 {
     let io = host.boot();
     let database = open(&io, "/data").await.unwrap();
@@ -98,7 +99,8 @@ async fn interrupt_restore(host: SimHost, operation: u64, kind: CrashKind) -> u6
 #[test]
 fn an_interrupted_restore_never_opens_with_partial_data_and_can_be_rerun() {
     let total = run(3, |host| interrupt_restore(host, 100_000, CrashKind::Kill));
-    // The operations in between all happen inside the staging directory, so a sample of them is enough.
+    // Crash at each of the first 25 and last 30 disk operations. The rest touch only the staging directory, so every
+    // 20th is enough.
     let is_tried = |it: &u64| *it <= 25 || *it + 30 > total || it.is_multiple_of(20);
     for operation in (1..=total).filter(is_tried) {
         for kind in [CrashKind::Kill, CrashKind::Power] {

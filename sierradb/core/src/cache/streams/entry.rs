@@ -19,7 +19,7 @@ const HEADER_LEN: usize = 30;
 /// An event's length without its four variable fields.
 const EVENT_LEN: usize = 56;
 
-/// The largest entry. Every length within it fits into two bytes.
+/// The maximum size of an entry in bytes, chosen so that every field length fits in a `u16`.
 pub(super) const MAX_LEN: usize = 64 << 10;
 
 /// The stream and partition key that all events of an entry share.
@@ -125,7 +125,7 @@ impl Entry {
     }
 }
 
-/// The versions of the entry with these bytes.
+/// Decodes the range of stream versions from the header of an encoded entry.
 pub(super) fn versions_of(mut bytes: &[u8]) -> Range<u64> {
     let first = bytes.get_u64_le();
     first..first + u64::from(bytes.get_u16_le())

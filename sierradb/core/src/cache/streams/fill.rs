@@ -1,4 +1,4 @@
-//! Collects the events that a read or a commit passes, and adds them to the stream cache.
+//! Buffers events as they are read or committed, and adds them to the stream cache.
 
 use smallvec::SmallVec;
 use uuid::Uuid;
@@ -19,7 +19,8 @@ pub(crate) struct Fill<'a> {
     /// The versions of the first and the last buffered event.
     first: u64,
     last: u64,
-    /// The number of an entry that is full. Later events for it are left out, so that they do not displace the earlier ones.
+    /// The number of the cache entry that has reached its size limit, if any. Further events in its version range are
+    /// skipped, because caching them would replace the entry.
     full: Option<u64>,
 }
 
@@ -30,7 +31,7 @@ impl<'a> Fill<'a> {
         Self { cache, name, partition_key, bytes, starts, first: 0, last: 0, full: None }
     }
 
-    /// Whether it collects events of this stream.
+    /// Whether this buffer collects the events of `stream_id`.
     pub(crate) fn is_for(&self, stream_id: &[u8]) -> bool {
         self.name.stream_id == stream_id
     }

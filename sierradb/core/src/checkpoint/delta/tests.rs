@@ -11,7 +11,7 @@ type Drawn = (u16, bool, Vec<(u32, u8)>);
 
 const SEED: u64 = 11;
 
-/// An index and the deltas it was saved in, one after every `per_delta` frames.
+/// Builds an index from `frames`, and returns it with its encoded deltas, one per `per_delta` frames.
 fn saved(frames: &[Drawn], per_delta: usize) -> (LiveIndex, Vec<Bytes>) {
     let mut index = LiveIndex::new(SEED);
     let mut builder = DeltaBuilder::new(&index);

@@ -35,7 +35,7 @@ pub(crate) struct IndexBuilder {
     offsets: Vec<u32>,
     /// For each event, the index of its partition in `partitions`.
     event_partitions: Vec<u16>,
-    /// Hash and offset / 8 of idempotency keys.
+    /// For each idempotency key: its hash, and the offset of its frame divided by 8.
     keys: Vec<(u64, u32)>,
     streams: Streams,
     /// The partitions, in order of first appearance.
@@ -44,7 +44,7 @@ pub(crate) struct IndexBuilder {
     partition_places: Vec<u32>,
     log: Vec<LogEntry>,
     last: Option<FrameFact>,
-    /// Offset / 8 of the last frame.
+    /// The byte offset of the last frame, divided by 8.
     last_offset: u32,
     last_has_events: bool,
     /// Whether only 32 hash bits are known for some ids. All entries then keep 32 bits, and there is no event filter.
@@ -115,7 +115,8 @@ impl IndexBuilder {
         self.note(outcome);
     }
 
-    /// Records the first error. Buffered stream events are checked first, since they may hold an earlier error.
+    /// Records the error in `outcome` unless one is already recorded. Buffered stream events are validated first, so
+    /// that the earliest error in log order is reported.
     fn note(&mut self, outcome: Result<(), BuildError>) {
         if let Err(error) = outcome {
             let first = self.streams.settle().err().unwrap_or(error);
@@ -349,8 +350,8 @@ impl IndexBuilder {
         writer.end()
     }
 
-    /// Writes the offset lists of all streams in hash order. Returns each stream's number and list position in that
-    /// order.
+    /// Writes the frame offset lists of all streams, ordered by stream hash. Returns the section's extent and, in that
+    /// order, each stream's number with the position of its list.
     fn put_stream_postings(
         &mut self,
         writer: &mut PageWriter,
@@ -392,8 +393,8 @@ impl IndexBuilder {
         writer.end()
     }
 
-    /// Writes the offset lists of all partitions in id order. Returns each one's index in `partitions` and list
-    /// position.
+    /// Writes the frame offset lists of all partitions, ordered by id. Returns the section's extent and, for each
+    /// partition, its index in `partitions` with the position of its list.
     fn put_partition_postings(
         &self,
         writer: &mut PageWriter,
@@ -428,7 +429,8 @@ impl IndexBuilder {
         writer.begin(Section::Log);
         for entry in &self.log {
             if writer.at_page_start() {
-                // The distance fits in 32 bits, because every frame has a distinct offset / 8 that does.
+                // The distance fits in a `u32`: each frame has a distinct offset / 8, which is a `u32`, so there are
+                // fewer than 2^32 frames.
                 let distance = entry.index - self.options.first_index;
                 fences.push(u32::try_from(distance).unwrap_or(u32::MAX));
             }

@@ -18,7 +18,7 @@ const GROUP_LEN: usize = 64;
 pub(crate) struct Streams {
     /// The streams, in order of first appearance.
     pub(crate) facts: Vec<StreamFacts>,
-    /// Per event, in order, the number of its stream.
+    /// For each event in log order, the index of its stream in `facts`.
     pub(crate) of_events: Vec<u32>,
     by_hash: StreamTable,
     /// Events whose streams have not been looked up yet.
@@ -28,7 +28,8 @@ pub(crate) struct Streams {
 /// A stream in this segment.
 pub(crate) struct StreamFacts {
     pub(crate) hash: u64,
-    /// A second hash of the same bytes: streams are told apart by 128 bits.
+    /// An independent second hash of the partition and stream id. Together with `hash`, it identifies the stream by 128
+    /// bits.
     pub(crate) second: u64,
     first_version: u64,
     pub(crate) first_offset: u32,
@@ -77,7 +78,8 @@ impl Streams {
     /// Creates an empty table with capacity for `expected_events` events.
     pub(crate) fn new(expected_events: usize) -> Self {
         Self {
-            // Untouched capacity uses no physical memory, whereas growing would leave old allocations behind.
+            // Allocate for the worst case of one stream per event. Unused capacity costs no physical memory, whereas
+            // growing the vector would leave old allocations behind.
             facts: Vec::with_capacity(expected_events),
             of_events: Vec::with_capacity(expected_events),
             by_hash: StreamTable::default(),

@@ -128,7 +128,7 @@ impl SealedIndex {
         Err(wrong("partition event counts do not add up to the total"))
     }
 
-    /// Reads a list from its beginning, and from every entry of its skip table.
+    /// Checks that an offset list is sorted, and that each entry of its skip table agrees with a sequential read.
     async fn check_list(&self, list: List) -> Result<(), IndexError> {
         let mut nth = 0;
         let mut last = None;

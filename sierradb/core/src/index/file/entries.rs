@@ -57,7 +57,7 @@ pub(crate) struct PartitionEntry {
 pub(crate) struct LogPosition {
     /// The frame's log index.
     pub(crate) index: u64,
-    /// The frame's term, which all frames from here up to the requested index share.
+    /// The frame's Raft term. All frames up to the next entry of the log section have the same term.
     pub(crate) term: u64,
     /// The frame's byte offset in the segment.
     pub(crate) offset: u64,
@@ -85,7 +85,8 @@ pub(crate) fn event_keys(hash: u64, offset_bits: u8) -> RangeInclusive<u64> {
     hash & !offset..=hash | offset
 }
 
-/// Returns the segment that an entry of a run refers to, relative to the run's first segment.
+/// Decodes the segment number from an entry of a run (merged index file). The number is relative to the run's first
+/// segment.
 pub(crate) fn segment_in_run(entry: &[u8]) -> u16 {
     entry.last_chunk().map_or(0, |bytes| u16::from_le_bytes(*bytes))
 }

@@ -48,7 +48,8 @@ impl Filter {
     }
 }
 
-/// In which of `count` equal ranges a hash lies, by its first 32 bits.
+/// Divides the hash space into `count` equal ranges, and returns the index of the range that contains `hash`. Only its
+/// upper 32 bits are used.
 pub(crate) fn range_of(hash: u64, count: u64) -> u64 {
     (hash >> 32).saturating_mul(count) >> 32
 }
@@ -95,7 +96,8 @@ impl FilterShape {
         Some((shape.len > 0).then_some(shape))
     }
 
-    /// Where to look for `hash`. Positions are below `len` if the shape [`is_sound`](Self::is_sound).
+    /// Returns the three fingerprint positions to check for `hash`, and their expected XOR. The positions are below
+    /// `len` if the shape [`is_sound`](Self::is_sound).
     pub(crate) fn probe(&self, hash: u64) -> FilterProbe {
         let mixed = mix(hash.wrapping_add(self.seed));
         let wide = (u128::from(mixed) * u128::from(self.segment_count_length)) >> 64;

@@ -32,7 +32,8 @@ pub(crate) enum Format {
     /// Stream entries end with the partition and the id length. Written only to verify or rebuild a file of this
     /// format.
     V1 = 1,
-    /// Entries of streams end with a check word, and the footer has the times of ids.
+    /// Stream entries end with a check word, and the footer stores the timestamp ranges of the segment's UUIDv7 event
+    /// ids.
     V2 = 2,
 }
 
@@ -117,10 +118,10 @@ impl Footer {
         out
     }
 
-    /// Reads and verifies the last page of a file of `pages` pages.
+    /// Decodes and verifies the footer, the last page of an index file with `pages` pages.
     ///
     /// # Errors
-    /// The page is damaged, of a newer format, or contradicts itself.
+    /// Fails if the page is corrupt, has a newer format, or has inconsistent fields.
     pub(crate) fn decode(page: &[u8], pages: u32) -> Result<Self, FooterFault> {
         let mut body = entries(page, Section::Footer)?;
         let segment_number = body.get(16..24).and_then(|bytes| bytes.first_chunk::<8>());

@@ -33,7 +33,7 @@ impl IdTimes {
         other.0.iter().for_each(|interval| self.cover(*interval));
     }
 
-    /// Whether `id` surely was not added.
+    /// Whether `id` is certainly absent, because it is a UUIDv7 whose timestamp lies outside all intervals.
     pub(crate) fn lacks(&self, id: &Uuid) -> bool {
         time_ms(id).is_some_and(|time| !self.has(time))
     }

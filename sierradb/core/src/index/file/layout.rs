@@ -115,7 +115,8 @@ impl Lists {
         Self { offsets: sorted, ends: next }
     }
 
-    /// Writes the groups in the given order; returns where each begins in the section.
+    /// Writes the offset list of each group (stream or partition) in `order`. Returns the byte position of each list
+    /// within the section.
     pub(crate) fn put(
         &self,
         writer: &mut PageWriter,

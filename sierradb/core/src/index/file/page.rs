@@ -1,4 +1,4 @@
-//! The page: the unit of which `.idx` files are made and in which they are verified.
+//! The 4 KiB page, which is the unit of I/O and of checksumming in `.idx` files.
 //!
 //! | Off | Size | Field |
 //! |--:|--:|---|
@@ -8,8 +8,8 @@
 //! | 6 | 2 | entries in the page; for sections of bytes: bytes used |
 //! | 8 | 4088 | entries, then zeros |
 //!
-//! The numbers in the checksum are not stored: they make a page that was written to, or read from, another place as
-//! bad as one with a flipped bit.
+//! The segment and page numbers are checksummed but not stored. A page that was written to or read from the wrong
+//! location therefore fails its checksum.
 
 use bytes::{Bytes, BytesMut};
 
@@ -58,9 +58,9 @@ pub(crate) enum Section {
     RunEvents,
     /// Like [`Section::Streams`] in a merged file (a run), where each entry also names its segment.
     RunStreams,
-    /// The parts of a run's filter.
+    /// In a merged index file: the parameters (`FilterShape`) of each part of a filter.
     FilterShapes,
-    /// In a secondary index: the sequences of tags and keys.
+    /// In a secondary index: the event sequences at which each tag and partition key occurs.
     Postings,
     /// In a secondary index: the names and categories of events.
     Rows,
@@ -76,10 +76,10 @@ pub(crate) enum Keys {
 }
 
 impl Keys {
-    /// Both kinds. Streams come first, because their filters are more valuable.
+    /// Both kinds of keys, in priority order: a stream filter is more useful to keep in memory than an event filter.
     pub(crate) const ALL: [Self; 2] = [Self::Streams, Self::Events];
 
-    /// Returns the section that holds these keys in a run.
+    /// Returns the section that stores this kind of key in a run (merged index file).
     pub(crate) const fn of_run(self) -> Section {
         match self {
             Self::Streams => Section::RunStreams,
@@ -260,10 +260,10 @@ impl PagePlace {
     }
 }
 
-/// The entries of a page of `section`, whose checksum has been verified before.
+/// Returns the entry bytes of a page of `section`. The caller must have verified the page's checksum.
 ///
 /// # Errors
-/// The page is short, of another section, or claims more entries than fit.
+/// Fails if the page is truncated, belongs to another section, or has an entry count above its capacity.
 pub(crate) fn entries(bytes: &[u8], section: Section) -> Result<&[u8], PageFault> {
     let short = PageFault::Short { available: bytes.len() };
     let (head, body) = bytes.split_first_chunk::<HEADER_LEN>().ok_or(short)?;
@@ -317,7 +317,7 @@ impl Extent {
 /// Makes the pages of one file, section after section.
 pub(crate) struct PageWriter {
     segment_number: u64,
-    /// Full chunks.
+    /// Finished chunks of encoded pages that the caller has not taken yet.
     done: Vec<Bytes>,
     chunk: BytesMut,
     next_page: u32,
@@ -412,7 +412,7 @@ impl PageWriter {
         self.extent.pages += 1;
     }
 
-    /// Ends the section; returns where it lies.
+    /// Finishes the current section and returns its page range and entry count.
     pub(crate) fn end(&mut self) -> Extent {
         self.close_page();
         self.extent

@@ -1,7 +1,7 @@
-//! The pages of one `.idx` file, read through the block cache.
+//! Reads the pages of one `.idx` file through the block cache.
 //!
-//! Each page is a block of its own and is verified when it is loaded, so that a hit costs no checksum. Whole sections
-//! are read past the cache.
+//! Each page is cached separately and verified when it is loaded, so a cache hit needs no checksum. Reads of whole
+//! sections bypass the cache.
 
 use std::fmt;
 use std::ops::Range;
@@ -38,7 +38,7 @@ pub(crate) enum IndexError {
         #[source]
         fault: PageFault,
     },
-    /// The file is intact but belongs to another segment, or to another state of this one.
+    /// The index file is intact, but was built for a different segment or for different contents of this segment.
     #[error("the index does not match its segment: {field} is {found}, expected {expected}")]
     Mismatch { field: &'static str, expected: u64, found: u64 },
 }
@@ -60,21 +60,21 @@ pub(crate) struct Pages {
     pub(super) bugs: Bugs,
 }
 
-/// Deliberate bugs in reading an index file.
+/// Switches for bugs that the simulator injects into index reads, to test that its checks detect them.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Bugs {
-    /// Pages are not verified.
+    /// Injected bug: page checksums are not verified.
     trusts: MutantFlag,
-    /// Pages that are read without waiting are not verified.
+    /// Injected bug: non-blocking reads do not verify page checksums.
     trusts_prefetched: MutantFlag,
-    /// Some keys are not found.
+    /// Injected bug: lookups miss about one key in 1,000.
     pub(super) misses: MutantFlag,
-    /// The search for an event ends after the first page.
+    /// Injected bug: event lookups search only the first page.
     pub(super) ends_early: MutantFlag,
 }
 
 impl Bugs {
-    /// Returns the bugs that are switched on in `io`.
+    /// Returns the injected bugs that the simulator has enabled in `io`.
     pub(super) fn of(io: &Io) -> Self {
         Self {
             trusts: mutant_flag!(io, no_index_crc),
@@ -86,7 +86,7 @@ impl Bugs {
 }
 
 impl Pages {
-    /// A file of `count` pages, whose checksums cover `segment_number`.
+    /// Wraps an index file with `count` pages. `segment_number` is an input of each page's checksum.
     pub(crate) fn new(
         file: Arc<dyn File>,
         cache: Arc<BlockCache>,
@@ -123,10 +123,10 @@ impl Pages {
         entries_of(bytes, section, page).ok()
     }
 
-    /// The entries of a page.
+    /// Reads the entries of a page through the block cache.
     ///
     /// # Errors
-    /// The disk failed, or this page is bad.
+    /// Fails on a disk error or if the page is corrupt.
     pub(crate) async fn entries(&self, section: Section, page: u32) -> Result<Bytes, IndexError> {
         let bytes = self.cache.get_or_load(self.key(page), || self.load(section, page)).await?;
         entries_of(bytes, section, page)
@@ -144,10 +144,10 @@ impl Pages {
         entries_of(self.load(section, page).await?, section, page)
     }
 
-    /// All entries of a section.
+    /// Reads all entries of a section, bypassing the cache.
     ///
     /// # Errors
-    /// The disk failed, or a page is bad.
+    /// Fails on a disk error or a corrupt page.
     pub(crate) async fn section(
         &self,
         section: Section,
@@ -219,10 +219,10 @@ impl SectionReader {
         self.section.entry_len()
     }
 
-    /// Appends the entries of the next pages to `out`; `false` at the end.
+    /// Appends the entries of the next few pages to `out`. Returns `false` if the section has no more pages.
     ///
     /// # Errors
-    /// The disk failed, or a page is bad.
+    /// Fails on a disk error or a corrupt page.
     pub(crate) async fn read(
         &mut self,
         file: &dyn File,

@@ -1,14 +1,14 @@
-//! Lists of frame offsets, one per event of a stream or partition, as deltas.
+//! Delta-encoded lists of frame offsets, with one offset per event of a stream or partition.
 //!
-//! Offsets are counted in units of 8 bytes and never fall within a list; events of one transaction share theirs. The
-//! first offset of a list stands where the list is referred to. What is stored for `count` events:
+//! Offsets are in units of 8 bytes and never decrease within a list. Events of one transaction have the same offset.
+//! The first offset is stored in the stream or partition entry that points to the list. A list of `count` events has:
 //!
 //! | Part | Content |
 //! |---|---|
-//! | skip table | for every 128th event (128, 256, … below `count`): its offset u32, position u32 of what follows its delta, counted from the end of the table |
-//! | deltas | for events 1..`count`: difference to the event before, LEB128 |
+//! | skip table | for every 128th event (128, 256, … below `count`): its offset u32, and the position u32 of the next event's delta, relative to the end of the table |
+//! | deltas | for events 1..`count`: the difference from the previous offset, LEB128 |
 //!
-//! So a list of one event takes no bytes, and any event is found from at most one table entry and 127 deltas.
+//! So a list of one event takes no bytes, and finding any event decodes at most one table entry and 127 deltas.
 
 /// Events per entry of the skip table.
 pub(crate) const SKIP_EVERY: u32 = 128;
@@ -20,9 +20,8 @@ pub(crate) const fn skip_entries(count: u32) -> u32 {
     count.saturating_sub(1) / SKIP_EVERY
 }
 
-/// Appends the list of `offsets` to `out`.
-///
-/// Offsets must not fall; `None` if they do, or if positions exceed 32 bits.
+/// Encodes `offsets` as a skip table and deltas, and appends them to `out`. Returns `None` if the offsets decrease, or
+/// if a position in the list exceeds 32 bits.
 pub(crate) fn encode(offsets: &[u32], out: &mut Vec<u8>) -> Option<()> {
     let count = u32::try_from(offsets.len()).ok()?;
     let table_at = out.len();
@@ -59,7 +58,7 @@ fn delta_low(delta: u32) -> u8 {
     low & 0x7f
 }
 
-/// Turns bytes of a list, piece by piece, into offsets.
+/// Incrementally decodes the LEB128 deltas of an offset list into absolute offsets.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Decoder {
     /// Offset of the last event decoded.
@@ -71,7 +70,7 @@ pub(crate) struct Decoder {
 }
 
 impl Decoder {
-    /// Continues after an event at `offset`.
+    /// Creates a decoder whose first delta is relative to `offset`.
     pub(crate) const fn after(offset: u32) -> Self {
         Self { offset, partial: 0, shift: 0 }
     }

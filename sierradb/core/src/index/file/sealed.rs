@@ -78,12 +78,12 @@ impl List {
 }
 
 impl SealedIndex {
-    /// Opens an index file, and loads and verifies its pinned parts. That takes one read for a typical segment, or else
-    /// two.
+    /// Opens an index file, and loads and verifies the parts that stay in memory: the footer, fences and partition
+    /// table. This usually takes one read, and at most two.
     ///
     /// # Errors
-    /// Fails on a disk error. Also fails if the footer or a pinned page is corrupt or the file does not match `expect`,
-    /// in which case the index must be rebuilt.
+    /// Fails on a disk error. Also fails if those parts are corrupt or the file does not match `expect`, in which case
+    /// the index must be rebuilt.
     pub(crate) async fn open(
         io: &Io,
         path: &Path,
@@ -196,10 +196,10 @@ impl SealedIndex {
         Ok(found)
     }
 
-    /// The streams of this hash; more than one only if hashes collide.
+    /// Returns the stream entries with this hash. There is more than one only if hashes collide.
     ///
     /// # Errors
-    /// A page is bad or the disk failed.
+    /// Fails on a corrupt page or a disk error.
     pub(crate) async fn stream(&self, hash: u64) -> Result<SmallVec<[StreamEntry; 1]>, IndexError> {
         let mut found = SmallVec::new();
         if self.pages.bugs.misses.is_on() && hash.is_multiple_of(1_000) {
@@ -242,10 +242,10 @@ impl SealedIndex {
         }
     }
 
-    /// Offsets of the frames of a partition's events; as [`SealedIndex::stream_offsets`].
+    /// Like [`SealedIndex::stream_offsets`], but returns the frame offsets of a partition's events.
     ///
     /// # Errors
-    /// A page is bad or the disk failed.
+    /// Fails on a corrupt page or a disk error.
     pub(crate) async fn partition_offsets(
         &self,
         entry: &PartitionEntry,
@@ -255,11 +255,11 @@ impl SealedIndex {
         self.offsets(List::of_partition(entry), from_nth, count).await
     }
 
-    /// The nearest known frame at or before a log index, at most 63 frames before; `None` if the segment does not
-    /// have the index.
+    /// Returns the position of the nearest indexed frame at or before log entry `index`, which is at most 63 frames
+    /// earlier. Returns `None` if that log entry is not in this segment.
     ///
     /// # Errors
-    /// A page is bad or the disk failed.
+    /// Fails on a corrupt page or a disk error.
     pub(crate) async fn log_position(&self, index: u64) -> Result<Option<LogPosition>, IndexError> {
         let distance = index.checked_sub(self.footer.first_index);
         let Some(distance) = distance.filter(|_| index <= self.footer.last_index) else {
@@ -281,7 +281,8 @@ impl SealedIndex {
         Ok(Some(position))
     }
 
-    /// Offsets of a part of a list; see [`super::postings`] for its layout.
+    /// Decodes up to `count` frame offsets from `list`, skipping the first `from_nth`. See [`super::postings`] for the
+    /// encoding.
     pub(crate) async fn offsets(
         &self,
         list: List,

@@ -10,7 +10,7 @@ use super::layout::prefix;
 use super::page::{Extent, Section};
 use super::pages::{IndexError, Pages};
 
-/// A sorted section of an index file, with its fences.
+/// A sorted section of an index file, with its fences: the upper 32 bits of each page's first key.
 #[derive(Clone, Copy)]
 pub(crate) struct SortedPages<'a> {
     pub(crate) pages: &'a Pages,
@@ -72,7 +72,8 @@ impl SortedPages<'_> {
         entries.take_while(move |it| key_of(it) <= high)
     }
 
-    /// Where among the `count` entries of page `nth` one with this prefix is likely to be.
+    /// Estimates the position of `prefix` among the `count` entries of page `nth`, by interpolating between the first
+    /// keys of that page and the next.
     fn guess(self, nth: u32, prefix: u32, count: usize) -> usize {
         let mut fences = self.fences.iter().skip(nth as usize).copied();
         let (low, high) = (fences.next().unwrap_or(0), fences.next().unwrap_or(u32::MAX));
@@ -92,7 +93,7 @@ pub(crate) fn key_of(entry: &[u8]) -> u64 {
 pub(crate) fn candidate_pages(fences: &[u32], prefix: u32) -> Range<u32> {
     let first = fences.partition_point(|fence| *fence < prefix);
     let end = first + fences.iter().skip(first).take_while(|fence| **fence == prefix).count();
-    // No page begins with the prefix: it can only lie inside the page before.
+    // If no page starts with `prefix`, its entries can only be in the last page that starts with a smaller prefix.
     let first = if first == end { first.saturating_sub(1) } else { first };
     let narrow = |at: usize| u32::try_from(at).unwrap_or(u32::MAX);
     narrow(first)..narrow(end)

@@ -8,7 +8,8 @@ use super::page::{PAGE_LEN, PagePlace, Section, entries};
 use super::pages::IndexError;
 use crate::cache::fetch::read;
 
-/// The size of the first read when a file is opened. It covers all pinned pages for a typical segment.
+/// The size of the first read when an index file is opened. For a typical segment it covers the footer, the fences and
+/// the partition table.
 const TAIL_LEN: u64 = 64 << 10;
 
 /// The last pages of an index file.
@@ -65,7 +66,7 @@ impl Tail {
         self.page(self.pages - 1)
     }
 
-    /// All entries of a section in the tail, verified.
+    /// Verifies the pages of `section`, which must be among the loaded pages, and returns their entries.
     pub(crate) fn section(&self, footer: &Footer, section: Section) -> Result<Vec<u8>, IndexError> {
         let extent = footer.extent(section);
         let mut joined = Vec::new();

@@ -16,7 +16,8 @@ use crate::base::stats::DamagedPlace;
 pub(crate) const DAMAGE_LIST_NAME: &str = "damage.list";
 const FORMAT: &str = "1";
 
-/// Reads the list of the bucket in `dir`; an empty one if there is none that can be read.
+/// Loads the saved corrupt locations of the bucket in `dir`. Returns an empty list if the file is missing, unreadable
+/// or corrupt.
 pub(crate) async fn load(io: &Io, dir: &Path) -> Vec<DamagedPlace> {
     let cause = match lines::read(io, dir, DAMAGE_LIST_NAME, MAX_NOTE_BYTES).await {
         Ok(None) => return Vec::new(),
@@ -30,7 +31,8 @@ pub(crate) async fn load(io: &Io, dir: &Path) -> Vec<DamagedPlace> {
     Vec::new()
 }
 
-/// Replaces the list of the bucket in `dir`, or removes it if `places` is empty. Durable on return.
+/// Saves `places` as the corrupt locations of the bucket in `dir`, or deletes the file if there are none. Durable on
+/// return.
 ///
 /// # Errors
 /// Fails on a disk error.
@@ -45,7 +47,8 @@ pub(crate) async fn store(io: &Io, dir: &Path, places: &[DamagedPlace]) -> Resul
     }
 }
 
-/// Removes the locations at or after this segment and offset, because that part of the log was replaced.
+/// Removes the saved corrupt locations at or after `place` (segment, offset), because that part of the log was
+/// replaced.
 ///
 /// # Errors
 /// Fails on a disk error.

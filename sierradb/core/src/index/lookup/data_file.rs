@@ -20,7 +20,7 @@ pub(crate) struct DataFile {
     pub(crate) raw: Arc<dyn File>,
     /// The same file as `raw`, with the operations for redaction and compaction.
     pub(crate) view: Arc<SegmentView>,
-    /// Whether the file is compacted, and has lost a copy of its head or table.
+    /// Whether the file is a compacted segment in which one of the two copies of its header or block table is corrupt.
     pub(crate) lacks_copy: AtomicBool,
     turn: Mutex<()>,
     is_turn_wanted: AtomicBool,

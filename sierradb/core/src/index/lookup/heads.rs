@@ -26,7 +26,8 @@ const SHARD_BITS: u32 = 8;
 /// The number of entries per set, which fill two adjacent CPU cache lines.
 const WAYS: usize = 8;
 
-/// The average number of entries per set at which a shard doubles. By then about 1 % of the entries have been evicted.
+/// A shard doubles its size when its sets average this many entries. At that load, about 1 % of the entries have been
+/// evicted from full sets.
 const GROW_AT: usize = 4;
 
 /// The current version and the partition key of a stream.
@@ -38,7 +39,7 @@ pub(crate) struct StreamHead {
     pub(crate) partition_key: Uuid,
 }
 
-/// The key that all events of a stream share.
+/// The partition key that all events of a stream share.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum StreamKey {
     /// The default key, which is computed from the stream id only when needed.
@@ -57,7 +58,7 @@ impl StreamKey {
     }
 }
 
-/// Heads of streams outside the live index.
+/// A cache of the next version of streams whose last event is in a sealed segment.
 #[derive(Debug)]
 pub(crate) struct HeadCache {
     shards: Vec<Mutex<Shard>>,
@@ -156,7 +157,8 @@ impl Shard {
         found.map(|entry| entry.next_version.into())
     }
 
-    /// Inserts a head. Versions above 32 bits are not cached, since such a busy stream is found in the newest segments.
+    /// Inserts a head. A version that exceeds 32 bits is not cached: so busy a stream has events in the newest
+    /// segments, where lookups find it quickly.
     fn put(&mut self, hash: u64, check: u32, next_version: u64) {
         assert!(self.sets.len() <= self.max_sets, "the head cache exceeds its budget");
         let Ok(next_version) = u32::try_from(next_version) else { return };

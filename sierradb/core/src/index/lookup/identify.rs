@@ -41,8 +41,8 @@ impl SegmentSet {
         entry.check == wanted.check || self.bugs.ignores_check_word.is_on()
     }
 
-    /// Returns the stream's partition key if `part` belongs to `stream`. If no frame is readable, the error for
-    /// `version` is preferred.
+    /// Returns the stream's partition key if the index entry `part` belongs to `stream`, or `None` on a hash collision.
+    /// If all frames that it tries are unreadable, it reports the error of the frame at `version`, if given.
     pub(crate) async fn identify(
         &self,
         part: &Part<'_>,
@@ -88,7 +88,7 @@ impl SegmentSet {
         Err(unread)
     }
 
-    /// The key of the frame at `offset` if it has an event of the stream.
+    /// Returns the partition key of the frame at `offset`, if that frame contains an event of `stream`.
     async fn key_in(
         &self,
         file: &DataFile,

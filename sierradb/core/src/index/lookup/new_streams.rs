@@ -11,7 +11,8 @@ use crate::index::file::page::Section;
 use crate::index::file::pages::{IndexError, SectionReader};
 use crate::index::file::sealed::SealedIndex;
 
-/// How far one index file has been counted. The lock is held during reads, so concurrent callers share the work.
+/// The progress of counting the streams that begin in one segment. The lock is held while the index file is read, so
+/// concurrent callers wait for one count instead of repeating it.
 #[derive(Default)]
 pub(crate) struct NewStreams(tokio::sync::Mutex<Progress>);
 
@@ -27,10 +28,11 @@ enum Progress {
 }
 
 impl SealedIndex {
-    /// The number of streams whose first event is in this segment. A call that is dropped keeps its progress.
+    /// Returns the number of streams whose first event is in this segment. If the future is dropped, the next call
+    /// resumes the count.
     ///
     /// # Errors
-    /// A page is corrupt or the disk failed. The next call starts again.
+    /// Fails on a corrupt page or a disk error. The next call then starts from the beginning.
     pub(crate) async fn count_new_streams(&self) -> Result<u64, IndexError> {
         let (mut progress, mut entries) = (self.new_streams.0.lock().await, Vec::new());
         loop {

@@ -95,7 +95,8 @@ impl IndexRepairs {
         self.changed.notify_waiters();
     }
 
-    /// Allows rebuilds again after the segment's frames were repaired. Returns whether they had been given up.
+    /// Allows the segment's index to be rebuilt again after its frames were repaired. Returns whether rebuilding had
+    /// been given up.
     pub(crate) fn revive(&self, segment: u64) -> bool {
         let mut state = self.state();
         state.failed.remove(&segment);

@@ -62,8 +62,8 @@ impl SegmentSet {
         let any_key = check_word(wanted.second_hash, None);
         let Some(head) = self.sealed_head(sealed, wanted).await? else { return Ok(0) };
         if head.partition_key != wanted.key {
-            // The wrong guess cost a read of a possibly large frame. Cache the result, because subscriptions repeat
-            // this lookup.
+            // The stream's partition key differs from the assumed key, so the lookup had to read a possibly large
+            // frame. Cache the head independently of the key, because subscriptions repeat this lookup.
             self.heads.insert(sealed.last_number(), wanted.hash, any_key, head.next_version);
         }
         Ok(head.next_version)
@@ -94,9 +94,9 @@ impl SegmentSet {
         })
     }
 
-    /// Loads the head of a stream into the cache, if that does not block. An append calls this before taking the
-    /// admission lock, under which no reads happen. Otherwise it would wait for a background read and hold up its
-    /// partition.
+    /// Loads the head of a stream into the cache, if that does not block. An append calls this before it takes the
+    /// admission lock, because files are never read under that lock. A cache miss there makes the append wait for a
+    /// background read, which delays later appends to its partition.
     pub(crate) fn prefetch_head(&self, partition: u16, stream_id: &StreamId, key: Uuid) {
         let segments = self.read();
         if !(1..=INLINE_FILTERS).contains(&segments.sealed.sources().len()) {
@@ -134,7 +134,8 @@ impl SegmentSet {
         Some((next_version > 0).then_some(StreamHead { next_version, partition_key: wanted.key }))
     }
 
-    /// Looks up a stream's next version without blocking. Returns `None` if that needs a disk read or a frame.
+    /// Looks up a stream's next version without blocking. Returns `None` if an index page is not in memory, or if a
+    /// frame must be read to confirm the stream's identity.
     fn try_next_version(&self, sealed: &Sealed, wanted: &Wanted<'_>) -> Option<u64> {
         let asked = sealed.sources().iter().rev().filter(|it| !it.lacks_stream(wanted.hash));
         for source in asked {

@@ -20,7 +20,7 @@ use crate::index::memory::streams::StreamRef;
 use crate::index::secondary::live::LiveSecondary;
 use crate::index::secondary::memory::MemoryIndex;
 
-/// A segment without an index file: the active one, or a rolled one.
+/// An unsealed segment, which is indexed in memory. It is either being written, or full and waiting to be sealed.
 #[derive(Debug)]
 pub(crate) struct LiveSegment {
     pub(crate) file: Arc<DataFile>,
@@ -53,7 +53,7 @@ pub(crate) type SealedList = Arc<Sealed>;
 /// All segments of a bucket.
 #[derive(Debug)]
 pub(crate) struct Segments {
-    /// Oldest first; the last one is active.
+    /// The unsealed segments, oldest first. The last one receives appends.
     pub(crate) live: Vec<LiveSegment>,
     pub(crate) sealed: SealedList,
     /// The most recently committed frames, which save caught-up subscribers a disk read.
@@ -90,7 +90,7 @@ pub(crate) struct Places {
     pub(crate) frames: SmallVec<[EventLocation; 1]>,
 }
 
-/// A frame to be read, and which event of it.
+/// The location of one event to read: the offset of its frame, and its version or sequence.
 #[derive(Debug)]
 pub(crate) struct EventLocation {
     /// Where the frame starts.
@@ -145,14 +145,16 @@ impl Segments {
         indexes.map(Arc::as_ref).find(|index| index.sequences(partition).contains(&sequence))
     }
 
-    /// The end of the partition's sequences in the unsealed segment that has `sequence`.
+    /// Finds the unsealed segment that contains `sequence` of `partition`, and returns the sequence after the
+    /// partition's last event in that segment.
     pub(crate) fn live_end(&self, partition: u16, sequence: u64) -> Option<u64> {
         let mut spans = self.live.iter().filter_map(|it| it.index.partition_span(partition));
         let span = spans.find(|span| (span.first_sequence..span.next_sequence).contains(&sequence));
         span.map(|span| span.next_sequence)
     }
 
-    /// Whether memory proves that none of `sequences`, which must be committed, has the tag with this hash.
+    /// Whether the in-memory secondary indexes prove that no event in `sequences` has the tag with this hash. All of
+    /// `sequences` must be committed.
     pub(crate) fn live_lacks_tag(
         &self,
         partition: u16,

@@ -66,7 +66,7 @@ impl Sealed {
         self.segments.last().map_or(0, |segment| segment.file.number)
     }
 
-    /// The segments of `span`, if all of them are here.
+    /// Returns the segments numbered `span`, or `None` if any of them is not in this list.
     pub(crate) fn segments_of(&self, span: Span) -> Option<&[Arc<SealedSegment>]> {
         let oldest = self.segments.first()?.file.number;
         let place = |number: u64| usize::try_from(number.checked_sub(oldest)?).ok();
@@ -74,7 +74,8 @@ impl Sealed {
         (segments.last()?.file.number == span.last).then_some(segments)
     }
 
-    /// Returns the sources that cover exactly `span`, or `None` if their boundaries do not align with it.
+    /// Returns the index files that together cover exactly the segments in `span`, or `None` if their boundaries do not
+    /// align with it.
     pub(crate) fn sources_of(&self, span: Span) -> Option<&[Source]> {
         self.sources.get(self.places_of(span)?)
     }
@@ -100,8 +101,8 @@ impl Sealed {
         None
     }
 
-    /// Returns the runs that can be built now with a fan-in of `inputs`: smallest first, and newest first within a
-    /// size.
+    /// Returns the segment ranges whose index files are ready to be merged, with a fan-in of `inputs`. Shorter ranges
+    /// come first, and newer ones first among those of equal length.
     pub(crate) fn due_runs(&self, inputs: u64) -> impl Iterator<Item = Span> {
         let widths = std::iter::successors(Some(inputs), move |width| width.checked_mul(inputs));
         let spans = widths.take_while(|width| *width <= MAX_RUN_SEGMENTS).flat_map(|width| {
@@ -112,8 +113,8 @@ impl Sealed {
         spans.filter(move |span| self.places_of(*span).is_some_and(is_enough))
     }
 
-    /// Adds the newest segment, or puts a run in the place of the sources that it covers. Returns `false`, and changes
-    /// nothing, for a run that does not fit them.
+    /// Appends a newly sealed segment, or installs a merged index in place of the index files that it covers. Returns
+    /// `false` and changes nothing if the merged index does not match the current index files.
     pub(crate) fn add(&mut self, source: Source) -> bool {
         let places = match &source.index {
             Index::Segment(segment) => {
@@ -125,7 +126,7 @@ impl Sealed {
         places.map(|places| self.sources.splice(places, [source])).is_some()
     }
 
-    /// Replaces a run with the index files of its segments.
+    /// Stops using the merged index for `span`, so that lookups use the per-segment index files again.
     pub(crate) fn drop_run(&mut self, span: Span) {
         if let Some((places, segments)) = self.places_of(span).zip(self.segments_of(span)) {
             let sources: Vec<Source> = segments.iter().map(Source::of_segment).collect();
@@ -198,12 +199,13 @@ impl Source {
         }
     }
 
-    /// Whether the loaded filter proves that no stream in this source has this hash.
+    /// Whether the loaded filter proves that this index file has no stream with this hash.
     pub(crate) fn lacks_stream(&self, hash: u64) -> bool {
         self.stream_filter.as_ref().is_some_and(|filter| filter.lacks(hash))
     }
 
-    /// Whether the id times or the loaded filter prove that this source does not have the event.
+    /// Whether this index file certainly lacks `event_id`, according to its UUIDv7 timestamp ranges or its loaded
+    /// filter.
     pub(crate) fn lacks_event(&self, event_id: &Uuid, hash: u64) -> bool {
         let times = match &self.index {
             Index::Segment(segment) => &segment.index.footer().id_times,
@@ -229,10 +231,10 @@ impl Index {
         }
     }
 
-    /// Reads a filter, past the cache.
+    /// Reads the event or stream filter, bypassing the block cache.
     ///
     /// # Errors
-    /// A page is bad or the disk failed.
+    /// Fails on a corrupt page or a disk error.
     pub(crate) async fn read_filter(&self, keys: Keys) -> Result<Filter, IndexError> {
         match self {
             Self::Segment(segment) => segment.index.read_filter(keys).await,

@@ -4,7 +4,7 @@
 //! Here only the first block grows by doubling, so that small arrays stay small. Later blocks are allocated at full
 //! size. The last block is stored separately, which saves an indirection on each push.
 
-/// Values at positions 0, 1, 2 …, in blocks of `N`.
+/// A growable array that stores its values in blocks of `N`.
 #[derive(Debug)]
 pub(crate) struct Blocks<T, const N: usize> {
     full: Vec<Vec<T>>,
@@ -27,7 +27,7 @@ impl<T: Copy, const N: usize> Blocks<T, N> {
     /// Appends `value` at position `len()`.
     ///
     /// # Panics
-    /// At 2^32 values: more than a segment of the largest size has events.
+    /// Panics if the length overflows `u32`. Even the largest segment has fewer events than that.
     #[inline]
     pub(crate) fn push(&mut self, value: T) {
         if self.tail.len() == N {

@@ -30,20 +30,20 @@ pub(crate) struct LiveFrame {
     /// Where the frame starts in the segment file.
     pub(crate) offset: u64,
     pub(crate) partition: u16,
-    /// Sequence of its first event.
+    /// The partition sequence of the frame's first event.
     pub(crate) first_sequence: u64,
-    /// The transaction's key; kept for streams that begin with this frame.
+    /// The transaction's partition key. The index stores it for each stream that first appears in this frame.
     pub(crate) partition_key: Uuid,
 }
 
 /// The fields of an event that the index needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct LiveEvent<'a> {
-    /// Upper 32 bits of the hash of its id.
+    /// The upper 32 bits of the hash of the event id.
     pub(crate) id_hash: u32,
     pub(crate) stream: LiveStream<'a>,
     pub(crate) version: u64,
-    /// Upper 32 bits of the hash of its idempotency key.
+    /// The upper 32 bits of the hash of the event's idempotency key, if it has one.
     pub(crate) key_hash: Option<u32>,
 }
 
@@ -56,7 +56,8 @@ pub(crate) enum LiveStream<'a> {
     Named(&'a [u8]),
 }
 
-/// An event that was decoded from a checkpoint delta. Its version is implied by the order.
+/// An event that was decoded from a checkpoint delta. Its version is not stored, because it is always its stream's next
+/// version.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct RecalledEvent<'a> {
     pub(crate) id_hash: u32,
@@ -77,11 +78,11 @@ pub(crate) enum RecalledStream<'a> {
 #[derive(Debug)]
 pub(crate) struct LastFrame {
     pub(crate) events: Vec<LastEvent>,
-    /// Whether it is the first of its partition in the segment.
+    /// Whether this is the first frame of its partition in the segment.
     pub(crate) is_first_of_partition: bool,
 }
 
-/// An event whose stream was looked up.
+/// An event of the most recently pushed frame, with its stream id resolved to a `StreamRef`.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct LastEvent {
     pub(crate) stream: StreamRef,
@@ -94,7 +95,7 @@ pub(crate) struct LastEvent {
 pub(crate) struct EventAt {
     /// The sequence or version asked for.
     pub(crate) position: u64,
-    /// Where its frame starts.
+    /// The file offset of the frame that contains the event.
     pub(crate) offset: u64,
 }
 
@@ -110,7 +111,7 @@ pub(crate) struct PartitionSpan {
 pub(crate) struct Row {
     /// Offset of the frame, divided by 8.
     frame: u32,
-    /// Ordinal of the event before this one in its stream; any number for the first in the segment.
+    /// The ordinal of the previous event in the same stream. Meaningless for the stream's first event in the segment.
     pub(crate) previous: u32,
 }
 
@@ -126,7 +127,7 @@ impl PartitionEvents {
     }
 }
 
-/// Where the events of one unsealed segment are.
+/// The in-memory index of one unsealed segment. It maps event ids, stream versions and sequences to frame offsets.
 #[derive(Debug)]
 pub(crate) struct LiveIndex {
     rows: Blocks<Row, 4_096>,
@@ -283,8 +284,8 @@ impl LiveIndex {
         self.partitions.keys().copied()
     }
 
-    /// Appends to `out` the places of at most `count` events from `from_sequence` on, ascending, as far as this segment
-    /// has them. To read backwards, ask for the window below and walk it from its end.
+    /// Appends to `out` the frame offsets of up to `count` events of `partition` in this segment, ascending from
+    /// `from_sequence`. To read backwards, request the preceding range and iterate over it in reverse.
     pub(crate) fn partition_offsets(
         &self,
         partition: u16,
@@ -302,7 +303,8 @@ impl LiveIndex {
         out.extend(places);
     }
 
-    /// The stream's versions in this segment, its reference and its key; `None` if it has no event here.
+    /// Looks up a stream by id, and returns its handle, version range and partition key. Returns `None` if it has no
+    /// event in this segment.
     pub(crate) fn stream(&self, partition: u16, stream_id: &[u8]) -> Option<StreamSpan> {
         self.streams.find(partition, stream_id).and_then(|stream| self.streams.span(stream))
     }
@@ -336,7 +338,7 @@ impl LiveIndex {
         self.streams.span(stream)
     }
 
-    /// Partition and id of a stream. References count from 0 to `stream_count() - 1`.
+    /// Returns the partition and id of a stream. Valid `StreamRef` values are `0..stream_count()`.
     pub(crate) fn stream_name(&self, stream: StreamRef) -> Option<(u16, &[u8])> {
         self.streams.name(stream)
     }
@@ -351,8 +353,9 @@ impl LiveIndex {
         self.streams.chosen_key(stream)
     }
 
-    /// Appends to `out` the places of at most `count` events from `from_version` on, ascending, as far as this segment
-    /// has them. Takes `count` + 64 steps at most. To read backwards, ask for the window below and walk it from its end.
+    /// Appends to `out` the frame offsets of up to `count` events of `stream` in this segment, ascending from
+    /// `from_version`. Follows at most `count` + 64 links. To read backwards, request the preceding range and iterate
+    /// over it in reverse.
     pub(crate) fn stream_offsets(
         &self,
         stream: StreamRef,

@@ -14,7 +14,7 @@ use super::streams::StreamRef;
 pub(crate) struct KnownFrame {
     pub(crate) offset: u64,
     pub(crate) partition: u16,
-    /// Sequence of its first event.
+    /// The partition sequence of the frame's first event.
     pub(crate) first_sequence: u64,
     pub(crate) events: Vec<KnownEvent>,
 }
@@ -122,7 +122,7 @@ fn at(known: &mut [Known], first: u32, ordinal: u32) -> Option<&mut Known> {
     known.get_mut(ordinal.checked_sub(first)? as usize)
 }
 
-/// The first of `0..len` for which `is_before` is false; it is true for all before it.
+/// Binary-searches `0..len` for the first index at which `is_before` is false, like `slice::partition_point`.
 fn partition_point(len: u32, is_before: impl Fn(u32) -> bool) -> u32 {
     let (mut low, mut high) = (0, len);
     while low < high {

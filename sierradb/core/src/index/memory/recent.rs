@@ -10,14 +10,15 @@ use bytes::Bytes;
 
 use crate::base::limits::{RECENT_FRAMES_BYTES, UNREAD_FRAMES_BYTES};
 
-/// Frames committed last, newest at the back, bounded in bytes.
+/// A size-limited queue of the most recently committed frames, oldest first.
 #[derive(Debug, Default)]
 pub(crate) struct RecentFrames {
     stretches: VecDeque<Stretch>,
     bytes: usize,
     /// Whether a reader has requested a frame since the last push.
     is_wanted: AtomicBool,
-    /// The number of bytes that can still be pushed without a read before the smaller size limit applies.
+    /// How many more bytes can be pushed without any read before the size limit drops from `RECENT_FRAMES_BYTES` to
+    /// `UNREAD_FRAMES_BYTES`.
     followed_bytes: usize,
 }
 

@@ -34,17 +34,17 @@ pub(crate) struct StreamSpan {
     pub(crate) first_version: u64,
     /// One above the version of its last event in this segment.
     pub(crate) next_version: u64,
-    /// The key all its events share, if it is not the stream's default one.
+    /// The stream's partition key, or `None` if it is the default key derived from the stream id.
     pub(crate) chosen_key: Option<Uuid>,
 }
 
-/// A new stream, as its first event in the segment shows it.
+/// A stream to add to the table, described by its first event in the segment.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct NewStream<'a> {
     pub(crate) partition: u16,
     pub(crate) id: &'a [u8],
     pub(crate) first_version: u64,
-    /// The key all its events share, if it is not the stream's default one.
+    /// The stream's explicit partition key, or `None` if it uses the default key derived from its id.
     pub(crate) chosen_key: Option<Uuid>,
 }
 
@@ -55,7 +55,7 @@ struct Entry {
     count: u32,
     last_ordinal: u32,
     hash: u32,
-    /// The next entry of the same chain, plus one; 0 at its end.
+    /// The index plus one of the next entry in the same hash chain, or 0 at the end of the chain.
     next: u32,
     /// Where the id starts in the arena.
     id: u32,
@@ -72,12 +72,14 @@ const _: () = assert!(size_of::<Entry>() == 32, "the memory target counts on it"
 pub(crate) struct StreamTable {
     hash_seed: u64,
     entries: Blocks<Entry, 1_024>,
-    /// First entry of each chain, plus one; as many as there are entries.
+    /// For each hash chain, the index plus one of its first entry, or 0 if it is empty. There are as many chains as
+    /// entries.
     chains: Blocks<u32, 4_096>,
     ids: Arena,
-    /// Ordinals of the versions `first + 64`, `first + 128` …, for streams that have them.
+    /// The skip list of each stream with more than 64 events: the ordinals of its events at `first_version + 64`,
+    /// `first_version + 128` and so on.
     skips: BTreeMap<u32, Blocks<u32, 64>>,
-    /// Entries whose first version is 0.
+    /// The number of streams that begin in this segment, with version 0.
     pub(crate) new_count: u32,
 }
 
@@ -117,7 +119,7 @@ impl StreamTable {
         self.find_from(self.chains.get(chain_of(hash, self.chains.len())?)?, partition, id, hash)
     }
 
-    /// Follows a chain from the entry `next`, counted from 1.
+    /// Searches a hash chain for a stream, starting at the entry with index `next - 1`.
     fn find_from(
         &self,
         mut next: u32,
@@ -135,7 +137,7 @@ impl StreamTable {
         None
     }
 
-    /// Adds a stream that `find` did not find. It has no events yet: `note` its first one.
+    /// Adds a stream that is not in the table yet. The caller must then add its first event with `note`.
     pub(crate) fn add(&mut self, stream: NewStream<'_>) -> StreamRef {
         assert_eq!(self.chains.len(), self.entries.len(), "all streams before it are linked");
         self.split_a_chain();
@@ -144,7 +146,7 @@ impl StreamTable {
         added
     }
 
-    /// As [`Self::add`] for many streams in a row, which are found only after [`Self::link_all`].
+    /// Like [`Self::add`], but for bulk loading: lookups do not find the stream until [`Self::link_all`] is called.
     pub(crate) fn add_unlinked(&mut self, stream: NewStream<'_>) -> StreamRef {
         assert!(
             (1..=MAX_STREAM_ID_LEN).contains(&stream.id.len()),
@@ -186,11 +188,11 @@ impl StreamTable {
         entry.next = std::mem::replace(chain, number + 1);
     }
 
-    /// Adds the event with `version` and `ordinal` to `stream` and tells the ordinal of the event before it
-    /// (any number for the first one).
+    /// Adds the event with `version` and `ordinal` to `stream`. Returns the ordinal of the stream's previous event,
+    /// which is meaningless for its first event.
     ///
     /// # Panics
-    /// If `version` is not the stream's next one: a gap must never get into an index.
+    /// Panics if `version` is not the stream's next version, because an index must have no gaps.
     pub(crate) fn note(&mut self, stream: StreamRef, version: u64, ordinal: u32) -> u32 {
         let entry = self.entries.get_mut(stream.0).expect("a stream reference of this table");
         let next_version = entry.first_version + u64::from(entry.count);
@@ -259,8 +261,9 @@ impl StreamTable {
         Some(entry.first_version..entry.first_version + u64::from(entry.count))
     }
 
-    /// The nearest known ordinal at or above the `nth` event of `stream` in this segment, and how many steps
-    /// back from it that event is (at most 64). `None` if the stream has no such event.
+    /// Finds where to start walking back to the `nth` event of `stream` in this segment. Returns the ordinal of that
+    /// event or a later one, and the number of back-links (at most 64) to follow from there. Returns `None` if there is
+    /// no `nth` event.
     pub(crate) fn anchor(&self, stream: StreamRef, nth: u32) -> Option<(u32, u32)> {
         let entry = self.entries.get(stream.0)?;
         let last = entry.count.checked_sub(1)?;
@@ -268,7 +271,7 @@ impl StreamTable {
         if back_from_last < SKIP_EVERY {
             return Some((entry.last_ordinal, back_from_last));
         }
-        // The next multiple of 64, which is at least 64 and not above `last`.
+        // Use the first skip list entry at or after `nth`. It exists, because at least 64 events follow `nth`.
         let skip = nth.div_ceil(SKIP_EVERY).max(1);
         Some((self.skips.get(&stream.0)?.get(skip - 1)?, skip * SKIP_EVERY - nth))
     }
@@ -305,12 +308,13 @@ impl StreamTable {
     }
 }
 
-/// The part of a hash that an entry keeps.
+/// Returns the upper 32 bits of a stream hash, which are stored in `Entry::hash`.
 fn upper_half(hash: u64) -> u32 {
     u32::try_from(hash >> 32).expect("32 bits are left")
 }
 
-/// The chain of `hash` among `chains`: its low bits, one bit fewer if that chain does not exist yet.
+/// Maps `hash` to one of `chains` hash chains by linear hashing: uses its low bits, or one bit fewer if that chain does
+/// not exist yet.
 const fn chain_of(hash: u32, chains: u32) -> Option<u32> {
     let Some(last) = chains.checked_sub(1) else { return None };
     let mask = if last == 0 { 0 } else { u32::MAX >> last.leading_zeros() };
@@ -318,7 +322,8 @@ const fn chain_of(hash: u32, chains: u32) -> Option<u32> {
     Some(if chain <= last { chain } else { chain & (mask >> 1) })
 }
 
-/// The chain that gives some of its entries to the new chain `added`: the same number without its highest bit.
+/// Returns the hash chain that is split to create chain `added`. Its number is `added` with the highest set bit
+/// cleared.
 const fn source_of(added: u32) -> Option<u32> {
     if added == 0 { None } else { Some(added & !(1 << added.ilog2())) }
 }

@@ -15,7 +15,7 @@ const MIN_SLOT_BITS: u32 = 10;
 /// log2 of the number of slots in the largest block, limited by the 16 hash bits that select a slot.
 const MAX_SLOT_BITS: u32 = 16;
 
-/// log2 of how much larger than its predecessor a block is, until it is full-grown.
+/// log2 of the factor by which each block is larger than the previous one, up to the maximum block size.
 const GROWTH_BITS: u32 = 2;
 
 const _: () = assert!((MAX_SLOT_BITS - MIN_SLOT_BITS).is_multiple_of(GROWTH_BITS));
@@ -36,7 +36,7 @@ pub(crate) struct OrdinalTable {
 struct Block {
     slots: Box<[u32]>,
     slot_bits: u32,
-    /// Ordinal at position 0.
+    /// The ordinal of the block's first event. Slots store ordinals relative to it.
     first_ordinal: u32,
     entries: u32,
 }
@@ -79,8 +79,8 @@ impl OrdinalTable {
         }
     }
 
-    /// Returns every (ordinal, hash) pair for which a lookup finds one of `ordinals`. A slot does not store all hash
-    /// bits, so this includes more than the inserted hashes.
+    /// Reverse lookup: returns, as (ordinal, hash) pairs, every hash whose lookup would find one of `ordinals`. Slots
+    /// do not store all hash bits, so the result also has hashes that were never inserted.
     pub(crate) fn hashes_of(&self, ordinals: Range<u32>) -> Vec<(u32, u32)> {
         let mut found = Vec::new();
         for block in &self.blocks {
@@ -133,15 +133,16 @@ impl Block {
     }
 
     fn hashes_of(&self, ordinals: &Range<u32>, out: &mut Vec<(u32, u32)>) {
-        // A small block does not store the hash bits between those of the home slot and the tag.
+        // The top `slot_bits` of a hash select its slot, and the low 16 bits are stored as its tag. In a small block,
+        // the bits in between are lost.
         let lost_bits = MAX_SLOT_BITS - self.slot_bits;
         for (at, slot) in self.slots.iter().enumerate().filter(|(_, slot)| **slot != 0) {
             let ordinal = self.first_ordinal + (slot & POSITION_MASK) - 1;
             if !ordinals.contains(&ordinal) {
                 continue;
             }
-            // With linear probing, the entry's home may be this slot or any earlier one in the same run of occupied
-            // slots.
+            // With linear probing, the entry may have hashed to this slot or to any of the contiguous occupied slots
+            // before it.
             let mut home = at;
             while self.slots.get(home).is_some_and(|slot| *slot != 0) {
                 let upper =

@@ -27,10 +27,10 @@ pub(crate) const MAGIC: [u8; 8] = *b"SIERRRM1";
 const MAGIC_AFTER_LOSS: [u8; 8] = *b"SIERRRM2";
 
 impl RemovalState {
-    /// Reads the file of the bucket in `dir`. Returns `None` if it is absent or corrupt.
+    /// Loads the `removals` file of the bucket in `dir`. Returns `None` if it is absent, unreadable or corrupt.
     ///
     /// # Errors
-    /// The disk fails.
+    /// Fails on any other disk error.
     pub(crate) async fn load(io: &Io, dir: &Path) -> Result<Option<Self>, DiskError> {
         match lines::read(io, dir, REMOVALS_NAME, usize::MAX).await {
             Err(error) if error.is_unreadable() => Ok(None),

@@ -15,7 +15,8 @@ fn events(frame: &Frame) -> impl Iterator<Item = EventKeys<'_>> {
     event_keys(frame).into_iter().flat_map(|(_, events)| events.flatten())
 }
 
-/// Whether the events of `frame` are notes. Only the partition proves that, because clients choose keys and stream ids.
+/// Whether `frame` contains internal notes. This checks for a hidden partition, because a client could imitate the
+/// partition key and stream id of a note.
 pub(crate) fn has_notes(frame: &Frame, partition_count: u32) -> bool {
     frame.header.kind.has_events() && u32::from(frame.header.partition) >= partition_count
 }
@@ -31,7 +32,7 @@ pub(crate) fn compacted_sequences(frame: &Frame) -> impl Iterator<Item = u64> {
     compacted.map(|event| frame.header.first_sequence + u64::from(event.position))
 }
 
-/// The events of the stream of removal notes in `frame`, including placeholders.
+/// Returns the events in `frame` that belong to the `removals` note stream, including placeholders for lost notes.
 fn removal_notes(frame: &Frame, partition_count: u32) -> impl Iterator<Item = EventKeys<'_>> {
     let notes = has_notes(frame, partition_count).then(|| events(frame)).into_iter().flatten();
     notes.filter(|note| note.stream_id == NoteStream::Removals.id().as_bytes())
@@ -43,7 +44,7 @@ pub(crate) fn removals(frame: &Frame, partition_count: u32) -> impl Iterator<Ite
         .filter_map(|note| Removal::decode(note.name, note.payload))
 }
 
-/// The targets of the tombstones in `frame`.
+/// Returns the events that each tombstone (erasure note) in `frame` erases.
 pub(crate) fn tombstones(frame: &Frame, partition_count: u32) -> impl Iterator<Item = Targets> {
     removals(frame, partition_count).filter_map(|removal| match removal {
         Removal::Erase(targets) => Some(targets),
@@ -51,7 +52,8 @@ pub(crate) fn tombstones(frame: &Frame, partition_count: u32) -> impl Iterator<I
     })
 }
 
-/// The features that a log needs because of the removal notes and the redacted events in `frame`.
+/// Returns the feature flags that the manifest must require because of the removal notes and redacted events in
+/// `frame`.
 pub(crate) fn needed_features(frame: &Frame, partition_count: u32) -> Features {
     let of_notes = removals(frame, partition_count).map(|removal| match removal {
         Removal::Erase(_) => Feature::Redaction,
@@ -66,7 +68,8 @@ pub(crate) fn needed_features(frame: &Frame, partition_count: u32) -> Features {
 }
 
 impl RemovalState {
-    /// Applies the notes in `frame` that are new to this state. Missing ones are treated as in [`Self::lose_notes_before`].
+    /// Applies the removal notes in `frame` that have not been applied yet. A gap in the note versions is handled by
+    /// [`Self::lose_notes_before`].
     pub(crate) fn replay(&mut self, frame: &Frame, partition_count: u32, blank_below: u64) {
         for note in removal_notes(frame, partition_count) {
             self.lose_notes_before(note.stream_version, blank_below);
@@ -78,8 +81,8 @@ impl RemovalState {
         }
     }
 
-    /// Skips the missing notes before version `end`. Those below `blank_below` have no effect, and the others count as
-    /// lost.
+    /// Advances past the missing removal notes before version `end`. Missing versions below `blank_below` are ignored.
+    /// Any later one is applied as a lost note, which restores all trims that are not final.
     pub(crate) fn lose_notes_before(&mut self, end: u64, blank_below: u64) {
         if end > self.notes.max(blank_below) {
             self.apply(None, self.next_sequence, Bugs::default());
@@ -93,12 +96,13 @@ impl RemovalState {
         EventSet(sets.filter(|(_, set)| !set.is_empty()).collect())
     }
 
-    /// The flags that an event gets from its erasure or from a final trim.
+    /// Returns the flags to set on an event: `COMPACTED` if it is permanently trimmed, otherwise `REDACTED` if it is
+    /// erased.
     pub(crate) fn final_flags(&self, partition: u16, sequence: u64) -> EventFlags {
         self.partitions.get(&partition).map_or(EventFlags::NONE, |it| it.final_flags(sequence))
     }
 
-    /// Whether a frame has a finally trimmed event.
+    /// Whether the frame with this header contains a permanently trimmed event.
     pub(crate) fn has_final(&self, header: &FrameHeader) -> bool {
         let sequences = header.first_sequence..header.next_sequence();
         self.partitions.get(&header.partition).is_some_and(|it| it.count_final(sequences) > 0)
@@ -112,7 +116,8 @@ impl EventSet {
         let flags_of = |sequence| {
             if sequences.contains(sequence) { EventFlags::REDACTED } else { EventFlags::NONE }
         };
-        // The events of a malformed transaction cannot be read, so no tombstone lists them.
+        // Ignoring a decode error is safe: the events of a malformed transaction were never readable, so none of them
+        // can have been erased.
         redact(frame, flags_of).ok().flatten()
     }
 

@@ -1,4 +1,4 @@
-//! Sets of events.
+//! Sets of erased or trimmed events, stored as one bitmap of sequences per partition.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -9,7 +9,7 @@ use sierradb_protocol::PartitionId;
 use crate::base::removal::Targets;
 use crate::segment::event_codec::EventFlags;
 
-/// Sequences by partition. No partition has an empty set.
+/// A set of events, as a bitmap of sequences for each partition. Empty bitmaps are never stored.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct EventSet(pub(super) BTreeMap<u16, RoaringTreemap>);
 
@@ -42,7 +42,7 @@ impl EventSet {
         self.0.iter().flat_map(|(partition, set)| std::iter::repeat(*partition).zip(set))
     }
 
-    /// The events as the targets of notes, with at most `capacity` in each.
+    /// Splits the set into target lists for removal notes, each with at most `capacity` events of one partition.
     pub(crate) fn targets(&self, capacity: usize) -> impl Iterator<Item = Targets> {
         self.0.iter().flat_map(move |(partition, set)| {
             let (partition, mut left) = (PartitionId::new(*partition), set.iter());
@@ -77,17 +77,18 @@ pub(crate) struct Removed {
     pub(crate) trimmed: RoaringTreemap,
     /// The trimmed events that can still be restored.
     pub(crate) undoable: RoaringTreemap,
-    /// Whether a lost note may have left visible events before trimmed ones of the same stream.
+    /// Whether a stream may have visible events before trimmed ones, which can happen after a removal note was lost.
     pub(crate) is_scattered: bool,
 }
 
 impl Removed {
-    /// The flags that an event gets from its erasure.
+    /// Returns `EventFlags::REDACTED` if the event at `sequence` is erased, and no flags otherwise.
     pub(crate) fn erasure_flags(&self, sequence: u64) -> EventFlags {
         if self.erased.contains(sequence) { EventFlags::REDACTED } else { EventFlags::NONE }
     }
 
-    /// The flags that an event gets from its erasure or from a final trim.
+    /// Returns the flags to set on the event at `sequence`: `COMPACTED` if it is permanently trimmed, otherwise
+    /// `REDACTED` if it is erased.
     pub(crate) fn final_flags(&self, sequence: u64) -> EventFlags {
         let is_final = self.trimmed.contains(sequence) && !self.undoable.contains(sequence);
         if is_final { EventFlags::COMPACTED } else { self.erasure_flags(sequence) }
@@ -101,13 +102,13 @@ impl Removed {
         }
     }
 
-    /// The number of finally trimmed events among `sequences`.
+    /// Returns the number of permanently trimmed events among `sequences`.
     pub(crate) fn count_final(&self, sequences: Range<u64>) -> u64 {
         self.trimmed.range_cardinality(sequences.clone())
             - self.undoable.range_cardinality(sequences)
     }
 
-    /// The first of `sequences` that is not trimmed, or their end.
+    /// Returns the first sequence in `start..end` that is not trimmed, or `end` if all are trimmed.
     pub(crate) fn skip_forward(&self, Range { start, end }: Range<u64>) -> u64 {
         start
             + longest(end.saturating_sub(start), |part| {
@@ -115,7 +116,7 @@ impl Removed {
             })
     }
 
-    /// One above the last of `sequences` that is not trimmed, or their start.
+    /// Returns one past the last sequence in `start..end` that is not trimmed, or `start` if all are trimmed.
     pub(crate) fn skip_backward(&self, Range { start, end }: Range<u64>) -> u64 {
         end - longest(end.saturating_sub(start), |part| {
             self.trimmed.contains_range(end - part.end..end - part.start)

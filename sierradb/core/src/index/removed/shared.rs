@@ -1,4 +1,4 @@
-//! The removals of a running bucket, which its readers and background tasks share.
+//! The erasure and trim state of an open bucket, shared by its readers and background tasks.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,20 +14,21 @@ use super::state::{Bugs, RemovalState};
 use crate::base::event::EventRecord;
 use crate::base::removal::Removal;
 
-/// The removals of one bucket.
+/// The erased and trimmed events of one bucket, and the progress of redacting them.
 #[derive(Debug)]
 pub(crate) struct Removals {
     state: RwLock<RemovalState>,
-    /// The state after notes that other replicas have committed, but that this one has no disk space to store. Only
-    /// compaction uses it.
+    /// A copy of `state` that also includes removal notes which other replicas have committed, but which this replica
+    /// has no disk space to store. Only compaction uses it.
     preview: Mutex<Option<RemovalState>>,
     /// The partition of the bucket's notes, if the database has one.
     pub(crate) hidden: Option<PartitionId>,
     /// The watermark of the `hidden` partition just before the notes were last loaded.
     pub(crate) loaded_at: AtomicU64,
-    /// The monotonic time at which the last note `elapsed` was applied, or the bucket was opened.
+    /// The monotonic time at which the last `elapsed` note advanced the trim grace period, or else at which the bucket
+    /// was opened.
     aged_at: AtomicU64,
-    /// The number of leading notes whose erasures are all redacted on disk.
+    /// All events erased by the first `redacted_notes` removal notes have been redacted on disk.
     redacted_notes: AtomicU64,
     /// The number of finished rounds of redaction.
     rounds: AtomicU64,
@@ -51,7 +52,7 @@ impl Removals {
         }
     }
 
-    /// Locks and returns the state after the notes that were loaded so far.
+    /// Read-locks the removal state, which reflects the removal notes loaded so far.
     pub(crate) fn state(&self) -> RwLockReadGuard<'_, RemovalState> {
         self.state.read().unwrap_or_else(PoisonError::into_inner)
     }
@@ -65,7 +66,8 @@ impl Removals {
         self.state().partitions.get(&partition).cloned()
     }
 
-    /// Applies a committed note if it is the next one. Another reader may have been faster.
+    /// Applies a committed removal note. Does nothing unless it is the next in order, since a concurrent reader may
+    /// already have applied it.
     pub(crate) fn apply(&self, note: &EventRecord, now: Mono) {
         let removal = Removal::decode(&note.event_name, &note.payload);
         let mut state = self.state_mut();
@@ -87,7 +89,7 @@ impl Removals {
         self.changed.notify_waiters();
     }
 
-    /// Locks the preview, after dropping one that the log has overtaken.
+    /// Locks `preview`, and clears it if `state` has caught up with it.
     fn lock_preview(&self) -> MutexGuard<'_, Option<RemovalState>> {
         let mut preview = self.preview.lock().unwrap_or_else(PoisonError::into_inner);
         preview.take_if(|it| it.notes <= self.state().notes);
@@ -99,7 +101,8 @@ impl Removals {
         self.lock_preview().as_ref().map_or_else(|| self.state().notes, |it| it.notes)
     }
 
-    /// Applies committed notes to the preview, skipping any that is not the next in order.
+    /// Applies removal notes that are committed but not yet stored locally to the `preview` state. Skips any note that
+    /// is not the next in order.
     pub(crate) fn preview(&self, notes: &[EventRecord]) {
         let mut preview = self.lock_preview();
         let state = preview.get_or_insert_with(|| self.state().clone());
@@ -111,7 +114,8 @@ impl Removals {
         }
     }
 
-    /// The removed events of all partitions, including those of the preview.
+    /// Returns the removed events of all partitions, including removals that are committed on other replicas but not
+    /// yet stored locally.
     pub(crate) fn with_preview(&self) -> BTreeMap<u16, Arc<Removed>> {
         let previewed = self.lock_preview().as_ref().map(|it| it.partitions.clone());
         previewed.unwrap_or_else(|| self.state().partitions.clone())
@@ -122,7 +126,8 @@ impl Removals {
         now.since(Mono(self.aged_at.load(Ordering::Acquire)))
     }
 
-    /// Records that no file holds the content of `events`, nor of any other target of the first `notes` notes.
+    /// Records a finished redaction round: `events`, and all other events erased by the first `notes` removal notes, no
+    /// longer have content on disk.
     pub(crate) fn record_redacted(&self, events: &EventSet, notes: u64) {
         self.rounds.fetch_add(1, Ordering::AcqRel);
         self.state_mut().unredacted.subtract(events);
@@ -130,7 +135,7 @@ impl Removals {
         self.changed.notify_waiters();
     }
 
-    /// Whether the tombstones among the first `notes` notes are redacted.
+    /// Whether all events erased by the first `notes` removal notes have been redacted on disk.
     pub(crate) fn is_redacted(&self, notes: u64) -> bool {
         let state = self.state();
         (state.notes >= notes && state.unredacted.is_empty())

@@ -10,11 +10,11 @@ use super::sets::{EventSet, Removed};
 use crate::base::limits::{GRACE_SAVE_INTERVAL, GRACE_STEPS, MAX_TRIM_BATCHES};
 use crate::base::removal::{Removal, RemovalStatus, Targets};
 
-/// The effect of the first `notes` removal notes of a bucket.
+/// The erased and trimmed events of a bucket after applying its first `notes` removal notes.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct RemovalState {
     pub(crate) notes: u64,
-    /// The sequence of the hidden partition that follows the last of those notes.
+    /// The sequence, in the hidden partition, that follows the last applied removal note.
     pub(crate) next_sequence: u64,
     /// The removed sequences by partition. A reader holds its partition's `Arc` for the whole read.
     pub(crate) partitions: BTreeMap<u16, Arc<Removed>>,
@@ -22,18 +22,18 @@ pub(crate) struct RemovalState {
     pub(crate) unredacted: EventSet,
     /// The undoable trims in their grace period, oldest first, each batch with its age in milliseconds.
     pub(super) batches: VecDeque<(u64, EventSet)>,
-    /// The undoable trims whose grace period begins with the next note `elapsed`.
+    /// The trimmed events whose grace period has not started yet. The next `elapsed` note starts it.
     pub(super) newest: EventSet,
-    /// Whether a repair has replaced a note with a placeholder.
+    /// Whether a removal note was lost to corruption, and replaced with a placeholder by a repair.
     pub(super) has_lost_note: bool,
 }
 
-/// Deliberate bugs of the bitmaps.
+/// Switches for bugs that the simulator injects into the removal bitmaps, to test that its checks detect them.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Bugs {
-    /// Final trims can be undone.
+    /// Injected bug: trims can still be undone after their grace period.
     restores_final: MutantFlag,
-    /// Readers keep the bitmap from before an undo.
+    /// Injected bug: events stay hidden after their trim is undone.
     keeps_stale: MutantFlag,
 }
 
@@ -47,7 +47,7 @@ impl Bugs {
 }
 
 impl RemovalState {
-    /// Applies the next note, which has this sequence. `None` stands for a lost note.
+    /// Applies the next removal note, which is at `sequence` in the hidden partition. `note` is `None` if it was lost.
     pub(crate) fn apply(&mut self, note: Option<&Removal>, sequence: u64, bugs: Bugs) {
         (self.notes, self.next_sequence) = (self.notes + 1, sequence + 1);
         let mut restored = EventSet::default();
@@ -61,7 +61,8 @@ impl RemovalState {
             Some(Removal::Elapsed { elapsed_ms, grace_ms }) => {
                 self.age(*elapsed_ms, *grace_ms, bugs)
             }
-            // The lost note may have undone any trim, so none of them may become final.
+            // The lost note might have restored any trimmed event, so restore all trims that are still in their grace
+            // period.
             None => {
                 self.has_lost_note = true;
                 restored.unite(self.newest.clone());
@@ -128,7 +129,8 @@ impl RemovalState {
             .batches
             .front()
             .map(|(age_ms, _)| grace.saturating_sub(Duration::from_millis(*age_ms)));
-        // A crash loses the time since the last note, so the notes go on while any trim can be undone.
+        // A crash loses the grace period's progress since the last `elapsed` note, so write one at every step while any
+        // trim can still be undone.
         let step = grace / GRACE_STEPS;
         left.is_some_and(|left| elapsed >= left.min(step).min(GRACE_SAVE_INTERVAL))
             || (!self.newest.is_empty() && elapsed >= step)

@@ -1,6 +1,6 @@
-//! Keeps the tasks that build secondary indexes away from a segment while tags are removed from it.
+//! Pauses secondary index builds for a segment while its events are being redacted.
 //!
-//! Otherwise a task could read a tag before its redaction, and store its hash afterwards.
+//! Otherwise a build could read a tag before its redaction, and store the tag's hash afterwards.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -13,12 +13,13 @@ use crate::index::file::run::Span;
 /// The work in progress on the secondary indexes of one bucket.
 #[derive(Debug, Default)]
 pub(crate) struct Builds {
-    /// The active claims by id. A build has a cancellation token, and a pause has none.
+    /// The running index builds and the pauses, by claim id, each with its segment range. Only builds have a
+    /// cancellation token.
     claims: Mutex<BTreeMap<u64, (Span, Option<Shutdown>)>>,
     ended: Notify,
 }
 
-/// A build or a pause, which lasts until this is dropped.
+/// A guard that registers a secondary index build, or a pause of such builds, until it is dropped.
 pub(crate) struct Claim<'a> {
     builds: &'a Builds,
     key: u64,
@@ -30,7 +31,8 @@ impl Builds {
         self.claims.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Begins a build for `span`, unless one of its segments is paused. `cancel` tells the build to give way to a pause.
+    /// Registers an index build for `span`. Returns `None` if builds are paused for one of its segments. If such a
+    /// pause starts later, it triggers `cancel` to stop the build.
     pub(crate) fn begin(&self, span: Span, cancel: &Shutdown) -> Option<Claim<'_>> {
         let mut claims = self.claims();
         let is_paused =

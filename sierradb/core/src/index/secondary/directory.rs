@@ -22,7 +22,7 @@ use crate::index::lookup::SealedSegment;
 const MAGIC: [u8; 8] = *b"SIERRSDX";
 const VERSION: u16 = 1;
 
-/// A hash of the contents of segments, which tells whether a file was built from them.
+/// A fingerprint of the segments that a secondary index file was built from, used to detect a stale file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Identity(u128);
 
@@ -40,7 +40,8 @@ impl Identity {
         Self(hash.digest128())
     }
 
-    /// The identity of a segment's frames up to `end`: the offset of the last frame in the upper half, and a hash in the lower.
+    /// Returns the fingerprint of an unsealed segment's frames up to `end`. The upper 64 bits are the offset of the
+    /// last frame, and the lower 64 bits are a hash.
     pub(super) fn up_to(end: LogPosition, hash_seed: u64) -> Self {
         let mut hash = Xxh3::new();
         for number in [hash_seed, end.end_offset, end.chain.into()] {
@@ -49,7 +50,7 @@ impl Identity {
         Self(u128::from(end.last_frame_offset) << 64 | u128::from(hash.digest()))
     }
 
-    /// The offset that [`Self::up_to`] has stored.
+    /// Extracts the offset of the last indexed frame from a fingerprint created by [`Self::up_to`].
     pub(super) fn last_frame_offset(self) -> u64 {
         u64::try_from(self.0 >> 64).unwrap_or(u64::MAX)
     }
@@ -59,7 +60,7 @@ impl Identity {
     }
 }
 
-/// The last page of a file.
+/// The last page of a secondary index file, which identifies the indexed segments and locates the file's sections.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct SecondaryFooter {
     pub(super) identity: Identity,
@@ -91,15 +92,16 @@ impl SecondaryFooter {
     }
 }
 
-/// The part of one partition that a file covers.
+/// The sequences of one partition that a secondary index file covers.
 #[derive(Debug, Clone)]
 pub(super) struct Covered {
     pub(super) sequences: Range<u64>,
-    /// The number of its first chunk of rows. A merged file has no rows.
+    /// The index of the partition's first chunk in the `Rows` section. Unused in merged files, where that section is
+    /// empty.
     pub(super) first_chunk: u32,
 }
 
-/// The part of a file that stays in memory while it is open.
+/// The table of contents of a secondary index file, which stays in memory while the file is open.
 #[derive(Debug, Default)]
 pub(crate) struct Directory {
     pub(super) codes: Codes,

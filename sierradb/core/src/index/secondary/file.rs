@@ -17,12 +17,12 @@ use crate::index::file::page::{PAGE_LEN, Section};
 use crate::index::file::pages::{IndexError, Pages};
 use crate::index::file::run::Span;
 
-/// The name of the file for `span`.
+/// Returns the name of the secondary index file that covers the segments in `span`.
 pub(crate) fn file_name(Span { first, last }: Span) -> String {
     if first == last { format!("{first:010}.sdx") } else { format!("{first:010}-{last:010}.sdx") }
 }
 
-/// The span of the file with this name.
+/// Parses the segment range from the name of a secondary index file. Returns `None` for any other name.
 pub(crate) fn span_of(name: &str) -> Option<Span> {
     let numbers = name.strip_suffix(".sdx")?;
     let span = match numbers.parse() {
@@ -42,10 +42,11 @@ pub(crate) struct SecondaryFile {
 }
 
 impl SecondaryFile {
-    /// Opens the file for `span` in `dir`.
+    /// Opens the secondary index file for the segments `span` in `dir`.
     ///
     /// # Errors
-    /// [`IndexError::Mismatch`] if it was built from other segments, and other variants if it cannot be read.
+    /// Fails with [`IndexError::Mismatch`] if the file was built from other segment contents, and with another variant
+    /// if it is corrupt or unreadable.
     pub(crate) async fn open(
         disk: &dyn Disk,
         dir: &Path,
@@ -60,7 +61,8 @@ impl SecondaryFile {
         Ok(file)
     }
 
-    /// Opens a file whose identity the caller must check.
+    /// Opens a secondary index file without checking which segments it was built from. The caller must check
+    /// `footer.identity`.
     pub(super) async fn open_unchecked(
         disk: &dyn Disk,
         path: &Path,
@@ -81,10 +83,11 @@ impl SecondaryFile {
         Ok(Self { span, pages, footer, directory: directory.ok_or(invalid("invalid directory"))? })
     }
 
-    /// The first candidates for a tag or key from `next` on.
+    /// Returns the first range of sequences at or after `next` whose events may have the tag or partition key with this
+    /// hash.
     ///
     /// # Errors
-    /// [`IndexError`] if a page cannot be read, or the file does not cover `next`.
+    /// Fails with [`IndexError`] if a page cannot be read, or the file does not cover `next`.
     pub(crate) async fn by_term(
         &self,
         partition: u16,
@@ -105,8 +108,8 @@ impl SecondaryFile {
         Ok(postings::candidates(posting, next..sequences.end))
     }
 
-    /// Returns the first candidates from `next` on for the names, categories and time in `query`. Only the file of a
-    /// single segment supports this.
+    /// Returns the first range of sequences at or after `next` whose events may match the names, categories and start
+    /// time in `query`. Merged files do not support this lookup.
     ///
     /// # Errors
     /// Fails like [`Self::by_term`].
@@ -146,10 +149,10 @@ impl SecondaryFile {
         self.pages.count()
     }
 
-    /// Verifies a page as it is on disk now.
+    /// Reads a page, bypassing the cache, and verifies it.
     ///
     /// # Errors
-    /// [`IndexError`] if it is corrupt or cannot be read.
+    /// Fails with [`IndexError`] if the page is corrupt or unreadable.
     pub(crate) async fn check_page(&self, page: u32) -> Result<(), IndexError> {
         let section = match page {
             _ if page < self.footer.rows.first_page => Section::Postings,

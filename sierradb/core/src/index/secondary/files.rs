@@ -42,15 +42,16 @@ pub(crate) struct SecondaryFiles {
 
 #[derive(Debug, Default)]
 struct FileCacheState {
-    /// The open files, each with the value of `uses` at its last use.
+    /// The open index files, each with the value of the `uses` counter at its last access, for LRU eviction.
     open: BTreeMap<Span, (Arc<SecondaryFile>, u64)>,
     uses: u64,
     missing: BTreeSet<Span>,
-    /// The deleted indexes that are kept to speed up their rebuild, by segment.
+    /// By segment: index files that a redaction deleted but that are still open, so that the replacement can be derived
+    /// from them without scanning the segment.
     outdated: BTreeMap<u64, Outdated>,
-    /// The files that were listed or written, whether or not they are usable.
+    /// The segment ranges that have an index file on disk, whether or not that file is usable.
     stored: BTreeSet<Span>,
-    /// Whether the directory was listed.
+    /// Whether the bucket directory has been scanned for existing index files.
     is_listed: bool,
 }
 
@@ -72,7 +73,8 @@ impl SecondaryFiles {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The spans that should have a file and contain segment `number`, widest first. The last one is the segment alone.
+    /// Returns the segment ranges of the index files that can cover segment `number`, from the widest merged file down
+    /// to the segment's own file. Ranges that end after `last_sealed` are omitted.
     pub(crate) fn spans_around(
         &self,
         number: u64,
@@ -87,7 +89,7 @@ impl SecondaryFiles {
         spans.filter(move |span| span.last <= last_sealed)
     }
 
-    /// The spans whose files are merged into that of `span`.
+    /// Returns the segment ranges of the input files that are merged to build the index file for `span`.
     pub(crate) fn parts_of(&self, span: Span) -> impl Iterator<Item = Span> + use<> {
         let width = span.count() / self.fan_in;
         (0..self.fan_in).map(move |nth| Span {
@@ -96,7 +98,8 @@ impl SecondaryFiles {
         })
     }
 
-    /// The files that are lacking and can be written now: merged ones first, because they are quick, then the newest.
+    /// Returns the segment ranges of the missing index files that can be built now. Merges come first, because they are
+    /// quick, followed by single segments from newest to oldest.
     pub(crate) fn due(&self, last_sealed: u64) -> Vec<Span> {
         let (mut due, mut wanted, mut next) = (Vec::new(), Vec::new(), 1);
         while let Some(widest) = self.spans_around(next, last_sealed).next() {
@@ -116,7 +119,8 @@ impl SecondaryFiles {
         due
     }
 
-    /// The file for `span`, unless it is missing or cannot be opened now.
+    /// Returns the secondary index file for `span`, opening it if needed. Returns `None` if it is missing or cannot be
+    /// opened.
     pub(crate) async fn get(&self, sealed: &Sealed, span: Span) -> Option<Arc<SecondaryFile>> {
         {
             let FileCacheState { open, uses, missing, .. } = &mut *self.state();
@@ -146,7 +150,8 @@ impl SecondaryFiles {
         Some(file)
     }
 
-    /// Opens the file that is on disk now. Returns `None` if a segment of `span` is not sealed.
+    /// Opens the index file for `span` from disk, bypassing the cache of open files. Returns `None` if a segment of
+    /// `span` is not sealed.
     pub(super) async fn open(
         &self,
         sealed: &Sealed,
@@ -159,7 +164,8 @@ impl SecondaryFiles {
         )
     }
 
-    /// Keeps an old index for the rebuild of its segment's file, unless too many files are open for that.
+    /// Keeps a deleted index file open, so that the new index of `segment` can be derived from it. Does nothing if
+    /// `max_open` such files are already kept.
     pub(super) fn keep_outdated(&self, segment: u64, outdated: Outdated) {
         let mut state = self.state();
         if (state.outdated.len() as u64) < self.max_open {
@@ -171,7 +177,8 @@ impl SecondaryFiles {
         self.state().outdated.remove(&segment)
     }
 
-    /// Records that the file for `span` cannot be used, and has it rebuilt.
+    /// Marks the index file for `span` as unusable, and wakes the task that rebuilds it. Running out of file handles is
+    /// ignored.
     pub(crate) fn failed(&self, span: Span, error: &IndexError) {
         match error {
             IndexError::Disk(error) if error.lacks_handles() => return,
@@ -198,13 +205,13 @@ impl SecondaryFiles {
         state.stored.contains(&span) && !state.missing.contains(&span)
     }
 
-    /// The spans that have a file, or `None` until [`Self::set_listed`] was called.
+    /// Returns the segment ranges that have an index file on disk, or `None` before [`Self::set_listed`] is called.
     pub(crate) fn stored(&self) -> Option<Vec<Span>> {
         let state = self.state();
         state.is_listed.then(|| state.stored.iter().copied().collect())
     }
 
-    /// Records the files that were in the directory.
+    /// Records the index files that were found by listing the bucket directory.
     pub(crate) fn set_listed(&self, spans: impl Iterator<Item = Span>) {
         let mut state = self.state();
         state.stored.extend(spans);
@@ -226,10 +233,10 @@ impl SecondaryFiles {
         drop(closed);
     }
 
-    /// Writes the file of `segment`, all of which `index` covers. On return it is durable.
+    /// Writes `index`, which must cover all of `segment`, as that segment's secondary index file. Durable on return.
     ///
     /// # Errors
-    /// [`DiskError`]. A temporary file may remain.
+    /// Fails with [`DiskError`], and may leave a temporary file behind.
     pub(crate) async fn store(
         &self,
         segment: &Arc<SealedSegment>,

@@ -10,9 +10,11 @@ use crate::base::limits::SECONDARY_SAVE_GROWTH;
 /// The secondary index of an unsealed segment. It either covers the segment from its first frame, or is absent.
 #[derive(Debug)]
 pub(crate) struct LiveSecondary {
-    /// `None` from startup until a background task has restored it, because a checkpoint does not contain it.
+    /// The in-memory index. Checkpoints do not include it, so after startup it is `None` until a background task has
+    /// restored it.
     index: Option<Arc<MemoryIndex>>,
-    /// The transactions that were committed while the index is being restored or saved. The segment limits their number.
+    /// Transactions that were committed while the index was being restored or saved, and are added afterwards. The
+    /// segment size bounds their number.
     deferred: Option<Vec<(u16, u64, Terms)>>,
     /// The length of the segment when the index was last saved.
     saved_len: u64,
@@ -29,7 +31,7 @@ impl LiveSecondary {
         Self { index: None, deferred: None, saved_len: 0 }
     }
 
-    /// The index, which lacks the transactions since [`Self::defer`].
+    /// Returns the index, if it is loaded. It excludes the transactions queued since [`Self::defer`].
     pub(crate) fn index(&self) -> Option<&Arc<MemoryIndex>> {
         self.index.as_ref()
     }
@@ -43,7 +45,8 @@ impl LiveSecondary {
         }
     }
 
-    /// Removes tags from the index, whose saved copy is deleted. Returns `false` if it does not have all commits.
+    /// Removes erased tags from the index, and marks it as unsaved because the caller has deleted its file. Returns
+    /// `false` without changes if the index is not loaded or updates are deferred.
     pub(super) fn try_remove(&mut self, tags: RemovedTags) -> bool {
         let Some(index) = self.index.as_mut().filter(|_| self.deferred.is_none()) else {
             return false;
@@ -53,7 +56,8 @@ impl LiveSecondary {
         true
     }
 
-    /// Sets commits aside until [`Self::resume`], so that the index can be built or read without the lock.
+    /// Queues index updates until [`Self::resume`], so that the index can be rebuilt or saved without holding the
+    /// segment lock.
     pub(crate) fn defer(&mut self) {
         self.deferred.get_or_insert_default();
     }
@@ -65,13 +69,14 @@ impl LiveSecondary {
         }
     }
 
-    /// Installs an index that ends where the deferred commits begin. Its saved copy covers `saved_len` bytes of the
-    /// segment.
+    /// Installs a restored index, which must cover all transactions before the deferred ones. `saved_len` is the
+    /// segment length that the copy on disk covers.
     pub(crate) fn restore(&mut self, index: MemoryIndex, saved_len: u64) {
         (self.index, self.saved_len) = (Some(Arc::new(index)), saved_len);
     }
 
-    /// Begins to save the index of a segment of `used_len` bytes, if it has grown enough since the last attempt.
+    /// If the segment, now `used_len` bytes long, has grown by `min_growth` since the last save attempt, defers index
+    /// updates and returns the index to save.
     pub(crate) fn begin_save(
         &mut self,
         used_len: u64,
@@ -83,7 +88,8 @@ impl LiveSecondary {
         Some(index)
     }
 
-    /// The growth of the segment after which its index is saved again. It rises, so that the total work stays linear.
+    /// Returns how many bytes the segment must grow before its index is saved again. The interval increases with the
+    /// segment, so that the total cost of saving stays linear.
     pub(crate) fn save_interval(&self, min_bytes: u64) -> u64 {
         min_bytes.max(self.saved_len / SECONDARY_SAVE_GROWTH)
     }

@@ -9,10 +9,11 @@ use super::rows::{CHUNK_LEN, CHUNK_ROWS, Chunk, Codes, RowQuery, chunk_of, set_r
 use super::terms::Terms;
 use crate::index::file::page::Section;
 
-/// About how much memory a posting takes in its tree.
+/// The approximate memory use of one entry in `MemoryIndex::postings`.
 const POSTING_MEMORY_BYTES: usize = 24;
 
-/// The rows and postings of consecutive frames.
+/// The in-memory secondary index of one segment: each event's name and category codes, and the sequences at which each
+/// tag and partition key occurs.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct MemoryIndex {
     pub(super) codes: Codes,
@@ -59,11 +60,12 @@ impl MemoryIndex {
         {
             count += self.postings.remove(&before).unwrap_or(0);
         }
-        // Two tags of an event can share a hash. The second must not shorten the posting of the first.
+        // Two tags of one event can have the same hash. Keep the existing posting then, because overwriting it would
+        // reset its count and lose the earlier sequences.
         self.postings.entry(PostingKey::new(hash, sequence)).or_insert(count);
     }
 
-    /// Removes tags. The postings end up as if those events had never had them.
+    /// Removes these (tag hash, sequence) pairs, leaving the same postings as if the tags had never been indexed.
     pub(super) fn remove(&mut self, mut tags: RemovedTags) {
         tags.sort_unstable();
         for &(hash, sequence) in &tags {
@@ -79,7 +81,7 @@ impl MemoryIndex {
         }
     }
 
-    /// Removes the posting that has `sequence`, and returns its sequences.
+    /// Removes the posting for `hash` that includes `sequence`, and returns the range of sequences that it covered.
     fn take_posting(&mut self, hash: u64, sequence: u64) -> Option<Range<u64>> {
         let (&key, &count) = self.postings.range(PostingKey::new(hash, sequence)..).next()?;
         let sequences = key.sequences(hash, count).filter(|it| it.contains(&sequence))?;
@@ -92,21 +94,24 @@ impl MemoryIndex {
         self.partitions.get(&partition).map_or(0..0, |rows| rows.sequences.clone())
     }
 
-    /// Returns the first candidates for a tag or key from `next` on. The index must cover `next`.
+    /// Returns the first range of sequences at or after `next` whose events may have the tag or partition key with this
+    /// hash. The index must cover `next`.
     pub(crate) fn by_term(&self, partition: u16, hash: u64, next: u64) -> Range<u64> {
         let first = self.postings.range(PostingKey::new(hash, next)..).next();
         let posting = first.and_then(|(key, count)| key.sequences(hash, *count));
         postings::candidates(posting, next..self.sequences(partition).end)
     }
 
-    /// Returns the first candidates from `next` on for the names, categories and time in `query`.
+    /// Returns the first range of sequences at or after `next` whose events may match the names, categories and start
+    /// time in `query`.
     pub(crate) fn by_rows(&self, partition: u16, query: &RowQuery, next: u64) -> Range<u64> {
         let rows = self.partitions.get(&partition).expect("it covers the partition");
         let Range { start, end } = rows.sequences;
         let Some(test) = self.codes.test(query) else { return end..end };
         let (nth, first) = chunk_of(start, next);
         let chunks = rows.chunks.get(nth..).unwrap_or_default();
-        // The caller holds the lock that commits need, so one lookup reads no more than a page of a file would have.
+        // Scan at most one page's worth of chunks per lookup, because the caller holds the segment lock and so blocks
+        // commits.
         let chunks = chunks.get(..Section::Rows.capacity()).unwrap_or(chunks);
         test.candidates(chunks, first, next..end)
     }

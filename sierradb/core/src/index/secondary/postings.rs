@@ -1,18 +1,20 @@
-//! Postings: up to 255 consecutive sequences whose events have one tag or one partition key.
+//! A posting records that up to 255 consecutive events of a partition have the same term (a tag or a partition key).
 //!
-//! A stored posting has 13 bytes: the upper 48 bits of the term's hash and 48 bits of the last sequence, both big-endian,
-//! and then the number of sequences. The first posting at or after a hash and a sequence answers a lookup.
+//! A stored posting has 13 bytes: the upper 48 bits of the term's hash and 48 bits of the last sequence, both
+//! big-endian, and then the number of sequences. A lookup finds the first posting whose key is at least the wanted
+//! (hash, sequence).
 
 use std::ops::Range;
 
-/// The bytes of a stored posting.
+/// The encoded size of a posting in bytes.
 pub(crate) const POSTING_LEN: usize = KEY_LEN + 1;
-/// The bytes of a stored [`PostingKey`].
+/// The encoded size of a [`PostingKey`] in bytes.
 pub(crate) const KEY_LEN: usize = 12;
 /// The bits of a sequence that are stored.
 pub(super) const SEQUENCE_MASK: u64 = (1 << 48) - 1;
 
-/// The hash of a term and a sequence, in the order of postings.
+/// The sort key of a posting: 48 bits of the tag or partition key hash, followed by 48 bits of the posting's last
+/// sequence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct PostingKey(u32, u32, u32);
 
@@ -34,7 +36,8 @@ impl PostingKey {
         out.extend([self.0, self.1, self.2].into_iter().flat_map(u32::to_be_bytes));
     }
 
-    /// The sequences of the posting with this key and `count`, if it belongs to the term with this hash.
+    /// Returns the `count` sequences that end at this key's sequence, or `None` if this key belongs to a different
+    /// `hash`.
     pub(crate) fn sequences(self, hash: u64, count: u8) -> Option<Range<u64>> {
         let Self(_, high, low) = self;
         let last = (u64::from(high) << 32 | u64::from(low)) & SEQUENCE_MASK;
@@ -42,7 +45,8 @@ impl PostingKey {
     }
 }
 
-/// The candidates among `wanted`, given the first posting that does not end before them.
+/// Clamps `posting`, the first posting that does not end before `wanted`, to the `wanted` sequences. Without a posting,
+/// returns an empty range at `wanted.end`.
 pub(crate) fn candidates(posting: Option<Range<u64>>, wanted: Range<u64>) -> Range<u64> {
     let Range { start, end } = posting.unwrap_or(wanted.end..wanted.end);
     start.clamp(wanted.start, wanted.end)..end.clamp(wanted.start + 1, wanted.end)

@@ -20,7 +20,8 @@ use crate::index::lookup::SegmentSet;
 /// The hash of each removed tag, with the sequence of its event.
 pub(crate) type RemovedTags = Vec<(u64, u64)>;
 
-/// A deleted index file that is still open, and the tags that its segment has lost since.
+/// A deleted secondary index file that is still open, and the tags that were erased from its segment after it was
+/// built.
 #[derive(Debug)]
 pub(crate) struct Outdated {
     file: SecondaryFile,
@@ -28,7 +29,8 @@ pub(crate) struct Outdated {
 }
 
 impl Outdated {
-    /// Returns the current index of the segment, unless the file cannot be read.
+    /// Loads the old index file and removes the erased tags, which gives the segment's current index. Returns `None` if
+    /// the file cannot be read.
     pub(crate) async fn update(self) -> Option<MemoryIndex> {
         let mut index = unsealed::read_all(self.file).await?;
         index.remove(self.removed);
@@ -36,22 +38,23 @@ impl Outdated {
     }
 }
 
-/// No index of the segment is built until this is dropped.
+/// A guard that blocks secondary index builds for a segment while tags are erased from it.
 pub(crate) struct Purge<'a> {
     segment_set: &'a SegmentSet,
     files: &'a SecondaryFiles,
     segment: u64,
     outdated: Option<Outdated>,
-    /// All tags that were removed, if they are known.
+    /// The tags that were erased, set by the caller. If `None`, the index is rebuilt by scanning the segment.
     pub(crate) removed: Option<RemovedTags>,
     _pause: Claim<'a>,
 }
 
 impl SegmentSet {
-    /// Durably deletes the index files that cover a segment.
+    /// Durably deletes the secondary index files that cover `segment`, and blocks their rebuild until the returned
+    /// guard is dropped.
     ///
     /// # Errors
-    /// The disk fails.
+    /// Fails on a disk error.
     pub(crate) async fn purge_tags(&self, segment: u64) -> Result<Option<Purge<'_>>, DiskError> {
         let Some(files) = &self.secondary else { return Ok(None) };
         let pause = files.builds.pause(segment, &files.wake).await;
@@ -97,10 +100,11 @@ impl Drop for Purge<'_> {
     }
 }
 
-/// Durably deletes `unsealed.sdx` and the files whose span `is_affected`, finished or not.
+/// Durably deletes `unsealed.sdx` and each secondary index file whose segment range satisfies `is_affected`, including
+/// their temporary files.
 ///
 /// # Errors
-/// The disk fails.
+/// Fails on a disk error.
 pub(crate) async fn delete_files(
     io: &Io,
     dir: &Path,

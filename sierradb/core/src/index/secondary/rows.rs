@@ -7,7 +7,7 @@ use std::ops::Range;
 
 use super::terms::Class;
 
-/// The number of rows in a chunk. Eight chunks fill a page.
+/// The number of rows (one per event) in a chunk, chosen so that eight chunks fill a page.
 pub(crate) const CHUNK_ROWS: usize = 284;
 /// The size of a chunk in bytes.
 pub(crate) const CHUNK_LEN: usize = CHUNK_ROWS * ROW_BITS / 8 + size_of::<u64>();
@@ -18,7 +18,8 @@ const CATEGORY_CODES: u32 = 64;
 
 pub(crate) type Chunk = [u8; CHUNK_LEN];
 
-/// Sets a row that was zero.
+/// Stores `row`, an event's packed name and category codes, in slot `nth` of `chunk`, which must still be zero. Also
+/// raises the chunk's latest timestamp to `timestamp_ns`.
 pub(crate) fn set_row(chunk: &mut Chunk, nth: usize, row: u32, timestamp_ns: u64) {
     let bit = nth * ROW_BITS;
     if let Some(bits) = chunk.get_mut(bit / 8..).and_then(<[u8]>::first_chunk_mut) {
@@ -35,7 +36,8 @@ fn row(chunk: &Chunk, nth: usize) -> u32 {
     u32::from_le_bytes(bits) >> (bit % 8) & ((1 << ROW_BITS) - 1)
 }
 
-/// Maps hashes to `CODES` codes. The first hashes get a code each, and later ones share those codes.
+/// Maps name or category hashes to small codes. The first `CODES` distinct hashes each get their own code, and any
+/// further hash uses `hash % CODES`.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Dictionary<const CODES: u32>(
     /// Hashes and their codes, sorted by hash.
@@ -81,7 +83,7 @@ impl CodeSet {
     }
 }
 
-/// The dictionaries of one segment.
+/// The dictionaries that map the event names and stream categories of one segment to small codes.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Codes {
     pub(crate) names: Dictionary<NAME_CODES>,
@@ -89,12 +91,13 @@ pub(crate) struct Codes {
 }
 
 impl Codes {
-    /// Returns the row for an event, assigning codes to its name and category if needed.
+    /// Returns an event's name and category codes packed into a 14-bit row, assigning new codes if needed.
     pub(crate) fn add(&mut self, class: Class) -> u32 {
         self.names.add(class.name) | self.categories.add(class.category) << NAME_BITS
     }
 
-    /// Translates `query` into these codes. Returns `None` if no event of the segment can match.
+    /// Translates the hashes in `query` into this segment's dictionary codes. Returns `None` if no event of the segment
+    /// can match.
     pub(crate) fn test(&self, query: &RowQuery) -> Option<RowTest> {
         let names = self.names.codes(&query.names);
         let categories = self.categories.codes(&query.categories);
@@ -103,7 +106,7 @@ impl Codes {
     }
 }
 
-/// The hashes of the names and categories that an event may have. An empty list allows all.
+/// A query by event name hashes, stream category hashes and earliest timestamp. An empty list matches every value.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct RowQuery {
     pub(crate) names: Vec<u32>,
@@ -111,7 +114,7 @@ pub(crate) struct RowQuery {
     pub(crate) since_ns: u64,
 }
 
-/// A [`RowQuery`] in the codes of one segment.
+/// A [`RowQuery`] whose hashes have been translated to one segment's dictionary codes.
 pub(crate) struct RowTest {
     names: CodeSet,
     categories: CodeSet,
@@ -119,8 +122,8 @@ pub(crate) struct RowTest {
 }
 
 impl RowTest {
-    /// Returns the first candidates among the sequences `wanted`, searching only `chunks`, which start at sequence
-    /// `first`.
+    /// Returns the first range of sequences within `wanted` whose events may match the query. Searches only `chunks`,
+    /// which start at sequence `first`.
     pub(crate) fn candidates(
         &self,
         chunks: &[Chunk],
@@ -146,7 +149,8 @@ impl RowTest {
     }
 }
 
-/// The number of the chunk that has `sequence`, and its first sequence, if the first chunk begins with `first`.
+/// Returns the index and the first sequence of the chunk that contains `sequence`. `first` is the sequence at which
+/// chunk 0 starts.
 pub(crate) fn chunk_of(first: u64, sequence: u64) -> (usize, u64) {
     let nth = (sequence - first) / CHUNK_ROWS as u64;
     (usize::try_from(nth).unwrap_or(usize::MAX), first + nth * CHUNK_ROWS as u64)

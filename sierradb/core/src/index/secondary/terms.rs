@@ -1,4 +1,5 @@
-//! The hashes under which the secondary index knows the events of a transaction.
+//! Hashes the values that the secondary index stores for a transaction: event names, stream categories, tags and the
+//! partition key.
 
 use sierradb_protocol::id::default_partition_key;
 use smallvec::SmallVec;
@@ -26,7 +27,8 @@ pub(crate) fn class_hash(seed: u64, kind: Term, value: &[u8]) -> u32 {
     live_hash(term_hash(seed, kind, 0, value))
 }
 
-/// Whether `key` can be the default key of a stream. This is much cheaper than computing one.
+/// Whether `key` is a version 5 UUID, and so might be a stream's default partition key. This is much cheaper than
+/// computing the default key.
 pub(crate) fn may_be_default(key: Uuid) -> bool {
     key.get_version() == Some(uuid::Version::Sha1)
 }
@@ -34,13 +36,13 @@ pub(crate) fn may_be_default(key: Uuid) -> bool {
 /// The values that the secondary index stores for one transaction.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Terms {
-    /// The latest timestamp of its events.
+    /// The latest timestamp among the transaction's events.
     pub(crate) newest_ns: u64,
     /// The name and category hashes of each event.
     pub(crate) classes: SmallVec<[Class; 1]>,
     /// The hash of each tag, with the position of its event.
     pub(crate) tags: Vec<(u64, u16)>,
-    /// The hash of the partition key, unless all events are in the one stream that has this key by default.
+    /// The hash of the partition key, or `None` if all events are in one stream and use that stream's default key.
     pub(crate) key: Option<u64>,
 }
 
@@ -60,14 +62,15 @@ impl<'a> From<&EventKeys<'a>> for Indexed<'a> {
 }
 
 impl Terms {
-    /// The terms of stored events.
+    /// Computes the secondary index values for a transaction that was read from the log.
     pub(crate) fn of_stored(seed: u64, partition: u16, key: Uuid, events: &[Indexed<'_>]) -> Self {
         let is_default = may_be_default(key)
             && events.first().is_some_and(|it| default_partition_key(it.stream_id) == key);
         Self::new(seed, partition, key, is_default, events.iter().copied())
     }
 
-    /// The terms of `events`. `is_default` says whether `key` is the default key of the first event's stream.
+    /// Computes the secondary index values for a transaction's `events`. `is_default` says whether `key` is the default
+    /// partition key of the first event's stream.
     pub(crate) fn new<'a>(
         seed: u64,
         partition: u16,

@@ -1,7 +1,8 @@
-//! The file `unsealed.sdx`, which saves the index of a bucket's newest segment up to some frame.
+//! The file `unsealed.sdx`, which saves the secondary index of a bucket's newest segment up to some frame.
 //!
-//! It has the format of any other `.sdx` file. Its identity names that frame, whose checksum continues those of all frames
-//! before it. So the file stays valid while the segment grows, and is ignored once the frame is gone.
+//! It has the normal `.sdx` format. Its footer identifies the last indexed frame by offset and by a checksum that is
+//! chained to all earlier frames. So the file stays valid while the segment grows, and is ignored if that frame is
+//! removed.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -27,15 +28,15 @@ use crate::segment::reader::read_frame;
 
 pub(super) const FILE_NAME: &str = "unsealed.sdx";
 
-/// The file for an index that covers segment `number` up to `end`.
+/// Encodes the pages of `unsealed.sdx` for an index that covers segment `number` up to `end`.
 pub(crate) fn encode(index: &MemoryIndex, number: u64, end: LogPosition, seed: u64) -> Vec<Bytes> {
     pages_of(index, Span::single(number), Identity::up_to(end, seed))
 }
 
-/// Replaces the file in `dir`.
+/// Atomically replaces `unsealed.sdx` in `dir`.
 ///
 /// # Errors
-/// [`DiskError`]. The old file or the new one remains.
+/// Fails with [`DiskError`], leaving either the old or the new file.
 pub(crate) async fn store(disk: &dyn Disk, dir: &Path, pages: Vec<Bytes>) -> Result<(), DiskError> {
     let stored = async {
         let mut draft = Draft::create(disk, dir, FILE_NAME).await?;
@@ -46,14 +47,14 @@ pub(crate) async fn store(disk: &dyn Disk, dir: &Path, pages: Vec<Bytes>) -> Res
     };
     let stored = stored.await;
     if stored.is_err() {
-        // The disk may be full. If the removal fails too, the next attempt repeats it.
+        // Delete the temporary file, since the disk may be full. If that fails too, the next save deletes it.
         disk.remove(&dir.join(format!("{FILE_NAME}{}", Draft::SUFFIX))).await.ok();
     }
     stored
 }
 
-/// The saved index of `segment` and the end of what it covers. `None` unless the file is intact and belongs to frames before
-/// `used_len`.
+/// Loads the saved secondary index of `segment`, and returns it with the log position up to which it is complete.
+/// Returns `None` if the file is missing or corrupt, does not match the segment, or covers more than `used_len` bytes.
 pub(crate) async fn load(
     io: &Io,
     dir: &Path,

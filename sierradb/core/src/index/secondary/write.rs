@@ -15,7 +15,7 @@ use crate::index::file::page::{PageWriter, Section};
 use crate::index::file::pages::SectionReader;
 use crate::index::file::run::{MergeError, Output, Span};
 
-/// A merge passes its pages on whenever it has this many.
+/// The number of pages that a merge buffers before writing them to its output.
 const OUTPUT_PAGES: usize = 64;
 
 struct Writer {
@@ -66,7 +66,7 @@ impl Writer {
     }
 }
 
-/// The pages of the file for the one segment that `index` covers.
+/// Encodes the in-memory `index` of one segment as the pages of an `.sdx` file.
 pub(crate) fn pages_of(index: &MemoryIndex, span: Span, identity: Identity) -> Vec<Bytes> {
     let mut writer = Writer::new(span);
     for (key, count) in &index.postings {
@@ -105,10 +105,10 @@ impl Input<'_> {
     }
 }
 
-/// Merges the postings of `files`, which cover `span` in order.
+/// Merges the postings of `files` into one index file. `files` must cover the segments of `span` in order.
 ///
 /// # Errors
-/// [`MergeError`]. The output is incomplete then.
+/// Fails with [`MergeError`], leaving `output` incomplete.
 pub(crate) async fn merge(
     files: &[Arc<SecondaryFile>],
     span: Span,

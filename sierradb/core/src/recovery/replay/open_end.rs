@@ -29,7 +29,8 @@ impl Replay<'_> {
         self.index_committed(live)
     }
 
-    /// Indexes the tail entries before the checkpoint of `live`, which proves that they are committed.
+    /// Indexes the entries in `tail` that precede the checkpoint of `live`. A checkpoint covers only committed entries,
+    /// so all earlier entries are committed too.
     pub(super) fn index_before_checkpoint(&mut self, live: &mut LiveSegment) {
         if let Err(cause) = self.index_committed(live) {
             self.damaged(live.file.number, 0, &cause.to_string());

@@ -46,11 +46,14 @@ impl Replay<'_> {
             self.take_sealed(sealed);
             return Ok(Some(end));
         }
-        // The segment is rolled but not sealed, or its index is lost. The newest few may stay indexed in memory, unless
-        // a sealed segment follows; the others are sealed now. In a cluster, a segment also stays unsealed until an
-        // entry after it is committed, because a shorter replacement for that entry could still fit into this segment.
+        // This full segment has no usable index file. Seal it now, unless no sealed segment follows and one of these
+        // applies:
+        // - It is among the newest few segments, which may stay indexed in memory.
+        // - In a cluster, the entry after it is not committed yet. A leader could replace that entry with a shorter one
+        //   that still fits into this segment.
         let is_sealed_later = later.iter().any(|later| later.has_index);
-        // A compacted segment would have to be expanded to stay in memory.
+        // Prefer sealing if this or a later segment is compacted, because an unsealed segment would have to be
+        // decompressed on disk.
         let is_compacted =
             |it: &FoundSegment| it.view.as_ref().and_then(|it| it.compacted()).is_some();
         let may_stay = later.len() <= MAX_ROLLED_SEGMENTS
@@ -106,7 +109,8 @@ impl Replay<'_> {
                 Ok(Some(end))
             }
             Err(_) if mutant!(self.io, unread_index_passed) => Ok(None),
-            // The next startup may be able to read the index.
+            // Fail startup instead of reporting corruption, because the next startup may be able to read the rebuilt
+            // index.
             Err(error) => Err(OpenError::Index {
                 bucket_id: self.bucket_id,
                 segment: candidate.number,

@@ -29,7 +29,7 @@ pub(super) struct Unproven {
     /// The contiguous bytes from `start`, each piece with its log index.
     pieces: VecDeque<(u64, Bytes)>,
     len: u64,
-    /// Whether some pieces exceeded the memory limit and are already written, but not synced.
+    /// Whether some frames were already rewritten to stay within the memory limit. They still need a sync.
     is_begun: bool,
 }
 

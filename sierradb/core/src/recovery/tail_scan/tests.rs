@@ -154,7 +154,8 @@ fn frame_with_an_impossibly_high_index_is_ignored() {
     }
     let (log, ends) = five();
     let mut image = log.image(20_000);
-    // The last frame of a longer log, where at most 5 frames fit in between.
+    // Insert frame 50 of another log 400 bytes past the end. At most 5 frames fit in that gap, so its index is too high
+    // for this log.
     let stale = far.bytes.len() - 80;
     image[at(ends[5].end_offset) + 400..][..80].copy_from_slice(&far.bytes[stale..]);
     let found = look_at(image, ends[5]);

@@ -10,7 +10,8 @@ use crate::segment::testing::{TestSegment, file, now};
 
 const EXPECTED: LogEnd = LogEnd { next_index: 10, last_term: 1, chain: 77, end_offset: 5000 };
 
-/// Frame 10 is missing and only zeros follow; nothing was durable.
+/// Builds the evidence for a log that was durable up to frame 9, and has data of kind `nature` where frame 10 should
+/// be.
 fn scene(nature: Nature) -> Scene {
     let tail_scan = TailScan {
         expected: EXPECTED,
@@ -125,7 +126,8 @@ fn corruption_followed_by_valid_frames_reports_where_they_resume() {
     inside.tail_scan.last_run = Some(run);
     let next = NextGood::Frame { offset: 6000, index: first.index };
     assert_eq!(judge(&inside), Verdict::CorruptMiddle { next });
-    // The last valid frame of the log is in the next segment: only a run that leads there counts.
+    // If a later segment exists, the log resumes at the valid frames in this file only if they chain up to that
+    // segment's header. Otherwise it resumes at that segment.
     inside.later = Later::Segment(header(14, 5));
     assert_eq!(judge(&inside), Verdict::CorruptMiddle { next });
     inside.later = Later::Segment(header(14, 6));
@@ -198,7 +200,8 @@ fn crash(draw: &mut Draw) -> Crash {
     Crash { image, start, synced, frames }
 }
 
-/// Changes a byte of a synced frame; returns its offset.
+/// Simulates bit rot by overwriting a random byte of a synced frame. Returns the byte's offset, or `None` if its value
+/// did not change.
 fn rot(crash: &mut Crash, draw: &mut Draw) -> Option<u64> {
     let first = 4096;
     let at = first + draw.below(usize::try_from(crash.synced.end_offset).unwrap() - first);

@@ -1,4 +1,4 @@
-//! Fingerprints of a log, and a replica whose files are set aside.
+//! Tests for log entry fingerprints, and for moving a diverged replica's files into a subdirectory.
 
 use super::*;
 

@@ -54,7 +54,7 @@ fn truncated_membership_change_is_not_applied_at_startup() {
     });
 }
 
-/// A replica with three events that are committed.
+/// Opens a database whose replica has three committed events.
 async fn with_events(io: &Io) -> Database {
     let (database, log) = open(io, 1).await;
     log.lead(2);

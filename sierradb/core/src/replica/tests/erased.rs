@@ -1,4 +1,4 @@
-//! Erased content must not return through the entries that replicas exchange.
+//! Tests that the entries exchanged between replicas never bring back erased content.
 
 use bytes::Bytes;
 

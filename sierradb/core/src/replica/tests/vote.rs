@@ -50,7 +50,7 @@ fn vote_recovered_after_a_failed_sync_is_stable_across_later_crashes() {
     }
 }
 
-/// Treating this as a lost vote would exclude the replica from consensus forever.
+/// Treating a torn first write of the state file as a lost vote would exclude the replica from consensus forever.
 #[test]
 fn torn_first_write_of_the_state_file_does_not_quarantine_the_replica() {
     simulated(async |host| {

@@ -2,7 +2,7 @@ use super::super::testing::now;
 use super::*;
 use crate::cache::testing::MemFile;
 
-/// A file of 16 pages with ones, some of which are unreadable.
+/// Returns a 16-page file filled with the byte 1, in which the given pages are unreadable.
 fn file(unreadable: impl IntoIterator<Item = u64>) -> MemFile {
     let file = MemFile::new(vec![1; 16 << 12]);
     file.spoil(unreadable);

@@ -31,15 +31,15 @@ const VERSION: u32 = 1;
 
 pub(crate) const HEAD_LEN: usize = 36 + SEGMENT_FIELDS_LEN;
 
-/// Filler compresses as well at the fastest level as at any other.
+/// The fastest zstd level. Higher levels do not compress the filler of redacted events any better.
 pub(crate) const ZSTD_LEVEL: i32 = 1;
 
-/// The start of a compacted file.
+/// The header of a compacted segment file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Head {
     pub(crate) block_count: u32,
     pub(crate) table_offset: u64,
-    /// The filler that the frames had when they were compacted.
+    /// The number of filler bytes (overwritten event content) in the segment when it was compacted.
     pub(crate) filler_bytes: u64,
     pub(crate) segment: SegmentHeader,
 }
@@ -51,7 +51,7 @@ pub(crate) struct Block {
     pub(crate) stored: Range<u64>,
 }
 
-/// The length of a block or of a part of it.
+/// Returns the length of a byte range.
 pub(super) fn len_of(range: &Range<u64>) -> usize {
     usize::try_from(range.end - range.start).unwrap_or(usize::MAX)
 }
@@ -87,14 +87,14 @@ impl Head {
         last.end + HEAD_LEN as u64
     }
 
-    /// The position and the bytes of both tables and both heads.
+    /// Returns the file range and the encoded bytes of both copies of the block table and both copies of the head.
     pub(super) fn copies(&self, blocks: &[Block]) -> [(Range<u64>, Bytes); 4] {
         let ([first, second], table, head) = (self.tables(), encode_table(blocks), self.encode());
         let last = second.end..self.file_len();
         [(first, table.clone()), (second, table), (last, head.clone()), (0..HEAD_LEN as u64, head)]
     }
 
-    /// The positions of the two tables.
+    /// Returns the file ranges of the two copies of the block table.
     pub(crate) fn tables(&self) -> [Range<u64>; 2] {
         let len = 12 + 8 * u64::from(self.block_count);
         [self.table_offset, (self.table_offset + len).next_multiple_of(PAGE_BYTES)]
@@ -107,7 +107,7 @@ impl Head {
             (Vec::with_capacity(fields.len() / 8), self.segment.segment_size_bytes);
         while !fields.is_empty() {
             let (original, stored) = (fields.try_get_u32_le().ok()?, fields.try_get_u32_le().ok()?);
-            // A frame takes little more than a quarter of a segment.
+            // Reject implausible block lengths. The largest frame is only slightly more than a quarter of a segment.
             if !(1..=size / 2 + COMPACTED_BLOCK_BYTES).contains(&original.into()) {
                 return None;
             }
@@ -127,7 +127,7 @@ pub(crate) fn encode_table(blocks: &[Block]) -> Bytes {
 }
 
 impl Block {
-    /// The block with these lengths that follows `previous`.
+    /// Returns a block with the given original and stored lengths, positioned directly after `previous`.
     pub(crate) fn after(previous: Option<&Self>, original_len: u64, stored_len: u64) -> Self {
         let (original, stored) = previous.map_or((FIRST_FRAME_OFFSET, FIRST_FRAME_OFFSET), |it| {
             (it.original.end, it.stored.end)
@@ -162,10 +162,11 @@ impl Block {
     }
 }
 
-/// Returns the block for verified `frames` at `offset`. It uses `frames` as scratch space.
+/// Compresses the verified `frames`, which start at segment offset `offset`, into a checksummed block. Uses `frames` as
+/// scratch space.
 ///
 /// # Errors
-/// zstd cannot allocate memory.
+/// Fails if zstd cannot allocate memory.
 pub(crate) fn encode_block(
     zstd: &mut Compressor<'_>,
     frames: &mut [u8],

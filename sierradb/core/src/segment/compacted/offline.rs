@@ -1,4 +1,5 @@
-//! Compacts the full segments that a tool writes, so that its copy of a log takes no more space than the original.
+//! Compacts the full segments that a backup, restore or repair writes, so that the copied log is no larger than the
+//! original.
 
 use std::path::Path;
 
@@ -13,7 +14,8 @@ use crate::segment::frame::Frame;
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Waste {
     filler_bytes: u64,
-    /// Whether it has a finally trimmed event. Its header compresses well, however small its content was.
+    /// Whether the segment has a permanently trimmed event. The header of such an event compresses well, even if its
+    /// content was small.
     pub(crate) has_trimmed: bool,
 }
 
@@ -27,17 +29,17 @@ impl Waste {
         }
     }
 
-    /// Whether a server may have compacted this segment, which has `len` bytes.
+    /// Returns whether this segment of `len` bytes has enough removed content that a server might have compacted it.
     pub(crate) fn is_worth_trying(self, len: u64) -> bool {
         self.has_trimmed || 100 * self.filler_bytes >= COMPACTION_SHARE_PERCENT * len
     }
 }
 
-/// Compacts the plain file `name` in `dir`, which holds all of segment `number`, unless that frees too little. Events are
-/// redacted as in [`Compactor::step`]. This is durable on return.
+/// Durably compacts the uncompacted file `name` in `dir`, which contains all of segment `number`, unless that frees too
+/// little space. Events are redacted as in [`Compactor::step`].
 ///
 /// # Errors
-/// The file is corrupt, or the disk fails. The file then still has all its frames.
+/// Fails if the file is corrupt, or on a disk error. The file then still has all its frames.
 pub(crate) async fn compact_file(
     io: &Io,
     dir: &Path,
@@ -51,7 +53,8 @@ pub(crate) async fn compact_file(
         let mut compactor = Compactor::begin(io, dir, number, file).await?;
         while !compactor.step(flags_of).await? {}
         let replacement = compactor.finish();
-        // A server only estimates its gain, so half of the share that it aims for is enough here.
+        // Require savings of only half of `COMPACTION_SHARE_PERCENT`, because a server applies that threshold to an
+        // estimate.
         if 200 * len.saturating_sub(replacement.stored_len()) >= COMPACTION_SHARE_PERCENT * len {
             replacement.install_as(name).await?;
         }

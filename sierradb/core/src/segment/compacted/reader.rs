@@ -44,10 +44,10 @@ impl CompactedFile {
         outcome
     }
 
-    /// Whether both copies of the head and of the table are intact.
+    /// Returns whether both copies of the file's head and both copies of its block table are intact.
     ///
     /// # Errors
-    /// The disk fails.
+    /// Fails on a disk error.
     pub(crate) async fn has_intact_copies(&self) -> Result<bool, DiskError> {
         for (place, expected) in self.head.copies(&self.blocks) {
             match read(self.file.as_ref(), &place).await {
@@ -59,7 +59,7 @@ impl CompactedFile {
         Ok(true)
     }
 
-    /// The length of the segment.
+    /// Returns the length of the segment before compaction.
     pub(crate) fn original_len(&self) -> u64 {
         self.blocks.last().map_or(FIRST_FRAME_OFFSET, |last| last.original.end)
     }
@@ -69,7 +69,7 @@ impl CompactedFile {
         self.head.file_len()
     }
 
-    /// The filler that the segment had when it was compacted.
+    /// Returns the number of filler bytes (overwritten event content) that the segment had when it was compacted.
     pub(crate) fn filler_bytes(&self) -> u64 {
         self.head.filler_bytes
     }
@@ -114,7 +114,7 @@ impl CompactedFile {
     }
 }
 
-/// Returns the head of a compacted file, from its copy if necessary.
+/// Reads the head of a compacted file. Falls back to the copy at the end of the file if the first copy is corrupt.
 async fn read_head(file: &dyn File) -> Result<Option<Head>, DiskError> {
     let first = read(file, &(0..HEAD_LEN as u64)).await;
     let is_plain = first.as_ref().is_ok_and(|bytes| bytes.starts_with(&SEGMENT_MAGIC));
@@ -150,7 +150,7 @@ impl File for CompactedFile {
         })
     }
 
-    /// Decompression is too slow for a speculative read.
+    /// Always returns `None`, because decompression is too slow for a non-blocking read.
     fn try_read_at(&self, _buf: &mut [u8], _offset: u64) -> Result<Option<usize>, DiskError> {
         Ok(None)
     }
@@ -176,7 +176,7 @@ impl File for CompactedFile {
         Box::pin(std::future::ready(Ok(self.original_len())))
     }
 
-    /// Accepts only the current length, which an index rebuild sets.
+    /// Fails unless `len` is the current length. That no-op call is allowed because an index rebuild makes it.
     fn set_len(&self, len: u64) -> DiskFut<'_, ()> {
         if len == self.original_len() {
             Box::pin(std::future::ready(Ok(())))

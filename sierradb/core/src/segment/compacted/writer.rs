@@ -1,6 +1,6 @@
-//! Writes the files that replace a sealed segment: a compacted one, a redacted copy of that, or a plain one again.
+//! Writes the replacement file when a sealed segment is compacted, redacted after compaction, or expanded again.
 //!
-//! Each is written as `<segment>.seg.tmp`. A caller that does not install it must call [`remove_draft`].
+//! The replacement is written as `<segment>.seg.tmp`. A caller that does not install it must call [`remove_draft`].
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -60,12 +60,12 @@ pub(crate) struct Replacement<'a> {
     dir: &'a Path,
     number: u64,
     file: Arc<dyn File>,
-    /// The bytes that are not written yet, and their offset.
+    /// Buffered bytes, to be written at file offset `written`.
     buffer: Vec<u8>,
     written: u64,
     synced: u64,
     blocks: Vec<Block>,
-    /// The finished file, unless it is a plain one.
+    /// A reader for the finished file. `None` while the file is unfinished, or if it is not compacted.
     compacted: Option<Arc<CompactedFile>>,
 }
 
@@ -128,7 +128,7 @@ impl<'a> Replacement<'a> {
         self.compacted.as_ref().map_or(self.written, |it| it.stored_len())
     }
 
-    /// Replaces the file `name`, which nobody is reading. This is durable on return.
+    /// Durably renames the new file over the file `name`, which must have no readers.
     pub(super) async fn install_as(self, name: &str) -> Result<(), DiskError> {
         self.io.disk().rename(&draft_path(self.dir, self.number), &self.dir.join(name)).await?;
         self.io.disk().sync_dir(self.dir).await
@@ -213,7 +213,7 @@ impl<'a> Compactor<'a> {
         Ok(self.is_verified)
     }
 
-    /// Returns the new file, once [`Self::step`] has reported the end.
+    /// Returns the compacted file. Call it only after [`Self::step`] has returned `true`.
     pub(crate) fn finish(self) -> Replacement<'a> {
         assert!(self.is_verified, "only a verified file replaces a segment");
         self.draft
@@ -338,6 +338,6 @@ async fn read_with_retries(
             stored => return Ok(block.decode(&stored?)),
         }
     }
-    // If the disk reads nothing at all, the block may well be intact.
+    // Fail if the file's first byte is unreadable too. Then the whole disk is failing, and the block may be intact.
     file.stored(&Block { original: 0..0, stored: 0..1 }).await.map(|_| None)
 }

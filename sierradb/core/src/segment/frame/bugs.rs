@@ -1,4 +1,4 @@
-//! The decoder with deliberate bugs, for tests that must notice them.
+//! Deliberate bugs that can be enabled in the frame decoder, to check that tests detect them.
 
 use std::borrow::Cow;
 
@@ -23,7 +23,7 @@ impl Bugs {
         }
     }
 
-    /// Like `frame::decode`, with these bugs.
+    /// Like `frame::decode`, but skips the checks that the enabled deliberate bugs turn off.
     ///
     /// # Errors
     /// Fails if the frame is invalid.
@@ -32,7 +32,7 @@ impl Bugs {
         decode_body_with(header, bytes, offset, self)
     }
 
-    /// Like `frame::decode_header`, with these bugs.
+    /// Like `frame::decode_header`, but skips the checksum if the deliberate bug `no_header_crc` is on.
     ///
     /// # Errors
     /// Fails if the header is invalid.
@@ -40,7 +40,7 @@ impl Bugs {
         decode_header_with(bytes, self)
     }
 
-    /// Like `frame::decode_body`, with these bugs.
+    /// Like `frame::decode_body`, but skips verification if the deliberate bug `no_body_crc` is on.
     ///
     /// # Errors
     /// Fails if the body or the padding is invalid.

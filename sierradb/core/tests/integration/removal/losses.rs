@@ -1,4 +1,4 @@
-//! Restores and repairs of trimmed logs: the room that they need, and that they lose nothing silently.
+//! Tests that restores and repairs of trimmed logs need little disk space and report every loss.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -47,7 +47,7 @@ fn size_of(world: &World, dir: &str) -> u64 {
     files_in(world, dir).iter().map(|(_, len)| len).sum()
 }
 
-/// Returns the time of the snapshot and the reports.
+/// Runs a backup, and returns its snapshot time and the reports that it emitted.
 async fn back_up(world: &World) -> (u64, Vec<Report>) {
     let (mut origin, mut reports) = (world.db.clone(), Vec::new());
     let on_report = &mut |it| reports.push(it);
@@ -77,7 +77,8 @@ async fn reopen(world: &mut World) {
     world.restart().await;
 }
 
-/// Appends single events with random payloads. One in `kept` goes to stream 0, and the others to streams 1 and 2.
+/// Appends single-event transactions with random payloads. Every `kept`-th event goes to stream 0, and the rest go to
+/// streams 1 and 2.
 async fn append_singles(world: &mut World, count: u64, payload_len: usize, kept: u64) {
     for _ in 0..count {
         let (sequence, mut payload) = (world.events.len() as u64, vec![0; payload_len]);
@@ -313,7 +314,7 @@ fn a_repair_without_the_saved_removals_reports_that_events_return() {
         assert!(world.host.remove_file(file("removals")));
         let loss = repair(&mut world).await;
         assert_eq!((loss.recovered_notes, loss.lost_notes), (0, 1));
-        // The second time, the state comes from the file.
+        // In the second iteration, startup loads the removal state from the file `removals` instead of the log.
         for _ in 0..2 {
             assert_eq!(visible(&world).await.len(), 350 - 8);
             world.close_and_verify().await;
@@ -336,7 +337,8 @@ fn a_restore_past_a_corrupt_note_reports_that_events_return() {
     });
 }
 
-/// Corrupts a compacted block. Many segments follow it: first compacted ones, and then plain ones.
+/// Builds a log of compacted segments followed by uncompacted segments, and corrupts a block in the second compacted
+/// segment.
 async fn corrupt_old_block(world: &mut World) {
     append_singles(world, 350, 1000, 10).await;
     trim_all_but_stream_0(world).await;
@@ -346,7 +348,7 @@ async fn corrupt_old_block(world: &mut World) {
     assert!(world.host.flip_bit(file("0000000002.seg"), 4200, 0));
 }
 
-/// Requires that each kept event is visible, as itself or as a placeholder, and that no trimmed one is.
+/// Asserts that each untrimmed event is visible or replaced by a placeholder, and that no trimmed event is visible.
 async fn check_after_lost_block(world: &World) {
     let (found, mut lost) = (visible(world).await, 0);
     let expected: Vec<_> = world.events.iter().filter(|it| !it.is_trimmed).collect();
@@ -366,7 +368,7 @@ async fn check_after_lost_block(world: &World) {
 fn the_repair_of_an_old_block_needs_no_room_for_the_later_segments() {
     on_small_disk(11, async |mut world| {
         corrupt_old_block(&mut world).await;
-        // The closed database still holds its files, whose space would not be freed.
+        // Reboot, because the closed database still has its files open, so deleting them would free no space.
         world.host.power_loss();
         world.io = world.host.boot();
         let before = size_of(&world, DIR);

@@ -22,11 +22,11 @@ const FIRST: &str = "/mirror/buckets/00000/0000000001.seg";
 struct Snapshot {
     time_ms: u64,
     events: usize,
-    /// The number of segments that the backup run has read for erasures.
+    /// The number of segments that the backup scanned in order to apply erasures.
     searched: usize,
 }
 
-/// A database that has changed since a run took its snapshot.
+/// A backup source that returns a fixed, older snapshot but serves frames from the current database.
 struct ChangedOrigin {
     db: Database,
     snapshot: Moment,
@@ -77,7 +77,8 @@ async fn check_mirror(world: &World) {
     check(&world.io, Path::new(MIRROR), &mut |_| {}).await.unwrap();
 }
 
-/// Replaces the database with a snapshot, deletes all other files, and compares it with the model.
+/// Replaces the database with the restored `snapshot`, deletes all other files, and compares the restored database with
+/// the model.
 async fn restore(world: &mut World, snapshot: Snapshot, accept_holes: bool) -> Restored {
     world.db.close().await;
     world.io.disk().rename(Path::new(DIR), Path::new("/old")).await.unwrap();
@@ -112,7 +113,7 @@ fn an_erasure_reaches_every_snapshot_with_the_next_run() {
             world.db.set_salting(seed == 0);
             let before = erase_after_backup(&mut world).await;
             assert!(catalog(&world).starts_with("format = 1\n"));
-            // An interrupted repair leaves such a file.
+            // Simulate the temporary copy of a segment that an interrupted backup repair leaves behind.
             world
                 .host
                 .put_file(FIRST.replace(".seg", ".tmp"), &world.host.current_image(FIRST).unwrap());
@@ -163,7 +164,8 @@ fn later_erasures_skip_the_segments_without_targets() {
             searched.push(back_up(&world).await.searched);
             world.check_all().await;
         }
-        // The last segment is read for tombstones and for targets, and the first one has the target.
+        // The second erasure needs 3 scans: the last segment twice (for tombstones and for erased events), and the
+        // first segment, which contains the erased event.
         assert!(matches!(searched[..], [7..=12, 3, 4]), "{searched:?}");
         world.fill(1).await;
         assert_eq!(back_up(&world).await.searched, 0);
@@ -304,7 +306,7 @@ fn filler_is_compacted_in_the_mirror_and_in_the_restore() {
         back_up(&world).await;
         assert!(is_compacted(&world));
         let len = world.host.current_image(FIRST).unwrap().len() as u64;
-        // These are in the head, in a block and in the copy of the head.
+        // Corrupt the compacted file's head, then a block, then the copy of the head.
         for offset in [20, 5000, len - 1] {
             world.host.flip_bit(FIRST, offset, 0);
             back_up(&world).await;
@@ -361,11 +363,12 @@ fn a_corrupt_block_is_found_and_repaired_without_erased_content() {
         let reports = run_backup(&world, world.db.clone(), Pace::default()).await;
         assert!(reports.contains(&Report::Repaired(found.corrupt[0].clone())), "{reports:?}");
         check_mirror(&world).await;
-        // A search for erased words cannot see into compressed blocks, so this compares the blocks.
+        // Compare the compressed blocks byte for byte, because a text search cannot find erased content in them.
         let table_offset = u64::from_le_bytes(redacted[16..24].try_into().unwrap());
         let blocks = 4096..usize::try_from(table_offset).unwrap();
         assert!(world.host.durable_image(FIRST).unwrap()[blocks.clone()] == redacted[blocks]);
-        // This snapshot has no tombstone that could hide content.
+        // This snapshot predates the erasure, so no tombstone would hide erased content that the repair had brought
+        // back.
         restore(&mut world, before, false).await;
     });
 }
@@ -392,7 +395,8 @@ fn a_new_feature_of_the_mirror_does_not_postpone_the_resume_point() {
         world.fill(35).await;
         world.remove(Removal::Trim, |_| true).await;
         world.fill(60).await;
-        // A segment arrives every 0.6 s. The second one has the trim, and a resume point is due with the third.
+        // At this rate, the backup copies a segment every 0.6 s. The second segment contains the trim, and progress
+        // should be saved with the third.
         let run = run_backup(&world, world.db.clone(), Pace { bytes_per_second: 100_000 });
         assert!(world.io.timeout(Duration::from_millis(1500), run).await.is_none());
         world.host.power_loss();

@@ -46,7 +46,8 @@ async fn frames(world: &World, partition: u16) -> Vec<Range<u64>> {
     dump(world, 1).await.into_iter().filter_map(place).collect()
 }
 
-/// Destroys the last frame of a partition in the only segment, and the checkpoint that knows of it.
+/// Overwrites a partition's last frame in the only segment with garbage, and deletes the checkpoint that lists that
+/// frame.
 async fn lose_last_frame(world: &World, partition: u16) {
     world.db.close().await;
     let last = frames(world, partition).await.pop().unwrap();
@@ -72,7 +73,7 @@ async fn interrupt_erasure(world: &mut World) {
     world.io = world.host.boot();
 }
 
-/// Replaces the files of the closed database with their export, and returns all its bytes as text.
+/// Replaces the files of the closed database with their exported versions, and returns the exported bytes as text.
 async fn export(world: &World, filler: Option<Filler>) -> String {
     let options = ExportOptions { depth: ExportDepth::Full, filler };
     let (mut export, _) = Export::open(&world.io, Path::new(DIR), options).await.unwrap();
@@ -162,7 +163,7 @@ fn a_repair_finishes_an_erasure_and_keeps_the_headers_of_redacted_frames() {
         interrupt_erasure(&mut world).await;
         let before = dump(&world, 1).await;
         assert!(before.iter().any(|it| matches!(it, DumpItem::Frame { mask: 1.., .. })));
-        // The journal must stay usable, so the bit is in a frame that it does not change.
+        // Flip a bit in a frame that the erasure does not touch, so that the redaction journal can still be applied.
         let mut frames = before.chunk_by(|_, next| !matches!(next, DumpItem::Frame { .. })).skip(1);
         let untouched =
             frames.find(|it| !it.contains(&DumpItem::Redacted { is_trimmed: false })).unwrap();

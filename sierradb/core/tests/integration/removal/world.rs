@@ -71,7 +71,8 @@ impl World {
         self.db = open(&self.io).await;
     }
 
-    /// Appends transactions of up to three events, some with tags and some that need a mask.
+    /// Appends transactions of up to three events. Some have tags, and some have payloads of mostly zeros, which are
+    /// stored masked.
     pub(super) async fn fill(&mut self, transactions: u64) {
         for _ in 0..transactions {
             let first = self.events.len() as u64;
@@ -107,7 +108,7 @@ impl World {
         self.events.extend(stored.into_iter().map(expected));
     }
 
-    /// Commits a note for the events that `is_chosen` accepts, and updates the model.
+    /// Erases, trims or restores (according to `kind`) the events that `is_chosen` accepts, and updates the model.
     pub(super) async fn remove(
         &mut self,
         kind: fn(Targets) -> Removal,
@@ -133,7 +134,7 @@ impl World {
             .unwrap();
     }
 
-    /// Acts as the leader until all trims are final.
+    /// Appends grace period notes, as a leader would, until no trim can be undone.
     pub(super) async fn pass_grace(&mut self) {
         while self.db.removal_status(0).await.unwrap().undoable > 0 {
             self.io.sleep(Duration::from_secs(1)).await;
@@ -164,14 +165,15 @@ impl World {
                 .split("<secret ")
                 .skip(1)
                 .filter_map(|rest| rest.split_once('>')?.0.parse::<u64>().ok());
-            // Compression can join parts of two words into one that no event has.
+            // In compressed data, parts of two `<secret N>` markers can join into a marker for an event that does not
+            // exist.
             let is_plain = !bytes.starts_with(b"SIERRCMP");
             found.extend(words.filter(|it| is_plain || *it < self.events.len() as u64));
         }
         found
     }
 
-    /// Waits for the redaction, and checks the reads and the files.
+    /// Waits for redaction to finish, and checks that reads match the model and that no erased content is left on disk.
     pub(super) async fn check_all(&mut self) {
         self.check_reads().await;
         assert!(self.is_redacted().await);

@@ -29,7 +29,7 @@ async fn open_wide(host: &SimHost) -> (Io, Database) {
     (io, db)
 }
 
-/// Some events of one partition, in up to three of its streams.
+/// Returns a transaction with one to three random events, spread over up to three streams of one partition.
 fn random_transaction(dice: &mut Dice) -> Transaction {
     let key = Uuid::from_u128(u128::from(dice.below(12)) << 46 | 7);
     let event = |dice: &mut Dice| NewEvent {
@@ -82,7 +82,7 @@ fn damage(host: &SimHost, dice: &mut Dice, path: &Path, from: u64, to: u64) -> R
     }
 }
 
-/// A frame of the log, and its events.
+/// The file position of a frame, and the partition and sequences of its events.
 struct Framed {
     segment: u64,
     bytes: Range<u64>,
@@ -145,7 +145,7 @@ async fn damage_and_accept(host: &SimHost, dice: &mut Dice, before: &[Vec<EventR
     let log = log(host);
     let last = log.last().unwrap().segment;
     for number in 1..=last {
-        // Without these files, startup replays the segment.
+        // Randomly delete the segment's checkpoint and index file, without which startup replays the segment.
         for extension in ["ckp", "idx"] {
             if dice.below(2) == 0 {
                 host.remove_file(segment(number).with_extension(extension));
@@ -212,7 +212,7 @@ async fn filled(host: &SimHost) -> Vec<EventRecord> {
     before
 }
 
-/// A log of 150 events in two segments.
+/// Creates a log of 150 events in several segments, and returns the events.
 async fn filled_two(host: &SimHost) -> Vec<EventRecord> {
     let (io, db) = open(host).await;
     append(&db, 0..150).await;

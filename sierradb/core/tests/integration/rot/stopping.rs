@@ -60,7 +60,7 @@ fn in_flight_appends_are_either_stored_or_refused_when_a_seal_fails() {
         let (io, db) = open(&host).await;
         append(&db, 0..30).await;
         assert!(host.flip_bit(segment(1), 20, 1), "a header, which memory cannot replace");
-        // Many at once, so that some are being written and some are planned when the seal fails.
+        // Start many appends at once, so that some are being written and some are still queued when the seal fails.
         let pending: Vec<_> = (30..400).map(|n| db.begin_append(transaction(n))).collect();
         let (mut stored, mut refused) = (30, 0);
         for answer in pending {
@@ -89,8 +89,8 @@ fn append_being_synced_when_a_seal_fails_is_acknowledged() {
         let (io, db) = open(&host).await;
         append(&db, 0..30).await;
         assert!(host.flip_bit(segment(1), 20, 1), "a header, which memory cannot replace");
-        // The first sync is for preallocation. Stall the second, for the first batch, so that it is in flight when the
-        // seal fails.
+        // Segment 2's first sync is for preallocation. Stall its second sync, so that its first batch is in flight when
+        // the seal fails.
         let fault = OpFault::Stall(Duration::from_secs(1));
         host.inject(Fault::On {
             op: DiskOp::Sync,

@@ -6,7 +6,8 @@ use std::ops::Range;
 use sierradb::{ExpectedVersion, NewEvent, StreamId, Transaction};
 use uuid::Uuid;
 
-/// One event of `payload_len` bytes in the stream called `stream` of this partition key.
+/// Returns a transaction for partition key `key` with one event in the stream named `stream`. Its payload has
+/// `payload_len` bytes.
 pub(crate) fn one_event(key: Uuid, event_id: u64, payload_len: usize) -> Transaction {
     events(key, event_id..event_id + 1, payload_len)
 }

@@ -255,7 +255,7 @@ pub(crate) fn any_event() -> impl Strategy<Value = AppendEvent> {
     );
     (names, options).prop_map(|((stream_id, name), options)| {
         let (event_id, expected_version, timestamp_ms, payload, metadata) = options;
-        // An upper-case keyword cannot be a name.
+        // Append a dot, so that the generated event name is never an option keyword.
         let event_name = EventName::new(format!("{name}.")).unwrap();
         let event = AppendEvent::new(stream_id, event_name);
         AppendEvent { event_id, expected_version, timestamp_ms, payload, metadata, ..event }

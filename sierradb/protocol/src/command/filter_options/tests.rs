@@ -9,7 +9,7 @@ use crate::cursor::Cursor;
 use crate::key::Key;
 use crate::stream_id::StreamId;
 
-/// The start of each request that takes a filter.
+/// The leading arguments of each form of request that accepts a filter.
 const STARTS: [&str; 6] = [
     "EREAD PARTITIONS *",
     "EREAD PARTITIONS 1,2 FROM MAP 1=5",
@@ -47,7 +47,7 @@ fn a_request_without_new_options_is_a_base_command() {
         assert!(parsed_any(line).as_base().is_some(), "{line}");
     }
     assert!(filter_of("EALL 0 BYTES 1").is_empty() && filter_of("EALL 0 BLOCK 0").is_empty());
-    // Filter options are valid stream ids.
+    // In a list of streams, filter keywords such as `NAME` are parsed as stream ids.
     for line in ["EREAD STREAMS a NAME TAG OR", "ESUB a NAME TAG OR"] {
         assert_eq!(parsed(line).to_args().get(..5), words(line).get(..5));
     }

@@ -39,8 +39,8 @@ fn environment() -> Result<Vec<(String, String)>, ConfigError> {
     texts.collect()
 }
 
-/// Returns whether log lines need timestamps. They do not if stdout is the systemd journal, which adds its own;
-/// `JOURNAL_STREAM` then holds stdout's device and inode.
+/// Returns whether log lines need timestamps. They are left out if stdout is the systemd journal, which timestamps
+/// lines itself. In that case `JOURNAL_STREAM` contains stdout's device and inode.
 pub fn log_times() -> Times {
     let stream = std::env::var("JOURNAL_STREAM").unwrap_or_default();
     let stdout = std::io::stdout().as_fd().try_clone_to_owned().map(File::from);
@@ -93,7 +93,7 @@ pub(crate) fn path(text: &str) -> Result<String, Infallible> {
     Ok(below_home(text, home().as_deref()))
 }
 
-/// `text` with the home directory in place of a leading `~`.
+/// Returns `text` with a leading `~` replaced by the home directory.
 pub(crate) fn below_home(text: &str, home: Option<&Path>) -> String {
     match (text.strip_prefix('~'), home) {
         (Some(""), Some(home)) => home.display().to_string(),
@@ -102,7 +102,7 @@ pub(crate) fn below_home(text: &str, home: Option<&Path>) -> String {
     }
 }
 
-/// Detects the properties of this machine and process that defaults depend on.
+/// Detects the properties of this machine and process that default settings depend on, such as cores and memory.
 pub fn machine() -> Machine {
     Machine {
         home: home(),

@@ -44,7 +44,7 @@ pub struct Config {
     pub traces_address: Option<String>,
     /// The options of the storage engine.
     pub database: sierradb::DatabaseOptions,
-    /// Memory that this process may use; `None` if unknown. The defaults of the caches follow it.
+    /// The memory that this process may use; `None` if unknown. The default cache sizes are derived from this limit.
     pub memory_limit_bytes: Option<u64>,
     /// The memory limit for index filters.
     pub filter_bytes: u64,
@@ -52,7 +52,7 @@ pub struct Config {
     pub head_bytes: u64,
     /// The memory limit of the stream cache.
     pub stream_bytes: u64,
-    /// The period in which the scrub reads all stored data; zero disables it.
+    /// The interval within which the background scrub verifies all stored data once. Zero disables scrubbing.
     pub scrub_interval: Duration,
     /// The maximum read rate of the scrub.
     pub scrub_bytes_per_second: u64,
@@ -66,27 +66,29 @@ pub struct Config {
     pub serve_threads: usize,
     /// The process's limit on open file descriptors.
     pub open_files: u64,
-    /// Appends that expect `any` or `exists` are refused.
+    /// Whether appends with the expected version `any` or `exists` are refused.
     pub strict_versioning: bool,
-    /// Whether an append is refused if its partition key does not follow from the names of its streams.
+    /// Whether an append is refused if its partition key differs from the key derived from its stream ids.
     pub strict_keys: bool,
-    /// The rule for default partition keys. Once the store is open, it is the rule of the database.
+    /// The rule that derives a default partition key from a stream id. Once the store is open, this is the rule stored
+    /// in the database rather than the configured rule.
     pub key_rule: KeyRule,
     /// Whether events without an id are refused.
     pub require_event_id: bool,
     /// Password of user `default`.
     pub password: Option<String>,
-    /// The users that `ACL` commands cannot change, one per line.
+    /// The user definitions from `auth.users`, one per line. `ACL` commands cannot change these users.
     pub users: Option<String>,
-    /// The file of the users managed by `ACL` commands, if it is not in the data directory.
+    /// The file that stores the users managed by `ACL` commands. `None` means the default file in the data directory.
     pub users_file: Option<PathBuf>,
     /// The user that this node logs in as to join a cluster.
     pub join_user: Option<String>,
-    /// The password of `join_user`, if it is not `auth.password`.
+    /// The password of `join_user`. If `None`, `auth.password` is used.
     pub join_password: Option<String>,
     /// The secret that all nodes of the cluster share.
     pub cluster_secret: Option<String>,
-    /// A second secret that is accepted while the first is rolled out. `Some(None)` accepts nodes without a secret.
+    /// The old cluster secret, which is still accepted while a new `cluster_secret` is rolled out. `Some(None)` accepts
+    /// nodes without a secret.
     pub previous_cluster_secret: Option<Option<String>>,
     /// The size of the request log for debug bundles; 0 disables it.
     pub op_log_bytes: u64,
@@ -107,18 +109,19 @@ pub struct Config {
 pub struct ClusterConfig {
     /// The cluster name. Nodes with a different name are refused.
     pub name: String,
-    /// Whether the operator has set the name.
+    /// Whether `cluster.name` was set explicitly.
     pub is_name_chosen: bool,
     /// This node's index, from 0; `None` if it comes from the data directory or is assigned by the cluster.
     pub index: Option<u16>,
-    /// The number of nodes that found the cluster together.
+    /// The number of nodes that the cluster is created with (`node.count`).
     pub count: u16,
-    /// Whether the settings ask for cluster mode. Otherwise it is used only if the data directory already has peers.
+    /// Whether the settings ask for cluster mode. If false, the server runs in cluster mode only if its data directory
+    /// already records other nodes.
     pub is_wanted: bool,
-    /// Client address of a node whose cluster this one joins, if its directory is new.
+    /// The client address of a member of the cluster to join. It is used only if this node's data directory is new.
     pub join: Option<String>,
-    /// How long a node may be down before its replicas are rebuilt elsewhere, if there are more nodes than copies. Zero
-    /// means never.
+    /// How long a node may be down before its replicas are rebuilt on other nodes. This requires more nodes than the
+    /// replication factor. Zero disables the rebuilding.
     pub replace_after: Duration,
     /// The maximum rate at which a bucket's log is copied to new replicas.
     pub copy_bytes_per_second: u64,
@@ -179,7 +182,8 @@ pub struct NetworkConfig {
 }
 
 impl Config {
-    /// The warning for a server that other machines can use without a password. `process.md` promises its text.
+    /// Returns a warning if other machines can use the server without a password. `process.md` documents the warning's
+    /// text as stable.
     pub fn openness(password: Option<&str>, address: SocketAddr) -> Option<String> {
         let is_open = password.is_none() && !address.ip().is_loopback();
         is_open.then(|| {
@@ -191,8 +195,8 @@ impl Config {
         })
     }
 
-    /// Refuses to serve other machines without a login if the configuration file is empty, because a failed copy or a
-    /// template that rendered nothing may have lost the password. `is_open` says that clients need no login.
+    /// Fails if the configuration file is empty and other machines could use the server without a login. An empty file
+    /// suggests that a failed copy or template lost the password. `is_open` is true if clients need no login.
     pub(crate) fn check_empty_file(
         &self,
         address: SocketAddr,
@@ -231,8 +235,8 @@ impl Config {
         }
     }
 
-    /// Caps `max_clients` again once the database is open and `in_use` files are known, reserving more for data growth.
-    /// Returns a warning if the cap was lowered.
+    /// Lowers `max_clients` so that the open file limit also covers the `in_use` descriptors and a reserve for new data
+    /// files. Called once the database is open. Returns a warning if `max_clients` was lowered.
     pub fn leave_open_files_to_data_in_use(&mut self, in_use: u64) -> Option<String> {
         let buckets = u64::from(self.database.bucket_count);
         let kept = (self.open_files / 8).max(buckets * 2 + FILES_KEPT);
@@ -269,13 +273,15 @@ pub struct Machine {
 /// contend.
 const ONE_THREAD_CORES: u64 = 2;
 
-/// File descriptors reserved in addition to those for new segments, for building indexes and replacing state files.
+/// The number of file descriptors reserved for building indexes and replacing state files. New segments have a separate
+/// reserve.
 const FILES_KEPT: u64 = 16;
 
-/// Largest transaction unless configured, lowered to a quarter of a segment.
+/// The default of `append.max_transaction_bytes`. A quarter of the segment size is used instead if that is smaller.
 const DEFAULT_MAX_TRANSACTION_BYTES: u64 = 16_777_216;
 
-/// The maximum transaction size in a cluster. It leaves room in a link frame for the enclosing message.
+/// The maximum transaction size in a cluster. A transaction and the message that carries it must fit in one frame
+/// between nodes.
 const MOST_BETWEEN_NODES: u64 = 64 << 20;
 const _: () = assert!(MOST_BETWEEN_NODES + (8 << 20) < MAX_LINK_FRAME_BYTES as u64);
 
@@ -493,8 +499,8 @@ fn is_client_address(address: &str) -> bool {
     !address.starts_with('/') && split_address(address).is_some_and(|(_, port)| port != 0)
 }
 
-/// Requires cluster networking on a fixed port, because nodes that were not configured together reconnect at the last
-/// known address.
+/// Checks that cluster networking is enabled on a fixed port. In a cluster that grows by joining, nodes reconnect to
+/// each other at the last known address.
 fn check_reachable(key: &str, listen: SocketAddr, settings: &Settings) -> Result<(), ConfigError> {
     if !settings.switch("network.cluster_enabled") {
         return fail(format!("{key} requires network.cluster_enabled = true"));
@@ -562,7 +568,8 @@ fn check_sizes(
 fn check_key_rule(settings: &Settings) -> Result<KeyRule, ConfigError> {
     let name = settings.text("partition.key_rule");
     let rule = name.as_deref().and_then(KeyRule::named).unwrap_or_default();
-    // The rule is stored as a note, and each bucket keeps its notes in one more partition.
+    // The `braces` rule is stored as an internal record (a note). Each bucket needs one extra partition id for its
+    // notes, and all ids must fit in a `u16`.
     let count = settings.number("partition.count") + settings.number("bucket.count");
     if rule == KeyRule::Braces && u16::try_from(count).is_err() {
         return fail(format!(
@@ -701,7 +708,8 @@ impl Settings {
     }
 }
 
-/// The user for logins without a user name, and for unauthenticated connections if it needs no password.
+/// The user that a login without a user name authenticates as. If this user has no password, unauthenticated
+/// connections also run as this user.
 pub(crate) const DEFAULT_USER: &str = "default";
 
 #[cfg(test)]

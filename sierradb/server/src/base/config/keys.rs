@@ -9,7 +9,7 @@ pub enum Kind {
     Text,
     /// Text that no reply and no log may show.
     Secret,
-    /// One of a few words.
+    /// A string that must be one of the listed words.
     Word(&'static [&'static str]),
     /// A whole number within these inclusive limits.
     Number {
@@ -20,7 +20,7 @@ pub enum Kind {
     },
     /// `true` or `false`.
     Switch,
-    /// A list of texts; in the environment separated by commas.
+    /// A list of strings. In an environment variable, commas separate the items.
     List,
 }
 
@@ -31,7 +31,7 @@ pub struct Key {
     pub name: &'static str,
     /// Type and limits.
     pub kind: Kind,
-    /// Default as it would be written; `None` where it is computed or absent.
+    /// The default value, as text. `None` if the default is computed or the key has no default.
     pub default: Option<&'static str>,
     /// The description in the configuration reference: Markdown sentences without the final full stop.
     pub help: &'static str,
@@ -281,7 +281,7 @@ pub const KEYS: &[Key] = &[
     ),
 ];
 
-/// Keys of older versions: accepted, without effect, with a warning.
+/// Obsolete keys. Setting one of them has no effect other than a warning.
 pub const COMPATIBILITY_KEYS: &[&str] = &[
     "bucket.ids",
     "heartbeat.interval_ms",
@@ -295,7 +295,7 @@ pub const COMPATIBILITY_KEYS: &[&str] = &[
     "sync.min_bytes",
 ];
 
-/// The key called `name`.
+/// Looks up a configuration key by its dotted name.
 pub fn find(name: &str) -> Option<&'static Key> {
     KEYS.binary_search_by(|key| key.name.cmp(name)).ok().and_then(|at| KEYS.get(at))
 }
@@ -305,13 +305,13 @@ pub fn is_compatibility(name: &str) -> bool {
     COMPATIBILITY_KEYS.contains(&name)
 }
 
-/// Whether some key lives in the section called `section`.
+/// Returns whether `section` is the first part of any dotted key name, as `network` is.
 pub fn is_section(section: &str) -> bool {
     let names = KEYS.iter().map(|key| key.name).chain(COMPATIBILITY_KEYS.iter().copied());
     names.filter_map(|name| name.split_once('.')).any(|(first, _)| first == section)
 }
 
-/// The known key most like `name`, if one is close.
+/// Returns the known key that is most similar to `name`, if it is close enough for `name` to be a typo.
 pub fn nearest(name: &str) -> Option<&'static str> {
     KEYS.iter()
         .map(|key| (strsim::damerau_levenshtein(key.name, name), key.name))

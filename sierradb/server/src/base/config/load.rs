@@ -67,7 +67,7 @@ pub struct Sources {
 /// The merged settings, before they are validated against each other.
 #[derive(Debug, Clone, Default)]
 pub struct Loaded {
-    /// Value and origin per key name; keys without value and default are absent.
+    /// The value and origin of each setting, by key name. A key that is unset and has no default is absent.
     pub settings: BTreeMap<&'static str, Setting>,
     /// Number of `[[nodes]]` entries.
     pub node_entries: u64,
@@ -79,10 +79,11 @@ pub struct Loaded {
     pub warnings: Vec<String>,
 }
 
-/// Merges `sources`.
+/// Merges the settings from `sources` and the defaults, by precedence.
 ///
 /// # Errors
-/// [`ConfigError`]: unknown keys, values of the wrong type or outside their range, a file that cannot be parsed.
+/// Returns [`ConfigError`] if a key is unknown, a value has the wrong type or is out of range, or the file cannot be
+/// parsed.
 pub fn load(sources: &Sources) -> Result<Loaded, ConfigError> {
     let mut loaded = Loaded::default();
     for key in keys::KEYS {
@@ -255,7 +256,8 @@ fn load_environment(
         }
         let Some(key) = keys::find(&name) else {
             let section = rest.split(['_', '.']).next().unwrap_or_default();
-            // Released versions had no section `memory` and start with variables such as `SIERRA_MEMORY_LIMIT`.
+            // Unknown `SIERRA_MEMORY_*` variables only cause a warning. Releases without the `memory` section ignore
+            // them, so existing deployments may set one, such as `SIERRA_MEMORY_LIMIT`.
             if keys::is_section(section) && section != "memory" && !is_service_link(&rest) {
                 return Err(unknown(&name, &format!("the environment ({variable})")));
             }
@@ -287,7 +289,8 @@ fn is_service_link(rest: &str) -> bool {
     })
 }
 
-/// Rank (lower wins) and key name of an environment variable without its prefix, in lower case.
+/// Converts a lower-case environment variable name, without its `SIERRA_` prefix, to a key name. Also returns the rank
+/// of its spelling: if several variables set the same key, the lowest rank wins.
 fn spelled(rest: &str) -> (u8, String) {
     if let Some((section, leaf)) = rest.split_once("__") {
         return (0, format!("{section}.{leaf}"));

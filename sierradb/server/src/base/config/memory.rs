@@ -12,8 +12,9 @@ use crate::base::limits::OUTPUT_MIN_BYTES;
 
 const LIMIT: &str = "memory.limit_bytes";
 
-/// With this much memory the caches have their full defaults, which add up to 36 % of it without the stream cache. With less they shrink in
-/// proportion. The rest is for the indexes of unsealed segments, requests in flight and the allocator.
+/// The memory limit at which the caches reach their full default sizes. Below it, the defaults shrink in proportion.
+/// Not counting the stream cache, they add up to 36 % of this amount, which leaves memory for the indexes of unsealed
+/// segments, requests in flight and the allocator.
 const FULL_DEFAULTS_BYTES: u64 = 2 << 30;
 
 const STREAMS: &str = "cache.stream_bytes";
@@ -29,8 +30,8 @@ const CACHES: [(&str, u64); 4] = [
     ("network.output_max_bytes", OUTPUT_MIN_BYTES),
 ];
 
-/// Lowers the defaults of the caches to fit `memory.limit_bytes`, whose own default is `detected`. Values that the
-/// operator has set stay as they are.
+/// Scales the default cache sizes to fit `memory.limit_bytes`, or the `detected` memory if that setting is unset.
+/// Explicitly configured sizes are not changed.
 pub(super) fn fit_caches(loaded: &mut Loaded, detected: Option<u64>) {
     if let Some(bytes) = detected {
         let value = Value::Number(bytes.max(MEMORY_LIMIT_MIN_BYTES));
@@ -65,8 +66,8 @@ fn number(loaded: &Loaded, name: &str) -> Option<u64> {
     Some(number)
 }
 
-/// The memory that this process may use: the machine's, or the lowest limit of its cgroups if that is less. `read`
-/// returns the text of a file.
+/// Returns the memory that this process may use: the minimum of the machine's total memory and the process's cgroup
+/// limits. `read` returns the text of a file.
 pub(super) fn detect(read: &dyn Fn(&Path) -> Option<String>) -> Option<u64> {
     let text = |path: &str| read(Path::new(path)).unwrap_or_default();
     let machine =
@@ -76,8 +77,8 @@ pub(super) fn detect(read: &dyn Fn(&Path) -> Option<String>) -> Option<u64> {
     limits.chain(machine).min()
 }
 
-/// The lowest limit from this process's cgroup up to the mount point, if `mount` is a line of `mountinfo` for a
-/// hierarchy that can limit memory.
+/// Returns the lowest memory limit of this process's cgroup and its ancestors under one mount. `mount` is a line of
+/// `/proc/self/mountinfo`. Returns `None` unless that mount is a cgroup hierarchy with a memory limit.
 fn cgroup_limit(mount: &str, groups: &str, read: &dyn Fn(&Path) -> Option<String>) -> Option<u64> {
     let has_memory = |list: &str| list.split(',').any(|name| name == "memory");
     let (place, kind) = mount.split_once(" - ")?;
@@ -96,7 +97,7 @@ fn cgroup_limit(mount: &str, groups: &str, read: &dyn Fn(&Path) -> Option<String
     })?;
     // A container mounts only its own part of the hierarchy, but its cgroup path may be relative to the host's root.
     let own = mount_point.join(Path::new(group).strip_prefix(root).unwrap_or(Path::new("")));
-    // In version 1, `memory.stat` also has the limits of parents that a container cannot see.
+    // With cgroup v1, `memory.stat` also reflects the limits of parent cgroups that a container cannot see.
     let files = match is_v2 {
         true => [("memory.max", ""), ("memory.high", "")],
         false => [("memory.limit_in_bytes", ""), ("memory.stat", "hierarchical_memory_limit ")],
@@ -107,7 +108,8 @@ fn cgroup_limit(mount: &str, groups: &str, read: &dyn Fn(&Path) -> Option<String
     limits.flatten().min()
 }
 
-/// Parses the number after `name` at the start of a line. Returns `None` for `max`.
+/// Parses the number on the line that starts with `name`. Returns `None` if the value is not a number, such as the
+/// cgroup value `max`.
 fn number_after(text: &str, name: &str) -> Option<u64> {
     text.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace().next()?.parse().ok()
 }

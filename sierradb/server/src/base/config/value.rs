@@ -1,4 +1,4 @@
-//! A value with its origin, and the parsing of values by the kind of their key.
+//! Setting values and their origins, and parsers that check a value against its key's type.
 
 use std::fmt;
 
@@ -33,13 +33,13 @@ impl fmt::Display for Value {
 pub enum Origin {
     /// The built-in default.
     Default,
-    /// The configuration file of this name.
+    /// A configuration file, with the file's name.
     File(String),
-    /// The `[[nodes]]` entry of this number in the configuration file.
+    /// A `[[nodes]]` entry in the configuration file, with the entry's index.
     Node(u64),
-    /// The environment variable of this name.
+    /// An environment variable, with the variable's name.
     Environment(String),
-    /// The flag of this name.
+    /// A command-line flag, with the flag's name.
     Flag(&'static str),
 }
 

@@ -61,7 +61,7 @@ impl Line {
         self.array(name, ids, |text, id| write!(text, "\"{id}\""));
     }
 
-    /// An array of strings. Bytes that are not UTF-8 are replaced.
+    /// Writes a field that is an array of strings. Invalid UTF-8 is replaced.
     pub(crate) fn texts<'a>(&mut self, name: &str, texts: impl IntoIterator<Item = &'a [u8]>) {
         self.array(name, texts, |text, item| {
             write!(text, "{}", serde_json::Value::from(String::from_utf8_lossy(item)))
@@ -72,7 +72,7 @@ impl Line {
         self.array(name, numbers, |text, number| write!(text, "{number}"));
     }
 
-    /// An array of objects, whose fields `put` writes.
+    /// Writes a field that is an array with one object per item. `put` writes the fields of each object.
     pub(crate) fn list<T>(&mut self, name: &str, items: &[T], put: impl Fn(&mut Self, &T)) {
         self.array(name, items, |text, item| {
             let mut line = Self { text: std::mem::take(text) };

@@ -7,14 +7,14 @@ use sierradb_io::{DiskError, Io, Mono};
 use super::line::Line;
 use super::ring::Ring;
 
-/// Name of the ring.
+/// The prefix of the request log's file names.
 pub(crate) const OPS: &str = "ops";
 
 /// The request log, shared by all connections.
 pub(crate) struct OpLog {
     ring: Ring,
-    /// Wall time minus monotonic time at startup, in microseconds. Timestamps derive from it, so clock steps do not
-    /// distort their spacing.
+    /// Wall time minus monotonic time at startup, in microseconds. A request's timestamp is this offset plus its
+    /// monotonic time, so a jump of the wall clock does not distort the intervals between requests.
     epoch_us: u64,
     /// When the log was last cleared. Requests that began earlier are not recorded, even if they end later.
     cleared: RwLock<Mono>,
@@ -25,7 +25,7 @@ impl OpLog {
         Self { ring, epoch_us: now_us.saturating_sub(now.0 / 1000), cleared: RwLock::new(Mono(0)) }
     }
 
-    /// Removes all requests that have begun so far. That is durable on return.
+    /// Durably clears the request log. Requests that are still in flight will not be recorded either.
     pub(super) async fn clear(&self, io: &Io) -> Result<(), DiskError> {
         *self.cleared.write().unwrap_or_else(PoisonError::into_inner) = io.clock().now();
         self.ring.clear().await
@@ -39,7 +39,7 @@ impl OpLog {
     pub(crate) fn write(&self, client: u64, started: Mono, mut line: Line) {
         line.number("t_us", self.epoch_us + started.0 / 1000);
         line.number("conn", client);
-        // The lock is held during the push, so that the line cannot arrive after the ring is cleared.
+        // Hold the lock while adding the line, so that an old request cannot be added just after a concurrent `clear`.
         let cleared = self.cleared.read().unwrap_or_else(PoisonError::into_inner);
         if started >= *cleared {
             self.ring.push(&line.finish());

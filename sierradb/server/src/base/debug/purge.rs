@@ -1,8 +1,10 @@
-//! Clears the request log after an erasure, because its hashes could confirm a guess of the erased content.
+//! Clears the request log after an erasure, because the log's payload hashes could confirm a guess of the erased
+//! content.
 //!
-//! The file `debug/erased.json` has the number of erased events in each bucket at the last purge. So a node notices erasures
-//! that happened while it was down, and a restart alone keeps the log. A missing or corrupt file only causes another purge.
-//! The files of a request log that was switched off are deleted too.
+//! The file `debug/erased.json` stores each bucket's count of erased events at the last purge. By comparing counts, a
+//! node notices erasures that happened while it was down, without having to purge at every restart. If that file is
+//! missing or corrupt, the only effect is an extra purge. Files left over from a request log that is now disabled are
+//! deleted too.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -32,13 +34,14 @@ struct PurgeState {
     is_loaded: bool,
     has_files: bool,
     purged: Counts,
-    /// The buckets whose count was seen since the startup. An offline repair may have lowered the others.
+    /// The buckets whose entry in `purged` has been confirmed since startup. For any other bucket, a lower count of
+    /// erased events also triggers a purge, because an offline repair may have reduced the count.
     current: BTreeSet<u16>,
     is_failing: bool,
 }
 
 impl Purge {
-    /// `dir` is the directory of the rings.
+    /// Creates the purger. `dir` is the `debug/` directory, which contains the request log.
     pub(super) fn new(io: &Io, dir: PathBuf, log: Option<Arc<OpLog>>) -> Self {
         let (io, purged) = (io.clone(), Counts::new());
         let state = PurgeState {
@@ -54,12 +57,13 @@ impl Purge {
         Self(Arc::new(Mutex::new(state)))
     }
 
-    /// Whether there may be a request log. Once this is false, it stays so until a restart.
+    /// Returns whether request log files may exist. Once it returns false, it does so until a restart.
     pub(crate) async fn has_log(&self) -> bool {
         self.loaded().await.is_none_or(|state| state.has_files)
     }
 
-    /// Purges the log unless it began after these erasures. Returns false if that fails.
+    /// Purges the request log if `erased`, the count of erased events per bucket, shows erasures since the last purge.
+    /// Returns false if the purge fails.
     pub(crate) async fn after(&self, mut erased: Counts) -> bool {
         let Some(mut state) = self.loaded().await else { return false };
         erased.retain(|bucket_id, count| state.is_new(*bucket_id, *count));

@@ -1,4 +1,4 @@
-//! The debug rings of one server.
+//! Opens and closes a server's size-bounded debug logs (rings), and records state changes in them.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use crate::base::debug::ring::{DIR_NAME, Ring};
 
 use crate::base::limits::EVENT_RING_BYTES;
 
-/// The name of the ring of state changes.
+/// The file name prefix of the debug log that records state changes.
 pub(crate) const EVENTS: &str = "events";
 
 /// A server's debug logs: its state changes and, optionally, its requests.
@@ -24,7 +24,7 @@ pub(crate) struct Debug {
 }
 
 impl Debug {
-    /// Opens or creates the rings in the data directory, which must be locked.
+    /// Opens or creates the debug logs. The caller must hold the lock on the data directory.
     pub(crate) fn start(io: &Io, config: &Config) -> Self {
         let ring = |name, max_bytes| Ring::start(io, &config.dir, name, max_bytes);
         let ops = (config.op_log_bytes > 0).then(|| {
@@ -35,7 +35,7 @@ impl Debug {
         Self { events: ring(EVENTS, EVENT_RING_BYTES), ops, purge }
     }
 
-    /// Waits until the rings have opened their files.
+    /// Waits until the files of the debug logs are open.
     pub(crate) async fn opened(&self, io: &Io) {
         self.events.opened(io).await;
         if let Some(ops) = &self.ops {
@@ -52,7 +52,7 @@ impl Debug {
         self.events.push(&fields.to_string());
     }
 
-    /// Flushes and closes the rings.
+    /// Flushes and closes the debug logs.
     pub(crate) async fn close(&self, io: &Io) {
         self.events.close(io).await;
         if let Some(ops) = &self.ops {

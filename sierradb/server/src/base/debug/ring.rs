@@ -20,13 +20,13 @@ use crate::base::limits::{
     DEBUG_CLOSE_TIMEOUT, DEBUG_GATHER_TIME, DEBUG_OPEN_TIMEOUT, DEBUG_PENDING_BYTES,
 };
 
-/// Directory of all rings inside the data directory.
+/// The subdirectory of the data directory that contains the debug logs.
 pub(crate) const DIR_NAME: &str = "debug";
 
 /// The format version, recorded in the header line of each file.
 pub(crate) const FORMAT: u64 = 1;
 
-/// A ring that is being written.
+/// The write handle of a ring: a size-bounded log that alternates between two files.
 pub(crate) struct Ring {
     lines: Arc<Lines>,
     writer: Task,
@@ -105,7 +105,7 @@ impl Ring {
         }
     }
 
-    /// Removes all lines so far, even if a disk error has ended the ring. That is durable on return.
+    /// Durably deletes all buffered and written lines, even if a disk error has stopped the ring's writer.
     pub(super) async fn clear(&self) -> Result<(), DiskError> {
         let mut halves = self.lines.halves.lock().await;
         self.lines.pending().text.clear();
@@ -169,15 +169,16 @@ struct Halves {
     name: &'static str,
     /// The size limit of each file.
     max_bytes: u64,
-    /// The generation number for the next half.
+    /// The generation number to write in the header of the next file that the ring starts.
     number: u64,
     offset: u64,
-    /// Whether the open file was deleted, so that the next half must begin.
+    /// Whether the open file was deleted, so that the writer must start a new file.
     is_removed: bool,
 }
 
 impl Halves {
-    /// Appends to `file`, which is the current half. If that is full, the next half takes its place.
+    /// Appends `text` to the ring's current `file`. If the text does not fit, first switches `file` to the ring's other
+    /// file.
     async fn append(&mut self, file: &mut Arc<dyn File>, text: Bytes) -> Result<(), DiskError> {
         let len = to_u64(text.len());
         if len == 0 {
@@ -191,7 +192,7 @@ impl Halves {
         Ok(())
     }
 
-    /// Opens the half that was written last.
+    /// Reopens the newer of the ring's two files for appending, or starts a file if there is none.
     async fn resume(&mut self) -> Result<Arc<dyn File>, DiskError> {
         match self.io.disk().create_dir(&self.dir).await {
             Err(error) if error.kind != DiskErrorKind::Exists => return Err(error),
@@ -211,13 +212,13 @@ impl Halves {
         }
         let Some((number, file)) = newest else { return self.begin().await };
         (self.number, self.offset) = (number + 1, file.len().await?);
-        // A crash may have left half a line.
+        // Start a new line, because a crash may have left the last line incomplete.
         file.write_all_at(vec![Bytes::from_static(b"\n")], self.offset).await?;
         self.offset += 1;
         Ok(file)
     }
 
-    /// Truncates the older file, and starts the next half in it.
+    /// Truncates the older of the ring's two files, and writes a header with the next generation number to it.
     async fn begin(&mut self) -> Result<Arc<dyn File>, DiskError> {
         let path = path(&self.dir, self.name, self.number % 2);
         let file = self.io.disk().open(&path, OpenOptions::OPEN_OR_CREATE).await?;
@@ -249,7 +250,7 @@ pub(super) async fn may_exist(io: &Io, dir: &Path, name: &str) -> bool {
     false
 }
 
-/// Deletes the files of ring `name` in the directory of rings `dir`. That is durable on return.
+/// Durably deletes both files of the ring `name` from the debug directory `dir`.
 pub(super) async fn remove(io: &Io, dir: &Path, name: &str) -> Result<(), DiskError> {
     for half in [0, 1] {
         io.remove_if_present(&path(dir, name, half)).await?;

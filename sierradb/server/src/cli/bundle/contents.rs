@@ -1,4 +1,5 @@
-//! Adds members to the archive and records them, and everything that was left out, for `bundle.json`.
+//! Adds files to a debug bundle, and builds `bundle.json`, which lists the included files and everything that was left
+//! out.
 
 use std::fmt::Write;
 
@@ -24,14 +25,14 @@ impl Contents {
         Self { archive, parts: Vec::new(), unread: Vec::new(), list: String::new() }
     }
 
-    /// Adds a member.
+    /// Adds a file to the archive, and records its length and hash for `bundle.json`.
     pub(super) async fn add(&mut self, name: &str, content: &[u8]) -> Result<(), ArchiveError> {
         let hash = self.archive.add(name, content).await?;
         self.took(json!({ "path": name, "len": content.len(), "xxh3": hex(hash) }));
         Ok(())
     }
 
-    /// Adds `content` to the bundle as the data directory's file `file`.
+    /// Adds `content` to the bundle as if it were the complete file at the path `file` in the data directory.
     pub(super) async fn add_data_file(
         &mut self,
         file: &str,
@@ -122,7 +123,8 @@ impl Contents {
     }
 }
 
-/// Returns the member name of a part. A partial file gets a suffix, so that it is not mistaken for the whole file.
+/// Returns the path in the archive for an exported data file. A partial file gets the suffix `.head` or `.foot`, so
+/// that it is not mistaken for the whole file.
 fn member_of(part: &ExportedPart) -> String {
     match (part.is_complete, part.offset) {
         (true, _) => format!("data/{}", part.file),

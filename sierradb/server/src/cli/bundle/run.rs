@@ -26,8 +26,8 @@ use crate::cli::output::{DONE, fail};
 use crate::cli::tool::ServerArgs;
 use crate::data::peer::PeerError;
 
-/// The `users.acl` in the bundle of a directory with shared users. Without that file, a server would refuse to start on the
-/// bundle's data, because it cannot read the users from the redacted notes.
+/// The placeholder `users.acl` for the bundle of a database that stores its users in the log. The bundle redacts those
+/// log records, so without this file a server would refuse to start on the bundled data.
 const NO_USERS: &str =
     "# A debug bundle contains no users. This file lets a server start on its data without them.\n";
 
@@ -184,7 +184,7 @@ impl Bundle<'_> {
         let password = own.and_then(|own| own.password.clone());
         let server = ServerArgs { server: Some(address), password, ..ServerArgs::default() };
         let answers = ask(self.io, &server).await.map_err(|error| match error {
-            // The usual advice names --password, which this command does not have.
+            // Replace the default error message, which suggests `--password`. This command has no such flag.
             PeerError::PasswordMissing { address } | PeerError::PasswordWrong { address } => {
                 format!("failed to log in to {address}: specify the server's configuration with --config, or set SIERRA_AUTH_PASSWORD")
             }

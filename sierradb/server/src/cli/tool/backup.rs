@@ -151,7 +151,8 @@ pub async fn run_restore_on(
             &error,
             &format!("The oldest snapshot was taken at {}.", format_time(first_ms)),
         ),
-        // If copying has begun, the catalog is readable, so both `--until` and `--accept-hole` can help.
+        // Suggest `--until` and `--accept-hole` only if copying has begun. Both need the backup's catalog, which is
+        // then known to be readable.
         Err(error @ BackupError::Damaged { .. }) if has_begun && !args.accept_hole => {
             let advice = format!(
                 "`sierradb backup {} --check` lists the snapshots that are still good; restore one of them with --until. Or add \

@@ -1,10 +1,11 @@
 //! `sierradb dump`: exports the events of a running server as JSON, one event per line.
 //!
-//! The server filters partitions by name, prefix and tag, so that it can use its indexes. If it refuses a filtered read, for
-//! example because it is older or has met corruption, `dump` scans that page and filters it by itself.
+//! The server applies the name, prefix and tag filters, so that it can use its indexes. If it refuses a filtered read,
+//! for example because it is an older release or has found corruption, `dump` fetches that page unfiltered and filters
+//! it locally.
 //!
-//! With `--trimmed`, the lines of trimmed streams come first. They are listed again at the end, and the dump fails if they have
-//! changed, because its streams could then have gaps.
+//! With `--trimmed`, the output starts with one line per trimmed stream. At the end, `dump` fetches the trims again and
+//! fails if they have changed, because the dumped streams could then have gaps.
 
 mod trims;
 mod warnings;
@@ -125,8 +126,8 @@ async fn dump(io: &Io, server: &ServerArgs, filter: &DumpFilter) -> Result<u64, 
     Ok(reader.left_out)
 }
 
-/// Returns the non-empty sources with their end positions. All ends are fetched together, so later appends are excluded
-/// from every partition.
+/// Returns the non-empty streams or partitions to dump, each with its last position. All positions are fetched up
+/// front, so that events appended during the dump are excluded from every partition.
 async fn parts(peer: &mut Peer, only: Option<&Source>) -> Result<Vec<Part>, DumpError> {
     let sources: Vec<_> = match only {
         Some(source) => vec![source.clone()],
@@ -176,7 +177,7 @@ impl Reader<'_> {
     async fn read_all(&mut self, only: Option<&Source>) -> Result<(), DumpError> {
         let parts = parts(&mut self.peer, only).await?;
         self.bar.set_length(parts.iter().map(|part| part.last + 1).sum());
-        // One stream or partition is in order already.
+        // A single stream or partition is already in order, so only several partitions need an ordered read.
         if self.filter.ordered && parts.len() > 1 {
             return self.read_ordered(&parts).await;
         }
@@ -275,7 +276,8 @@ impl Reader<'_> {
             Err(PeerError::Refused { code: ErrorCode::ReadErr, .. }) => 0,
             Err(error) => return Err(error.into()),
         };
-        // The seek ignores trimmed events, and those just before its result may be recent enough.
+        // Check whether trimmed events come just before `start`, in order to warn about them. The seek ignores trimmed
+        // events, although they may match `--since`.
         if start > 0 && !self.has_trimmed {
             match self.peer.ask(&source.scan(0..=start - 1, true, 1)).await {
                 Ok(reply) => self.has_trimmed = read_trimmed(&reply)? > 0,

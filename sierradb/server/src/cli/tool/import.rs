@@ -101,7 +101,7 @@ enum ImportError {
 struct Outcome {
     /// The counts of stored events. `None` until the file is open and the server has replied.
     stored: Option<Stored>,
-    /// Some lines have no event_id.
+    /// Whether any input line had no `event_id`, so that an id was generated for it.
     has_made_ids: bool,
     /// The number of erasure notices that were skipped.
     notices: u64,
@@ -110,7 +110,7 @@ struct Outcome {
 }
 
 impl Outcome {
-    /// The lines that follow the summary.
+    /// Returns the extra counts and warnings to print after the import's summary.
     fn remarks(&self, stored: Stored) -> Vec<String> {
         let Changes { has_moved, is_renumbered, is_reordered } = self.changes;
         let counts = [
@@ -124,7 +124,8 @@ impl Outcome {
         let counts = counts.into_iter().filter(|(_, count)| *count > 0);
         let mut lines: Vec<_> =
             counts.map(|(what, count)| format!("{what}: {}", HumanCount(count))).collect();
-        // Placeholders and notices can change the end of a partition without moving an event of the file.
+        // Added placeholders and skipped erasure notices can change a partition's last sequence, even if every imported
+        // event keeps its sequence.
         let has_other_ends = stored.new > 0 && stored.placeholders + self.notices > 0;
         let texts = [
             (stored.before > 0 && self.has_made_ids, ABOUT_MADE_IDS),
@@ -195,7 +196,8 @@ async fn import(io: &Io, args: &ImportArgs, outcome: &mut Outcome) -> Result<(),
         remover.prepare(&batch.appends, tell).await?;
         let settled = settler.settle(batch.appends, tell).await;
         (outcome.stored, outcome.changes) = (Some(settler.stored), settler.changes);
-        // Trim even if a line was rejected, so that the placeholders of other lines do not stay visible.
+        // Trim even if an input line was rejected, so that the placeholder events that were already stored do not
+        // remain visible.
         let removed = match &settled {
             Err(SettleError::Peer(_)) => Ok(()),
             Ok(()) | Err(SettleError::Line { .. }) => {

@@ -89,8 +89,8 @@ async fn ask(io: &Io, args: &PingArgs) -> Result<Health, PeerError> {
     Ok(judge_info(&String::from_utf8_lossy(info)))
 }
 
-/// Determines from `INFO` whether the server accepts appends. It passes if only some buckets refuse them, because
-/// taking it out of service would make the others unavailable too.
+/// Determines from `INFO` whether the server accepts appends. If only some buckets refuse appends, the check succeeds
+/// with a warning, because taking the server out of service would also make its healthy buckets unavailable.
 fn judge_info(info: &str) -> Health {
     let value =
         |name: &str| info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
@@ -98,7 +98,7 @@ fn judge_info(info: &str) -> Health {
     let cause = value("append_refusing_cause").unwrap_or("the server gives no reason");
     let is_stuck = number("stuck_replicas").is_some_and(|count| count > 0);
     match (number("append_refusing_buckets"), number("buckets")) {
-        // Release 0.4.0 lacks the field.
+        // Release 0.4.0 does not report `append_refusing_buckets`.
         (None, _) => Health::Limited(
             "the server responds, but its version does not report whether it accepts appends"
                 .to_owned(),

@@ -38,7 +38,8 @@ impl ServerInfo {
         Some(enabled.split(' ').any(|name| name == feature.name()))
     }
 
-    /// The warning to print before `action`, unless its feature flag is known to be enabled.
+    /// Returns a warning that `action` will enable the flag of `feature`, or `None` if the flag is known to be enabled
+    /// already.
     pub(super) fn flag_warning(&self, action: &str, feature: Feature) -> Option<String> {
         (self.has(feature) != Some(true)).then(|| {
             format!(

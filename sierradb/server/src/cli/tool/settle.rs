@@ -1,14 +1,15 @@
-//! Stores one batch of an import: pipelines its appends, stores each exactly once, and keeps the order within each stream.
+//! Stores one batch of an import: pipelines its appends, stores each exactly once, and keeps the order within each
+//! stream.
 //!
-//! Each append carries an expected version, taken from its line or counted on from the stream's current version. If the server
-//! rejects one temporarily, it therefore also rejects the later appends to that stream. Rejected appends are retried in rounds,
-//! in file order, until all are stored or the first one fails permanently. In that case everything before it is stored, and
-//! later appends to other streams may be.
+//! Each append has an expected version, taken from the input or computed from the stream's current version. So if the
+//! server rejects an append with a transient error, it also rejects the later appends to that stream. Rejected appends
+//! are retried in rounds, in file order, until all are stored or the earliest remaining append fails permanently. In
+//! that case all appends before it are stored, and later appends to other streams may be stored too.
 //!
 //! Event ids make retries safe: for an append that is already stored, the server repeats its original reply.
 //!
-//! The server orders appends to different partitions only if one was acknowledged before the other began. So an append that the
-//! file marks as ordered waits for all appends in flight, unless they go to its own partition.
+//! The server guarantees the order of two appends to different partitions only if the first was acknowledged before the
+//! second began. So an append that the file marks as ordered waits until no append to another partition is in flight.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -41,11 +42,11 @@ pub(super) enum SettleError {
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Stored {
     pub(super) new: u64,
-    /// Stored before this import began.
+    /// Events that were already stored before this import began.
     pub(super) before: u64,
-    /// Stored before this import began, and trimmed since.
+    /// Events that were stored before this import began, and have since been trimmed.
     pub(super) trimmed: u64,
-    /// Versions that the file marks as trimmed. The other fields do not count them.
+    /// Placeholder events for versions that the file marks as trimmed. They are not included in the other counts.
     pub(super) placeholders: u64,
 }
 
@@ -56,7 +57,7 @@ pub(super) struct Changes {
     pub(super) has_moved: bool,
     /// Whether any dumped event has a different stream version than in the file.
     pub(super) is_renumbered: bool,
-    /// An ordered append was stored after an earlier one had been refused.
+    /// Whether an append marked as ordered was stored ahead of an earlier append that the server had refused.
     pub(super) is_reordered: bool,
 }
 
@@ -138,7 +139,8 @@ impl<'a> Settler<'a> {
     async fn round(&mut self, appends: &[Append]) -> Vec<Option<Trouble>> {
         let mut troubles: Vec<_> = appends.iter().map(|_| Some(Trouble::Open)).collect();
         if let Err(error) = self.send(appends, &mut troubles).await {
-            // Unanswered appends may or may not be stored. Retrying them on a new connection resolves that.
+            // Unanswered appends may or may not have been stored. Retry them on a new connection; event ids prevent
+            // duplicates.
             self.peer = None;
             for trouble in troubles.iter_mut().filter(|it| matches!(it, Some(Trouble::Open))) {
                 *trouble = Some(Trouble::Refused(error.clone()));
@@ -163,7 +165,8 @@ impl<'a> Settler<'a> {
         // Partitions with a deferred append. Their later appends are deferred too, so that sequences follow file order.
         let mut held_up = BTreeSet::new();
         let (partitions, versions) = (peer.partitions, self.versions);
-        // The partition of the last append that could store something, and whether an append was refused.
+        // `writing` is the partition of the last ordered append that may store new events. `has_refusal` is set once
+        // the server refuses an append for a reason other than a duplicate id.
         let (mut writing, mut has_refusal) = (None, false);
         loop {
             // Refill the pipeline only once it is half empty, so that requests are written in batches.
@@ -215,7 +218,8 @@ impl<'a> Settler<'a> {
         Ok(())
     }
 
-    /// Counts a stored append, and returns whether this import has stored it.
+    /// Adds a stored append to the statistics. Returns true if this import stored it, and false if it was already
+    /// there.
     fn record(&mut self, append: &Append, placed: Placed) -> bool {
         let Placed { partition, first_sequence, is_renumbered } = placed;
         let end = self.ends.get(&partition).copied().flatten();
@@ -230,7 +234,7 @@ impl<'a> Settler<'a> {
         is_new
     }
 
-    /// Counts `line` as a placeholder, or else in `sum`.
+    /// Increments the placeholder count if `line` is a placeholder, and otherwise the counter that `sum` selects.
     fn count(&mut self, line: &Line, sum: impl FnOnce(&mut Stored) -> &mut u64) {
         if line.is_placeholder() {
             self.stored.placeholders += 1;
@@ -260,8 +264,9 @@ impl<'a> Settler<'a> {
         Ok(())
     }
 
-    /// Takes out the events that are stored, although the server did not recognize their append as a retry. That happens if the
-    /// file was cut or sorted in the middle of a transaction, or if it is a dump of this database.
+    /// Removes events that are already stored from the failed appends in `left`. The server does not recognize an
+    /// append as a retry if truncating or sorting the file split its transaction, or if the file is a dump of this same
+    /// database.
     async fn drop_known(&mut self, left: &mut Vec<(Append, Trouble)>) {
         let is_asked = |(append, trouble): &(Append, Trouble)| trouble.suggests_stored(append);
         let asked = left.iter().filter(|it| is_asked(it));
@@ -301,8 +306,8 @@ impl<'a> Settler<'a> {
             Ok(_) => return vec![(append, trouble)],
             Err(other) => return vec![(append, other)],
         };
-        // The server reports only one duplicate id per append, so if one event is trimmed, the others are sent one by
-        // one.
+        // Only a duplicate id error reveals a trimmed event, and it names one id per append. So if one event is
+        // trimmed, retry each remaining event in its own append.
         let is_split = !append.has_placeholders() && found.contains(&Presence::Trimmed);
         let mut rest = Vec::new();
         for (line, presence) in append.lines.into_iter().zip(found) {
@@ -319,8 +324,8 @@ impl<'a> Settler<'a> {
         parts.map(|lines| (Append::of(lines.to_vec()), Trouble::Shrunk)).collect()
     }
 
-    /// Fetches the visible versions of the streams of `append`. They only improve an error message, so a failure
-    /// returns an empty map.
+    /// Fetches the range of untrimmed versions of each stream in `append`. The result only improves an error message,
+    /// so a failure returns an empty map.
     async fn extents(&mut self, append: &Append) -> Extents {
         let Some(peer) = &mut self.peer else { return Extents::new() };
         let streams = append.lines.iter().map(stream_of).collect();
@@ -406,7 +411,8 @@ impl Load {
             && self.bytes <= IMPORT_WINDOW_BYTES / 2
     }
 
-    /// Returns whether `append` fits in the window. An empty window accepts an append of any size.
+    /// Returns whether sending `append` stays within the limits on appends in flight. If nothing is in flight, an
+    /// append of any size is allowed.
     fn has_room_for(&self, append: &Append) -> bool {
         self.appends == 0
             || self.appends < IMPORT_WINDOW

@@ -4,11 +4,11 @@ use sierradb_protocol::limits::TIMESTAMP_MAX_MS;
 use time::format_description::well_known::Iso8601;
 use time::{Date, OffsetDateTime, PrimitiveDateTime};
 
-/// Timestamps that are assumed to be in seconds. As seconds they lie between 1973 and 5138, as milliseconds in the
-/// early 1970s.
+/// Numbers in this range are assumed to be seconds, given by mistake. As seconds they are times between 1973 and 5138,
+/// while as milliseconds they would be in the early 1970s.
 const SURELY_SECONDS: std::ops::Range<u64> = 100_000_000..100_000_000_000;
 
-/// Digits that begin with one of these years may be a date without separators.
+/// A number that begins with a year in this range may be a date without separators, such as `20241018`.
 const LIKELY_YEARS: std::ops::RangeInclusive<u16> = 1970..=2099;
 
 const EXPECTED: &str = "expected a time such as 2024-10-18T10:30:00Z, or milliseconds since 1970";
@@ -76,7 +76,7 @@ fn parse_iso(text: &str) -> Result<OffsetDateTime, String> {
     let time = match clock {
         "" if text.ends_with('T') && zone.is_empty() => return Err(wrong_clock()),
         "" => start,
-        // ISO 8601 reads 10.30 as 10.3 hours.
+        // Reject a time such as `10.30`, which ISO 8601 would read as 10.3 hours.
         _ if clock.find(['.', ',']).is_some_and(|at| at < "103000".len()) => {
             return Err(wrong_clock());
         }
@@ -94,7 +94,8 @@ fn parse_iso(text: &str) -> Result<OffsetDateTime, String> {
     Ok(time.assume_offset(zone.offset()))
 }
 
-/// The ISO 8601 form of digits that can be read as a year, a month, a day, or a day with a time.
+/// If `digits` could be a date without separators, from `YYYY` to `YYYYMMDDhhmmss`, returns that date in ISO 8601 with
+/// separators.
 fn as_date(digits: &str) -> Option<String> {
     if ![4, 6, 8, 12, 14].contains(&digits.len()) {
         return None;

@@ -14,7 +14,7 @@ use crate::data::peer::PeerError;
 /// Whether the import keeps the stream versions in the file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Versions {
-    /// Each event gets the version of its line, or is refused.
+    /// Each event must be stored at the `stream_version` given in the input. Otherwise it is refused.
     Held,
     /// Each event gets the next version of its stream (`--renumber`).
     New,
@@ -32,7 +32,8 @@ pub(super) struct Stream {
     pub(super) is_in_question: bool,
 }
 
-/// The visible versions of streams, by partition key and id. A stream is missing if the user may not ask for them.
+/// The range of untrimmed versions of each stream, by partition key and stream id. A stream is absent if the user may
+/// not run `ESINFO` on it.
 pub(super) type Extents = BTreeMap<(Uuid, StreamId), Range<u64>>;
 
 /// Where an append is stored.
@@ -60,7 +61,7 @@ pub(super) enum Trouble {
     Refused(PeerError),
     /// Some events were already stored and have been removed from the append.
     Shrunk,
-    /// The event is stored, but differs from the line, or its id belongs to another event.
+    /// A permanent conflict: an event with this id is stored, but it differs from the input line.
     Other {
         line: u64,
         cause: String,
@@ -70,10 +71,11 @@ pub(super) enum Trouble {
 /// How to handle a failed append, given that all earlier appends are stored.
 #[derive(Debug)]
 pub(super) enum Verdict {
-    /// Retry immediately, because the next attempt has more recent information.
+    /// Retry without a pause, because the next attempt uses freshly fetched stream versions.
     AtOnce(Option<PeerError>),
     Later(PeerError),
-    /// The stream is at a different version. The missing events may come later in the file.
+    /// The stream is not at the version that the append expects. The stream's earlier events may come later in the
+    /// file.
     Misplaced {
         line: u64,
         cause: String,
@@ -89,15 +91,15 @@ impl Trouble {
         matches!(self, Self::Refused(PeerError::Refused { code: ErrorCode::DupEvent, .. }))
     }
 
-    /// Returns whether the error suggests that some events of `append` are already stored. That includes a version
-    /// conflict for a placeholder, which is not needed if a trimmed event has its version.
+    /// Returns whether the error suggests that some events of `append` are already stored. That is the case for a
+    /// duplicate id, and for a version conflict of placeholders, whose versions may already belong to trimmed events.
     pub(super) fn suggests_stored(&self, append: &Append) -> bool {
         let is_misplaced =
             matches!(self, Self::Refused(PeerError::Refused { code: ErrorCode::WrongVer, .. }));
         self.is_of_known_ids() || is_misplaced && append.has_placeholders()
     }
 
-    /// Whether the server has said that the id of `line` is stored.
+    /// Returns whether this is a duplicate id error that names the event id of `line`.
     fn names_id_of(&self, line: &Line) -> bool {
         let Self::Refused(PeerError::Refused { text, .. }) = self else { return false };
         let id = line.event.event_id.unwrap_or_default();
@@ -106,12 +108,13 @@ impl Trouble {
 }
 
 impl Versions {
-    /// The version that the event must get.
+    /// Returns the stream version at which the event of `line` must be stored, or `None` if any version is acceptable.
     pub(super) fn of(self, line: &Line) -> Option<u64> {
         line.version.filter(|_| self == Self::Held || line.is_placeholder())
     }
 
-    /// Whether a stream has passed the version of an event of `append`, so that sending it cannot store anything.
+    /// Returns whether any event of `append` requires a version that its stream already has. Such an append cannot
+    /// store new events.
     pub(super) fn is_old(self, append: &Append, streams: &Streams) -> bool {
         append.lines.iter().any(|line| {
             let stream = streams.get(&stream_of(line));
@@ -121,9 +124,9 @@ impl Versions {
 
     /// Builds the request for `append`, or returns `None` if it must wait for earlier appends.
     ///
-    /// A line whose version already exists should be a duplicate. If it is not, a later line could still match the end
-    /// of the stream and be stored without its predecessor. So nothing new is sent to such a stream until the reply has
-    /// arrived.
+    /// An event whose version already exists is normally a duplicate. If the stored event turns out to be different,
+    /// the stream's next input event could still pass its version check and be stored after the wrong predecessor. So
+    /// no new events are sent to such a stream until the server has confirmed the duplicate.
     pub(super) fn command(self, append: &Append, streams: &mut Streams) -> Option<AnyCommand> {
         let partition_key = append.lines.first()?.partition_key;
         let mut events = Vec::with_capacity(append.lines.len());
@@ -295,8 +298,8 @@ fn explain_version(line: &Line, version: u64, visible: &Range<u64>) -> String {
     }
 }
 
-/// Builds the request with the oldest command that can express it. `events` are the events of `append`, with their
-/// expected versions.
+/// Builds the request for `append`. It uses `EWRITE` only if necessary, because older servers lack that command.
+/// `events` are the events of `append`, with their expected versions.
 fn request(
     append: &Append,
     partition_key: Uuid,
@@ -343,7 +346,8 @@ fn difference(line: &Line, stored: &TaggedEvent) -> Option<&'static str> {
         ("stream_id", event.stream_id.as_bytes() == stored.stream_id),
         ("event_name", event.event_name.as_bytes() == stored.event_name),
         ("timestamp", time == stored.timestamp_ms),
-        // Erased content is not compared, so a file from before the erasure neither conflicts nor restores it.
+        // Do not compare the content of an erased event, so that importing a dump from before the erasure neither fails
+        // nor restores the content.
         ("payload", stored.is_erased || event.payload == stored.payload),
         ("metadata", stored.is_erased || event.metadata == stored.metadata),
         ("set of tags", stored.is_erased || line.tags == stored.tags),

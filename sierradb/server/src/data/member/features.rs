@@ -1,7 +1,8 @@
-//! Enables the feature flags with which a new cluster starts.
+//! Enables the initial feature flags of a new cluster.
 //!
-//! The first use of a feature needs every node, so that an upgrade can be undone until then. A new cluster has no earlier
-//! release to go back to, and all of its nodes are up at its first start. So it enables the flags at once.
+//! Normally a flag is enabled at its feature's first use, which requires every node to be up, and a downgrade is
+//! possible until then. A new cluster has no earlier release to downgrade to, and all its nodes are up at the first
+//! start, so it enables the flags immediately.
 
 use sierradb::Feature;
 use sierradb_cluster::{EnableError, Node};
@@ -9,18 +10,19 @@ use sierradb_io::Io;
 
 use crate::base::limits::{FIRST_FEATURES_PAUSE, FIRST_FEATURES_WAIT};
 
-/// Release 0.6.0 knows all of these, so its nodes can still join. Do not add later flags.
+/// The feature flags that a new cluster starts with. Do not add flags newer than release 0.6.0, or nodes of that
+/// release could not join.
 const FIRST_FEATURES: [Feature; 4] =
     [Feature::Order, Feature::Groups, Feature::Redaction, Feature::Trim];
 
-/// Enables the first flags on all nodes. A founder of a new cluster calls it before it serves clients.
+/// Enables `FIRST_FEATURES` on all nodes. Each founding node of a new cluster calls this before it serves clients.
 pub(super) async fn enable_first(io: &Io, node: &Node) {
     let enable_all = async {
         for feature in FIRST_FEATURES {
             while let Err(error) = node.enable(feature).await {
                 match error {
-                    // A founder runs an older release, or the database cannot store notes. The first use of the feature
-                    // reports the error.
+                    // Give up: a founding node runs an older release, or no partition ids are left for internal
+                    // records. The client that first uses the feature gets the error.
                     EnableError::Unsupported(_) | EnableError::TooManyPartitions => return,
                     EnableError::Unconfirmed(_) | EnableError::Unavailable => {
                         io.sleep(FIRST_FEATURES_PAUSE).await

@@ -28,7 +28,7 @@ pub(crate) struct Preview {
     /// The `Welcome` message that a replacement for an existing member would get.
     pub(crate) welcome: Welcome,
     pub(crate) name: Option<String>,
-    /// False only if all members are known to be up.
+    /// Whether a member may be down. False only if all members are known to be up.
     pub(crate) may_lack_member: bool,
 }
 
@@ -72,7 +72,7 @@ impl<'a> Host<'a> {
         self.server.address()
     }
 
-    /// Fetches a description of the host's cluster without changing it.
+    /// Fetches a description of the cluster from the contacted node, without joining it.
     pub(crate) async fn preview(&self, incarnation: Uuid) -> Result<Preview, NotJoined> {
         let mut peer = Peer::connect(self.io, &self.server).await?;
         let status = match peer.ask(&Command::ECluster(ECluster::Status)).await {
@@ -109,7 +109,8 @@ impl<'a> Host<'a> {
     }
 }
 
-/// Whether clients that do not log in may do everything at `address`. `None` if it cannot be reached.
+/// Returns whether the server at `address` gives full access to clients that do not log in, or `None` if it is
+/// unreachable.
 pub(crate) async fn is_open_to_anybody(io: &Io, address: &str) -> Option<bool> {
     let server = ServerArgs { server: Some(address.to_owned()), ..ServerArgs::default() };
     let users = async { Peer::connect(io, &server).await?.ask(&Command::Acl(Acl::List)).await };
@@ -122,7 +123,8 @@ pub(crate) async fn is_open_to_anybody(io: &Io, address: &str) -> Option<bool> {
     match users.await {
         Ok(Value::Array(lines)) => Some(lines.iter().any(is_unlimited)),
         Err(error) if error.passes_by_itself() => None,
-        // Release 0.4.0 has no users, and does not know the command.
+        // Any error other than `NOPERM` means full access: release 0.4.0 has no users, and rejects `ACL LIST` as
+        // unknown.
         Err(PeerError::Refused { code, .. }) => Some(code != ErrorCode::NoPerm),
         Ok(_) | Err(_) => Some(false),
     }

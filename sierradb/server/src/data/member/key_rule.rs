@@ -1,7 +1,7 @@
 //! Applies the setting `partition.key_rule` at startup.
 //!
-//! A new directory gets the configured rule. A directory that never had peers must have that rule, and any other has the
-//! rule of its cluster.
+//! A new data directory is created with the configured rule. If a directory has never had peers, its stored rule must
+//! match the setting. Any other directory uses its cluster's rule and ignores the setting.
 
 use sierradb::Database;
 use sierradb_cluster::Node;
@@ -11,7 +11,7 @@ use sierradb_protocol::KeyRule;
 use crate::base::config::Config;
 use crate::base::start_error::StartError;
 
-/// Gives a new data directory the configured key rule. An existing one keeps its rule.
+/// Creates the data directory with the configured key rule. An existing directory keeps its stored rule.
 pub(crate) async fn create(io: &Io, config: &Config) -> Result<(), StartError> {
     if config.key_rule == KeyRule::Braces {
         Database::create_with_brace_keys(io, &config.dir, config.database.clone()).await?;
@@ -19,7 +19,7 @@ pub(crate) async fn create(io: &Io, config: &Config) -> Result<(), StartError> {
     Ok(())
 }
 
-/// Refuses a database that has another key rule than the `configured` one.
+/// Fails if the database's stored key rule differs from `configured`.
 fn check(configured: KeyRule, database: &Database) -> Result<(), StartError> {
     let stored = database.key_rule();
     if configured == stored {
@@ -28,11 +28,11 @@ fn check(configured: KeyRule, database: &Database) -> Result<(), StartError> {
     Err(StartError::KeyRule { configured: configured.name(), stored: stored.name() })
 }
 
-/// Checks the key rule of a node that `has_own_rule`, and copies the cluster's rule into `config` otherwise. Then makes
-/// sure that the log records the rule.
+/// Copies the node's stored key rule into `config`, and makes sure that the log records it. If `has_own_rule`, the rule
+/// does not come from a cluster and must match the configured rule.
 ///
 /// # Errors
-/// Closes the node and fails with [`StartError::KeyRule`] if the configured and stored rules differ.
+/// Closes the node and fails with [`StartError::KeyRule`] if `has_own_rule` is true and the two rules differ.
 pub(super) async fn settle_node(
     config: &mut Config,
     node: &Node,

@@ -39,7 +39,7 @@ impl Port {
         })
     }
 
-    /// How long an empty directory listens for members of an existing cluster.
+    /// Returns how long a server with an empty data directory waits for a member of an existing cluster to connect.
     pub(super) fn call_wait(&self) -> Duration {
         self.call_wait
     }

@@ -1,9 +1,9 @@
-//! Decides the role of a directory that is not a member: a new node, a replacement for a member, or the founder of a
-//! cluster.
+//! Decides how a server starts if its data directory is not yet a cluster member: as a new node, as a replacement for a
+//! member, or as the founder of a cluster.
 //!
-//! An empty directory may be a lost or unmounted disk, which the command line does not reveal. So the cluster decides:
-//! the node that receives the join request knows the addresses of all members, and members keep dialling those
-//! addresses. A new node index is requested last, after every step that can fail.
+//! An empty data directory may mean that a member's disk is lost or unmounted, and the command line does not reveal
+//! that. Two signals from the cluster do: the node that receives a join request knows the addresses of all members, and
+//! members keep dialling those addresses. A new node index is requested last, after every step that can fail.
 
 use std::time::Duration;
 
@@ -26,7 +26,8 @@ pub(super) const AGAIN: Duration = Duration::from_secs(1);
 /// How often a waiting server logs the reason for its wait.
 const TELL_AGAIN: Duration = Duration::from_secs(30);
 
-/// Finds the cluster role of a data directory that is not a member.
+/// Determines whether a server whose data directory is not yet a member joins a cluster, replaces a member, or starts
+/// as configured.
 pub(super) struct Seeker<'a> {
     io: &'a Io,
     config: &'a Config,
@@ -54,7 +55,8 @@ impl<'a> Seeker<'a> {
     pub(super) async fn find_place(&self) -> Result<Option<Welcome>, StartError> {
         match &self.cluster.join {
             Some(address) => self.join(address).await.map(Some),
-            // Co-founders identify their cluster from their settings, and contact its members themselves.
+            // With `node.count` above 1, the settings identify the cluster and this node contacts the members itself,
+            // so it need not wait to be contacted.
             None if self.cluster.count > 1 || !self.is_empty().await? => Ok(None),
             None if mutant!(self.io, empty_first_node_serves) => Ok(None),
             None => self.listen().await,
@@ -66,7 +68,8 @@ impl<'a> Seeker<'a> {
         if Database::sizes_of(io, dir).await?.is_none() {
             return Ok(true);
         }
-        // Skip the check for a single-node server, which would otherwise open its database twice at every start.
+        // Check the database for events only if a cluster may expect this node. Otherwise a single-node server would
+        // open its database twice at every start.
         let may_be_expected = self.cluster.is_wanted || self.known.is_some_and(|it| it.is_stand_in);
         Ok(may_be_expected && Node::require_empty(io, dir).await.is_ok())
     }
@@ -81,8 +84,8 @@ impl<'a> Seeker<'a> {
             "data directory {dir} is empty; waiting {} s in case an existing cluster expects a member at this address",
             wait.as_secs()
         );
-        // A member that knows this address only as a seed names no node. Its call counts as one for node 0 if
-        // clustering is enabled here.
+        // A member that dials this address as a seed does not say which node it expects. If the settings ask for
+        // cluster mode, assume that it expects node 0.
         let is_wanted = |call: &Call| matches!(call, Call::ForMember { node, .. } if node.is_some() || self.cluster.is_wanted);
         let mut links = self.port.links_of_visitor(Links::UNASSIGNED, 0)?;
         loop {
@@ -119,8 +122,8 @@ impl<'a> Seeker<'a> {
     }
 
     /// Asks the node at `address` for admission until it accepts or refuses permanently. If the request cannot be made,
-    /// a connection from any member is accepted instead, because that node may have left the cluster or changed its
-    /// password.
+    /// this waits for any member to connect instead, because the node at `address` may have left the cluster or changed
+    /// its password.
     async fn join(&self, address: &str) -> Result<Welcome, StartError> {
         if self.known.is_none() {
             Node::require_empty(self.io, &self.config.dir).await?;
@@ -160,8 +163,8 @@ impl<'a> Seeker<'a> {
         }
     }
 
-    /// Checks connectivity to the cluster of `preview`, the data directory and the client port. Only then requests
-    /// admission, with a new node index if needed.
+    /// Checks that the cluster in `preview` is reachable, that the data directory is writable and that the client port
+    /// can be bound. Only then requests admission, with a new node index if needed.
     async fn ask_for_place(
         &self,
         host: &Host<'_>,
@@ -213,7 +216,8 @@ impl<'a> Seeker<'a> {
         if let Some(node) = welcome.member_at(&own_address) {
             return Ok(self.cluster.index.or(index_of(node)));
         }
-        // The contacted node may not know the address of the member that is down, but another node may still dial it.
+        // This server may be a down member whose address the contacted node does not know. Wait in case another node
+        // still dials that member at this address.
         if *may_lack_member && self.cluster.index.is_none() {
             let is_wanted = |call: &Call| match call {
                 Call::ForMember { cluster, node, .. } => *cluster == own_cluster && node.is_some(),

@@ -20,8 +20,8 @@ pub(super) enum Format {
 }
 
 impl Format {
-    /// Chooses by the values of a request's `Accept` headers. OpenMetrics is used only if the client names it, and does
-    /// not give the classic format a higher weight.
+    /// Chooses the format from a request's `Accept` headers. OpenMetrics is used only if the client lists it
+    /// explicitly, and does not give the classic format a higher weight.
     pub(super) fn accepted<'a>(headers: impl Iterator<Item = &'a str>) -> Self {
         let (mut open, mut plain, mut any) = (0.0_f32, None, 0.0_f32);
         for range in headers.flat_map(|header| header.split(',')).map(str::to_ascii_lowercase) {

@@ -1,7 +1,8 @@
-//! Limits the number of HTTP connections without making a new one wait.
+//! Limits the number of HTTP connections by evicting old connections instead of queueing new ones.
 //!
-//! A health check that waits behind idle connections gets the server restarted. So when all slots are taken, a new
-//! connection takes the slot of the oldest one that has not sent a request yet, or else that of the oldest one.
+//! If a health check had to wait behind idle connections, it could time out and get the server restarted. So at the
+//! limit, a new connection evicts the oldest connection that has not sent a request. If all have sent one, it evicts
+//! the oldest overall.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -9,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use sierradb_io::Shutdown;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// The slots of one port.
+/// The pool of connection slots, which limits the concurrent connections of an HTTP listener.
 pub(super) struct Slots {
     free: Arc<Semaphore>,
     /// The connections that have a slot, by number, so the oldest comes first.
@@ -35,7 +36,7 @@ impl Slots {
         Arc::new(Self { free: Arc::new(Semaphore::new(count)), taken: Mutex::default() })
     }
 
-    /// Returns a slot for the connection with this number. It waits only until an evicted connection has closed.
+    /// Acquires a slot for connection `number`. If none is free, evicts another connection and waits for it to close.
     pub(super) async fn take(self: &Arc<Self>, number: u64) -> Slot {
         if self.free.available_permits() == 0
             && let Some(oldest) = self.taken().values().min_by_key(|it| it.has_request)

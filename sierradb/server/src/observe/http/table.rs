@@ -27,7 +27,7 @@ pub struct Metric {
     pub name: &'static str,
     /// Shown as `counter`, `gauge` or `histogram`.
     pub kind: Kind,
-    /// Names of its labels.
+    /// The names of the metric's labels.
     pub labels: &'static [&'static str],
     /// A one-line description.
     pub help: &'static str,
@@ -63,7 +63,7 @@ pub(super) struct Snapshot {
     streams: StreamCacheStats,
     scrub: ScrubStats,
     removals: RemovalStats,
-    /// Empty on a single-node server, like `buckets`.
+    /// The cluster's nodes. This list and `buckets` are empty on a single-node server.
     nodes: Vec<NodeView>,
     buckets: Vec<BucketView>,
     lags: Vec<Lag>,
@@ -85,7 +85,7 @@ impl Metric {
     }
 }
 
-/// The labels of a consumer. The last two are `id` and `addr` in `CLIENT LIST`.
+/// The labels of the consumer lag metrics. `client_id` and `client_address` match `id` and `addr` in `CLIENT LIST`.
 const CONSUMER: &[&str] = &["subscription", "client_id", "client_address"];
 
 /// All metrics that `/metrics` exposes.
@@ -331,7 +331,8 @@ fn holders((prefix, rule): (&String, &RuleLag)) -> Samples {
 }
 
 fn replication_lags(bucket: &BucketView) -> Samples {
-    // A node that has lost its disk has a voter and a learner for a while. Its label must appear once, so the learner counts.
+    // A node that has lost its disk is temporarily listed as both a voter and a learner. Each node may have only one
+    // sample, so the learner's entry overrides the voter's.
     let by_node: BTreeMap<_, _> = bucket.replicas.iter().chain(&bucket.learners).copied().collect();
     let replicas = || by_node.iter();
     // Compare with the longest log, not with `applied`, which was sampled at a different time.

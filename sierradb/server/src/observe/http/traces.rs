@@ -32,7 +32,8 @@ const EXPORT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The OTLP value of `SPAN_KIND_SERVER`.
 const KIND: u8 = 2;
 
-/// `STATUS_CODE_UNSET`, which is the status of a request that succeeds, and `STATUS_CODE_ERROR`.
+/// The OTLP span status codes: `STATUS_CODE_UNSET` for a successful request, and `STATUS_CODE_ERROR` for a failed
+/// request.
 const STATUS_UNSET: u8 = 0;
 const STATUS_ERROR: u8 = 2;
 
@@ -75,7 +76,7 @@ async fn follow(shared: &Shared, address: &str) {
 /// Converts a slow request to a span. Each span has its own trace, because requests carry no trace context.
 fn span(request: &SlowRequest, ids: &mut Prng) -> Value {
     let began_ns = request.at_ns.saturating_sub(request.micros.saturating_mul(1_000));
-    // The text of an error can quote the request, so a span has only its code.
+    // Export only the error code, because the error message can quote data from the request.
     let error = request.error.map_or("", ErrorCode::as_str);
     json!({
         "traceId": format!("{:016x}{:016x}", ids.next_u64(), ids.next_u64() | 1),

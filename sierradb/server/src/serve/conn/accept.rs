@@ -10,8 +10,9 @@ use crate::base::limits::KEEP_ALIVE_SECS;
 use crate::serve::conn::task::serve;
 use crate::serve::shared::Shared;
 
-/// The limit on unsent bytes in a subscriber's socket when lag metrics are enabled, because the lag of a subscription
-/// without `EACK` cannot count them. Bytes in flight are not limited, so distant clients lose no throughput.
+/// The limit on unsent bytes in a subscriber's socket buffer when lag metrics are enabled. For a subscription without
+/// `EACK`, events in that buffer are not counted as lag, so the buffer must be small. Bytes already on the network are
+/// not limited, so distant clients lose no throughput.
 const UNSENT_PUSH_BYTES: u32 = 128 << 10;
 
 /// Accepts connections until the server stops.

@@ -16,8 +16,8 @@ pub(crate) struct Gather {
 }
 
 impl Gather {
-    /// Returns whether to hold back `unsent_bytes` of replies for another turn, with `append_bytes` of appends in
-    /// flight. If so, reschedules the task.
+    /// Returns whether to delay writing the pending replies for another scheduler turn, so that the replies to appends
+    /// in flight can share the write. If so, reschedules the task.
     pub(crate) fn waits(
         &mut self,
         context: &Context<'_>,

@@ -87,7 +87,7 @@ struct ConnectionTask {
     /// The bytes received and sent that have already been added to the metrics.
     received: u64,
     sent: u64,
-    /// Bytes of appends counted in the node's budget.
+    /// The bytes of this connection's in-flight appends that are currently charged to the node's append budget.
     append_bytes: usize,
     /// The connection's upload slot, which it needs to receive a large request.
     upload: Upload,
@@ -160,8 +160,8 @@ impl ConnectionTask {
     }
 
     fn take_requests(&mut self) -> bool {
-        // Check the node's append budget once, not per request: all connections contend on it, and it is updated per
-        // wake-up.
+        // Check the node's append budget once per call, not per request. All connections contend on that counter, and
+        // this connection's usage is only added to it after the whole batch.
         if self.shared.budget.is_exhausted() {
             self.was_refused = true;
             self.shared.io.mark(site!("appends.exhausted"));
@@ -175,8 +175,7 @@ impl ConnectionTask {
                 break;
             }
             let now = *now.get_or_insert_with(|| {
-                // Reset the idle time before the request runs, because the request may be a `CLIENT INFO` that shows
-                // it.
+                // Reset the idle time before the request runs, because `CLIENT INFO` reports the idle time.
                 let now = self.shared.io.clock().now();
                 self.client.active(now);
                 now
@@ -205,7 +204,8 @@ impl ConnectionTask {
     fn may_receive(&mut self, context: &mut Context<'_>) -> bool {
         let is_due = self.session.takes_requests();
         let decoder = self.connection.decoder();
-        // Behind a waiting request only a little is read ahead, so the missing bytes do not count yet.
+        // Include the not yet received bytes of the next request only if that request can start. While an earlier
+        // request is waiting, the connection reads at most `READ_AHEAD_BYTES` ahead.
         let bytes = decoder.buffered() + if is_due { decoder.missing() } else { 0 };
         let had_place = self.upload.has_place();
         let place = self.upload.poll(&self.shared.io, &self.shared.uploads, bytes, context);
@@ -276,7 +276,7 @@ impl ConnectionTask {
 
     /// Returns `Ready` once no more requests will come and all replies are sent, or the drain deadline has passed.
     fn poll_end(&mut self, context: &mut Context<'_>) -> Poll<Ended> {
-        // A deadline set in this very wake-up has not been polled yet.
+        // Poll the deadline again: if it was set during this wake-up, its timer is not registered yet.
         if let Some(deadline) = &mut self.deadline
             && deadline.as_mut().poll(context).is_ready()
         {

@@ -34,7 +34,7 @@ struct AcceptorState {
     pems: Pems,
     acceptor: Arc<TlsAcceptor>,
     next_told: Mono,
-    /// The last warning about the files. The periodic check does not repeat it.
+    /// The last warning logged about the TLS files, kept so that the periodic check does not repeat it.
     warned: Option<String>,
 }
 
@@ -58,7 +58,8 @@ impl Tls {
         let state = Mutex::new(AcceptorState { pems, acceptor, next_told: Mono(0), warned: None });
         let tls =
             Self { io: io.clone(), config: config.clone(), state, refused: Counter::default() };
-        // An invalid certificate does not stop the startup: local clients work, and a renewal needs no restart.
+        // Only warn about an expired or not yet valid certificate: local clients can still connect, and a renewed
+        // certificate is loaded without a restart.
         tls.warn_once(tls.invalidity());
         Ok(tls)
     }
@@ -107,7 +108,7 @@ impl Tls {
         }
     }
 
-    /// Checks the files now, and logs the outcome even if it is the same as before.
+    /// Reloads the TLS files now, and logs the outcome even if it is the same as before.
     pub(crate) async fn reload_and_report(&self) {
         self.lock().warned = None;
         if self.check_files().await {
@@ -116,7 +117,8 @@ impl Tls {
         }
     }
 
-    /// Returns whether the files are in use and their certificate is valid.
+    /// Reloads the TLS files if they have changed. Returns true if they are loaded and the certificate is currently
+    /// valid.
     async fn check_files(&self) -> bool {
         let failure = self.reload().await.err();
         let failure = failure.map(|cause| {
@@ -131,8 +133,8 @@ impl Tls {
         is_well
     }
 
-    /// A valid certificate is never replaced by an invalid one. One that is not valid yet is used as soon as it is,
-    /// because the files still differ from those in use at the next check.
+    /// Loads the TLS files if they have changed, but never replaces a valid certificate with an invalid one. A
+    /// certificate that is not valid yet is tried again at each check, so it is loaded as soon as it becomes valid.
     async fn reload(&self) -> Result<(), ReloadError> {
         let pems = self.config.files.read(&self.io).await?;
         if pems == self.lock().pems {

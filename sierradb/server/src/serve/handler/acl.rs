@@ -87,7 +87,8 @@ pub(crate) fn dry_run(caller: &Caller<'_>, command: &AclDryRun) -> Reply {
             return Refusal::NoSuchCommand { command: Quoted::new(name) }.into();
         }
         Err(error) => {
-            // Without valid arguments the streams are unknown, so only a denial of the command is certain.
+            // The arguments are invalid, so stream permissions cannot be checked. Report a denial if the user may not
+            // run the command at all, and otherwise the parse error.
             let entry = table::find(name).map(|spec| entry_of(spec, command.request.get(1)));
             let entry = entry.filter(|_| !matches!(error, ParseError::WrongArity { .. }));
             match entry.map(|entry| rights::judge_name(&user, entry)) {

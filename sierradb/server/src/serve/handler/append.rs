@@ -27,7 +27,7 @@ pub(crate) enum AppendKey {
 }
 
 impl AppendKey {
-    /// The default key of the stream `name`.
+    /// Returns the default partition key of the stream `name` under the key rule `rule`.
     pub(crate) fn of_name(rule: KeyRule, name: &StreamId) -> Self {
         match rule.text(name.as_bytes()) {
             text if text.len() == name.as_bytes().len() => Self::Default(DefaultKey::of(name)),
@@ -129,7 +129,8 @@ pub(crate) struct Drafting {
     partition_hash: u16,
     is_strict: bool,
     needs_id: bool,
-    /// The rule that keys must follow, if `append.strict_keys` is set.
+    /// If `append.strict_keys` is set, the key rule with which each append's partition key must be derived from its
+    /// stream ids.
     strict_keys: Option<KeyRule>,
     forgets_ids: MutantFlag,
 }
@@ -148,7 +149,8 @@ impl Drafting {
         }
     }
 
-    /// Allows any expected version, for a write that has a condition instead.
+    /// Disables `append.strict_versioning` for an `EWRITE` that is guarded by a `CHECK` condition instead of an
+    /// expected version.
     pub(crate) fn without_strict_versioning(self) -> Self {
         Self { is_strict: false, ..self }
     }
@@ -180,7 +182,8 @@ impl Drafting {
         self.finish(key, drafts)
     }
 
-    /// Checks one event against the settings, and gives it an id if it needs one.
+    /// Checks one event against `append.strict_versioning` and `append.require_event_id`, and generates its id if the
+    /// client sent none.
     #[inline]
     pub(crate) fn draft(
         self,

@@ -1,7 +1,7 @@
-//! Logs the requests that destroy data or records, with their users.
+//! Logs each destructive request, together with the user who sent it.
 //!
-//! A request is logged before it runs, because it can take effect although its client gets an error or no reply. `EERASE`
-//! and `ACL SETUSER` are logged by their handlers, which leave out the ids and the passwords.
+//! A request is logged before it runs, because it can take effect although its client gets an error or no reply.
+//! `EERASE` and `ACL SETUSER` are logged by their own handlers instead, so that ids and passwords can be left out.
 
 use bytes::Bytes;
 use sierradb_protocol::command::{
@@ -15,7 +15,7 @@ use crate::base::limits::AUDIT_REQUEST_MAX_BYTES;
 #[cold]
 pub(super) fn log(caller: &Caller<'_>, command: &AnyCommand) {
     let words = match command {
-        // Log only the names: a value may be a password intended for a Redis setting.
+        // Log only the setting names of `CONFIG SET`: a value may be a password intended for a Redis setting.
         AnyCommand::Base(Command::Config(ConfigQuery::Set(settings))) => {
             let names = settings.iter().map(|(name, _)| name.clone());
             [Bytes::from_static(b"CONFIG SET")].into_iter().chain(names).collect()

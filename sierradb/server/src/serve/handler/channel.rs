@@ -72,7 +72,8 @@ fn join(caller: &mut Caller<'_>, channels: Vec<(Form, Channel)>) -> Work {
     Work::Alone { future }
 }
 
-/// Resolves a channel through the equivalent `ESUB` or `EPSUB`, so that it has the same guarantees.
+/// Resolves a pub/sub channel to its sources and start positions. It uses the equivalent `ESUB` or `EPSUB`, so that a
+/// channel has the same guarantees as those commands.
 async fn sources(io: &Io, database: &Store, channel: Channel) -> Result<Sources, Refusal> {
     let (window, push) = (None, PushKind::default());
     let partitions = match channel.topic {
@@ -89,8 +90,8 @@ async fn sources(io: &Io, database: &Store, channel: Channel) -> Result<Sources,
     starts::partitions(database, &EPSub { partitions, from, window, push }).await
 }
 
-/// Whether the name of a stream's channel gives a partition key. If not, the parser has filled in one that ignores the key
-/// rule.
+/// Returns whether a stream's channel name has a `partition_key=` option. Without that option, the key in the parsed
+/// channel must not be used, because the parser's default ignores the database's key rule.
 fn has_key_option(name: &[u8], stream_id: &StreamId) -> bool {
     const OPTION: &[u8] = b"partition_key=";
     let options = name.get(b"es:stream:".len() + stream_id.as_bytes().len()..).unwrap_or_default();

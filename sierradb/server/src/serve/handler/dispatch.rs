@@ -21,7 +21,7 @@ use crate::serve::shared::Shared;
 
 /// The data that a command accesses, computed once and used for both ordering and dispatch.
 pub(crate) enum Target {
-    /// An append with this key, to this partition.
+    /// An append, with its partition key and the partition that it writes to.
     Append(AppendKey, PartitionId),
     /// The commands queued since `MULTI`, and the partition of their appends, if any.
     Transaction(Box<Multi>, Option<PartitionId>),
@@ -91,7 +91,7 @@ pub(crate) fn run(caller: &mut Caller<'_>, command: AnyCommand, target: Target) 
     if Profile::of(&command).is_audited {
         super::audit::log(caller, &command);
     }
-    // The lint above reports a new variant that is missing here.
+    // The `wildcard_enum_match_arm` lint fails if a new `AnyCommand` variant has no arm here.
     match command {
         AnyCommand::Base(command) => run_base(caller, command, target),
         AnyCommand::EScanFields(command) => at_one(caller, &target, |it, at| {

@@ -1,4 +1,5 @@
-//! Explains a duplicate event id: which stored event has it, and which fields differ.
+//! Adds details to a duplicate event id error: which stored event has the id, and in which fields the request differs
+//! from it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -26,7 +27,8 @@ pub(crate) struct Given {
 }
 
 impl Given {
-    /// Returns `None` if the client supplied no event id, because then no duplicate is possible.
+    /// Keeps a copy of the events that have client-supplied ids. Returns `None` if there are none, because generated
+    /// ids cannot be duplicates.
     pub(super) fn of(
         shared: &Arc<Shared>,
         user: Option<&Arc<User>>,
@@ -82,7 +84,8 @@ fn differences(stored: &EventRecord, sent: &WriteEvent, partition_key: Uuid) -> 
         ("stream id", stored.stream_id == sent.stream_id.as_bytes()),
         ("event name", stored.event_name == sent.event_name.as_bytes()),
         ("timestamp", sent.timestamp_ms.is_none_or(|sent| sent == time)),
-        // Erased content is not compared, so that the reply cannot confirm a guess.
+        // Do not compare the content of an erased event, so that a client cannot use this error to confirm a guess of
+        // that content.
         ("payload", stored.is_erased() || stored.payload == sent.payload),
         ("metadata", stored.is_erased() || stored.metadata == sent.metadata),
         ("tags", stored.is_erased() || stored.tags().eq(tags)),

@@ -81,7 +81,8 @@ fn one_more(caller: &mut Caller<'_>) -> Result<(), Refusal> {
     Err(Refusal::TooManySubscriptions { limit: MAX_SUBSCRIPTIONS })
 }
 
-/// Runs `EACK`. Any connection to this node may acknowledge for a pub/sub channel.
+/// Runs `EACK`. The events of a pub/sub subscription may be acknowledged from any connection to this node, not only
+/// from the subscriber's connection.
 pub(crate) fn acknowledge(caller: &Caller<'_>, command: EAck) -> Reply {
     let EAck { subscription_id, cursor } = command;
     let done = match caller.subscriptions.acknowledge(subscription_id, cursor) {

@@ -1,4 +1,5 @@
-//! `EGROUP`: finds the group, checks the permissions of its filter, and builds the replies.
+//! `EGROUP`: looks up the consumer group, checks that the user may read the streams that its filter selects, and builds
+//! the replies.
 
 use std::sync::Arc;
 
@@ -129,7 +130,7 @@ impl Request {
         rights::judge_filter(&self.shared.io, &self.user, &group.create.filter)
     }
 
-    /// Checks the permissions like `judge`, and records a denial in `ACL LOG`.
+    /// Checks that the user may read the streams that the group's filter selects, and records a denial in `ACL LOG`.
     fn permit(&self, group: &Definition) -> Result<(), Refusal> {
         self.judge(group).inspect_err(|refusal| {
             let spec = AnyCommand::from(EGroup::Help).spec();

@@ -20,8 +20,8 @@ use crate::serve::subscription::lag;
 /// The Redis version whose conventions the server follows. Clients use it to detect features.
 const REDIS_VERSION: &str = "7.4.0";
 
-/// How long INFO waits for the streams to be counted, which reads index files after a restart. Then it leaves the number
-/// out, because health checks and scrapers must not wait. The next request continues the count.
+/// How long `INFO` waits for the stream count, which must be read from index files after a restart. On timeout, `INFO`
+/// omits the count, because health checks and scrapers must not wait. The next request resumes counting.
 const STREAM_COUNT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The sections of `INFO`, in output order.
@@ -57,7 +57,8 @@ pub(crate) fn info(caller: &Caller<'_>, sections: &[Bytes]) -> Work {
         let stats = shared.database.local().stats();
         let report = Report { shared: &shared, now, usage, stats, streams };
         let mut text = report.text(&asked);
-        // This section reads from the store, so it is built after the cache statistics.
+        // Build the `Subscribers` section last, so that its reads from the store do not affect the cache statistics in
+        // this reply.
         if asked.includes("Subscribers") {
             subscribers(&shared, &mut text).await;
         }
@@ -329,7 +330,7 @@ impl Report<'_> {
         text.line("throttled", metrics.throttled.get());
     }
 
-    /// Returns how many buckets this node leads and how many it holds.
+    /// Returns the number of buckets that this node leads, and the number of buckets of which it has a replica.
     fn shares(&self) -> (u64, u64) {
         let Some(node) = self.shared.database.node() else {
             let all = self.shared.database.bucket_count().into();

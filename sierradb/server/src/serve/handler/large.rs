@@ -46,9 +46,10 @@ pub(crate) fn append(
     })
 }
 
-/// Generates ids for the events that have none, and returns a function that hands them out.
+/// Generates ids for the events that have none, and returns a closure that yields them in order.
 ///
-/// They are drawn in advance, so that the ids of a connection do not depend on the timing of another thread.
+/// The ids are generated up front, so that a connection's ids do not depend on the timing of the thread that builds the
+/// append.
 pub(super) fn draw_ids<'a>(
     caller: &mut Caller<'_>,
     drafting: Drafting,
@@ -60,7 +61,7 @@ pub(super) fn draw_ids<'a>(
     Box::new(move || ids.next().expect("as many were drawn as are needed"))
 }
 
-/// Runs `begin` on another thread, and replies when the append has ended.
+/// Returns work that runs `begin` on another thread to build and queue the append, and then awaits the append's result.
 pub(super) fn start(
     caller: &Caller<'_>,
     partition: PartitionId,

@@ -1,7 +1,7 @@
-//! Runs a read within the server's output budget.
+//! Runs a read within the server's memory budget for unsent output.
 //!
-//! If the budget is exhausted, the read is retried once it is the oldest request of its connection and the budget has
-//! granted the size that its [`Meter`] measured.
+//! If the budget is exhausted, the read's [`Meter`] only measures the reply's size. The read is retried once it is the
+//! oldest request of its connection and that much memory has been reserved.
 
 use std::fmt;
 
@@ -52,7 +52,8 @@ pub(crate) async fn measured(budget: OutputBudget, read: impl LongRead) -> Reply
     })))
 }
 
-/// Asks for the memory of a finished reply. Without that memory the read is retried, and the result is never sent.
+/// Reserves output memory for a finished reply. If none is available, returns a placeholder that is never sent, because
+/// the read will be retried.
 pub(super) fn admit(meter: &mut Meter, reply: Result<Reply, Refusal>) -> Reply {
     match reply {
         Ok(reply) if meter.allows(reply.held_bytes()) => reply,

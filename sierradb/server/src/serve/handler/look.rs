@@ -20,7 +20,7 @@ pub(crate) fn describe(caller: &Caller<'_>, partition: PartitionId, command: ESI
         let Some(last) = edge(&database, partition, &stream_id, Direction::Backward).await? else {
             return Ok(Value::Null);
         };
-        // There is a last event, so there is a first.
+        // The stream is not empty, so this read finds its first event.
         let first = edge(&database, partition, &stream_id, Direction::Forward).await?;
         let first = first.as_ref().unwrap_or(&last);
         let info = StreamInfo {
@@ -34,14 +34,15 @@ pub(crate) fn describe(caller: &Caller<'_>, partition: PartitionId, command: ESI
             last_event_name: last.event_name.clone(),
             last_partition_sequence: last.partition_sequence,
         };
-        // Events may have been appended and trimmed since the last one was read.
+        // Clamp `first_version`, because more events may have been appended and trimmed since `last` was read.
         let first_version =
             database.first_version(partition, &stream_id).await?.min(last.stream_version + 1);
         Ok(Value::collect(|sink| info.write_from(first_version, sink)))
     })
 }
 
-/// Runs `MEMORY USAGE`. The estimate is the number of visible events times the average size of the newest ones.
+/// Runs `MEMORY USAGE`. The estimate is the stream's number of untrimmed events times the average size of a sample of
+/// its newest events.
 pub(crate) fn memory_usage(
     caller: &Caller<'_>,
     partition: PartitionId,

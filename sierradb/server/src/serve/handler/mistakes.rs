@@ -13,7 +13,7 @@ use super::Caller;
 use crate::base::limits::MISTAKE_WARNING_INTERVAL;
 use crate::base::prose;
 
-/// When the log last reported each kind of mistake.
+/// The time of the last warning for each kind of likely client mistake, used to rate-limit those warnings.
 #[derive(Debug, Default)]
 pub(crate) struct Mistakes {
     wildcard: Reported,
@@ -25,7 +25,8 @@ pub(crate) struct Mistakes {
 struct Reported(Mutex<Option<Mono>>);
 
 impl Reported {
-    /// Whether the mistake is to be reported now. If so, it counts as reported.
+    /// Returns whether enough time has passed to log this warning again. If so, records `now` as the time of the last
+    /// warning.
     fn is_due(&self, now: Mono) -> bool {
         let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let is_due = last.is_none_or(|last| now.since(last) >= MISTAKE_WARNING_INTERVAL);
@@ -36,7 +37,7 @@ impl Reported {
     }
 }
 
-/// Warns of a wildcard in the filter of a group.
+/// Logs a warning if a new consumer group's filter contains `*`, which is matched literally.
 pub(super) fn check_group(create: &GroupCreate) {
     let mut values = create.filter.alternatives.iter().flat_map(values_of);
     if let Some((option, value)) = values.find(|(_, value)| prose::has_wildcard(value)) {
@@ -45,7 +46,8 @@ pub(super) fn check_group(create: &GroupCreate) {
     }
 }
 
-/// Warns of a wildcard in the conditions of a write, which would then always hold.
+/// Logs a warning if a `CHECK` condition contains `*`. It is matched literally, so the condition would probably never
+/// reject a write.
 pub(super) fn check_conditions(caller: &Caller<'_>, conditions: &[Condition]) {
     let selectors = conditions.iter().filter_map(|condition| match condition {
         Condition::Absent { selector, .. } => Some(selector),
@@ -54,7 +56,7 @@ pub(super) fn check_conditions(caller: &Caller<'_>, conditions: &[Condition]) {
     check_selectors(caller, selectors);
 }
 
-/// Warns of a wildcard in a filter.
+/// Logs a warning if a filter value contains `*`, which is matched literally.
 pub(super) fn check_selectors<'a>(
     caller: &Caller<'_>,
     selectors: impl Iterator<Item = &'a Selector>,
@@ -62,7 +64,8 @@ pub(super) fn check_selectors<'a>(
     check_values(caller, selectors.flat_map(values_of));
 }
 
-/// Warns of a wildcard in the value of an option. The value stays out of the log, because a tag can be personal data.
+/// Logs a warning if an option's value contains `*`. The value itself is not logged, because a tag can be personal
+/// data.
 pub(super) fn check_values<'a>(
     caller: &Caller<'_>,
     mut values: impl Iterator<Item = (&'static str, &'a Bytes)>,
@@ -80,7 +83,8 @@ pub(super) fn check_values<'a>(
     }
 }
 
-/// Warns of `TAG <tag>` after an event of `EMAPPEND`, which is stored as another event.
+/// Logs a warning if an `EMAPPEND` contains `TAG <tag>`. The command has no such option, so it stores an extra event in
+/// a stream named `TAG`.
 pub(super) fn check_emappend(caller: &Caller<'_>, command: &EMAppend) {
     if command.events.iter().skip(1).any(|event| event.stream_id.as_bytes() == b"TAG")
         && caller.shared.mistakes.tag_as_stream.is_due(caller.now)
@@ -94,7 +98,8 @@ pub(super) fn check_emappend(caller: &Caller<'_>, command: &EMAppend) {
     }
 }
 
-/// Warns of a filter option in a list of streams, which is read as another stream.
+/// Logs a warning if a list of stream ids contains a filter keyword such as `NAME`, which the command treats as another
+/// stream id.
 pub(super) fn check_streams(caller: &Caller<'_>, command: &str, streams: &ESub) {
     let mut ids = streams.sources.iter().skip(1).map(|it| it.stream_id.as_str());
     if let Some(option) = ids.find(|id| ["NAME", "PREFIX", "TAG", "SINCE"].contains(id))

@@ -45,7 +45,8 @@ struct Find {
 }
 
 impl Find {
-    /// Returns an event that has the requested id and that the user may read. Other events are treated as missing.
+    /// Returns an event that has the requested id and that the user may read. Events that the user may not read are
+    /// treated as missing.
     async fn find(&self) -> Result<Option<EventRecord>, ReadError> {
         let Shared { io, database, .. } = &*self.shared;
         match (database.read_event(self.command.event_id).await?, &self.user) {
@@ -73,7 +74,7 @@ impl Find {
             let refusal = Refusal::EventDenied { user: user.name.clone() };
             denials.request(io, &self.client, Command::EGet(self.command).spec(), &refusal);
         }
-        // Some of the places may hold trimmed events.
+        // Try each location in turn, because the event at a location may be trimmed.
         for place in places {
             let (sequence, mut events) = (place.partition_sequence, Vec::<EventRecord>::new());
             let range = ReadRange { end: sequence, ..ReadRange::from(sequence, 1) };
@@ -106,7 +107,7 @@ impl LongRead for Find {
     }
 }
 
-/// Starts an `ESCAN`. With `fields`, the reply has rows instead of event maps.
+/// Starts an `ESCAN`. With `fields`, each event in the reply is an array of the selected values instead of a map.
 pub(crate) fn stream(
     caller: &Caller<'_>,
     partition: PartitionId,
@@ -153,7 +154,8 @@ fn range_of(caller: &Caller<'_>, range: Range, is_reversed: bool, count: u64) ->
     }
 }
 
-/// A scan of at most `count` events. It runs on another thread if it is long and several connections scan.
+/// Starts a scan that is expected to read at most `count` events. A long scan runs on another thread if other
+/// connections are scanning too.
 fn scan(
     caller: &Caller<'_>,
     source: Source,
@@ -173,7 +175,7 @@ fn scan(
         hides_trimmed: mutant_flag!(caller.shared.io, trimmed_not_reported),
     };
     let is_shared = caller.shared.last_scan.is_shared_by(caller.client.id);
-    // Without a box, every enclosing future would be as large as this one.
+    // Box the large scan future, so that it does not enlarge the futures that enclose it.
     let reply = Box::pin(measured(caller.shared.output.clone(), scan));
     if count < LONG_SCAN_EVENTS || !is_shared {
         return Work::Read { future: reply, partition };

@@ -1,12 +1,12 @@
 //! ESEEK and EPSEEK: find the first event at or after a timestamp.
 //!
 //! Client-supplied timestamps need not be monotonic, so all events before the result must be read once. They are read
-//! on another thread in fixed-size runs, and the latest timestamp up to each run is [cached](crate::read::times). A later
-//! search reads only one run, and the events appended since.
+//! on another thread in fixed-size chunks (runs), and the highest timestamp up to the end of each run is
+//! [cached](crate::read::times). A later search reads only one run, plus any events that are not cached yet.
 //!
-//! The cached times include trimmed events, so they stay valid after a trim or its undo. A second pass then continues
-//! from the event that was found to the first visible one that is late enough. That pass also skips the streams that
-//! the user may not read, so the reply never depends on their times.
+//! This first pass includes trimmed events, so the cache stays valid after a trim or its undo. A second pass continues
+//! from the first pass's result to the first untrimmed event at or after the timestamp. The second pass also skips
+//! streams that the user may not read, so the reply reveals nothing about their timestamps.
 
 use std::sync::Arc;
 
@@ -54,7 +54,7 @@ fn seek(caller: &Caller<'_>, searched: Searched, time_ms: u64, reader: Option<Ar
     Work::Read { future, partition: Some(partition) }
 }
 
-/// Returns the position of the first event at or after `time_ms`, reading one run at a time.
+/// Returns the position of the first event at or after `time_ms`, reading at most `TIME_RUN_EVENTS` events at a time.
 async fn find(
     shared: &Shared,
     searched: Searched,
@@ -92,7 +92,7 @@ async fn find(
     }
 }
 
-/// Examines up to `count` more events, stopping at the end of the current run.
+/// Examines up to `count` more events, stopping at the next position that is a multiple of `TIME_RUN_EVENTS`.
 async fn look_on(
     database: Store,
     (partition, subject): Searched,
@@ -114,7 +114,7 @@ struct Look {
     by_version: bool,
     /// The user whose permissions filter the events, or `None` if all searched events are readable.
     reader: Option<Arc<User>>,
-    /// Whether this is the first pass, which also looks at trimmed events and at those that the user may not read.
+    /// Whether this is the search's first pass, which includes trimmed events and events that the user may not read.
     with_trimmed: bool,
     time_ms: u64,
     /// The position after the last examined event.

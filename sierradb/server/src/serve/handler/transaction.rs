@@ -31,7 +31,8 @@ pub(crate) fn discard(caller: &mut Caller<'_>) -> Reply {
     }
 }
 
-/// Returns the target of an `EXEC`. The transaction is removed from the connection even if it is refused.
+/// Takes the open transaction from the connection for `EXEC`, and returns it as a dispatch `Target`. The transaction
+/// ends even if `EXEC` is refused.
 pub(crate) fn taken(state: &mut SessionState) -> Target {
     let Some(mut multi) = state.multi.take() else {
         return Target::Refused(Refusal::WithoutMulti { command: "EXEC" });

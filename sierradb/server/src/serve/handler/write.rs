@@ -65,7 +65,7 @@ pub(super) fn run(
     }
 }
 
-/// A write whose key is known.
+/// An `EWRITE` request whose partition key has been resolved.
 struct Write {
     key: AppendKey,
     drafting: Drafting,
@@ -89,11 +89,13 @@ impl Write {
         Ok(Begun { pending, answer, given })
     }
 
-    /// Gives each event the id that follows from the write id. From here on, these count as ids that the client gave.
+    /// Derives each event's id from the write id, if there is one. Later steps treat the derived ids as
+    /// client-supplied.
     fn derive_ids(&mut self, key: Uuid) {
         let Some(write_id) = &self.command.write_id else { return };
         for (position, written) in self.command.events.iter_mut().enumerate() {
-            // A transaction with more events is refused before its ids are compared.
+            // Saturating is safe: a transaction with more than `u16::MAX` events is refused before it is checked for
+            // duplicate ids.
             let position = u16::try_from(position).unwrap_or(u16::MAX);
             written.event.event_id = Some(id::event_id_of_write(key, write_id, position));
         }

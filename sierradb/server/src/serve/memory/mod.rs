@@ -3,13 +3,14 @@
 //! - [`budget`] counts the bytes of appends that are in flight or queued for `EXEC`.
 //! - `base::filters` counts the bytes of the large filters of subscriptions and reads.
 //! - [`uploads`] hands out slots for large requests that are still being received.
-//! - [`slow_clients`] disconnects clients that hold an upload slot or output memory without making progress. The output budget
-//!   itself is `OutputBudget` in `sierradb_net`.
+//! - [`slow_clients`] disconnects clients that hold an upload slot or output memory without making progress. The output
+//!   budget itself is `OutputBudget` in `sierradb_net`.
 //!
-//! A limit normally causes backpressure: the server stops reading from a socket until memory is free. Commands queued for `EXEC`
-//! and large filters are refused instead, because their clients may hold that memory for ever.
+//! A limit normally causes backpressure: the server stops reading from a socket until memory is free. Commands queued
+//! for `EXEC` and large filters are refused instead, because their clients may never release that memory.
 //!
-//! Invariant: a stalled client is disconnected only while the memory that it holds is short.
+//! Invariant: a stalled client is disconnected only if the server is running out of the resource that the client
+//! occupies.
 
 pub(crate) mod budget;
 pub(crate) mod slow_clients;

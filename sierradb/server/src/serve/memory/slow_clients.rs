@@ -23,8 +23,8 @@ pub(crate) struct SlowClients {
 struct Moved(BTreeMap<u64, (u64, Mono)>);
 
 impl Moved {
-    /// Returns the clients whose `bytes` count has not changed for `patience`. Clients for which it is `None` are
-    /// exempt.
+    /// Returns the clients whose byte counter, as read by `bytes`, has not changed for the duration `patience`. Clients
+    /// for which `bytes` returns `None` are ignored.
     fn still(
         &mut self,
         shared: &Shared,

@@ -19,7 +19,7 @@ use crate::base::limits::{
     MAX_UPLOAD_BYTES, MEDIUM_REQUEST_BYTES, MEDIUM_REQUESTS, OWN_REQUEST_BYTES,
 };
 
-/// The upload slots of a node.
+/// The node's upload slots: permits that limit how many medium and large requests are received concurrently.
 #[derive(Debug)]
 pub(crate) struct Uploads {
     medium: Arc<Semaphore>,

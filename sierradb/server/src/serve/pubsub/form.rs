@@ -14,9 +14,11 @@ use crate::serve::pubsub::json;
 pub(crate) enum Form {
     /// Frames of ESUB and EPSUB.
     Push(PushKind),
-    /// Messages of this channel. With a window they name the subscription, so that it can be acknowledged.
+    /// Pub/sub messages of the channel `name`. With `has_window`, each message includes the subscription id and cursor
+    /// that `EACK` needs.
     Channel { name: Bytes, has_window: bool },
-    /// Messages of all channels that match a glob, under the name that the client gave it.
+    /// Pub/sub messages of all channels that match `glob`. `name` is the pattern as the client sent it, including any
+    /// options.
     Pattern { name: Bytes, glob: Bytes },
 }
 
@@ -29,8 +31,8 @@ impl Form {
         }
     }
 
-    /// Returns the dialect of this form's frames on a connection that uses `dialect`. Pub/sub on RESP2 always uses
-    /// plain RESP2.
+    /// Returns the RESP dialect for this subscription's frames on a connection that uses `dialect`. Pub/sub treats
+    /// `Resp2Unasked` as plain RESP2.
     pub(crate) fn dialect(&self, dialect: Dialect) -> Dialect {
         match self {
             Self::Channel { .. } | Self::Pattern { .. } => of_channels(dialect),
@@ -84,7 +86,7 @@ impl Form {
     }
 }
 
-/// The dialect of pub/sub for a connection that speaks `dialect`.
+/// Returns the RESP dialect for pub/sub messages on a connection that uses `dialect`.
 pub(crate) fn of_channels(dialect: Dialect) -> Dialect {
     match dialect {
         Dialect::Resp2 | Dialect::Resp2Unasked => Dialect::Resp2,

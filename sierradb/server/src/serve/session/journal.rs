@@ -1,8 +1,8 @@
-//! Records each request and its outcome in the ring `ops`, if `debug.op_log_bytes` is set.
+//! Records each request and its outcome in the request log for debug bundles, if `debug.op_log_bytes` is set.
 //!
-//! Each line has enough for a replay: the arrival time, arguments, outcome and assigned positions. Payloads and
-//! metadata are recorded only by length and hash. Commands that touch no events are recorded only by name, so passwords
-//! never appear. Tags and conditions are only counted, and write ids are left out.
+//! Each line has enough to replay the request: the arrival time, arguments, outcome and assigned positions. Payloads
+//! and metadata are recorded only by length and hash. Commands that touch no events are recorded only by name, so
+//! passwords never appear. Tags and conditions are only counted, and write ids are left out.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

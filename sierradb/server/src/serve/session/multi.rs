@@ -38,7 +38,8 @@ pub(crate) struct Queued {
     pub(crate) what: What,
 }
 
-/// The data that a queued command keeps besides its events.
+/// The kind of a queued command, with the data needed to build its reply. Its events are stored separately, in
+/// `Multi::events`.
 pub(crate) enum What {
     /// An `EAPPEND`.
     One,
@@ -48,7 +49,8 @@ pub(crate) enum What {
     Other(Box<AnyCommand>),
 }
 
-/// A guard for the queue's share of the append budget and its length in `CLIENT LIST`. Dropping it clears both.
+/// Tracks the append budget that a `MULTI` queue has reserved. Dropping it releases that budget and resets the queue
+/// length shown in `CLIENT LIST`.
 struct QueueGuard {
     shared: Arc<Shared>,
     client: Arc<Client>,

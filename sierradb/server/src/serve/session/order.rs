@@ -62,7 +62,7 @@ pub(crate) enum Work {
         pending: PendingAppend,
         /// The target partition.
         partition: PartitionId,
-        /// The size as counted for the transaction limit.
+        /// The append's size, calculated in the same way as for the transaction size limit.
         size_bytes: usize,
         /// The format of the reply.
         answer: Answer,
@@ -75,7 +75,7 @@ pub(crate) enum Work {
         future: Fut<'static, Reply>,
         /// The target partition.
         partition: PartitionId,
-        /// The size as counted for the transaction limit.
+        /// The append's size, calculated in the same way as for the transaction size limit.
         size_bytes: usize,
     },
     /// An in-flight read.
@@ -120,7 +120,7 @@ struct Slot {
 #[derive(Default)]
 pub(crate) struct Order {
     slots: VecDeque<Slot>,
-    /// Number of the first slot.
+    /// The number of the slot at the front of `slots`. Slots are numbered consecutively in request order.
     first: u64,
     /// The numbers of the slots that have a future to poll.
     reads: Vec<u64>,
@@ -154,7 +154,8 @@ impl Order {
         self.append_bytes
     }
 
-    /// Whether a request that touches `touches` may start now.
+    /// Returns whether a request with the given data access can start now, without exceeding a limit or conflicting
+    /// with requests in flight.
     pub(crate) fn admits(&self, touches: Touches) -> bool {
         if self.slots.len() >= MAX_REQUESTS_IN_FLIGHT || self.held_bytes >= MAX_HELD_REPLY_BYTES {
             return false;
@@ -164,7 +165,8 @@ impl Order {
             Touches::Write(partition) => {
                 self.reads.is_empty() || !self.works().any(|work| work.reads(partition))
             }
-            // A read may do all of its work as it starts, so it must wait if this turn's read budget is spent.
+            // A cached read does all its work when it starts, so it must wait if the connection has spent its read
+            // budget and has to yield.
             Touches::Read(partition) => {
                 !self.is_turn_over()
                     && self.reads.len() < MAX_ACTIVE_READS
@@ -213,8 +215,8 @@ impl Order {
                 if let (Err(AppendError::Duplicate { event_id, .. }), Some(given)) =
                     (&result, given.take())
                 {
-                    // Turn the slot into a read that looks up the duplicate for the error message. It stays first, and
-                    // is polled in the next turn.
+                    // Replace the failed append with a read that fetches the stored event for the duplicate id error.
+                    // The slot remains at the front of the queue, and is polled on the next wake-up.
                     let (partition, future) = (*partition, given.refuse(*event_id, *partition));
                     *work = Work::Read { future: Box::pin(future), partition: Some(partition) };
                     self.reads.insert(0, self.first);
@@ -245,7 +247,7 @@ impl Order {
         self.turn_bytes >= MAX_TURN_READ_BYTES
     }
 
-    /// Polls the in-flight reads until the [turn is over](Self::is_turn_over).
+    /// Polls the in-flight reads, stopping early if the [read budget is spent](Self::is_turn_over).
     pub(crate) fn poll_reads(&mut self, context: &mut Context<'_>) {
         if self.reads.is_empty() {
             return;

@@ -26,8 +26,8 @@ pub(crate) struct SessionState {
     pub(crate) dialect: Dialect,
     /// The authenticated user, or `None` if a login is still required.
     pub(crate) user: Option<Arc<User>>,
-    /// The [generation](crate::services::users::Users::generation) of the user table from which `user` was read, or an earlier
-    /// one.
+    /// The [generation](crate::services::users::Users::generation) of the user table just before `user` was looked up.
+    /// If the table's generation differs, `user` may be outdated.
     pub(crate) generation: u64,
     /// Whether replies are sent.
     pub(crate) replies: ReplyMode,

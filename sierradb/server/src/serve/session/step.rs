@@ -55,8 +55,9 @@ pub(crate) struct Session {
     is_alone: bool,
     /// Whether the connection is closing and accepts no further requests.
     is_closing: bool,
-    /// The slot of the last request that relies on the client's [lasting](crate::base::clients::Named::lasting) users, while
-    /// there are any.
+    /// The reply slot number of the latest long-lived request, such as a subscription, blocking read or transaction.
+    /// The client's [lasting](crate::base::clients::Named::lasting) users are kept at least until that request is
+    /// answered. `None` once they are cleared.
     last_lasting: Option<u64>,
     /// The most recently started command.
     ran: Option<&'static Spec>,
@@ -106,7 +107,8 @@ impl Session {
         self.subscriptions.end_all();
     }
 
-    /// Whether all subscriptions have sent their last frame; if not, `context` is woken when one has.
+    /// Returns whether all subscriptions have sent their last frame. If not, `context` is woken when the next
+    /// subscription ends.
     pub(crate) fn subscriptions_ended(&mut self, context: &Context<'_>) -> bool {
         self.subscriptions.lane().wake_at_end(context); // register first, to avoid a lost wake-up
         self.subscriptions.count() == 0
@@ -169,7 +171,8 @@ impl Session {
         self.unread = Some(Unread { command: Box::pin(command), name, received: now });
     }
 
-    /// Resumes the request in `unread` once the other thread has finished with it. Returns whether it was resumed.
+    /// Resumes the request in `unread` once another thread has parsed it or hashed its password. Returns whether it was
+    /// resumed.
     fn take_long(&mut self, context: &mut Context<'_>) -> bool {
         let Some(unread) = &mut self.unread else { return false };
         let Poll::Ready(command) = unread.command.as_mut().poll(context) else { return false };
@@ -208,7 +211,7 @@ impl Session {
         }
     }
 
-    /// Starts a request, or lets it wait for those before it.
+    /// Starts a request, or stores it in `waiting` if earlier requests must finish first.
     fn admit(&mut self, command: AnyCommand, now: Mono) {
         let target = match command {
             AnyCommand::Base(Command::Exec) => handler::transaction::taken(&mut self.state),
@@ -258,8 +261,8 @@ impl Session {
 
     fn refuse(&mut self, command: &AnyCommand) -> Option<Refusal> {
         let spec = command.spec();
-        // Register before checking permissions, so that either a concurrent change of users sees this connection, or
-        // this request sees the change.
+        // Record the user of a long-lived request before checking its permissions. A concurrent ACL change then either
+        // finds this connection in order to close it, or is visible to the permission check below.
         if Profile::of(command).lasts && self.is_authenticated() {
             self.last_lasting = Some(self.order.next_number());
             self.client.named(|named| {
@@ -267,7 +270,8 @@ impl Session {
                 named.has_followed |= !matches!(command, AnyCommand::Base(Command::Multi));
             });
         } else if self.state.multi.is_some() {
-            // An EXEC may wait behind other requests, and its queued commands are not checked again.
+            // Keep the transaction's user recorded until this request is answered: an `EXEC` may wait behind other
+            // requests, and the permissions of its queued commands are not checked again.
             self.last_lasting = Some(self.order.next_number());
         }
         self.follow_users();
@@ -289,7 +293,8 @@ impl Session {
         None
     }
 
-    /// Lets the connection survive a change of its user again, once nothing runs on permissions that were checked earlier.
+    /// Clears the connection's `lasting` users once it has no subscription, blocking read or transaction left. From
+    /// then on, reducing its user's permissions does not close the connection.
     fn end_lasting(&mut self) {
         if self.last_lasting.is_some_and(|number| self.order.is_answered(number))
             && self.state.multi.is_none()
@@ -301,8 +306,9 @@ impl Session {
         }
     }
 
-    /// Reloads the connection's user if the users have changed. A connection that deleted or restricted its own user is
-    /// closed here, under the same rules by which the change closes other connections.
+    /// Reloads the connection's user if the users have changed. Closes the connection if its user was deleted, or has
+    /// lost permissions during a subscription or transaction. This covers the connection that made the change; the
+    /// change itself closes other connections.
     fn follow_users(&mut self) {
         let users = &self.shared.users;
         let generation = users.generation();
@@ -326,8 +332,8 @@ impl Session {
         if command.is_some_and(|spec| matches!(spec.name, "EXEC" | "DISCARD"))
             && !mutant!(self.shared.io, denied_exec_keeps_queue)
         {
-            // The client considers the transaction ended. If it stayed open, the next append would be queued and never
-            // stored.
+            // End the transaction even though `EXEC` or `DISCARD` was rejected, because the client considers it ended.
+            // Otherwise the next append would be queued and never stored.
             self.state.multi = None;
         } else if let Some(multi) = &mut self.state.multi {
             multi.spoil(Refusal::Discarded);
@@ -484,7 +490,8 @@ impl Session {
                 self.follow_users();
             }
             match reply {
-                // Held memory is released by a write, which a muted reply does not cause.
+                // Drop a suppressed reply's memory leases now. Leases passed to `hold` are released only by a socket
+                // write, and this reply causes none.
                 Reply::Long(_) if is_muted => {}
                 Reply::Long(long) => long.leases.into_iter().for_each(|it| replies.hold(it)),
                 Reply::Subscribed(prepared) => {

@@ -106,7 +106,7 @@ impl Subscription {
         self.lane.closing.wake();
     }
 
-    /// How many events may be sent now.
+    /// Returns how many more events the flow-control window allows to be sent.
     pub(crate) fn room(&self) -> u64 {
         lock(&self.window).room()
     }
@@ -126,14 +126,14 @@ impl Subscription {
         self.queued.load(Ordering::Acquire)
     }
 
-    /// The first cursor that the client has not acknowledged. For a client that does not use EACK, the first whose frame
-    /// the socket has not taken.
+    /// Returns the first cursor that the client has not acknowledged. If the client does not use `EACK`, returns the
+    /// first cursor whose frame has not been written to the socket.
     pub(crate) fn confirmed_next(&self) -> u64 {
         let written = || self.next_cursor().saturating_sub(self.sender.unwritten_frames() as u64);
         lock(&self.window).acknowledged_next().unwrap_or_else(written)
     }
 
-    /// Moves the acknowledged cursor.
+    /// Acknowledges all events up to and including `cursor`, and wakes the subscription's task.
     pub(crate) fn acknowledge(&self, cursor: u64) -> Result<(), Refusal> {
         lock(&self.window).acknowledge(cursor)?;
         self.acknowledged.notify_one();

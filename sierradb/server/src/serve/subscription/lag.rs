@@ -1,8 +1,10 @@
-//! Measures how far subscriptions are behind. A subscription only records its position, and a scrape or INFO does the rest.
+//! Measures subscription lag. A subscription only records its position; the lag is computed during a metrics scrape or
+//! `INFO`.
 //!
 //! There are two lags. The *unsent* lag counts events that the server has not queued for the client yet. The *consumer*
-//! lag adds those that are queued or sent but not confirmed. An event is confirmed by `EACK` if the subscription has a
-//! window or has ever been acknowledged, and otherwise when the socket takes its frame.
+//! lag also counts events that are queued or sent but not confirmed. If the subscription has a window or has ever
+//! received an `EACK`, only `EACK` confirms an event. Otherwise an event is confirmed when its frame is written to the
+//! socket.
 #![cfg_attr(not(feature = "http"), expect(dead_code, reason = "only metrics show the unsent lag"))]
 
 use std::collections::BTreeMap;
@@ -20,15 +22,15 @@ use crate::read::batch::{SourceBatch, read_on};
 use crate::serve::shared::Shared;
 use crate::serve::subscription::handle::Subscription;
 
-/// Unconfirmed batches whose times a subscription remembers. Beyond that, neighbours are merged, which can only make
-/// the reported age greater.
+/// The maximum number of unconfirmed batches whose timestamps a subscription tracks. At the limit, adjacent batches are
+/// merged, which can overestimate the lag's age but never underestimates it.
 const REMEMBERED_BATCHES: usize = 64;
 
-/// The positions of subscriptions: at most [`LAG_SUBSCRIPTIONS`].
+/// The registry of subscription positions for lag metrics. It tracks at most [`LAG_SUBSCRIPTIONS`] subscriptions.
 #[derive(Debug, Default)]
 pub(crate) struct Positions(Mutex<BTreeMap<Uuid, Arc<Tracked>>>);
 
-/// Keeps one subscription among the [`Positions`] until it is dropped.
+/// A guard for one subscription's entry in [`Positions`]. Dropping it removes the entry.
 pub(crate) struct Position<'a> {
     all: &'a Positions,
     tracked: Arc<Tracked>,
@@ -55,7 +57,7 @@ struct SentBatches(Vec<SentBatch>);
 
 #[derive(Debug, Clone, Copy)]
 struct SentBatch {
-    /// One above the cursor of its last event.
+    /// The cursor of the batch's last event, plus one.
     next_cursor: u64,
     oldest_timestamp_ns: u64,
 }
@@ -67,7 +69,7 @@ pub(crate) struct Lag {
     pub(crate) client_id: u64,
     pub(crate) client_address: SocketAddr,
     pub(crate) unsent_events: u64,
-    /// The age of the next event in the stream or partition that is most behind.
+    /// The age of the oldest unsent event in the stream or partition that has the most unsent events.
     pub(crate) unsent_age: Duration,
     pub(crate) unconfirmed_events: u64,
     /// The age of the oldest batch with an unconfirmed event, or `unsent_age` if that is greater.
@@ -118,7 +120,7 @@ impl Drop for Position<'_> {
 }
 
 impl SentBatches {
-    /// Adds the newest batch. All cursors below `confirmed` are confirmed.
+    /// Records a newly sent batch, and forgets the batches whose cursors are all below `confirmed`.
     fn push(&mut self, batch: SentBatch, confirmed: u64) {
         self.0.drain(..self.0.partition_point(|it| it.next_cursor <= confirmed));
         if self.0.len() == REMEMBERED_BATCHES {
@@ -136,7 +138,8 @@ impl SentBatches {
     }
 }
 
-/// The lags that can be measured within [`LAG_TIMEOUT`].
+/// Measures the lag of each tracked subscription. Subscriptions that are not reached within [`LAG_TIMEOUT`] are
+/// omitted.
 pub(crate) async fn measure(shared: &Shared) -> Vec<Lag> {
     let all = lock(&shared.positions.0).clone();
     let mut lags = Vec::new();
@@ -174,7 +177,7 @@ async fn measure_one(shared: &Shared, tracked: &Tracked) -> Result<Lag, ReadErro
     {
         unsent_age = age(next.timestamp_ns);
     }
-    // This may be above `next_cursor`, if the client has confirmed a part of a batch that is still being queued.
+    // `confirmed` may exceed `next_cursor` if the client has confirmed part of a batch that is still being queued.
     let confirmed = tracked.subscription.confirmed_next();
     Ok(Lag {
         subscription: tracked.subscription.id,
@@ -190,7 +193,7 @@ async fn measure_one(shared: &Shared, tracked: &Tracked) -> Result<Lag, ReadErro
     })
 }
 
-/// The data under these locks stays usable if a thread panics.
+/// Locks `mutex`, ignoring poisoning, because lag data remains usable after a panic.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,14 +1,14 @@
 //! Delivers events to subscribers: `ESUB`, `EPSUB` and the pub/sub channels.
 //!
-//! Each subscription is one [`task`] with a position for each of its streams or partitions (`read::starts`). The task waits until
-//! a partition's watermark passes a position, reads a batch from the store, and queues its frames on the connection. History
-//! and live events take this same path, so there is no handover between them. The [`window`] limits unacknowledged events,
-//! `share` limits memory, and [`turns`] keeps many subscriptions from starving requests.
+//! Each subscription is one [`task`] with a position for each of its streams or partitions (`read::starts`). The task
+//! waits until events are committed at one of those positions, reads a batch from the store, and queues its frames on
+//! the connection. History and live events take this same path, so there is no handover between them. The [`window`]
+//! limits unacknowledged events, `share` limits memory, and [`turns`] keeps many subscriptions from starving requests.
 //!
 //! Invariants:
 //! - The events of a stream or partition are delivered in order, once each, and only after they are committed.
-//! - A position advances only after the frames of its batch are queued. With a filter it also passes the events that did
-//!   not match. It passes trimmed events too, which a subscriber with `PUSH event` is told.
+//! - A position advances only after the frames of its batch are queued. It also advances past events that do not match
+//!   the filter, and past trimmed events. A subscriber with `PUSH event` is notified of skipped trimmed events.
 //! - A slow subscriber falls behind and later reads from the log. It never delays appends.
 
 pub(crate) mod handle;

@@ -42,7 +42,7 @@ impl Subscriptions {
         self.by_id.values().any(|subscription| !subscription.is_over())
     }
 
-    /// Counts the active subscriptions of each form.
+    /// Counts the active event, channel and pattern subscriptions.
     pub(crate) fn counts(&mut self) -> Counts {
         let mut counts = Counts::default();
         if self.count() > 0 {
@@ -77,7 +77,7 @@ impl Subscriptions {
         Ok(())
     }
 
-    /// Whether the channel or glob of `form` is subscribed to.
+    /// Returns whether this connection already subscribes to the channel or pattern in `form`.
     pub(crate) fn has(&self, form: &Form) -> bool {
         self.find(form).is_some()
     }

@@ -37,7 +37,8 @@ const LITTLE_EVENTS: usize = 4;
 const _: () = assert!(LITTLE_EVENTS * FRAME_BYTES + OWN_OUTPUT_BYTES / 4 <= OWN_OUTPUT_BYTES);
 
 impl Share {
-    /// Waits until the share is available. The caller must not hold resources that other subscriptions need.
+    /// Waits until the memory for the next batch is available. The caller must not hold resources that other
+    /// subscriptions need.
     pub(super) async fn wait(
         self,
         shared: &Shared,
@@ -61,8 +62,8 @@ impl Share {
     pub(super) fn batch(&self, output: &OutputBudget) -> (usize, usize) {
         match self {
             Self::Usual if !output.is_short() => {
-                // Read only as much as fits in free memory. A larger batch would be dropped and reread for every few
-                // events sent.
+                // Read only as much as fits in free output memory. A larger batch would get no memory lease, and would
+                // be discarded and read again repeatedly.
                 let half = output.open_bytes() / 2;
                 (
                     (half / FRAME_BYTES).clamp(1, SUBSCRIPTION_BATCH_EVENTS),
@@ -74,8 +75,8 @@ impl Share {
         }
     }
 
-    /// Leases memory for `events` unless they fit in the per-connection allowance. On failure, returns the share to
-    /// wait for.
+    /// Leases output memory for `events`, unless they fit in the per-connection allowance. If no memory is free,
+    /// returns `Err` with the smaller `Share` to use for the retry.
     pub(super) fn lease(
         &self,
         shared: &Shared,

@@ -1,4 +1,5 @@
-//! The loop of one subscription: wait for the feed, wait for the client, read a batch, send its frames.
+//! The loop of one subscription: wait for new events, wait until the client can accept more, read a batch, and send its
+//! frames.
 
 use std::sync::Arc;
 
@@ -222,7 +223,8 @@ async fn deliver(
             subscription.sender.send(frame, lease.clone()).await?;
             subscription.queued(cursor);
         }
-        // A pattern reads all events, but sends only those that match.
+        // Count sent events by cursors, not by batch size, because a pattern subscription sends only the events that
+        // match.
         shared.metrics.events_sent.add(subscription.next_cursor() - first_cursor);
         if let Some(position) = &position {
             position.advance(turn.source(), &batch);
@@ -233,10 +235,11 @@ async fn deliver(
     }
 }
 
-/// Probes the end of each caught-up source, and fails if corruption hides later events.
+/// Tries to read past the end of each caught-up stream or partition, and fails if corruption hides later events.
 ///
-/// With several sources, those that have not advanced are skipped, so that they cannot fail the others. No new events
-/// are missed, because a corrupt log accepts no appends.
+/// If there are several sources, a source that is still at its start position is not probed, so that its corruption
+/// does not end the subscription for the healthy sources. No new events are missed, because a corrupt log accepts no
+/// appends.
 async fn look_for_damage(
     shared: &Shared,
     sources: &Sources,
@@ -256,8 +259,9 @@ async fn look_for_damage(
     Ok(())
 }
 
-/// Notifies the client of sources that start beyond their next event, which deliver nothing until they reach that
-/// position. Pub/sub channels with such a start are refused earlier.
+/// Sends an `ahead` frame for streams or partitions whose requested start position is beyond their end. They deliver
+/// nothing until they reach that position. Pub/sub channels need no such frame, because `SUBSCRIBE` refuses such a
+/// start.
 async fn tell_ahead(
     shared: &Shared,
     subscription: &Subscription,
@@ -275,7 +279,7 @@ async fn tell_ahead(
     subscription.sender.send(frame, None).await
 }
 
-/// Waits until the client has read enough of what was sent before.
+/// Waits until the connection's push queue has room, and counts the wait in the `throttled` metric.
 async fn wait_for_room(shared: &Shared, subscription: &Subscription) -> Result<(), PushClosed> {
     let room = std::pin::pin!(subscription.sender.room());
     match futures_util::future::select(room, std::future::ready(())).await {

@@ -1,6 +1,7 @@
-//! How far a subscription has sent and how far its client has acknowledged.
+//! Flow control for a subscription: tracks which events have been sent and which have been acknowledged.
 //!
-//! Cursors count the event frames of one subscription from 0. Both positions are exclusive.
+//! Cursors number the event frames of one subscription from 0. `sent_next` is the first unsent cursor, and `acked_next`
+//! the first unacknowledged cursor.
 //! Invariants: `acked_next <= sent_next`, and with a limit they are at most `limit` apart.
 
 use sierradb_protocol::Refusal;
@@ -27,12 +28,13 @@ impl Window {
         }
     }
 
-    /// One above the acknowledged cursor. `None` for a client that has no window and has never acknowledged.
+    /// Returns the first unacknowledged cursor, or `None` if the subscription has no window limit and the client has
+    /// never sent `EACK`.
     pub(crate) fn acknowledged_next(&self) -> Option<u64> {
         (self.limit.is_some() || self.acked_next > 0).then_some(self.acked_next)
     }
 
-    /// Takes the next cursor for an event that is sent now; there must be room.
+    /// Allocates the cursor for an event that is about to be sent. Panics if the window is full.
     pub(crate) fn send(&mut self) -> u64 {
         assert!(self.room() > 0, "an event is sent only into an open window");
         let cursor = self.sent_next;

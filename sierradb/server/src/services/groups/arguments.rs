@@ -1,4 +1,4 @@
-//! Compares and measures the arguments of `EGROUP CREATE`.
+//! Compares the arguments of two `EGROUP CREATE` requests, and estimates the memory that a request's arguments use.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +18,8 @@ pub(super) fn starts(
     EPSub { partitions, from, window: None, push: PushKind::default() }.starts(partition_count)
 }
 
-/// The options in which two requests differ. The order of values and alternatives does not count, and neither do repeats.
+/// Returns the names of the options in which two `EGROUP CREATE` requests differ. The order of filter values and
+/// alternatives is ignored, as are duplicates.
 pub(super) fn differences(
     one: &GroupCreate,
     other: &GroupCreate,
@@ -34,7 +35,7 @@ pub(super) fn differences(
         ("NAME", names),
         ("PREFIX", prefixes),
         ("TAG", tags),
-        // The same values can be divided among the alternatives in another way.
+        // Report `OR` if both filters have the same values, but group them into different alternatives.
         ("OR", !(names || prefixes || tags) && alternatives(one) != alternatives(other)),
         ("SINCE", one.filter.since_ms != other.filter.since_ms),
         ("NOPAYLOAD", one.filter.omits_payload != other.filter.omits_payload),
@@ -51,8 +52,8 @@ fn alternatives(create: &GroupCreate) -> BTreeSet<[BTreeSet<&Bytes>; 3]> {
     selectors.map(|it| [&it.names, &it.prefixes, &it.tags].map(BTreeSet::from_iter)).collect()
 }
 
-/// The bytes that a group counts towards the limit for all filters. A `MAP` can name a partition any number of times, so
-/// entries beyond the number of partitions count too.
+/// Returns the bytes that a group is charged against `GROUP_FILTERS_MAX_BYTES`. `FROM MAP` can list a partition any
+/// number of times, so its entries beyond `partition_count` are charged too.
 pub(super) fn size_bytes(create: &GroupCreate, partition_count: usize) -> usize {
     let surplus = create.from.entries().len().saturating_sub(partition_count);
     filter_bytes(&create.filter) + surplus * FILTER_VALUE_OVERHEAD_BYTES

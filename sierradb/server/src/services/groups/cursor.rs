@@ -1,7 +1,8 @@
-//! The state of one group in one partition, and its rules. This module does no I/O and reads no clock.
+//! The state machine of one consumer group in one partition. This module does no I/O and reads no clock.
 //!
-//! Events reach a worker on two *tracks*. The main track passes all events of the partition, and skips those of parked
-//! streams. The track of a parked stream delivers the skipped events after a retry, until it has reached the main track.
+//! Events reach a worker on two kinds of *track*, each with its own position. The main track moves through all events
+//! of the partition, but skips the events of parked streams. Each parked stream has its own track, which delivers those
+//! skipped events after `EGROUP RETRY`, until it has caught up with the main track.
 
 #[cfg(test)]
 mod tests;
@@ -12,7 +13,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use sierradb_io::Mono;
 
-/// A position on the main track or a parked stream's track, with its delivery failures.
+/// A group's position in a partition or in one parked stream, with the delivery failures at that position.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Position {
     /// The next sequence to process.
@@ -20,13 +21,13 @@ pub(super) struct Position {
     /// The number of failed deliveries of the next event.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) failures: u32,
-    /// The end of the last batch that failed. Events before it are delivered one at a time.
+    /// The first sequence after the last batch that failed. Events before this sequence are delivered one at a time.
     #[serde(default, skip_serializing_if = "is_default")]
     failed_end: u64,
-    /// Whether the next event has failed in a single-event batch.
+    /// Whether delivery of the next event has failed in a batch that contained only that event.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) has_failed_alone: bool,
-    /// The end of the single-event batch that failed.
+    /// The first sequence after the single-event batch that failed.
     #[serde(default, skip_serializing_if = "is_default")]
     alone_end: u64,
 }
@@ -56,7 +57,7 @@ impl Position {
         }
     }
 
-    /// Whether the failures belong to events before `sequence`.
+    /// Returns whether delivery failures are recorded and the failed batch lies entirely before `sequence`.
     pub(super) fn has_failed_before(&self, sequence: u64) -> bool {
         let end = if self.has_failed_alone { self.alone_end } else { self.failed_end };
         self.failures > 0 && self.next < end && end <= sequence
@@ -68,13 +69,13 @@ impl Position {
 pub(super) struct Park {
     /// The stream's events from `position.next` onward are waiting for a retry.
     pub(super) position: Position,
-    /// A lower bound on the stream versions of the waiting events.
+    /// A lower bound on the stream version of the first event that is waiting for a retry.
     pub(super) version: u64,
     pub(super) reason: String,
     pub(super) is_retrying: bool,
 }
 
-/// The events of a delivery.
+/// The end position and event count of a batch that is delivered to a worker.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Batch {
     /// The first sequence after the batch.
@@ -99,7 +100,8 @@ pub(super) struct Lease {
 }
 
 impl Lease {
-    /// A lease from `now` on. If it `repeats` another one, it keeps the time of that first delivery.
+    /// Creates a lease that starts at `now`. For a redelivery, `repeats` is the previous lease, whose `first_began` is
+    /// kept.
     pub(super) fn new(
         number: u64,
         consumer: &str,
@@ -127,7 +129,8 @@ pub(super) struct Cursor {
     pub(super) position: Position,
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) lease: Option<Lease>,
-    /// The number and end position of the last delivery that a worker finished, so that a retried request succeeds.
+    /// The number and end position of the last delivery that a worker finished. It is kept so that a retry of the
+    /// finishing request, such as `EGROUP ACK`, succeeds.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) ended: Option<(u64, u64)>,
     /// The parked streams, by stream id. Each is saved as a separate item in the progress notes.
@@ -136,13 +139,13 @@ pub(super) struct Cursor {
     /// The streams whose parked state has changed since [`Self::take_changed`].
     #[serde(skip)]
     changed: BTreeSet<String>,
-    /// The events that were skipped since the position was last marked for saving.
+    /// The number of events that were skipped without delivery since the position was last marked for saving.
     #[serde(skip)]
     pub(super) skipped: u64,
     /// Whether a batch is being read from the log.
     #[serde(skip)]
     pub(super) is_busy: bool,
-    /// No batch is built before this time, after a read has failed.
+    /// The end of the backoff after a failed log read. No batch is built before this time.
     #[serde(skip)]
     pub(super) not_before: Option<Mono>,
 }
@@ -152,7 +155,7 @@ impl Cursor {
         Self { position: Position::at(next), ..Self::default() }
     }
 
-    /// The position of the track of a parked stream, or else of the main track.
+    /// Returns the position of `stream` if it is parked, and otherwise the group's main position in the partition.
     pub(super) fn track(&mut self, stream: Option<&str>) -> &mut Position {
         match stream.and_then(|it| self.parks.get_mut(it)) {
             Some(park) => &mut park.position,
@@ -160,7 +163,7 @@ impl Cursor {
         }
     }
 
-    /// Ends the delivery as a failed try if its lease is over.
+    /// If the current lease has expired, removes it and records a failed delivery.
     pub(super) fn expire(&mut self, now: Mono, lease: Duration) {
         if let Some(expired) = self.lease.take_if(|it| it.deadline(lease) <= now) {
             self.fail(&expired.batch);
@@ -171,10 +174,11 @@ impl Cursor {
         self.track(batch.stream()).fail(batch);
     }
 
-    /// Ends the delivery because its worker reads again, and returns it if the worker gets that batch again.
+    /// Removes the current lease because its worker has sent another `EGROUP READ`. Returns the lease if the same batch
+    /// should be redelivered.
     ///
-    /// A worker that crashes on an event and restarts at once would renew its lease for ever, so that counts as a failed
-    /// try after one lease.
+    /// Once a full lease duration has passed since the batch's first delivery, this records a failure and returns
+    /// `None` instead. Otherwise a worker that crashes on an event and restarts at once would renew its lease forever.
     pub(super) fn take_back(&mut self, now: Mono, lease: Duration) -> Option<Lease> {
         let taken = self.lease.take()?;
         if now < Mono(taken.first_began) + lease {
@@ -186,7 +190,8 @@ impl Cursor {
 
     /// Returns a parked stream whose retry can proceed.
     pub(super) fn retrying(&self) -> Option<(&String, &Park)> {
-        // After `RETRY … FROM`, the main track must first pass the events that are skipped.
+        // `RETRY … FROM` can move a stream's position ahead of the main position. Its retry then waits until the main
+        // position has caught up, so that the skipped events are not delivered.
         self.parks.iter().find(|(_, it)| it.is_retrying && it.position.next <= self.position.next)
     }
 
@@ -203,7 +208,7 @@ impl Cursor {
         }
     }
 
-    /// Parks a stream at an event of `batch`. The earlier events of the batch are done.
+    /// Parks `stream` at one event of `batch`, and marks the batch's earlier events as processed.
     pub(super) fn park(
         &mut self,
         batch: &Batch,
@@ -227,7 +232,7 @@ impl Cursor {
         Some(park)
     }
 
-    /// Returns a stream to the main track.
+    /// Unparks a stream, so that its later events are delivered normally.
     pub(super) fn unpark(&mut self, stream: &str) {
         self.parks.remove(stream);
         self.changed.insert(stream.to_owned());
@@ -237,7 +242,8 @@ impl Cursor {
         std::mem::take(&mut self.changed)
     }
 
-    /// A copy of the fields that are saved.
+    /// Returns a copy that has only the persisted fields: the position and, if `with_lease`, the current and last
+    /// finished delivery.
     pub(super) fn saved(&self, with_lease: bool) -> Self {
         let (lease, ended) =
             if with_lease { (self.lease.clone(), self.ended) } else { (None, None) };

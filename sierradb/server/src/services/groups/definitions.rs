@@ -1,6 +1,8 @@
-//! The groups that exist: the notes of the stream `groups` in bucket 0, and each node's copy of them.
+//! The definitions of all consumer groups. They are stored as internal records (notes) in the stream `groups` of bucket
+//! 0, and each node caches them.
 //!
-//! A copy may lag. It is refreshed when a name is unknown, when another node has deleted a group, and once per second.
+//! The cache may be stale. It is refreshed when a request names an unknown group, when another node has deleted a
+//! group, and once per second.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -23,12 +25,13 @@ use crate::base::limits::{
 
 const CREATED: &str = "created";
 const DELETED: &str = "deleted";
-/// The maximum number of notes per read.
+/// The maximum number of internal records (notes) to fetch from the log in one read.
 pub(super) const NOTES_PER_READ: usize = 1_000;
 
 /// The definition of a consumer group.
 pub(crate) struct Definition {
-    /// The event id of the note that created the group. The version is not unique, because `recover` can reuse it.
+    /// The group's id: the event id of the note that created it. That note's `version` cannot serve as the id, because
+    /// versions can be reused after `sierradb recover`.
     pub(crate) id: Uuid,
     /// The stream version of the note that created the group.
     pub(super) version: u64,
@@ -42,12 +45,13 @@ pub(crate) struct Definition {
     pub(super) changed: Notify,
 }
 
-/// The payload of a note `created`.
+/// The JSON payload of the `created` note, the log record that defines a new group.
 #[derive(Serialize, Deserialize)]
 struct Created {
-    /// The arguments of the request. Every release must parse them, so they need no format of their own.
+    /// The arguments of the `EGROUP CREATE` request. They are stored in command syntax, which every release must parse
+    /// anyway.
     request: Vec<String>,
-    /// The first sequence of each partition.
+    /// The sequence at which the group starts in each partition.
     starts: Vec<u64>,
     database_id: Uuid,
 }
@@ -93,7 +97,7 @@ pub(crate) struct Definitions {
 
 #[derive(Default)]
 struct Known {
-    /// The number of notes that were applied.
+    /// The number of definition records (notes) applied so far, which is also the version of the next record.
     len: u64,
     by_name: BTreeMap<GroupName, Arc<Definition>>,
     by_id: BTreeMap<Uuid, Arc<Definition>>,
@@ -125,7 +129,8 @@ impl Known {
         }
     }
 
-    /// Whether `create` is a new group within the limits. It returns false if the group exists with the same arguments.
+    /// Returns true if `create` defines a new group, and false if an identical group exists. Fails if the existing
+    /// group has different arguments, or if a new group would exceed a limit.
     fn admits(&self, create: &GroupCreate, partition_count: u16) -> Result<bool, Refusal> {
         if let Some(group) = self.by_name.get(&create.group) {
             let options = arguments::differences(&group.create, create, partition_count);
@@ -140,7 +145,8 @@ impl Known {
         }
         let own_bytes = arguments::size_bytes(create, partition_count.into());
         let size_bytes = own_bytes + self.by_name.values().map(|it| it.size_bytes).sum::<usize>();
-        // The groups that 0.6.0 has created may exceed the limit already.
+        // Always allow a group that uses no filter memory, because groups created by release 0.6.0 may already exceed
+        // the limit.
         if own_bytes > 0 && size_bytes > GROUP_FILTERS_MAX_BYTES {
             return Err(Refusal::GroupFiltersTooLarge {
                 size_bytes,
@@ -163,23 +169,26 @@ impl Definitions {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// All groups, by name.
+    /// Returns all cached groups, sorted by name.
     pub(crate) fn all(&self) -> Vec<Arc<Definition>> {
         self.known().by_name.values().cloned().collect()
     }
 
-    /// Whether the group with this id, whose note had this version, is known to be gone.
+    /// Returns whether the group `id` is known to be deleted: its creation record at `version` has been applied, but
+    /// the group is no longer in the cache.
     pub(super) fn is_deleted(&self, id: Uuid, version: u64) -> bool {
         let known = self.known();
         version < known.len && !known.by_id.contains_key(&id)
     }
 
-    /// Applies all notes that are committed now.
+    /// Updates the cache with all group creations and deletions that are committed so far.
     pub(crate) async fn refresh(&self, service: &Groups) -> Result<(), Refusal> {
-        // Without the flag there are no groups, and other nodes may not know notes.
+        // Read the definitions only if the `Groups` feature flag is enabled. Without it no groups exist, and other
+        // nodes may run a release that cannot read internal records.
         let is_enabled = || service.database.has_feature(Feature::Groups);
         if !is_enabled() {
-            // A node that has just joined learns the flags when it first reaches a member, as this read does.
+            // A node that has just joined learns the feature flags on its first contact with a member. This read forces
+            // that contact.
             service.database.next_sequence(PartitionId::new(0)).await.map_err(errors::of_read)?;
         }
         let mut has_more = is_enabled();
@@ -210,7 +219,8 @@ impl Definitions {
         self.known().by_name.get(name).cloned()
     }
 
-    /// The group that another node knows by this id and version. `None` if it was deleted.
+    /// Looks up a group by the id and definition version that another node sent, refreshing the cache if it is behind.
+    /// Returns `None` if the group was deleted.
     pub(super) async fn find_id(
         &self,
         service: &Groups,
@@ -238,7 +248,7 @@ impl Definitions {
         self.change(service, change).await.map(drop)
     }
 
-    /// Deletes a group if `permit` allows it. Returns whether there was one.
+    /// Deletes a group if the permission check `permit` succeeds. Returns whether the group existed.
     pub(crate) async fn delete(
         &self,
         service: &Groups,
@@ -253,7 +263,8 @@ impl Definitions {
         .await
     }
 
-    /// Appends the note that `decide` derives from the newest definitions, if any, and returns whether there was one.
+    /// Calls `decide` with the latest definitions, and appends the record that it returns, if any. Retries after a
+    /// concurrent change. Returns whether a record was appended.
     async fn change(
         &self,
         service: &Groups,
@@ -269,7 +280,7 @@ impl Definitions {
                 note::new(&service.io, (0, NoteStream::Groups), content, expected)
             };
             match service.database.begin_append(note, Arrival::now(&service.io)).await {
-                // The change is durable. A failed refresh is repeated in the background.
+                // The change is already durable, so ignore a failed cache refresh. The background task refreshes again.
                 Ok(_) => {
                     self.refresh(service).await.ok();
                     return Ok(true);
@@ -282,7 +293,7 @@ impl Definitions {
     }
 }
 
-/// The payload of the note for a new group, with its start resolved to sequences.
+/// Encodes the log record for a new group, with its `FROM` option resolved to a start sequence for each partition.
 async fn encode(service: &Groups, create: &GroupCreate) -> Result<Bytes, Refusal> {
     let mut starts = Vec::new();
     for (partition, start) in arguments::starts(create, service.database.partition_count())? {

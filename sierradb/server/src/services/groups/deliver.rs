@@ -1,6 +1,7 @@
-//! Builds the next batch of a bucket, and leases it to a consumer.
+//! Builds a consumer group's next batch from one bucket, and leases the batch to a consumer.
 //!
-//! The partition is reserved while its events are read, so no lock is held then. Meanwhile only `RETRY` can change it.
+//! No lock is held while events are read. Instead, the partition's cursor is marked as busy, and only `EGROUP RETRY`
+//! can change that cursor until the read ends.
 
 use bytes::{Bytes, BytesMut};
 use sierradb::{EventRecord, EventRef, EventVisitor, ReadError, ReadRange, Search};
@@ -22,7 +23,7 @@ use crate::base::errors;
 use crate::base::event::view;
 use crate::base::limits::{GROUP_BATCH_MAX_BYTES, GROUP_SKIPS_UNSAVED, GROUP_TICK, PARKED_MAX};
 
-/// A partition that is reserved for one read, and the events to look for.
+/// Describes the events to read for one batch. The partition is reserved for this read until the plan is dropped.
 struct Plan<'a> {
     service: &'a Groups,
     lead: &'a Lead,
@@ -38,16 +39,17 @@ struct Plan<'a> {
     repeats: Option<Lease>,
 }
 
-/// The events that were read for a plan.
+/// The events that `Plan::find` has read for a batch.
 struct PlannedEvents {
     events: Vec<EventRecord>,
     /// The range that the read covered.
     batch: Batch,
-    /// Whether a retry has no further events before the end of the plan.
+    /// For the retry of a parked stream: whether the stream has no further events before `Plan::end`.
     is_complete: bool,
 }
 
-/// Delivers a batch, or returns [`Outcome::NotYet`], possibly after advancing the position in one partition.
+/// Leases the next batch in this bucket to the consumer. Returns [`Outcome::NotYet`] if no batch was built, in which
+/// case one partition's position may still have advanced past skipped events.
 pub(super) async fn take(
     service: &Groups,
     lead: &Lead,
@@ -77,7 +79,8 @@ pub(super) async fn take(
     Ok(Outcome::Batch(encode(read, dialect, delivery, tries, &found)))
 }
 
-/// Reserves the partition in which the consumer has a delivery, or else the next one with work.
+/// Chooses and reserves a partition to read. It prefers a partition in which the consumer already has a lease, and
+/// otherwise picks the next free partition with pending events, round-robin.
 fn plan<'a>(
     service: &'a Groups,
     lead: &'a Lead,
@@ -139,8 +142,8 @@ impl Plan<'_> {
         Ok(PlannedEvents { is_complete: waiting.found.is_complete || !has_more, ..waiting.found })
     }
 
-    /// Leases the events to a consumer, and returns the delivery number. If there are none, advances the position
-    /// instead.
+    /// Leases the found events to `consumer`, and returns the delivery number. If there are no events to deliver,
+    /// advances the group's position instead and returns `None`.
     fn lease(&self, consumer: &str, found: &mut PlannedEvents) -> Result<Option<u64>, Fault> {
         let Self { service, lead, group, partition, .. } = *self;
         let mut state = lead.state();
@@ -151,7 +154,8 @@ impl Plan<'_> {
         let (group_state, now) = lead.group_in(&mut state, service, group)?;
         let is_claimed = group_state.claimed == Some(epoch);
         let cursor = cursor_of(service, group_state, partition)?;
-        // A handover has withdrawn the claim, or `RETRY … FROM` has moved the track.
+        // Discard the batch if, during the read, a leadership handover revoked this node's right to deliver, or `RETRY
+        // … FROM` changed the position.
         if !is_claimed || *cursor.track(found.batch.stream()) != self.position {
             return Ok(None);
         }
@@ -161,7 +165,8 @@ impl Plan<'_> {
         {
             found.events.retain(|it| !cursor.parks.contains_key(stream_of(it)));
         }
-        // The event that failed was trimmed, or has lost its tags. The next one must not be parked for those failures.
+        // The event whose delivery failed has since been trimmed, or an erasure removed the tags that matched the
+        // filter. Advance past it, so that its failures do not cause the next event's stream to be parked.
         if let Some(first) = found.events.first()
             && service.database.may_have_removals()
             && self.position.has_failed_before(first.partition_sequence)
@@ -183,7 +188,8 @@ impl Plan<'_> {
         Ok(Some(number))
     }
 
-    /// Whether the first event has used up the group's tries, and its stream can be parked.
+    /// Returns whether to park the first event's stream: the event has reached the group's `TRIES` limit, has failed in
+    /// a batch of its own, and parking would not exceed `PARKED_MAX`.
     fn gives_up(&self, cursor: &Cursor) -> bool {
         let Position { failures, has_failed_alone, .. } = self.position;
         self.group.create.tries.is_some_and(|tries| failures >= tries.get())
@@ -191,8 +197,9 @@ impl Plan<'_> {
             && (self.retry.is_some() || cursor.parks.len() < PARKED_MAX)
     }
 
-    /// Advances the position without a delivery, or parks the stream of the found event if there is one. Returns
-    /// whether the change should be saved.
+    /// Handles a read that results in no delivery. If `found` has an event, that event has exhausted its tries, so its
+    /// stream is parked. Otherwise the position advances past the examined range. Returns whether the change should be
+    /// saved.
     fn pass(&self, cursor: &mut Cursor, found: &PlannedEvents) -> bool {
         let PlannedEvents { events, batch, is_complete } = found;
         if let Some(event) = events.first() {
@@ -208,7 +215,8 @@ impl Plan<'_> {
         }
         cursor.advance(batch, batch.end);
         cursor.skipped += batch.end.saturating_sub(self.position.next);
-        // A redelivered batch may end before the main position, so finishing it must not unpark the stream.
+        // Unpark the stream once its retry has caught up with the main position. A redelivered batch does not prove
+        // that, because it may end before the main position.
         if let Some(stream) = batch.stream().filter(|_| *is_complete && self.repeats.is_none()) {
             cursor.unpark(stream);
         }
@@ -225,7 +233,8 @@ impl Plan<'_> {
 impl Drop for Plan<'_> {
     fn drop(&mut self) {
         self.with_cursor(|cursor| cursor.is_busy = false);
-        // Other readers may now wait for the lease to end, or for the next event of the partition.
+        // The partition is no longer reserved. Wake blocked readers, so that they can start waiting for its lease to
+        // expire or for its next event.
         self.group.changed.notify_waiters();
     }
 }

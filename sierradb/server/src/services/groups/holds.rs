@@ -1,7 +1,7 @@
-//! The events that retention must keep because a consumer group may still need them.
+//! Determines which events retention must keep because a consumer group may still need them.
 //!
-//! A saved position never goes back, and a stream is never parked before it. So the holds of a group stay safe however old
-//! they are. Only a new group can need earlier events.
+//! A group's saved position never decreases, and a stream is never newly parked before that position. So an outdated
+//! copy of the saved positions is still safe to use. Only a newly created group can need earlier events.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use super::definitions::Definition;
 use super::lead::Lead;
 use super::message::Fault;
 
-/// The saved positions in one bucket of the groups that can match streams with a prefix.
+/// The saved positions, in one bucket, of all consumer groups whose filters overlap a retention rule's prefix.
 pub(crate) struct Holds {
     bucket_count: u16,
     groups: BTreeMap<Uuid, Hold>,
@@ -29,7 +29,8 @@ struct Hold {
 }
 
 impl Holds {
-    /// Reads the groups' positions on the bucket's leader, and returns once they are saved.
+    /// Collects the positions of the groups whose filters overlap `prefix`, and makes those positions durable before
+    /// returning. Must run on the bucket's leader.
     pub(crate) async fn load(
         service: &Groups,
         bucket_id: u16,
@@ -52,7 +53,7 @@ impl Holds {
         Ok(holds)
     }
 
-    /// Returns whether the holds cover every matching group that exists now.
+    /// Returns false if a group whose filter overlaps `prefix` has been created since these positions were loaded.
     pub(crate) async fn is_complete(
         &self,
         service: &Groups,
@@ -66,7 +67,7 @@ impl Holds {
         self.groups.values().map(|it| self.floor_of(it, partition)).min().unwrap_or(u64::MAX)
     }
 
-    /// The names of the groups that may need an event.
+    /// Returns the names of the groups that may still need the event at `sequence` in `partition`.
     pub(crate) fn groups_needing(&self, partition: PartitionId, sequence: u64) -> Vec<String> {
         let holds = self.groups.values().filter(|it| self.floor_of(it, partition) <= sequence);
         holds.map(|it| it.group.to_string()).collect()
@@ -77,7 +78,7 @@ impl Holds {
     }
 }
 
-/// The groups whose filter can match a stream with the prefix.
+/// Returns the groups whose filter can match a stream whose id starts with `prefix`.
 async fn matching(service: &Groups, prefix: &str) -> Result<Vec<Arc<Definition>>, Refusal> {
     if mutant!(service.io, retention_passes_group) {
         return Ok(Vec::new());
@@ -96,7 +97,8 @@ async fn matching(service: &Groups, prefix: &str) -> Result<Vec<Arc<Definition>>
     Ok(groups)
 }
 
-/// The current positions of a group. The next save includes them.
+/// Returns the lowest sequence that `group` may still need in each partition, and makes sure that the next save
+/// persists the group's positions.
 fn hold_of(service: &Groups, lead: &Lead, group: &Definition, prefix: &str) -> Result<Hold, Fault> {
     let floor = |cursor: &Cursor| {
         let parks = cursor.parks.iter().filter(|(stream, _)| stream.starts_with(prefix));
@@ -105,7 +107,8 @@ fn hold_of(service: &Groups, lead: &Lead, group: &Definition, prefix: &str) -> R
     let mut state = lead.state();
     let cursors = &lead.group_in(&mut state, service, group)?.0.cursors;
     let floors = cursors.iter().map(floor).collect();
-    // A position that has only skipped filtered-out events is not yet marked for saving.
+    // Mark the group for saving if a position has advanced only by skipping events, because skipping does not mark it
+    // immediately.
     if cursors.iter().any(|it| it.skipped > 0) {
         state.progress.touch(group.id);
     }

@@ -1,4 +1,4 @@
-//! The state that a node keeps for a bucket while it leads it in one term: how it is loaded, changed and saved.
+//! Loads, changes and saves the consumer group state that a bucket's leader keeps during one Raft term.
 
 use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -29,7 +29,7 @@ pub(crate) struct Groups {
     pub(super) metrics: Arc<Metrics>,
     pub(super) reply_max_bytes: usize,
     pub(crate) definitions: Definitions,
-    /// For each bucket, the state of the last term in which this node led it.
+    /// For each bucket, the consumer group state from this node's most recent term as leader.
     leads: Vec<Mutex<Option<Arc<Lead>>>>,
     /// A read counter, used to spread reads across buckets and nodes.
     pub(super) turn: AtomicUsize,
@@ -39,7 +39,7 @@ pub(crate) struct Groups {
 pub(super) struct Lead {
     pub(super) bucket_id: u16,
     leadership: Leadership,
-    /// No earlier leader has begun a lease after this time.
+    /// When this node first noticed that it leads the bucket. All leases from earlier leaders began before this time.
     pub(super) since: Mono,
     loaded: OnceCell<()>,
     state: Mutex<LeadState>,
@@ -71,7 +71,8 @@ impl Groups {
         Self { io, database, coordinator, fork, metrics, reply_max_bytes, definitions, leads, turn }
     }
 
-    /// The state of a bucket that this node believes it leads. It may not be loaded yet.
+    /// Returns a bucket's consumer group state, or `None` unless this node believes that it is the leader. The state
+    /// may not be loaded from the log yet.
     pub(super) fn lead(&self, bucket_id: u16) -> Option<Arc<Lead>> {
         let mut slot = lock(self.leads.get(usize::from(bucket_id))?);
         slot.take_if(|lead| lead.leadership.has_ended(&self.database));
@@ -103,7 +104,7 @@ impl Lead {
         self.loaded.initialized()
     }
 
-    /// Loads the state by replaying the notes of earlier leaders, unless it is already loaded.
+    /// Loads the groups' progress by replaying the records that earlier leaders saved, unless it is already loaded.
     pub(super) async fn load(&self, service: &Groups) -> Result<(), Fault> {
         self.loaded.get_or_try_init(|| Box::pin(self.replay(service))).await.copied()
     }
@@ -151,7 +152,7 @@ impl Lead {
         is_leader.then_some(()).ok_or(Fault::NotLeader)
     }
 
-    /// Runs `change` on the loaded state of a group, after its expired deliveries have ended.
+    /// Expires the overdue leases of `group`, and then runs `change` on the group's state.
     pub(super) fn with_group<T>(
         &self,
         service: &Groups,
@@ -163,7 +164,8 @@ impl Lead {
         Ok(change(group_state, now))
     }
 
-    /// Runs `change` on a group's cursor in one partition. A successful change is saved with the next note.
+    /// Runs `change` on a group's cursor in one partition. If it succeeds, the cursor is marked to be persisted by the
+    /// next save.
     pub(super) fn change_cursor<T>(
         &self,
         service: &Groups,
@@ -223,14 +225,16 @@ impl Lead {
         };
         Box::pin(self.save(service)).await?;
         let mut state = self.state();
-        // Do not claim the group if a concurrent handover has closed it again.
+        // Do not enable deliveries if a leadership handover began during the save, because the handover has cleared
+        // `is_open` again.
         if before == (state.progress.epoch, state.paused_until) {
             self.group_in(&mut state, service, group)?.0.claimed = Some(before.0);
         }
         Ok(())
     }
 
-    /// Commits all changes so far. After an error they stay unsaved, and the next call repeats them.
+    /// Appends all unsaved progress to the bucket's log. After an error, the changes remain marked as unsaved, and the
+    /// next call writes them again.
     pub(super) async fn save(&self, service: &Groups) -> Result<(), Fault> {
         let (io, database) = (&service.io, service.database.local());
         let _turn = self.saving.lock().await;
@@ -258,7 +262,7 @@ impl Lead {
     }
 }
 
-/// The cursor of a partition of the bucket.
+/// Returns the group's cursor for `partition`, which must belong to the same bucket as `group`.
 pub(super) fn cursor_of<'a>(
     service: &Groups,
     group: &'a mut GroupState,

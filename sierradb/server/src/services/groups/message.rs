@@ -1,5 +1,5 @@
-//! The requests that a node sends to the leader of a bucket, and their results. Between nodes they travel as postcard, so
-//! new variants go at the end.
+//! The consumer group requests that a node sends to a bucket's leader, and their results. They are encoded with
+//! postcard, which identifies variants by index, so add new variants only at the end.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -11,13 +11,14 @@ pub(super) type GroupId = (Uuid, u64);
 
 #[derive(Serialize, Deserialize)]
 pub(super) enum Request {
-    /// Asks the node to refresh its definitions.
+    /// Asks the node to reload its cached group definitions.
     Refresh,
-    /// Asks where a consumer can get a batch, among all buckets that the node leads.
+    /// Asks which of the buckets that the node leads may have a batch for the consumer.
     Peek { group: GroupId, consumer: String, wait_ms: u64 },
     /// Runs the `EGROUP` request with these arguments in one bucket.
     Run { group: GroupId, bucket_id: u16, args: Vec<Bytes>, is_resp3: bool },
-    /// Reserves the number of `coordinator::REFRESH_USERS`, which never reaches this service.
+    /// A placeholder that reserves the variant index `coordinator::REFRESH_USERS`. That request is handled before it
+    /// reaches the groups service.
     RefreshUsers,
 }
 
@@ -25,7 +26,7 @@ pub(super) enum Request {
 pub(super) enum Outcome {
     Done,
     Number(u64),
-    /// There is no batch now, or the event is not done yet.
+    /// For `READ`, no batch is available. For `WAIT`, the group has not processed the event yet.
     NotYet,
     /// The encoded reply of `READ`.
     Batch(Bytes),
@@ -37,9 +38,9 @@ pub(super) enum Outcome {
 /// One node's reply to `Peek`: the buckets in which a consumer can get a batch.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Peeked {
-    /// A bucket in which the consumer has a delivery.
+    /// A bucket in which the consumer already has a leased batch.
     pub(super) own: Option<u16>,
-    /// A bucket that may have a batch.
+    /// A bucket with an unleased partition that may have events to deliver.
     pub(super) free: Option<u16>,
     /// The number of buckets that were checked.
     pub(super) buckets: usize,

@@ -1,20 +1,25 @@
 //! Consumer groups, which deliver each event at least once, in the order of its stream.
 //!
 //! # How it works
-//! - `definitions` follows the groups that exist. They are notes in bucket 0. `arguments` compares and measures them.
-//! - The leader of a bucket coordinates its partitions. `lead` holds that state for one term, and `cursor` has the rules for
-//!   one group in one partition: its position, its delivery and its parked streams.
-//! - `progress` saves that state as notes in the bucket's own log, and replays them for the next leader.
-//! - `offer` says where a worker can get a batch, `deliver` builds one, and `serve` runs the other requests on a leader.
-//! - `route` finds the leaders for the node that a client has asked. `upkeep` has the background work and the handover.
-//! - `holds` tells retention which events the groups still need.
+//! - `definitions` caches the group definitions, which are internal records (notes) in bucket 0. `arguments` compares
+//!   definitions and estimates their size.
+//! - The leader of a bucket coordinates deliveries from the bucket's partitions. `lead` keeps the leader's state for
+//!   one term. `cursor` is the state machine of one group in one partition: its position, its lease and its parked
+//!   streams.
+//! - `progress` saves the leader's state as notes in the bucket's own log, and replays them on the next leader.
+//! - `offer` finds a bucket with events for a worker, `deliver` builds the batch, and `serve` runs the other requests
+//!   on a leader.
+//! - `route` forwards a client's requests to the leaders. `upkeep` runs the background tasks and the leadership
+//!   handover.
+//! - `holds` reports to retention which events the groups still need.
 //!
 //! # Invariants
 //! - A partition has at most one delivery per group, so a stream has at most one worker at a time.
-//! - A saved position never passes an event that is neither done nor covered by a saved park.
-//! - A leader commits a note before its first delivery of a group. A later leader that finds this note without a handover
-//!   after it waits one lease, so it cannot overlap a delivery that it does not know.
-//! - A reply leaves a leader only after a majority has confirmed that it still leads.
+//! - A saved position advances past an event only if the event is processed, or its stream is saved as parked.
+//! - Before its first delivery to a group, a leader commits a note that says that leases may be active. If the next
+//!   leader finds no handover after that note, it waits one lease duration, so that its deliveries cannot overlap
+//!   unknown leases.
+//! - A leader replies only after a majority has confirmed that it still leads.
 
 mod arguments;
 mod cursor;

@@ -1,5 +1,6 @@
-//! Tells a consumer in which of this node's buckets it can get a batch, and waits for one. Nothing here changes a group or
-//! asks a majority, so an offer may turn out to be empty.
+//! Finds a bucket, among the buckets that this node leads, that may have a batch for a consumer, and waits if there is
+//! none. The result is only a hint: it reserves nothing and does not confirm leadership, so the following read may find
+//! no batch.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -15,23 +16,23 @@ use super::message::{Fault, Peeked};
 
 /// The wake-up conditions after which a batch may be available.
 struct Awaited {
-    /// An event in one of these partitions, at or after the sequence.
+    /// Wake when any of these partitions gets an event at or after the paired sequence.
     ends: Vec<(PartitionId, u64)>,
-    /// The end of a lease or of the wait.
+    /// Wake at this time: the earliest lease expiry, end of a backoff, or request timeout.
     deadline: Mono,
 }
 
-/// Whether a batch may be built now.
+/// Returns whether a new batch may be built for `cursor`: it has no lease, no read in progress and no active backoff.
 pub(super) fn is_free(cursor: &Cursor, now: Mono) -> bool {
     cursor.lease.is_none() && !cursor.is_busy && cursor.not_before.is_none_or(|it| it <= now)
 }
 
-/// Whether a partition that ends at `end` has events left to examine.
+/// Returns whether the group has unexamined events before the partition's watermark `end`, or a parked stream to retry.
 pub(super) fn has_work(cursor: &Cursor, end: u64) -> bool {
     cursor.position.next < end || cursor.retrying().is_some()
 }
 
-/// Looks for a batch for up to `wait`.
+/// Finds a bucket led by this node that may have a batch for `consumer`, waiting up to `wait` if there is none.
 pub(super) async fn peek(
     service: &Groups,
     group: &Definition,

@@ -1,11 +1,11 @@
-//! The state of all groups in one bucket, and the notes that save it.
+//! The progress of all consumer groups in one bucket, and the internal records (notes) that persist it.
 //!
-//! A note of the stream `progress` is a JSON object with *items*, each of which replaces the state of one group or one parked
-//! stream. It also names the `base`: the version from which a replay finds the newest item of everything. When a replay has
-//! grown long, all items are written again and the base moves up.
+//! A note in the stream `progress` is a JSON object with *items*, each of which replaces the state of one group or one
+//! parked stream. It also has a `base`: the stream version at which a replay must start to rebuild the complete state.
+//! When too many items have accumulated after the base, a full snapshot is written and becomes the new base.
 //!
-//! A large change takes several notes. New parks come first and removed ones last, so that a crash between them can only
-//! repeat events.
+//! A large save is split into several notes. Newly parked streams are written first, then positions, and unparked
+//! streams last. So a crash in the middle of a save can cause events to be redelivered, but never skipped.
 
 #[cfg(test)]
 mod tests;
@@ -19,7 +19,7 @@ use uuid::Uuid;
 
 use super::cursor::{Cursor, Park};
 
-/// The event name of the notes.
+/// The event name of the log records (notes) that store group progress.
 pub(super) const NOTE_NAME: &str = "progress";
 
 /// The state of one group in one bucket.
@@ -27,22 +27,24 @@ pub(super) const NOTE_NAME: &str = "progress";
 pub(super) struct GroupState {
     /// The version of the group's definition.
     pub(super) version: u64,
-    /// Whether there may be deliveries that `cursors` does not list.
+    /// Whether workers may have leases that are missing from the saved `cursors`.
     pub(super) is_open: bool,
     /// One cursor per partition of the bucket, in ascending order.
     pub(super) cursors: Vec<Cursor>,
-    /// The epoch in which this leader has committed `is_open`, and may deliver.
+    /// The epoch in which this leader durably set `is_open`. It may deliver batches only while that is the current
+    /// epoch.
     #[serde(skip)]
     pub(super) claimed: Option<u64>,
     /// Whether an earlier leader left `is_open` set, so that its leases may still be active.
     #[serde(skip)]
     pub(super) is_inherited: bool,
-    /// The cursor at which the next search for a batch begins.
+    /// The index in `cursors` at which the next round-robin search for a batch begins.
     #[serde(skip)]
     pub(super) turn: usize,
 }
 
-/// The id of a group, and for a parked stream the number of its cursor and its stream id.
+/// Identifies a saved item: the group id and, if the item is a parked stream, the index of its partition's cursor and
+/// its stream id.
 type Key = (Uuid, Option<(usize, String)>);
 
 #[derive(Serialize, Deserialize)]
@@ -53,7 +55,7 @@ enum Item {
     Unpark(Uuid, usize, String),
 }
 
-/// The payload of a note.
+/// The JSON payload of one record in the `progress` stream.
 #[derive(Serialize, Deserialize)]
 struct Note<I> {
     epoch: u64,
@@ -77,27 +79,27 @@ pub(super) struct Progress {
     len: u64,
     /// The number of items written since `base`, which a replay has to read.
     replay_items: u64,
-    /// Whether the base must move because a note after it is lost.
+    /// Whether the next save must write a full snapshot, because a progress record after `base` is unreadable.
     needs_base: bool,
-    /// Deliberate bug: parks are not saved.
+    /// Deliberate bug: parked streams are not saved.
     pub(super) forgets_parks: MutantFlag,
 }
 
-/// The notes that save all changes up to some point.
+/// A save in progress: the encoded records for all changes made before `begin_save`.
 pub(super) struct Save {
     pub(super) payloads: Vec<Vec<u8>>,
     changes: u64,
     base: u64,
-    /// The number of items in this save, if it advances the replay base.
+    /// The number of items written if this save is a full snapshot, or `None` if it is incremental.
     new_items: Option<u64>,
 }
 
-/// Returns the replay base recorded in a note's payload.
+/// Returns the version at which a replay must start, as stored in a progress record's payload.
 pub(super) fn base_of(payload: &[u8]) -> Option<u64> {
     serde_json::from_slice::<Note<&RawValue>>(payload).ok().map(|note| note.base)
 }
 
-/// Rebuilds the state from the notes of a bucket.
+/// Rebuilds the groups' `Progress` from a bucket's saved progress records.
 pub(super) struct Replay {
     progress: Progress,
     parks: BTreeMap<(Uuid, usize, String), Park>,
@@ -110,7 +112,7 @@ impl Replay {
         Self { progress, parks: BTreeMap::new(), lost: 0 }
     }
 
-    /// The version of the next note.
+    /// Returns the stream version of the next progress record to apply.
     pub(super) fn next_version(&self) -> u64 {
         self.progress.len
     }
@@ -135,10 +137,10 @@ impl Replay {
         }
     }
 
-    /// Returns the state for the next epoch, and whether notes were lost.
+    /// Returns the rebuilt progress with a new epoch, and whether any record was unreadable.
     ///
-    /// If any were, all positions are discarded: a lost note may have parked a stream whose events a later position has
-    /// skipped.
+    /// If a record was unreadable, all positions are discarded. That record may have parked a stream, and resuming from
+    /// a later position would lose the stream's skipped events.
     pub(super) fn finish(self) -> (Progress, bool) {
         let Self { mut progress, parks, lost } = self;
         progress.epoch += 1 + lost;
@@ -181,7 +183,8 @@ impl Progress {
         let live = (self.groups.len() + cursors.map(|it| it.parks.len()).sum::<usize>()) as u64;
         let moves_base = self.needs_base || self.replay_items > 2 * live + spare_items;
         let base = if moves_base { self.len } else { self.base };
-        // Removed parks are always listed, because an older note whose append has timed out may follow the new base.
+        // Even a full snapshot includes the unsaved `Unpark` items. An older record whose append timed out may have
+        // been stored after the new base, and replaying it would park those streams again.
         let mut keys: BTreeSet<Key> = self.unsaved.keys().cloned().collect();
         if moves_base {
             keys.extend(self.all_keys());

@@ -21,7 +21,8 @@ use crate::base::errors;
 use crate::base::limits::{GROUP_LEADER_WAIT, GROUP_TICK, PARKED_LISTED_MAX, SEARCH_TIME_MS};
 use crate::data::coordinator::{self, Destination, Failure, RetryPolicy};
 
-/// A read sleeps briefly after this many immediate offers that yielded no batch, to avoid spinning.
+/// To avoid a busy loop, `EGROUP READ` sleeps briefly after this many attempts in which a bucket appeared to have
+/// events but yielded no batch.
 const OFFERS_PER_PAUSE: u32 = 64;
 const RETRY: RetryPolicy = RetryPolicy { pause: GROUP_LEADER_WAIT, tries_at_shutdown: true };
 
@@ -51,7 +52,7 @@ impl Route<'_> {
         self.in_bucket(self.bucket_of(partition)?, command).await.map(drop)
     }
 
-    /// Runs `RETRY` in one partition or in all, and returns the number of streams.
+    /// Runs `EGROUP RETRY` in one partition or in all, and returns the number of parked streams that are being retried.
     pub(crate) async fn retry(
         self,
         partition: Option<PartitionId>,
@@ -64,7 +65,7 @@ impl Route<'_> {
         Ok(outcomes.iter().map(|it| if let Outcome::Number(count) = it { *count } else { 0 }).sum())
     }
 
-    /// Runs `WAIT`, and returns whether the event is done.
+    /// Runs `EGROUP WAIT`, and returns whether the group processed the event at `sequence` within the timeout.
     pub(crate) async fn wait(
         self,
         partition: PartitionId,
@@ -156,7 +157,8 @@ impl Route<'_> {
                 (Some(true), false) => wait = left().min(GROUP_TICK),
                 (Some(false), false) => wait = left().min(GROUP_LEADER_WAIT),
                 (None, true) if io.clock().now() >= search_end => return Ok(None),
-                // All nodes are asked again, because the consumer may have got a delivery whose reply was lost.
+                // Ask all nodes again without waiting, because a leader may have leased a batch to this consumer
+                // although its reply was lost.
                 (None, _) => {
                     (wait, offers) = (Duration::ZERO, offers.wrapping_add(1));
                     io.mark(site!("groups.empty_offer"));
@@ -169,8 +171,8 @@ impl Route<'_> {
         }
     }
 
-    /// Asks all nodes for a batch. If `wait` is zero, it awaits every reply before choosing, so that it finds a
-    /// delivery that the consumer already holds.
+    /// Asks all nodes which bucket may have a batch for the consumer. If `wait` is zero, it picks a free bucket only
+    /// after all nodes have replied, so that an existing lease of the consumer takes priority.
     async fn offer(self, read: &GroupRead, wait: Duration) -> Result<Offer, Refusal> {
         let Self { service, group, .. } = self;
         let consumer = read.consumer.as_str();
@@ -252,14 +254,15 @@ impl Route<'_> {
 
     async fn refusal(self, fault: Fault) -> Refusal {
         if matches!(fault, Fault::Deleted) {
-            // The next request may find a new group of that name. A failed refresh is repeated in the background.
+            // Refresh the cached definitions, so that the next request finds the group if it was recreated. Ignore a
+            // failure, because the background task refreshes again.
             Box::pin(self.service.definitions.refresh(self.service)).await.ok();
         }
         fault.into_refusal(self.group)
     }
 }
 
-/// Asks the connected nodes to refresh their group definitions, and waits at most one tick for them.
+/// Asks the connected nodes to refresh their group definitions, and waits at most `GROUP_TICK` for their replies.
 pub(crate) async fn announce(service: &Groups) {
     service.coordinator.announce(coordinator::GROUPS, &Request::Refresh, GROUP_TICK).await;
 }

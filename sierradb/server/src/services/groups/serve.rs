@@ -17,7 +17,7 @@ use super::message::{Fault, Outcome, ParkedRow, PartitionRow};
 use crate::base::errors;
 use crate::base::limits::{GROUP_TICK, PARK_REASON_MAX_BYTES, PARKED_LISTED_MAX, PARKED_MAX};
 
-/// Runs `command` in one bucket. Its partition must belong to that bucket.
+/// Runs `command` in one bucket. If the command names a partition, that partition must belong to the bucket.
 pub(super) async fn run(
     service: &Groups,
     group: &Definition,
@@ -78,7 +78,7 @@ struct Leader<'a> {
 }
 
 impl Leader<'_> {
-    /// The batch of a delivery that has not ended.
+    /// Returns the batch of `delivery`, or `DeliveryExpired` if the delivery no longer has the partition's lease.
     fn batch_of(self, cursor: &Cursor, delivery: Delivery) -> Result<Batch, Refusal> {
         let is_it =
             |number| number == delivery.number || mutant!(self.service.io, old_delivery_accepted);
@@ -114,7 +114,7 @@ impl Leader<'_> {
         })
     }
 
-    /// The event at a sequence, if it exists and passes the group's filter.
+    /// Returns the event at `sequence`, if it exists and matches the group's filter.
     async fn event_at(
         self,
         partition: PartitionId,
@@ -125,7 +125,8 @@ impl Leader<'_> {
         Ok(found.map_err(errors::of_read)?.events.pop())
     }
 
-    /// The event at a sequence, if a worker may have received it before it was trimmed or lost its tags.
+    /// Like `event_at`, but also returns a trimmed or erased event, because a worker may have received the event before
+    /// its removal.
     async fn delivered_at(
         self,
         partition: PartitionId,
@@ -221,7 +222,8 @@ impl Leader<'_> {
         }
         self.lead.change_cursor(self.service, self.group, *partition, |cursor, _| {
             let Some(park) = cursor.park_mut(stream_id.as_str()) else { return Ok(false) };
-            // If the request is repeated, the running retry may already be past its `FROM` version.
+            // If this request is a duplicate, the retry that the original started may already be past the `FROM`
+            // version.
             let first = if park.is_retrying { 0 } else { park.version };
             if let Some(from) = from_version.filter(|it| !(first..=end).contains(it)) {
                 return Err(Refusal::RetryOutOfRange { from, first: park.version });
@@ -235,7 +237,8 @@ impl Leader<'_> {
         })
     }
 
-    /// Returns 1 if the event is done, and 0 if it waits in a parked stream. It waits for at most one tick.
+    /// Waits up to one tick for the group to process an event. Returns 1 if the event was processed, 0 if it is blocked
+    /// in a parked stream, and `NotYet` on timeout.
     async fn wait(
         self,
         partition: PartitionId,
@@ -288,7 +291,7 @@ impl Leader<'_> {
     }
 }
 
-/// Keeps an event that passes a filter, or that may have passed it before it was erased.
+/// A visitor that keeps an event if it matches the filter, or if it is erased and so may have matched earlier.
 struct Removed<'a> {
     search: &'a Search,
     event: Option<EventRecord>,

@@ -1,4 +1,4 @@
-//! The background work of groups, the handover before a planned change of leader, and the figures for metrics.
+//! The background tasks of consumer groups, their handover before a planned leader change, and their backlog metrics.
 
 use std::sync::Arc;
 
@@ -96,15 +96,16 @@ pub(crate) async fn stop(service: &Groups) {
     }
 }
 
-/// Stops delivering until `until`, and marks the open deliveries for saving. Returns whether anything is to be saved.
+/// Marks the open deliveries for saving, and pauses delivery until `until` if there is unsaved state or the server is
+/// stopping. Returns whether there is unsaved state.
 fn close(service: &Groups, lead: &Lead, until: Mono) -> bool {
     let groups = service.definitions.all();
     let LeadState { progress, paused_until } = &mut *lead.state();
     let now = service.io.clock().now();
     for group in groups {
         let Some(state) = progress.groups.get_mut(&group.id) else { continue };
-        // Keep the group open while an earlier leader's leases may be active, because they are unknown and cannot be
-        // saved.
+        // Keep the group open while leases from an earlier leader may be active. This node does not know those leases,
+        // so it cannot save them.
         if state.is_open && !(state.is_inherited && now < lead.since + group.lease()) {
             (state.is_open, state.is_inherited, state.claimed) = (false, false, None);
             progress.touch(group.id);
@@ -117,7 +118,8 @@ fn close(service: &Groups, lead: &Lead, until: Mono) -> bool {
     is_needed
 }
 
-/// Stops delivering before a planned change of leader. Returns the work that saves the state, if there is any.
+/// Pauses delivery before a planned leader change. Returns a future that saves the groups' state, or `None` if there is
+/// nothing to save.
 pub(crate) fn prepare_transfer(service: Arc<Groups>, bucket_id: u16) -> Option<Fut<'static, ()>> {
     let lead = service.lead(bucket_id)?;
     if !close(&service, &lead, service.io.clock().now() + GROUP_TRANSFER_PAUSE) {

@@ -1,4 +1,4 @@
-//! The time against which retention measures the age of events. One wrong clock must not make them look older.
+//! The time against which retention measures the age of events. A single wrong clock must not make events expire early.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -13,7 +13,8 @@ use super::message::{Fault, Outcome, Request};
 use super::route::on_node;
 use crate::base::limits::{CLOCK_JUMP_MIN, RETENTION_LOOKUP_TIMEOUT};
 
-/// The wall clock without its forward jumps of the last grace period. It serves a bucket that has no other voter to ask.
+/// A wall clock that ignores each forward jump for one grace period. It is used when a bucket has no other voter to
+/// compare clocks with.
 pub(super) struct SteadyClock(Mutex<Readings>);
 
 struct Readings {
@@ -28,7 +29,8 @@ impl SteadyClock {
         Self(Mutex::new(Readings { last: now, jumped_ns: 0, until: now.now }))
     }
 
-    /// Compares the wall clock with the monotonic one. Returns the steady time, and the size of a new jump.
+    /// Detects jumps by comparing the wall clock with the monotonic clock. Returns the wall time without recent jumps,
+    /// in nanoseconds, and the size of a newly detected jump.
     pub(super) fn read(&self, service: &Removals) -> (u64, Option<Duration>) {
         let mut readings = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         readings.add(Arrival::now(&service.io), service.tuning.trim_grace())
@@ -53,7 +55,7 @@ impl Readings {
     }
 }
 
-/// The steady time in nanoseconds. This logs a new jump.
+/// Returns the `SteadyClock` time in nanoseconds, and logs a warning if the wall clock has just jumped forward.
 pub(super) fn steady_ns(service: &Removals) -> u64 {
     let (now_ns, jump) = service.clock.read(service);
     if let Some(jump) = jump {

@@ -1,4 +1,4 @@
-//! `EERASE`: finds the events, commits their tombstones, and has them announced.
+//! `EERASE`: finds the events, commits their tombstones, and appends notices that announce the erasure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -21,19 +21,19 @@ use super::{Removals, namesakes, notice, pending};
 use crate::base::limits::{REMOVAL_STEP_TIME, UNREDACTED_MAX};
 use crate::services::users::{Access, User};
 
-/// The result of a command in one bucket.
+/// The accumulated results of an `EERASE` in one bucket.
 #[derive(Default)]
 struct Tally {
     events: u64,
     skipped: u64,
     unreadable: u64,
     mark: Option<Mark>,
-    /// The events whose tombstones this command has committed, until they are announced.
+    /// The ids of the events that this command has erased but not yet announced in a notice.
     new_ids: BTreeSet<Uuid>,
 }
 
 impl Tally {
-    /// Counts the outcome of a step, and returns the ids of its events.
+    /// Adds the outcome of one step to the totals, and returns the ids of the events that the step covered.
     fn add(&mut self, outcome: Outcome) -> Result<Vec<Uuid>, Refusal> {
         let Outcome::Erased(page) = outcome else { return Err(unexpected()) };
         self.events += page.event_ids.len() as u64;
@@ -91,19 +91,20 @@ pub(crate) async fn run(
     Ok((reply, other_keys))
 }
 
-/// Waits briefly for the redaction, and adds up the results.
+/// Waits briefly for the nodes to overwrite the erased content, and combines the per-bucket results into the reply.
 async fn conclude(service: &Removals, tallies: Vec<Tally>) -> Erased {
     let mut reply = Erased::default();
     reply.erased = tallies.iter().map(|it| it.events - it.skipped).sum();
     reply.skipped = tallies.iter().map(|it| it.skipped).sum();
     reply.unreadable = tallies.iter().map(|it| it.unreadable).sum();
     let marks = tallies.iter().filter_map(|it| it.mark).collect();
-    // A corrupt frame can still hold content, and a client that knows only `pending` must not think that it is gone.
+    // A corrupt frame may still contain event content. Report it as pending, so that a client that checks only
+    // `pending` does not assume that the erasure is complete.
     reply.pending = Box::pin(pending::count(service, marks)).await.max(reply.unreadable.min(1));
     reply
 }
 
-/// The error for a stream that exists only under other keys.
+/// Returns a `StreamUnderOtherKey` error if the stream id exists under another partition key.
 async fn name_other_key(service: &Removals, id: &StreamId) -> Option<Refusal> {
     let keys = namesakes::find(service, id, None).await.keys;
     let (stream_id, count) = (Quoted::new(id.as_bytes()), keys.len() as u64);
@@ -195,7 +196,7 @@ async fn erase_stream(
         let from = tally.events + tally.unreadable;
         let (stream, audit) = (stream.clone(), audit.clone());
         match run_step(service, bucket_id, Step::EraseStream { stream, from, last, audit }).await {
-            // A step ends before a corrupt event, so it fails only if that is its first one.
+            // A step stops before a corrupt event, so a read error means that the event at `from` is corrupt.
             Err(cause) if cause.code() == ErrorCode::ReadErr && !has_copies(service, bucket_id) => {
                 if tally.unreadable == 0 {
                     tracing::warn!(target: "sierradb_server::removal::erase", bucket = bucket_id, %cause, "failed to erase corrupt events of a stream; the others are erased. Run `sierradb repair`, and repeat the erasure");
@@ -218,7 +219,8 @@ pub(super) async fn locate_step(leader: Leader<'_>, all_ids: &[Uuid]) -> Result<
     let (database, clock) = (leader.database().with_trimmed(), leader.service.io.clock());
     let (deadline, mut ids, mut events) = (clock.now() + REMOVAL_STEP_TIME, 0, Vec::new());
     for &event_id in all_ids {
-        // Only the second lookup finds all events with the id, but it searches every bucket of the node.
+        // Only `locate_events` finds all events with the id, but it searches every bucket of the node, so first check
+        // that this bucket has the id.
         let mut places = match database.read_event_in(leader.bucket_id, event_id).await? {
             Some(_) => database.locate_events(event_id).await?,
             None => Vec::new(),
@@ -286,7 +288,7 @@ pub(super) async fn stream_step(
     commit(turn, found, audit).await
 }
 
-/// Commits the tombstones that `events` do not have yet.
+/// Commits a tombstone for each event in `events` that has none yet.
 async fn commit(
     mut turn: Turn<'_>,
     mut events: Vec<(PartitionId, Outline)>,

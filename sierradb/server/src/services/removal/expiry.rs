@@ -1,16 +1,16 @@
 //! Finds the events that exceed a retention rule, one page at a time.
 //!
-//! A [`Cursor`] has three positions for one rule in one partition. Each passes an event once, so a pass reads only new and
-//! newly expired events, and memory does not depend on the number of streams:
+//! A [`Cursor`] has three positions for one rule in one partition. Each position visits an event once, so a retention
+//! pass reads only new and newly expired events, and memory does not depend on the number of streams:
 //!
 //! 1. `counted` follows new events, because only a new event can make a stream exceed `COUNT`.
-//! 2. `measured` follows them too, and adds up their sizes for `BYTES`.
-//! 3. `oldest` trims from the old end until it meets an event within `AGE` and `BYTES`.
+//! 2. `measured` also follows new events, and adds up their sizes for `BYTES`.
+//! 3. `oldest` trims the oldest events until it reaches an event that is within the `AGE` and `BYTES` limits.
 //!
 //! Cursors are not saved. A new leader starts at sequence 0, and the search skips trimmed events without reading them.
 //!
-//! A position steps over an event that cannot be read, and that trims nothing: the event may belong to a stream that must be
-//! kept. It is trimmed only when the versions of a later event show that it has expired. Each pass tries to read it again.
+//! An unreadable event is skipped but not trimmed, because it may belong to a stream that must be kept. It is trimmed
+//! only when the stream version of a later event proves that it has expired. Each pass tries to read it again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -35,19 +35,20 @@ const NANOS_PER_MILLI: u64 = 1_000_000;
 pub(super) struct Cursor {
     /// No stream has more than `COUNT` events before this sequence.
     counted: u64,
-    /// The events from `oldest` to before `measured` have this many `bytes`.
+    /// `bytes` is the total size of the events with sequences in `oldest..measured`.
     measured: u64,
     bytes: u64,
-    /// There is no event before this sequence, except from `unread` on.
+    /// All events before this sequence are trimmed, except possibly events at or after `unread`.
     oldest: u64,
-    /// The first event that could not be read. Its stream and later ones may have events that the positions have left out.
+    /// The sequence of the first unreadable event. From here on, the cursor may have skipped events without trimming
+    /// them.
     unread: Option<u64>,
-    /// Whether `bytes` may include an event that `oldest` has stepped over.
+    /// Whether `bytes` may include an unreadable event that `oldest` has skipped.
     is_sum_stale: bool,
 }
 
 impl Cursor {
-    /// The number of sequences that the positions have passed together.
+    /// Returns the total number of sequences by which the three positions have advanced since `before`.
     pub(super) fn passed_since(&self, before: &Self) -> u64 {
         self.counted.saturating_sub(before.counted)
             + self.measured.saturating_sub(before.measured)
@@ -67,7 +68,7 @@ impl Cursor {
     }
 }
 
-/// The cursors of a bucket.
+/// The retention cursors of a bucket, one for each partition and rule.
 #[derive(Default)]
 pub(super) struct Cursors(BTreeMap<PartitionId, Vec<(Rule, Cursor)>>);
 
@@ -80,12 +81,12 @@ impl Cursors {
         &mut cursors.iter_mut().find(|(it, _)| it == rule).expect("it was just added").1
     }
 
-    /// Drops the cursors of all other rules.
+    /// Drops the cursors whose rule is not in `rules`.
     pub(super) fn retain(&mut self, rules: &[Rule]) {
         self.0.values_mut().for_each(|cursors| cursors.retain(|(it, _)| rules.contains(it)));
     }
 
-    /// Takes trimmed events out of the sums, also those of other rules and of `ETRIM`.
+    /// Subtracts trimmed events from the byte totals of all cursors, whichever rule or `ETRIM` trimmed them.
     pub(super) fn trimmed(&mut self, partition: PartitionId, trims: &Trims) {
         for event in &trims.events {
             let cursors = self.covering(partition, &event.stream_id);
@@ -118,23 +119,25 @@ impl Cursors {
     }
 }
 
-/// The size of an event for `BYTES`.
+/// Returns the size that an event contributes to a rule's `BYTES` limit.
 fn size_bytes(event: &EventRecord) -> u64 {
     (event.payload.len() + event.metadata.len()) as u64
 }
 
-/// The result of one page.
+/// The result of checking one page of events against a retention rule.
 #[derive(Default)]
 pub(super) struct Slice {
     /// The events to trim. They fit into one note.
     pub(super) expired: Trims,
-    /// The time at which the last expired event exceeded `AGE`, if it has.
+    /// The time at which the last event in `expired` exceeded `AGE`, or `None` if it expired for another reason.
     pub(super) due_ns: Option<u64>,
-    /// The sequence of an expired event that a group needs, and the time since which it has waited.
+    /// The sequence of an expired event that is kept because a consumer group still needs it, and the time since which
+    /// its trim has been delayed.
     pub(super) held: Option<(u64, u64)>,
     /// The size of the older events that were fetched through stream reads.
     older_bytes: usize,
-    /// For each unreadable frame of several streams, by its first sequence, the stream of each event that has expired.
+    /// Tracks unreadable frames that span several streams. Maps a frame's first sequence to one stream id for each of
+    /// its events that is known to have expired.
     shared: BTreeMap<u64, Vec<Bytes>>,
 }
 
@@ -143,17 +146,17 @@ pub(super) struct Slice {
 enum Older {
     /// All older expired events were added.
     Complete,
-    /// The slice must end, and the next one finds the rest.
+    /// The slice must end here. The next slice adds the stream's remaining expired events.
     Partial,
     /// Like `Partial`, but the next slice must reread the whole page, because other streams are no longer blocked.
     Unblocked,
-    /// The rest begins in an unreadable frame that the stream shares with others.
+    /// The stream's next expired event is in an unreadable frame that also contains events of other streams.
     Blocked,
-    /// A group needs this sequence.
+    /// A consumer group still needs the event at this sequence, so it cannot be trimmed.
     Held(u64),
 }
 
-/// The stages of a pass, in order.
+/// The stages of a retention pass over a partition, in order.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stage {
     Revisit,
@@ -173,7 +176,7 @@ pub(super) struct Scan<'a> {
     /// The pass ends before this sequence.
     end: u64,
     stage: Stage,
-    /// The most events of a slice.
+    /// The maximum number of events to trim in one `Slice`.
     pub(super) capacity: usize,
     /// The append time of the last event that was read, which indicates the scan's position in the log.
     pub(super) reached_ns: u64,
@@ -181,7 +184,7 @@ pub(super) struct Scan<'a> {
     pub(super) read_events: usize,
 }
 
-/// The result of a read.
+/// The result of reading a page of events for a retention scan.
 enum Page {
     Read(Matches),
     /// The first visible event has this sequence, and cannot be read.
@@ -212,7 +215,8 @@ impl<'a> Scan<'a> {
         self.stage == Stage::Done
     }
 
-    /// Examines one page. The new `cursor` is valid once the events are trimmed. Groups need all events from `floor` on.
+    /// Finds the expired events in the next page. The updated `cursor` is valid only once they are trimmed. Events at
+    /// or after `floor` are kept for consumer groups.
     pub(super) async fn next(&mut self, cursor: &mut Cursor, floor: u64) -> Result<Slice, Fault> {
         if self.stage == Stage::Revisit {
             Box::pin(self.revisit(cursor)).await?;
@@ -244,7 +248,7 @@ impl<'a> Scan<'a> {
         Ok(Slice::default())
     }
 
-    /// Moves the positions back if the event that they have stepped over was trimmed or repaired.
+    /// Rewinds the cursor if the unreadable event that it skipped has since been trimmed or repaired.
     async fn revisit(&self, cursor: &mut Cursor) -> Result<(), Fault> {
         let Some(sequence) = cursor.unread else { return Ok(()) };
         let range = self.leader.page(sequence, sequence);
@@ -272,11 +276,12 @@ impl<'a> Scan<'a> {
         slice
     }
 
-    /// Reads a page from `start`, which is before the end.
+    /// Reads a page of events from the sequence `start`, which must be below `self.end`.
     async fn read(&mut self, start: u64, max_events: usize) -> Result<Page, Fault> {
         let page = match self.search(start, max_events.min(self.capacity)).await {
             Err(error) if is_unreadable(&error) => {
-                // A search fails only at its first visible event, and a search for zero events stops at that sequence.
+                // A search fails only if its first visible event is unreadable. A search for zero events returns that
+                // event's sequence.
                 let sequence = self.search(start, 0).await?.next;
                 self.leader.report_unreadable(self.partition, sequence, &error);
                 return Ok(Page::Unreadable(sequence));
@@ -285,7 +290,7 @@ impl<'a> Scan<'a> {
         };
         self.reached_ns = page.append_times_ns.last().copied().unwrap_or(self.reached_ns);
         self.read_events += page.events.len();
-        // A replica that was deposed may know of events that it does not have.
+        // The search can make no progress on a deposed leader, whose watermark may be beyond its stored events.
         if page.next > start { Ok(Page::Read(page)) } else { Err(Fault::Retry) }
     }
 
@@ -295,7 +300,7 @@ impl<'a> Scan<'a> {
         Box::pin(self.leader.database().search(self.partition, &search, range)).await
     }
 
-    /// The time at which an event exceeded `AGE`, if it has.
+    /// Returns the time at which an event exceeded the rule's `AGE`, or `None` if it is not that old.
     fn aged_ns(&self, event: &EventRecord, append_time_ns: u64) -> Option<u64> {
         let uses_timestamp = mutant!(self.leader.service.io, retention_uses_timestamps);
         let time_ns = if uses_timestamp { event.timestamp_ns } else { append_time_ns };
@@ -303,7 +308,7 @@ impl<'a> Scan<'a> {
         self.rule.age_ms.filter(|max| age_ms > *max).map(|max| time_ns + max * NANOS_PER_MILLI)
     }
 
-    /// Whether an event exceeds `AGE` or `BYTES`. It and the later events have `bytes` together.
+    /// Returns whether an event exceeds `AGE` or `BYTES`. `bytes` is the total size of this event and all later events.
     fn is_expired(&self, event: &EventRecord, append_time_ns: u64, bytes: u64) -> bool {
         self.aged_ns(event, append_time_ns).is_some()
             || self.rule.bytes.is_some_and(|max| bytes > max)
@@ -341,7 +346,7 @@ impl<'a> Scan<'a> {
             if self.is_full(&slice) {
                 return Ok(slice);
             }
-            // An event that was left out may be an earlier version of this stream, and must be trimmed first.
+            // A skipped unreadable event may be an earlier version of this stream, which must be trimmed first.
             if cursor.unread.is_some_and(|it| it < cursor.oldest)
                 && streams.insert(event.stream_id.clone())
             {
@@ -455,7 +460,8 @@ impl<'a> Scan<'a> {
         Ok(if is_added { Older::Unblocked } else { Older::Blocked })
     }
 
-    /// Adds an unreadable frame of several streams if they have as many expired versions in it as it has events.
+    /// Adds an unreadable multi-stream frame to `slice` if all its events are proven expired, which is the case when
+    /// the number of expired stream versions in the frame equals its event count. Returns whether the frame was added.
     fn add_shared(&self, slice: &mut Slice, frame: &FrameOutline) -> bool {
         let streams = slice.shared.get(&frame.sequences.start).map_or(&[][..], Vec::as_slice);
         let is_proven = streams.len() as u64 == frame.sequences.end - frame.sequences.start;
@@ -471,7 +477,8 @@ impl<'a> Scan<'a> {
         is_added
     }
 
-    /// The first version of the event's stream that is within `COUNT`. `known` has the results for one page.
+    /// Returns the oldest version of the event's stream that the `COUNT` limit keeps. `known` caches the results for
+    /// the current page.
     async fn kept_from(
         &self,
         known: &mut BTreeMap<Bytes, u64>,
@@ -527,13 +534,13 @@ impl<'a> Scan<'a> {
     }
 }
 
-/// The state of a dry run in one partition. It travels with the requests, so the leader keeps nothing.
+/// The state of a dry run in one partition. It is sent with each request, so the leader stores no state.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
 pub(super) struct DryRun {
     pub(super) now_ns: u64,
     next: u64,
     end: u64,
-    /// With `BYTES`, a first sweep adds up `kept_bytes`.
+    /// Whether the dry run is in its first sweep, which computes `kept_bytes`. Only rules with `BYTES` need that sweep.
     is_measuring: bool,
     kept_bytes: u64,
     /// The expired events before `next`, and their size.

@@ -1,7 +1,8 @@
-//! `EERASURE FIND`: lists the events that have a tag, trimmed or not.
+//! `EERASURE FIND`: lists the events that have a tag, including trimmed events.
 //!
-//! The buckets are searched one after the other, each by its leader. Compaction drops the tags of finally trimmed events,
-//! and each replica compacts by itself. So if a bucket has such events, all of its replicas are searched too.
+//! The buckets are searched one after the other, each by its leader. Compaction drops the tags of permanently trimmed
+//! events, and each replica compacts independently. So if a bucket has permanently trimmed events, all of its replicas
+//! are searched too.
 
 use std::collections::BTreeSet;
 
@@ -21,7 +22,7 @@ use crate::base::limits::{
     ERASURE_LOOKUP_TIME, ERASURE_WAIT, REMOVAL_RETRY_PAUSE, REMOVAL_STEP_BYTES, REMOVAL_STEP_TIME,
 };
 
-/// The first version of the protocol between nodes that has the requests of this command.
+/// The first cluster protocol version that supports `EERASURE FIND`.
 const SINCE_PROTOCOL: u32 = 2;
 
 /// Runs `EERASURE FIND` on the node that received it.
@@ -40,7 +41,7 @@ pub(crate) async fn run(
     'page: while let Some(from) = next {
         let query = TagQuery { tag: tag.to_owned(), from };
         let found = search_bucket(service, query, &mut silent).await?;
-        // The first partition of a bucket has the bucket's number.
+        // The id of a bucket is also the id of its first partition.
         let later = bucket_of(service, from.0) + 1;
         next = found.next.or((later < service.database.bucket_count()).then_some((later, 0)));
         for Hit { place, event } in found.hits {
@@ -60,7 +61,8 @@ pub(crate) async fn run(
     Ok(page)
 }
 
-/// Runs one step on the leader, and on the replicas if they may differ. Those that do not reply are added to `silent`.
+/// Runs one search step on the bucket's leader, and on all replicas if compaction may have left them with different
+/// tags. Replicas that do not reply are added to `silent`.
 async fn search_bucket(
     service: &Removals,
     query: TagQuery,
@@ -85,7 +87,7 @@ async fn search_bucket(
     Ok(all)
 }
 
-/// Asks until the replica has caught up and replies. The caller limits the time.
+/// Retries `request` until the replica has caught up and replies. The caller must apply a timeout.
 async fn ask_replica(service: &Removals, peer: NodeId, request: &Request) -> Hits {
     loop {
         if let Ok(Outcome::Hits(found)) = on_node(service, peer, request).await {
@@ -96,7 +98,7 @@ async fn ask_replica(service: &Removals, peer: NodeId, request: &Request) -> Hit
 }
 
 impl Hits {
-    /// Adds the result of another replica. Only the part that both have searched remains.
+    /// Merges in another replica's hits, keeping only the hits in the range that both replicas have searched.
     fn merge(&mut self, other: Self) {
         let next = self.next.into_iter().chain(other.next).min();
         self.next = next;
@@ -107,7 +109,8 @@ impl Hits {
     }
 }
 
-/// Searches the local replica for a short time. Its hidden partition must have at least `noted` notes.
+/// Searches the local replica for up to `REMOVAL_STEP_TIME`. Fails with `Retry` if the bucket's hidden partition has
+/// fewer than `noted` notes.
 pub(super) async fn search_here(
     service: &Removals,
     query: &TagQuery,
@@ -141,7 +144,8 @@ pub(super) async fn search_here(
                 }));
                 found.has_more.then_some(found.next)
             }
-            // If there are copies, the failed read has started a repair, and the step is repeated.
+            // Skip a corrupt event only if the bucket has no other replica. Otherwise the failed read has started a
+            // repair, and the step is retried.
             Err(ReadError::Damaged { .. } | ReadError::Disk { .. })
                 if !has_copies(service, bucket_id)
                     && database.partition_sequence(partition)? >= Some(start) =>

@@ -1,8 +1,8 @@
-//! Ends the grace period of trims.
+//! Makes trims permanent when their grace period ends.
 //!
-//! A leader uses the longest `trim.grace_ms` of the nodes that it can reach, and these must include a majority of the bucket's
-//! voters. So one node with a short setting makes no trim final early, and a node that is down does not prevent an
-//! emergency change.
+//! A leader uses the longest `trim.grace_ms` among the reachable nodes, which must include a majority of the bucket's
+//! voters. So one node with a short setting cannot make a trim permanent early, and a node that is down does not
+//! prevent shortening the period in an emergency.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,7 +21,7 @@ use crate::base::limits::{
 };
 use crate::data::coordinator::{self, Added};
 
-/// The settings of the other nodes that have replied. Release 0.6.0 replies without one.
+/// The `trim.grace_ms` of each peer that replied. It is `None` for peers on release 0.6.0, which do not report it.
 type Replies = BTreeMap<NodeId, Option<Duration>>;
 
 /// The cached `trim.grace_ms` values of the other nodes, and the time at which they were fetched.
@@ -33,7 +33,8 @@ pub(crate) fn answer_survey(service: &Removals) -> Added<Duration> {
     Added(Some(service.tuning.trim_grace()))
 }
 
-/// Asks the other nodes for their settings, unless they have just replied. This logs those that differ.
+/// Fetches `trim.grace_ms` from the other nodes, or returns recently cached replies. Logs values that differ from this
+/// node's.
 async fn survey(service: &Removals) -> Replies {
     let Some(node) = service.database.node() else { return Replies::new() };
     let (mut last, clock) = (service.survey.0.lock().await, service.io.clock());
@@ -65,7 +66,8 @@ async fn survey(service: &Removals) -> Replies {
     replies
 }
 
-/// The grace period that a leader may apply.
+/// Returns the longest grace period among the reachable nodes. Fails unless they include a majority of the bucket's
+/// voters.
 async fn agreed(leader: Leader<'_>) -> Result<Duration, Fault> {
     let service = leader.service;
     let node = service.database.node().filter(|_| !mutant!(service.io, grace_ignores_other_nodes));
@@ -106,7 +108,8 @@ pub(super) async fn keep_advancing(service: &Removals, bucket_id: u16) {
 
 async fn advance(leader: Leader<'_>) -> Result<(), Fault> {
     let (database, bucket_id) = (leader.database(), leader.bucket_id);
-    // A note that is not due with this node's setting is not due with a longer one either.
+    // If no grace note is due under this node's grace period, none is due under a longer period, so skip asking the
+    // peers.
     if database.due_grace_note(bucket_id, leader.service.tuning.trim_grace()).await?.is_none() {
         return Ok(());
     }
@@ -117,7 +120,8 @@ async fn advance(leader: Leader<'_>) -> Result<(), Fault> {
     }
 }
 
-/// Records the time since the last note in the buckets that this node leads, so that a restart does not lose it.
+/// Commits the grace time that has elapsed since the last note in each bucket that this node leads, so that a restart
+/// does not lose that time.
 pub(crate) async fn save_elapsed(service: &Removals) {
     let try_save = |leader| async move {
         if let Err(fault) = save(leader).await {

@@ -21,13 +21,13 @@ pub(crate) async fn run(service: &Removals, cursor: ErasureCursor) -> Result<Era
     let (store, clock) = (&service.database, service.io.clock());
     check_cursor(cursor, store.bucket_count())?;
     let (mut page, deadline) = (ErasurePage::default(), clock.now() + ERASURE_LOOKUP_TIME);
-    // All nodes have enabled the feature before the first erasure.
+    // All nodes enable redaction before the first erasure, so there is nothing to list while it is disabled.
     page.next = store.has_feature(Feature::Redaction).then_some(cursor);
     'page: while let Some(ErasureCursor { source, position }) = page.next {
         let range =
             ReadRange { max_bytes: REMOVAL_STEP_BYTES, ..ReadRange::from(position, ERASE_IDS_MAX) };
         let notes = match store.read_notes((source, NoteStream::Removals), range).await {
-            // A cluster repairs the note from another replica instead.
+            // A single node skips an unreadable note. A cluster repairs the note from another replica instead.
             Err(Refusal::Read { .. })
                 if store.node().is_none()
                     && position

@@ -28,7 +28,8 @@ use crate::data::coordinator::{Coordinator, Leadership};
 use crate::data::store::Store;
 use crate::services::groups::Groups;
 
-/// The state of a server for erasure, trims and retention, and the parts of the server that they use.
+/// The removal service: the state of erasure, trimming and retention, and handles to the server components that it
+/// uses.
 pub(crate) struct Removals {
     pub(super) io: Io,
     pub(super) database: Store,
@@ -62,7 +63,7 @@ impl BucketState {
 struct TurnState {
     /// The term to which the other fields belong.
     leadership: Option<Leadership>,
-    /// Whether a note may still be committed although its turn has ended.
+    /// Whether a note from an earlier `Turn` has an unknown outcome and may still commit.
     is_in_doubt: bool,
     cursors: Cursors,
 }
@@ -90,7 +91,7 @@ impl Removals {
         }
     }
 
-    /// Drops the state of the rules in a bucket that another node leads.
+    /// Clears the retention progress of a bucket, after another node has become its leader.
     pub(super) fn forget_progress(&self, bucket_id: u16) {
         if let Some(state) = self.buckets.get(usize::from(bucket_id)) {
             state.progress().clear();
@@ -138,12 +139,12 @@ impl<'a> Leader<'a> {
         self.state.progress()
     }
 
-    /// The groups that held each rule back when it was last applied.
+    /// Returns, for each retention rule, the consumer groups that prevented trimming when the rule was last applied.
     pub(super) fn held(self) -> Vec<(Rule, Vec<String>)> {
         self.progress().iter().map(|(rule, it)| (rule.clone(), it.held_by.clone())).collect()
     }
 
-    /// Logs that a rule has left out an event that it cannot read.
+    /// Logs a rate-limited warning that retention has skipped an unreadable event.
     pub(super) fn report_unreadable(
         self,
         partition: PartitionId,
@@ -161,7 +162,7 @@ impl<'a> Leader<'a> {
         }
     }
 
-    /// The most events of one step. They fit into one note.
+    /// Returns the maximum number of events per step, which is small enough to list in one note.
     pub(super) fn step_events(self) -> usize {
         let events = self.service.io.knob(site!("removal.step_events"), REMOVAL_STEP_EVENTS, 8);
         self.database().note_capacity().min(usize::try_from(events).unwrap_or(usize::MAX))
@@ -173,7 +174,7 @@ impl<'a> Leader<'a> {
         ReadRange { end: last, max_bytes: REMOVAL_STEP_BYTES, ..range }
     }
 
-    /// One event of a stream, even if it is trimmed.
+    /// Returns the outline of the event at a stream version, even if the event is trimmed.
     pub(super) async fn outline_version(
         self,
         partition: PartitionId,
@@ -192,7 +193,7 @@ impl<'a> Leader<'a> {
             *state = TurnState { leadership: Some(self.leadership), ..TurnState::default() };
         }
         if state.is_in_doubt {
-            // Appends commit in order, so the outcome of the earlier note is known after this one.
+            // Appends commit in order, so once this barrier commits, the outcome of the in-doubt note is known.
             let (stream, content) =
                 ((self.bucket_id, NoteStream::Ticks), (note::BARRIER_NAME, Bytes::new()));
             let barrier = note::new(&self.service.io, stream, content, ExpectedVersion::Any);
@@ -228,7 +229,7 @@ impl Turn<'_> {
         }
     }
 
-    /// Commits the tombstones for events that are sorted by partition.
+    /// Commits tombstones for `events`, which must be sorted by partition.
     pub(super) async fn erase(
         &mut self,
         events: &[(PartitionId, Outline)],
@@ -245,7 +246,8 @@ impl Turn<'_> {
         self.commit(notes).await
     }
 
-    /// Trims visible events that were read in this turn, if there are any.
+    /// Commits a note that trims `trims`, unless it is empty. The events must have been read as visible during this
+    /// `Turn`.
     pub(super) async fn trim(
         &mut self,
         partition: PartitionId,
@@ -271,7 +273,7 @@ impl Turn<'_> {
         Ok(())
     }
 
-    /// Restores events that were read in this turn, if there are any.
+    /// Commits a note that restores `events`, unless it is empty. The events must have been read during this `Turn`.
     pub(super) async fn restore(
         &mut self,
         partition: PartitionId,
@@ -296,7 +298,8 @@ impl Turn<'_> {
         let leader = self.leader;
         self.state.is_in_doubt = true;
         let outcomes = join_all(notes.into_iter().map(|note| leader.append(note))).await;
-        // A barrier after each attempt would use up the last space of a full disk.
+        // Notes refused for a full disk are not in doubt. Writing a barrier after each such attempt would use up the
+        // remaining space.
         if outcomes.iter().all(|it| matches!(it, Err(AppendError::DiskFull { .. }))) {
             (self.state.is_in_doubt, self.state.cursors) = (false, Cursors::default());
         }

@@ -1,5 +1,5 @@
-//! The requests that a node sends to leaders and to other nodes, and their results. They travel as postcard, so new variants
-//! go at the end.
+//! The removal requests between nodes, and their results. They are encoded with postcard, so new variants must be added
+//! at the end.
 
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize};
@@ -18,7 +18,8 @@ use crate::data::coordinator::Added;
 pub(super) enum Request {
     /// Runs a step on the leader of a bucket.
     Step(u16, Step),
-    /// Waits briefly until no file of the node holds the content that these notes erase. The result is `Done` or `Pending`.
+    /// Waits briefly until the node's files contain no content that was erased up to these marks. The result is `Done`
+    /// or `Pending`.
     AwaitErasure(Vec<Mark>),
     /// Returns the node's wall clock in nanoseconds.
     Clock,
@@ -31,25 +32,25 @@ pub(super) enum Request {
 pub(super) enum Step {
     /// Finds the events for as many of the leading ids as fit in one step.
     Locate(Vec<Uuid>),
-    /// Returns the key and the length of a stream.
+    /// Returns the partition key and the last version of a stream.
     Describe(Stream),
     /// Erases as many of the leading events as fit in one step.
     EraseEvents { events: Vec<Located>, audit: Bytes },
     /// Erases as many versions from `from` to `last` as fit in one step.
     EraseStream { stream: Stream, from: u64, last: u64, audit: Bytes },
-    /// Trims the oldest of the versions before `before`.
+    /// Trims as many versions below `before` as fit in one step, oldest first.
     Trim { stream: Stream, before: u64, audit: Bytes },
     /// Restores the newest trimmed events of a stream.
     RestoreStream { stream: Stream, audit: Bytes },
-    /// Restores the newest trimmed events with a prefix before the sequence `before`.
+    /// Restores the newest trimmed events whose stream id starts with `prefix` and whose sequence is below `before`.
     RestorePrefix { partition: u16, prefix: String, before: u64, audit: Bytes },
     /// Waits until all earlier steps have an outcome, and returns the bucket's `Mark`.
     Settle,
     /// Continues a dry run in one partition, or begins it.
     DryRun { partition: u16, rule: Rule, run: Option<DryRun> },
-    /// Returns the groups that hold rules back.
+    /// Returns, for each retention rule, the consumer groups that prevent it from trimming.
     Held,
-    /// Searches for a tag for a short time.
+    /// Searches the bucket for events with a tag, for at most the duration of one step.
     FindTag(TagQuery),
 }
 
@@ -58,7 +59,7 @@ pub(super) enum Outcome {
     Done,
     Pending,
     Number(u64),
-    /// The events that have one of the first `ids` ids.
+    /// `ids` is the number of leading ids that were looked up, and `events` are the events found for them.
     Located {
         ids: usize,
         events: Vec<Located>,
@@ -89,7 +90,7 @@ impl Stream {
     }
 }
 
-/// A stream id that came from the store or from another node.
+/// Parses a stream id that came from the store or from another node. An invalid id is an internal error.
 pub(super) fn stream_id(bytes: &Bytes) -> Result<StreamId, Refusal> {
     StreamId::from_bytes(bytes.clone()).map_err(|error| errors::internal(&error.to_string()))
 }
@@ -108,11 +109,11 @@ pub(super) struct Located {
     pub(super) sequence: u64,
 }
 
-/// The events that one step has erased or has found erased, at least one.
+/// The events that one step erased or found already erased. There is always at least one.
 #[derive(Serialize, Deserialize)]
 pub(super) struct ErasedPage {
     pub(super) event_ids: Vec<Uuid>,
-    /// The number of these events whose content is too short to be overwritten.
+    /// The number of events in `event_ids` whose content is too short to be overwritten.
     pub(super) skipped: u64,
     pub(super) mark: Mark,
     /// The ids whose tombstones this step has committed. Release 0.6.0 neither sends nor reads this field.
@@ -120,12 +121,12 @@ pub(super) struct ErasedPage {
     pub(super) new_ids: Vec<Uuid>,
 }
 
-/// Reads a field at the end of a message, which earlier releases do not send.
+/// Deserializes a trailing list of ids. Returns an empty list if it is absent, as in messages from earlier releases.
 fn if_there<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Uuid>, D::Error> {
     Ok(Vec::deserialize(deserializer).unwrap_or_default())
 }
 
-/// A partition and a sequence. The search of a bucket goes through them in ascending order.
+/// A partition id and a sequence. A bucket is searched in ascending order of these pairs.
 pub(super) type BucketPosition = (u16, u64);
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -151,7 +152,7 @@ pub(super) struct Hit {
     pub(super) event: Option<Label>,
 }
 
-/// A [`ListedEvent`] as it travels between nodes.
+/// The form of a [`ListedEvent`] that is sent between nodes.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Label {
     event_id: Uuid,
@@ -184,18 +185,19 @@ impl From<Label> for ListedEvent {
     }
 }
 
-/// A point in the removal notes of a bucket.
+/// A position in a bucket's stream of removal notes.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(super) struct Mark {
     pub(super) bucket_id: u16,
     pub(super) notes: u64,
-    /// The number of events that these notes erase.
+    /// The number of events that the notes up to this position erase.
     pub(super) erased: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Fault {
-    /// The node does not lead, has not replied, or has lost a race with another note. The step may have had its effect.
+    /// The node is not the leader, did not reply, or lost a race with another note. The step may still have taken
+    /// effect.
     Retry,
     /// The code and the text of an error reply.
     Refused(String, String),
@@ -224,7 +226,7 @@ impl From<ReadError> for Fault {
     }
 }
 
-/// The error for an outcome that does not fit its request.
+/// Returns the internal error for an `Outcome` variant that does not match the request.
 pub(super) fn unexpected() -> Refusal {
     errors::internal("a leader has answered another step of a removal")
 }

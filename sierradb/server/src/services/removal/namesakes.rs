@@ -14,13 +14,14 @@ use crate::base::limits::{ERASURE_LOOKUP_TIME, ERASURE_LOOKUPS};
 
 #[derive(Default)]
 pub(super) struct Namesakes {
-    /// The keys of the streams, sorted.
+    /// The partition keys under which the stream id was found, sorted.
     pub(super) keys: Vec<Uuid>,
     /// The number of partitions whose lookup has failed.
     pub(super) unchecked: u64,
 }
 
-/// Looks in all partitions except `own`. An unavailable bucket must not fail an erasure in another one.
+/// Looks up the stream id in all partitions except `own`. Failed lookups are only counted, because an unavailable
+/// bucket must not fail an erasure in another bucket.
 pub(super) async fn find(service: &Removals, id: &StreamId, own: Option<u16>) -> Namesakes {
     let buckets = (0..service.database.bucket_count()).map(|it| in_bucket(service, it, id, own));
     let mut all = Namesakes::default();

@@ -1,11 +1,12 @@
-//! Appends the events `sierradb.erased`, which tell projections about an erasure.
+//! Appends *notices*: `sierradb.erased` events that notify projections of an erasure.
 //!
-//! The id of a notice follows from its payload, so a repeated command stores nothing. But a client can compute that id, and
-//! can use it or the notice's stream first. The notice then gets a random id, and if necessary a stream with a random suffix.
+//! The id of a notice is derived from its payload, so a retried command stores no duplicate. But a client can compute
+//! that id, and can claim the id or the notice's stream first. The notice then gets a random id, and if necessary a
+//! stream with a random suffix.
 //!
 //! # Invariants
-//! - A command that commits a tombstone appends a notice after it, whatever clients have stored.
-//! - Any other command appends a notice only if readers cannot see one with the same payload.
+//! - A command that commits a tombstone appends a notice afterwards, regardless of what clients have stored.
+//! - A command that commits no tombstone appends a notice only if no notice with the same payload is visible.
 
 use std::collections::BTreeSet;
 
@@ -29,13 +30,14 @@ use crate::base::limits::ERASURE_NOTICE_IDS;
 /// The size of an id in the payload, with its quotes and a comma.
 const ID_BYTES: u64 = 39;
 
-/// The most ids in one notice.
+/// Returns the maximum number of event ids in one erasure notice.
 pub(super) fn capacity(service: &Removals) -> usize {
     let fitting = service.database.local().max_transaction_bytes() / 2 / ID_BYTES;
     usize::try_from(fitting).unwrap_or(usize::MAX).clamp(1, ERASURE_NOTICE_IDS)
 }
 
-/// Announces the erased `ids` of a key. `new` has the ids whose tombstones this command has committed.
+/// Appends erasure notices for the event `ids` of one partition key. `new` contains the ids that this command has newly
+/// erased.
 pub(super) async fn send(
     service: &Removals,
     key: Uuid,
@@ -68,11 +70,12 @@ struct Notice<'a> {
 #[derive(PartialEq, Eq)]
 enum Attempt {
     Stored,
-    /// An equal event has the id, but it may be erased or trimmed, or a client may have stored it in advance.
+    /// An identical event with this id already exists. That event may be erased or trimmed, or a client may have stored
+    /// it in advance.
     Repeated {
         sequence: u64,
     },
-    /// Another event has the id, or the stream has another key.
+    /// A different event already uses the notice's id, or the notice's stream exists under a different partition key.
     Taken,
 }
 
@@ -119,7 +122,7 @@ impl Notice<'_> {
         }
     }
 
-    /// Whether readers can see an equal notice at the sequence `from` or later.
+    /// Returns whether a notice with the same payload is visible at or after the sequence `from`.
     async fn is_visible_from(&self, mut from: u64) -> Result<bool, Refusal> {
         let (store, partition) = (&self.service.database, self.partition());
         let search = Search::new(Selector::new().name(NOTICE_NAME).prefix(self.stream.clone()))

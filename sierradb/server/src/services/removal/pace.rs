@@ -1,4 +1,5 @@
-//! Decides how long retention pauses. It leaves most of the time to clients, unless that would let the disk fill up.
+//! Throttles retention with pauses, so that clients get most of the server's time, unless the disk would fill up as a
+//! result.
 
 use std::time::Duration;
 
@@ -21,12 +22,13 @@ impl Default for Pace {
 impl Pace {
     pub(super) const FULL_SPEED: Self = Self(0);
 
-    /// The pause that is due after `work`.
+    /// Returns how long to pause after working for the duration `work`.
     pub(super) fn pause(self, work: Duration) -> Duration {
         work * self.0
     }
 
-    /// The pace after a turn in which the rule has `passed` some sequences, while others were `appended`.
+    /// Returns the next pace, given that retention advanced by `passed` sequences while clients added `appended`
+    /// events. Pauses shrink if retention is not catching up fast enough.
     pub(super) fn after(self, passed: u64, appended: u64) -> Self {
         if passed < appended.saturating_mul(RETENTION_HEADROOM) {
             Self(self.0 / 2)
@@ -55,7 +57,7 @@ pub(super) fn interval(service: &Removals) -> Duration {
 mod tests {
     use super::*;
 
-    /// The backlog and the pace after a minute, if an event takes 5 µs.
+    /// Simulates one minute of retention at 5 µs per event, and returns the remaining backlog and the final pace.
     fn run(mut backlog: u64, appends_per_second: u64) -> (u64, Pace) {
         let mut pace = Pace::default();
         for _ in 0..240 {

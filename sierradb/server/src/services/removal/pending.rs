@@ -8,7 +8,8 @@ use super::message::{Mark, Outcome, Request};
 use super::route::on_node;
 use crate::base::limits::ERASURE_WAIT;
 
-/// Asks every node in the table, because learners and former replicas have files too. A node that does not reply is pending.
+/// Counts the nodes that have not confirmed that the erased content is gone. It asks every cluster member, because
+/// learners and former replicas have files too.
 pub(super) async fn count(service: &Removals, marks: Vec<Mark>) -> u64 {
     let Some(node) = service.database.node() else {
         return u64::from(!wait_here(service, &marks).await);
@@ -35,7 +36,7 @@ pub(super) async fn wait_here(service: &Removals, marks: &[Mark]) -> bool {
     !buckets.contains(&false) && log == Some(true)
 }
 
-/// Clears the request log, unless it is newer than these erasures. Returns false if that fails.
+/// Clears the request log, unless it was started after the erasures in `marks`. Returns false if clearing fails.
 pub(super) async fn purge_log(service: &Removals, marks: &[Mark]) -> bool {
     let erased = marks.iter().map(|it| (it.bucket_id, it.erased)).collect();
     service.purge.after(erased).await

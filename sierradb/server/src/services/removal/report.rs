@@ -1,4 +1,4 @@
-//! Tells the operator how far the retention rules lag, and what holds them back.
+//! Reports how far the retention rules lag, and which consumer groups block them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, PoisonError};
@@ -11,24 +11,25 @@ use super::lead::Leader;
 use super::pace::Pace;
 use crate::base::limits::{REMOVAL_WARNING_INTERVAL, REMOVAL_WARNINGS_MAX};
 
-/// The state of one rule in one bucket.
+/// The progress of one retention rule in one bucket.
 #[derive(Default)]
 pub(super) struct Progress {
-    /// The groups that held the rule back in its last pass.
+    /// The consumer groups that prevented trimming in the rule's last pass.
     pub(super) held_by: Vec<String>,
-    /// The wall-clock time in nanoseconds since which work has been waiting, if there is any.
+    /// The wall-clock time in nanoseconds at which the rule's outstanding work became due, or `None` if it has caught
+    /// up.
     pub(super) due_ns: Option<u64>,
     pub(super) pace: Pace,
 }
 
-/// The state of one rule in the buckets that this node leads.
+/// A retention rule's lag and the consumer groups that block it, across the buckets that this node leads.
 #[derive(Default)]
 pub(crate) struct RuleLag {
     pub(crate) lag: Duration,
     pub(crate) held_by: BTreeSet<String>,
 }
 
-/// The state of each rule, by its prefix.
+/// Returns the lag of each retention rule, keyed by its stream prefix.
 pub(crate) fn lags(service: &Removals) -> BTreeMap<String, RuleLag> {
     let (mut lags, now_ns) = (BTreeMap::<_, RuleLag>::new(), service.io.clock().wall_ns());
     for leader in (0..service.database.bucket_count()).filter_map(|it| Leader::of(service, it)) {
@@ -42,16 +43,16 @@ pub(crate) fn lags(service: &Removals) -> BTreeMap<String, RuleLag> {
     lags
 }
 
-/// The subject of a warning about a lasting state.
+/// Identifies a warning about an ongoing problem, for rate limiting.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Topic {
-    /// A group holds a rule back.
+    /// A consumer group prevents a retention rule from trimming.
     Held { prefix: String, group: String },
     /// A partition has events that cannot be read.
     Unreadable(u16),
-    /// The rules fail in a bucket.
+    /// Applying the retention rules has failed in this bucket.
     Failure(u16),
-    /// This node has the first grace period, and another node has the second.
+    /// A peer has a different grace period. The fields are the peer, this node's period and the peer's period.
     Grace(NodeId, Duration, Duration),
 }
 
@@ -60,7 +61,8 @@ pub(super) enum Topic {
 pub(super) struct Warnings(Mutex<BTreeMap<Topic, Mono>>);
 
 impl Warnings {
-    /// Whether to log a warning now. A topic is repeated only after an interval.
+    /// Returns whether to log a warning about `topic` now. Each topic is logged at most once per
+    /// `REMOVAL_WARNING_INTERVAL`.
     pub(super) fn is_due(&self, service: &Removals, topic: Topic) -> bool {
         let now = service.io.clock().now();
         let is_recent = |at: &Mono| now < *at + REMOVAL_WARNING_INTERVAL;

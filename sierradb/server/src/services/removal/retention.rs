@@ -27,13 +27,13 @@ use crate::base::limits::{
 };
 use crate::services::groups::Holds;
 
-/// The unfinished passes of a bucket, in the order of their next turns.
+/// A bucket's unfinished retention passes, scheduled round-robin.
 pub(super) struct Passes<'a> {
     leader: Leader<'a>,
     waiting: VecDeque<Pass<'a>>,
 }
 
-/// The state of a pass after a turn.
+/// Whether a retention pass finished within its time slice.
 pub(super) enum Ending {
     Finished,
     Unfinished,
@@ -44,7 +44,8 @@ impl<'a> Passes<'a> {
         Self { leader, waiting: VecDeque::new() }
     }
 
-    /// Begins a pass for each of `rules` that has none, and drops the state of all other rules.
+    /// Starts a pass for each rule in `rules` that has no unfinished pass, and drops the state of rules that are not
+    /// listed.
     pub(super) async fn begin(&mut self, mut rules: Vec<Rule>) -> Result<(), Fault> {
         let leader = self.leader;
         rules.retain(Rule::has_limit);
@@ -62,7 +63,8 @@ impl<'a> Passes<'a> {
         Ok(())
     }
 
-    /// Gives the next pass its turn, if there is one. A pass that fails ends, and does not stop the others.
+    /// Runs the next waiting pass for one time slice. Returns `None` if no pass is waiting. A failed pass is dropped
+    /// without affecting the other passes.
     pub(super) async fn next_turn(&mut self) -> Option<Result<Ending, Fault>> {
         let mut pass = self.waiting.pop_front()?;
         // The pauses of one rule also delay the others, so the most urgent rule sets the pace.
@@ -79,23 +81,24 @@ impl<'a> Passes<'a> {
 struct Pass<'a> {
     leader: Leader<'a>,
     rule: Arc<Rule>,
-    /// The partitions share the blocks of one log. The one that is furthest behind goes next, so each block is read once.
+    /// One scan per partition. Partitions share the blocks of one log, so the scan that is furthest behind runs next,
+    /// and each block is read once.
     scans: VecDeque<Scan<'a>>,
-    /// The error of a partition that has failed. The others go on.
+    /// The error of a failed partition scan. The scans of the other partitions continue.
     failure: Option<Fault>,
     /// The wall-clock time at which the pass began.
     began_ns: u64,
-    /// The time at which the events of the last trim were due.
+    /// The time at which the most recently trimmed events expired.
     reached_ns: u64,
-    /// The time at which the oldest event that a group needs was due.
+    /// The expiry time of the oldest event that is kept only because a consumer group needs it.
     held_ns: Option<u64>,
     held_by: BTreeSet<String>,
     pace: Pace,
-    /// The pause owed for the work done since the last pause.
+    /// The sleep time accrued by the work since the last pause.
     pause: Duration,
-    /// The number of events in the bucket after the last turn.
+    /// The number of events that had been appended to the bucket when this pass was last suspended.
     appended: u64,
-    /// The number of sequences that the rule's positions have advanced since the last turn.
+    /// The total number of sequences by which the rule's cursors have advanced since this pass was last suspended.
     passed: u64,
 }
 
@@ -135,7 +138,7 @@ impl<'a> Pass<'a> {
 
     async fn take_turn(&mut self, pace: Pace) -> Result<Ending, Fault> {
         let (leader, clock) = (self.leader, self.leader.service.io.clock());
-        // The holds can be large, so only the pass that has its turn keeps them.
+        // `Holds` can be large, so it is loaded for each time slice instead of being kept by every waiting pass.
         let holds =
             Box::pin(Holds::load(&leader.service.groups, leader.bucket_id, &self.rule.prefix))
                 .await?;
@@ -174,7 +177,7 @@ impl<'a> Pass<'a> {
         }
     }
 
-    /// Publishes the result, and warns of the groups that hold the rule back.
+    /// Publishes the rule's progress at the end of a pass, and warns about consumer groups that prevent trimming.
     fn finish(&mut self) -> Result<Ending, Fault> {
         let (service, prefix) = (self.leader.service, &self.rule.prefix);
         let held_by: Vec<_> = self.held_by.iter().take(RETENTION_HOLDERS_MAX).cloned().collect();
@@ -223,12 +226,13 @@ impl<'a> Pass<'a> {
             is_valid.transpose()?.filter(|it| *it).ok_or(Fault::Retry)?;
             self.reached_ns = slice.due_ns.unwrap_or(self.began_ns);
         }
-        // If the trim fails, the next turn discards all cursors.
+        // Updating the cursor before the trim is safe: if the trim fails, the next `Turn` discards all cursors.
         *turn.cursors().of(partition, &self.rule) = cursor;
         turn.trim(partition, &slice.expired, &audit("", &self.rule.prefix)).await
     }
 
-    /// Whether the rule is unchanged, and no new group can need its events.
+    /// Returns whether it is still safe to trim: the rule is unchanged, and no group created since `holds` was loaded
+    /// can need the events.
     async fn is_valid(&self, holds: &Holds) -> Result<bool, Refusal> {
         let service = self.leader.service;
         Ok(rules::read(service).await?.rules.contains(&self.rule)

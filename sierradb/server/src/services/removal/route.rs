@@ -1,4 +1,4 @@
-//! Sends requests to the leaders of buckets and to other nodes, and answers them there.
+//! Sends removal requests to bucket leaders and other nodes, and handles them on the receiving node.
 
 use futures_util::TryFutureExt;
 use sierradb::{Feature, ReadError};
@@ -25,7 +25,7 @@ pub(super) fn has_copies(service: &Removals, bucket_id: u16) -> bool {
     service.database.node().is_some_and(|node| node.holders(bucket_id).len() > 1)
 }
 
-/// Refuses a command while a connected node runs a release without `feature`. This enables nothing.
+/// Fails if a connected node runs a release without `feature`. This does not enable the feature.
 pub(super) fn check_support(service: &Removals, feature: Feature) -> Result<(), Refusal> {
     let checked = service.database.node().map_or(Ok(()), |node| node.check_support(feature));
     checked.map_err(|error| errors::of_enable(feature, error))
@@ -44,7 +44,8 @@ pub(super) async fn find_stream(
     let step = Step::Describe(stream.clone());
     match run_step(service, bucket_of(service, stream.partition), step).await? {
         Outcome::Described(found) if found.key == key => Ok((stream, found)),
-        // The stream has the same id and partition only by chance, so it may belong to somebody else.
+        // The stream has a different partition key that happens to map to the same partition, so it may not be the
+        // stream that the caller meant.
         Outcome::Described(found) => {
             Err(Refusal::OtherPartitionKey { expected: found.key, got: key })
         }
@@ -57,7 +58,7 @@ async fn describe(leader: Leader<'_>, stream: &Stream) -> Result<Outcome, Fault>
     let last_version = leader.database().stream_version(partition, &id).await?;
     let unknown = || Refusal::NoSuchStream { stream_id: Quoted::new(&stream.id) };
     let last_version = last_version.ok_or_else(unknown)?;
-    // Every event of the stream has the key, so try another event if one is corrupt.
+    // Every event of the stream contains the partition key, so try another event if one is corrupt.
     let mut probes = 0;
     loop {
         let version = last_version - last_version * probes / (STREAM_KEY_PROBES - 1);
@@ -90,7 +91,8 @@ pub(super) async fn run_step(
 pub(super) fn failure(service: &Removals, bucket_id: u16, fault: Fault) -> Failure {
     let Fault::Refused(code, text) = fault else { return Failure::NoLeader };
     let code = ErrorCode::from_word(&code).unwrap_or(ErrorCode::Err);
-    // A step reads only the leader's replica. Its failed read has started a repair from another one.
+    // A step reads only the leader's replica. A failed read there starts a repair from another replica, so a retry may
+    // succeed.
     match code == ErrorCode::ReadErr && has_copies(service, bucket_id) {
         true => Failure::Transient(Refusal::Relayed { code, text }),
         false => Failure::Final(Refusal::Relayed { code, text }),
@@ -135,12 +137,13 @@ fn serve<'a>(service: &'a Removals, request: &'a Request) -> Fut<'a, Result<Outc
             }
             Request::FindTag { query, noted } => find::search_here(service, query, *noted).await,
             Request::Step(bucket_id, step) => {
-                // Other requests get a turn between the steps of a long command.
+                // Yield, so that other requests can run between the steps of a long command.
                 tokio::task::yield_now().await;
                 let leader = Leader::of(service, *bucket_id).ok_or(Fault::Retry)?;
                 leader.confirm().await?;
                 let outcome = run(leader, step).await;
-                // A replica that was removed meanwhile finds nothing, which must not become `NOTFOUND`.
+                // If this replica was removed during the step, its reads found nothing. Retry instead of wrongly
+                // reporting `NOTFOUND`.
                 if leader.is_current() { outcome } else { Err(Fault::Retry) }
             }
         }

@@ -1,10 +1,11 @@
 //! The retention rules, and the commands that change and list them.
 //!
-//! Each note of the stream `retention` in bucket 0 has all rules as JSON, so only the newest one counts. If it is lost, there
-//! are no rules. A list of changes would be less safe, because a lost deletion would bring its rule back.
+//! Each note in the `retention` stream of bucket 0 contains all rules as JSON, so only the newest note is read. If that
+//! note is lost, no rules apply. Storing individual changes would be less safe, because losing a deletion would
+//! reactivate its rule.
 //!
-//! A leader reads the rules again in the turn in which it trims, and a change waits for a turn on every leader before it
-//! replies. So an old rule trims nothing after that reply.
+//! A leader rereads the rules while it holds the `Turn` lock for a trim, and a command that changes a rule waits for
+//! that lock on every leader before it replies. So the old rule trims nothing after the reply.
 
 use std::collections::BTreeSet;
 
@@ -30,7 +31,8 @@ use crate::services::users::User;
 const STREAM: (u16, NoteStream) = (0, NoteStream::Retention);
 const NOTE_NAME: &str = "rules";
 
-/// A [`RetentionRule`] as it is stored. A rule without a limit is deleted, but its `UNDO` has not finished.
+/// The stored form of a [`RetentionRule`]. An entry without any limit stands for a deleted rule whose `UNDO` has not
+/// finished.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Rule {
     pub(super) prefix: String,
@@ -55,7 +57,7 @@ impl Rule {
         self.age_ms.or(self.count).or(self.bytes).is_some()
     }
 
-    /// The number of positions in a [cursor](super::expiry::Cursor) that must pass each event, at least 1.
+    /// Returns how many of the three [cursor](super::expiry::Cursor) positions this rule's limits use, at least 1.
     pub(super) fn positions(&self) -> u64 {
         let limits = [self.count, self.bytes, self.age_ms.or(self.bytes)];
         (limits.iter().flatten().count() as u64).max(1)
@@ -72,7 +74,7 @@ pub(super) struct Stored {
     version: Option<u64>,
     /// Sorted by prefix.
     pub(super) rules: Vec<Rule>,
-    /// Whether a repair has replaced the note.
+    /// Whether the rules were lost, because a repair replaced their note with a placeholder.
     pub(super) is_lost: bool,
 }
 
@@ -80,7 +82,8 @@ pub(super) struct Stored {
 pub(super) async fn read(service: &Removals) -> Result<Stored, Refusal> {
     let is_enabled = || service.database.has_feature(Feature::Trim);
     if !is_enabled() {
-        // A node that has just joined learns the flags when it first reaches a member, as this read does.
+        // A node that has just joined learns the enabled features when it first contacts a member. This read forces
+        // that contact.
         Box::pin(service.database.next_sequence(PartitionId::new(0)))
             .await
             .map_err(errors::of_read)?;
@@ -101,7 +104,7 @@ pub(super) async fn read(service: &Removals) -> Result<Stored, Refusal> {
     })
 }
 
-/// Runs `ERETAIN LIST`. A bucket without a leader adds no groups.
+/// Runs `ERETAIN LIST`. The lists of blocking consumer groups omit buckets that have no leader.
 pub(crate) async fn list(service: &Removals) -> Result<Vec<ListedRule>, Refusal> {
     let mut rules = read(service).await?.rules;
     rules.retain(Rule::has_limit);
@@ -143,14 +146,16 @@ pub(crate) async fn delete(service: &Removals, user: &User, prefix: &str) -> Res
     stop(service, user, prefix, None).await
 }
 
-/// Runs `ERETAIN DELETE … UNDO`. The prefix stays in the list until the end, so that the command can be repeated.
+/// Runs `ERETAIN DELETE … UNDO`. The rule stays stored, without limits, until the undo completes, so that a failed
+/// command can be retried.
 pub(crate) async fn undo(service: &Removals, user: &User, prefix: &str) -> Result<(), Refusal> {
     stop(service, user, prefix, Some(Rule { prefix: prefix.to_owned(), ..Rule::default() }))
         .await?;
     let audit = &audit(&user.name, prefix);
     let buckets =
         (0..service.database.bucket_count()).map(|it| restore_prefix(service, it, prefix, audit));
-    // The grace period is running, so one bucket that fails must not stop the others.
+    // Trims become permanent when their grace period ends, so a failure in one bucket must not cancel the restores in
+    // other buckets.
     let counts = join_all(buckets).await.into_iter().collect::<Result<Vec<_>, _>>()?;
     // Clients of earlier releases accept only the reply `OK`, so the count can only be logged.
     match counts.into_iter().sum::<Option<u64>>() {
@@ -167,7 +172,8 @@ pub(crate) async fn undo(service: &Removals, user: &User, prefix: &str) -> Resul
     change(service, prefix, |old| old.filter(Rule::has_limit)).await.map(drop)
 }
 
-/// Replaces an existing rule with `rest`, and waits until no leader applies it.
+/// Deletes the rule for `prefix` and waits until no leader applies it. If `rest` is given, replaces the rule with
+/// `rest` instead, without waiting.
 async fn stop(
     service: &Removals,
     user: &User,
@@ -178,8 +184,8 @@ async fn stop(
     if existed {
         tracing::info!(target: "sierradb_server::removal::rules", user = user.name, prefix, undo = rest.is_some(), "deleted a retention rule");
     }
-    // An undo need not settle, because each of its steps waits for a turn. Settle even for an unknown rule, because an
-    // earlier attempt may have deleted it and then failed here.
+    // An undo need not wait for in-flight trims, because each of its steps acquires the `Turn` lock. A deletion waits
+    // even if the rule is unknown, because an earlier attempt may have deleted the rule and then failed here.
     if rest.is_none() && service.database.has_feature(Feature::Trim) {
         settle(service).await?;
     }
@@ -188,13 +194,13 @@ async fn stop(
         .ok_or_else(|| Refusal::NoSuchRule { prefix: Quoted::new(prefix.as_bytes()) })
 }
 
-/// Waits until the trims that leaders have begun have an outcome.
+/// Waits until the in-flight trims of all bucket leaders have committed or failed.
 async fn settle(service: &Removals) -> Result<(), Refusal> {
     let buckets = 0..service.database.bucket_count();
     try_join_all(buckets.map(|it| run_step(service, it, Step::Settle))).await.map(drop)
 }
 
-/// Replaces the rule for a prefix with the result of `decide`, and returns whether there was one.
+/// Replaces the rule for `prefix` with the result of `decide`, and returns whether a rule existed before.
 async fn change(
     service: &Removals,
     prefix: &str,
@@ -202,7 +208,8 @@ async fn change(
 ) -> Result<bool, Refusal> {
     let limit = RETENTION_RULES_MAX
         .min(RETENTION_CURSORS_MAX / usize::from(service.database.partition_count()));
-    // The usual texts for these errors speak of event ids, or say that nothing was written.
+    // The default messages of these errors would mislead here: they mention event ids, or claim that nothing was
+    // written.
     let reword = |refusal| match refusal {
         Refusal::OutcomeUnknown | Refusal::PartitionUnavailable => {
             Refusal::NoGroupLeader { bucket: 0 }

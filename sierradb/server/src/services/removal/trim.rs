@@ -31,7 +31,7 @@ pub(crate) async fn run(service: &Removals, user: &User, command: &ETrim) -> Res
     }
     let reached = run_steps(service, user, stream, command).await;
     let (user, stream_id) = (&user.name, command.stream_id.as_str());
-    // A command that fails may have had a part of its effect, so it is logged too.
+    // Log failed commands too, because they may have partly taken effect.
     let (first_version, error) =
         (reached.as_ref().ok(), reached.as_ref().err().map(Refusal::to_string));
     match command.action {
@@ -65,7 +65,8 @@ async fn run_steps(
         if is_done {
             return Ok(position);
         }
-        // A long trim and a long undo of one stream could otherwise take back each other's steps for ever.
+        // Fail if a step made no progress. Otherwise a concurrent trim and undo of one stream could revert each other's
+        // steps forever.
         if position.abs_diff(goal) >= least_left {
             return Err(Refusal::RemovalContended);
         }
@@ -73,7 +74,7 @@ async fn run_steps(
     }
 }
 
-/// The effect of an undo by prefix, or of a part of it.
+/// The result of restoring trimmed events by stream prefix, for one or more steps.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Restored {
     events: u64,
@@ -81,8 +82,9 @@ pub(super) struct Restored {
     skipped: Option<String>,
 }
 
-/// Restores the events of all streams with a prefix in one bucket, unless their trims are final. Returns their number,
-/// unless a leader runs a release that does not report it. An unreadable event is reported after all others are restored.
+/// Restores the trimmed events of all streams with `prefix` in one bucket, unless their trims are final. Returns the
+/// number of restored events, or `None` if the leader's release does not report it. If an event is unreadable, restores
+/// the other events and then fails.
 pub(super) async fn restore_prefix(
     service: &Removals,
     bucket_id: u16,
@@ -92,7 +94,8 @@ pub(super) async fn restore_prefix(
     let (mut events, mut failure) = (Some(0), None);
     for partition in service.database.partitions_of(bucket_id) {
         let mut skipped = restore_partition(service, partition, prefix, audit, &mut events).await?;
-        // An unreadable event is restored together with its predecessor, so only a second round shows whether it remains.
+        // A skipped unreadable event may later be restored with the previous event of its stream. A second pass shows
+        // whether it is still trimmed.
         if skipped.is_some() {
             skipped = restore_partition(service, partition, prefix, audit, &mut events).await?;
         }
@@ -182,8 +185,8 @@ pub(super) async fn restore_prefix_step(
         (Vec::new(), BTreeMap::new(), Restored::default());
     'step: while let Some(next) = left.first() {
         let page = match outline_run(leader, partition, left).await {
-            // End the step, because the unreadable event may belong to one of `streams`. That is resolved when its
-            // predecessor is examined.
+            // Skip the unreadable event and end the step, because the event may belong to one of `streams`. A later
+            // step handles it on reaching the previous event of its stream.
             Err(error)
                 if is_unreadable(&error) && !has_copies(leader.service, leader.bucket_id) =>
             {
@@ -226,7 +229,8 @@ pub(super) async fn restore_prefix_step(
     })
 }
 
-/// Restores the newest trimmed events in the stream of an event whose successor cannot be read. Returns their number.
+/// Restores the newest trimmed events of `event`'s stream, for the case that the version after `event` is unreadable.
+/// Returns the number of restored events.
 async fn restore_unreadable(
     leader: Leader<'_>,
     turn: &mut Turn<'_>,
@@ -240,7 +244,7 @@ async fn restore_unreadable(
     Ok(newest.targets.len() as u64)
 }
 
-/// Reads the leading run of consecutive values in the descending `sequences`.
+/// Reads the event outlines for the longest gapless prefix of `sequences`, which is in descending order.
 async fn outline_run(
     leader: Leader<'_>,
     partition: PartitionId,
@@ -252,8 +256,9 @@ async fn outline_run(
     leader.database().outline_partition(partition, range).await
 }
 
-/// Whether `event` is the newest trimmed event of its stream. If the stream was trimmed again after an earlier step, it
-/// is not, and restoring it would leave a gap. Returns `None` if the next event of the stream cannot be read.
+/// Returns whether `event` is the newest trimmed event of its stream, or `None` if the stream's next event is
+/// unreadable. It is false if the stream was trimmed again after an earlier restore step; restoring `event` would then
+/// leave a gap.
 async fn is_newest_trimmed(
     leader: Leader<'_>,
     partition: PartitionId,

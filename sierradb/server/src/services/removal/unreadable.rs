@@ -1,8 +1,9 @@
-//! Finds the events at the trimmed end of a stream, also if some of them cannot be read.
+//! Finds the next events of a stream to trim or restore, even if some of them are unreadable.
 //!
-//! A trim lists sequences, and the sequence of an event is in its frame. For a frame that cannot be read, the indexes still
-//! tell which versions of a stream and which sequences it holds. If their numbers are equal, they are the same events.
-//! Otherwise the frame is *shared* with other streams, and a trim of this stream alone would have to guess.
+//! A trim lists sequences, and an event's sequence is stored in its frame. For an unreadable frame, the indexes still
+//! give its range of sequences and its range of the stream's versions. If both ranges have the same length, versions
+//! map one-to-one to sequences. Otherwise the frame is *shared* with other streams, and this stream's sequences cannot
+//! be determined.
 
 use bytes::Bytes;
 use sierradb::removal::FrameOutline;
@@ -13,7 +14,7 @@ use super::lead::Leader;
 use super::message::Fault;
 use crate::base::limits::REMOVAL_STEP_TIME;
 
-/// Whether a read has failed because of the stored data.
+/// Returns whether a read failed because of corruption or a disk error.
 pub(super) fn is_unreadable(error: &ReadError) -> bool {
     matches!(error, ReadError::Damaged { .. } | ReadError::Disk { .. })
 }
@@ -24,7 +25,7 @@ pub(super) struct Target {
     pub(super) sequence: u64,
 }
 
-/// The events for one trim.
+/// The events that one removal note trims.
 #[derive(Default)]
 pub(super) struct Trims {
     pub(super) events: Vec<EventRecord>,
@@ -58,7 +59,7 @@ pub(super) struct Oldest {
     pub(super) trims: Trims,
     /// The version after the last event in `trims`.
     pub(super) next_version: u64,
-    /// Whether another step can find more.
+    /// Whether more events remain to be trimmed in a later step.
     pub(super) has_more: bool,
     /// The unreadable shared frame that follows `trims`, and its read error.
     pub(super) obstacle: Option<(FrameOutline, ReadError)>,
@@ -71,11 +72,11 @@ pub(super) struct Newest {
     /// The first visible version of the stream once `targets` are restored.
     pub(super) first_version: u64,
     pub(super) has_more: bool,
-    /// The read error of a shared frame that blocks further restores.
+    /// The read error of an unreadable multi-stream frame that blocks further restores.
     pub(super) obstacle: Option<ReadError>,
 }
 
-/// One stream in the replica of a leader.
+/// Reads one stream from the leader's local replica.
 #[derive(Clone, Copy)]
 pub(super) struct StreamReader<'a> {
     pub(super) leader: Leader<'a>,
@@ -102,7 +103,7 @@ impl StreamReader<'_> {
         Ok(low)
     }
 
-    /// Whether a version is certainly trimmed. The stream ends before `end`.
+    /// Returns true only if `version` is known to be trimmed. `end` is the stream's last version plus one.
     async fn is_trimmed(self, mut version: u64, end: u64) -> Result<bool, Fault> {
         while version < end {
             let frame = match self.frame_if_unreadable(version).await? {
@@ -122,7 +123,7 @@ impl StreamReader<'_> {
         Ok(false)
     }
 
-    /// Describes the frame of a version if it cannot be read.
+    /// If the event at this stream version is unreadable, returns its frame's outline and the read error.
     async fn frame_if_unreadable(
         self,
         version: u64,
@@ -143,7 +144,7 @@ impl StreamReader<'_> {
     /// Up to `max_events` of the oldest visible events before the version `before`.
     pub(super) async fn oldest(self, before: u64, max_events: usize) -> Result<Oldest, Fault> {
         let Some(last) = before.checked_sub(1) else { return Ok(Oldest::default()) };
-        // If the last one is trimmed, so are all, and one lookup shows that.
+        // Fast path: if version `last` is trimmed, all earlier versions are trimmed too.
         if self.read(last, before, 1).await.is_ok_and(|it| it.trims.is_empty()) {
             return Ok(Oldest::default());
         }

@@ -32,7 +32,7 @@ pub(crate) fn start(service: &Arc<Removals>) {
 
 async fn keep_trims(service: &Removals) {
     while !service.database.has_feature(Feature::Trim) {
-        // Otherwise the first rule would take all earlier corrections of the clock for one new jump.
+        // Keep sampling the clock. Otherwise all clock corrections before the first rule would look like one new jump.
         service.clock.read(service);
         service.io.sleep(REMOVAL_TICK).await;
     }
@@ -54,7 +54,7 @@ async fn keep_rules(service: &Removals, bucket_id: u16) {
     let mut schedule = Schedule::new(service, bucket_id);
     loop {
         schedule.since = service.io.clock().now();
-        // The interval can become shorter meanwhile.
+        // Sleep in short steps, because the interval can shrink during the wait.
         while let Some(left) = schedule.time_left() {
             service.io.sleep(left.min(REMOVAL_TICK)).await;
         }
@@ -66,7 +66,7 @@ async fn keep_rules(service: &Removals, bucket_id: u16) {
         schedule.begin(&mut passes).await;
         while let Some(turn) = Box::pin(passes.next_turn()).await {
             match turn {
-                // A long pass must not keep the other rules, or new ones, from their next pass.
+                // Start new passes on schedule, so that one long pass does not delay other or newly added rules.
                 Ok(Ending::Unfinished) if schedule.time_left().is_none() => {
                     schedule.begin(&mut passes).await;
                 }
@@ -141,7 +141,8 @@ impl<'a> Schedule<'a> {
     }
 }
 
-/// Purges the request log after erasures that this node has missed. It logs requests for all buckets, so it asks all leaders.
+/// Periodically purges the request log, to cover erasures that this node has missed. The log contains requests for all
+/// buckets, so this polls every bucket's leader.
 async fn keep_request_log(service: &Removals) {
     while !service.database.has_feature(Feature::Redaction) {
         service.io.sleep(REMOVAL_TICK).await;

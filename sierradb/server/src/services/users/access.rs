@@ -1,8 +1,8 @@
 //! Keeps a node from allowing more anonymous access than the rest of its cluster.
 //!
 //! Users defined in the settings are never shared, and an upgraded cluster shares no users. So a new node asks its
-//! peers before it serves. If they require a login and this node would not, it copies the users of one peer and
-//! requires a login too. A node that has served before is left unchanged, and logs a warning.
+//! peers for their login policy before it serves clients. If they require a login and this node would not, it copies
+//! the users of one peer and requires a login too. A node that has served clients before only logs a warning.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -19,7 +19,7 @@ use crate::services::users::Users;
 /// The polling interval while a new node waits for its peers.
 const LOOK: Duration = Duration::from_millis(50);
 
-/// Once one peer is known to allow anonymous access, the others have this long to report that they do not.
+/// How long a new node waits for the remaining peers' login policies if one peer is known to allow anonymous access.
 const PATIENCE: Duration = Duration::from_secs(2);
 
 /// A peer of an older release is assumed to require a login if its client port is unreachable for this long.
@@ -56,7 +56,7 @@ pub(crate) async fn check_access(
     users: &Arc<Users>,
 ) -> Result<(), StartError> {
     let logins = Logins::of(config, users);
-    // Founders wait for each other, so they must publish before they wait.
+    // Founding nodes wait for each other's login policy, so each must publish its own first to avoid a deadlock.
     if node.is_founder() {
         node.publish_access(logins.clone());
     }
@@ -73,7 +73,8 @@ pub(crate) async fn check_access(
     Ok(())
 }
 
-/// Waits for the other nodes. Returns one that is stricter than `own`, with its users if it can send them.
+/// Waits for the peers' login policies. Returns a peer that restricts anonymous clients more than `own`, and its ACL
+/// lines, which are empty if the peer is too old to send them.
 async fn closed_peer(io: &Io, node: &Node, own: Anonymous) -> Option<(NodeId, String)> {
     let (began, mut is_told) = (io.clock().now(), false);
     loop {

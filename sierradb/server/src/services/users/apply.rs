@@ -1,4 +1,4 @@
-//! Applies a change of users to a running server: logs it, and closes the connections that it takes permissions from.
+//! Applies ACL changes to a running server: logs them, and closes the connections that depend on a revoked permission.
 
 use std::sync::Arc;
 
@@ -27,10 +27,11 @@ impl UserService {
     }
 }
 
-/// Reads the users file again, as `ACL LOAD` does. A server that never had one stays as it is.
+/// Rereads the users file, as `ACL LOAD` does. Does nothing if the server never had a users file.
 ///
 /// # Errors
-/// If the file cannot be read or parsed, or has lost the line that makes `default` need a login. The users then stay as they are.
+/// Fails, leaving the users unchanged, if the file cannot be read or parsed, or has lost the line that restricts the
+/// `default` user.
 pub(crate) async fn reload_users(service: &Arc<UserService>) -> Result<(), ChangeError> {
     apply_change(service, Change::Reload, None).await.map(drop)
 }

@@ -18,7 +18,7 @@ pub(crate) struct Denials {
     pub(crate) commands: Counter,
     /// Requests denied for a missing stream permission since startup.
     pub(crate) streams: Counter,
-    /// The number of the next entry, and the entries, newest first.
+    /// The id for the next `ACL LOG` entry, and the existing entries, newest first.
     log: Mutex<(u64, VecDeque<Denial>)>,
 }
 

@@ -17,7 +17,7 @@ use crate::base::users_error::UsersError;
 
 const HEAD: &str = "# The users of SierraDB. After you have edited this file, send ACL LOAD.";
 
-/// The comment that marks the user after it as a copy.
+/// The comment line that marks the following user as copied from another node.
 const COPIED: &str = "# The next user was copied from another node. A user with the same name in auth.users replaces it.";
 
 /// Bytes of the file size limit that are reserved for the `Stamp` line.
@@ -48,9 +48,10 @@ impl Document {
         Self { lines: vec![Line::comment(HEAD)], stamp: None }
     }
 
-    /// Parses `text`; errors call it `origin`. Each clear-text password takes long to hash.
+    /// Parses ACL lines. `origin` names their source in error messages. This is slow if clear-text passwords must be
+    /// hashed.
     ///
-    /// Lines that `earlier` has too keep their users, so that passwords which were verified need no new hash.
+    /// Lines that also appear in `earlier` reuse its parsed users, so that verified passwords need not be hashed again.
     pub(super) fn parse(
         io: &Io,
         origin: &str,
@@ -121,7 +122,7 @@ impl Document {
         own.map(|user| (user.name.clone(), user.line())).collect()
     }
 
-    /// Records that the users are a copy of the shared ones at `position`.
+    /// Stamps the document as a copy of the shared users at the log position `position`.
     pub(super) fn set_position(&mut self, position: Position) {
         self.stamp = Some(Stamp { position, digest: self.digest() });
     }
@@ -139,7 +140,7 @@ impl Document {
         digest_of(self.own_lines().into_values())
     }
 
-    /// Makes the change that has turned `before` into `after`, and leaves all other lines as they are.
+    /// Applies the difference between `before` and `after` to this document, leaving all other lines unchanged.
     pub(super) fn repeat_change(&mut self, before: &Self, after: &Self) {
         let (old, new) = (before.user_lines(), after.user_lines());
         for name in old.keys().filter(|name| !new.contains_key(*name)) {
@@ -185,7 +186,7 @@ impl Document {
         self.lines.len() < count
     }
 
-    /// Removes the copied users that `defined` has too.
+    /// Removes the users that were copied from another node and whose names are in `defined`.
     pub(super) fn remove_copies_of(&mut self, defined: &Table) {
         self.lines
             .retain(|it| !(it.is_copied && it.name().is_some_and(|it| defined.contains_key(it))));

@@ -1,8 +1,8 @@
 //! Reads and replaces the users file, which other nodes and people may change too.
 //!
-//! A replacement follows symbolic links, keeps the permissions, and is atomic. Servers that share the file take turns by a
-//! lock file beside it, which has the same permissions. Editors know nothing of that lock, so the file is read once more just
-//! before it is replaced.
+//! A replacement follows symbolic links, keeps the permissions, and is atomic. Servers that share the users file
+//! serialise their writes with an adjacent lock file that has the same permissions. Text editors ignore that lock, so
+//! the users file is checked for changes again just before it is replaced.
 
 use std::path::{Path, PathBuf};
 
@@ -45,7 +45,7 @@ pub(super) async fn follow_links(io: &Io, path: &Path) -> Result<PathBuf, UsersE
     Err(UsersError::refused(format!("{} is a loop of symbolic links", path.display())))
 }
 
-/// Waits until no other server changes the file.
+/// Acquires the lock of the users file at `path`, waiting while another server holds it.
 pub(super) async fn lock(io: &Io, path: &Path) -> Result<DirLock, UsersError> {
     let (name, begun) = (lock_path(path), io.clock().now());
     loop {
@@ -60,7 +60,8 @@ pub(super) async fn lock(io: &Io, path: &Path) -> Result<DirLock, UsersError> {
         match error.kind {
             DiskErrorKind::Locked if waited < USERS_LOCK_TIMEOUT => {}
             DiskErrorKind::Locked => return Err(UsersError::Busy { path: path.to_owned() }),
-            // The server of another Unix user may have created the lock file a moment ago.
+            // A server running as another Unix user may have just created the lock file and not yet set its
+            // permissions.
             DiskErrorKind::ReadOnly if waited < USERS_LOCK_DENIED_TIMEOUT => {}
             _ => return Err(error.into()),
         }
@@ -70,7 +71,8 @@ pub(super) async fn lock(io: &Io, path: &Path) -> Result<DirLock, UsersError> {
 
 /// Gives the lock file the permissions of the users file, so that the servers of other Unix users can take the lock.
 pub(super) async fn share_lock(io: &Io, path: &Path) {
-    // This fails if one of the files is missing, or if the lock file belongs to another user, whose server does it then.
+    // Ignore errors: either a file is missing, or the lock file belongs to another Unix user, whose server sets the
+    // permissions instead.
     drop(io.disk().copy_permissions(path, &lock_path(path)).await);
 }
 
@@ -78,7 +80,7 @@ fn lock_path(path: &Path) -> PathBuf {
     path.with_added_extension("lock")
 }
 
-/// Replaces the file with `text` if it still holds `old`, so that a crash leaves one or the other. Durable on return.
+/// Atomically replaces the users file with `text`, if its content is still `old`. The new content is durable on return.
 pub(super) async fn replace(
     io: &Io,
     path: &Path,

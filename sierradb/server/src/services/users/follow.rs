@@ -1,4 +1,5 @@
-//! Decides when a node compares its users with the shared ones: at startup, every second, and before a backup or a shutdown.
+//! Schedules the synchronisation of a node's users with the shared users in the log: at startup, every second, and
+//! before a backup or shutdown.
 
 use std::sync::Arc;
 
@@ -56,8 +57,8 @@ pub(crate) async fn settle(users: &Arc<Users>, store: &Store) -> Result<(), Star
     }
 }
 
-/// Waits for the greeting of a node that serves clients, which names the flags of the cluster. In a new cluster, it also waits
-/// until the first nodes have put their users into the log.
+/// Waits for the handshake of a serving peer, which reports the cluster's enabled features. In a new cluster, also
+/// waits until the founding nodes have written their users to the log.
 async fn wait_for_peers(io: &Io, node: &Node) {
     let (began, mut logged) = (io.clock().now(), "");
     let is_pending = |peer: &PeerAccess| matches!(peer, PeerAccess::Told(it) if it.shared == SharedUsers::Pending);
@@ -85,7 +86,8 @@ async fn wait_for_users(sharing: Sharing<'_>, is_newcomer: bool) -> Result<(), S
         return Ok(());
     }
     if has_copy || !sharing.is_enabled() {
-        // Logins never depend on bucket 0, but a short wait keeps a deleted user from being admitted after a restart.
+        // Logins must work while bucket 0 is unavailable, so wait only briefly to catch up. The wait keeps a user who
+        // was deleted while this node was down from logging in.
         let caught_up = async {
             while sharing.catch_up().await.is_err() && sharing.store.node().is_some() {
                 io.sleep(USERS_STARTUP_PAUSE).await;
@@ -140,7 +142,7 @@ async fn follow(service: &Arc<UserService>) {
     let sharing @ Sharing { users, store, .. } = service.sharing(&effects);
     let (mut logged, mut mirrored) = (None, None);
     loop {
-        // The log of a single-node server changes only when its users do.
+        // On a single-node server only local ACL changes affect the shared users, so skip the sync if there were none.
         let generation = Some(users.generation());
         if store.node().is_some() || users.sharing.is_new() || mirrored != generation {
             let problem = match sharing.catch_up().await {
@@ -168,7 +170,7 @@ pub(crate) async fn refresh(service: &Arc<UserService>) {
         .await;
 }
 
-/// Makes sure, if the disk allows it, that the log of a single-node server has its users. A backup then has them too.
+/// On a single-node server, tries to write the current users to the log, so that backups include them.
 pub(crate) async fn flush(service: &Arc<UserService>) {
     if service.coordinator.database.node().is_none() {
         refresh(service).await;

@@ -9,14 +9,14 @@ use super::password::Guess;
 use super::user::{Access, User};
 use crate::base::limits::{MAX_PASSWORDS, MAX_STREAM_RULES};
 
-/// The longest error message, however long the rule is.
+/// The maximum length of an error message about an ACL rule, regardless of the rule's length.
 const MAX_MESSAGE_BYTES: usize = 1_024;
 
-/// Applies the rules to a new user, one by one and as one `ACL SETUSER`.
+/// Applies ACL rules to a new user, both one by one and as a single `ACL SETUSER`.
 ///
 /// # Panics
-/// If a rejected rule changes the user, an accepted rule does not have its effect, the two ways give different users, or
-/// the user's line in `ACL LIST` defines another user.
+/// Panics if a rejected rule changes the user, an accepted rule lacks its effect, the two methods give different users,
+/// or the user's `ACL LIST` line does not parse back to the same user.
 pub fn check_rules(io: &Io, name: &[u8], rules: &[Bytes]) {
     let Ok(new) = User::new(name) else { return };
     if rules.iter().any(|rule| may_hash_slowly(rule)) {
@@ -48,7 +48,7 @@ pub fn check_rules(io: &Io, name: &[u8], rules: &[Bytes]) {
     assert!(user.stream_rules().split(' ').count() <= MAX_STREAM_RULES);
 }
 
-/// Checks an accepted rule: it grants or removes what it names, and never does the opposite to anything else.
+/// Checks that an accepted ACL rule took effect, that a grant revoked nothing, and that a revocation granted nothing.
 fn check_effect(rule: &[u8], before: &User, after: &User) {
     let holds = match rule {
         [b'+', name @ ..] => {
@@ -77,8 +77,8 @@ pub(super) fn describe(user: &User) -> String {
     format!("{} / {} / {}", user.line(), user.summary(), user.is_unlimited())
 }
 
-/// Whether the bytes may hold a clear-text password in a build with Argon2id, whose hashes are slow and differ each time.
-/// `cargo ci fuzz` builds without it, and so checks these inputs too.
+/// Returns whether `bytes` may contain a clear-text password that this build would hash with Argon2id, which is slow
+/// and nondeterministic. `cargo ci fuzz` builds without Argon2id, so it covers such inputs too.
 pub(super) fn may_hash_slowly(bytes: &[u8]) -> bool {
     cfg!(feature = "argon2") && bytes.iter().any(|byte| b"><".contains(byte))
 }

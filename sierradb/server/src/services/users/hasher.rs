@@ -1,14 +1,14 @@
 //! The queue of logins whose passwords must be hashed.
 //!
 //! After startup, a stored password is known only by its Argon2id hash until somebody logs in with it. Each check takes
-//! tens of milliseconds and much memory, so one thread does them all. It picks the next login so that wrong passwords do
-//! not hold up a right one:
+//! tens of milliseconds and much memory, so one thread does them all. It orders the logins so that wrong passwords do
+//! not delay a correct password:
 //!
-//! - A login whose result has become known leaves the queue without a hash, and so does one whose connection is gone.
-//! - Logins that have caused fewer failures go first. Among equals the newest and the oldest take turns, so a login
-//!   passes a burst of earlier ones, and none waits for ever.
-//! - A client that has closed its side may still read the reply, but most are gone. Such logins go last, and not within
-//!   [`CLOSED_LOGIN_PAUSE`] of a failure. The end of their connections removes most of them before that.
+//! - A login leaves the queue without hashing if its result is now cached or its connection is gone.
+//! - Logins whose address, user and connection have fewer recent failures run first. Ties alternate between the newest
+//!   and the oldest login, so a new login overtakes an earlier burst, and no login starves.
+//! - A half-closed client may still read the reply, but has usually disconnected. Its login runs last, and not within
+//!   [`CLOSED_LOGIN_PAUSE`] of a failure. Most such connections end before then.
 //!
 //! The queue holds at most one login for each connection.
 
@@ -25,7 +25,7 @@ use super::user::User;
 use crate::base::clients::Client;
 use crate::base::limits::{CLOSED_LOGIN_PAUSE, FAILED_HASHES_KEPT, LOGIN_GRACE};
 
-/// A login that needs a hash.
+/// A login attempt whose password must be hashed before it can be checked.
 pub(super) struct Login {
     pub(super) client: Arc<Client>,
     pub(super) user: Arc<User>,
@@ -41,9 +41,9 @@ pub(super) struct Hasher {
 
 #[derive(Default)]
 struct Queue {
-    /// Oldest first. Dropping the sender lets the login go on.
+    /// The queued logins, oldest first. Dropping a sender wakes the task that waits for that login.
     waiting: Vec<(Login, oneshot::Sender<()>)>,
-    /// The latest hashes that matched no password, newest last.
+    /// The most recent logins whose hashed password was wrong, newest last.
     failures: VecDeque<Failure>,
     has_thread: bool,
     takes_oldest: bool,
@@ -58,7 +58,7 @@ struct Failure {
 
 enum Next {
     Hash(Login, oneshot::Sender<()>),
-    /// Only logins of closed connections are left, and they have to wait.
+    /// Only logins from half-closed connections remain, and they are delayed because of a recent failure.
     Wait,
     /// The queue is empty, and the thread ends.
     End,
@@ -200,7 +200,8 @@ mod tests {
             client
         }
 
-        /// The passwords that are hashed at the time `now`, in order. All of them are wrong.
+        /// Processes the queue at time `now`, recording every login as failed. Returns the passwords in the order in
+        /// which they were hashed.
         fn hashed(&mut self, now: Mono) -> Vec<Bytes> {
             let mut hashed = Vec::new();
             while let Next::Hash(login, _) = self.queue.next(now) {

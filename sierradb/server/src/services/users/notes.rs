@@ -27,27 +27,27 @@ const PART: &str = "part";
 const REPLACED: &str = "replaced";
 const CHANGED: &str = "changed";
 
-/// The line of each user, by name.
+/// The ACL line of each user, keyed by user name.
 pub(super) type Lines = BTreeMap<String, String>;
 
-/// The new line of each changed user; `None` if it was removed.
+/// The new ACL line of each changed user, or `None` if the user was removed.
 pub(super) type Difference = BTreeMap<String, Option<String>>;
 
-/// The shared users at one position.
+/// The shared users as of one position in the `users` note stream.
 #[derive(Clone)]
 pub(super) struct Snapshot {
     pub(super) position: Position,
     pub(super) lines: Lines,
-    /// The version of the first note of the newest replacement.
+    /// The stream version at which the newest full snapshot of the users begins.
     start: u64,
 }
 
 /// The result of reading the `users` note stream.
 pub(super) enum StoredUsers {
-    /// No replacement was completed. The stream has this many notes.
+    /// The stream has no complete snapshot of the users. The value is its number of notes.
     Nothing(u64),
     Users(Snapshot),
-    /// A note since the newest replacement is lost or corrupt.
+    /// A note in or after the newest full snapshot of the users is lost or corrupt.
     Damaged,
 }
 
@@ -69,7 +69,8 @@ impl Notes<'_> {
         Ok(self.store.read_notes(STREAM, range).await?.events.pop())
     }
 
-    /// Whether `shared` may replace a copy at `position`: it has a later epoch, or the stream still has the copy's note.
+    /// Returns whether `shared` may overwrite a local copy taken at `position`. It may if `shared` has a later epoch,
+    /// or if the stream still contains the note at `position`.
     pub(super) async fn covers(
         self,
         shared: &Snapshot,
@@ -124,7 +125,7 @@ impl Notes<'_> {
         }))
     }
 
-    /// Replaces the users. Durable on return.
+    /// Appends a full snapshot that replaces all shared users. It is durable on return.
     pub(super) async fn replace(
         self,
         lines: Lines,
@@ -143,7 +144,7 @@ impl Notes<'_> {
         Ok(Snapshot { position, lines, start: position.version - 1 - parts })
     }
 
-    /// Changes the users, unless `base` is outdated. Durable on return.
+    /// Durably applies `difference` to the shared users. Fails with `WrongVersion` if they have changed since `base`.
     pub(super) async fn change(
         self,
         base: Snapshot,
@@ -165,7 +166,7 @@ impl Notes<'_> {
             true => ExpectedVersion::Any,
             false => after(version),
         };
-        // A replacement now and then keeps the cost of a read in proportion to the number of users.
+        // Write a full snapshot periodically, so that the cost of a read stays proportional to the number of users.
         let is_due = version - start > USERS_CHANGES_PER_REPLACEMENT.max(lines.len() as u64);
         if is_due || text.len() > self.note_bytes() {
             return self.replace(lines, epoch, expected).await;
@@ -190,19 +191,19 @@ impl Notes<'_> {
         Ok(Position { version: event.stream_version + 1, id: event.event_id, epoch })
     }
 
-    /// The most text that one note gets. The rest of a transaction is much smaller than this.
+    /// Returns the maximum bytes of ACL text per note, which leaves ample room for the transaction's overhead.
     fn note_bytes(self) -> usize {
         let half = usize::try_from(self.store.local().max_transaction_bytes() / 2);
         half.map_or(USERS_NOTE_MAX_BYTES, |half| half.min(USERS_NOTE_MAX_BYTES))
     }
 }
 
-/// Expects a stream of `count` notes.
+/// Returns the expected version for appending to a stream that has exactly `count` notes.
 pub(super) fn after(count: u64) -> ExpectedVersion {
     count.checked_sub(1).map_or(ExpectedVersion::Empty, ExpectedVersion::Exact)
 }
 
-/// Collects the users from the first note of a replacement onwards.
+/// Rebuilds the shared users from a full snapshot and the change notes that follow it.
 #[derive(Default)]
 struct Reader {
     parts: Vec<u8>,
@@ -210,10 +211,12 @@ struct Reader {
 }
 
 impl Reader {
-    /// Returns `None` if the note does not belong here.
+    /// Applies the next note. Returns `None` if it is malformed or inconsistent with the snapshot that begins at
+    /// version `start`.
     fn add(&mut self, note: &EventRecord, start: u64) -> Option<()> {
         if note.event_name == PART {
-            // Later parts belong to a replacement that was interrupted.
+            // Ignore `part` notes after the snapshot is complete. They are left over from an interrupted later
+            // snapshot.
             self.parts.extend(note.payload.iter().filter(|_| self.lines.is_none()));
             return Some(());
         }
@@ -230,7 +233,8 @@ fn join(epoch: u64, number: u64, text: &[u8]) -> Bytes {
     [format!("{epoch} {number}\n").as_bytes(), text].concat().into()
 }
 
-/// The epoch of a note `replaced` or `changed`, the version at which its replacement begins, and its text.
+/// Parses a `replaced` or `changed` note into its epoch, the version at which its base snapshot begins, and its ACL
+/// text.
 fn split(note: &EventRecord) -> Option<(u64, u64, &[u8])> {
     let mut pieces = note.payload.splitn(2, |byte| *byte == b'\n');
     let (epoch, number) = str::from_utf8(pieces.next()?).ok()?.split_once(' ')?;

@@ -67,8 +67,8 @@ impl Password {
         self.hash.as_deref()
     }
 
-    /// Whether both are the same password. Returns `None` if only the password itself could tell, because one of them
-    /// is an Argon2id hash whose password this process has not hashed.
+    /// Returns whether `self` and `other` are the same password. Returns `None` if that cannot be decided without the
+    /// clear text, because one is an Argon2id hash that this process has not yet verified.
     pub(super) fn is_same_as(&self, other: &Self) -> Option<bool> {
         if self.hash == other.hash {
             return Some(true);

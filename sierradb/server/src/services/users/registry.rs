@@ -25,7 +25,7 @@ use crate::base::users_error::UsersError;
 pub(crate) struct Users {
     pub(super) sources: Arc<Sources>,
     pub(super) sharing: SharingState,
-    /// The file as it was last read or written. Held while it is changed.
+    /// The content of the users file as last read or written. The lock is held while the file is changed.
     pub(super) stored: Arc<tokio::sync::Mutex<Document>>,
     /// The merged table of all users in effect.
     current: Mutex<Arc<Table>>,
@@ -49,9 +49,9 @@ impl Users {
         })
     }
 
-    /// Records in the data directory whether the users require a login, so that the next startup notices if they are
-    /// lost. To be called once the directory is open; every later change does it too. Also lets the servers of other Unix
-    /// users take the lock of a shared users file.
+    /// Records in the data directory whether a login is required, so that the next startup can detect a lost users
+    /// file. Call this once the directory is open; later ACL changes update the marker themselves. Also makes the lock
+    /// of a shared users file accessible to servers that run as other Unix users.
     pub(crate) async fn mark_directory(&self) {
         let stored = Arc::clone(&self.stored).lock_owned().await;
         let sources = Arc::clone(&self.sources);
@@ -93,8 +93,8 @@ impl Users {
         self.sharing.summary()
     }
 
-    /// The users that a new node may copy, as ACL lines with hashed passwords. `auth.password` is left out. So are shared
-    /// users other than `default`, because their copies would outlive them.
+    /// Returns the users that a new node may copy, as ACL lines with hashed passwords. Omits `auth.password`. Also
+    /// omits shared users other than `default`, because a local copy would survive the shared user's deletion.
     pub(crate) fn export(&self) -> String {
         let is_local = |user: &&Arc<User>| {
             self.shared() == SharedUsers::None
@@ -116,7 +116,8 @@ impl Users {
         self.change(Change::Write(Edit::Adopt(lines)), |_, _| ()).await.map(drop)
     }
 
-    /// As [`Self::close_like`], for a cluster in which clients without a login have some permissions: they get the same here.
+    /// Like [`Self::close_like`], but for a cluster that grants anonymous clients limited permissions. This node then
+    /// grants the same permissions.
     pub(crate) async fn limit_like(self: Arc<Self>, lines: String) -> Result<(), UsersError> {
         self.change(Change::Write(Edit::AdoptLimited(lines)), |_, _| ()).await.map(drop)
     }
@@ -156,8 +157,8 @@ impl Users {
         user.filter(|_| auth.password.len() <= MAX_LOGIN_BYTES)
     }
 
-    /// Applies a change to the local file only, through [`Self::update`]. Returns the number of users that it deleted
-    /// on request.
+    /// Applies a change to the local users file only, through [`Self::update`]. Returns the number of users that
+    /// `Edit::Remove` deleted.
     pub(super) async fn change(
         self: Arc<Self>,
         change: Change,
@@ -192,12 +193,12 @@ impl Users {
         .await
     }
 
-    /// The result that a change would have. This writes nothing.
+    /// Computes the result of `change` without writing or applying it.
     pub(super) async fn plan(self: Arc<Self>, change: Change) -> Result<Changed, UsersError> {
         self.with_file(|users, known| async move { users.sources.plan(&known, change).await }).await
     }
 
-    /// Runs `work` on a thread that may wait for the disk, while nothing else uses the file.
+    /// Runs `work` on a dedicated thread that may block on disk I/O, while holding the users file's mutex.
     async fn with_file<F: Future<Output = Result<Changed, UsersError>> + Send + 'static>(
         self: Arc<Self>,
         work: impl FnOnce(Arc<Self>, OwnedMutexGuard<Document>) -> F,

@@ -1,8 +1,9 @@
-//! Checks that a user has the permissions that the [`Profile`] of a request names.
+//! Checks that a user has the permissions that the [`Profile`] of a request requires.
 //!
-//! A read of whole partitions needs all streams, unless each alternative of its filter has prefixes that the user may read.
-//! The server never narrows a read by itself. A command that only counts needs no streams. `EGET` itself looks only for
-//! events that its user may read.
+//! Reading whole partitions requires read access to all streams, unless each alternative of the filter is limited to
+//! prefixes that the user may read. The server never silently omits forbidden streams from a read. Commands that return
+//! only counts require no stream access. The `EGET` handler does its own check, and finds only events that the user may
+//! read.
 
 use sierradb_io::{Io, mutant};
 use sierradb_protocol::command::{
@@ -103,7 +104,7 @@ fn judge_write(io: &Io, user: &User, write: &EWrite) -> Result<(), Refusal> {
     write.events.iter().try_for_each(|it| stream(user, Access::Write, &it.event.stream_id))?;
     write.conditions.iter().try_for_each(|condition| match condition {
         _ if mutant!(io, check_unjudged) => Ok(()),
-        // An append with an expected version reveals the version of a stream too.
+        // Write access is enough, because an append with an expected version would reveal the stream's version too.
         Condition::Stream { stream_id, .. } if user.may(Access::Write, stream_id.as_bytes()) => {
             Ok(())
         }

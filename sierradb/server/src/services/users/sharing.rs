@@ -1,11 +1,11 @@
-//! Keeps a node's users and the shared users in the log equal.
+//! Synchronises a node's users file with the shared users in the log.
 //!
-//! In a cluster the log decides: a change is appended first, and each node's file is a copy. On a single-node server the file
-//! decides, and the log follows it for the sake of backups and of nodes that are added later.
+//! In a cluster the log is authoritative: a change is appended first, and each node's file is a copy. On a single-node
+//! server the file is authoritative, and is mirrored to the log for backups and for nodes that are added later.
 //!
 //! Invariants:
 //! - A change is derived from the newest shared users, and is appended only if they are still the newest.
-//! - A copy never goes back: after a loss of notes, a node keeps its copy until `ACL SHARE` begins a later epoch.
+//! - A node never reverts to older users: if notes are lost, it keeps its copy until `ACL SHARE` begins a later epoch.
 //! - An upgraded database shares nothing before `ACL SHARE`.
 
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -32,17 +32,17 @@ use crate::data::store::Store;
 
 /// A node's state for synchronising its users with the log.
 pub(super) struct SharingState {
-    /// Held while the log is compared with the file, or either is changed.
+    /// Held while comparing the shared users in the log with the users file, or while changing either.
     turn: Mutex<()>,
-    /// The operator keeps the users file elsewhere, so the node does not share users.
+    /// Whether the users file is a symbolic link or is set by `auth.users_file`. If so, the node does not share users.
     pub(super) is_external: bool,
     /// Whether the users file existed at startup, or was written since.
     has_file: AtomicBool,
     /// Whether the directory has the marker [`marker::NEW`].
     is_new: AtomicBool,
-    /// Whether the file lacks changes that are in effect.
+    /// Whether some ACL changes are in effect but could not be saved to the users file.
     is_unsaved: AtomicBool,
-    /// The newest note whose users are in effect.
+    /// The log position of the shared users that are in effect on this node.
     position: std::sync::Mutex<Option<Position>>,
 }
 
@@ -97,15 +97,15 @@ impl SharingState {
 
 /// How a node's users compare with the log.
 pub(super) enum Status {
-    /// The node has users of its own.
+    /// The node's users are not shared through the log.
     Local,
     /// The node has the newest shared users.
     Current(Snapshot),
-    /// Notes were lost, so the node keeps the users that it has.
+    /// Notes with shared users were lost from the log, so the node keeps its local copy.
     Stranded,
 }
 
-/// Why an attempt has not finished.
+/// The reason why an attempt to change or synchronise the shared users failed.
 enum Stop {
     /// Another node has changed the users meanwhile.
     Outdated,
@@ -125,7 +125,7 @@ fn stop_of(error: AppendError) -> Stop {
     }
 }
 
-/// The users and the store of one node.
+/// A handle for synchronising one node's users with the log.
 #[derive(Clone, Copy)]
 pub(super) struct Sharing<'a> {
     pub(super) users: &'a Arc<Users>,
@@ -142,7 +142,7 @@ impl<'a> Sharing<'a> {
         Notes { io: &self.users.sources.io, store: self.store }
     }
 
-    /// Whether the log may have users for this node.
+    /// Returns whether the database has shared users enabled and this node takes part in sharing.
     pub(super) fn is_enabled(self) -> bool {
         !self.state().is_external && self.store.has_feature(Feature::Users)
     }
@@ -158,7 +158,7 @@ impl<'a> Sharing<'a> {
             let _turn = self.turn().await?;
             return self.retry(|| self.try_change(change.clone())).await;
         }
-        // Access must be revocable while the log accepts no appends.
+        // Write the users file first, so that access can be revoked even while the log refuses appends.
         let removed = self.update(Update::Local(change)).await?.removed;
         self.state().has_file.store(true, Ordering::SeqCst);
         let io = self.notes().io;
@@ -176,7 +176,7 @@ impl<'a> Sharing<'a> {
         let is_save = matches!(change, Change::Write(Edit::Save));
         let Changed { stored, removed, .. } = Arc::clone(self.users).plan(change).await?;
         stored.text()?;
-        // An outdated file would undo the changes since then.
+        // A change derived from an outdated users file would revert newer changes in the log.
         if stored.position().is_some_and(|it| it != base.position) && !self.is_unsaved() {
             let path = self.users.sources.path.clone();
             if !is_save {
@@ -185,7 +185,7 @@ impl<'a> Sharing<'a> {
             return saved(self.update(Update::Copy(base, None)).await?).map(|()| 0);
         }
         if self.is_unsaved() {
-            // The file is behind, and a change must not be derived from it.
+            // The users file lacks some changes. Save them first, then retry this change.
             return saved(self.update(Update::Copy(base, None)).await?).and(Err(Stop::Outdated));
         }
         let difference = self.users.sources.difference(&base.lines, &stored);
@@ -221,7 +221,7 @@ impl<'a> Sharing<'a> {
         .await
     }
 
-    /// Brings the file and the log into agreement, and returns whether that is possible.
+    /// Synchronises the users file with the log. Returns false if lost notes make that impossible.
     pub(super) async fn catch_up(self) -> Result<bool, ChangeError> {
         if !self.is_active() {
             return Ok(true);
@@ -241,7 +241,8 @@ impl<'a> Sharing<'a> {
         Ok(!matches!(self.retry(|| self.compare()).await?, Status::Stranded))
     }
 
-    /// As [`Self::catch_up`], for a node without a copy. Only the copies of its peers can reveal that notes were lost.
+    /// Like [`Self::catch_up`], for a node that has no copy of the shared users yet. It detects lost notes by checking
+    /// the log against the positions that its peers report.
     pub(super) async fn take_first_copy(self) -> Result<bool, ChangeError> {
         let peers = self.store.node().map(|node| node.peer_access()).unwrap_or_default();
         let found = self.notes().read().await?;
@@ -279,7 +280,7 @@ impl<'a> Sharing<'a> {
             StoredUsers::Nothing(_) | StoredUsers::Damaged => return Ok(Status::Stranded),
         };
         let position = known.position();
-        // The first node of a new cluster that has users provides them.
+        // In a new cluster, the first node with any stored users supplies the initial shared users.
         let is_first = self.state().is_new()
             && shared.position.version == 1
             && shared.lines.is_empty()
@@ -305,9 +306,9 @@ impl<'a> Sharing<'a> {
         Ok(Status::Current(shared))
     }
 
-    /// Shares the users of a new database, whose stream has `count` notes.
+    /// Writes the initial shared users of a new database. `count` is the number of notes already in the `users` stream.
     async fn begin(self, known: &Document, count: u64) -> Result<Status, Stop> {
-        // With notes, an otherwise empty directory could no longer join a cluster.
+        // Write no notes on an unused single node, because a non-empty data directory cannot join a cluster.
         let is_unused = || known.own_lines().is_empty() || !has_events(self.store.local());
         if self.store.node().is_none() && is_unused() {
             return Ok(Status::Local);
@@ -322,7 +323,7 @@ impl<'a> Sharing<'a> {
         self.replace(0, after(count)).await.map(Status::Current)
     }
 
-    /// Writes the stored users as a replacement, in an epoch after `epoch`.
+    /// Writes this node's stored users to the log as a full snapshot, with an epoch greater than `epoch`.
     async fn replace(self, epoch: u64, expected: ExpectedVersion) -> Result<Snapshot, Stop> {
         let mut known = self.known().await;
         if known.stamp.is_none() && !self.state().is_new() {
@@ -331,7 +332,7 @@ impl<'a> Sharing<'a> {
             copies.into_iter().for_each(|user| known.put(user));
         }
         let lines: Lines = known.own_lines();
-        // The clock orders this epoch after those whose notes were lost.
+        // Using the wall clock makes the new epoch greater than any epoch whose notes were lost.
         let last = epoch.max(known.position().map_or(0, |it| it.epoch));
         let epoch = last.saturating_add(1).max(self.notes().io.clock().wall().0);
         let shared = self.notes().replace(lines, epoch, expected).await.map_err(stop_of)?;
@@ -371,7 +372,7 @@ impl<'a> Sharing<'a> {
         }
     }
 
-    /// Waits for earlier changes. They take long only while bucket 0 has no leader.
+    /// Acquires the lock that serialises ACL changes. The wait times out only while bucket 0 has no leader.
     async fn turn(self) -> Result<MutexGuard<'a, ()>, Refusal> {
         let turn = self.notes().io.timeout(USERS_CHANGE_TIMEOUT, self.state().turn.lock());
         turn.await.ok_or(Refusal::PartitionUnavailable)
@@ -392,18 +393,20 @@ impl<'a> Sharing<'a> {
         self.state().is_unsaved.load(Ordering::SeqCst)
     }
 
-    /// Whether no other node can have the users.
+    /// Returns whether this node has no peers that could have a copy of the shared users.
     pub(super) fn is_alone(self) -> bool {
         self.store.node().is_none_or(|node| node.is_founder() && node.peer_access().is_empty())
     }
 
-    /// Ignores the stamp of a file that was put into a new directory. It may come from another database.
+    /// Discards the log position recorded in the users file. A file in a new data directory may have been copied from
+    /// another database.
     pub(super) async fn forget_stamp(self) {
         self.users.stored.lock().await.stamp = None;
         *self.state().position() = None;
     }
 
-    /// Sets whether the database is new. The marker is only ever removed here; it is harmless if that fails.
+    /// Sets whether the database is new. Clearing the flag also removes the `users.new` marker file; a failure to
+    /// remove it is harmless.
     pub(super) async fn set_new(self, is_new: bool) {
         if self.state().is_new.swap(is_new, Ordering::SeqCst) && !is_new {
             let sources = Arc::clone(&self.users.sources);

@@ -1,9 +1,10 @@
-//! Combines the users of the settings with those of the file, and carries out changes of the file.
+//! Merges the users from the settings and the users file, and applies changes to that file.
 //!
-//! Every change starts from what the file holds at that moment, so it never undoes an edit or a change by another node.
+//! Every change rereads the file first, so it never overwrites a manual edit or a change by another node.
 //!
-//! If no line defines `default`, that user is open. A server that has restricted that user therefore refuses a file that has
-//! lost this line, unless `auth.password` is set. Only `ACL LOAD` accepts such a file, if it has other users.
+//! If no line defines `default`, that user has all permissions and needs no password. So a server that has restricted
+//! `default` refuses a file that has lost that user's line, unless `auth.password` is set. Only `ACL LOAD` accepts such
+//! a file, if it has other users.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -23,7 +24,7 @@ use crate::data::marker;
 mod copy;
 pub(super) mod fuzz;
 
-/// Name of the file inside the data directory, unless the settings name another.
+/// The name of the users file in the data directory, used unless `auth.users_file` is set.
 const FILE_NAME: &str = "users.acl";
 
 /// The settings that determine where users come from. They are fixed while the server runs.
@@ -59,9 +60,9 @@ pub(crate) enum Edit {
     Remove(Vec<Bytes>),
     /// Changes no user, and creates the file if it is missing.
     Save,
-    /// Adds the users of these lines that are not defined here, and makes `default` need a login.
+    /// Adds the users from a peer's ACL lines, unless they are defined locally, and makes `default` require a login.
     Adopt(String),
-    /// Like `Adopt`, but `default` may stay open if its permissions are limited.
+    /// Like `Adopt`, but `default` may remain passwordless if its permissions are limited.
     AdoptLimited(String),
 }
 
@@ -70,15 +71,16 @@ pub(super) struct Changed {
     pub(super) stored: Document,
     /// How many users [`Edit::Remove`] has removed.
     pub(super) removed: usize,
-    /// Why the file was not updated, although the users are in effect.
+    /// The error from writing the users file, if the change is in effect but was not saved.
     pub(super) unsaved: Option<UsersError>,
 }
 
 /// A change of this node's users.
 pub(super) enum Update {
-    /// A change that concerns only the file.
+    /// A change to the local users file that does not involve the shared users in the log.
     Local(Change),
-    /// Makes the file a copy of the shared users. A change through this node also supplies the content that it has planned.
+    /// Overwrites the users file with the shared users. If this node made the change, the `Document` is the file
+    /// content that it planned.
     Copy(Snapshot, Option<Document>),
 }
 
@@ -109,7 +111,7 @@ impl Sources {
         };
         let stored = text.as_ref().map(|text| self.parse(text, &Document::default()));
         let stored = stored.transpose()?.unwrap_or_else(Document::new);
-        // If the directory cannot be read, opening the database fails next and reports that better.
+        // Ignore an unreadable directory here. Opening the database fails next, with a clearer error.
         if self.defined_default(&stored).is_none()
             && marker::REQUIRED.exists(&self.io, &self.dir).await.unwrap_or(false)
         {
@@ -122,7 +124,8 @@ impl Sources {
         Ok((stored, text.is_some()))
     }
 
-    /// Whether the operator keeps the file elsewhere. The server then never replaces it with the shared users.
+    /// Returns whether the users file is set by `auth.users_file` or is a symbolic link. Such a file is never
+    /// overwritten with the shared users.
     pub(super) async fn is_external(&self) -> bool {
         self.is_named || self.io.disk().read_link(&self.path).await.is_ok_and(|it| it.is_some())
     }
@@ -139,7 +142,8 @@ impl Sources {
         Arc::new(all)
     }
 
-    /// Records in the data directory whether the users require a login. A failure is logged: they are in force anyway.
+    /// Records in the data directory whether a login is required. A failure is only logged, because the users are in
+    /// effect regardless.
     pub(super) async fn mark(&self, stored: &Document) {
         if let Err(error) =
             marker::REQUIRED.set(&self.io, &self.dir, self.is_restricted(stored)).await
@@ -148,14 +152,15 @@ impl Sources {
         }
     }
 
-    /// Updates the permissions of the lock file, which may be older than those of the users file.
+    /// Copies the permissions of the users file to its lock file, in case they have changed since the lock file was
+    /// created.
     pub(super) async fn share_lock(&self) {
         if let Ok(path) = file::follow_links(&self.io, &self.path).await {
             file::share_lock(&self.io, &path).await;
         }
     }
 
-    /// Carries out an update. `known` is what the file held when it was last read or written. Durable on return.
+    /// Durably applies an update to the users file. `known` is the file's content as last read or written.
     pub(super) async fn update(
         &self,
         known: &Document,
@@ -181,7 +186,7 @@ impl Sources {
         Ok(changed)
     }
 
-    /// The result that a change would have. This writes nothing.
+    /// Computes the result of `change` without writing the users file.
     pub(super) async fn plan(
         &self,
         known: &Document,
@@ -205,7 +210,7 @@ impl Sources {
         Ok(Changed::to(stored, 0))
     }
 
-    /// Applies `edit` to the file at `path`, which holds `old`.
+    /// Returns the result of applying `edit` to `old`, the current content of the users file at `path`.
     fn edit(
         &self,
         known: &Document,
@@ -245,7 +250,8 @@ impl Sources {
         let path = self.path.display().to_string();
         let mut stored = Document::parse(&self.io, &path, text, known)?;
         stored.remove_copies_of(&self.fixed);
-        // The shared users may have any name. The settings take precedence over them.
+        // A name clash with `auth.users` is an error only for local users. For shared users, `auth.users` takes
+        // precedence.
         let is_doubled = |user: &&Arc<User>| self.fixed.contains_key(&user.name);
         if let Some(user) = stored.users().find(is_doubled).filter(|_| stored.stamp.is_none()) {
             let name = &user.name;
@@ -263,12 +269,14 @@ impl Sources {
         self.defined_default(stored).is_some_and(|user| !user.is_open())
     }
 
-    /// Whether clients without a login may do less than they could if the line of `default` were lost.
+    /// Returns whether the `default` user is explicitly restricted, so that losing its ACL line would give anonymous
+    /// clients more access.
     fn is_restricted(&self, stored: &Document) -> bool {
         self.defined_default(stored).is_some_and(|user| !(user.is_open() && user.is_unlimited()))
     }
 
-    /// Refuses a file that would open the server only because it has lost the line of `default`.
+    /// Fails if `after` lacks the line that restricted the `default` user in `before`, and so would allow anonymous
+    /// access.
     fn refuse_to_open(&self, before: &Document, after: &Document) -> Result<(), UsersError> {
         let is_open = self.defined_default(after).is_none() && self.password.is_none();
         match is_open && self.is_restricted(before) {
@@ -277,7 +285,8 @@ impl Sources {
         }
     }
 
-    /// The user `default` before anybody has changed it. If it has a password, it is never stored as open.
+    /// Returns the built-in `default` user. If `auth.password` is set, the user lacks `nopass`, so that it is never
+    /// stored as passwordless.
     fn first_default(&self) -> User {
         let open = if self.password.is_some() { "resetpass" } else { "nopass" };
         let mut user = User::new(DEFAULT_USER.as_bytes()).expect("it is a name");

@@ -6,14 +6,15 @@ use uuid::Uuid;
 
 const START: &str = "# Copy of the shared users (do not edit this line):";
 
-/// The newest note of the stream `users`.
+/// A position in the `users` note stream, which identifies one version of the shared users.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Position {
-    /// The number of notes.
+    /// The number of notes in the stream up to this position.
     pub(super) version: u64,
-    /// The event id of the note. The version would not do, because `recover` can give a version to another note.
+    /// The event id of the last note. The version alone is ambiguous, because it can be reused after `sierradb
+    /// recover`.
     pub(super) id: Uuid,
-    /// Rises with each `ACL SHARE`, also across a loss of notes.
+    /// A number that increases with each `ACL SHARE`, even if earlier notes were lost.
     pub(super) epoch: u64,
 }
 

@@ -192,7 +192,8 @@ impl User {
 
     fn add_hash(&mut self, hash: &[u8]) -> Result<(), RuleError> {
         let password = word(hash).and_then(Password::of_hash).ok_or(RuleError::Hash)?;
-        // SHA-256 replaces other hashes of its password. After a restart, `!` could not find those.
+        // A SHA-256 hash replaces any Argon2id hash of the same password. Otherwise, after a restart, the rule
+        // `!<sha256>` would leave the Argon2id hash valid.
         if password.is_sha256() {
             self.passwords.retain(|it| it.is_sha256() || it.is_same_as(&password) != Some(true));
         }
@@ -200,7 +201,7 @@ impl User {
         if is_there { Ok(()) } else { self.push_password(password) }
     }
 
-    /// Removes the password that has this hash, in every form that can be recognized.
+    /// Removes this password hash, and any other hash that is known to be of the same password.
     fn remove_hash(&mut self, hash: &[u8]) -> Result<(), RuleError> {
         let given = word(hash).and_then(Password::of_hash).ok_or(RuleError::Hash)?;
         // Prefer the stored entry, which may have cached its password's digest during a login.
@@ -236,7 +237,7 @@ impl User {
         } else {
             return Err(RuleError::TooMany);
         }
-        // `~*` stands alone, so that ACL SETUSER accepts what ACL LIST shows.
+        // Drop the other patterns if `~*` is present, so that `ACL SETUSER` accepts the output of `ACL LIST`.
         if self.streams.iter().any(StreamRule::is_all) {
             self.streams.retain(StreamRule::is_all);
         }
@@ -254,7 +255,8 @@ impl User {
         self.command_rules.retain(|earlier| target != Some("@all") && earlier.get(1..) != target);
         self.command_rules.push(rule);
         if undoes_revocation {
-            // `-@category` can revoke more than `+@category` grants. The permissions must match the rules that are stored.
+            // `-@category` can revoke more than `+@category` grants, so recompute the allowed commands from the
+            // remaining rules.
             self.commands.clear();
             self.command_rules
                 .iter()

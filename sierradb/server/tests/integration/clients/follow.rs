@@ -15,7 +15,8 @@ async fn cancelling_next_message_loses_no_events() {
     futures_util::future::try_join_all(appends).await.unwrap();
     let mut manager = client.subscription_manager().await.unwrap();
     let mut events = manager.subscribe_to_stream_from_version("s", 0).await.unwrap();
-    // The events span more than two windows, so acknowledgements must be sent although the calls keep being cancelled.
+    // The events exceed two flow-control windows, so the client must send acknowledgements even though `next_message`
+    // keeps being cancelled.
     let mut next = 0;
     while next < 3_000 {
         let moment = Duration::from_micros(20);

@@ -1,4 +1,4 @@
-//! The Rust client's loads and subscriptions over erased and trimmed events.
+//! Tests how the Rust client loads and subscribes to streams that have erased or trimmed events.
 
 use bytes::Bytes;
 use sierradb_client::{

@@ -23,7 +23,7 @@ const KEYS: &str = include_str!("../../../../docs/guide/keys.md");
 const RETENTION: &str = include_str!("../../../../docs/guide/retention.md");
 const SNAPSHOTS: &str = include_str!("../../../../docs/guide/snapshots.md");
 
-/// The number of threads that compete in the tests of conditions.
+/// The number of concurrent writer threads in the tests of conditional writes.
 const WRITERS: u64 = 16;
 
 /// Returns all orders that were placed, and all events of customer 3, in one order.
@@ -253,7 +253,7 @@ fn a_balance_is_the_same_with_and_without_snapshots() {
     });
 }
 
-/// Runs `work` on [`WRITERS`] threads at once, and returns the results in the order of their numbers.
+/// Runs `work` on [`WRITERS`] threads at once, passing each its index, and returns the results in index order.
 fn compete<T: Send>(work: impl Fn(u64) -> T + Sync) -> Vec<T> {
     let work = &work;
     std::thread::scope(|scope| {

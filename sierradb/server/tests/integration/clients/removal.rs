@@ -1,4 +1,5 @@
-//! The Rust client's methods for erasure, trims and retention. The blocking ones call the asynchronous ones.
+//! Tests the Rust client's methods for erasure, trimming and retention. The blocking client wraps the asynchronous
+//! client, so this covers both.
 
 use sierradb_client::{
     EAppendOptions, EErase, ETrim, ErrorCode, RetentionRule, StreamId, blocking,

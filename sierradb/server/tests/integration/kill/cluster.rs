@@ -22,7 +22,7 @@ use crate::process::Process;
 use crate::resp::request;
 
 const NODES: usize = 3;
-/// The number of faults in the long variant of the test, which injects each kind twice.
+/// The number of faults in the long variant of the test, enough to inject each kind of fault twice.
 const ROUNDS: usize = 12;
 const WRITERS: u64 = 9;
 /// The time limit for recovery. A failover takes about two seconds, but test machines are busy.
@@ -265,8 +265,9 @@ impl Campaign {
         self.cluster.start_again(&[0, 1, 2]);
     }
 
-    /// Restarts a node with a stale copy of its directory, and then with an empty one. The cluster rejects each with a
-    /// specific reason and stays available. `ECLUSTER REPLACE` then admits the empty node.
+    /// Restarts a node with a stale copy of its data directory, and then with an empty directory. Checks that the
+    /// cluster rejects both with a specific reason and stays available, and that `ECLUSTER REPLACE` then admits the
+    /// empty node.
     fn lose_a_disk(&mut self, old: &Path) {
         let dir = self.cluster.site.dir(0);
         self.cluster.nodes[0].take().unwrap().kill();
@@ -377,7 +378,8 @@ fn a_subscription_that_has_caught_up_waits_for_a_leader() {
         ));
         subscriber
     });
-    // The streams are empty, so each subscription looks for corruption at once, and that read times out.
+    // The streams are empty, so each subscription immediately issues a read to check for corruption. Wait until that
+    // read has timed out.
     std::thread::sleep(Duration::from_millis(2_500));
     cluster.start_again(&down);
     cluster.wait_until(0, "ECLUSTER STATUS", is_led);

@@ -105,7 +105,7 @@ fn founding_nodes_that_lose_their_disks_do_not_form_a_second_cluster() {
         unit.kill().start();
     }
     founders.iter().for_each(|unit| unit.logs("waits for a member of that cluster"));
-    // The founders log that line only after the point at which they would have formed a new cluster.
+    // The founders log the line above only after deciding against forming a new cluster, so this check does not race.
     assert!(founders.iter().all(|unit| !unit.log().contains(READY)));
 }
 
@@ -145,7 +145,7 @@ fn a_cloned_node_neither_replaces_nor_disconnects_the_original() {
         [&first, &second].iter().any(|it| it.log().contains("two processes claim to be node 2"))
     });
 
-    // The copy is rejected even while the original is down, and the original can rejoin.
+    // The cloned node is rejected even while the original node is down, and the original can rejoin.
     let mut of_stopped = copy_of(third.kill());
     of_running.start().fails_with("out of date");
     third.start().logs(READY);

@@ -1,4 +1,4 @@
-//! Erasure requests on real processes: corruption, replicas that differ, and the log.
+//! Tests erasure on real processes: with corrupt blocks, with differently compacted replicas, and its audit logging.
 
 use std::path::PathBuf;
 
@@ -11,7 +11,8 @@ use crate::process::{READY, eventually, until};
 
 const SETTINGS: [(&str, &str); 2] = [("SIERRA_BUCKET_COUNT", "1"), ("SIERRA_TRIM_GRACE_MS", "100")];
 
-/// Appends more than a segment to a stream, and returns the id of the first event. Only that one has `tag`.
+/// Appends more than a segment of events to a stream. Returns the id of the first event, which is the only event with
+/// `tag`.
 fn fill(unit: &Unit, stream: &str, tag: &str) -> String {
     let write = |nth| {
         let tag = if nth == 0 { tag } else { "other" };
@@ -33,7 +34,7 @@ fn wait_for_compaction(unit: &Unit) {
 #[test]
 fn a_stream_is_erased_past_a_corrupt_block_and_the_reply_counts_the_rest() {
     let mut unit = Unit::new(&[], &SETTINGS).started();
-    // The first block also gets the notes that enable erasure and that record this one.
+    // Erase a stream early, so that the first block, which is corrupted below, also contains removal notes.
     call(&unit, "EAPPEND earlier E PAYLOAD secret");
     call(&unit, "EERASE STREAM earlier");
     call(&unit, "EWRITE w EVENT neighbour E TAG customer:7");
@@ -66,7 +67,7 @@ fn a_tag_is_found_on_a_replica_that_has_not_compacted_it() {
     let mut units = grown(&SETTINGS);
     let id = fill(&units[0], "s", "customer:7");
     call(&units[0], "EWRITE w EVENT trial E");
-    // The first use of each feature needs all nodes.
+    // Enable trimming and erasure now, because the first use of a feature requires all nodes to be up.
     call(&units[0], "ETRIM trial BEFORE 1");
     call(&units[0], "EERASE STREAM trial");
     until(|| holds(&first_segment(&units[2]), "customer:7"));
@@ -76,7 +77,7 @@ fn a_tag_is_found_on_a_replica_that_has_not_compacted_it() {
     let found = call(&units[0], "EERASURE FIND TAG customer:7");
     assert_eq!((found.list("events").len(), found.number("unsearched")), (0, 1));
 
-    // A directory in the place of the new file keeps this node from compacting.
+    // Block compaction on this node by creating a directory at the path of its temporary file.
     std::fs::create_dir(first_segment(&units[2]).with_extension("seg.tmp")).unwrap();
     units[2].start().logs(READY);
     let found = eventually("all replicas", || {

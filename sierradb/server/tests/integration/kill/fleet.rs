@@ -56,7 +56,7 @@ impl Site {
         self.begin(node, &settings).ready()
     }
 
-    /// Runs a tool in the parent of the data directories.
+    /// Runs a `sierradb` subcommand in the parent of the data directories.
     pub(crate) fn run(&self, line: &str) -> Outcome {
         run(&self.root, line)
     }
@@ -100,7 +100,7 @@ impl Unit {
         multiaddr(self.cluster)
     }
 
-    /// Starts the server with an empty log, without waiting until it is ready.
+    /// Starts the server with a fresh output log, without waiting until it is ready.
     pub(crate) fn start(&mut self) -> &mut Self {
         let settings = [&[("SIERRA_BUCKET_COUNT", "2")], &self.settings[..]].concat();
         let mut node = node_command(&self.dir(), &settings);

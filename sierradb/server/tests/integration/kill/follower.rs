@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use crate::kill::raw::{Connection, PATIENCE, Reply};
 
-/// The interval at which an idle subscriber checks whether the goal has been set.
+/// How often an idle subscriber checks whether the test has published the expected events (`Goal`).
 const LOOK: Duration = Duration::from_millis(50);
 /// The timeout for receiving an event that is known to be stored.
 const LATE: Duration = Duration::from_secs(30);
@@ -27,7 +27,8 @@ pub(crate) struct Follower {
 }
 
 impl Follower {
-    /// Follows the node at `addr` on a thread, until it has reached the goal or lost its connection.
+    /// Subscribes to the node at `addr` on a new thread, which ends when all events in `goal` have arrived or the
+    /// connection is lost.
     pub(crate) fn start(mut self, addr: SocketAddr, goal: &Goal) -> JoinHandle<Self> {
         let goal = Arc::clone(goal);
         std::thread::spawn(move || {

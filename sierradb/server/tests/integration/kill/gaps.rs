@@ -8,7 +8,7 @@ use crate::wire::gaps::{check, fill, removals};
 #[test]
 fn every_node_reports_the_same_gaps() {
     let mut cluster = Cluster::with(&[("SIERRA_REPLICATION_FACTOR", "1")]);
-    // An ordered read needs all nodes and all leaders.
+    // Wait for the cluster: the first ordered read succeeds only when all nodes are up and all buckets have leaders.
     for node in 0..3 {
         cluster.wait_until(node, "EALL 0 ORDERED", Reply::is_ok);
     }

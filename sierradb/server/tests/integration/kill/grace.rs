@@ -28,7 +28,7 @@ fn a_leader_with_a_short_grace_period_is_reported_and_makes_no_trim_final() {
     std::thread::sleep(Duration::from_secs(1));
     assert_eq!(first_version(leader, "UNDO"), Reply::Number(0));
 
-    // A node that is down does not block a grace period on which all other nodes agree.
+    // Once the last node with the long grace period is down, the short period of the other nodes applies.
     third.kill();
     call(second, "CONFIG SET trim.grace_ms 0");
     until(|| {

@@ -132,7 +132,7 @@ fn corruption_blocks_bucket_moves_and_recovery_until_it_is_repaired() {
     let before = first.database_id();
     let (_, common) = first.read_after("0");
 
-    // The first node lacks the last event when the others are lost.
+    // Stop the first node early, so that its directory lacks the last event.
     assert_eq!(first.stop(), 0);
     copy(&site.dir(0), &site.dir(3));
     second.append(0, "lost");
@@ -168,8 +168,8 @@ fn recover_from_corrupt_copies(site: &Site) {
     site.run("verify node1").exits(0);
 }
 
-/// Checks cursors after recovering directory 0. `common` is within its history, and `undone` is past an event that it
-/// lacks.
+/// Checks `EALL` cursors after `sierradb recover` on directory 0. The cursor `common` is within the recovered history,
+/// and `undone` is past an event that the recovery lost.
 fn follow_cursors_across_a_recovery(site: &Site, before: &str, common: &str, undone: &str) {
     let printed = site.run("recover node0 --new-quorum").exits(0);
     let first = Node::start(site, 0, &[FIRST]);
@@ -210,16 +210,17 @@ fn a_divergent_replica_serves_no_reads_and_is_moved_aside() {
     copy(&site.dir(1), &site.dir(3));
     let (first, second) = (Node::start(&site, 0, &[FIRST]), Node::start(&site, 1, &[]));
     let ids = [0, 1, 1, 1, 1, 1, 1].map(|bucket| first.append(bucket, "forgotten"));
-    // The handover at shutdown begins another term, or two if its election fails.
+    // The leadership handover at shutdown raises the term by one, or by two if the first election fails.
     let max_terms = [0, 1].map(|bucket| first.term(bucket) + 2);
     assert_eq!([first.stop(), second.stop()], [0, 0]);
     std::fs::remove_dir_all(site.dir(1).join("buckets")).unwrap();
     std::fs::remove_file(site.dir(1).join("ends")).unwrap();
     copy(&site.dir(3).join("buckets"), &site.dir(1).join("buckets"));
     let [second, third] = [1, 2].map(|number| Node::start(&site, number, &[]));
-    // In bucket 0 the same sequence has another event now. In bucket 1 the first node has committed more than the leader.
+    // This gives two kinds of divergence: in bucket 0 the first node has a different event at the same sequence, and in
+    // bucket 1 it has committed more events than the leader.
     second.append(0, "other");
-    // The majority needs later terms. Otherwise the first node could win an election with its history when it returns.
+    // Raise the majority's terms, so that the first node cannot win an election with its divergent log when it returns.
     for (bucket, max_term) in max_terms.into_iter().enumerate() {
         for node in [1, 2].into_iter().cycle().take_while(|_| second.term(bucket) <= max_term) {
             second.transfer(bucket, node);
@@ -240,7 +241,8 @@ fn a_divergent_replica_serves_no_reads_and_is_moved_aside() {
         site.run(&dump).exits(0).says(&ids[bucket]);
     }
     first.wait_for_three_voters();
-    // The divergent watermark is discarded too, so a consumer with a position from that history gets `ahead`.
+    // The divergent watermark is discarded too, so a read from a position in the discarded history gets a reply with
+    // the `ahead` field.
     until(|| {
         let mut consumer = Connection::open(first.0.addr).unwrap();
         let reply = consumer.try_ask("EREAD PARTITIONS 1 FROM 3");

@@ -51,7 +51,8 @@ fn a_join_that_fails_leaves_no_member_behind() {
     let appended = format!("{:?}", second.ask(&[], "EAPPEND orders Placed"));
     assert!(appended.contains("NOPERM"), "{appended}");
 
-    // A node without a configured cluster name adopts the cluster's, persists it, and checks it when others join.
+    // A node without a configured cluster name adopts and persists the name of its cluster, and rejects joining nodes
+    // with a different name.
     second.kill().start().logs(READY);
     assert_eq!(second.ask(&[], "ECLUSTER STATUS").unwrap().text("name"), "billing");
     Unit::joining(&second, &orders).start().fails_with("WRONG_CLUSTER");
@@ -91,7 +92,8 @@ fn a_node_can_be_drained_as_soon_as_its_replacement_accepts_clients() {
         let mut operator = Client::connect(units[0].client);
         // The port is bound before the join, so this returns as soon as the node serves its first client.
         until(|| Connection::open(new.client).is_ok());
-        // The tool often starts too slowly to hit the window, so send its request directly first.
+        // `sierradb cluster drain` often starts only after the new node is active, so send the same request directly
+        // first.
         operator.ok(&format!("ECLUSTER DRAIN {old}"));
         units[0].orders(&[], &format!("drain {old}"));
         assert_eq!(units[0].nodes(&[])[old].text("state"), "draining");

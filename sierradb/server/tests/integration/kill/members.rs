@@ -18,7 +18,7 @@ fn loads(at: SocketAddr) -> Vec<(i64, i64)> {
     nodes.items().iter().map(|it| (it.number("node_id"), it.number("replicas"))).collect()
 }
 
-/// Lets `writers` append at `at` for as long as `meanwhile` takes.
+/// Runs the closure `meanwhile` while `writers` append to the server at `at`.
 fn while_writing<T>(writers: &mut [Writer], at: SocketAddr, meanwhile: impl FnOnce() -> T) -> T {
     let is_over = AtomicBool::new(false);
     let result = std::thread::scope(|scope| {

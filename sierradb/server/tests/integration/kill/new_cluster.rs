@@ -1,4 +1,5 @@
-//! A new cluster starts with its feature flags, so the first use of a feature needs only a quorum.
+//! Tests that a new cluster enables its feature flags at creation, so that a feature's first use works with only a
+//! quorum of nodes up.
 
 use crate::kill::fleet::{Unit, grown};
 use crate::kill::ordered::call;

@@ -56,7 +56,8 @@ fn a_second_node_is_ready_only_while_it_reaches_the_first() {
     run_at(at, "cluster status").exits(3).says("no majority: node 0 is down");
 }
 
-/// Covers a cluster whose membership has never changed, because its nodes exchange no status reports.
+/// Uses a cluster whose membership has never changed. That is a special case, because such nodes exchange no status
+/// reports.
 #[test]
 fn can_stop_reports_safe_nodes_in_a_static_cluster_with_a_password() {
     let site = Site::new();
@@ -88,7 +89,7 @@ fn can_stop_reports_safe_nodes_in_a_static_cluster_with_a_password() {
     (0..4).for_each(|node| expect_soon(at, &can_stop(node), 0, "can be stopped safely"));
     run_at(at, &can_stop(4)).exits(3).says("node 4 does not exist");
 
-    // The link to a paused node stays up for some seconds, but the node confirms nothing.
+    // A paused node still looks connected for a few seconds, but `can-stop` must notice that it does not respond.
     process(followers[0]).signal("STOP");
     run_at(at, &can_stop(leader)).exits(3).says("cannot be stopped safely");
     process(followers[0]).signal("KILL");

@@ -16,7 +16,7 @@ pub(super) fn call(unit: &Unit, request: &str) -> Reply {
     reply
 }
 
-/// Appends events that are named by their numbers, each to a new stream and after the reply to the previous one.
+/// Sequentially appends one event per number, each to a new stream, with the number as its event name.
 fn append_chain(unit: &Unit, numbers: Range<u64>) {
     for number in numbers {
         let id = Uuid::from_u64_pair(1, number);
@@ -63,12 +63,12 @@ fn the_first_ordered_read_needs_all_nodes_and_later_ones_survive_the_loss_of_one
     }
     assert_eq!([&first, &second, &third].map(features), ["notes order"; 3]);
 
-    // The first node leads the buckets, so this also changes their leaders.
+    // The first node leads the buckets, so killing it also forces leader changes.
     append_chain(&second, 20..30);
     first.kill();
     append_chain(&second, 30..40);
     assert_replays(&second, 40);
-    // After a restart, a node learns from the notes that the node which is down has the feature too.
+    // A restarted node learns from the log that all nodes have enabled ordered reads, including the node that is down.
     third.kill().start().logs(READY);
     assert_replays(&third, 40);
 

@@ -27,7 +27,7 @@ use crate::process::{Process, TestDir, eventually, run, run_at};
 /// The settings with which release 0.4.0 created its fixtures.
 const SETTINGS: [(&str, &str); 1] = [("SIERRA_SEGMENT_SIZE_BYTES", "131072")];
 
-/// The settings of the directories of releases 0.5.0 and 0.6.0.
+/// The settings with which releases 0.5.0 and 0.6.0 created their fixtures.
 const GROWN_SETTINGS: [(&str, &str); 3] =
     [SETTINGS[0], ("SIERRA_BUCKET_COUNT", "2"), ("SIERRA_PARTITION_COUNT", "8")];
 
@@ -157,7 +157,7 @@ fn events_of_all_releases_can_be_erased() {
         let before = dump(process.addr);
         // Erase a sample from all segments, and every event that contains the longest payload.
         let payloads = || before.iter().filter_map(|(id, it)| Some((id, it["payload"].as_str()?)));
-        // A payload of zeros would also match the unused space of a file.
+        // Skip payloads with zero bytes, because a search for them could match the unused space of a file.
         let texts = payloads().filter(|(_, it)| !it.contains('\0'));
         let (_, text) = texts.max_by_key(|(_, it)| it.len()).unwrap();
         assert!(holds(&data, text));

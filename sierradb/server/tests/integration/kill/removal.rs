@@ -27,7 +27,7 @@ fn erase(unit: &Unit, request: &str, pending: i64) -> i64 {
 fn a_restarted_node_applies_the_erasures_and_trims_that_it_missed() {
     let [first, second, mut third] =
         grown(&[("SIERRA_DEBUG_OP_LOG_BYTES", "1048576"), ("SIERRA_TRIM_GRACE_MS", "100")]);
-    // The first use of each feature needs all nodes.
+    // Enable erasure and trimming now, because the first use of a feature requires all nodes to be up.
     call(&second, "EWRITE w EVENT trial E PAYLOAD trial");
     assert_eq!(erase(&second, "EERASE STREAM trial", 0), 1);
     assert_eq!(call(&third, "ETRIM trial BEFORE 1"), Reply::Number(1));
@@ -63,7 +63,7 @@ fn a_restarted_node_applies_the_erasures_and_trims_that_it_missed() {
 fn a_trim_waits_until_the_leader_has_repaired_a_corrupt_frame() {
     let units = grown(&[("SIERRA_BUCKET_COUNT", "1"), ("SIERRA_CACHE_CAPACITY_BYTES", "0")]);
     call(&units[0], "EWRITE w EVENT s E PAYLOAD Lovelace");
-    // The newest frames are read from memory, so the event must be in a sealed segment.
+    // Seal the event's segment, because the newest frames are read from memory and would not show the corruption.
     for nth in 0..12 {
         call(&units[0], &format!("EWRITE w{nth} EVENT other E PAYLOAD {}", "x".repeat(50_000)));
     }

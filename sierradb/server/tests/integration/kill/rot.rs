@@ -30,7 +30,8 @@ pub(crate) fn flip_bits(dir: &Path, prng: &mut Prng) -> usize {
     flipped
 }
 
-/// Overwrites six bytes in the first event of a segment that holds `marker`. No checksum can correct that many.
+/// Corrupts six bytes at the first occurrence of `marker` in a segment, which is too many for checksum-based
+/// correction.
 pub(crate) fn overwrite(segment: &Path, marker: &str) {
     let bytes = std::fs::read(segment).unwrap();
     let at = bytes.windows(marker.len()).position(|it| it == marker.as_bytes()).unwrap();
@@ -95,7 +96,7 @@ pub(crate) fn flip_bit(path: &Path, offset: usize) {
     std::fs::write(path, bytes).unwrap();
 }
 
-/// Flips a bit in the middle of the second segment of the only bucket that has one.
+/// Flips a bit in the middle of segment 2. Only one bucket is expected to have that segment.
 pub(crate) fn corrupt_second_segment(dir: &Path) {
     let mut segments = files(&dir.join("buckets")).into_iter().map(|it| it.join("0000000002.seg"));
     flip_bit(&segments.find(|it| it.exists()).unwrap(), 70_000);

@@ -26,7 +26,7 @@ impl Client {
         Self { nodes, node, connection: None }
     }
 
-    /// Repeats `request` until it has a definite reply.
+    /// Retries `request` across the nodes until the reply is a success or a non-transient error.
     fn call(&mut self, request: &str) -> Reply {
         eventually(request, || {
             let open = || Connection::open(self.nodes[self.node % 3]).ok();
@@ -40,7 +40,7 @@ impl Client {
         })
     }
 
-    /// Adds the events of `query` from `from` on to `events`, and returns the sequence after them.
+    /// Adds the events that match `query`, starting at sequence `from`, to `events`. Returns the next sequence to read.
     fn read(&mut self, query: &str, mut from: i64, events: &mut Vec<Reply>) -> i64 {
         loop {
             let page = self.call(&format!("EREAD {query} FROM {from}"));
@@ -119,7 +119,8 @@ fn authors(events: &[Reply]) -> BTreeSet<usize> {
     authors
 }
 
-/// Checks the three rules. `outcomes` says for each client whether its enrolment and its registration succeeded.
+/// Asserts that no course is overbooked, user names are unique and invoice numbers have no gaps. `outcomes` says for
+/// each client whether its enrolment and its registration succeeded.
 fn assert_rules(nodes: [SocketAddr; 3], outcomes: &[[bool; 2]]) {
     let winners = |rule: usize| BTreeSet::from_iter((0..CLIENTS).filter(|it| outcomes[*it][rule]));
     assert_eq!(authors(&read_everywhere(nodes, "KEY school")), winners(0));
@@ -139,7 +140,7 @@ fn assert_rules(nodes: [SocketAddr; 3], outcomes: &[[bool; 2]]) {
 
 #[test]
 fn no_rule_is_broken_by_competing_clients_when_the_leader_is_killed() {
-    // With one bucket, the same node leads all three keys.
+    // With one bucket, a single leader handles all three partition keys.
     let mut units = grown(&[("SIERRA_BUCKET_COUNT", "1")]);
     let nodes = units.each_ref().map(|unit| unit.client);
     let leader = eventually("a leader", || {
@@ -151,7 +152,8 @@ fn no_rule_is_broken_by_competing_clients_when_the_leader_is_killed() {
     let decided = AtomicUsize::new(0);
     let compete = |number: usize| {
         let (mut client, mut outcome) = (Client::new(nodes, number / 3), [false; 2]);
-        // Clients begin with different rules, so that writes of all three are in flight at the kill.
+        // Clients start with different operations, so that enrolments, invoices and registrations are all in flight
+        // when the leader is killed.
         for step in number..number + 3 {
             match step % 3 {
                 0 => outcome[0] = client.enrol(number),

@@ -8,7 +8,7 @@ const ID: &str = "550e8400-e29b-41d4-a716-446655440000";
 #[test]
 fn eget_of_a_shared_id_returns_the_permitted_event_on_every_node() {
     let mut cluster = Cluster::with(&[("SIERRA_REPLICATION_FACTOR", "1")]);
-    // These keys belong to eight partitions in a row, so buckets hold several of the events.
+    // These keys map to eight consecutive partitions, so each bucket gets several events with the same id.
     let keys =
         (0..8).map(|nth| format!("550e8400-e29b-41d4-a71{}-{:x}46655440000", nth / 4, nth % 4 * 4));
     for (nth, key) in keys.enumerate() {

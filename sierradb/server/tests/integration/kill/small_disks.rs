@@ -22,7 +22,7 @@ const SETTINGS: [(&str, &str); 4] = [
     ("SIERRA_TRIM_GRACE_MS", "100"),
 ];
 
-/// Gives a unit a disk of its own. Returns `false` where that is not permitted.
+/// Mounts a dedicated file system of `size_bytes` for a server. Returns `false` if mounting is not permitted.
 fn mount(unit: &mut Unit, size_bytes: u64) -> bool {
     unit.disk = SmallDisk::mount(size_bytes);
     if unit.disk.is_none() {

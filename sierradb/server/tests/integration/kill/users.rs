@@ -27,8 +27,8 @@ fn names(unit: &Unit, login: &[&str]) -> String {
     String::from_utf8(names.into_iter().map(text).collect::<Vec<_>>().join(&b' ')).unwrap()
 }
 
-/// Waits until each node has these users. A change waits only one second for other nodes, which a busy machine can
-/// exceed.
+/// Waits until each node lists the `wanted` users. Polling is needed because an ACL change waits only one second for
+/// other nodes, and a busy machine can take longer.
 fn agree<'a>(units: impl IntoIterator<Item = &'a Unit>, login: &[&str], wanted: &str) {
     for unit in units {
         let is_admitted = || matches!(unit.ask(login, "PING"), Some(Reply::Text(_)));
@@ -75,7 +75,7 @@ fn user_changes_reach_all_nodes_new_nodes_and_restored_backups() {
     }
 
     third.kill();
-    // The killed node may have led bucket 0.
+    // Retry, because the killed node may have led bucket 0, which stores the shared users.
     until(|| matches!(fourth.ask(ADMIN, "ACL DELUSER shop"), Some(Reply::Number(_))));
     third.start().logs(READY);
     agree([&first, &second, &third, &fourth], ADMIN, "admin default");

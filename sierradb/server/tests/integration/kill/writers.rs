@@ -219,8 +219,8 @@ pub(crate) fn places(all: &BTreeMap<String, Seen>) -> Events {
     all.iter().map(|(id, seen)| ((seen.partition, seen.sequence), id.clone())).collect()
 }
 
-/// Returns the position of `op` if it is stored. Asserts that it is atomic, and matches its request and its
-/// acknowledgement.
+/// Returns the position of the append `op`, if it is stored. Asserts that all or none of its events are stored, and
+/// that they match the request and the acknowledgement.
 pub(crate) fn check(op: &Op, all: &BTreeMap<String, Seen>) -> Option<Outcome> {
     let found: Vec<_> = op.events.iter().map(|(_, _, id, _)| all.get(&id.to_string())).collect();
     let Some(first) = found[0] else {

@@ -26,7 +26,7 @@ fn the_error_for_mixed_keys_explains_that_streams_cannot_change_keys() {
     assert_refused(client, "EAPPEND acct-b Credited", warning);
     client.call("DISCARD");
 
-    // The remedy for existing streams is one write for each.
+    // Existing streams with different partition keys must be written with separate commands.
     client.store("EWRITE t EVENT acct-a Debited");
     client.store("EWRITE t EVENT acct-b Credited");
     assert_eq!(["ESVER acct-a", "ESVER acct-b"].map(|it| integer(&client.call(it))), [1, 1]);
@@ -134,11 +134,12 @@ fn a_repeated_request_to_an_aggregate_is_recognised_by_its_event_id() {
     };
     let first = client.store(&withdraw(0));
 
-    // The retried request loads a state that includes its own withdrawal. If it appends anyway, the server deduplicates
-    // it.
+    // An application that retries the withdrawal loads a stream that already contains it. If the application appends
+    // again, the server deduplicates by event id.
     assert_eq!(client.call("ESCAN account - +").list("events").len(), 2);
     assert_eq!(client.store(&withdraw(1)), first);
-    // If the application would reject the retry, only `EGET` shows that the first attempt succeeded.
+    // The application's own validation may reject the retry before it appends. Then only `EGET` shows that the first
+    // attempt succeeded.
     assert_eq!(client.call(&format!("EGET {ID}")).string("stream_id"), "account");
 }
 
@@ -182,7 +183,7 @@ fn guide() -> String {
 
 #[test]
 fn the_guide_warns_of_known_pitfalls() {
-    // The terms of each warning must appear in one paragraph, which is one line.
+    // All terms of a warning must appear in the same paragraph of the guide. Each paragraph is a single line.
     let warnings = [
         ["erased", "write id", "repeated: true"],
         ["insufficient funds", "repeat", "EGET"],

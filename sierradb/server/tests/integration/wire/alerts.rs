@@ -1,4 +1,4 @@
-//! The commands that the alert rules and the dashboard select, compared with the command table.
+//! Checks the command names in the Prometheus alert rules and the dashboard against the command table.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,7 @@ use sierradb_protocol::command::table::COMMANDS;
 const ALERTS: &str = include_str!("../../../../../ci/package/alerts.yml");
 const DASHBOARD: &str = include_str!("../../../../../ci/package/dashboard.json");
 
-/// The names in each selector `command=~"a|b"` of a text.
+/// Returns the command names of each PromQL selector of the form `command=~"a|b"` in `text`.
 fn selections(text: &str) -> Vec<BTreeSet<String>> {
     let names = |rest: &str| {
         let pattern = rest.trim_start_matches(['\\', '"']).split(['\\', '"']).next().unwrap();
@@ -25,7 +25,7 @@ fn commands_with(flag: Flag) -> BTreeSet<String> {
 
 #[test]
 fn alerts_and_the_dashboard_select_all_commands_that_append_or_read() {
-    // EXEC stores the appends of a transaction, and EREAD can block on purpose.
+    // `EXEC` counts as an append command. `EREAD` is excluded from read latency, because it can block on purpose.
     let (mut appends, reads) = (commands_with(Flag::Write), commands_with(Flag::ReadOnly));
     appends.insert("exec".to_owned());
     let mut prompt_reads = reads.clone();

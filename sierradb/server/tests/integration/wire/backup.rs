@@ -30,7 +30,7 @@ fn a_restored_server_has_the_snapshots_events_and_rejects_later_cursors() {
     client.call("EAPPEND order-1 Mistaken");
     let behind = client.call(&format!("EALL {before}")).string("cursor");
     client.ok("ACL SETUSER saver on >pw %R~* +ebackup");
-    // The count includes two notes: the feature flag and the users.
+    // The event count includes two internal notes, which enable shared users and store them.
     assert!(
         done(dir, &format!("{backup} --user saver --password pw"))
             .contains(": 4 events; 3 are new")
@@ -135,7 +135,7 @@ fn a_first_backup_shows_progress_in_a_log_and_resumes_after_a_kill() {
     done(dir, "backup mirror --check");
 }
 
-/// Starts a server with one log of small segments, whose trims are final at once.
+/// Starts a server with one partition, small segments, and a trim grace period of 1 ms.
 fn start_trimming(dir: &Path) -> Process {
     let own = [("SIERRA_TRIM_GRACE_MS", "1"), ("SIERRA_PARTITION_COUNT", "1")];
     Process::start(dir, &[ONE_SMALL_LOG, own].concat())
@@ -199,7 +199,7 @@ fn a_repair_warns_of_corruption_that_it_leaves() {
         client.call_words(&[b"EAPPEND", b"order-1", b"Placed", b"PAYLOAD", payload.as_bytes()]);
     }
     server.stop();
-    // Startup does not read the first corrupt event, and stops at the second.
+    // Corrupt an old event, which startup does not read, and the last event, at which log replay stops.
     corrupt(&dir.join("data"), b"<3><3>");
     corrupt(&dir.join("data"), b"<39><39>");
     let line = "repair data --bucket 0 --accept-hole";

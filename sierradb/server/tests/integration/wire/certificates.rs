@@ -7,19 +7,19 @@ use crate::wire::tls::{openssl, ping};
 
 const CA: &str = "basicConstraints=critical,CA:TRUE";
 const LEAF: &str = "basicConstraints=CA:FALSE|subjectAltName=IP:127.0.0.1,DNS:localhost";
-/// Stands for a certificate without extensions.
+/// The extension list that requests an X.509 version 1 certificate, which has no extensions.
 const VERSION_1: &str = "";
-/// Stands for a self-signed certificate that expired in 2001. It is marked as a CA.
+/// A special extension list that requests a self-signed CA certificate that expired in 2001.
 const EXPIRED: &str = "expired";
 
-/// Whether a chain is accepted from a server, and from a client.
+/// Whether a certificate chain is accepted, as `[presented by a server, presented by a client]`.
 type Verdict = [bool; 2];
 const BOTH: Verdict = [true, true];
 const NEITHER: Verdict = [false, false];
 const SERVER: Verdict = [true, false];
 const CLIENT: Verdict = [false, true];
 
-/// A chain in a directory. Its certificates are `0.crt`, which is self-signed, `1.crt` and so on.
+/// A certificate chain in a temporary directory: the self-signed root `0.crt`, then `1.crt` and so on.
 struct Chain {
     dir: TestDir,
     extensions: Vec<String>,
@@ -95,7 +95,8 @@ impl Chain {
         Process::start(&self.dir, &[])
     }
 
-    /// Presents the chain to `ping` and the console, and returns the error of `ping`.
+    /// Starts a server with this certificate chain, connects with `ping` and the console, and returns the result of
+    /// `ping`.
     fn present_as_server(&self) -> Result<(), String> {
         let server = self
             .start(&format!("certificate_file = 'chain.crt'\nkey_file = '{}.key'", self.last()));
@@ -118,7 +119,8 @@ impl Chain {
         outcome.is_ok().then_some(server)
     }
 
-    /// Asserts our verdict, and that a refusal by `ping` names `cause`.
+    /// Asserts that SierraDB accepts or refuses the chain as `expected`, and that any error from `ping` contains
+    /// `cause`.
     fn assert_verdict(&self, expected: Verdict, cause: &str) {
         let (as_server, as_client) = (self.present_as_server(), self.present_as_client());
         let case = (&self.extensions, self.listed);
@@ -130,7 +132,8 @@ impl Chain {
     }
 }
 
-/// Starts a console with these flags, and checks that it reaches the server exactly if `ping` did.
+/// Starts a console with the TLS options in `flags`, and asserts that it connects to the server if and only if `ping`
+/// did.
 #[cfg(feature = "console")]
 fn assert_console_agrees(dir: &Path, server: &Process, flags: &str, pinged: &Result<(), String>) {
     use std::io::{Read, Write};
@@ -141,12 +144,13 @@ fn assert_console_agrees(dir: &Path, server: &Process, flags: &str, pinged: &Res
     let (mut socket, mut page) = (std::net::TcpStream::connect(&address).unwrap(), String::new());
     write!(socket, "GET / HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n").unwrap();
     socket.read_to_string(&mut page).unwrap();
-    // A page that takes long has the status 200 even if it ends with an error.
+    // Check the body too: a slow page is sent with status 200 even if it later fails.
     let is_served = page.starts_with("HTTP/1.1 200 ") && !page.contains("cannot reach the server");
     assert_eq!(is_served, pinged.is_ok(), "{pinged:?}: {page}");
 }
 
-/// Each case has the extensions of a chain, the number of the listed certificate, the verdict, and the cause of a refusal.
+/// Asserts that OpenSSL and SierraDB both give the expected verdict on each chain. A case is `(extensions of each
+/// certificate, index of the trusted certificate, verdict, expected error text)`.
 fn agree_with_openssl(cases: &[(&[&str], usize, Verdict, &str)]) {
     for (extensions, listed, expected, cause) in cases {
         let chain = Chain::new(extensions, *listed);

@@ -22,7 +22,7 @@ fn age_rules_ignore_a_jump_of_a_month_for_one_grace_period() {
         assert_eq!(client.count_events("week").await, 1);
         assert_eq!(client.count_events("minute").await, 0, "running time still counts");
 
-        // The grace period ends, and the rules are applied once a minute.
+        // Wait for the grace period to end and for the next retention pass, which runs once a minute.
         server.io.sleep(Duration::from_secs(80)).await;
         assert_eq!(client.count_events("week").await, 0);
     });

@@ -75,7 +75,7 @@ fn each_kind_of_condition_sees_only_the_events_of_its_key() {
         ("PREFIX user-", "PREFIX user- PREFIX cour"),
         ("PREFIX course- FROM 2", "FROM 3"),
     ];
-    // The second round finds the events in a sealed segment, after a restart.
+    // The second iteration runs after a restart, when the matching events are in a sealed segment.
     for _ in 0..2 {
         for (holds, fails) in cases {
             let request = format!("* KEY k CHECK {holds} CHECK {fails} EVENT log A EVENT log B");

@@ -46,7 +46,8 @@ fn is_left_alone(replace: impl FnOnce(&Path)) {
     let dir = server.dir();
     replace(&dir);
     let before = content(&dir);
-    // An append that is in flight at the detection gets a different error (outcome unknown), so keep trying.
+    // Retry, because an append that is in flight when the server detects the replacement gets a different error
+    // (outcome unknown).
     let error = "was moved, removed or replaced while the server was running";
     until(|| format!("{:?}", client.call("EAPPEND s Made PAYLOAD new")).contains(error));
     server.stop();

@@ -1,4 +1,4 @@
-//! Erasure requests on a single server: finding all events, the notices, and the list of erasures.
+//! Tests erasure on a single server: finding events by tag, erasure notices, and listing past erasures.
 
 use std::collections::BTreeSet;
 

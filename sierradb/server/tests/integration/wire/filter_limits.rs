@@ -1,4 +1,4 @@
-//! The limits on the memory that the filters of groups, subscriptions and reads take together.
+//! Tests the limits on the total memory used by the filters of groups, subscriptions and reads.
 
 use sierradb::note::{self, NoteStream};
 use sierradb::{Database, ExpectedVersion};
@@ -8,10 +8,10 @@ use sierradb_protocol::Value;
 use crate::resp::{items, text};
 use crate::wire::harness::TestServer;
 
-/// Each of the 12,288 values of [`largest_filter`] counts as its one byte and 160 more.
+/// The memory charged for [`largest_filter`]: 12,288 one-byte values, with 160 bytes of overhead each.
 const FILTER_BYTES: usize = 12_288 * 161;
 
-/// The number of such filters that fit in 64 MiB.
+/// The number of maximum-size filters that fit in the limit of 64 MiB.
 const FITTING: usize = (64 << 20) / FILTER_BYTES;
 
 /// Returns a filter with the maximum number of values.
@@ -34,7 +34,7 @@ fn groups_are_refused_beyond_the_limit_of_their_filters_but_stored_ones_load() {
     let long_map = format!("EGROUP CREATE more FROM MAP {}", ["0=0"; 20_000].join(" "));
     client.fails(&long_map, "INVALIDARG the filters of all groups");
 
-    // Store a group beyond the limit directly, as release 0.6.0 could.
+    // Write a group that exceeds the filter memory limit directly to the log, as release 0.6.0 allowed.
     server.restart_after(|dir| {
         let io = Io::os();
         let options = os::wait(Database::sizes_of(&io, dir)).unwrap().unwrap();

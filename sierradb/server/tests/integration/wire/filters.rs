@@ -1,4 +1,4 @@
-//! Filtered reads: each returns the events that a client would pick from an unfiltered read.
+//! Tests that server-side filters return the same events as filtering an unfiltered read on the client.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -70,7 +70,8 @@ fn all(client: &mut Client, options: &str) -> Vec<TaggedEvent> {
     }
 }
 
-/// Reads `source`, which is a key or partitions, until `has_more` is false.
+/// Pages through `EREAD <source>` with `filter`, and returns all events. `source` selects a partition key or a set of
+/// partitions.
 fn read(client: &mut Client, source: &str, filter: &str) -> Vec<TaggedEvent> {
     let (mut from, mut events) = ("0".to_owned(), Vec::new());
     loop {

@@ -348,7 +348,8 @@ fn a_corrupt_log_tail_ends_a_partition_subscription_with_an_error_frame() {
         assert_eq!(text(&end[0]), "error", "{from}: {end:?}");
         assert!(text(&end[3]).starts_with("READERR read error: "), "{from}: {}", text(&end[3]));
     }
-    // A subscription to all partitions from `LATEST` misses no events, so it does not fail.
+    // `EPSUB * FROM LATEST` does not need the corrupt events, so it succeeds and delivers new events from healthy
+    // buckets.
     let mut client = server.resp3();
     subscribe(&mut client, "EPSUB * FROM LATEST");
     let free = (0..).map(|n| format!("t{n}")).find(|stream| {

@@ -9,7 +9,8 @@ use sierradb_protocol::reply::{
 use crate::resp::{Client, Fields, items, text};
 use crate::wire::harness::connected;
 
-/// The stream of each sequence. All of `x` and the first two events of `a` are trimmed, and `b` is erased.
+/// The test events in sequence order, each given by its one-letter stream id. The tests trim all of `x` and the first
+/// two events of `a`, and erase `b`.
 const STREAMS: &str = "xaxabxxabaxx";
 const VISIBLE: [u64; 4] = [4, 7, 8, 9];
 const TRIMMED: u64 = 8;
@@ -31,7 +32,7 @@ pub(crate) fn removals() -> [String; 3] {
         .map(|it| format!("{it} PARTITION_KEY {KEY}"))
 }
 
-/// Checks all reads after the [`removals`].
+/// Checks that every read command skips the events trimmed by [`removals`], and flags the erased events.
 pub(crate) fn check(mut client: Client, ids: &[String]) {
     client.call("HELLO 3");
     for (sequence, id) in (0..).zip(ids) {
@@ -211,7 +212,7 @@ fn readers_reach_the_end_of_a_partition_whose_last_events_are_trimmed() {
 #[test]
 fn a_seek_finds_events_again_after_an_undo() {
     let (_server, mut client) = connected();
-    // The server caches the maximum timestamp of each block of 4,096 events.
+    // Write more than 4,096 events, because the server caches the maximum timestamp of each block of that size.
     client
         .call(&format!("EWRITE * EVENT s E TIMESTAMP 9{}", " EVENT s E TIMESTAMP 1".repeat(4_200)));
     assert_eq!(client.call("ETRIM s BEFORE 1"), Value::Integer(1));

@@ -30,7 +30,7 @@ fn read(client: &mut Client) -> GroupBatch {
     GroupBatch::read(&client.call("EGROUP READ g worker BLOCK 10000")).unwrap().unwrap()
 }
 
-/// Appends two events to a stream, parks it at the first, and returns its partition.
+/// Appends two events to a stream, parks the stream at its first event, and returns the partition id.
 fn park(client: &mut Client, key: &str, stream: &str, reason: &str) -> i64 {
     let write = ["EWRITE", "*", "KEY", key, "EVENT", stream, "E", "EVENT", stream, "E"];
     let partition = client.call_words(&write.map(str::as_bytes)).int("partition_id");

@@ -11,7 +11,7 @@ use sierradb_server::config::{ConfigFile, Machine, Sources, check, load};
 use crate::process::TestDir;
 use crate::resp::Client;
 
-/// Segments of 128 KiB, which a few large events seal.
+/// Settings for 128 KiB segments, so that a few large events fill and seal a segment.
 pub(crate) const TINY_SEGMENTS: &str = "[segment]\nsize_bytes = 131072\npreallocate = 'reserve'";
 /// Segments of 64 MiB, which allow transactions of 16 MiB.
 pub(crate) const LARGE_SEGMENTS: &str = "[segment]\nsize_bytes = 67108864\npreallocate = 'reserve'";

@@ -81,7 +81,7 @@ fn idle_connections_and_partial_requests_cause_no_busy_loop() {
     let mut follower = server.resp3();
     follower.call("EPSUB *");
     assert_eq!(server.connect().call("PING"), Value::Simple("PONG".into()));
-    // A spinning thread would use up to 100 ticks in every second.
+    // A busy loop would use up to 100 CPU ticks per second.
     until(|| {
         let before = server.cpu_ticks();
         std::thread::sleep(Duration::from_secs(1));
@@ -167,10 +167,10 @@ fn quit_and_protocol_errors_close_a_subscribed_connection() {
     }
 }
 
-/// The commands of random requests.
+/// The command names that `random_request` picks from.
 const COMMANDS: &str = "EAPPEND EMAPPEND ESCAN EPSCAN ESUB EPSUB EACK EUNSUB HELLO CLIENT \
     INFO CONFIG COMMAND PING RESET QUIT EGET ESVER EPSEQ DBSIZE AUTH";
-/// The arguments of random requests, besides command names and the empty string.
+/// The arguments that `random_request` picks from, in addition to command names and the empty string.
 const ARGUMENTS: &str = "s a * 0-31 FROM LATEST MAP s=1 WINDOW 1 2 3 - + COUNT 0 PAYLOAD any \
     EXPECTED_VERSION 550e8400-e29b-41d4-a716-446655440000 REPLY SKIP ON OFF LIST KILL ID \
     DOCS GET PUSH event PARTITION_KEY TIMESTAMP default";

@@ -101,7 +101,8 @@ fn consumer_lag_counts_from_the_last_acknowledgement_or_from_the_socket() {
     }
     assert_eq!([values(&server, &events), values(&server, &seconds)], [[0.0], [0.0]]);
 
-    // This client never acknowledges. Without a limit, its socket would take all 1.5 MB.
+    // This client never acknowledges, so its lag is measured at the socket. An unlimited socket buffer would absorb all
+    // 1.5 MB and hide that lag.
     let mut reader = server.resp3();
     let id = text(&reader.call("ESUB many FROM 0 PUSH event"));
     let of_reader = |name: &str| format!("sierradb_{name}_lag_events{{subscription=\"{id}\"");
@@ -141,7 +142,8 @@ fn idle_connections_do_not_delay_a_health_check() {
             server.io.sleep(Duration::from_millis(1)).await; // keeps the listen backlog from overflowing
         }
         sockets[256].raw("GET /livez HTTP/1.1\r\nHost: x\r\n\r\n").await;
-        // The server has 64 slots, and an idle connection would time out only after 5 s.
+        // The idle connections fill the 64 HTTP slots and would time out only after 5 s, so a faster reply shows that
+        // one was evicted.
         assert!(server.within(2_000, sockets.remove(256).rest()).await.starts_with("HTTP/1.1 200"));
         assert_eq!(server.within(1, sockets.remove(0).rest()).await, "", "the oldest is closed");
         assert!(server.host.world_time() < Duration::from_secs(5));

@@ -42,7 +42,8 @@ fn a_server_keeps_working_when_its_log_pipe_is_full() {
 #[test]
 fn a_limit_of_file_sizes_refuses_appends_and_nothing_else() {
     let dir = &TestDir::new();
-    // The unit is 512 or 1,024 bytes, depending on the shell. Either way, the limit is far below the segment size.
+    // The unit of `ulimit -f` is 512 or 1,024 bytes, depending on the shell. Either way, the limit is far below the
+    // segment size.
     let process = Process::spawn(&mut limited(dir, "ulimit -f 2048")).ready();
     let mut client = process.resp3();
     let payload = "x".repeat(50_000);

@@ -112,7 +112,7 @@ fn a_stream_counts_once_after_seals_merges_restarts_and_index_corruption() {
         let index =
             files.filter(|path| path.extension().is_some_and(|it| it == "idx")).min().unwrap();
         let mut bytes = std::fs::read(&index).unwrap();
-        // The last three pages are read at startup, and the stream entries are in one of the others.
+        // Corrupt the index's stream entries, but spare the last three pages, which startup reads.
         bytes.chunks_mut(4096).rev().skip(3).for_each(|page| page[20] ^= 1);
         std::fs::write(index, bytes).unwrap();
     });

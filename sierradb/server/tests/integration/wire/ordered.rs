@@ -10,8 +10,8 @@ use crate::wire::harness::{TINY_SEGMENTS, TestServer, connected, connected_with}
 
 const KEY: &str = "550e8400-e29b-41d4-a716-446655440000";
 
-/// Appends events that are named by their numbers, each after the reply to the previous one. Their streams are spread
-/// over the partitions, and their timestamps decrease.
+/// Sequentially appends one event per number, with the number as its event name. The events are spread over the
+/// partitions, and their timestamps decrease.
 fn append_chain(client: &mut Client, numbers: Range<usize>, payload_len: impl Fn(usize) -> usize) {
     for number in numbers {
         let (stream, timestamp) = (number * 7 % 23, 1_000 - number);
@@ -33,7 +33,7 @@ fn read_page(client: &mut Client, cursor: &mut String, options: &str) -> Value {
     page
 }
 
-/// Reads in order until `has_more` is false.
+/// Pages through `EALL … ORDERED` from `cursor` to the end, and returns the event numbers.
 fn read_rest(client: &mut Client, cursor: &mut String, count: usize) -> Vec<usize> {
     let mut found = Vec::new();
     loop {
@@ -147,7 +147,8 @@ fn an_ordered_read_stops_at_corruption() {
         cursor = page.string("cursor");
     };
     assert_eq!(code, ErrorCode::ReadErr);
-    // The flipped bit is in the tenth large event, number 18. Its time is unknown, so 17 cannot be placed either.
+    // The flipped bit is in event 18. Its append time is unknown, so the server cannot tell whether event 17 precedes
+    // it, and withholds event 17 too.
     assert_eq!(found, Vec::from_iter(0..17));
 }
 

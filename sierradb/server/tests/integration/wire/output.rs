@@ -7,7 +7,8 @@ use crate::process::until;
 use crate::resp::{Client, Fields, Frame, request, text};
 use crate::wire::harness::connected_with;
 
-/// A budget of 32 MiB, half of which covers the allowance that each connection can use without a reservation.
+/// Settings with an output memory budget of 32 MiB. Half of it is set aside for the small per-connection buffers, which
+/// need no reservation.
 const BUDGET: &str = "[network]\noutput_max_bytes = 33554432\n[segment]\nsize_bytes = 67108864\npreallocate = 'reserve'";
 
 fn append(client: &mut Client, stream: &str, payload: &[u8]) {

@@ -113,7 +113,7 @@ fn a_lost_permission_closes_only_connections_that_still_rely_on_it() {
     open.iter_mut().for_each(|client| assert_eq!(client.rest(), b""));
 }
 
-/// Creates the user as the page of the manual does, but without a password.
+/// Creates `user` with the `ACL SETUSER` rules given on the documentation page `page`, but without a password.
 fn create_as_in_manual(owner: &mut Client, page: &str, user: &str) {
     let page =
         std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs").join(page))

@@ -89,7 +89,8 @@ fn sighup_does_not_end_a_server_that_is_starting() {
     let config = dir.join("sierra.toml");
     assert!(Command::new("mkfifo").arg(&config).status().unwrap().success());
     let mut process = Process::spawn(&mut command(dir, &SERVE));
-    // This returns once the server has opened its configuration, and the server waits until the pipe is closed.
+    // Opening the FIFO blocks until the server opens it as its config file. The server then stays in startup until the
+    // FIFO is closed.
     let pipe = std::fs::File::options().write(true).open(&config).unwrap();
     process.signal("HUP");
     drop(pipe);
@@ -99,7 +100,8 @@ fn sighup_does_not_end_a_server_that_is_starting() {
 #[test]
 fn an_empty_config_file_does_not_open_the_server_to_other_machines() {
     let dir = &TestDir::new();
-    // The port is in use, so a startup that passes the check fails later, and no test listens on all addresses.
+    // Use an occupied port. A server that passes the empty-config check then fails to bind, so the test never listens
+    // on all interfaces.
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = format!("0.0.0.0:{}", taken.local_addr().unwrap().port());
     let last_line = |more: &[&str], environment: &[(&str, &str)]| {
@@ -288,7 +290,7 @@ fn a_cluster_node_uses_the_scan_thread_only_for_long_streams() {
 #[test]
 fn long_scans_of_several_clients_use_the_scan_thread_with_equal_replies() {
     let dir = &TestDir::new();
-    // Cached streams would never reach the scan thread.
+    // Disable the stream cache, because scans of cached streams never use the scan thread.
     let env = [("SIERRA_THREADS_SERVE", "1"), ("SIERRA_CACHE_STREAM_BYTES", "0")];
     let process = Process::start(dir, &env);
     let mut newer = process.resp3();

@@ -12,7 +12,7 @@ const KEY: &str = "550e8400-e29b-41d4-a710-046655440000";
 const ONE_PARTITION: &str = "[bucket]\ncount = 1\n[partition]\ncount = 1\n";
 /// Limits the transaction size, so that a removal command needs several steps.
 const SMALL_STEPS: &str = "[append]\nmax_transaction_bytes = 1024\n";
-/// Rules are applied ten times per second.
+/// A grace period of 100 ms, which also makes retention run ten times per second.
 const SHORT_GRACE: &str = "[trim]\ngrace_ms = 100\n";
 
 fn start(settings: &[&str]) -> (TestServer, Client) {
@@ -35,7 +35,7 @@ fn versions(client: &mut Client, stream: &str) -> Vec<i64> {
     events(client, stream).iter().map(|it| it.int("stream_version")).collect()
 }
 
-/// Repeats an erasure until no node is pending.
+/// Repeats `EERASE` until its reply has `pending` 0, and asserts that it erases `count` events.
 fn erase(client: &mut Client, arguments: &str, count: u64) {
     until(|| {
         let reply = Erased::read(&client.call(&format!("EERASE {arguments}"))).unwrap();
@@ -199,7 +199,7 @@ fn rules_trim_what_their_dry_runs_count_and_follow_new_events() {
     }
     until(|| streams.map(|it| events(&mut client, it).len()) == [0, 2, 3, 40, 40, 1, 2, 50]);
 
-    // Trimmed and erased events make room within `BYTES`.
+    // Trimmed and erased events no longer count towards a rule's `BYTES` limit.
     client.call("ETRIM bytes-1 BEFORE 50");
     append(&mut client, &["bytes-1"], 3);
     append(&mut client, &["count-1"], 60);

@@ -44,8 +44,8 @@ fn corrupt(server: &mut TestServer) -> Client {
     server.resp3()
 }
 
-/// Starts a server with five events in each of four streams, a corrupt transaction on the streams `rotten`, and five
-/// more events in each.
+/// Starts a server with four streams. Its log has five events per stream, then one corrupt transaction on the streams
+/// listed in `rotten`, then five more events per stream.
 fn start_with_corrupt(rotten: &[&str]) -> (TestServer, Client) {
     let mut server = TestServer::with(SETTINGS);
     let (mut client, streams) = (server.resp3(), ["t-1", "t-2", "t-kept", "order"]);
@@ -65,7 +65,7 @@ fn versions(client: &mut Client, stream: &str) -> Vec<i64> {
     scan.list("events").iter().map(|it| it.int("stream_version")).collect()
 }
 
-/// Applies a rule, and waits until it has trimmed `events` and a later pass has trimmed no more.
+/// Sets a retention rule, and asserts that it trims exactly `events` events, even after further retention passes.
 #[track_caller]
 fn assert_trims(client: &mut Client, rule: &str, events: u64) {
     client.ok("CONFIG SET trim.grace_ms 100");
@@ -106,7 +106,8 @@ fn a_corrupt_transaction_of_several_streams_is_trimmed_only_as_a_whole() {
         let (_server, mut client) = start_with_corrupt(&["t-1", "t-2", "t-1"]);
         assert_trims(&mut client, &format!("t- {limit}"), events);
     }
-    // The stream t-1 stops before the transaction, and the other two streams of the rule go on.
+    // The corrupt transaction includes a stream outside the rule, so trimming of `t-1` stops before it. The rule's
+    // other two streams are trimmed normally.
     for (limit, events) in [("AGE 1", 25), ("COUNT 2", 21), ("BYTES 60", 21)] {
         let (mut server, mut client) = start_with_corrupt(&["t-1", "order"]);
         assert_trims(&mut client, &format!("t- {limit}"), events);

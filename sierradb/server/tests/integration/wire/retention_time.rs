@@ -1,4 +1,5 @@
-//! The pace of retention and the grace period. The machine is simulated, so that times are exact and hours cost nothing.
+//! Tests the speed of retention and the timing of the trim grace period. The server runs in simulated time, so timings
+//! are exact and long waits are instant.
 
 use std::time::Duration;
 
@@ -99,7 +100,8 @@ fn a_rule_does_not_wait_for_the_long_pass_of_another() {
     }
 }
 
-/// The time from the first to the last trim of the history.
+/// Returns how long retention takes from trimming the first event to trimming `HISTORY_EVENTS` events. `appends` names
+/// a stream to append to meanwhile.
 fn time_to_trim(min_free_bytes: u64, appends: Option<&'static str>) -> Duration {
     run_with(1, slow_disk(), |host| async move {
         let settings = format!("[storage]\nmin_free_bytes = {min_free_bytes}\n");
@@ -154,8 +156,8 @@ fn the_grace_period_ends_although_the_server_is_killed_again_and_again() {
 #[test]
 fn a_shutdown_saves_the_progress_of_the_grace_period() {
     run(1, |host| async move {
-        // With the default grace period of a day, only shutdowns save the progress here. The first shutdown starts the
-        // period.
+        // The default grace period is a day, so in these short runs only shutdowns save the elapsed time. The first
+        // shutdown starts the period.
         for life in 0..3 {
             let mut running = Running::start(&host, "").await;
             if life == 0 {

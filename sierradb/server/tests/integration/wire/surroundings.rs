@@ -15,7 +15,7 @@ use crate::wire::harness::{TestServer, connected_with};
 
 const ACCESS: &str = "system.posix_acl_access";
 
-/// Two Unix users, each with a group of the same number.
+/// The user ids of two test users. Each also serves as that user's group id.
 const ANN: u32 = 4321;
 const BOB: u32 = 4322;
 
@@ -76,7 +76,7 @@ fn servers_of_different_unix_users_share_a_users_file() {
         let dir = &TestDir::new();
         let file = dir.join("users.acl");
         set_mode(dir, 0o777);
-        // The other users may not be able to reach the build directory.
+        // Put the binary in the test directory, because the test users may lack access to the build directory.
         let binary = dir.join("sierradb");
         if std::fs::hard_link(BINARY, &binary).is_err() {
             let copied = Command::new("cp").arg(BINARY).arg(&binary).status();
@@ -118,7 +118,7 @@ fn docker_file(name: &str) -> String {
 
 #[test]
 fn the_entrypoint_of_the_image_follows_no_link_in_the_data_directory() {
-    // Stub out the image's user and binary. Without root, the script can only give files to their current owner.
+    // Stub out the Docker image's user and binary. Without root, `chown` can only set files to their current owner.
     let own = rustix::process::geteuid().as_raw();
     let owner = if own == 0 { ANN } else { own };
     let script = format!("id() {{ echo 0; }}\n{}", docker_file("entrypoint.sh"))

@@ -12,7 +12,8 @@ fn requests(spec: &Spec) -> Vec<String> {
     shown.chain(parts).chain([filled(spec, 0)]).collect()
 }
 
-/// Returns the command's name, padded with zeros to its minimum arity. `before` is 1 for a subcommand, otherwise 0.
+/// Returns the command's name followed by enough `0` arguments to reach its minimum arity. `before` is 1 for a
+/// subcommand, otherwise 0.
 fn filled(spec: &Spec, before: u64) -> String {
     let others = spec.arity.unsigned_abs().saturating_sub(1 + before);
     (0..others).fold(spec.name.to_owned(), |line, _| line + " 0")

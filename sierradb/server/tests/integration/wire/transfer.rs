@@ -32,7 +32,7 @@ fn run(mut command: Command, input: &str) -> Outcome {
     ended(output)
 }
 
-/// Imports `input` from stdin, and omits the warning that all events without ids get.
+/// Runs `sierradb import` with `input` on stdin, and removes the warning about missing event ids from its stderr.
 pub(crate) fn import(server: &TestServer, input: &str, more: &[&str]) -> Outcome {
     let is_id_warning = |line: &str| line.contains("gets a hash of its line as its id");
     without_lines(try_import(server, input, more), is_id_warning)
@@ -44,7 +44,7 @@ pub(crate) fn try_import(server: &TestServer, input: &str, more: &[&str]) -> Out
     run(tool(server, Path::new("/"), &words), input)
 }
 
-/// Converts a tool's output, without the progress lines in stderr.
+/// Converts a process's output to an `Outcome`, dropping the progress lines from stderr.
 fn ended(output: Output) -> Outcome {
     without_lines(Outcome::new(output), |line| line.starts_with("so far, "))
 }
@@ -54,7 +54,7 @@ fn without_lines(outcome: Outcome, is_noise: fn(&str) -> bool) -> Outcome {
     Outcome { stderr, ..outcome }
 }
 
-/// The output of a dump that must succeed without a warning.
+/// Runs `sierradb dump`, asserts that it succeeds without warnings, and returns its stdout.
 pub(crate) fn dump(server: &TestServer, more: &[&str]) -> String {
     let outcome = try_dump(server, more).exits(0);
     assert_eq!(outcome.stderr, "");
@@ -232,7 +232,7 @@ fn streams_keep_their_order_whatever_the_order_of_lines() {
         ("in turns", 50, counted(5_000, 50, |nth| (nth % 50, nth / 50))),
         ("one by one", 50, counted(5_000, 50, |nth| (nth / 100, nth % 100))),
     ] {
-        // Import a prefix first, as an interrupted import would.
+        // Import only the first lines at first, to simulate an interrupted import.
         let part: String = lines.split_inclusive('\n').take(2_345).collect();
         let before = integer_or(&client.call("ESVER s0"));
         import(&server, &part, &["--source", source]).exits(0);
@@ -338,7 +338,8 @@ fn an_import_resumes_after_the_tool_or_the_server_is_killed() {
 #[test]
 fn a_dump_ends_all_partitions_at_the_same_point_in_time() {
     let (server, mut client) = connected();
-    // Fill a partition between those of the two streams (6 and 31), so that the dump reaches them at different times.
+    // `my-stream` and `orders` are in partitions 6 and 31. Fill a partition in between, so that the dump reaches the
+    // two streams at different times.
     let payload = "x".repeat(1_000);
     (0..10_000).for_each(|_| client.send(&format!("EAPPEND s1 E PAYLOAD {payload}")));
     (0..10_000).for_each(|_| drop(client.reply()));

@@ -36,7 +36,7 @@ fn an_import_warns_that_an_id_from_a_hash_reveals_erased_content() {
         .stderr;
     assert!(said.starts_with("warning: line 1: an event without event_id gets a hash"), "{said}");
     assert_eq!(said.matches("warning").count(), 1, "{said}");
-    // Release 0.6.0 has stored the first line with this id.
+    // The derived event id must stay stable: release 0.6.0 gave the first line this id.
     assert_ne!(server.resp3().call("EGET c3a01147-ecd8-8233-bc2f-a13020e2bb13"), Value::Null);
     assert!(!try_import(&TestServer::start(), &dump(&server, &[]), &[]).stderr.contains("warning"));
 }

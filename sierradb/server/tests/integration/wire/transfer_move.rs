@@ -1,4 +1,4 @@
-//! Moves databases with trims, erasures and ordered events by the recipe of the manual.
+//! Tests that the manual's dump-and-import procedure for moving a database preserves trims, erasures and event order.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ const MANUAL: &str = include_str!("../../../../docs/operate/export.md");
 
 const NOTICE: &str = "sierradb.erased";
 
-/// The dump that the manual prescribes for a move.
+/// Runs `sierradb dump` with the options from the manual's section "Move a database", and returns the output.
 fn recipe(server: &TestServer) -> String {
     let (_, section) = MANUAL.split_once("## Move a database").unwrap();
     let (_, command) = section.split_once("sierradb dump ").unwrap();
@@ -101,7 +101,7 @@ fn save_snapshot(client: &SierraClient, account: &str) {
     }
 }
 
-/// One step in the history of a random database. The first number chooses the stream.
+/// One operation in building a random test database. The first field selects its target.
 #[derive(Debug, Clone)]
 enum Step {
     Append(u8),
@@ -112,7 +112,7 @@ enum Step {
         has_write_id: bool,
     },
     Snapshot(u8),
-    /// Trims this many quarters of the stream.
+    /// Trims a stream. The second field is the share of events to trim, in quarters.
     Trim(u8, u64),
     EraseEvent(usize),
     EraseStream(u8),
@@ -197,7 +197,8 @@ fn a_random_database_is_the_same_after_a_move() {
         let writes = build(&old, &steps);
         let dumped = recipe(&old);
 
-        // The first import is interrupted between two transactions, and the last one has nothing to do.
+        // Import three times: partially, up to a transaction boundary; then fully; then again, which must store
+        // nothing.
         let lines: Vec<_> = dumped.split_inclusive('\n').collect();
         let transaction =
             |line: &str| serde_json::from_str::<Json>(line).unwrap()["transaction_id"].take();
@@ -240,7 +241,8 @@ fn versions_and_trims_survive_a_move() {
         }
     }
     send(&mut client, "ETRIM account BEFORE 9");
-    // This stream is wholly trimmed, needs several transactions of placeholders, and is named like an option.
+    // This stream covers three edge cases: it is fully trimmed, importing it takes several transactions of placeholder
+    // events, and its name is also an option keyword.
     send(&mut client, &format!("EWRITE *{}", " EVENT metadata E".repeat(2_500)));
     send(&mut client, "ETRIM metadata BEFORE 2500");
     let dumped = recipe(&old);
@@ -442,7 +444,7 @@ fn a_dump_fails_if_a_stream_is_trimmed_while_it_runs() {
     send(&mut client, "ETRIM s BEFORE 1");
     let words = ["dump", "--trimmed"];
     let mut child = tool(&server, "/".as_ref(), &words).spawn().unwrap();
-    // The dump is larger than the pipe, so it waits until the rest is read.
+    // The dump's output exceeds the pipe buffer, so the tool stays blocked mid-dump until the test reads the rest.
     std::io::Read::read_exact(child.stdout.as_mut().unwrap(), &mut [0]).unwrap();
     send(&mut client, "ETRIM s BEFORE 900");
     Outcome::new(child.wait_with_output().unwrap()).exits(3).reports("trimmed or restored while");

@@ -159,8 +159,7 @@ fn permissions_of_a_queued_request_are_checked_when_it_starts() {
     ann.rest();
     assert_eq!(owner.call("ACL GETUSER ann").string("commands"), "+@all -@admin");
 
-    // Repeat the check with a request queued behind a throttled login, on a connection that has never blocked on a
-    // read.
+    // Repeat the permission check with a request that is queued behind a throttled login instead of a blocking read.
     owner.call("ACL SETUSER ann +@all");
     let mut ann = server.login("ann any");
     (0..4).for_each(|_| drop(owner.refused("AUTH nobody wrong")));
@@ -232,7 +231,7 @@ fn losing_the_users_file_does_not_grant_everyone_access() {
     let server = Process::start(dir, &[]);
     assert_eq!(text(&server.connect().call("PING")), "PONG");
 
-    // The server also refuses to lose a `default` user that has no password but restricted permissions.
+    // Startup also fails if the lost users file had a passwordless `default` user with restricted permissions.
     server.resp3().ok("ACL SETUSER default resetkeys ~public-*");
     drop(server);
     std::fs::remove_file(&file).unwrap();
@@ -350,7 +349,8 @@ fn a_correct_login_does_not_wait_for_all_queued_wrong_passwords() {
     let server = Process::start(dir, &[]);
     let (mut owner, mut guessers) = (server.resp3(), [(); 200].map(|()| server.connect()));
     guessers.iter_mut().zip(0..).for_each(|(it, nth)| it.send(&format!("AUTH ann wrong-{nth}")));
-    // The server's CPU time measures hashes. The correct login waits for about 3 of them, not for 200.
+    // Estimate the number of password hashes from the server's CPU time. The correct login should wait for about 3
+    // hashes, not all 200.
     let mut failures = || owner.counter("stats", "acl_access_denied_auth");
     let (before, start) = (failures(), server.cpu_ticks());
     crate::process::until(|| failures() >= (before + 6).min(200));

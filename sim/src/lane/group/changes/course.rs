@@ -26,7 +26,8 @@ use crate::violation::{Checked, Violation, require};
 /// Interval between polls of the disks and of each node's view.
 const LOOK: Duration = Duration::from_millis(100);
 
-/// Number of events that a single founder stores before it forms a cluster, unless it is interrupted.
+/// The number of events that a sole founding node stores as a standalone server before it forms a cluster, unless a
+/// fault interrupts it.
 const EVENTS_ALONE: u64 = 40;
 
 /// State shared by all machines of a run.
@@ -34,9 +35,9 @@ pub(super) struct Course {
     pub(super) story: Story,
     pub(super) book: RefCell<Book>,
     pub(super) operator: RefCell<Operator>,
-    /// The latest view of each running node.
+    /// Each running node's latest view of the cluster membership.
     pub(super) views: RefCell<BTreeMap<NodeId, View>>,
-    /// All nodes that have ever appeared in a view.
+    /// All nodes that any node has ever listed as cluster members.
     known: RefCell<BTreeSet<NodeId>>,
     /// When the disks were read last.
     looked_ms: Cell<u64>,
@@ -49,7 +50,7 @@ pub fn settings(seed: u64) -> String {
     format!("{:?}", Story::draw(seed))
 }
 
-/// Runs the seed once.
+/// Runs one simulation of the lane `members` for `seed`.
 pub fn run(seed: u64, mutants: &BTreeSet<String>) -> Outcome {
     let story = Story::draw(seed);
     let spec = ReplicaSpec { mutants: mutants.clone(), ..story.spec.clone() };
@@ -94,7 +95,8 @@ impl Insight for Course {
     }
 }
 
-/// A guard that removes a node's view when the node stops or crashes, except at the end of the run.
+/// A guard that removes a node's entry from `Course::views` when the node stops or crashes, except at the end of the
+/// simulation.
 struct Seen<'a>(&'a Course, &'a Seat);
 
 impl Drop for Seen<'_> {

@@ -15,13 +15,13 @@ use crate::lane::group::DIR;
 use crate::lane::replica::Seat;
 use crate::violation::{Checked, require};
 
-/// Interval between polls for due commands.
+/// How often each node checks for operator commands that are due.
 const LOOK: Duration = Duration::from_millis(100);
 
 /// Time after which an unfinished command counts as abandoned and may be retried.
 const CLAIM_MS: u64 = 3_000;
 
-/// How long a replaced disk stays reinstalled.
+/// How long a machine runs on its old disk when that disk is put back after a replacement.
 const RETURN_MS: u64 = 3_000;
 
 /// The files of a machine.
@@ -30,27 +30,29 @@ type Files = Vec<(PathBuf, Vec<u8>)>;
 /// The operator's progress.
 #[derive(Default)]
 pub(super) struct Operator {
-    /// The expiry time of the claim on each command; `u64::MAX` once the command is done.
+    /// For each operator command, by index, the time until which a node has reserved it for execution. It is `u64::MAX`
+    /// once the command is done.
     claims: BTreeMap<usize, u64>,
     /// For each joining node, the index of its join command and its admission reply.
     pub(super) welcomes: BTreeMap<NodeId, (usize, Welcome)>,
-    /// The admission reply for the victim's replacement disk.
+    /// The cluster's admission reply for the empty disk that replaces the lost disk.
     pub(super) stand_in: Option<Welcome>,
     pub(super) fate: Fate,
 }
 
-/// The progress of the victim machine's failure.
+/// The current stage of the machine failure that this simulation injects.
 #[derive(Default)]
 pub(super) enum Fate {
     /// The failure has not happened yet.
     #[default]
     Spared,
     Dead,
-    /// The disk is wiped and awaits admission. Holds the old disk if it will be reinstalled.
+    /// The disk is wiped, and the node awaits admission. The value is the old disk's files, if they will be put back
+    /// later.
     Emptied(Option<Files>),
     /// The old disk will be reinstalled at the next start.
     Replaced(Files),
-    /// The old disk is installed until the given time. Holds the new disk.
+    /// The old disk is installed until the given time. The files are those of the new disk, to be restored afterwards.
     Returned(u64, Files),
     Over,
 }
@@ -83,7 +85,8 @@ impl Course {
         }
     }
 
-    /// Claims the commands that are due. They run in order, except that joins do not wait.
+    /// Reserves and returns the operator commands that are due. Each waits for all earlier commands to finish, except
+    /// joins.
     fn claim(&self, now_ms: u64) -> Vec<(usize, Wish)> {
         let claims = &mut self.operator.borrow_mut().claims;
         let (mut due, mut is_first) = (Vec::new(), true);
@@ -116,7 +119,8 @@ impl Course {
         Ok(())
     }
 
-    /// Stores an admission reply for the machine with that node number, and checks that the number is unique.
+    /// Saves a joining node's admission reply for its machine to start with, and checks that no other join got the same
+    /// node number.
     fn pass_on(&self, wish: usize, welcome: Welcome) -> Checked {
         let (node, welcomes) = (welcome.node(), &mut self.operator.borrow_mut().welcomes);
         let (first, _) = *welcomes.entry(node).or_insert((wish, welcome));
@@ -149,7 +153,7 @@ impl Course {
         self.story.blow.and_then(|(machine, ..)| u32::try_from(machine + 1).ok()).map(NodeId)
     }
 
-    /// Records that a node has started. For the victim, this completes the disk replacement.
+    /// Records that a node has started. If its disk was wiped, this completes the disk replacement.
     pub(super) fn started(&self, seat: &Seat) {
         let fate = &mut self.operator.borrow_mut().fate;
         if let (true, Fate::Emptied(old)) = (self.victim() == Some(seat.link.local()), &mut *fate) {
@@ -173,7 +177,8 @@ impl Course {
         is_time && !seat.calm.is_cancelled() && self.is_redundant(&seat.machines)
     }
 
-    /// Applies the next stage of the failure to the machine of `seat`, before it starts.
+    /// Advances the injected machine failure by one stage, if it targets the machine of `seat`. Called before the node
+    /// starts.
     pub(super) fn strike(&self, seat: &Seat) {
         let Some((number, _, blow)) = self.story.blow else { return };
         let is_victim = self.victim() == Some(seat.link.local());

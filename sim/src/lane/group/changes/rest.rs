@@ -58,8 +58,8 @@ impl Course {
             NodeState::Active => views.contains_key(node),
             NodeState::Draining => views.contains_key(node) || dead == Some(*node),
             NodeState::Gone => dead == Some(*node),
-            // A node that never arrives does not expire within a run. A late retry of a join may allocate a node number
-            // that no machine uses.
+            // A node may stay `Joining` if it died, or if a late join retry allocated a node number that no machine
+            // uses. The simulation is too short for such entries to expire.
             NodeState::Joining => dead == Some(*node) || node.0 > self.story.spec.nodes.into(),
             NodeState::Leaving => false,
         };
@@ -121,7 +121,8 @@ impl Course {
         })
     }
 
-    /// Runs the checks at the end of a run.
+    /// Checks at the end of a simulation that the cluster has converged, and that all replicas and subscribers have
+    /// every acknowledged event.
     pub(super) fn check_rest(&self, machines: &[SimHost]) -> Checked {
         self.look(machines);
         self.book.borrow().violation.clone().map_or(Ok(()), Err)?;

@@ -25,7 +25,7 @@ const SOON: Duration = Duration::from_secs(3);
 /// An operator command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Wish {
-    /// Adds a node. The cluster assigns its number, which determines the machine.
+    /// Adds a node. The node number that the cluster assigns determines which simulated machine runs it.
     Join,
     Drain(NodeId),
     Keep(NodeId),
@@ -147,7 +147,7 @@ impl Story {
             self.wishes.push((at_ms, Wish::Join));
             at_ms += if draw.chance(1, 2) { 0 } else { draw.below(2_500) };
         }
-        // A machine that dies needs a spare to replace it.
+        // If a machine will die permanently, keep one extra node to take over its replicas.
         let needed = self.sizes.factor + u16::from(matches!(self.blow, Some((.., Blow::Death))));
         for _ in 0..machines.saturating_sub(needed).min(2) {
             let node = NodeId(u32::try_from(draw.between(1, machines.into())).unwrap_or(1));

@@ -1,4 +1,4 @@
-//! Judges the commands that start, acknowledge, count and end subscriptions.
+//! Checks replies to the commands that start, acknowledge, count and end subscriptions.
 
 use bytes::Bytes;
 use sierradb_protocol::command::{
@@ -16,7 +16,7 @@ use crate::roles::commands::replies::{
 };
 use crate::violation::{Checked, Violation};
 
-/// The most subscriptions of one connection.
+/// The maximum number of subscriptions per connection.
 const LIMIT: usize = 1_024;
 
 impl Client<'_> {
@@ -109,7 +109,7 @@ impl Client<'_> {
         {
             return Ok(());
         }
-        // A subscription that is ending no longer takes acknowledgements.
+        // The server rejects `EACK` for a subscription that it is ending.
         let is_gone = *reply.value == refused(&Refusal::NoSuchSubscription);
         let most = (stored * subscription.positions.len() as u64)
             .min(subscription.window.map_or(u64::MAX, |it| subscription.acknowledged + it));
@@ -135,7 +135,8 @@ impl Client<'_> {
         reply.is("unsubscribe", simple("OK"))
     }
 
-    /// Judges one value of the reply to a request for channels or patterns. Returns whether it was the last one.
+    /// Checks one confirmation in the reply to `(P)SUBSCRIBE` or `(P)UNSUBSCRIBE`. Returns whether the reply is
+    /// complete.
     pub(in crate::roles::commands) fn judge_channels(
         &mut self,
         pending: &mut Pending,
@@ -179,7 +180,8 @@ impl Client<'_> {
         Ok(nth + 1 == wanted.len())
     }
 
-    /// Checks that the request is refused as a whole exactly if one of its channels must be.
+    /// Checks that a subscribe request is rejected as a whole if and only if one of its channels must be rejected.
+    /// Returns whether the request was rejected.
     fn is_join_refused(
         &self,
         pending: &Pending,
@@ -244,7 +246,7 @@ impl Client<'_> {
                 client.session.subscriptions.iter().filter(|it| it.form.is_pattern() == is_pattern);
             all.find_map(|it| it.name().cloned())
         };
-        // Without names, the server chooses the order.
+        // If the request names no channels, the server may unsubscribe them in any order.
         let told = reply.value.items().ok().and_then(|it| it.get(1)?.bytes().ok());
         let told = told.filter(|it| self.session.find_channel(it, is_pattern).is_some());
         let name =
@@ -263,7 +265,8 @@ impl Client<'_> {
         })
     }
 
-    /// Other connections have channels too, so the counts are exact only for channels that no other connection has named.
+    /// Checks the reply to `PUBSUB`. Subscriber counts are checked exactly only for channels that no other connection
+    /// has subscribed to.
     pub(in crate::roles::commands) fn judge_pubsub(
         &self,
         query: &PubSub,

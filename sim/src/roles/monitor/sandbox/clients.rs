@@ -10,11 +10,13 @@ use super::{PORT, Sandbox, settle};
 use crate::roles::monitor::compare::{error_code, same};
 use crate::violation::Checked;
 
-/// Requests that must succeed, one per line. Some would disturb other clients on the servers of the run.
+/// Administrative requests that must succeed, one per line. They run in the sandbox because some would disturb the
+/// clients of the main servers.
 const ADMINISTRATION: &str = include_str!("administration.txt");
 
 impl Sandbox {
-    /// Sends administrative requests, muted ones and a denied one.
+    /// Sends administrative requests, requests with replies turned off, and a request that the user lacks permission
+    /// for.
     pub(super) async fn administer(&mut self) -> Checked {
         let id = self.connect().await?;
         let with_help = COMMANDS.iter().filter(|it| it.subcommand(b"HELP").is_some());
@@ -48,7 +50,7 @@ impl Sandbox {
         same("clients/closed", "the list of closed connections", closed, vec![id])
     }
 
-    /// Opens connections up to the limit, and then some that must be refused.
+    /// Opens connections up to the client limit, and checks that further connections are refused.
     pub(super) async fn crowd(&mut self, draw: &mut Prng) -> Checked {
         while (self.connections.len() as u64) < self.setup.max_clients {
             self.connect().await?;

@@ -40,7 +40,7 @@ impl ManualClock {
         self.wall_us.load(Ordering::Relaxed)
     }
 
-    /// Moves both clocks forward and wakes the timers.
+    /// Advances the monotonic and wall clocks, and wakes the timers.
     pub(super) fn advance(&self, micros: u64) {
         self.now_us.fetch_add(micros, Ordering::Relaxed);
         self.wall_us.fetch_add(micros, Ordering::Relaxed);
@@ -59,12 +59,12 @@ impl ManualClock {
         None
     }
 
-    /// How far the wall clock is behind the latest time that it has shown.
+    /// Returns how far the wall clock is behind the highest time that it reached before a jump.
     pub(super) fn set_back_us(&self) -> u64 {
         self.before_step_us.load(Ordering::Relaxed).saturating_sub(self.wall_us())
     }
 
-    /// Moves the wall clock alone.
+    /// Makes the wall clock jump by `millis`, leaving the monotonic clock unchanged.
     pub(super) fn step_wall(&self, millis: i64) {
         self.before_step_us.fetch_max(self.wall_us(), Ordering::Relaxed);
         self.wall_us.store(self.wall_us().saturating_add_signed(millis * 1_000), Ordering::Relaxed);

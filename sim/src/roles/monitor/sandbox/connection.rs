@@ -27,16 +27,16 @@ pub(super) struct Connection {
     input: Vec<u8>,
     /// Replies that have arrived, each with its length.
     pub(super) replies: VecDeque<(Json, usize)>,
-    /// Whether the server has closed it.
+    /// Whether the server has closed the connection.
     pub(super) is_closed: bool,
 }
 
-/// A request whose reply was not taken yet.
+/// A sent request whose reply has not been read yet.
 pub(super) struct Pending {
     pub(super) id: u64,
     command: Option<&'static str>,
     started_us: u64,
-    /// The fields of its line in the request log, except those that every line has.
+    /// The command-specific fields expected in this request's line in the request log.
     pub(super) logged: Json,
 }
 
@@ -62,7 +62,7 @@ impl Connection {
         self.stream.local_addr().to_string()
     }
 
-    /// Decodes the bytes that have arrived, and returns their number.
+    /// Decodes newly received bytes into `replies`, and returns the number of bytes received.
     pub(super) fn receive(&mut self) -> Result<usize, Violation> {
         let before = self.input.len();
         self.is_closed |= take_arrived(&mut self.stream, &mut self.input);
@@ -87,7 +87,7 @@ impl Sandbox {
         stream.map_err(|error| violation("sandbox/connect", error.to_string()))
     }
 
-    /// Opens a connection that the server must accept, and returns its id. It closes another one if there is no room.
+    /// Opens a connection and returns its id. If the server is at its client limit, first closes another connection.
     pub(super) async fn connect(&mut self) -> Result<u64, Violation> {
         self.make_room().await;
         let stream = self.dial(PORT).await?;
@@ -107,7 +107,7 @@ impl Sandbox {
         }
     }
 
-    /// A connection other than [`CONTROL`], which may be a new one.
+    /// Picks or opens a connection other than [`CONTROL`], and returns its id.
     pub(super) async fn any_connection(&mut self, draw: &mut Prng) -> Result<u64, Violation> {
         let ids: Vec<u64> = self.connections.keys().copied().filter(|id| *id != CONTROL).collect();
         if ids.is_empty() || draw.chance(1, 4) {
@@ -136,7 +136,7 @@ impl Sandbox {
             for connection in self.connections.values_mut() {
                 arrived += connection.receive()?;
             }
-            // The server can have more to send only if it has filled a socket.
+            // Stop once little data arrives: the server has unsent output only if it filled a socket buffer.
             if arrived < 32 << 10 {
                 return Ok(());
             }
@@ -177,7 +177,7 @@ impl Sandbox {
         self.log_request(pending, json!({ "outcome": outcome, "took_us": micros }));
     }
 
-    /// Adds the line that the request log must get for a request.
+    /// Records the request log line that is expected for `pending`.
     pub(super) fn log_request(&mut self, pending: Pending, mut line: Json) {
         let t_us = self.process.started_wall_us + pending.started_us - self.process.started_us;
         extend(&mut line, json!({ "t_us": t_us, "conn": pending.id, "cmd": pending.command }));
@@ -185,7 +185,7 @@ impl Sandbox {
         self.requests.expected.push(line);
     }
 
-    /// Waits for the reply to a request, and enters the request in the model.
+    /// Waits for the reply to a request, and records the expected request log line.
     pub(super) async fn finish(&mut self, pending: Pending) -> Result<Json, Violation> {
         let (reply, _) = self.reply(pending.id).await?;
         self.record(pending, &reply);

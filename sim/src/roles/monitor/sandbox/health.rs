@@ -18,10 +18,10 @@ use crate::roles::monitor::tools::{self, Exit, FAILED, Readiness};
 use crate::violation::{Checked, Violation};
 use crate::workload::stage::{sleep_ms, within_ms};
 
-/// The HTTP port keeps this many connections.
+/// The maximum number of open connections on the HTTP port.
 const HTTP_CONNECTIONS: usize = 64;
 
-/// How long a disk stalls, in simulated time. The manual clock does not notice it.
+/// How long a disk stalls, in simulated time. The server's manual clock does not advance with it.
 const STALL_MS: u64 = 500;
 
 /// How often the server looks for appends that have waited too long.
@@ -76,7 +76,7 @@ impl Sandbox {
         same("http/response", "the status for a long head", response.status(), status)
     }
 
-    /// Runs a tool that makes one connection. The check of the request log skips its requests.
+    /// Runs a command-line tool that opens one connection. The tool's requests are excluded from the request log check.
     async fn tool(&mut self, line: &str, http_address: Option<&str>) -> Result<Exit, Violation> {
         self.make_room().await;
         let line = format!("{line} --server 127.0.0.1:{PORT}");
@@ -159,7 +159,8 @@ impl Sandbox {
         })
     }
 
-    /// Checks everything that reports the buckets which refuse appends, and returns their last lines in the journal.
+    /// Checks that the journal, `INFO`, metrics and readiness probes all report that `buckets` refuse appends. Returns
+    /// each bucket's last journal line.
     async fn check_refusing(
         &mut self,
         draw: &mut Prng,
@@ -214,8 +215,8 @@ impl Sandbox {
         self.append(draw).await
     }
 
-    /// Stalls an fsync past the deadline of two appends. One that is in flight gets `TIMEOUT`, and one that has found no
-    /// buffer slot gets `TRYAGAIN`.
+    /// Stalls an fsync until two appends exceed their deadline. An append that is in flight must get `TIMEOUT`, and an
+    /// append still waiting for a buffer slot must get `TRYAGAIN`.
     pub(super) async fn stall_disk(&mut self, draw: &mut Prng) -> Checked {
         let (other, stream) = (self.any_connection(draw).await?, any_stream(draw));
         self.fault_next(DiskOp::Sync, OpFault::Stall(Duration::from_millis(STALL_MS)));
@@ -225,7 +226,8 @@ impl Sandbox {
             self.pump().await?;
         }
         if !self.connection(CONTROL).replies.is_empty() {
-            // The stall has hit the preparation of a segment instead.
+            // The append was answered, so the stall hit the fsync of a new segment's preparation instead of the
+            // append's fsync.
             sleep_ms(STALL_MS).await;
             return self.acknowledged(in_flight, &first, false).await;
         }

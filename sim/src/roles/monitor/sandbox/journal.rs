@@ -1,4 +1,4 @@
-//! Moves the clock, and checks what the server records meanwhile: the request log and the ring `events`.
+//! Advances the sandbox clock, and checks the server's debug journal: the request log and the `events` ring log.
 
 use serde_json::{Value as Json, json};
 
@@ -22,7 +22,7 @@ pub(super) struct RequestLog {
 }
 
 impl Sandbox {
-    /// The time until the server next samples itself.
+    /// Returns the time until the server next samples its state for the journal.
     pub(super) fn until_sample_us(&self) -> u64 {
         self.process.sampled_us.0 + SECOND - self.clock.now_us()
     }
@@ -55,7 +55,7 @@ impl Sandbox {
         }
     }
 
-    /// Adds a line that the ring `events` must get now.
+    /// Records that the `events` ring log must contain this event with the current time.
     pub(super) fn expect_event(&mut self, event: &str, mut fields: Json) {
         extend(&mut fields, json!({ "event": event, "t_us": self.clock.wall_us() }));
         self.events.push(fields);
@@ -94,7 +94,8 @@ impl Sandbox {
         Ok(halves.into_iter().flat_map(|(_, lines)| lines).collect())
     }
 
-    /// Checks that the request log has got exactly the expected lines since the last check. It must be flushed.
+    /// Checks that exactly the expected lines were added to the request log since the last check. The caller must flush
+    /// the journal first.
     pub(super) fn check_requests(&mut self) -> Checked {
         let lines = self.ring("ops")?;
         let is_new = |line: &&String| Some(*line) != self.requests.last.as_ref();
@@ -116,7 +117,8 @@ impl Sandbox {
         same("journal/request", "the number of new lines", found.len(), expected.len())
     }
 
-    /// Checks the ring `events`, which must be flushed. The steps that cause lines about buckets check those.
+    /// Checks the `events` ring log. The caller must flush the journal first. `bucket` and `damage` events are checked
+    /// by the steps that cause them.
     pub(super) fn check_events(&self) -> Checked {
         let is_modelled = |line: &Json| !["bucket", "damage"].contains(&text(field(line, "event")));
         let found: Json =
@@ -124,7 +126,8 @@ impl Sandbox {
         same_json("journal/events", "the ring of events", &found, &json!(self.events))
     }
 
-    /// Lets the server sample itself, and returns the lines of one kind in the ring `events`.
+    /// Advances the clock until the server samples its state, and returns the lines of type `kind` in the `events` ring
+    /// log.
     pub(super) async fn sampled_events(&mut self, kind: &str) -> Result<Vec<Json>, Violation> {
         self.advance(SECOND).await?;
         self.flush_journal().await?;

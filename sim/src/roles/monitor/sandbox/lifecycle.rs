@@ -22,13 +22,14 @@ pub(super) const MIN_FREE_BYTES: u64 = 1 << 20;
 pub(super) const SEGMENT_BYTES: u64 = 128 << 10;
 pub(super) const REQUEST_LOG_BYTES: u64 = 1 << 20;
 
-/// The memory usage of the process in `/proc`.
+/// The fake `/proc/self/status`, from which the server reads its memory usage.
 const STATUS: &str = "Name:\tsierradb\nVmHWM:\t  7000 kB\nVmRSS:\t  5000 kB\nRssAnon:\t  3000 kB\n";
 
-/// The process has used 1.5 s of user time and 0.07 s of system time.
+/// The fake `/proc/self/stat`: 1.5 s of user time and 0.07 s of system time.
 const STAT: &str = "4711 (sierra) db) S 1 2 3 4 5 6 7 8 9 10 150 7 0 0 20";
 
-/// `second` may do everything, `reader` may use only the stream `s0` and not `DBSIZE`, and `mute` may do nothing.
+/// The sandbox's ACL users: `second` has all permissions, `reader` may access only the stream `s0` and may not run
+/// `DBSIZE`, and `mute` has no permissions.
 const USERS: &str = "user second on nopass ~* &* +@all\n\
                      user reader on nopass ~s0 +@all -dbsize\n\
                      user mute on nopass -@all";
@@ -42,11 +43,11 @@ pub(super) struct Setup {
     chosen: Values,
     /// The limit of open files, and how many are in use after recovery.
     open_files: (u64, u64),
-    /// `network.max_clients`, as lowered to fit the open files.
+    /// The effective `network.max_clients`, after the server has lowered it to fit the open file limit.
     pub(super) max_clients: u64,
 }
 
-/// Returns the configuration with the `chosen` settings, and with those that every sandbox has.
+/// Returns the configuration sources: the fixed sandbox settings, overridden by `chosen`.
 fn sources(chosen: &Values) -> Sources {
     let text = format!(
         "dir = '{DIR}'
@@ -63,7 +64,8 @@ fn sources(chosen: &Values) -> Sources {
 }
 
 impl Setup {
-    /// Returns a setup with these settings, whose limit of open files does not restrict its clients.
+    /// Returns a setup with the `chosen` settings, and an open file limit high enough not to restrict the number of
+    /// clients.
     pub(super) fn fixed(chosen: Values) -> Self {
         Self { chosen, open_files: (400, 0), max_clients: u64::MAX }
     }
@@ -84,7 +86,8 @@ impl Setup {
 
         let mut chosen = Values::from(numbers.map(|(name, number)| (name, number.to_string())));
         chosen.insert("segment.preallocate", pick(draw, &["zero", "reserve"]).to_owned());
-        // The server reserves an eighth of the limit for new data files, and at least 16 and two for each bucket.
+        // The server reserves file handles for new data files: an eighth of the limit, but at least 16 plus two per
+        // bucket.
         let (limit, in_use) = (pick(draw, &[40, 400]), draw.between(1, 9));
         let reserved = (limit / 8).max(16 + 2 * buckets);
         let left = draw.between(4, 9).min(limit - reserved - in_use);
@@ -118,7 +121,7 @@ impl Setup {
 }
 
 impl Sandbox {
-    /// Starts a server on a new machine, which has the deliberate bugs of `like`.
+    /// Starts a server on a new machine with the same deliberate bugs enabled as the host `like`.
     pub(in crate::roles::monitor) async fn start(
         like: &SimHost,
         seed: u64,
@@ -219,14 +222,16 @@ impl Sandbox {
         self.check_events()
     }
 
-    /// Restarts the server, which resets the counters but keeps the figures of the stored data.
+    /// Restarts the server, and checks that its counters are reset while its statistics about stored data are
+    /// unchanged.
     pub(super) async fn restart(&mut self, draw: &mut Prng) -> Checked {
         self.stop(draw.chance(2, 3)).await?;
         self.boot().await?;
         self.verify(draw).await
     }
 
-    /// Starts a server that must fail: beside the running one, or on its directory with other sizes or too few files.
+    /// Checks the error of a startup that must fail, because a port or the directory is in use, the partition count
+    /// differs, file handles run out, or the config file is empty.
     pub(super) async fn conflict(&mut self, draw: &mut Prng) -> Checked {
         let in_use = |port| format!("cannot listen on 127.0.0.1:{port}: Address already in use");
         let partitions = self.setup.number("partition.count");
@@ -259,7 +264,8 @@ impl Sandbox {
             let file = config::ConfigFile { name: "empty.toml".to_owned(), text: " \n".to_owned() };
             let flags = vec![("--dir", "dir", DIR.to_owned())];
             sources = Sources { file: Some(file), flags, ..Sources::default() };
-            // The in-memory network resolves every name to the loopback address.
+            // Switch networks, because the in-memory network resolves every name to the loopback address, which would
+            // avoid the expected error.
             self.io = self.io.clone().with_net(Arc::new(crate::net::WorldNet::new(0, 0)));
         }
         // The second server gets its own clock, because it waits some time for the directory lock.
@@ -273,7 +279,8 @@ impl Sandbox {
         if kind >= 3 { self.boot().await } else { Ok(()) }
     }
 
-    /// The error of a startup that runs out of file handles. Each segment and index needs one, and each bucket two more.
+    /// Returns the expected error of a startup that runs out of file handles. Each segment and index file needs one
+    /// handle, and each bucket two more.
     fn too_few_files(&self) -> String {
         let is_kept = |path: &std::path::Path| {
             path.starts_with(DIR) && path.extension().is_some_and(|it| it == "seg" || it == "idx")

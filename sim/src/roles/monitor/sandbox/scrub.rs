@@ -1,5 +1,5 @@
-//! Follows the scrub read by read. It must read every frame and index file at the configured rate, report exactly the frame
-//! that is corrupt, spread a periodic pass over its interval, and resume after a restart.
+//! Checks the scrubber one read at a time. It must read every frame and index file at the configured rate, report
+//! exactly the corrupt frame, spread a periodic pass over its interval, and resume after a restart.
 
 use std::path::{Path, PathBuf};
 
@@ -32,8 +32,8 @@ impl Sandbox {
         same_json("scrub/progress", "ECLUSTER SCRUB", &found, &expected)
     }
 
-    /// Lets the scrub finish the segment that it has begun, which is number `at` of its pass. `rot` is the offset of a
-    /// corrupt frame in it.
+    /// Advances the clock until the scrubber has read `segment` and its index files. `at` is the segment's index within
+    /// the pass, and `rot` is the offset of its corrupt frame, if any.
     async fn follow_segment(
         &mut self,
         at: usize,
@@ -62,7 +62,7 @@ impl Sandbox {
         self.process.scrub_bytes += bytes;
         self.advance(bytes * SECOND / self.setup.number("scrub.bytes_per_second") - 1).await?;
         self.expect_scrub(at, is_hurried).await?;
-        // Merges also wait for the clock, so the pause may have changed the secondary index files.
+        // Advancing the clock also lets index merges run, which may have changed the secondary index files.
         self.holdings.refresh(&self.host);
         self.advance(1).await
     }
@@ -73,10 +73,12 @@ impl Sandbox {
         files.iter().find(|(path, _)| *path > last).map(|(path, bytes)| (path.clone(), *bytes))
     }
 
-    /// Runs a hurried pass, in half of the cases with a flipped bit in one frame, which is flipped back afterwards.
+    /// Runs and checks a pass started by `ECLUSTER SCRUB NOW`. Half of the time, one bit of a frame is flipped for the
+    /// duration of the pass.
     pub(super) async fn scrub(&mut self, draw: &mut Prng) -> Checked {
         let segments: Vec<Segment> = self.holdings.segments.values().cloned().collect();
-        // The scrub does not pause for a corrupt unsealed segment, so only the last one of a pass can be followed.
+        // Corrupt an unsealed segment only if it is last in the pass. The scrubber does not pause after such a segment,
+        // so its progress could not be checked otherwise.
         let can_rot =
             |(at, it): &(usize, &Segment)| it.index_bytes.is_some() || at + 1 == segments.len();
         let candidates: Vec<(usize, &Segment)> =
@@ -113,7 +115,8 @@ impl Sandbox {
         self.advance(SECOND).await
     }
 
-    /// Checks that the figures and the journal, which had `known` such lines, report the corrupt frame.
+    /// Checks that `INFO`, the metrics and the journal report the corrupt frame. `known` is the number of earlier
+    /// `damage` lines in the journal.
     async fn check_finding(&mut self, draw: &mut Prng, known: usize) -> Checked {
         let lines = self.sampled_events("damage").await?;
         let place = |line| ["bucket", "segment", "offset"].map(|name| number(line, name));
@@ -124,7 +127,7 @@ impl Sandbox {
         self.verify(draw).await
     }
 
-    /// Follows the first segments of a periodic pass, with a restart in between.
+    /// Checks the timing of a periodic scrub over its first few segments, with random restarts in between.
     pub(super) async fn periodic_scrub(&mut self, draw: &mut Prng) -> Checked {
         self.stop(true).await?;
         self.host.remove_file(format!("{DIR}/scrub"));

@@ -17,10 +17,10 @@ use crate::roles::monitor::compare::{error_code, extend, field, items, pick, sam
 use crate::roles::narrow;
 use crate::violation::{Checked, Violation};
 
-/// The last name needs escapes in JSON.
+/// The sandbox's stream names. The last name must be escaped in JSON.
 const STREAMS: [&str; 6] = ["s0", "s1", "s2", "s3", "s4", "s\"5\\"];
 
-/// How long an fsync stalls, in simulated time. The manual clock does not notice it.
+/// How long an fsync stalls, in simulated time. The server's manual clock does not advance with it.
 const STALL: Duration = Duration::from_millis(30);
 
 /// An append of some events to one stream.
@@ -28,7 +28,7 @@ const STALL: Duration = Duration::from_millis(30);
 pub(super) struct Append {
     pub(super) line: String,
     stream: &'static str,
-    /// Its fields `key` and `events` in the request log.
+    /// The expected `key` field of the append's request log line. `events` is the expected `events` field.
     key: Option<String>,
     events: Vec<Json>,
 }
@@ -72,7 +72,7 @@ impl Append {
         }));
     }
 
-    /// One small event that expects no version.
+    /// Creates an append of one small event with `EXPECTED_VERSION any`.
     pub(super) fn unconditional(draw: &mut Prng, stream: &'static str) -> Self {
         let mut append = Self { line: "EAPPEND".to_owned(), stream, ..Self::default() };
         append.push(draw, 10, json!("any"), None);
@@ -114,7 +114,7 @@ impl Sandbox {
         append
     }
 
-    /// Sends an append, and fills in what the request log must say about the request.
+    /// Sends an append, and records the fields expected in its request log line.
     pub(super) async fn send_append(
         &mut self,
         id: u64,
@@ -166,7 +166,7 @@ impl Sandbox {
         if has_ids && draw.chance(1, 3) { self.store(id, &append, true).await } else { Ok(()) }
     }
 
-    /// Appends about as much as a segment holds, mostly to one stream.
+    /// Appends about one segment's worth of data, mostly to one stream.
     pub(super) async fn fill_segment(&mut self, draw: &mut Prng) -> Checked {
         let favourite = any_stream(draw);
         for _ in 0..7 {
@@ -177,7 +177,7 @@ impl Sandbox {
         self.verify_index().await
     }
 
-    /// Lets a drawn time pass while an append waits for its fsync.
+    /// Advances the clock by a random amount while an append waits for its fsync.
     pub(super) async fn slow_append(&mut self, draw: &mut Prng) -> Checked {
         let (id, stream) = (self.any_connection(draw).await?, any_stream(draw));
         self.fault_next(DiskOp::Sync, OpFault::Stall(STALL));
@@ -207,7 +207,7 @@ impl Sandbox {
         self.acknowledged(pending, &append, false).await
     }
 
-    /// Reads a position, an event or a range.
+    /// Sends a random read: `ESVER`, `EPSEQ`, `EGET`, `ESCAN` or `EPSCAN`.
     pub(super) async fn read(&mut self, draw: &mut Prng) -> Checked {
         let (id, stream) = (self.resp3_connection(draw).await?, any_stream(draw));
         let (partition, events) = (self.partition_of(stream), self.holdings.stream(stream));
@@ -224,7 +224,8 @@ impl Sandbox {
                 let position = json!(newest.map(|it| it.sequence));
                 (format!("EPSEQ {partition}"), json!({ "position": position }), Some(position))
             }
-            // The request log has only the length of a reply that is built in leased memory.
+            // Fetch only small events: for a large reply, which is built in leased memory, the request log records just
+            // the length.
             (2, Some(event)) if event.payload.len() < 1_000 => {
                 let found = json!({ "partition": partition, "sequence": event.sequence, "version": event.version });
                 (
@@ -300,7 +301,8 @@ impl Sandbox {
         self.expect_error(id, line, code).await
     }
 
-    /// Sends appends that fail and have long lines in the request log, sometimes until both of its halves are reused.
+    /// Floods the request log with long lines from rejected appends, sometimes until both of the log's files have been
+    /// overwritten.
     pub(super) async fn flood(&mut self, draw: &mut Prng) -> Checked {
         let mut append = Append::many(any_stream(draw));
         (0..150).for_each(|_| append.push(draw, 1, json!(1_000_000), Some(1_700_000_000_000)));

@@ -12,9 +12,10 @@ use crate::roles::monitor::http;
 use crate::violation::{Checked, Violation};
 
 impl Sandbox {
-    /// Checks the figures that faults, restarts and stored data affect.
+    /// Checks the `INFO` fields and metrics that depend on faults, restarts and stored data.
     pub(super) async fn verify(&mut self, draw: &mut Prng) -> Checked {
-        // This counts the streams, so that INFO does not change the figures of the cache after the scrape.
+        // Make the server count its streams now. Otherwise `INFO` would count them and change the cache statistics
+        // after the scrape.
         self.expect(CONTROL, "DBSIZE", json!(self.holdings.streams())).await?;
         let metrics = self.scrape(draw).await?;
         let info = self.info(if draw.chance(1, 2) { "all" } else { "everything" }).await?;
@@ -41,13 +42,14 @@ impl Sandbox {
         metrics.expect_between("sierradb_syncs_total", process.appends, process.appends + 1)
     }
 
-    /// Scrapes `/metrics` in a drawn format.
+    /// Scrapes `/metrics` with random `Accept` headers.
     pub(super) async fn scrape(&mut self, draw: &mut Prng) -> Result<Figures, Violation> {
         let (accept, is_open_metrics) = http::draw_accept(draw);
         http::samples(&self.http("GET /metrics", accept).await?, is_open_metrics)
     }
 
-    /// Checks the figures of the index if its merges finish soon. Each write of a merge waits for the clock to advance.
+    /// Waits up to 20 seconds for index merges to finish, then checks the index statistics. The clock must be advanced,
+    /// because merges pause after each write.
     pub(super) async fn verify_index(&mut self) -> Checked {
         for _ in 0..20 {
             self.advance(SECOND).await?;
@@ -62,11 +64,12 @@ impl Sandbox {
 
     fn check_store(&self, info: &Figures) -> Checked {
         let process = &self.process;
-        // The disk may have the frame of an append whose fsync has failed.
+        // Compare with the disk only if no bucket refuses appends, because a failed fsync may have left an
+        // unacknowledged frame.
         if process.refusing == 0 {
             self.holdings.check(info, false)?;
             info.expect("server.features", "")?;
-            // An append that a full disk has refused has raised the clock too.
+            // The lead is only bounded, because an append refused by a full disk also advances the order clock.
             let ahead_us = (self.holdings.newest_ns / 1_000).saturating_sub(self.clock.wall_us());
             let most_ms = self.clock.set_back_us().div_ceil(1_000);
             info.expect_between("server.order_clock_ahead_ms", ahead_us / 1_000, most_ms)?;

@@ -88,7 +88,8 @@ fn resume(admission: &mut Admission, view: &Sealed) -> Wakes {
     wakes
 }
 
-/// Completes all pending reads with "not found", except that of event `hangs`. Returns how many were pending.
+/// Completes all pending disk reads with "not found", except the read for event id `hangs`. Returns the number of reads
+/// that were pending.
 fn read(admission: &mut Admission, view: &Sealed, hangs: u128) -> usize {
     let needs = admission.take_needs(10);
     let count = needs.len();

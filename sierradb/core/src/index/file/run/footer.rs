@@ -21,7 +21,7 @@ use crate::index::lookup::segments::SealedSegment;
 /// Magic and major version.
 const HEAD: [u8; 10] = *b"SIERRRUN\x01\0";
 
-/// The decoded footer of a run.
+/// The decoded footer of a run (merged index file).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct RunFooter {
     pub(super) offset_bits: u8,
@@ -49,10 +49,10 @@ impl RunFooter {
         out
     }
 
-    /// Reads and verifies the last page of a file.
+    /// Decodes and verifies the footer page of a merged index file.
     ///
     /// # Errors
-    /// The page is damaged, of another format, or contradicts itself.
+    /// Fails if the page is corrupt, has an unsupported format, or has inconsistent fields.
     pub(super) fn decode(page: &[u8], place: PagePlace) -> Result<Self, FooterFault> {
         place.verify(page)?;
         let footer = entries(page, Section::Footer)?.strip_prefix(&HEAD).and_then(Self::fields);

@@ -20,16 +20,17 @@ use crate::index::file::pages::{IndexError, SectionReader};
 use crate::index::file::sorted_pages::key_of;
 use crate::index::lookup::sources::{Index, Sealed, Source};
 
-/// Entries that are sorted together, on average.
+/// The average number of entries that one merge step reads and sorts in memory.
 const STEP_ENTRIES: u64 = 8_192;
 
-/// The average number of entries per filter part, which takes about 4 MB to build. This is part of the format.
+/// The average number of entries in each part of a merged index's filter. Building one part needs about 4 MB of memory.
+/// This value is part of the file format.
 const FILTER_PART_ENTRIES: u64 = 131_072;
 
 /// The total read-ahead budget of all inputs.
 const READ_AHEAD_BYTES: usize = 4 << 20;
 
-/// The destination for the pages of a run.
+/// The destination to which a merge writes the pages of the new index file.
 pub(crate) trait Output {
     /// Appends the next pages.
     fn put(&mut self, pages: Bytes) -> impl Future<Output = Result<(), MergeError>> + Send;
@@ -67,7 +68,8 @@ pub(crate) async fn merge(
 ) -> Result<(), MergeError> {
     let found = sealed.sources_of(span).zip(sealed.segments_of(span));
     let (inputs, segments) = found.ok_or(MergeError::GivenUp { why: "its inputs have changed" })?;
-    // The index of a segment with corrupt frames stores fewer hash bits, so the run must do the same.
+    // Use the largest offset width of all inputs. The index of a segment with corrupt frames stores fewer hash bits,
+    // and the merged file cannot store more than any input has.
     let offset_bits = inputs.iter().map(|input| input.index.offset_bits()).max().unwrap_or(0);
     let writer = PageWriter::new(span.page_owner());
     let mut merge = Merge { io, inputs, span, offset_bits, writer, output };
@@ -175,11 +177,12 @@ impl<O: Output> Merge<'_, O> {
     }
 }
 
-/// Converts the entries of one input to entries of the run.
+/// Converts the entries of one input index to the layout of the merged index.
 struct Change {
     /// The number of the run's segments that precede this input.
     segments_before: u16,
-    /// The mask of the key bits that belong to the hash in the input but to the offset in the run.
+    /// The key bits to clear: those that are hash bits in the input index, but part of the wider offset field in the
+    /// merged index.
     cleared: u64,
     lacks_check_word: bool,
 }

@@ -1,7 +1,8 @@
 //! Lookups in a run, which is a merged index file.
 //!
-//! An entry is that of a segment's index file with two more bytes: the segment, counted from the run's first. Entries
-//! with equal keys are in the order of their segments, so the parts of a stream lie side by side, its head last.
+//! Entries have the same layout as in a segment's index file, plus two bytes for the segment number relative to the
+//! run's first segment. Entries with equal keys are sorted by segment, so a stream's entries are adjacent and the
+//! newest is last.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -25,7 +26,7 @@ use crate::index::lookup::segments::SealedSegment;
 #[derive(Debug)]
 pub(crate) struct Run {
     pub(crate) span: Span,
-    /// The union of the id time intervals of the run's segments.
+    /// The timestamp ranges of the UUIDv7 event ids in all segments that this run covers.
     pub(crate) id_times: IdTimes,
     pages: Pages,
     footer: RunFooter,
@@ -36,10 +37,10 @@ pub(crate) struct Run {
 }
 
 impl Run {
-    /// Opens the run of `span` in `dir`, which must be made of `segments`.
+    /// Opens the merged index file for `span` in `dir`, and checks that it was built from the indexes of `segments`.
     ///
     /// # Errors
-    /// The disk failed, footer or fences are damaged, or it was made of other index files.
+    /// Fails on a disk error, if the footer or the fences are corrupt, or if the file was built from other index files.
     pub(crate) async fn open(
         disk: &dyn Disk,
         dir: &Path,

@@ -17,7 +17,7 @@ impl Span {
         Self { first: number, last: number }
     }
 
-    /// The span of the run whose file has this name.
+    /// Parses the segment range from the name of a merged index file. Returns `None` for any other name.
     pub(crate) fn parse(name: &str) -> Option<Self> {
         let (first, last) = name.strip_suffix(".idx")?.split_once('-')?;
         let span = Self { first: first.parse().ok()?, last: last.parse().ok()? };

@@ -109,7 +109,7 @@ fn live_events(rows: &[Event]) -> impl Iterator<Item = LiveEvent<'_>> {
     })
 }
 
-/// Reads windows of every kind and compares each with the plain list.
+/// Calls `read` for full, partial, empty and out-of-bounds ranges, and checks each result against `offsets`.
 fn check_windows(first: u64, offsets: &[u64], read: impl Fn(u64, usize, &mut Vec<EventAt>)) {
     let len = offsets.len();
     for (from, count) in
@@ -208,7 +208,8 @@ fn an_empty_index_finds_nothing_and_uses_little_memory() {
     assert!(index.memory_bytes() < 1_000, "{}", index.memory_bytes());
 }
 
-/// Indexes 200,000 events of 350 B, ten per stream, in eight partitions: a fifth of the memory target's workload.
+/// Indexes 200,000 events of 350 B, about ten per stream, in eight partitions. This is a fifth of the workload for
+/// which the index's memory target is defined.
 fn usual_load(has_chosen_keys: bool) -> LiveIndex {
     let mut index = LiveIndex::new(1);
     let mut prng = Prng::new(1);
@@ -242,7 +243,8 @@ fn usual_load(has_chosen_keys: bool) -> LiveIndex {
 
 #[test]
 fn an_event_takes_at_most_25_bytes() {
-    // In hundredths of a byte. At a million events: 23.6 B, with chosen keys 25.2 B.
+    // `per_event` is in hundredths of a byte. With a million events, each uses 23.6 B, or 25.2 B with explicit
+    // partition keys.
     let per_event = usual_load(false).memory_bytes() / 2_000;
     assert!(per_event <= 2_500, "{per_event}");
     let per_event = usual_load(true).memory_bytes() / 2_000;

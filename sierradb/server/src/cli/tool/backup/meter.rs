@@ -9,7 +9,7 @@ use sierradb_io::{Io, Mono};
 
 use crate::cli::tool::Console;
 
-/// Without a terminal, the first line comes after this time, so that short runs print none.
+/// The delay before the first progress line when stderr is not a terminal, so that short operations print no progress.
 const FIRST_LINE_AFTER: Duration = Duration::from_secs(1);
 const LINE_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -18,7 +18,7 @@ pub(super) struct Meter<'a> {
     io: &'a Io,
     console: &'a dyn Console,
     bar: ProgressBar,
-    /// The current stage, when it began, and when its last report came.
+    /// The name of the current stage, its start time, and the time of its latest progress report.
     stage: (&'static str, Mono, Mono),
     next_line_at: Mono,
 }
@@ -27,7 +27,8 @@ pub(super) struct Meter<'a> {
 struct Reading {
     stage: &'static str,
     bytes: u64,
-    /// Progress towards `total`, in bytes. Copying counts events instead, because its size in bytes is unknown.
+    /// Progress towards `total`. The unit is bytes, except in the copying stage, which counts events because its total
+    /// size is unknown.
     done: u64,
     total: u64,
 }
@@ -38,7 +39,8 @@ impl<'a> Meter<'a> {
         Self { io, console, bar, stage: ("", now, now), next_line_at: now + FIRST_LINE_AFTER }
     }
 
-    /// A function that prints a line above the bar. A closed stderr is ignored, so that it does not stop the work.
+    /// Returns a closure that prints a line above the progress bar. Write errors are ignored, so that a closed stderr
+    /// does not abort the operation.
     pub(super) fn printer(&self) -> impl Fn(&str) + Sync + use<'a> {
         let (bar, console) = (self.bar.clone(), self.console);
         move |text| bar.suspend(|| writeln!(console.err(), "{text}").unwrap_or_default())

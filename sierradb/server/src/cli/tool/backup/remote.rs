@@ -14,12 +14,13 @@ use crate::data::peer::{Peer, PeerError, REPLY_TIMEOUT};
 /// The pause before a request is sent again to a server that is down or has no majority.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
-/// A server connection that reconnects after a failure. Frame checksums prove that it still reads the same log.
+/// A server connection that reconnects after a failure. If the server has a different log after a reconnect, the frame
+/// checksums detect it.
 pub(super) struct Remote<'a> {
     io: &'a Io,
     server: &'a ServerArgs,
     peer: Option<Peer>,
-    /// Shows why a request is retried.
+    /// A callback that prints why a request is being retried.
     warn: &'a (dyn Fn(&str) + Sync),
 }
 
@@ -126,7 +127,8 @@ fn failed(error: PeerError) -> BackupError {
 
 fn is_worth_retrying(error: &PeerError) -> bool {
     match error {
-        // EBACKUP replies TRYAGAIN only if it could not take a snapshot. Each such attempt holds up the appends of all nodes.
+        // Do not retry `TRYAGAIN`. It means that `EBACKUP` could not take a snapshot, and each further attempt would
+        // pause appends on all nodes.
         PeerError::Refused { code: ErrorCode::TryAgain, .. } => false,
         error => error.passes_by_itself() && !error.is_silence(),
     }

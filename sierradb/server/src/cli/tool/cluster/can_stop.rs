@@ -22,7 +22,7 @@ pub(super) fn judge(view: &View, node: u64) -> Result<(), Failure> {
     if let Some(outage) = view.outages().into_iter().next() {
         return needed(outage);
     }
-    // The next step of a move can make the node a voter, or take another voter away.
+    // Refuse while replicas are moving: the move's next step can make this node a voter, or remove another voter.
     if let Some(running) = view.moves.iter().find(|it| it.is_running()) {
         let (bucket, flags) = (running.bucket, &view.flags);
         return needed(format!(

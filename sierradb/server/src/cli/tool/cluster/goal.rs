@@ -8,11 +8,11 @@ use crate::base::prose;
 /// The cluster state that a subcommand waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Goal {
-    /// Every node that should hold replicas is up and caught up, and no bucket moves.
+    /// Every node that should hold replicas is up and caught up, and no replicas are being moved.
     Settled,
     /// The node is active and up, and has its share of the replicas.
     Kept(u64),
-    /// The node is up with a directory that belongs to the cluster, and has its replicas.
+    /// The node is up, the cluster has accepted its new data directory, and its replicas are rebuilt.
     Replaced(u64),
     /// The node holds no replicas and is assigned no new ones.
     Drained(u64),
@@ -20,7 +20,8 @@ pub(super) enum Goal {
     Removed(u64),
 }
 
-/// The problems and unfinished moves that keep the cluster from a goal. Both lists are empty once it is reached.
+/// The problems and unfinished replica moves that keep the cluster from a goal. Both lists are empty once the goal is
+/// reached.
 #[derive(Debug, Default)]
 pub(super) struct Obstacles<'a> {
     pub(super) problems: Vec<String>,
@@ -47,7 +48,8 @@ impl Goal {
             Self::Kept(node) => matches!(state(node), Some("active" | "gone")),
             Self::Replaced(node) => view.is_up(node),
             Self::Drained(node) => state(node) == Some("draining"),
-            // A single-node server cannot confirm a removal: the operator must have meant another cluster.
+            // A single-node server does not list the node either, but that does not prove a removal: the operator has
+            // connected to the wrong server.
             Self::Removed(node) => !view.is_single && matches!(state(node), None | Some("leaving")),
         }
     }
@@ -101,8 +103,8 @@ impl Goal {
             Self::Settled | Self::Kept(_) | Self::Replaced(_) => false,
         };
         if has_left {
-            // Wait for running moves, since the replacement replicas may not be voters yet. Stalled moves concern other
-            // nodes.
+            // The node has no replicas left, but their replacements may not be voters yet, so wait for running moves.
+            // Ignore stalled moves, which concern other nodes.
             let moves = view.moves.iter().filter(|it| it.is_running()).collect();
             return Ok(Obstacles { problems: Vec::new(), moves });
         }
@@ -119,7 +121,8 @@ impl Goal {
         };
         let nodes = view.nodes.iter().filter(concerns);
         let mut problems: Vec<_> = nodes.filter_map(|node| self.problem(view, node)).collect();
-        // Nodes that fail to join get no number, so they cannot be named.
+        // Detect failed joins by the cluster having only one node. A node that fails to join has no id, so the message
+        // cannot name it.
         if self == Self::Settled && view.nodes.len() == 1 && view.factor > 1 && !view.is_single {
             problems.push(format!(
                 "no other node has joined node {}, so each event has only one copy: see the logs of the nodes that should join",
@@ -132,7 +135,8 @@ impl Goal {
         Ok(Obstacles { problems, moves })
     }
 
-    /// Fails if another command has since changed the node's state.
+    /// Fails if the target node's state no longer matches this goal, because another command changed it during the
+    /// wait.
     fn check_node(self, view: &View) -> Result<(), Failure> {
         let (Self::Kept(node) | Self::Replaced(node) | Self::Drained(node) | Self::Removed(node)) =
             self
@@ -140,7 +144,7 @@ impl Goal {
             return Ok(());
         };
         let state = view.node(node).map(|it| it.state.as_str());
-        // A node is not up in the first moments after it was replaced.
+        // A node that was just replaced is briefly not up, so for that goal it only has to be a member.
         if self.is_decided(view) || (self == Self::Replaced(node) && state.is_some()) {
             return Ok(());
         }

@@ -7,7 +7,7 @@ use sierradb_protocol::Value;
 
 use crate::data::peer::fields::{number, text};
 
-/// A bucket whose replicas are not where they should be, with the fields of `ECLUSTER MOVES`.
+/// A pending move of a bucket's replicas between nodes, as reported by `ECLUSTER MOVES`.
 #[derive(Debug, Default)]
 pub(super) struct Move {
     pub(super) bucket: u64,
@@ -15,11 +15,11 @@ pub(super) struct Move {
     pub(super) node: Option<u64>,
     pub(super) reason: String,
     pub(super) entries_left: u64,
-    /// The progress in bytes. `None` if the move involves an older node, which does not report it.
+    /// The copy progress in bytes. `None` if the move involves a node whose release is too old to report bytes.
     pub(super) copy: Option<Copying>,
 }
 
-/// The progress of one or several copies, in bytes.
+/// The progress, in bytes, of copying one or more replicas.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Copying {
     pub(super) total: u64,
@@ -42,8 +42,8 @@ impl Move {
         }
     }
 
-    /// Returns whether to wait for this move. `learning` does not count: a second node stays a learner until a third
-    /// joins.
+    /// Returns whether to wait for this move. The step `learning` is treated as finished, because a cluster's second
+    /// node remains a non-voting learner until a third node joins.
     pub(super) fn is_unfinished(&self) -> bool {
         self.step != "learning"
     }

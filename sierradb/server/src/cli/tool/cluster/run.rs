@@ -115,7 +115,8 @@ enum Decision {
     Needless,
 }
 
-/// Sends a command that changes the cluster. A rejection is not an error if the cluster already satisfies `holds`.
+/// Sends a command that changes the cluster. If the server rejects it as invalid, but the predicate `holds` shows that
+/// the cluster is already in the requested state, the rejection is not an error.
 async fn decide(
     peer: &mut Peer,
     order: ECluster,
@@ -123,7 +124,8 @@ async fn decide(
 ) -> Result<Decision, Failure> {
     match peer.ask(&Command::ECluster(order)).await {
         Ok(_) => Ok(Decision::Made),
-        // After any other error, such as CLUSTERDOWN, the node's view may be out of date.
+        // Check the cluster's state only after `INVALIDARG`. After another error, such as `CLUSTERDOWN`, the node may
+        // report an outdated state.
         Err(refusal @ PeerError::Refused { code: ErrorCode::InvalidArg, .. }) => {
             if holds(&View::read(peer, "").await?) {
                 Ok(Decision::Needless)

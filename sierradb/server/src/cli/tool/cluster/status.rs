@@ -1,4 +1,4 @@
-//! `sierradb cluster status`: the table of nodes, with notes on each, and the moves.
+//! `sierradb cluster status`: prints a table of the nodes, warnings about them, and the pending replica moves.
 
 use std::io::Write;
 

@@ -7,7 +7,7 @@ use super::moves::{Copying, Move};
 use super::view::{Bucket, Member, View, Voter};
 use super::wait::Tracker;
 
-/// Five healthy nodes, and a bucket for each list of voters.
+/// Returns a view of five healthy nodes. Each element of `buckets` lists the voting nodes of one bucket.
 fn healthy(buckets: &[&[u64]]) -> View {
     let member = |id| Member {
         id,

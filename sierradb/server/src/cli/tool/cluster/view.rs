@@ -61,7 +61,8 @@ pub(super) struct Bucket {
 #[derive(Debug)]
 pub(super) struct Voter {
     pub(super) node: u64,
-    /// Whether it has all committed entries; `None` before [`View::check_voters`], and if the server cannot tell.
+    /// Whether this voter has all committed entries. `None` until [`View::check_voters`] has run, or if the server does
+    /// not know.
     pub(super) is_caught_up: Option<bool>,
 }
 
@@ -90,7 +91,7 @@ impl View {
 
     /// Fills in `is_caught_up` for all voters, by having the server query them.
     pub(super) async fn check_voters(&mut self, peer: &mut Peer) -> Result<(), PeerError> {
-        // Partition n is the first partition of bucket n.
+        // The query selects a bucket by one of its partitions. Partition n is the first partition of bucket n.
         let query = |(number, _)| {
             let partition = PartitionSelector::Id(PartitionId::new(number));
             Command::ECluster(ECluster::Partitions(Some(partition)))
@@ -129,7 +130,8 @@ impl View {
         2 * self.down_voters(bucket).len() < bucket.voters.len()
     }
 
-    /// Returns whether a bucket accepts appends. Older servers keep reporting a leader that is down or has no majority.
+    /// Returns whether a bucket accepts appends. A reported leader is not enough, because older servers keep reporting
+    /// a leader that is down or has lost its majority.
     pub(super) fn is_available(&self, bucket: &Bucket) -> bool {
         self.has_majority(bucket) && bucket.leader.is_some_and(|leader| self.is_up(leader))
     }
@@ -161,7 +163,7 @@ impl View {
         warnings
     }
 
-    /// One line for each node with replicas that are stuck.
+    /// Returns a warning for each running node whose replicas have stopped storing entries.
     pub(super) fn stuck_replicas(&self) -> Vec<String> {
         let describe = |node: &Member| {
             format!(

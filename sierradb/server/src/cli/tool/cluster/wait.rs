@@ -1,4 +1,5 @@
-//! Waits for a [goal](super::goal), shows the progress, and gives up when there is none.
+//! Polls the cluster until it reaches a [goal](super::goal), and shows the progress. Times out if the cluster stops
+//! making progress.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
@@ -19,17 +20,18 @@ use crate::data::peer::Peer;
 /// The interval between polls of the cluster's state.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// How many consecutive polls a goal must hold for, because leaders learn of a change slightly later than the node that
-/// received it.
+/// The number of consecutive polls that must show the goal as reached. One poll is not enough, because bucket leaders
+/// learn of a change slightly later than the node that received the command.
 const QUIET_POLLS: u32 = 6;
 
 /// How often progress is printed if there is no progress bar.
 const PRINT_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Detects whether the cluster is making progress. Alternating between known obstacles does not count.
+/// Detects whether the cluster is making progress towards a goal. Switching back and forth between problems that were
+/// already seen is not progress.
 #[derive(Default)]
 pub(super) struct Tracker {
-    /// The problems and the stages of moves that were seen.
+    /// The descriptions of all problems and replica move steps that earlier polls have seen.
     seen: BTreeSet<String>,
     /// The lowest number of obstacles in any poll since a new obstacle last appeared.
     fewest: usize,

@@ -15,9 +15,10 @@ use crate::data::peer::Peer;
 /// The number of streams requested per page.
 const PAGE_STREAMS: u64 = 1_000;
 
-/// Passes the line of each trimmed stream to `emit`, and returns a checksum of all lines.
+/// Calls `emit` with one JSON line per trimmed stream, and returns a checksum of all lines.
 ///
-/// `only` is the stream or partition that the dump is limited to. Unless `prefixes` is empty, a stream must have one of them.
+/// `only` is the stream or partition that the dump is limited to. If `prefixes` is not empty, only streams whose id
+/// starts with one of the prefixes are listed.
 pub(super) async fn list(
     peer: &mut Peer,
     only: Option<&Source>,
@@ -87,7 +88,8 @@ fn question(stream_id: StreamId, partition_key: Option<Uuid>) -> Command {
     Command::ESInfo(ESInfo { stream_id, partition_key })
 }
 
-/// The line for a reply of `ESINFO`, if the stream has trimmed events.
+/// Converts an `ESINFO` reply to the JSON line that records the stream's trim. Returns `None` if the stream has no
+/// trimmed events.
 fn line_of(reply: &Value) -> Result<Option<String>, DumpError> {
     let first_version = read_first_version(reply)?;
     let Some(stream) = StreamInfo::read(reply)?.filter(|_| first_version > 0) else {

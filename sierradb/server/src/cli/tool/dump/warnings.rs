@@ -2,7 +2,7 @@
 
 use crate::cli::tool::DumpFilter;
 
-/// One warning for each value of a filter that looks like a pattern.
+/// Returns a warning for each filter value that contains `*`, because filters have no wildcards.
 pub(super) fn about_patterns(filter: &DumpFilter) -> Vec<String> {
     let DumpFilter { stream, prefix, name, tag, .. } = filter;
     let flags = [("stream", stream.as_slice()), ("prefix", prefix), ("name", name), ("tag", tag)];

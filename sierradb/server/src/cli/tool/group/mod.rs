@@ -1,6 +1,7 @@
 //! `sierradb group`: shows consumer groups and retries their parked streams, through `EGROUP`.
 //!
-//! Applications choose stream ids, consumer names and reasons, so all output passes through `print::printable`.
+//! Stream ids, consumer names and parking reasons come from applications and are untrusted, so `print::printable`
+//! escapes control characters in all output.
 
 mod args;
 mod print;

@@ -39,9 +39,10 @@ pub(super) fn info(group: &GroupInfo, out: &mut impl Write) -> std::io::Result<(
     table(["partition", "next", "lag", "tries", "parked", "consumer"], rows, out)
 }
 
-/// Warns if the filter of a group has a wildcard, which probably makes it match nothing.
+/// Warns if a group's filter contains `*`. It is matched literally, so the filter probably matches no events.
 pub(super) fn warning(group: &GroupInfo, out: &mut impl Write) -> std::io::Result<()> {
-    // Keywords contain no wildcards, so the first word with one is a value, and the word before it is the option name.
+    // Option names never contain `*`, so the first argument that contains it is a value, and the previous argument is
+    // its option name.
     let mut pairs = group.filter.iter().zip(group.filter.iter().skip(1));
     let Some((option, _)) = pairs.find(|(_, value)| prose::has_wildcard(value)) else {
         return Ok(());

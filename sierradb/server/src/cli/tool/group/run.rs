@@ -37,10 +37,10 @@ enum Failure {
     Unconfirmed(PeerError),
 }
 
-/// Returns the exit code: 0 on success, 3 on failure.
+/// Runs a `group` subcommand. Returns the exit code: 0 on success, 3 on failure.
 ///
 /// # Errors
-/// If writing to stdout or stderr fails.
+/// Fails if stdout or stderr cannot be written.
 pub async fn run_group(io: &Io, args: &GroupArgs) -> std::io::Result<u8> {
     match act(io, args.action.clone()).await {
         Ok(()) => Ok(DONE),
@@ -103,7 +103,7 @@ async fn parked(peer: &mut Peer, group: GroupName) -> Result<Vec<ParkedStream>, 
     Ok(ParkedStream::read_all(&ask(peer, EGroup::Parked(group)).await?)?)
 }
 
-/// Returns the number of streams that are now being retried.
+/// Sends `EGROUP RETRY` for one or all parked streams, and returns the number of streams that are now being retried.
 async fn retry(peer: &mut Peer, args: RetryArgs) -> Result<u64, Failure> {
     let group = args.target.group;
     let Some(stream_id) = args.stream else {
@@ -131,7 +131,8 @@ async fn send_retry(
         Err(refusal @ PeerError::Refused { code: InvalidArg | NoPerm | NotFound, .. }) => {
             Err(refusal.into())
         }
-        // A leader begins the retry before it saves it, and the leaders of other buckets may have succeeded.
+        // The retry may have taken effect despite the error: a bucket's leader starts redelivery before it persists the
+        // change, and other buckets may have succeeded.
         Err(error) => Err(Failure::Unconfirmed(error)),
     }
 }

@@ -93,7 +93,7 @@ impl Visitor<'_> for NameVisitor {
     }
 
     fn visit_str<E: Error>(self, name: &str) -> Result<Name, E> {
-        // An unknown field is not ignored, because its name may be a misspelling of one that matters.
+        // Reject unknown fields. Ignoring a misspelled field would silently drop its data.
         known(name).map(Name).ok_or_else(|| E::custom(foreign::unknown_field(name)))
     }
 }

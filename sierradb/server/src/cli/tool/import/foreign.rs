@@ -114,7 +114,7 @@ pub(super) fn invalid_object(text: &str) -> Option<String> {
     }
 }
 
-/// The hint for text that begins with `start` where an object should be.
+/// Returns a hint for input that is not a JSON object, guessing the cause from its first characters, `start`.
 pub(super) fn no_object(start: &str) -> String {
     let cause = if start.starts_with("\"{") {
         "the JSON is quoted, as in CSV"
@@ -126,7 +126,8 @@ pub(super) fn no_object(start: &str) -> String {
     format!("{cause}. From PostgreSQL, export with {EXPORT}")
 }
 
-/// A warning if an export of PostgreSQL seems to have escaped the content of a valid line.
+/// Returns a warning if the line is valid JSON, but a PostgreSQL export seems to have hex-encoded its payload or
+/// doubled its backslashes.
 pub(super) fn escaped_content(text: &[u8], payload: &[u8]) -> Option<String> {
     if !text.contains(&b'\\') {
         return None;

@@ -15,10 +15,11 @@ use crate::cli::tool::import::values::{Fault, RawObject, Values};
 use crate::cli::tool::import::warnings::Warnings;
 use crate::cli::tool::verdict::Versions;
 
-/// The most placeholders in one transaction.
+/// The maximum number of placeholder events, which stand in for trimmed events, in one transaction.
 const PLACEHOLDERS_PER_APPEND: usize = 1_000;
 
-/// The options of an event. `EAPPEND` and `EMAPPEND` refuse some stream ids and event names that look like one.
+/// The option keywords of `EAPPEND` and `EMAPPEND`. These commands can reject a stream id or event name that equals one
+/// of the keywords.
 const OPTION_WORDS: [&str; 6] =
     ["EVENT_ID", "PARTITION_KEY", "EXPECTED_VERSION", "TIMESTAMP", "PAYLOAD", "METADATA"];
 
@@ -29,7 +30,7 @@ pub(super) struct Rules {
     pub(super) name: Option<Vec<u8>>,
     pub(super) keys: Keys,
     pub(super) versions: Versions,
-    /// The maximum size of a transaction of placeholders.
+    /// The maximum size of a transaction that stores placeholders for trimmed events.
     pub(super) placeholder_bytes: usize,
 }
 
@@ -44,7 +45,7 @@ pub(in crate::cli::tool) enum InputError {
     Disk(#[from] sierradb_io::DiskError),
 }
 
-/// Events that are stored together or not at all: those of one transaction, or a single one.
+/// Events that are stored atomically: either all events of one transaction, or a single event.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in crate::cli::tool) struct Append {
     /// The events: at least one, all with the same partition key.
@@ -52,7 +53,7 @@ pub(in crate::cli::tool) struct Append {
     pub(in crate::cli::tool) bytes: usize,
 }
 
-/// Appends in the order of the file.
+/// A batch of appends, in the order of the input file.
 #[derive(Debug, Default)]
 pub(in crate::cli::tool) struct Batch {
     pub(in crate::cli::tool) appends: Vec<Append>,
@@ -99,7 +100,7 @@ pub(super) async fn gather(
 struct Gatherer {
     rules: Rules,
     warnings: Warnings,
-    /// The partition key of the previous line, before any conversion.
+    /// The partition key of the previous input line, before any conversion by `--rekey`.
     last_key: Uuid,
     /// The current transaction, which later lines may extend.
     open: Option<Append>,
@@ -157,12 +158,13 @@ impl Gatherer {
         !self.batch.is_full() || self.send().await
     }
 
-    /// Parses one object. Returns `None` for an erasure notice, because the server writes its own when the import
-    /// erases the events.
+    /// Parses one JSON object. Returns `None` for an erasure notice, which is not imported: the server appends new
+    /// notices when the import erases the events.
     fn parse(&mut self, found: &RawObject) -> Result<Option<Line>, String> {
         let RawObject { line, nth, text } = found;
         let Rules { name, keys, .. } = &mut self.rules;
-        // By default, a file is identified by its first event, not by its name or path.
+        // Without `--source`, generated event ids depend on the text of the file's first event, not on the file's name
+        // or path.
         let source = name.get_or_insert_with(|| text.to_vec());
         let mut line = Line::parse(text, InputPosition { source, line: *line, nth: *nth }, keys)?;
         if line.is_in_notice_stream() {
@@ -170,8 +172,8 @@ impl Gatherer {
                 self.batch.notices += u64::from(line.has_notice_name());
                 return Ok(None);
             }
-            // A client appended this event to a notice stream. Its version cannot be kept, because the notices are
-            // skipped.
+            // This is a client's own event in a stream of erasure notices. Skipping the notices shifts that stream's
+            // versions, so this event cannot keep its version.
             line.version = None;
         }
         self.choose_key(&mut line)?;
@@ -221,7 +223,8 @@ impl Gatherer {
         Ok(())
     }
 
-    /// Converts the key of `line`. A conversion must not split a transaction.
+    /// Applies `--rekey` to the partition key of `line`. Fails if that would give the events of one transaction
+    /// different keys.
     fn choose_key(&mut self, line: &mut Line) -> Result<(), String> {
         let stream = &line.event.stream_id;
         let had_same_key = self.last_key == line.partition_key;

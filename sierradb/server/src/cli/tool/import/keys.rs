@@ -5,7 +5,8 @@ use uuid::Uuid;
 
 use crate::cli::tool::server_info::ServerInfo;
 
-/// The stream id prefixes of the Python backend. They are followed by the application's name and `}:`.
+/// The stream id prefixes that SierraDB's Python event sourcing backend uses. In a stream id, the application's name
+/// and `}:` follow the prefix.
 const PYTHON_STREAMS: [&str; 4] = ["events:{", "snapshots:{", "tracking:{", "dcb:{"];
 
 /// How an import chooses partition keys.
@@ -13,17 +14,19 @@ const PYTHON_STREAMS: [&str; 4] = ["events:{", "snapshots:{", "tracking:{", "dcb
 pub(in crate::cli::tool) struct Keys {
     /// The server's key rule, or the reason why it is unknown.
     pub(super) rule: Result<KeyRule, String>,
-    /// Whether to convert keys derived with the other key rule to the server's rule (`--rekey`).
+    /// Whether `--rekey` was given, which recomputes partition keys that were derived with a different key rule than
+    /// the server's.
     pub(super) converts: bool,
 }
 
 impl Keys {
-    /// A user who may not run `INFO` can still import events whose keys do not depend on the server's rule.
+    /// Reads the server's key rule from `INFO`. A failure is stored rather than returned, so that a user who may not
+    /// run `INFO` can still import events whose partition keys do not depend on that rule.
     pub(super) fn new(server: &ServerInfo, converts: bool) -> Self {
         Self { rule: server.field("key_rule").and_then(rule_named), converts }
     }
 
-    /// The key that the server gives `stream` by default.
+    /// Returns the default partition key of `stream` under the server's key rule.
     pub(super) fn default_of(&self, stream: &StreamId) -> Result<Uuid, String> {
         match &self.rule {
             Err(cause) if depends_on_rule(stream) => Err(format!(
@@ -33,7 +36,8 @@ impl Keys {
         }
     }
 
-    /// The key with which to store an event of `stream` that has `key` in the file.
+    /// Returns the partition key to store for an event whose key in the input is `key`. The two differ only with
+    /// `--rekey`.
     pub(super) fn converted(&self, stream: &StreamId, key: Uuid) -> Result<Uuid, String> {
         if self.converts && rule_of(stream, key).is_some() {
             return self.default_of(stream);
@@ -45,8 +49,8 @@ impl Keys {
     pub(super) fn warning(&self, stream: &StreamId, key: Uuid) -> Option<String> {
         let own = *self.rule.as_ref().ok()?;
         let other = rule_of(stream, key).filter(|rule| *rule != own)?;
-        // A dump does not show whether a key was a default or the choice of an application. `KEY 7` for `order-{7}` is a
-        // common choice, and an application that makes it would not find converted streams.
+        // A dump does not show whether a partition key was the default or was passed explicitly, so the advice covers
+        // both cases. Applications often pass `KEY 7` for `order-{7}`, and would not find that stream after `--rekey`.
         let remedy = match other {
             KeyRule::Braces => {
                 "If your applications name these keys, nothing needs to change. Otherwise, import into a database with \
@@ -76,7 +80,8 @@ fn depends_on_rule(stream: &StreamId) -> bool {
     KeyRule::Braces.text(stream.as_bytes()) != stream.as_bytes()
 }
 
-/// The rule that gives `stream` this key, if exactly one does and the key is not known to be an application's choice.
+/// Returns the key rule that derives `key` from the stream id. Returns `None` if neither or both rules do, or if the
+/// application is known to pass the key explicitly.
 fn rule_of(stream: &StreamId, key: Uuid) -> Option<KeyRule> {
     let mut rules = [KeyRule::WholeName, KeyRule::Braces].into_iter();
     let rule = depends_on_rule(stream)
@@ -84,8 +89,8 @@ fn rule_of(stream: &StreamId, key: Uuid) -> Option<KeyRule> {
     (rule != KeyRule::Braces || !is_of_python_backend(stream)).then_some(rule)
 }
 
-/// Returns whether `stream` belongs to the Python backend, which sends an explicit key in every request under both
-/// rules.
+/// Returns whether `stream` is named like a stream of the Python backend. That backend always sends an explicit
+/// partition key, whatever the server's key rule.
 fn is_of_python_backend(stream: &StreamId) -> bool {
     let rest = PYTHON_STREAMS.iter().find_map(|start| stream.as_str().strip_prefix(start));
     rest.and_then(|rest| rest.split_once('}')).is_some_and(|(_, after)| after.starts_with(':'))

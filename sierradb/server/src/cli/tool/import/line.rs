@@ -17,7 +17,7 @@ use crate::cli::tool::import::foreign;
 use crate::cli::tool::import::keys::Keys;
 use crate::cli::tool::time::{not_seconds, parse_time};
 
-/// The name of the events that stand in for trimmed ones.
+/// The event name of placeholders: empty events that an import stores in place of trimmed events.
 const PLACEHOLDER_NAME: &str = "sierradb.trimmed";
 
 /// The fields of a line that describes a trim.
@@ -48,7 +48,7 @@ pub(in crate::cli::tool) struct Line {
     /// Whether the event id was generated from the line's text and position.
     pub(in crate::cli::tool) has_made_id: bool,
     pub(in crate::cli::tool) event: AppendEvent,
-    /// Sorted and without duplicates, as the server returns them.
+    /// The event's tags, sorted and without duplicates, as the server returns them.
     pub(in crate::cli::tool) tags: Vec<Bytes>,
     pub(in crate::cli::tool) kind: Kind,
     /// Whether the event must follow the previous line in ordered reads, even across partitions.
@@ -123,7 +123,8 @@ impl Line {
         Ok(line)
     }
 
-    /// The empty event that occupies `version` of this line's stream until it is trimmed. Its id is the same in every import.
+    /// Returns an empty placeholder event that stands in for the trimmed event at `version` of this line's stream. Its
+    /// id is deterministic, so a repeated import does not store it twice.
     pub(super) fn placeholder(&self, version: u64) -> Self {
         let name = format!("{PLACEHOLDER_NAME}\0{}\0{version}", self.event.stream_id.as_str());
         let event_id = Some(event_id_of_write(self.partition_key, name.as_bytes(), 0));

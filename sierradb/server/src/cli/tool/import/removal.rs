@@ -1,7 +1,7 @@
-//! Trims the placeholders of an import, and erases the events that its file marks as erased.
+//! Trims the placeholder events of an import, and erases the events that the input marks as erased.
 //!
-//! Both happen after each batch, for all of its events that are stored, whether or not this import stored them. So a repeated
-//! import finishes what an interrupted one has left.
+//! Both steps run after each batch. They cover every stored event of the batch, even if an earlier import stored it, so
+//! repeating an interrupted import completes its trims and erasures.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -22,7 +22,7 @@ use crate::cli::tool::server_info::ServerInfo;
 use crate::cli::tool::verdict::stream_of;
 use crate::data::peer::{Peer, PeerError, REPLY_TIMEOUT};
 
-/// The reason that the server records for these erasures.
+/// The `REASON` that an import passes to `EERASE`.
 const REASON: &str = "sierradb import";
 
 /// Prints a line to the user.
@@ -48,20 +48,22 @@ pub(super) enum RemovalError {
 /// Stored events that have to be trimmed or erased.
 #[derive(Debug, Default)]
 pub(in crate::cli::tool) struct Removals {
-    /// The version after the last placeholder, by partition key and stream id.
+    /// The version to pass to `ETRIM BEFORE`, by partition key and stream id. It is one above the stream's last stored
+    /// placeholder.
     trims: BTreeMap<(Uuid, StreamId), u64>,
-    /// Partition keys and event ids.
+    /// The partition key and id of each event to erase.
     erasures: Vec<(Uuid, Uuid)>,
 }
 
-/// Erased events that remain ordinary empty events, because the server or the user cannot erase.
+/// The count of events that the input marks as erased but that remain ordinary empty events, because the server lacks
+/// `EERASE` or the user may not run it.
 #[derive(Debug, Clone)]
 pub(super) struct Unerased {
     events: usize,
     cause: PeerError,
 }
 
-/// Sends the trims and erasures, on a connection that it opens when the first one is due.
+/// Sends an import's `ETRIM` and `EERASE` commands, on a separate connection that is opened on first use.
 pub(super) struct Remover<'a> {
     io: &'a Io,
     server: &'a ServerArgs,
@@ -74,7 +76,7 @@ pub(super) struct Remover<'a> {
 }
 
 impl Removals {
-    /// Notes that the event of `line` is stored.
+    /// Queues the trim or erasure, if any, that `line` requires now that its event is stored.
     pub(in crate::cli::tool) fn add(&mut self, line: &Line) {
         match line.kind {
             Kind::Event => {}
@@ -114,7 +116,8 @@ impl<'a> Remover<'a> {
         }
     }
 
-    /// Runs before `appends` are stored. It makes sure that placeholders can be trimmed, and warns of feature flags.
+    /// Checks that `ETRIM` is available if `appends` contain placeholders, and warns if importing them will enable a
+    /// feature flag. Call this before storing `appends`.
     pub(super) async fn prepare(
         &mut self,
         appends: &[Append],
@@ -162,7 +165,8 @@ impl<'a> Remover<'a> {
 
     async fn erase(&mut self, events: Vec<(Uuid, Uuid)>, tell: Tell<'_>) -> Result<(), PeerError> {
         let events = self.not_erased(events, tell).await?;
-        // A command without a key covers many keys at once, but fails if two partitions have one of its ids.
+        // First try `EERASE` without a partition key, which covers many partitions in one request. It fails if an event
+        // id exists in two partitions; those requests are then repeated per partition key.
         let groups: Vec<_> = events.chunks(ERASE_IDS_MAX).collect();
         let commands: Vec<_> = groups.iter().map(|it| AnyCommand::EErase(erasure(it))).collect();
         let (mut by_key, mut commands_by_key) = (Vec::new(), Vec::new());
@@ -200,7 +204,8 @@ impl<'a> Remover<'a> {
         Ok(events)
     }
 
-    /// Earlier releases imported erased events without `EERASE`, so a user or a server without it gets only a warning.
+    /// Checks the reply to `EERASE`. If the command is unsupported or not permitted, the events are counted for a
+    /// warning instead of failing the import, because earlier releases could import such files without `EERASE`.
     fn check_erasure(&mut self, events: usize, reply: Reply) -> Result<(), PeerError> {
         match reply {
             Ok(_) => Ok(()),
@@ -245,7 +250,8 @@ impl<'a> Remover<'a> {
         Ok(replies)
     }
 
-    /// Pipelines the first of `commands`. A temporary error closes the connection, and leaves the later replies unread.
+    /// Pipelines up to `IMPORT_WINDOW` of `commands`, and adds their replies to `replies`. A transient error closes the
+    /// connection without reading the remaining replies.
     async fn send(
         &mut self,
         commands: &[AnyCommand],

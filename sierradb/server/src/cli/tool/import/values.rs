@@ -29,8 +29,8 @@ struct Open {
     depth: u64,
     is_in_text: bool,
     is_escaped: bool,
-    /// The offset after which the next line break triggers a check that the text is still a valid JSON prefix. It grows
-    /// with the text, to find a missing brace early at little cost.
+    /// At the first line break after this offset, the text is checked to still be a valid JSON prefix. The offset
+    /// doubles after each check, so a missing brace is found early at little cost.
     next_try: usize,
 }
 
@@ -92,7 +92,7 @@ impl Values {
                 Some(b'\n') => (self.line, self.nth) = (self.line + 1, 0),
                 Some(b'[') if self.array.is_none() => self.array = Some(self.line),
                 Some(b']') if self.array.is_some() => self.array = None,
-                // The last three bytes are the UTF-8 byte order mark, which can also appear in the middle of
+                // 0xEF, 0xBB and 0xBF form the UTF-8 byte order mark, which can also appear in the middle of
                 // concatenated files.
                 Some(b' ' | b'\t' | b'\r' | b',' | 0xEF | 0xBB | 0xBF) => {}
                 Some(_) => match self.no_object(passed, is_end) {

@@ -1,4 +1,4 @@
-//! Warns about lines that are valid but probably not what their user meant. Each warning is given once.
+//! Warns about import lines that are valid but are probably mistakes. Each kind of warning is printed once.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,7 +29,8 @@ enum Subject {
 pub(super) struct Warnings {
     versions: Versions,
     given: BTreeSet<Subject>,
-    /// The version and the timestamp in the last line of each stream, by a hash of its key and id.
+    /// The version and timestamp of each stream's most recent input line, keyed by a hash of the stream's partition key
+    /// and id.
     last: BTreeMap<u64, (Option<u64>, Option<u64>)>,
 }
 
@@ -38,7 +39,7 @@ impl Warnings {
         Self { versions, given: BTreeSet::new(), last: BTreeMap::new() }
     }
 
-    /// Adds the new warnings about `line` to `out`. `text` is the line as it stands in the file.
+    /// Adds warnings about `line` to `out`, except for kinds that were already given. `text` is the line's raw JSON.
     pub(super) fn check(&mut self, line: &Line, text: &[u8], keys: &Keys, out: &mut Vec<String>) {
         for subject in [Subject::Key, Subject::HashedId, Subject::Falling, Subject::Escapes] {
             let warning = match subject {

@@ -3,7 +3,7 @@ use crate::services::groups::cursor::Batch;
 
 const ID: Uuid = Uuid::from_u128(7);
 
-/// A leader's state and its stream of notes.
+/// A test fixture with a leader's in-memory progress and the records that it has saved.
 struct Log {
     progress: Progress,
     notes: Vec<Vec<u8>>,
@@ -27,7 +27,7 @@ impl Log {
         self.change(|it| it.park(&batch, &format!("s{sequence}"), 0, sequence, String::new()));
     }
 
-    /// Writes one item per note.
+    /// Saves all changes, with each item in a separate record.
     fn save(&mut self) {
         let save = self.progress.begin_save(0, 4).unwrap();
         self.notes.extend(save.payloads.clone());

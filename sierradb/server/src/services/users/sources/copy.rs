@@ -1,8 +1,8 @@
-//! Keeps the users file as a copy of the shared users, and finds the differences that an edit of it makes.
+//! Writes the shared users to the local users file, and computes how an edited file differs from them.
 //!
 //! Invariants:
 //! - Users that exist only in the file are never dropped without a backup in `users.acl.local`.
-//! - A node that restricts `default` keeps its own line for it if the shared users have none.
+//! - A node that restricts the `default` user keeps that restriction if the shared users do not define `default`.
 
 use std::sync::Arc;
 
@@ -23,7 +23,8 @@ impl Sources {
         stored: &Document,
     ) -> Difference {
         let (mut wanted, all) = (stored.own_lines(), stored.table());
-        // A node ignores the absence of `default`, so its removal is written as the user that takes its place.
+        // Other nodes would ignore a removal of `default`, so encode the removal as a reset to the built-in `default`
+        // user.
         if shared.contains_key(DEFAULT_USER) && !all.contains_key(DEFAULT_USER) {
             wanted.insert(DEFAULT_USER.to_owned(), self.first_default().line());
         }
@@ -50,7 +51,8 @@ impl Sources {
     ) -> Result<Changed, UsersError> {
         let is_planned = planned.is_some();
         let base = planned.unwrap_or_else(|| known.clone());
-        // Before the users were shared, a new node copied the stored users of its peer too.
+        // Drop users that were copied from a peer before sharing began. Those copies include the peer's stored users,
+        // which the shared users now replace.
         let keeps_copies =
             known.stamp.is_some() || marker::NEW.exists(&self.io, &self.dir).await.unwrap_or(false);
         let stored = self.with_shared(base, shared, keeps_copies)?;
@@ -102,8 +104,8 @@ impl Sources {
         // A planned change has already read the file and includes its edits.
         if let Some(text) = old.as_ref().filter(|text| !is_planned && !is_blank(text)) {
             match self.parse(text, known) {
-                // Somebody may have edited the file, and not have sent ACL LOAD yet. Only the stamp proves that: a file
-                // without one may be the first file, which failed writes have left behind.
+                // Preserve manual edits that `ACL LOAD` has not loaded yet. This requires a matching stamp: an
+                // unstamped file may just be the original file, still in place because writes failed.
                 Ok(mut found) if known.is_exact_copy() && found.stamp == known.stamp => {
                     found.repeat_change(known, stored);
                     content = found;
@@ -135,7 +137,7 @@ fn has_own_users(found: &Document, known: &Document, stored: &Document) -> bool 
     !is_older_copy && !lines.is_empty() && lines != shared
 }
 
-/// How much the user `default` restricts clients without a login.
+/// Ranks how strictly the `default` user limits anonymous clients: 0 for full access, 1 for limited access, 2 for none.
 fn strictness(default: &User) -> u8 {
     match default.is_open() {
         true => u8::from(!default.is_unlimited()),

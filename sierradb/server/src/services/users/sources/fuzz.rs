@@ -11,7 +11,7 @@ use crate::services::users::document::Document;
 use crate::services::users::file;
 use crate::services::users::fuzz::{describe, may_hash_slowly};
 
-/// The users that a server starts with, and one change.
+/// A fuzz input: a server's initial users, and one ACL change to apply.
 #[derive(Debug, Clone, Copy)]
 pub struct UsersInput<'a> {
     /// The content of the users file.
@@ -24,12 +24,12 @@ pub struct UsersInput<'a> {
     pub password: Option<&'a str>,
 }
 
-/// Starts with the users of `input` and makes its change. Returns whether the file is accepted. `dir` must be an empty
-/// directory.
+/// Loads the users of `input` as at startup, and applies `input.change`. Returns whether the users file was accepted.
+/// `dir` must be an empty directory.
 ///
 /// # Panics
-/// If the disk fails, a byte order mark or CRLF changes the result, a rejected change alters the file, an accepted change
-/// affects other users or is lost in a restart, or losing the file opens the server.
+/// Panics if the disk fails, a byte order mark or CRLF changes the result, a rejected change alters the file, an
+/// accepted change affects other users or is lost in a restart, or losing the file gives anonymous clients full access.
 pub async fn check_users_file(io: &Io, dir: &Path, input: UsersInput<'_>) -> bool {
     let UsersInput { file, change, users, password } = input;
     if [file, change.as_bytes(), users.as_bytes()].into_iter().any(may_hash_slowly) {
@@ -75,7 +75,8 @@ async fn start(sources: &Sources, file: &[u8]) -> Result<Document, String> {
     sources.read_first().await.map(|(stored, _)| stored).map_err(|error| error.to_string())
 }
 
-/// Makes a change, checks what it has done to the file, and returns the users that are stored afterwards.
+/// Applies an ACL change, checks that it is persisted and affects only the named users, and returns the resulting users
+/// file.
 async fn check_change(sources: &Sources, before: Document, change: &str) -> Document {
     let (verb, rest) = change.split_once(' ').unwrap_or((change, ""));
     let mut words = rest.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes()));
@@ -118,7 +119,7 @@ async fn check_change(sources: &Sources, before: Document, change: &str) -> Docu
     after
 }
 
-/// The text that would be written, and all users.
+/// Returns a document's file text and a description of each user, for comparing documents.
 fn contents(document: &Document) -> (Option<String>, Vec<String>) {
     (document.text().ok(), document.users().map(|user| describe(user)).collect())
 }

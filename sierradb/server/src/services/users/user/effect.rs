@@ -1,6 +1,6 @@
-//! Finds the rules of `ACL SETUSER` that would not do what they seem to do.
+//! Detects `ACL SETUSER` rules that would silently have no effect.
 //!
-//! Stored lines are not checked: those of older versions and of Redis must still load.
+//! Stored ACL lines are not checked, because files from older releases and from Redis must still load.
 
 use bytes::Bytes;
 use sierradb_protocol::command::Entry;
@@ -31,7 +31,8 @@ impl User {
         }
     }
 
-    /// Patterns only add streams. A pattern inside a wider one is most likely meant to narrow the user.
+    /// Refuses a stream pattern that an existing wider pattern already covers. It was probably meant to restrict the
+    /// user, but patterns only add access.
     fn require_new_streams(
         &self,
         new: &StreamRule,
@@ -46,7 +47,8 @@ impl User {
         };
         for wider in self.streams.iter().filter(|wider| wider.includes(new)) {
             let (earlier, later) = (patterns(earlier), patterns(later));
-            // A request that names the wider pattern itself is only redundant, unless it goes on to restrict it.
+            // Accept the redundant pattern if the same request also contains the wider pattern, unless it follows that
+            // pattern and looks like an attempt to restrict it.
             let is_named = earlier.iter().chain(&later).any(|it| it.glob == wider.glob);
             let restricts = wider.glob == "*" || new.only.is_some();
             if !is_named || (restricts && wider.only.is_none() && earlier.contains(wider)) {

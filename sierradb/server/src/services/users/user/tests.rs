@@ -74,7 +74,7 @@ fn revoking_read_revokes_subscriptions_but_granting_it_does_not_grant_them() {
     assert_eq!(allowed("+@all -@read +@read"), [true; 5]);
 }
 
-/// The result of `ACL SETUSER` with `rules` for a user that has `stored`.
+/// Applies `rules`, as `ACL SETUSER` would, to a user defined by the rules in `stored`.
 fn requested(stored: &str, rules: &str) -> Result<(), String> {
     let mut user = user(stored);
     let rules: Vec<Bytes> = rules.split(' ').map(|rule| rule.to_owned().into()).collect();
