@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn occurrences_are_counted_at_any_offset() {
+    fn byte_search_counts_matches_at_any_offset() {
         assert_eq!(occurrences(b"xSimDiskSimDisk", b"SimDisk"), 2);
         assert_eq!(occurrences(b"SimDis", b"SimDisk"), 0);
     }

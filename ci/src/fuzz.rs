@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_failing_target_does_not_stop_the_others() {
+    fn remaining_fuzz_targets_still_run_after_a_target_fails() {
         let (names, mut ran) = (["a", "b", "c"].map(str::to_owned), Vec::new());
         let outcome = run_each(names.iter(), |name| {
             ran.push(name.to_owned());

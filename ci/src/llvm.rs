@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn versions_of_rustc_and_the_tools_are_parsed() {
+    fn llvm_major_version_is_parsed_from_rustc_and_llvm_tool_output() {
         assert_eq!(llvm_major("release: 1.95.0\nLLVM version: 22.1.2\n"), Some(22));
         assert_eq!(llvm_major("Debian LLVM version 14.0.6\n  Optimized build.\n"), Some(14));
         assert_eq!(llvm_major("unknown option"), None);

@@ -300,14 +300,14 @@ mod tests {
     }
 
     #[test]
-    fn the_input_determines_the_trace() {
+    fn fuzz_script_trace_is_identical_for_equal_inputs_and_differs_otherwise() {
         let trace = |seed| play(&script(seed)).trace_hash();
         assert_eq!(trace(1), trace(1));
         assert_ne!(trace(1), trace(2));
     }
 
     #[test]
-    fn random_scripts_reach_sealing_torn_tails_and_index_rebuilds() {
+    fn random_scripts_exercise_segment_sealing_torn_write_recovery_and_index_rebuilds() {
         let hosts: Vec<_> = (0..60).map(|seed| play(&script(seed))).collect();
         for mark in ["segment.sealed", "recovery.torn_tail_zeroed", "recovery.index_rebuilt"] {
             let hits: u64 = hosts.iter().map(|host| host.mark_hits(mark)).sum();

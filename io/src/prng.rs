@@ -69,14 +69,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_sequence_of_a_seed_never_changes() {
+    fn prng_output_for_a_fixed_seed_matches_the_pinned_values() {
         let mut prng = Prng::new(7);
         let drawn: Vec<u64> = (0..3).map(|_| prng.next_u64()).collect();
         assert_eq!(drawn, PINNED, "repros of older releases depend on these numbers");
     }
 
     #[test]
-    fn draws_handle_empty_small_and_full_ranges() {
+    fn bounded_random_numbers_support_empty_small_and_full_ranges() {
         let mut prng = Prng::new(1);
         assert_eq!(prng.below(0), 0);
         assert_eq!(prng.below(1), 0);

@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn half_of_the_budget_is_reserved_for_waiting_tasks() {
+    fn try_take_can_use_only_half_of_the_budget_and_take_can_use_the_rest() {
         let budget = budget(64 << 20);
         let open = budget.try_take(32 << 20).unwrap();
         assert!(budget.try_take(1).is_none() && budget.is_short());
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn an_allowance_grows_within_the_budget_and_releases_unused_leases() {
+    fn reply_buffer_allowance_reserves_memory_on_demand_and_releases_it_on_shrink() {
         let budget = budget(2 << 20);
         let mut allowance = Allowance::new(budget.clone());
         assert!(allowance.covers(limits::OWN_OUTPUT_BYTES - 1));

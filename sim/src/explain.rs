@@ -171,7 +171,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn events_are_chosen_by_the_checker() {
+    fn explanation_shows_faults_and_recent_events_relevant_to_the_failed_checker() {
         let start = [("world", "fault.kill"), ("c2", "backup.exit")];
         let appends = [("c1", "op.append"), ("n1", "bucket.synced")].repeat(50);
         let events: Vec<Event> = start

@@ -39,7 +39,7 @@ fn report(edits: &[(&str, &str)]) -> Vec<String> {
 }
 
 #[test]
-fn a_new_variant_of_an_exhaustive_enum_fails() {
+fn adding_a_variant_to_an_exhaustive_enum_is_a_breaking_change() {
     assert_eq!(
         report(&[("Busy,", "Busy, Late,")]),
         [
@@ -69,7 +69,7 @@ fn each_kind_of_breaking_change_is_reported() {
 }
 
 #[test]
-fn additions_moves_and_renamed_parameters_pass() {
+fn additions_moves_and_renamed_parameters_are_not_breaking_changes() {
     let edits = [
         ("codes", "elsewhere"),
         ("unnamed", "moved"),

@@ -194,7 +194,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_write_checks_its_own_new_tag() {
+    fn each_generated_ewrite_has_a_new_tag_and_a_check_for_that_tag() {
         let mut requests = Registrations::new(&write_line(GAP, GAP, 1));
         for count in [1, 2] {
             let (id, payload) = (format!("{:016x}", mix(count)), "x".repeat(PAYLOAD_BYTES));

@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_stream_is_about_ten_times_as_popular_as_the_tenth() {
+    fn zipf_sampling_picks_the_first_stream_about_ten_times_as_often_as_the_tenth() {
         let mut cycles = cycles();
         let draws = Vec::from_iter((0..20_000).map(|_| cycles.draw()));
         let [first, tenth] = [0, 9].map(|rank| draws.iter().filter(|it| **it == rank).count());
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn each_append_expects_the_version_of_the_one_before() {
+    fn generated_appends_to_a_stream_have_consecutive_expected_versions() {
         let mut cycles = cycles();
         cycles.hold(3, Some(42));
         for version in [9, 10] {

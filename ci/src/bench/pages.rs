@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_page_gives_its_cursor_only_if_more_events_follow() {
+    fn read_page_returns_a_cursor_only_if_more_events_follow() {
         let read = |reply: &str| read_page(&mut reply.as_bytes(), &mut Replies::default());
         let page =
             |more| format!("%3\r\n+cursor\r\n+AQ\r\n+has_more\r\n{more}\r\n+events\r\n*0\r\n");

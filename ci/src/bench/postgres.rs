@@ -252,7 +252,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_load_is_not_timed() {
+    fn pgbench_log_parser_excludes_the_first_transaction_from_timing() {
         let sample = parse_log(
             "0 1 900000 0 7 750000\n0 2 250000 0 8 0\n0 3 250000 0 8 250000\n",
             Duration::ZERO,
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn the_warm_up_is_counted_but_not_timed() {
+    fn warm_up_transactions_are_included_in_the_request_count_but_not_the_rate() {
         let log = "0 1 9 0 7 0\n0 2 9 0 8 0\n0 3 9 0 8 500000\n";
         let sample = parse_log(log, Duration::from_secs(1)).unwrap();
         assert_eq!((sample.rate, sample.requests), (2.0, 3));

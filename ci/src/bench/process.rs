@@ -161,7 +161,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_clean_shutdown_must_end_with_exit_code_0() {
+    fn graceful_stop_fails_unless_the_process_exits_with_code_0() {
         // `sleep` does not handle SIGTERM, so the signal ends it.
         let stop = |end| Process::spawn(Command::new("sleep").arg("60")).unwrap().stop(end);
         assert!(matches!(stop(End::Polite), Err(Failure::Shutdown { .. })));

@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_rate_and_the_percentiles_are_parsed() {
+    fn throughput_and_latency_percentiles_are_parsed_from_the_csv_output() {
         let head = "\"test\",\"rps\",\"avg_latency_ms\"\n";
         let line =
             r#""XRANGE __rand_int__ - +","51200.00","0.3","0.1","0.250","0.4","2.000","9.0""#;

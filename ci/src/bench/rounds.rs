@@ -162,7 +162,7 @@ mod tests {
     use crate::bench::rows::Group;
 
     #[test]
-    fn a_turn_without_replies_fails_the_run() {
+    fn benchmark_fails_if_a_server_sends_no_replies_in_a_round() {
         let silent = Round { sample: Sample::default(), cpu_micros: 0.0 };
         let sides = [("peer".to_owned(), ())];
         let compared = Compared::in_turns(Group::Appends.rows()[0], 1, sides, |(), _| Ok(silent));
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn sides_rotate_and_ratios_refer_to_the_fastest_peer() {
+    fn comparison_rotates_server_order_and_reports_ratios_against_the_fastest_peer() {
         let sides = [("ours", 60.0), ("fast", 40.0), ("slow", 20.0)];
         let sides = sides.map(|(name, rate)| (name.to_owned(), rate));
         let mut order = Vec::new();

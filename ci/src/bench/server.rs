@@ -240,7 +240,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_value_of_a_setting_is_the_last_one_in_the_reply() {
+    fn last_value_returns_the_final_element_of_an_array_or_map_reply() {
         let read = |reply: &str| last_value(&mut reply.as_bytes());
         assert_eq!(read("*2\r\n$1\r\nk\r\n$2\r\n42\r\n").unwrap(), "42");
         assert_eq!(read("%1\r\n+k\r\n:42\r\n").unwrap(), "42");

@@ -89,13 +89,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_is_a_number_with_twelve_digits() {
+    fn stream_names_are_numbers_padded_to_twelve_digits() {
         let mut requests = Requests::new(Kind::Redis, Question::Head, 100, Order::InTurn);
         assert_eq!(requests.request(142, 0), encode(Kind::Redis, Question::Head, "000000000042"));
     }
 
     #[test]
-    fn a_spread_sample_has_no_neighbours() {
+    fn spread_order_samples_streams_that_are_more_than_a_disk_page_apart() {
         for count in [10_000, 100_000] {
             let mut sample = Vec::from_iter((0..=count / 100).map(|sent| sent * STRIDE % count));
             sample.sort_unstable();

@@ -56,7 +56,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stream_has_each_payment_once_and_in_order() {
+    fn stream_check_rejects_missing_duplicated_or_reordered_payments() {
         let made = payments(&[1, 2, 3]);
         assert_eq!(fault_of_stream(&made, &made), None);
         for wrong in [&[1, 2][..], &[1, 2, 2, 3], &[1, 3, 2], &[1, 2, 3, 3], &[]] {
@@ -65,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn balances_count_each_payment_once_and_in_order() {
+    fn balance_check_rejects_missing_repeated_or_wrong_balances() {
         let made = payments(&[1, 2, 3]);
         assert_eq!(fault_of_balances(&[vec![1, 3, 6]], &made), None);
         for wrong in [&[1, 3][..], &[1, 3, 3, 6], &[1, 3, 5], &[1, 3, 6, 9], &[3, 6], &[]] {
@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restarted_program_may_repeat_balances_but_not_skip_any() {
+    fn balance_check_allows_repeats_but_not_gaps_after_a_program_restart() {
         let made = payments(&[1, 2, 3]);
         for right in [[vec![1, 3], vec![6]], [vec![1, 3], vec![3, 6]], [vec![], vec![1, 3, 6]]] {
             assert_eq!(fault_of_balances(&right, &made), None);

@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_lines_of_measured_files_are_kept() {
+    fn lcov_parser_skips_files_that_are_excluded_from_coverage() {
         let lcov = "SF:/repo/sierradb/core/src/a.rs\nFNF:2\nDA:1,7\nDA:2,0\nDA:4,0\nDA:5,10\nDA:9,0\nLF:5\nend_of_record\n\
             SF:/repo/sim/src/main.rs\nDA:1,0\nend_of_record\n\
             SF:/repo/sierradb/server/src/cli/flags.rs\nDA:1,0\nend_of_record\n\
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn an_exclusion_matches_whole_names_only() {
+    fn coverage_exclusions_match_whole_path_components() {
         assert!(!counts(Path::new("sierradb/server/src/cli/tool/ping.rs")));
         assert!(!counts(Path::new("sierradb/server/src/serve/conn/tls.rs")));
         assert!(counts(Path::new("sierradb/server/src/base/clients.rs")));
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn every_listed_path_exists() {
+    fn every_path_in_the_coverage_include_and_exclude_lists_exists() {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
         for path in MEASURED.iter().chain(EXCLUDED) {
             assert!(root.join(path).exists(), "{path}");

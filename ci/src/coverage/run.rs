@@ -142,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_failing_seed_is_an_error_and_a_missed_mark_is_not() {
+    fn simulator_log_check_rejects_failed_seeds_but_allows_missed_coverage_marks() {
         assert!(is_clean("run      lane disk  9 ok  0 failed\nMISSED   segment.roll\n"));
         assert!(!is_clean("run      lane disk  8 ok  1 failed\nFAIL     seed 0x5  acked/lost\n"));
         assert!(!is_clean(""));

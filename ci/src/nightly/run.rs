@@ -167,7 +167,7 @@ fn write(path: &Path, text: &str) -> Result<(), Failure> {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn the_workflow_saves_failing_seeds_after_a_failed_search() {
+    fn nightly_workflow_caches_failing_seeds_even_if_the_job_fails() {
         let workflow = include_str!("../../../.github/workflows/nightly.yml");
         let steps: Vec<&str> = workflow.split("\n      - ").collect();
         let position = |text| steps.iter().position(|step| step.contains(text)).unwrap();

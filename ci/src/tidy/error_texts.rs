@@ -144,13 +144,13 @@ mod tests {
     }
 
     #[test]
-    fn a_text_may_be_cut_short_only_after_a_colon() {
+    fn documented_error_message_may_be_truncated_only_after_a_colon() {
         assert!(found("`INVALIDARG bad event id '<v>': …`").is_empty());
         assert_eq!(found("`ERR bad …`, `ERR wrong event id '<v>': …`").len(), 2);
     }
 
     #[test]
-    fn stale_documented_text_is_reported_outside_the_exempt_section() {
+    fn documented_error_missing_from_the_code_is_reported_unless_its_section_is_exempt() {
         let good = "`INVALIDARG bad event id 'x': expected a UUID`\n";
         assert!(found(&format!("{OTHER_SOURCES}\n`ERR other`\n## Errors\n{good}")).is_empty());
         assert_eq!(found(&format!("`ERR old text`\n{OTHER_SOURCES}\n{good}")).len(), 1);
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn only_placeholders_match_arbitrary_text() {
+    fn error_format_matching_treats_only_placeholders_as_wildcards() {
         assert!(fits("a {x} b {}", "a 'q' b c"));
         assert!(!fits("{x}{}", "a"));
         assert!(fits("plain", "plain"));

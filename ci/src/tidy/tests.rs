@@ -91,7 +91,7 @@ fn all_violations_of_one_repository_are_reported_together() {
 }
 
 #[test]
-fn a_repository_that_keeps_the_rules_has_no_findings() {
+fn tidy_reports_nothing_for_a_repository_without_violations() {
     let map =
         "See `io/src/good.rs`.\nLayers of `sierradb/core/src/`:\n```text\nlow a\nhigh b\n```\n";
     let good = "//! Doc with an un\u{62}ounded word and select! { }.\nuse crate::message::{raft::A, b};\n\

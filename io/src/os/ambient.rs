@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn streams_repeat_by_key_and_differ_by_component_key_and_root() {
+    fn random_streams_are_determined_by_root_seed_component_and_key() {
         let draw = |e: &OsEntropy, c, k| e.stream(c, k).next_u64();
         let (one, other) = (OsEntropy { root: 1 }, OsEntropy { root: 2 });
         assert_eq!(draw(&one, "a", 7), draw(&one, "a", 7));
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn secrets_fill_every_byte() {
+    fn fill_secret_randomizes_buffers_longer_than_256_bytes() {
         let (mut first, mut second) = ([0; 300], [0; 300]); // getrandom may stop after 256 bytes
         OsEntropy::new().fill_secret(&mut first);
         OsEntropy::new().fill_secret(&mut second);
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn sleeping_never_ends_early_wherever_it_is_polled() {
+    fn sleep_waits_until_the_deadline_on_runtimes_with_and_without_timers() {
         let clock = clock();
         let nap = |clock: &OsClock| clock.now() + Duration::from_millis(3);
         // Sleep on a helper thread whose runtime has its own timer driver.

@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn jobs_run_on_the_second_thread_unless_its_slots_are_full() {
+    fn jobs_run_on_the_compute_thread_unless_its_queue_is_full() {
         let beside = Beside::default();
         assert_eq!(block_on(thread_of_work(&beside)), Some("scans".to_owned()));
         let (go, wait) = sync_channel::<()>(0);
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn a_panic_propagates_to_the_caller_and_frees_the_slot() {
+    fn panicking_job_propagates_the_panic_to_the_caller_and_frees_its_queue_slot() {
         let beside = Beside::default();
         for _ in 0..=WORK_MAX {
             let panics = || block_on(beside.run(Box::pin(async { panic!("no event") })));

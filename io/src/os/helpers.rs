@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_queue_makes_the_task_wait_and_not_its_thread() {
+    fn full_job_queue_suspends_the_calling_task_without_blocking_its_thread() {
         let pool = Arc::new(pool(1));
         let (release, blocked) = mpsc::sync_channel::<()>(1);
         runtime().block_on(async {

@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_disk_counts_as_fast_after_many_consecutive_fast_polls() {
+    fn slow_disk_flag_is_cleared_after_many_consecutive_fast_polls() {
         let calm = usize::try_from(CALM_TURNS).unwrap();
         let turns = |fast: usize| [vec![2 * BORNE], vec![FAST; fast]].concat();
         assert!(slow_after(&turns(calm - 1)));

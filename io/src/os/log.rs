@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stalled_pipe_delays_one_line_and_dropped_lines_are_reported() {
+    fn logging_to_a_stalled_pipe_drops_lines_and_later_reports_their_count() {
         let (mut reader, mut log) = piped();
         let begun = Instant::now();
         let line = [b'x'; 1023].as_slice();

@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reused_inode_starts_clean() {
+    fn forget_removes_only_the_given_inode_from_the_poisoned_set() {
         let set = PoisonSet::default();
         assert!(!set.contains((1, 2)));
         set.insert((1, 2));

@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stream_is_independent_of_draws_from_other_streams() {
+    fn random_stream_is_unaffected_by_the_use_of_other_streams() {
         let quiet = SimEntropy::new(7, 1, 1).stream("writer", 3).next_u64();
         let busy = SimEntropy::new(7, 1, 1);
         busy.stream("reader", 3).next_u64();

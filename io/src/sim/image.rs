@@ -146,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn zeros_allocate_no_pages() {
+    fn writing_zeros_to_a_sparse_file_image_allocates_no_pages() {
         let mut image = Image::default();
         image.set_len(16 << 20);
         image.zero(0, 16 << 20);

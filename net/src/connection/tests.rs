@@ -168,7 +168,7 @@ fn a_buffering_stream_is_flushed_until_it_is_empty() {
 }
 
 #[test]
-fn unsent_replies_stop_the_reading_until_the_client_reads() {
+fn connection_stops_reading_requests_while_unsent_replies_exceed_the_budget() {
     let (mut connection, stream) = connection();
     stream.0.lock().unwrap().window = 10;
     receive(&stream, b"PING\r\n");
@@ -181,7 +181,7 @@ fn unsent_replies_stop_the_reading_until_the_client_reads() {
 }
 
 #[test]
-fn with_reading_off_a_turn_returns_drained_after_the_last_reply() {
+fn connection_with_reading_disabled_reports_drained_after_writing_its_last_reply() {
     let (mut connection, stream) = connection();
     receive(&stream, b"PING\r\n");
     assert_eq!(turn(&mut connection, Reading::Off), Poll::Pending);
@@ -191,7 +191,7 @@ fn with_reading_off_a_turn_returns_drained_after_the_last_reply() {
 }
 
 #[test]
-fn a_push_wakes_an_idle_connection() {
+fn idle_connection_sends_a_newly_queued_push_message() {
     let (mut connection, stream) = connection();
     let sender = connection.outgoing().push_sender();
     let received = wait(async {
@@ -227,7 +227,7 @@ fn flush_writes_all_output_without_reading() {
 }
 
 #[test]
-fn the_read_size_adapts_to_the_traffic() {
+fn socket_read_size_grows_after_full_reads_and_shrinks_after_small_reads() {
     let (mut connection, stream) = connection();
     for _ in 0..10 {
         let len = connection.chunk;
@@ -250,7 +250,7 @@ fn the_read_size_adapts_to_the_traffic() {
 }
 
 #[test]
-fn short_bursts_need_no_large_buffer() {
+fn socket_read_size_stays_at_the_minimum_for_small_packets() {
     let (mut connection, stream) = connection();
     let mut in_work = Vec::new();
     for _ in 0..100 {
@@ -267,7 +267,7 @@ fn short_bursts_need_no_large_buffer() {
 }
 
 #[test]
-fn a_pipeline_is_read_at_once_and_a_quiet_connection_holds_no_buffer() {
+fn pipelined_requests_are_received_in_one_read_and_the_buffer_is_then_freed() {
     let (mut connection, stream) = connection();
     assert_eq!(turn(&mut connection, Reading::On), Poll::Pending);
     assert_eq!(connection.decoder().input().capacity(), 0);

@@ -164,7 +164,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_listener_on_all_interfaces_has_the_loopback_address() {
+    fn loopback_address_is_reported_for_loopback_and_wildcard_listeners() {
         let (io, (tell, told)) = (Io::os(), oneshot::channel());
         let body = async move {
             let loopback = IpAddr::from([127, 0, 0, 1]);

@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn introductions_round_trip_and_malformed_ones_are_rejected() {
+    fn peer_address_announcement_round_trips_and_malformed_input_is_rejected() {
         let all = |port: u16| SocketAddr::from(([0; 4], port));
         let from = "::ffff:10.0.0.7".parse().ok();
         let address = address_of(from, all(9191)).unwrap();

@@ -389,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn a_link_is_taken_over_only_from_a_refused_process() {
+    fn process_with_the_same_node_id_replaces_a_peer_only_after_that_peer_is_refused() {
         let mut state = LinkTable::default();
         let before = state.enter(OWN, hello(2, 20), way(OWN)).ticket().unwrap().epoch;
         assert!(
@@ -416,7 +416,7 @@ mod tests {
     }
 
     #[test]
-    fn a_process_waiting_for_a_node_id_does_not_displace_its_holder() {
+    fn process_waiting_for_a_node_id_does_not_replace_the_connected_member() {
         let mut state = LinkTable::default();
         let (member, waiting) = (hello(2, 20), Hello { is_waiting: true, ..hello(2, 21) });
         let first = state.enter(OWN, waiting, way(NodeId(2))).ticket().unwrap();
@@ -427,7 +427,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_for_a_slow_peer_are_limited_in_bytes() {
+    fn peer_send_queue_rejects_frames_once_its_byte_limit_is_reached() {
         let (mut state, peer) = (LinkTable::default(), NodeId(2));
         let epoch = state.enter(OWN, hello(2, 20), way(OWN)).ticket().unwrap().epoch;
         let frame = Bytes::from(vec![0; MAX_LINK_FRAME_BYTES]);

@@ -69,7 +69,7 @@ fn let_talk(last_byte: u8, begin: Begin) {
 }
 
 #[test]
-fn links_over_tcp_keep_their_contract() {
+fn tcp_transport_passes_the_cluster_link_conformance_test() {
     let_talk(1, by_tcp);
 }
 
@@ -98,14 +98,14 @@ async fn with_secrets(
 
 #[cfg(feature = "libp2p")]
 #[test]
-fn links_over_libp2p_keep_their_contract() {
+fn libp2p_transport_passes_the_cluster_link_conformance_test() {
     let_talk(1, by_libp2p);
 }
 
 /// A connection from 127.0.0.1 to 127.0.0.2 has two different IP addresses, so it stays encrypted.
 #[cfg(feature = "libp2p")]
 #[test]
-fn encrypted_links_keep_their_contract() {
+fn encrypted_transport_passes_the_cluster_link_conformance_test() {
     let_talk(2, by_libp2p);
 }
 
@@ -306,7 +306,7 @@ fn a_duplicate_node_id_is_refused_until_the_first_process_exits() {
 }
 
 #[test]
-fn late_bytes_from_a_dead_process_do_not_mark_its_restart_as_a_duplicate() {
+fn restarted_node_is_not_reported_as_a_duplicate_while_its_old_connection_has_data() {
     run_with(1, SimConfig::default(), |world| async move {
         let io = world.boot();
         let judge = by_tcp(io.clone(), at(1), options(1)).await;
@@ -342,7 +342,7 @@ impl Wires for Deaf {
 }
 
 #[test]
-fn the_process_at_the_known_address_wins_over_a_copy_that_dials_first() {
+fn node_at_its_known_address_is_preferred_to_a_duplicate_that_connects_first() {
     run_with(1, SimConfig::default(), |world| async move {
         let io = world.boot();
         let judge = by_tcp(io.clone(), at(1), options(1)).await;
@@ -358,7 +358,7 @@ fn the_process_at_the_known_address_wins_over_a_copy_that_dials_first() {
 }
 
 #[test]
-fn a_silent_old_address_delays_only_the_first_connection_of_a_process() {
+fn unresponsive_old_address_of_a_moved_node_is_probed_only_on_its_first_connection() {
     run_with(1, SimConfig::default(), |world| async move {
         let io = world.boot();
         let judge = by_tcp(io.clone(), at(1), options(1)).await;
@@ -376,7 +376,7 @@ fn a_silent_old_address_delays_only_the_first_connection_of_a_process() {
 }
 
 #[test]
-fn a_member_that_dials_another_cluster_reports_the_node_it_expected() {
+fn unassigned_node_learns_its_expected_node_id_from_a_member_that_dials_it() {
     run_with(1, SimConfig::default(), |world| async move {
         let io = world.boot();
         let unassigned = LinkOptions { node: Links::UNASSIGNED, cluster: 0, seeds: Vec::new() };
@@ -389,7 +389,7 @@ fn a_member_that_dials_another_cluster_reports_the_node_it_expected() {
 }
 
 #[test]
-fn a_member_that_only_has_an_address_as_a_seed_expects_any_member_there() {
+fn unassigned_node_dialed_as_a_seed_learns_the_cluster_id_but_no_node_id() {
     run_with(1, SimConfig::default(), |world| async move {
         let io = world.boot();
         let unassigned = LinkOptions { node: Links::UNASSIGNED, cluster: 0, seeds: Vec::new() };
@@ -403,7 +403,7 @@ fn a_member_that_only_has_an_address_as_a_seed_expects_any_member_there() {
 
 #[cfg(feature = "libp2p")]
 #[test]
-fn a_node_with_two_secrets_accepts_either_in_both_directions() {
+fn handshake_succeeds_with_the_current_or_previous_secret_whichever_node_dials() {
     let io = Io::os();
     os::wait(async {
         let any = SocketAddr::from(([127, 0, 0, 1], 0));

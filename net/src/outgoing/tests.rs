@@ -40,7 +40,7 @@ fn send(sender: &PushSender, frame: &str) {
 }
 
 #[test]
-fn replies_overtake_pushes_that_have_not_begun() {
+fn replies_are_written_before_queued_pushes_but_after_a_partly_written_push() {
     let mut out = Outgoing::new();
     let sender = out.push_sender();
     send(&sender, "<push1>");
@@ -82,7 +82,7 @@ fn a_push_wakes_the_most_recently_registered_waker() {
 }
 
 #[test]
-fn many_frames_are_written_in_order_through_few_slices() {
+fn pushes_stay_in_order_across_several_vectored_writes() {
     let mut out = Outgoing::new();
     let sender = out.push_sender();
     let frames: Vec<String> = (0..50).map(|n| format!("<{n}>")).collect();
@@ -125,7 +125,7 @@ fn senders_wait_until_written_frames_free_the_budget() {
 }
 
 #[test]
-fn an_oversized_push_takes_the_whole_budget() {
+fn push_larger_than_the_queue_limit_is_accepted_once_the_queue_is_empty() {
     let mut out = Outgoing::new();
     let sender = out.push_sender();
     let huge = Bytes::from(vec![b'x'; limits::PUSH_BUDGET_BYTES * 2]);
@@ -173,7 +173,7 @@ fn an_encoded_reply_is_copied_only_if_other_replies_are_pending() {
 }
 
 #[test]
-fn replies_have_their_own_budget() {
+fn output_is_over_budget_while_unsent_replies_reach_the_reply_size_limit() {
     let mut out = Outgoing::new();
     reply(&mut out, &vec![b'x'; limits::REPLY_BUDGET_BYTES - 1]);
     assert!(!out.is_over_budget());
@@ -234,7 +234,7 @@ fn drained_returns_when_pushes_are_written_or_the_connection_closes() {
 }
 
 #[test]
-fn a_frame_holds_its_memory_until_it_is_written() {
+fn memory_lease_is_released_after_all_frames_that_share_it_are_written() {
     let budget = OutputBudget::default();
     let mut out = Outgoing::within(budget.clone());
     let sender = out.push_sender();

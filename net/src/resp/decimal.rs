@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_are_exact_around_every_power_of_ten() {
+    fn numbers_around_every_power_of_ten_are_formatted_correctly() {
         for power in 1..20 {
             for value in [10_u64.pow(power) - 1, 10_u64.pow(power), 10_u64.pow(power) + 1] {
                 let expected = (value < 10_u64.pow(16)).then(|| value.to_string());
@@ -95,7 +95,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn random_numbers_match_to_string(value in 0..10_u64.pow(16), shift in 0..53_u32) {
+        fn decimal_formatting_of_random_numbers_matches_std_to_string(value in 0..10_u64.pow(16), shift in 0..53_u32) {
             let value = value >> shift;
             prop_assert_eq!(written(value), Some(value.to_string()));
         }

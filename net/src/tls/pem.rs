@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn joined_and_pasted_blocks_are_all_used() {
+    fn concatenated_indented_and_quoted_pem_certificates_are_all_parsed() {
         for text in [
             ONE.trim_end().to_owned(),
             format!("\u{feff}{}", ONE.replace('\n', "\r\n")),
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn a_block_that_is_commented_out_is_not_used() {
+    fn commented_out_pem_certificate_is_ignored_without_a_warning() {
         let commented: String = ONE.lines().map(|line| format!("# {line}\n")).collect();
         assert_eq!(read(&format!("{commented}{ONE}")), Ok((1, vec![])));
     }

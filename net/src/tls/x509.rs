@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn the_fields_of_a_version_1_certificate_are_found() {
+    fn parser_extracts_name_key_and_validity_from_a_version_1_certificate() {
         let der = sample();
         let certificate = Certificate::parse(&der).unwrap();
         assert!(certificate.is_version_1 && !certificate.has_alt_names());
@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn a_truncated_certificate_is_refused_and_no_changed_byte_panics() {
+    fn parser_rejects_truncated_certificates_and_does_not_panic_on_corrupt_bytes() {
         let der = sample();
         assert!(Certificate::parse(&[der.as_slice(), &[0]].concat()).is_none());
         for at in 0..der.len() {

@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn the_outcome_is_unknown_after_timeout_but_not_after_tryagain() {
+    fn append_outcome_is_unknown_after_a_timeout_error_but_not_after_tryagain() {
         assert!(ClientError::refused("TIMEOUT", "").is_outcome_unknown());
         assert!(!ClientError::refused("TRYAGAIN", "").is_outcome_unknown());
     }

@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn a_position_past_the_end_fails_only_if_it_is_specific_to_the_source() {
+    fn a_start_past_the_end_of_a_source_fails_unless_it_is_a_shared_default() {
         let told = |line: &str, name: &'static str| {
             parsed(line).beyond(&[(name.into(), 3)]).map(|error| error.to_string())
         };
@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn a_filter_is_part_of_every_request() {
+    fn the_filter_is_sent_both_when_resolving_latest_and_when_resubscribing() {
         let mut positions = parsed("EPSUB 1 PREFIX order- OR TAG t");
         let question = words(&positions.question().expect("it starts at the latest event"));
         assert!(question.contains("PREFIX order- OR TAG t"), "{question}");
@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stream_with_two_keys_needs_two_subscriptions() {
+    fn a_subscription_that_lists_one_stream_with_two_partition_keys_is_rejected() {
         let key = "PARTITION_KEY 550e8400-e29b-41d4-a716-446655440000";
         let words: Vec<_> =
             format!("ESUB a a {key}").split(' ').map(|w| w.to_owned().into()).collect();

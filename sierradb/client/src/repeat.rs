@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn group_requests_are_resent_and_only_read_and_wait_block() {
+    fn egroup_subcommands_are_retryable_and_only_read_and_wait_can_block() {
         let wait = Some(Duration::from_millis(50));
         for (words, blocks) in [
             ("READ g c BLOCK 50", wait),
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_that_an_older_leader_refuses_may_have_been_stored_before() {
+    fn invalidarg_for_ewrite_does_not_prove_that_no_earlier_attempt_was_stored() {
         let (write, append) = (parsed("EWRITE w EVENT a E"), parsed("EAPPEND a E"));
         let invalid = ClientError::refused("INVALIDARG", "");
         assert!(is_verdict(&append, &invalid) && !is_verdict(&write, &invalid));

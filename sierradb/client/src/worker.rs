@@ -223,7 +223,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_park_reason_has_no_message_that_could_quote_a_payload() {
+    fn a_park_reason_omits_error_messages_that_could_contain_payload_data() {
         let payload = "Ada Lovelace";
         assert_eq!(park_reason(&format!("invalid name {payload}")), type_name::<String>());
         assert_eq!(park_reason(&std::io::Error::other(payload)), type_name::<std::io::Error>());

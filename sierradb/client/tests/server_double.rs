@@ -310,7 +310,7 @@ async fn the_database_id_of_an_older_server_is_read_from_info_if_permitted() {
 }
 
 #[tokio::test]
-async fn a_stream_is_loaded_in_pages_of_rows() {
+async fn load_stream_requests_selected_fields_and_reads_all_pages() {
     let page = |has_more: &str, row: &str| {
         format!("%2\r\n+has_more\r\n#{has_more}\r\n+events\r\n*1\r\n*3\r\n{row}")
     };
@@ -337,7 +337,7 @@ async fn a_stream_is_loaded_in_pages_of_rows() {
 }
 
 #[tokio::test]
-async fn a_stream_is_loaded_from_a_server_that_does_not_know_fields() {
+async fn load_stream_falls_back_to_a_plain_scan_if_the_server_rejects_the_fields_option() {
     let rejected =
         "-INVALIDARG unknown option 'FIELDS' for ESCAN: expected PARTITION_KEY, COUNT or REV\r\n";
     let (url, served) = serve(vec![vec![
@@ -372,7 +372,7 @@ async fn an_ordered_read_is_retried_while_the_cluster_is_unavailable() {
 }
 
 #[tokio::test]
-async fn a_write_is_retried_and_a_later_refusal_does_not_hide_an_unknown_outcome() {
+async fn a_write_that_times_out_and_is_refused_on_retry_reports_an_unknown_outcome() {
     let request = "EWRITE * KEY k CHECK STREAM s empty EVENT a E EVENT_ID - TAG t";
     let (url, served) = serve(vec![vec![
         (request, "-TIMEOUT the commit took too long\r\n".into()),

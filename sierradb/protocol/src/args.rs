@@ -191,7 +191,7 @@ mod tests {
     use crate::request::{Request, Span};
 
     #[test]
-    fn numbers_are_decimal_and_unsigned() {
+    fn parse_number_accepts_only_unsigned_decimal_integers() {
         let rows: [(&[u8], Option<u64>); 10] = [
             (b"0", Some(0)),
             (b"+0", Some(0)),
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_given_twice_is_refused_even_if_empty() {
+    fn repeated_option_is_rejected_even_if_its_first_value_was_empty() {
         let mut slot = None;
         assert_eq!(set_once(&mut slot, "PAYLOAD", ""), Ok(()));
         let refused = set_once(&mut slot, "PAYLOAD", "x").unwrap_err();

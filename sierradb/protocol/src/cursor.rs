@@ -184,7 +184,7 @@ mod tests {
     const HERE: Uuid = Uuid::from_u128(0x5eed);
 
     #[test]
-    fn a_changed_character_is_detected_at_any_position() {
+    fn cursor_with_any_character_changed_is_rejected() {
         let cursor = Cursor::sealed(2, vec![5, 300, 0, 4_000_000], HERE);
         let word = cursor.to_string();
         let back = Cursor::from_word(word.as_bytes()).unwrap();
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn a_small_database_has_short_cursors() {
+    fn cursor_encoding_matches_the_pinned_text() {
         let cursor = Cursor { turn: 2, next: vec![0, 127, 128] };
         assert_eq!(cursor.to_string(), "AQIAAH-AAQ");
         assert_eq!(Cursor::default().to_string(), "0");

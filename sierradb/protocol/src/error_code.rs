@@ -150,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn codes_parse_only_from_their_exact_name() {
+    fn error_codes_parse_only_from_their_exact_upper_case_names() {
         for code in ErrorCode::ALL {
             assert_eq!(ErrorCode::from_word(code.as_str()), Some(code));
             assert_eq!(ErrorCode::from_word(&code.as_str().to_lowercase()), None);

@@ -167,7 +167,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_list_keeps_the_order_and_drops_repetitions() {
+    fn field_list_preserves_order_and_drops_duplicates() {
         let backwards: Vec<_> = EventField::ALL.iter().rev().copied().collect();
         let list = FieldList::of(backwards.iter().chain(EventField::ALL).copied()).unwrap();
         assert_eq!(list.as_slice(), backwards.as_slice());

@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn glob_begins_rejects_patterns_that_cannot_extend_the_prefix() {
+    fn prefix_check_rejects_globs_that_match_no_longer_text_with_that_prefix() {
         for pattern in ["*", "es:*", "es:stream:a", "e[st]:s*", "?s:stream:*", "*:a", "es:stream:?"]
         {
             assert!(glob_begins(pattern.as_bytes(), b"es:stream:"), "{pattern}");

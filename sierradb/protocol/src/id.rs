@@ -109,13 +109,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_default_key_is_the_version_5_uuid_of_its_stream(id in proptest::collection::vec(any::<u8>(), 0..300)) {
+        fn default_partition_key_is_the_uuid_v5_of_the_stream_id(id in proptest::collection::vec(any::<u8>(), 0..300)) {
             prop_assert_eq!(default_partition_key(&id), Uuid::new_v5(&NAMESPACE_PARTITION_KEY, &id));
         }
     }
 
     #[test]
-    fn the_ids_of_a_write_never_change_and_depend_on_all_inputs() {
+    fn derived_event_id_is_pinned_and_depends_on_key_write_id_and_position() {
         let key = Uuid::parse_str("550e8400-e29b-41d4-a716-446655440000").unwrap();
         let id = event_id_of_write(key, b"signup-17", 1);
         assert_eq!(id.to_string(), "5524f438-dbff-8bc5-a716-404d90c9926d");

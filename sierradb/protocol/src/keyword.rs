@@ -101,7 +101,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_key_is_the_upper_case_bytes_in_big_endian_order(word in proptest::collection::vec(any::<u8>(), 0..=KEYWORD_MAX_BYTES)) {
+        fn upper_key_packs_the_upper_cased_word_into_a_big_endian_integer(word in proptest::collection::vec(any::<u8>(), 0..=KEYWORD_MAX_BYTES)) {
             let mut letters = [0; KEYWORD_MAX_BYTES];
             letters[..word.len()].copy_from_slice(&word.to_ascii_uppercase());
             prop_assert_eq!(upper_key(&word), Some(u128::from_be_bytes(letters)));
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn a_word_too_long_for_a_keyword_has_no_key() {
+    fn upper_key_returns_none_for_an_overlong_word() {
         assert_eq!(upper_key(&[b'x'; KEYWORD_MAX_BYTES + 1]), None);
     }
 
@@ -117,7 +117,7 @@ mod tests {
         ["A", "MAP", "FROM", "EVENT_ID", "PARTITION_KEY", "EXPECTED_VERSION"];
 
     #[test]
-    fn a_keyword_matches_in_any_case_but_only_at_its_exact_length() {
+    fn keyword_match_ignores_case_but_requires_the_exact_length() {
         for keyword in KEYWORDS {
             let (word, made) = (keyword.as_bytes(), Letters::new(keyword));
             assert!(made.is(word) && made.is(&word.to_ascii_lowercase()), "{keyword}");
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn changing_one_byte_breaks_the_match_unless_only_its_case_differs() {
+    fn keyword_match_rejects_any_changed_byte_except_a_change_of_case() {
         for keyword in KEYWORDS {
             let made = Letters::new(keyword);
             for at in 0..keyword.len() {

@@ -439,7 +439,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_writes_its_code_and_text() {
+    fn parse_error_reply_contains_the_error_code_and_message() {
         use crate::value::Value;
         let written = Value::collect(|sink| ParseError::HelloVersion.write_to(sink));
         let text = "unsupported protocol version".to_owned();

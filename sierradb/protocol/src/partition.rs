@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn a_selector_is_a_number_or_a_uuid() {
+    fn partition_selector_parses_only_a_number_or_a_uuid() {
         let count = 32;
         let partition = |word: &str| {
             PartitionSelector::from_word(word.as_bytes()).map(|s| s.resolve(count).unwrap().get())
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn a_partition_beyond_the_count_does_not_exist() {
+    fn resolving_an_out_of_range_partition_id_fails() {
         let selector = PartitionSelector::from(42);
         let refused = selector.resolve(32).unwrap_err();
         let text = "partition 42 does not exist: this database has partitions 0 to 31";
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn a_set_is_the_union_of_its_items_in_order() {
+    fn partition_set_resolves_to_sorted_ids_without_duplicates() {
         assert_eq!(resolved("*", 3), Ok(vec![0, 1, 2]));
         assert_eq!(resolved("2,0, 2 ,1-2", 4), Ok(vec![0, 1, 2]));
         assert_eq!(resolved("0-31", 32).unwrap().len(), 32);

@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_short_word_is_quoted_whole() {
+    fn argument_of_up_to_128_bytes_is_quoted_without_truncation() {
         assert_eq!(Quoted::new(b"FOO").to_string(), "'FOO'");
         assert_eq!(Quoted::new(&[b'x'; 128]).as_str().len(), 128);
     }
@@ -85,7 +85,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_can_be_quoted(word: Vec<u8>) {
+        fn truncating_arbitrary_bytes_respects_the_length_limit(word: Vec<u8>) {
             prop_assert!(cut(&word, 5).len() <= 5);
         }
     }

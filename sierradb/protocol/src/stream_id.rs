@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_cut_from_a_request_shares_its_memory_until_detached() {
+    fn parsed_stream_id_shares_the_request_buffer_until_detached() {
         let request = Bytes::from(b"....user-123....".to_vec());
         let id = StreamId::from_bytes(request.slice(4..12)).unwrap();
         assert_eq!(id.as_bytes().as_ptr(), request[4..].as_ptr());

@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn the_next_version_follows_the_last() {
+    fn next_version_starts_at_zero_increments_and_is_none_on_overflow() {
         assert_eq!(CurrentVersion::Empty.next(), Some(0));
         assert_eq!(CurrentVersion::from(Some(4)).next(), Some(5));
         assert_eq!(CurrentVersion::Current(u64::MAX).next(), None);

@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn modified_members_and_unsafe_paths_are_rejected() {
+    fn bundle_with_a_modified_file_or_an_unsafe_path_is_rejected() {
         let part = |hash: u64| json!([{ "path": "a", "len": 1, "xxh3": format!("{hash:016x}") }]);
         let good = about(part(xxh3_64(b"x")));
         let bundle = Bundle::read_tar(&*archive(&[("a", b"x"), ("bundle.json", &good)])).unwrap();

@@ -386,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn record_converts_to_timed_requests_and_a_scheduled_crash() {
+    fn recorded_history_converts_to_timed_requests_and_a_scheduled_crash() {
         let event = |expected: serde_json::Value| json!([{ "stream": "s", "expected": expected, "payload_len": 9 }]);
         let ops = vec![
             op(1_000_000, json!({ "events": event(json!(41)), "versions": [42], "sequence": 9 })),

@@ -139,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_word_is_found_at_any_offset_and_under_any_mask() {
+    fn marker_word_is_found_at_any_file_offset_and_under_any_frame_mask() {
         let (word, other) = (word_of(0x123_4567), word_of(0x123_4568));
         for (offset, mask) in (0..8).flat_map(|offset| (0..8).map(move |mask| (offset, mask))) {
             let mut file = [vec![0; offset], word.repeat(3).into_bytes(), vec![0; 8]].concat();

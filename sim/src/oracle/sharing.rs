@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn concurrent_changes_may_lag_but_must_both_arrive() {
+    fn checker_accepts_a_missing_concurrent_user_change_only_until_it_is_due() {
         let changes = [(Effect::Add(1), 10, Some(20)), (Effect::Add(2), 10, Some(30))];
         assert_eq!(judge(&changes, "user temp0 off ~grant-2", 0), None);
         assert_eq!(judge(&changes, "user temp0 off ~grant-2", 30).unwrap(), "sharing/lost");
@@ -223,13 +223,13 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_lags_skips_no_change() {
+    fn checker_rejects_a_node_that_applied_a_user_change_but_skipped_an_earlier_one() {
         let changes = [(Effect::Add(1), 10, Some(20)), (Effect::Add(2), 25, Some(30))];
         assert_eq!(judge(&changes, "user temp0 off ~grant-2", 0).unwrap(), "sharing/lost");
     }
 
     #[test]
-    fn only_an_acknowledged_deletion_must_take_effect() {
+    fn checker_requires_a_user_deletion_to_take_effect_only_if_it_was_acknowledged() {
         let with = |acked_ms| {
             [(Effect::Add(1), 10, Some(20)), (Effect::Replace(Grants::new()), 25, acked_ms)]
         };

@@ -125,7 +125,7 @@ mod tests {
     const REPLY: &[u8] = b"%2\r\n+has_more\r\n#f\r\n$6\r\nevents\r\n*3\r\n:-7\r\n$-1\r\n_\r\n";
 
     #[test]
-    fn value_is_decoded_only_when_complete() {
+    fn resp_reply_is_decoded_only_after_all_its_bytes_have_arrived() {
         let events = Value::Array(vec![Value::Integer(-7), Value::Null, Value::Null]);
         let map = Value::Map(vec![
             (Value::Simple("has_more".to_owned()), Value::Boolean(false)),

@@ -73,7 +73,7 @@ fn a_restarted_node_regains_its_share_of_leaderships_after_a_minute() {
 }
 
 #[test]
-fn a_second_outage_doubles_the_delay_before_rebalancing() {
+fn second_outage_of_a_node_doubles_the_delay_before_it_regains_leaderships() {
     let cut = |peer| Act::Part { node: 0, peer, how: Parted::Both, for_ms: 5_000 };
     let cuts = [20, 120].map(|second| [1, 2].map(|peer| (second * 1_000, cut(peer))));
     let leads = leads_of_a_life(cuts.as_flattened(), 300);
@@ -82,7 +82,7 @@ fn a_second_outage_doubles_the_delay_before_rebalancing() {
 }
 
 #[test]
-fn a_node_that_cannot_reach_all_peers_takes_no_leadership() {
+fn rebalancing_moves_no_leadership_to_a_node_that_cannot_reach_all_peers() {
     let apart = Act::Part { node: 0, peer: 2, how: Parted::Both, for_ms: 100_000 };
     let away = Act::Kill { node: 0, down_ms: 5_000 };
     let leads = leads_of_a_life(&[(8_000, away), (9_000, apart)], 250);
@@ -91,7 +91,7 @@ fn a_node_that_cannot_reach_all_peers_takes_no_leadership() {
 }
 
 #[test]
-fn a_node_with_a_full_disk_takes_no_leadership() {
+fn rebalancing_moves_no_leadership_to_a_node_with_a_full_disk() {
     let away = Act::Kill { node: 0, down_ms: 5_000 };
     let full = Act::Fill { node: 0, for_ms: 100_000, free_bytes: None };
     let leads = leads_of_a_life(&[(8_000, away), (15_000, full)], 250);

@@ -42,7 +42,7 @@ async fn fill(host: &SimHost) -> Vec<Value> {
 }
 
 #[test]
-fn a_bundle_is_checked_against_the_acknowledged_appends() {
+fn debug_bundle_check_detects_an_acknowledged_event_missing_from_the_log() {
     let (packed, ops) = run(5, |host| async move {
         host.make_dir(Path::new(DIR));
         let ops = fill(&host).await;

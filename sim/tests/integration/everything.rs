@@ -37,7 +37,7 @@ fn loud() -> Options {
 }
 
 #[test]
-fn every_recipe_injects_its_fault_without_causing_a_violation() {
+fn every_fault_recipe_injects_its_fault_and_the_server_passes_all_checks() {
     for (recipe, (name, kind, least)) in ALWAYS.iter().zip(EVIDENCE) {
         assert_eq!(recipe.name, name);
         let mut found = 0;
@@ -59,7 +59,7 @@ fn every_recipe_injects_its_fault_without_causing_a_violation() {
 }
 
 #[test]
-fn a_run_does_not_depend_on_earlier_runs() {
+fn simulation_of_a_seed_gives_the_same_result_regardless_of_earlier_simulations() {
     let seeds = search_size(2, 10);
     let campaign = Campaign::of(Lane::Everything, 0, seeds);
     let fresh: Vec<_> = (0..seeds).map(|seed| (seed, campaign.run_seed(seed))).collect();
@@ -91,7 +91,7 @@ fn differs(leak: impl Fn() -> u64) -> bool {
     clippy::disallowed_methods,
     reason = "these are what must not get in: here it must be noticed"
 )]
-fn the_trace_hash_detects_real_clocks_and_hash_map_order() {
+fn trace_hash_detects_nondeterminism_from_real_clocks_and_hash_map_order() {
     use std::collections::HashMap;
     use std::time::Instant;
     assert!(!differs(|| 7), "runs without a leak are equal");

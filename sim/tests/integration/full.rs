@@ -121,7 +121,7 @@ async fn succession(seat: Seat, stage: &Cell<u64>) {
 }
 
 #[test]
-fn a_leader_with_a_full_disk_hands_over_to_a_reachable_node() {
+fn leader_with_a_full_disk_transfers_leadership_to_a_reachable_node() {
     for seed in 0..5 {
         run_to(&ReplicaSpec { faults_ms: 15_000, ..spec(seed) }, 2, succession);
     }

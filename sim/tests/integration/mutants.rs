@@ -70,7 +70,7 @@ fn every_required_coverage_mark_exists_in_the_source() {
 }
 
 #[test]
-fn every_promise_has_a_checker_that_noticed_a_deliberate_bug() {
+fn every_guarantee_has_a_checker_that_caught_at_least_one_deliberate_bug() {
     let results = results();
     let names = mutants().map(|mutant| mutant.name);
     let judged: BTreeSet<&str> = results.mutants.iter().map(|it| it.name.as_str()).collect();

@@ -151,7 +151,7 @@ fn outcome(seed: u64, bug: Bug) -> Outcome {
 }
 
 #[test]
-fn the_toy_protocol_converges_deterministically_under_faults() {
+fn toy_gossip_protocol_converges_deterministically_under_simulated_faults() {
     let (mut lost, mut repeated, mut boots) = (0, 0, 0);
     for seed in 0..100 {
         let first = outcome(seed, Bug::None);
@@ -166,7 +166,7 @@ fn the_toy_protocol_converges_deterministically_under_faults() {
 }
 
 #[test]
-fn bugs_in_the_toy_protocol_are_caught() {
+fn simulator_catches_each_deliberate_bug_in_the_toy_gossip_protocol() {
     for bug in [Bug::CountsEarly, Bug::SendsOnce, Bug::WaitsAnew] {
         let caught = (0..100).find(|seed| outcome(*seed, bug).result.is_err());
         assert!(caught.is_some(), "{bug:?} was never noticed");

@@ -30,7 +30,7 @@ fn check(script: &str) {
 }
 
 #[test]
-fn client_commands_describe_mute_and_kill_connections() {
+fn client_subcommands_list_connections_suppress_replies_and_kill_connections() {
     check(&script("clients"));
 }
 
@@ -45,7 +45,7 @@ fn slow_requests_appear_in_the_slow_log_latency_reports_and_traces() {
 }
 
 #[test]
-fn lag_metrics_count_unsent_and_unacknowledged_events() {
+fn subscription_lag_metrics_count_unsent_and_unacknowledged_events() {
     check(&script("lag"));
 }
 

@@ -99,7 +99,7 @@ fn regression_seeds_pass() {
 }
 
 #[test]
-fn crashes_and_faults_break_no_promise() {
+fn embedded_store_violates_no_guarantee_under_crashes_and_disk_faults() {
     if let Some(summary) = search(Lane::Disk, SEEDS) {
         assert!(summary.count("torn") > 100, "too few torn tails to mean anything: {summary:?}");
         assert!(summary.count("acks") > 2_000, "too few appends to mean anything: {summary:?}");
@@ -107,7 +107,7 @@ fn crashes_and_faults_break_no_promise() {
 }
 
 #[test]
-fn servers_and_clients_keep_every_promise_under_faults() {
+fn full_server_simulation_violates_no_guarantee_under_injected_faults() {
     if let Some(summary) = search(Lane::Everything, EVERYTHING_SEEDS) {
         let least = [
             ("boots", 150),
@@ -140,7 +140,7 @@ fn assert_every_form_is_sent(summary: &Summary) {
 }
 
 #[test]
-fn replicas_lose_and_reorder_nothing_under_faults() {
+fn replication_neither_loses_nor_reorders_events_under_injected_faults() {
     if let Some(summary) = search(Lane::Replica, REPLICA_SEEDS) {
         assert!(summary.count("boots") > 50, "too few crashes to mean anything: {summary:?}");
         assert!(summary.count("acks") > 2_000, "too few appends to mean anything: {summary:?}");

@@ -141,7 +141,7 @@ fn check(row: &str, sources: &Sources, chosen: &Values<'_>, expected: &str) {
 }
 
 #[test]
-fn settings_from_every_source_follow_the_documented_rules() {
+fn settings_from_files_environment_and_flags_are_merged_and_validated_as_documented() {
     let table = script("settings").replace("\n    ", " ");
     for row in table.lines().filter(|row| !row.is_empty() && !row.starts_with('#')) {
         let (input, expected) = row.split_once(" => ").expect("a row has two columns");
@@ -164,7 +164,7 @@ fn settings_from_every_source_follow_the_documented_rules() {
 }
 
 #[test]
-fn defaults_and_ranges_match_the_reference_page() {
+fn setting_defaults_and_allowed_ranges_match_the_configuration_docs() {
     let defaults = load(&Sources::default(), &Values::new()).unwrap().shown;
     assert!(defaults.keys().all(|name| documented().any(|it| it.name == *name)));
     for setting @ Setting { name, default, .. } in documented() {

@@ -113,12 +113,12 @@ fn check(scenario: impl AsyncFn(Seat, &Cell<u64>)) {
 }
 
 #[test]
-fn a_replica_waits_at_its_reserve_and_catches_up_once_its_events_have_expired() {
+fn replica_low_on_disk_space_pauses_replication_and_catches_up_after_a_trim() {
     check(one_small_disk);
 }
 
 #[test]
-fn trims_bring_appends_back_when_a_majority_or_all_disks_are_full() {
+fn appends_resume_after_a_trim_when_most_or_all_cluster_disks_are_full() {
     for small in [2, 3] {
         check(async |seat, stage| no_majority_with_room(seat, small, stage).await);
     }

@@ -141,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_missing_or_repeated_event_fails_the_run() {
+    fn backlog_check_rejects_missing_or_duplicated_events() {
         require_each_once(vec![2, 0, 1], 3).unwrap();
         for received in [vec![0, 1], vec![0, 1, 1], vec![0, 1, 2, 2]] {
             assert!(require_each_once(received, 3).is_err());

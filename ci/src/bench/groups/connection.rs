@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reply_is_read_to_its_end_and_no_further() {
+    fn read_reply_consumes_exactly_one_reply() {
         let mut bytes: &[u8] =
             b"%2\r\n+a\r\n*2\r\n:7\r\n$-1\r\n+b\r\n$3\r\nx\ny\r\n-ERR no\r\n*1\r\n";
         let mut values = Vec::new();

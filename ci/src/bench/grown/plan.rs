@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn adjacent_streams_have_ten_events_in_a_row() {
+    fn plan_assigns_ten_consecutive_events_to_each_adjacent_stream() {
         for places in places(Plan::new(5_000, 1_000), Set::Adjacent) {
             assert_eq!(places, Vec::from_iter(places[0]..places[0] + 10));
         }

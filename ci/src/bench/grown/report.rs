@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn appends_must_beat_peers_at_the_full_scale_only() {
+    fn append_throughput_target_against_peers_applies_only_at_full_scale() {
         let figures = [100.0, 90.0, 75.0];
         assert_eq!(judged(Work::AppendMany, Scale::Small, figures).missed, 0);
         let page = judged(Work::AppendMany, Scale::Full, figures);
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn latency_limit_applies_to_the_difference_not_the_ratio() {
+    fn append_latency_target_limits_the_absolute_increase_instead_of_a_ratio() {
         let page = judged(Work::AppendAlone, Scale::Small, [100.0, 131.0, 140.0]);
         assert_eq!(page.text, "| r | +31 µs (≤ 30, missed) | -9 µs |\n");
     }

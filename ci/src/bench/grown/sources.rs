@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn ids_split_across_reads_are_not_sampled() {
+    fn event_id_sampling_skips_ids_split_across_socket_reads() {
         let id = "01929f2d-5040-71a2-bb95-4a1b2c3d4e5f";
         let reply = format!("*2\r\n+event_id\r\n+{id}\r\n");
         let mut fill = Fill::new(Kind::SierraDb, Plan::new(1, 1));

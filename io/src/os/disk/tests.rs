@@ -6,7 +6,7 @@ use super::*;
 use crate::os::wait;
 
 #[test]
-fn a_lock_has_one_holder_at_a_time() {
+fn locking_a_locked_file_fails_until_the_lock_is_dropped() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("LOCK");
     let (one, other) = (OsDisk::new(), OsDisk::new());
@@ -83,7 +83,7 @@ fn each_open_mode_handles_missing_and_existing_files() {
 }
 
 #[test]
-fn confusing_files_and_directories_reports_the_errno() {
+fn using_a_directory_as_a_file_or_vice_versa_fails_with_eisdir_or_enotdir() {
     let dir = tempfile::tempdir().unwrap();
     let disk = OsDisk::new();
     for options in [OpenOptions::READ, OpenOptions::WRITE, OpenOptions::OPEN_OR_CREATE] {
@@ -96,7 +96,7 @@ fn confusing_files_and_directories_reports_the_errno() {
 }
 
 #[test]
-fn renames_replace_and_open_handles_outlive_names() {
+fn open_handles_stay_usable_after_their_file_is_replaced_or_removed() {
     let dir = tempfile::tempdir().unwrap();
     let disk = OsDisk::new();
     let (a, b) = (dir.path().join("a"), dir.path().join("b"));
@@ -172,7 +172,7 @@ fn a_lock_is_released_although_a_child_process_shares_its_descriptor() {
 }
 
 #[test]
-fn a_held_directory_has_one_holder_even_without_its_lock_file() {
+fn directory_lock_stays_exclusive_after_the_lock_file_is_deleted() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("LOCK");
     let (one, other) = (OsDisk::new(), OsDisk::new());
@@ -186,7 +186,7 @@ fn a_held_directory_has_one_holder_even_without_its_lock_file() {
 }
 
 #[test]
-fn path_operations_fail_after_a_held_directory_is_replaced() {
+fn path_operations_fail_after_a_locked_directory_is_moved_or_replaced() {
     let parent = tempfile::tempdir().unwrap();
     let (dir, moved) = (parent.path().join("data"), parent.path().join("moved"));
     let disk = OsDisk::new();
@@ -219,7 +219,7 @@ fn path_operations_fail_after_a_held_directory_is_replaced() {
 }
 
 #[test]
-fn only_root_gives_new_files_to_the_owner_of_their_directory() {
+fn new_files_are_chowned_to_the_directory_owner_only_when_running_as_root() {
     let dir = tempfile::tempdir().unwrap();
     if !rustix::process::geteuid().is_root() {
         hand_over(&dir.path().join("f"), |_, _| panic!("only root may change owners")).unwrap();

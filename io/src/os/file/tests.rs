@@ -45,7 +45,7 @@ fn more_slices_than_one_pwritev_accepts_are_written_in_order() {
 }
 
 #[test]
-fn writing_nothing_changes_nothing() {
+fn zero_length_writes_and_allocations_do_not_extend_the_file() {
     let (_dir, _disk, file) = fresh();
     wait(file.write_all_at(vec![], 9)).unwrap();
     wait(file.write_all_at(vec![Bytes::new(), Bytes::new()], 9)).unwrap();
@@ -55,7 +55,7 @@ fn writing_nothing_changes_nothing() {
 }
 
 #[test]
-fn reads_beyond_the_end_are_short_on_every_path() {
+fn read_at_and_try_read_at_return_short_reads_at_the_end_of_the_file() {
     let (_dir, _disk, file) = fresh();
     wait(file.write_all_at(vec![Bytes::from_static(b"abcdef")], 0)).unwrap();
     let (bytes, read) = wait(file.read_at(BytesMut::zeroed(10), 4));
@@ -69,7 +69,7 @@ fn reads_beyond_the_end_are_short_on_every_path() {
 }
 
 #[tokio::test]
-async fn a_shared_task_reads_through_the_reader_threads() {
+async fn read_at_works_on_a_runtime_thread_that_must_not_block() {
     let (_dir, _disk, file) = fresh();
     wait(file.write_all_at(vec![Bytes::from_static(b"abcdef")], 0)).unwrap();
     let (bytes, read) = file.read_at(BytesMut::zeroed(3), 1).await;
@@ -117,7 +117,7 @@ fn an_empty_read_before_the_end_of_the_file_is_a_cache_miss() {
 }
 
 #[test]
-fn direct_handles_never_answer_from_the_cache() {
+fn try_read_at_always_misses_for_a_file_opened_with_direct() {
     let (dir, disk, file) = fresh();
     wait(file.write_all_at(vec![Bytes::from_static(b"abcdef")], 0)).unwrap();
     wait(file.sync_data()).unwrap();
@@ -217,7 +217,7 @@ fn eio_in_a_write_poisons_the_file() {
 }
 
 #[test]
-fn a_new_file_on_a_poisoned_files_inode_is_healthy() {
+fn new_file_that_reuses_the_inode_of_a_poisoned_file_is_not_poisoned() {
     let (dir, disk, file) = fresh();
     let path = dir.path().join("f");
     let inode = |path: &Path| {
@@ -279,7 +279,7 @@ impl DurableWrite for Noted {
 }
 
 #[test]
-fn stored_is_not_called_if_the_sync_fails() {
+fn durable_write_skips_the_stored_callback_if_the_sync_fails() {
     // `/dev/null` accepts every write, but fails to sync.
     let null = fs::OpenOptions::new().write(true).open("/dev/null").unwrap();
     let sound = tempfile::tempfile().unwrap();
@@ -294,7 +294,7 @@ fn stored_is_not_called_if_the_sync_fails() {
 }
 
 #[test]
-fn a_sync_fails_if_an_overlapping_sync_gets_the_error() {
+fn sync_fails_if_a_concurrent_sync_of_the_same_file_fails() {
     let file = tempfile::tempfile().unwrap();
     let opened = Opened { file, path: "f".into(), id: (1, 1), can_write: true, is_direct: false };
     let file = OsFile::new(opened, Arc::default(), Arc::new(Helpers::new(1)));

@@ -39,7 +39,7 @@ fn wait_propagates_a_panic() {
 }
 
 #[test]
-fn dedicated_tasks_have_a_named_thread_they_may_block() {
+fn dedicated_task_runs_on_a_named_thread_where_blocking_is_allowed() {
     let io = Io::os();
     let (tell, told) = mpsc::sync_channel(1);
     let task = io.spawner().dedicated(
@@ -74,7 +74,7 @@ fn a_blocked_dedicated_thread_does_not_stall_shared_tasks() {
 }
 
 #[test]
-fn cancelled_tasks_are_dropped_before_they_count_as_finished() {
+fn cancelled_task_drops_its_future_before_it_is_reported_as_finished() {
     let io = Io::os();
     for dedicated in [false, true] {
         let flag = Arc::new(Mutex::new(false));

@@ -44,7 +44,7 @@ fn leftovers<F: Future<Output = ()>>(
 }
 
 #[test]
-fn each_sector_independently_keeps_any_of_its_versions() {
+fn power_loss_leaves_each_unsynced_sector_at_an_independently_chosen_version() {
     let found = leftovers(&config(500), |file| async move {
         write(&file, 1, 0, 4_096).await;
         write(&file, 2, 256, 3_584).await;
@@ -71,7 +71,7 @@ fn a_4_kib_sector_survives_or_is_lost_as_a_whole() {
 }
 
 #[test]
-fn survival_rates_of_0_and_100_percent_are_exact() {
+fn power_loss_keeps_no_unsynced_data_at_0_percent_survival_and_all_at_100() {
     let work = |file: Arc<dyn File>| async move {
         write(&file, 1, 0, 4_096).await;
         file.set_len(5_000).await.unwrap();
@@ -91,7 +91,7 @@ fn a_sector_may_hold_garbage_if_torn_writes_are_enabled() {
 }
 
 #[test]
-fn a_file_length_can_survive_without_its_data() {
+fn power_loss_may_keep_the_new_file_length_but_lose_the_appended_data() {
     let found = leftovers(&config(500), |file| async move { write(&file, 1, 4_096, 512).await });
     let kinds: BTreeSet<(usize, u8)> =
         found.iter().map(|image| (image.len(), image.last().copied().unwrap())).collect();
@@ -101,7 +101,7 @@ fn a_file_length_can_survive_without_its_data() {
 }
 
 #[test]
-fn data_beyond_a_lost_length_never_comes_back() {
+fn data_cut_off_by_a_power_loss_does_not_reappear_when_the_file_is_extended() {
     run_with(1, config(500), |host| async move {
         host.put_file(LOG, &[0; 100]);
         for _ in 0..40 {
@@ -173,7 +173,7 @@ fn a_sync_covers_only_writes_that_completed_before_the_call() {
 }
 
 #[test]
-fn a_power_loss_during_a_sync_tears_its_writes() {
+fn power_loss_during_a_sync_leaves_the_data_partially_written() {
     let latency = Some(Latency { base_us: 10_000, per_mib_us: 0, tail_us: 0 });
     let images: BTreeSet<Vec<u8>> = (0..30)
         .map(|seed| {
@@ -192,7 +192,7 @@ fn a_power_loss_during_a_sync_tears_its_writes() {
 }
 
 #[test]
-fn a_dropped_write_is_applied_fully_partly_or_not_at_all() {
+fn cancelled_write_is_applied_fully_partly_or_not_at_all() {
     let latency = Some(Latency { base_us: 10_000, per_mib_us: 0, tail_us: 0 });
     let applied = |seed| {
         run_with(seed, SimConfig { latency, ..config(0) }, |host| async move {
@@ -243,7 +243,7 @@ fn names_left(metadata: Metadata) -> BTreeSet<Vec<String>> {
 }
 
 #[test]
-fn new_files_survive_in_creation_order_only_with_a_journal() {
+fn power_loss_keeps_a_prefix_of_new_files_with_a_journal_and_any_subset_without() {
     let list = |text: &str| text.chars().map(|name| format!("/{name}")).collect::<Vec<_>>();
     let prefixes = ["", "a", "ab", "abc"].map(list);
     assert_eq!(names_left(Metadata::Journal), BTreeSet::from(prefixes));
@@ -252,7 +252,7 @@ fn new_files_survive_in_creation_order_only_with_a_journal() {
 }
 
 #[test]
-fn a_rename_may_survive_while_the_data_under_it_does_not() {
+fn power_loss_may_keep_a_rename_but_lose_the_unsynced_file_contents() {
     let one = |seed| {
         run_with(seed, config(500), |host| async move {
             host.put_file("/old", b"old");
@@ -288,7 +288,7 @@ fn preallocating_16_mib_repeatedly_is_cheap() {
 }
 
 #[test]
-fn unsynced_changes_beyond_the_limit_are_written_back() {
+fn unsynced_writes_become_durable_when_the_pending_change_limit_is_exceeded() {
     run_with(1, config(0), |host| async move {
         host.put_file(LOG, &[0; 4_096]);
         let file = open(&host).await;

@@ -54,7 +54,7 @@ async fn open(io: &Io, options: OpenOptions) -> Arc<dyn File> {
 }
 
 #[test]
-fn a_failed_sync_loses_pages_that_the_cache_still_shows() {
+fn data_lost_in_a_failed_sync_is_still_readable_from_the_page_cache() {
     with_log(config(), |host, io, file| async move {
         write(&file, 2, 0..8_192).await.unwrap();
         host.inject(on(DiskOp::Sync, 0, OpFault::Eio));
@@ -104,7 +104,7 @@ fn a_direct_read_may_return_unwritten_data_after_a_failed_sync() {
 }
 
 #[test]
-fn a_length_change_stays_pending_after_a_failed_sync() {
+fn file_extension_missed_by_a_failed_sync_is_persisted_by_the_next_sync() {
     with_log(config(), |host, _, file| async move {
         write(&file, 2, 8_192..9_000).await.unwrap();
         host.inject(on(DiskOp::Sync, 0, OpFault::Eio));
@@ -157,7 +157,7 @@ fn a_failed_write_is_partly_applied_and_poisons_the_file() {
 }
 
 #[test]
-fn a_latent_sector_fails_reads_until_it_is_written_again() {
+fn reads_of_a_bad_sector_fail_until_the_sector_is_rewritten() {
     with_log(config(), |host, _, file| async move {
         host.inject(Fault::LatentSector { path: LOG.into(), offset: 5_030 });
         for _ in 0..2 {
@@ -184,7 +184,7 @@ fn a_write_to_a_part_of_an_unreadable_page_fails() {
 }
 
 #[test]
-fn a_read_can_discover_a_latent_sector() {
+fn bad_sector_injected_during_a_read_also_fails_later_reads() {
     with_log(config(), |host, _, file| async move {
         host.inject(on(DiskOp::Read, 0, OpFault::LatentSector));
         read(&file, 600, 10).await.unwrap_err();
@@ -234,7 +234,7 @@ fn a_phantom_write_succeeds_but_never_reaches_the_device() {
 }
 
 #[test]
-fn a_misdirected_write_changes_only_the_wrong_location() {
+fn misdirected_write_overwrites_another_file_and_leaves_its_target_unchanged() {
     with_log(config(), |host, _, file| async move {
         host.put_file("/victim", &[9; 4_096]);
         let path = Some("/victim".into());
@@ -250,7 +250,7 @@ fn a_misdirected_write_changes_only_the_wrong_location() {
 }
 
 #[test]
-fn a_lying_flush_leaves_its_writes_to_the_next_sync() {
+fn sync_that_falsely_reports_success_leaves_data_unsynced_until_the_next_sync() {
     with_log(config(), |host, _, file| async move {
         host.inject(on(DiskOp::Sync, 0, OpFault::LyingFlush));
         write(&file, 2, 0..8_192).await.unwrap();
@@ -329,7 +329,7 @@ fn open_list_and_rename_fail_with_the_injected_errno() {
 }
 
 #[test]
-fn a_target_matches_one_path_a_suffix_or_any_file() {
+fn fault_target_matches_an_exact_path_a_suffix_or_any_file() {
     let path = Path::new("/data/b0/7.seg");
     assert!(Target::Any.matches(path));
     assert!(Target::Suffix(".seg".into()).matches(path));
@@ -371,7 +371,7 @@ fn random_faults_follow_their_rates_and_are_deterministic() {
 }
 
 #[test]
-fn drawn_rates_enable_half_of_the_faults_but_never_lying_flushes() {
+fn random_fault_rates_enable_about_half_of_the_fault_kinds_but_never_fake_syncs() {
     let mut on = 0;
     for seed in 0..100 {
         let rates = FaultRates::drawn(seed);

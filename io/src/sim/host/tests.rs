@@ -186,7 +186,7 @@ fn a_crash_can_be_scheduled_during_a_multi_sector_sync() {
 }
 
 #[test]
-fn a_crash_can_be_scheduled_at_a_time_a_sync_or_a_mark() {
+fn crash_can_be_triggered_by_elapsed_time_a_sync_or_a_coverage_mark() {
     run(1, |host| async move {
         let io = host.boot();
         host.crash_at(CrashPoint::Time(Duration::from_secs(3)), CrashKind::Kill);
@@ -260,7 +260,7 @@ fn the_same_seed_gives_the_same_trace() {
 }
 
 #[test]
-fn yields_change_the_order_of_tasks() {
+fn injected_yields_make_task_order_depend_on_the_seed() {
     let order = |seed, yields| {
         let config = SimConfig { yields, ..SimConfig::default() };
         run_with(seed, config, |host| async move {
@@ -286,7 +286,7 @@ fn yields_change_the_order_of_tasks() {
 
 #[test]
 #[should_panic(expected = "task doomed-0: seven is odd")]
-fn a_panicking_task_fails_its_run() {
+fn simulation_fails_if_a_task_panics() {
     run(1, |host| async move {
         let io = host.boot();
         io.spawner().spawn(name("doomed"), Box::pin(async { panic!("seven is odd") }));
@@ -296,12 +296,12 @@ fn a_panicking_task_fails_its_run() {
 
 #[test]
 #[should_panic(expected = "blocked forever")]
-fn a_future_that_never_completes_fails_its_run() {
+fn simulation_fails_if_the_test_body_never_completes() {
     run(1, |_| std::future::pending::<()>());
 }
 
 #[test]
-fn clocks_drift_jump_and_freeze() {
+fn simulated_clock_reflects_injected_drift_jumps_and_freezes() {
     run(1, |host| async move {
         let io = host.boot();
         let (now, wall) = (io.clock().now(), io.clock().wall());
@@ -324,7 +324,7 @@ fn clocks_drift_jump_and_freeze() {
 }
 
 #[test]
-fn knobs_respect_their_minimum_and_mutants_are_enabled_by_name() {
+fn probe_keeps_randomized_limits_in_range_and_enables_only_the_configured_bugs() {
     let mutants = std::collections::BTreeSet::from(["skip_sync".to_owned()]);
     let config = SimConfig { knobs: crate::sim::Seeded::On, mutants, ..SimConfig::default() };
     let mut odd = 0;
@@ -357,7 +357,7 @@ fn disks_can_be_swapped_and_wiped() {
 }
 
 #[test]
-fn sockets_in_memory_carry_bytes_and_close_with_their_process() {
+fn in_memory_sockets_transfer_data_and_close_when_the_host_is_killed() {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     let config = SimConfig { net_chunk_bytes: 3, ..SimConfig::default() };
     run_with(1, config, |host| async move {
@@ -388,7 +388,7 @@ fn sockets_in_memory_carry_bytes_and_close_with_their_process() {
 }
 
 #[test]
-fn a_dedicated_task_stalls_only_if_configured() {
+fn dedicated_task_is_delayed_only_if_stall_injection_is_enabled() {
     let took = |stall_one_in| {
         let config = SimConfig { dedicated_stall_one_in: stall_one_in, ..SimConfig::default() };
         run_with(1, config, |host| async move {

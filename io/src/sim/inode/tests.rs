@@ -35,7 +35,7 @@ fn is_zero_beyond(image: &Image) -> bool {
 
 proptest! {
     #[test]
-    fn device_and_cache_converge_and_bytes_past_the_end_stay_zero(
+    fn cached_and_durable_contents_match_after_random_operations_eviction_and_sync(
         steps in vec(step(), 1..40),
     ) {
         let mut file = Inode::new(1);

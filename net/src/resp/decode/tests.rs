@@ -155,7 +155,7 @@ fn stricter_limits_apply_before_authentication() {
 }
 
 #[test]
-fn granting_access_applies_to_the_next_buffered_request() {
+fn authenticating_lifts_the_pre_auth_limits_for_already_buffered_requests() {
     let mut decoder = Decoder::new(LIMIT);
     decoder.set_access(Access::BeforeAuth);
     decoder.input().extend_from_slice(b"AUTH pw\r\n*11\r\n");
@@ -165,7 +165,7 @@ fn granting_access_applies_to_the_next_buffered_request() {
 }
 
 #[test]
-fn revoking_access_applies_to_the_next_buffered_request() {
+fn logging_out_applies_the_pre_auth_limits_to_already_buffered_requests() {
     let mut decoder = Decoder::new(LIMIT);
     decoder.receive(b"*1\r\n$5\r\nRESET\r\n*11\r\n");
     assert_eq!(decoder.next().unwrap().unwrap().len(), 1);
@@ -174,7 +174,7 @@ fn revoking_access_applies_to_the_next_buffered_request() {
 }
 
 #[test]
-fn requests_that_arrive_together_share_their_memory() {
+fn pipelined_requests_are_slices_of_one_input_buffer() {
     let mut decoder = Decoder::new(LIMIT);
     let bytes = b"*2\r\n$4\r\nECHO\r\n$2\r\nhi\r\n".repeat(100);
     decoder.receive(&bytes);
@@ -250,7 +250,7 @@ fn large_arguments_are_slices_of_the_input_buffer() {
 }
 
 #[test]
-fn declared_lengths_allocate_no_memory() {
+fn decoder_does_not_preallocate_for_lengths_declared_in_request_headers() {
     let mut decoder = Decoder::new(64 << 20);
     decoder.input().extend_from_slice(b"*1048576\r\n$60000000\r\n");
     assert_eq!(decoder.next(), Ok(None));
@@ -329,7 +329,7 @@ proptest! {
     }
 
     #[test]
-    fn the_result_does_not_depend_on_how_input_is_split(bytes in near_resp(), sizes in proptest::collection::vec(1..7_usize, 1..6)) {
+    fn decoded_requests_do_not_depend_on_how_the_input_is_chunked(bytes in near_resp(), sizes in proptest::collection::vec(1..7_usize, 1..6)) {
         let whole = decode(&bytes);
         prop_assert_eq!(&decode_in(&bytes, &[1]), &whole);
         prop_assert_eq!(&decode_in(&bytes, &sizes), &whole);

@@ -18,14 +18,14 @@ fn each(write: impl Fn(&mut Encoder<'_>)) -> [String; 3] {
 }
 
 #[test]
-fn aggregates_have_the_header_of_their_dialect() {
+fn map_array_and_push_headers_are_encoded_correctly_in_resp2_and_resp3() {
     assert_eq!(each(|e| e.map(11)), [r"*22\r\n", r"*22\r\n", r"%11\r\n"]);
     assert_eq!(each(|e| e.array(0)), [r"*0\r\n"; 3]);
     assert_eq!(each(|e| e.push(4)), [r">4\r\n", r"*4\r\n", r">4\r\n"]);
 }
 
 #[test]
-fn scalars_have_the_form_of_their_dialect() {
+fn booleans_nulls_and_strings_are_encoded_correctly_in_resp2_and_resp3() {
     assert_eq!(each(|e| e.boolean(true)), [r":1\r\n", r":1\r\n", r"#t\r\n"]);
     assert_eq!(each(|e| e.boolean(false)), [r":0\r\n", r":0\r\n", r"#f\r\n"]);
     assert_eq!(each(|e| e.null()), [r"$-1\r\n", r"$-1\r\n", r"_\r\n"]);
@@ -98,7 +98,7 @@ fn a_protocol_error_is_encoded_as_in_redis() {
 }
 
 #[test]
-fn a_value_tree_encodes_correctly_in_every_dialect() {
+fn nested_values_are_encoded_correctly_in_resp2_and_resp3() {
     let tree = Value::Push(vec![
         Value::Simple("message".into()),
         Value::Integer(3),
@@ -181,7 +181,7 @@ fn assert_same_with_tags(
 }
 
 #[test]
-fn events_are_encoded_as_by_the_generic_methods() {
+fn optimized_event_encoding_matches_the_default_sink_encoding() {
     let data: Vec<u8> = (0..=u8::MAX).cycle().take(3 * STAGE_BYTES).collect();
     let powers = (0..19).flat_map(|power| [10_u64.pow(power) - 1, 10_u64.pow(power)]);
     // Exercise the partition key cache: each key occurs twice in a row, and the nil key occurs first and last.
@@ -207,7 +207,7 @@ fn events_encode_correctly_at_every_staging_buffer_offset() {
 }
 
 #[test]
-fn a_row_is_no_longer_than_its_estimate() {
+fn encoded_event_fields_never_exceed_the_estimated_length() {
     let event = sample_event(u64::MAX >> 1, &[b'x'; 1_000]);
     let singles = EventField::ALL.iter().copied().map(FieldList::new);
     for fields in singles.chain(FieldList::of(EventField::ALL.iter().copied())) {

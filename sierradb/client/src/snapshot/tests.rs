@@ -179,7 +179,7 @@ async fn check(steps: &[Step], interval: u64, page_max: usize) -> (bool, u64) {
 }
 
 #[tokio::test]
-async fn a_load_needs_more_than_two_scans_only_for_a_gap_or_an_unusable_snapshot() {
+async fn a_load_makes_two_scans_unless_the_snapshot_is_too_old_or_unusable() {
     use Step::{Append, ChangeSchema, Lose, Save};
     assert_eq!(check(&[Append(0)], 5, 100).await, (false, 2));
     assert_eq!(check(&[Append(20), Save, Append(5)], 5, 100).await, (true, 2));

@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn each_append_gets_its_own_result_or_closing_if_the_batch_is_dropped() {
+    fn each_append_gets_its_own_result_or_a_closing_error_if_the_batch_is_dropped() {
         let mut batch = batch();
         let [mut first, mut second] = [(); 2].map(|()| batch.put(PARTITION, transaction(10)));
         assert!(poll(&mut second).is_pending());
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_is_awaited_until_its_last_claim_is_dropped() {
+    fn a_batch_has_waiters_until_its_last_result_future_is_dropped() {
         let mut batch = batch();
         let claims = [(); 2].map(|()| batch.put(PARTITION, transaction(10)));
         let [first, second] = claims;

@@ -588,7 +588,7 @@ mod tests {
     }
 
     #[test]
-    fn corruption_is_reported_only_at_the_append_deadline() {
+    fn an_append_that_hits_corruption_returns_the_read_error_only_at_its_deadline() {
         assert_eq!(after_damage(|_| {}), Poll::Pending);
         let outrun = after_damage(|it| it.end_outrun(&[(0, 3)]));
         assert_eq!(outrun, Poll::Ready(Err(AppendError::Outrun { partition_id: 3 })));

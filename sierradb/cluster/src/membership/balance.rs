@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn the_delay_doubles_only_after_losing_a_requested_leadership() {
+    fn the_balancing_delay_doubles_only_after_losing_a_requested_leadership() {
         let mut patience = Patience::new(USUAL);
         assert_eq!(asks(&mut patience, 10, 0), 70);
         patience.has_taken = 1;
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn the_delay_is_capped_at_an_hour_and_resets_after_a_stable_hour() {
+    fn the_balancing_delay_is_capped_at_an_hour_and_resets_after_a_stable_hour() {
         let mut patience = Patience::new(USUAL);
         (0..70).for_each(|minute| patience.set_back(at(minute * 60)));
         assert_eq!(patience.now, BALANCE_AFTER_MAX);

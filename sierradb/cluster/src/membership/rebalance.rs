@@ -70,7 +70,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn rebalancing_moves_the_minimum_and_keeps_the_load_even(
+        fn rebalancing_moves_as_few_replicas_as_possible_and_keeps_the_load_even(
             buckets in 1..60_usize, factor in 1..5_u16, seed: u64,
             leaves in prop::collection::vec(prop::option::weighted(0.3, any::<prop::sample::Index>()), 1..20),
         ) {

@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_of_a_later_format_is_refused() {
+    fn a_cluster_file_with_a_newer_format_version_is_refused() {
         let mut record = Record::fresh(NodeId(1), Uuid::from_u128(1));
         record.set_table(crate::membership::table::tests::table(3, 3));
         record.format = 3;

@@ -361,7 +361,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_node_leaves_only_if_the_others_can_hold_all_copies() {
+    fn removing_a_node_is_refused_if_too_few_nodes_would_remain_for_the_replicas() {
         let set = |node, state| Amendment::Set { node, state };
         let three = amend(&table(4, 3), set(2, Draining));
         let too_few = Err(AmendError::TooFew { node: 0, left: 2, copies: 3 });
@@ -376,13 +376,13 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_stale_automatic_change_does_not_override_an_operator() {
+    fn an_automatic_state_change_is_ignored_if_the_node_state_has_changed_since() {
         let kept = table(4, 3);
         assert_eq!(kept.amended(Amendment::Advance { node: 2, from: Leaving, to: None }), Ok(None));
     }
 
     #[test]
-    fn a_directory_that_replaces_another_one_is_no_founder() {
+    fn replacing_the_data_directory_of_a_node_clears_its_founder_flag() {
         let incarnation = Uuid::from_u128(99);
         let table = amend(&table(3, 3), Amendment::Replace { node: 2, incarnation });
         assert!(table.knows(NodeId(2), incarnation) && !table.row(NodeId(2)).unwrap().is_founder);
@@ -390,7 +390,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn new_nodes_get_a_share_and_a_cancelled_removal_restores_the_placement() {
+    fn new_nodes_get_replicas_and_cancelling_a_removal_restores_the_placement() {
         let mut table = table(1, 3);
         for node in 2..=5 {
             table = amend(&table, Amendment::Admit { incarnation: Uuid::from_u128(node.into()) });

@@ -522,7 +522,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restarted_peer_is_trusted_only_after_its_startup_is_saved() {
+    fn a_restarted_peer_is_trusted_only_after_its_restart_is_recorded_on_disk() {
         sierradb_io::sim::run(1, |host| async move {
             let (io, peer) = (host.boot(), NodeId(2));
             host.make_dir("/data");

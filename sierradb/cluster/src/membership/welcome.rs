@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_directory_matches_the_member_at_its_address_unless_it_is_leaving() {
+    fn an_empty_node_gets_the_id_of_the_member_at_its_address_unless_that_member_is_leaving() {
         let place = |welcome: &Welcome, at| welcome.member_at(at).map(|node| node.0);
         let new = welcome(table(4, 3), 99);
         assert_eq!(place(&new, "/ip4/10.0.0.3/tcp/1"), Some(3));
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn welcomes_are_compatible_with_release_0_5() {
+    fn welcome_messages_are_wire_compatible_with_release_0_5() {
         let new = welcome(table(3, 3), 99);
         let old = (1_u32, new.incarnation, new.table.clone(), 1_u32, String::new());
         let bytes = postcard::to_extend(&old, Vec::new()).unwrap();

@@ -540,7 +540,7 @@ mod tests {
     }
 
     #[test]
-    fn slow_conditions_is_sent_as_busy_to_release_0_6() {
+    fn a_slow_conditions_error_is_sent_as_a_busy_error_to_release_0_6() {
         let error = AppendError::SlowConditions { partition_id: 7 };
         let told = |protocol| Refused::new(error.clone(), 3).for_protocol(protocol).into_error();
         assert_eq!(told(1), Some(AppendError::Busy { partition_id: 7 }));

@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn conditions_and_tags_reach_the_leader_also_in_a_retry() {
+    fn conditions_and_tags_round_trip_in_a_retried_append_request() {
         let [plain, _] = transactions();
         let (key, name) = (plain.partition_key(), StreamId::new("school").unwrap());
         let extensions = encode_tags(&[Bytes::from_static(b"course:7")]).unwrap();
@@ -280,7 +280,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_changed_byte_never_panics(at in 0usize..900, to: u8) {
+        fn decoding_transactions_with_a_corrupt_byte_never_panics(at in 0usize..900, to: u8) {
             let mut bytes = put_all(transactions().iter(), false).to_vec();
             let at = at % bytes.len();
             bytes[at] = to;

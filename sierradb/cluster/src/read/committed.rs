@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lagging_replica_fails_only_reads_that_can_use_another_node() {
+    fn a_lagging_replica_rejects_only_reads_that_can_fall_back_to_another_node() {
         let mut reads = Reads::default();
         let read = |reads: &mut Reads, may_leave| {
             let (tell, told) = oneshot::channel();

@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn a_different_encoding_neither_causes_nor_hides_a_difference() {
+    fn log_comparison_ignores_different_encodings_but_still_finds_different_content() {
         assert_eq!(committed(&log(NONE, 10), 2..=100), Comparison::Equal);
         assert_eq!(committed(&log(50, 10), 40..=100), Comparison::Differs(50));
     }
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn uncommitted_entries_must_be_equal_only_within_one_term() {
+    fn differing_uncommitted_entries_are_a_divergence_only_if_their_terms_are_equal() {
         let uncommitted =
             |own: &Log| Pair(own, &log(NONE, NONE)).uncommitted(40..=120).now_or_never().unwrap();
         let mut own = log(50, NONE);

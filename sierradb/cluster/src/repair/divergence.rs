@@ -422,7 +422,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sample_waits_only_for_an_entry_that_is_being_written() {
+    fn a_fingerprint_request_waits_only_if_its_entry_is_still_being_written() {
         sierradb_io::sim::run(1, |host| async move {
             let io = host.boot();
             let log = SlowLog { io: io.clone(), durable_at: io.clock().now() + LEADER_WAIT };

@@ -140,7 +140,7 @@ fn with_learner() -> Membership {
 }
 
 #[test]
-fn a_membership_change_waits_for_planned_entries_and_then_appends_resume() {
+fn a_membership_change_waits_for_in_flight_entries_and_then_appends_resume() {
     let mut replica = replica();
     let mut ticks = 0..=ELECTION_FIRST_TICK + ELECTION_SPREAD_TICKS;
     let term = ticks.find_map(|_| settle(&mut replica, Input::Tick).1).expect("it is elected");
@@ -224,7 +224,7 @@ impl tracing::Subscriber for Logged {
 }
 
 #[test]
-fn no_log_line_shows_the_content_of_an_entry() {
+fn tracing_output_never_contains_the_data_of_a_raft_entry() {
     let (logged, secret) = (Logged::default(), Bytes::from("password-hash".repeat(10)));
     // Register a second subscriber. With only one, a test on another thread that reaches a log statement first makes
     // `tracing` disable that statement for all threads.

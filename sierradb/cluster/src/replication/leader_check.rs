@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_wait_for_one_comparison_per_term_and_heartbeats_do_not() {
+    fn a_new_leaders_appends_but_not_heartbeats_are_held_until_the_logs_are_compared() {
         let mut check = LeaderCheck::default();
         assert!(check.admit(message(MsgHeartbeat, 5), 4).is_some());
         assert_eq!(check.unchecked, Some(LEADER), "the first comparison needs no entry");
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_with_another_history_is_ignored_until_its_link_goes_down() {
+    fn a_leader_with_a_diverged_log_is_ignored_until_its_link_goes_down() {
         let mut check = LeaderCheck::default();
         assert!(check.admit(message(MsgAppend, 5), 5).is_none());
         assert!(check.finish(LEADER, Checked::Differs(9)).is_empty());

@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn a_round_waits_for_all_followers_but_one() {
+    fn after_a_large_replication_round_the_leader_waits_for_all_followers_but_one() {
         let mut pace = Pace::new(at(0), FEW_ENTRIES);
         assert_eq!(begin(&mut pace, 100, MANY), Some(4));
         assert!(have(&mut pace, 100, 4, &[2]));
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn after_a_large_round_the_next_waits_briefly_for_a_similar_size() {
+    fn after_a_large_round_the_leader_waits_briefly_to_collect_almost_as_many_entries() {
         let mut pace = Pace::new(at(0), FEW_ENTRIES);
         assert_eq!(pace.company(at(1)), None);
         begin(&mut pace, 100, 80);

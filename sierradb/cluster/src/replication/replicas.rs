@@ -193,7 +193,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_remote_leader_counts_only_while_it_is_up_and_claims_leadership() {
+    fn a_remote_leader_is_reported_only_while_it_is_up_and_claims_leadership() {
         let replicas = Replicas::new(NodeId(4), [Membership::first(vec![1, 2, 3])].into_iter());
         replicas.hint(0, (NodeId(1), 5));
         assert_eq!(replicas.reachable_leader(0, |_| true), None, "a hint is hearsay");

@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn paging_shows_every_match_once_in_the_order_of_its_track() {
+    fn paging_in_either_direction_returns_every_match_once_in_per_partition_order() {
         let filters: [fn(u64) -> bool; 5] =
             [|_| true, |_| false, |it| it % 97 == 0, |it| it < 300, |it| it / 150 % 3 == 1];
         for (matches, effort) in filters.into_iter().flat_map(|it| [(it, 1), (it, 70), (it, 9_999)])
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn the_cost_of_a_page_is_linear_in_the_distance_to_its_matches() {
+    fn backward_scan_work_grows_linearly_with_the_distance_to_the_matching_events() {
         let cost = |matches, effort| {
             let log = Log { ends: vec![200_000], matches, effort, examined: 0.into() };
             page(&log, &[0]..&log.ends, Direction::Older);

@@ -135,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn long_json_is_recognised_wherever_it_is_cut() {
+    fn json_is_detected_wherever_the_display_limit_truncates_it() {
         let item = r#"{"größe":-1.5e+3,"a\"\u00e4":[true,false,null]},"#;
         for shift in 0..item.len() {
             let text = format!("[{}{item}0]", " ".repeat(SHOWN_BYTES - shift));
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn deep_nesting_and_huge_lengths_are_shown_as_hex() {
+    fn binary_payloads_with_excessive_nesting_or_length_fields_are_shown_as_hex() {
         let nested = |byte| [vec![byte; 60_000], vec![0]].concat();
         for bytes in [
             nested(0x81),

@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn a_head_is_removed_only_when_the_last_entry_of_its_stream_is_released() {
+    fn a_stream_head_is_removed_only_after_the_streams_last_in_flight_entry_is_indexed() {
         let (mut overlay, stream) = (Overlay::new(1), StreamId::new("a").unwrap());
         set(&mut overlay, &stream, 7, 1);
         set(&mut overlay, &stream, 7, 2);
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn stream_ids_of_any_length_are_distinguished() {
+    fn the_overlay_distinguishes_inline_and_heap_stream_ids_that_differ_only_in_length() {
         let mut overlay = Overlay::new(1);
         let lens = [1, Name::SHORT_LEN - 1, Name::SHORT_LEN, Name::SHORT_LEN + 1, 255];
         let streams = lens.map(|len| StreamId::new(&*"x".repeat(len)).unwrap());
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn streams_with_colliding_hashes_are_distinguished_and_all_released() {
+    fn the_overlay_finds_and_removes_the_right_stream_heads_despite_hash_collisions() {
         let mut overlay = Overlay::new(1);
         let [a, b, other] = ["a", "b", "c"].map(|name| StreamId::new(name).unwrap());
         set(&mut overlay, &a, 7, 1);

@@ -65,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn a_conflict_that_depends_on_in_flight_entries_is_held() {
+    fn a_version_conflict_with_in_flight_entries_is_deferred_until_they_commit() {
         let held = judge(ExpectedVersion::Exact(2), standing(3, 5));
         assert_eq!(held, Judgement::Held { current: CurrentVersion::Current(4), index: 77 });
         let held = judge(ExpectedVersion::Empty, standing(0, 1));

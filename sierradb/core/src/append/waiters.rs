@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_calls_the_latest_waker_and_is_delivered_once() {
+    fn an_append_result_wakes_the_latest_waker_and_is_delivered_once() {
         let (waiter, mut pending) = PendingAppend::waiting(3);
         let (first, second) = (Arc::new(Woken::default()), Arc::new(Woken::default()));
         assert!(poll(&mut pending, &first).is_pending());
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn an_append_whose_waiter_is_dropped_has_an_unknown_outcome() {
+    fn an_append_whose_result_sender_is_dropped_has_an_unknown_outcome() {
         let (waiter, mut pending) = PendingAppend::waiting(3);
         let woken = Arc::new(Woken::default());
         assert!(poll(&mut pending, &woken).is_pending());
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn answering_a_dropped_append_is_harmless() {
+    fn sending_a_result_to_a_dropped_append_future_does_not_panic() {
         let (waiter, pending) = PendingAppend::waiting(0);
         drop(pending);
         waiter.answer(Err(AppendError::Closing));

@@ -412,7 +412,7 @@ mod tests {
         #![proptest_config(Config { rng_seed: RngSeed::Fixed(45), failure_persistence: None, ..Config::default() })]
 
         #[test]
-        fn every_accepted_catalog_round_trips(at in 0..TEXT.len(), len in 0..4_usize, put in "[0-9]{0,21}|[ -~\n]{0,3}") {
+        fn any_mutated_catalog_that_still_parses_round_trips(at in 0..TEXT.len(), len in 0..4_usize, put in "[0-9]{0,21}|[ -~\n]{0,3}") {
             let mut text = TEXT.to_owned();
             text.replace_range(at..TEXT.len().min(at + len), &put);
             if let Some(catalog) = read(&text) {

@@ -253,7 +253,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn daily_runs_reread_everything_within_a_week() {
+    fn daily_backups_reverify_all_old_data_within_a_week() {
         let (total_bytes, day) = (7 << 40, Duration::from_secs(86_400));
         assert_eq!(share(total_bytes, day), 1 << 40);
         assert_eq!(share(total_bytes, Duration::ZERO), BACKUP_REREAD_MIN_BYTES);

@@ -141,7 +141,7 @@ fn backup_corruption_is_detected_and_the_partial_restore_does_not_open() {
 }
 
 #[test]
-fn a_diverged_log_cannot_extend_its_backup() {
+fn an_incremental_backup_fails_if_the_source_log_has_diverged() {
     run(4, |host| async move {
         let (io, database, [first, _]) = mirrored(&host).await;
         restored(&io, "/copy", Some(first.time_ms)).await.unwrap();

@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_feature_implies_notes_and_unknown_names_are_returned() {
+    fn parsing_feature_names_adds_the_notes_feature_and_rejects_unknown_names() {
         assert_eq!(Features::named(["order"]).unwrap().to_string(), "notes order");
         assert_eq!(Features::named([]).unwrap().to_string(), "");
         assert_eq!(Features::named(["notes", "later"]), Err("later"));

@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hashes_never_change() {
+    fn lookup_hashes_match_the_pinned_values() {
         let id = Uuid::from_u128(0x0123_4567_89ab_cdef_0011_2233_4455_6677);
         assert_eq!(
             event_id_hash(7, &id),

@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_are_found_by_key() {
+    fn key_value_lines_round_trip() {
         let bytes = encode("format = 1\nsome words = of = anything\n");
         let fields = decode(&bytes).unwrap();
         assert_eq!(fields["format"], "1");

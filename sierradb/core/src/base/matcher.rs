@@ -174,7 +174,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn each_selector_matches_the_same_events_as_on_its_own(
+        fn matcher_agrees_with_evaluating_each_selector_separately(
             selectors in vec(selector(), 1..=MATCHER_WIDTH),
             (stream_id, name, tags) in (text(), text(), vec(text(), 0..12)),
         ) {
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn an_event_is_compared_with_few_values_of_the_largest_filter() {
+    fn matching_a_maximum_size_filter_uses_logarithmically_many_comparisons() {
         let selector = |nth| {
             let values = (0..64).map(|it| format!("{nth}.{it}."));
             values.fold(Selector::new().name("E"), |all, it| all.name(&it).prefix(&it).tag(&it))

@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_follow_the_wall_clock_and_never_repeat() {
+    fn append_times_follow_the_wall_clock_and_never_repeat() {
         let clock = OrderClock::default();
         assert_eq!([50, 50, 20, 70].map(|wall_ns| clock.next(wall_ns)), [50, 51, 52, 70]);
         clock.raise(100);
@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn a_horizon_lists_the_ends_by_partition() {
+    fn horizon_orders_the_end_sequences_of_all_buckets_by_partition_id() {
         let bucket = |ends: [u64; 3]| ClosedBucket { newest_ns: 0, ends: ends.to_vec() };
         let horizon = Horizon::new(7, &[bucket([0, 2, 4]), bucket([1, 3, 5])]);
         assert_eq!(horizon.ends, [0, 1, 2, 3, 4, 5]);

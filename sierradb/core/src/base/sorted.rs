@@ -51,7 +51,7 @@ mod tests {
     }
 
     #[test]
-    fn the_number_of_comparisons_is_not_quadratic() {
+    fn least_shared_makes_a_subquadratic_number_of_comparisons() {
         let compared = Cell::new(0);
         let least = least_shared(scattered(&compared), scattered(&compared).filter(|it| it.0 > 9));
         assert_eq!(least.map(|it| it.0), Some(10));

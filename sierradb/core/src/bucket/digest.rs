@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_has_become_shorter_has_no_digest() {
+    fn digest_fails_if_the_file_is_shorter_than_expected() {
         let found = now(Digest::default().finish(file(vec![1; 100]).as_ref(), 101));
         assert!(matches!(found, Err(SealError::Length { expected: 101, found: 100 })));
     }

@@ -297,7 +297,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_writer_is_alone_only_while_no_other_writer_is_active() {
+    fn is_alone_is_true_only_while_exactly_one_writer_is_active() {
         let active = ActiveWriters::default();
         let first = active.join();
         assert!(first.is_alone());

@@ -401,7 +401,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stable_block_is_read_once_and_sliced() {
+    fn ranges_within_one_cached_block_share_one_file_read_and_one_buffer() {
         let (file, cached) = open(MemFile::new(content(3 * BLOCK)), u64::MAX);
         let first = cached.try_get(10, 100).unwrap();
         let second = cached.try_get(50, 100).unwrap();
@@ -411,7 +411,7 @@ mod tests {
     }
 
     #[test]
-    fn the_unstable_tail_is_not_cached() {
+    fn file_tail_that_may_still_change_is_not_cached() {
         let (file, cached) = open(MemFile::new(content(2 * BLOCK)), 6000);
         assert_eq!(get(&cached, 5000, 4), content(2 * BLOCK)[5000..5004]);
         file.change(|bytes| bytes[5000] ^= 1);
@@ -474,7 +474,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dropped_or_repaired_file_leaves_no_blocks() {
+    fn dropping_or_invalidating_a_file_removes_its_cached_blocks() {
         let (file, cached) = open(MemFile::new(content(2 * BLOCK)), u64::MAX);
         get(&cached, 0, 1);
         file.change(|bytes| bytes[0] ^= 1);
@@ -488,7 +488,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]
         #[test]
-        fn every_range_matches_the_file_content(
+        fn cached_reads_of_arbitrary_ranges_match_the_file_content(
             len in 0_usize..5 * BLOCK,
             stable_end in 0_u64..6 * 4096,
             ranges in prop::collection::vec((0_u64..6 * 4096, 0_usize..3 * BLOCK), 1..20),

@@ -127,13 +127,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_header_is_read_as_it_was_written(group: u16, segment: u64, first_index: u64, hash_seed: u64) {
+        fn checkpoint_header_round_trips(group: u16, segment: u64, first_index: u64, hash_seed: u64) {
             let header = CheckpointHeader { group, segment, first_index, hash_seed };
             prop_assert_eq!(CheckpointHeader::decode(&header.encode()), Ok(header));
         }
 
         #[test]
-        fn any_bytes_are_read_without_panic(bytes: Vec<u8>, at in 0..PAGE_LEN) {
+        fn checkpoint_header_with_arbitrary_bytes_is_rejected_without_panicking(bytes: Vec<u8>, at in 0..PAGE_LEN) {
             let mut page = EXAMPLE.encode();
             page.splice(at.., bytes);
             prop_assert!(CheckpointHeader::decode(&page).is_err());
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn every_flipped_bit_is_refused() {
+    fn checkpoint_header_with_any_flipped_bit_is_rejected() {
         let mut page = EXAMPLE.encode();
         for bit in 0..PAGE_LEN * 8 {
             page[bit / 8] ^= 1 << (bit % 8);

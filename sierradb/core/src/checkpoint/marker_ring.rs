@@ -103,7 +103,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_slot_is_read_as_it_was_written(index: u64, end_offset: u64, chain: u32, count: u32) {
+        fn sync_marker_round_trips(index: u64, end_offset: u64, chain: u32, count: u32) {
             let marker = SyncMarker { index, end_offset, chain, count };
             prop_assert_eq!(SyncMarker::decode(&marker.encode()), Some(marker));
         }
@@ -119,13 +119,13 @@ mod tests {
         }
 
         #[test]
-        fn any_ring_is_read_without_panic(bytes: Vec<u8>) {
+        fn arbitrary_bytes_decode_to_no_sync_marker(bytes: Vec<u8>) {
             prop_assert_eq!(SyncMarker::latest(&bytes), None);
         }
     }
 
     #[test]
-    fn every_flipped_bit_is_refused() {
+    fn sync_marker_with_any_flipped_bit_is_rejected() {
         for bit in 0..SLOT_LEN * 8 {
             let mut slot = marker(3).encode();
             slot[bit / 8] ^= 1 << (bit % 8);

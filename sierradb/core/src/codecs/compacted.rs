@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_sample_reaches_its_parser() {
+    fn each_compacted_segment_fuzz_sample_is_accepted_by_its_decoder() {
         for (part, (name, bytes)) in sample_compacted().iter().enumerate() {
             assert!(check_compacted(bytes)[part], "{name}");
         }

@@ -126,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_samples_are_masked_and_get_redacted() {
+    fn redaction_fuzz_samples_have_a_masked_body_and_are_changed_by_redaction() {
         assert_ne!(sample_frame(None).header.mask, 0);
         assert!(sample_redactions().iter().all(|(_, bytes)| check_redaction(bytes)));
     }

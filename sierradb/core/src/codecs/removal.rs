@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_sample_reaches_its_parser() {
+    fn each_removal_fuzz_sample_is_accepted_by_its_decoder() {
         for (name, bytes) in sample_removal_formats() {
             let accepted = match name {
                 "journal" => check_journal(&bytes),

@@ -59,7 +59,7 @@ mod tests {
     use crate::index::secondary::write::pages_of;
 
     #[test]
-    fn forged_files_are_refused_or_make_progress() {
+    fn mutated_secondary_index_is_rejected_or_its_lookups_still_advance() {
         let mut index = MemoryIndex::default();
         for sequence in 0..3_100 {
             let classes = [Class { name: u32::from(sequence % 9 == 0), category: 0 }].into();

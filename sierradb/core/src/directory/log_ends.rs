@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unreadable_file_does_not_stop_a_repair() {
+    fn forgetting_a_log_end_succeeds_when_the_ends_file_is_unreadable() {
         sierradb_io::sim::run(1, |host| async move {
             let (io, dir) = (host.boot(), Path::new("/data"));
             host.put_file(dir.join(ENDS_NAME), &sample().encode());
@@ -323,14 +323,14 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(256))]
         #[test]
-        fn every_flipped_bit_is_noticed(bit in 0usize..sample().encode().len() * 8) {
+        fn ends_file_with_any_flipped_bit_is_rejected(bit in 0usize..sample().encode().len() * 8) {
             let mut bytes = sample().encode().to_vec();
             bytes[bit / 8] ^= 1 << (bit % 8);
             prop_assert!(Ends::decode(&bytes).is_err());
         }
 
         #[test]
-        fn arbitrary_lines_never_panic(lines in "(format = 1\n)?[a-z.0-9]{0,9} = [0-9 ]{0,50}\n") {
+        fn decoding_an_ends_file_with_arbitrary_lines_never_panics(lines in "(format = 1\n)?[a-z.0-9]{0,9} = [0-9 ]{0,50}\n") {
             drop(Ends::decode(&lines::encode(&lines)));
         }
     }

@@ -553,7 +553,7 @@ mod tests {
     }
 
     #[test]
-    fn reserved_space_is_zeroed_when_idle_except_for_the_claimed_range() {
+    fn idle_log_zeroes_its_reserved_space_but_not_the_range_being_written() {
         sierradb_io::sim::run(1, |host| async move {
             let (io, dir) = (host.boot(), PathBuf::from("/log"));
             host.make_dir(&dir);

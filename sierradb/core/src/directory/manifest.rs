@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn the_error_names_an_unsupported_major_format() {
+    fn manifest_with_an_unsupported_major_version_is_rejected() {
         let text = "format = 2.0\nrequires =\n";
         let bytes = format!("{text}crc32c = {:08x}\n", crc32c::crc32c(text.as_bytes()));
         assert_eq!(
@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn the_error_names_an_unknown_required_feature() {
+    fn manifest_requiring_an_unknown_feature_is_rejected_with_the_feature_name() {
         let text = "format = 1.3\nrequires = shredding\n";
         let bytes = format!("{text}crc32c = {:08x}\n", crc32c::crc32c(text.as_bytes()));
         assert_eq!(
@@ -351,14 +351,14 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(256))]
         #[test]
-        fn every_flipped_bit_is_noticed(bit in 0usize..sample().encode().len() * 8) {
+        fn manifest_with_any_flipped_bit_is_rejected(bit in 0usize..sample().encode().len() * 8) {
             let mut bytes = sample().encode().to_vec();
             bytes[bit / 8] ^= 1 << (bit % 8);
             prop_assert!(Manifest::decode(&bytes).is_err());
         }
 
         #[test]
-        fn arbitrary_bytes_never_panic(bytes: Vec<u8>) {
+        fn decoding_arbitrary_bytes_as_a_manifest_fails_without_panicking(bytes: Vec<u8>) {
             prop_assert!(Manifest::decode(&bytes).is_err());
         }
     }

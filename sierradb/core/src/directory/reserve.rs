@@ -152,7 +152,7 @@ mod tests {
     const MIB: u64 = 1 << 20;
 
     #[test]
-    fn the_reserve_is_raised_only_on_a_disk_that_has_once_had_the_room() {
+    fn disk_reserve_grows_for_compaction_only_after_enough_free_space_was_seen() {
         sierradb_io::sim::run(1, |host| async move {
             let io = host.boot();
             host.make_dir("/data");

@@ -392,14 +392,14 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(128))]
         #[test]
-        fn every_flipped_bit_is_noticed(bit in 0usize..SLOT_LEN * 8) {
+        fn state_slot_with_any_flipped_bit_is_rejected(bit in 0usize..SLOT_LEN * 8) {
             let mut bytes = sample().encode().to_vec();
             bytes[bit / 8] ^= 1 << (bit % 8);
             prop_assert!(SlotState::decode(&bytes).is_err());
         }
 
         #[test]
-        fn arbitrary_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..5000)) {
+        fn decoding_arbitrary_bytes_as_a_state_slot_fails_without_panicking(bytes in proptest::collection::vec(any::<u8>(), 0..5000)) {
             prop_assert!(SlotState::decode(&bytes).is_err());
         }
     }

@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn equal_contents_get_equal_filler_of_their_length() {
+    fn filler_is_deterministic_and_as_long_as_the_content() {
         let filler = Filler::new(7);
         for len in [1, 7, 8, 9, 1000] {
             let content = vec![3; len];
@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn blackened_bytes_keep_their_zeros() {
+    fn blacken_overwrites_only_nonzero_bytes() {
         let mut bytes = *b"a\0bc\0\0";
         blacken(&mut bytes);
         assert_eq!(&bytes, b"#\0##\0\0");

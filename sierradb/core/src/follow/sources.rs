@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn sources_take_turns() {
+    fn sources_with_unread_events_are_read_round_robin() {
         let mut sources = Sources::new(vec![partition(0, 0), partition(1, 0), partition(2, 0)]);
         let marks = [9, 0, 9];
         let watermark = |p: PartitionId| marks[usize::from(p.get())];
@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn a_position_beyond_the_end_waits_for_exactly_that_position() {
+    fn source_starting_at_a_future_sequence_is_read_once_that_sequence_commits() {
         let mut sources = Sources::new(vec![partition(0, 5)]);
         assert!(sources.next_behind(|_| 5).is_none());
         assert_eq!(sources.only(), Some((PartitionId::new(0), 5)));

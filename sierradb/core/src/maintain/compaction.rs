@@ -295,7 +295,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pauses_shrink_as_the_backlog_grows() {
+    fn compaction_pauses_shrink_as_more_segments_await_compaction() {
         let pause = |backlog| pause_after(Duration::from_millis(4), backlog).as_micros();
         assert_eq!([0, 1, 2, 3, 1_000].map(pause), [60_000, 60_000, 15_000, 3_750, 0]);
     }

@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pauses_grow_however_long_each_attempt_takes() {
+    fn retry_backoff_doubles_up_to_its_cap_even_when_attempts_are_far_apart() {
         let (mut retries, span, mut now) =
             (Retries::default(), Span { first: 1, last: 16 }, Mono(0));
         for seconds in [1, 2, 4, 8, 16, 32, 64, 128, 256, 512, 600, 600] {

@@ -284,7 +284,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_log_is_in_a_burst_while_it_grows_fast() {
+    fn write_burst_is_reported_until_log_growth_falls_below_the_threshold() {
         const FAST: u64 = SEAL_BURST_BYTES_PER_SECOND;
         let mut growth = Growth::default();
         for (millis, end, may_be_burst) in [

@@ -193,7 +193,7 @@ fn truncation_is_refused_if_the_loss_differs_from_the_accepted_one() {
 }
 
 #[test]
-fn a_bucket_that_does_not_exist_or_is_in_use_is_refused() {
+fn repair_refuses_an_unknown_bucket_or_a_locked_directory() {
     let (dir, _) = filled();
     let (io, at) = (Io::os(), dir.path().to_owned());
     os::wait(async move {
@@ -234,7 +234,7 @@ fn a_lost_manifest_is_rebuilt_from_the_segments() {
 }
 
 #[test]
-fn a_bucket_without_its_directory_is_repaired_durably() {
+fn repair_durably_recreates_a_missing_bucket_directory() {
     for (seed, cuts_tail) in (0..8).zip([true, false].into_iter().cycle()) {
         sierradb_io::sim::run(seed, |host| async move {
             let (io, dir) = (host.boot(), Path::new("/data"));
@@ -308,7 +308,7 @@ async fn interrupt_repair(host: SimHost, operation: u64, kind: CrashKind) -> boo
 }
 
 #[test]
-fn an_interrupted_repair_keeps_the_recorded_end_until_its_marker_is_durable() {
+fn crash_during_a_repair_never_hides_the_data_loss() {
     for kind in [CrashKind::Kill, CrashKind::Power] {
         let is_hit =
             |at: &u64| sierradb_io::sim::run(*at, |host| interrupt_repair(host, *at, kind));
@@ -317,7 +317,7 @@ fn an_interrupted_repair_keeps_the_recorded_end_until_its_marker_is_durable() {
 }
 
 #[test]
-fn a_resumed_repair_makes_its_marker_durable_before_it_forgets_the_recorded_end() {
+fn power_loss_during_a_resumed_repair_never_hides_the_data_loss() {
     for operation in 1..=30 {
         let survival = Survival::Permille(0);
         let config = SimConfig { metadata: Metadata::Loose, survival, ..SimConfig::default() };

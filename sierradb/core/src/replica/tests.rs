@@ -103,7 +103,7 @@ fn commit_makes_an_entry_visible_and_acknowledges_its_append() {
 }
 
 #[test]
-fn settled_waits_for_the_commit_even_after_the_append_timed_out() {
+fn waiting_for_in_flight_entries_ends_at_commit_not_at_the_append_timeout() {
     simulated(async |host| {
         let io = host.boot();
         let (database, log) = open(&io, 1).await;
@@ -223,7 +223,7 @@ fn torn_batch_is_not_corruption_even_if_committed_on_other_nodes() {
 }
 
 #[test]
-fn planned_waits_for_the_requested_number_of_entries() {
+fn waiting_for_planned_entries_ends_once_the_requested_count_is_reached() {
     simulated(async |host| {
         let io = host.boot();
         let (database, log) = open(&io, 1).await;
@@ -306,7 +306,7 @@ async fn replaced(host: SimHost, has_crashed: bool) -> [Vec<u8>; 2] {
 }
 
 #[test]
-fn segment_boundaries_depend_only_on_the_final_entries() {
+fn segment_boundaries_are_unaffected_by_truncated_entries_and_crashes() {
     let [first, second] = [false, true].map(|has_crashed| {
         let files = std::cell::Cell::default();
         simulated(async |host| files.set(replaced(host, has_crashed).await));

@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn each_flipped_bit_of_a_frame_is_found() {
+    fn any_single_flipped_bit_in_a_frame_is_corrected() {
         for text in [&b"some text, and more of it"[..], &[0; 1000]] {
             let (bytes, frame) = written(text);
             for bit in 0..bytes.len() * 8 {

@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn patterns_are_pinned_and_hold_no_zero() {
+    fn mask_patterns_match_the_pinned_bytes_and_contain_no_zero_byte() {
         assert_eq!(pattern(1), [0x9f, 0xd3, 0x09, 0x3d, 0x73, 0xa7, 0xdd, 0x11]);
         assert_eq!(pattern(7), [0x4d, 0x81, 0xb7, 0xeb, 0x21, 0x55, 0x8b, 0xbf]);
         for mask in 1..=PATTERNS {
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn a_zero_body_is_masked_at_every_position() {
+    fn all_zero_body_leaves_no_all_zero_sector_at_any_file_offset() {
         for offset in (4096..4096 + 1024).step_by(8) {
             for len in [1, 7, 400, 448, 449, 512, 1000, 5000] {
                 let body = vec![0; len];
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn a_body_without_zero_slice_is_stored_as_it_is() {
+    fn body_without_an_all_zero_sector_is_not_masked() {
         assert_eq!(choose(&[1; 5000], 4096), NO_MASK);
         assert_eq!(choose(&[], 4096), NO_MASK);
     }
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn body_that_cancels_every_pattern_is_marked_unmaskable() {
+    fn body_is_marked_unmaskable_if_every_pattern_leaves_an_all_zero_sector() {
         assert_eq!(choose(&cancels_up_to(PATTERNS), 4096 + 448), NONE_HELPS);
     }
 

@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn stopped_log_is_not_preallocated() {
+    fn preallocation_does_nothing_after_the_log_has_failed() {
         with_dir(async |io, dir| {
             let stop = StopSign::default();
             let space = SegmentSpace::create(&io, &dir, 1, MIB).await.unwrap();
@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn zeros_are_written_over_all_of_a_step_and_nothing_else() {
+    fn preallocation_zeroes_exactly_the_newly_allocated_range() {
         with_dir(async |io, dir| {
             let limit = 2 * MIB + 700 * KIB;
             let space = SegmentSpace::create(&io, &dir, 1, limit).await.unwrap();

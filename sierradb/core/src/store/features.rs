@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn an_existing_database_keeps_its_key_rule() {
+    fn create_with_brace_keys_does_not_change_an_existing_database() {
         run(1, |host| async move {
             let (io, dir) = (host.boot(), Path::new("/data"));
             Database::open_with(io.clone(), dir, options()).await.unwrap().close().await;
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn the_key_rule_is_noted_once_and_survives_a_rebuilt_manifest() {
+    fn partition_key_rule_is_logged_once_and_survives_a_manifest_rebuild() {
         run(1, |host| async move {
             let (io, dir) = (host.boot(), Path::new("/data"));
             Database::create_with_brace_keys(&io, dir, options()).await.unwrap();
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn statistics_do_not_count_notes() {
+    fn bucket_statistics_exclude_internal_notes() {
         run(1, |host| async move {
             let io = host.boot();
             let database =

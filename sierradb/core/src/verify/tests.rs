@@ -143,7 +143,7 @@ fn a_missing_index_is_repairable() {
 }
 
 #[test]
-fn the_index_of_another_segment_is_not_usable() {
+fn index_file_copied_from_another_segment_is_reported_as_unusable() {
     run(5, |host| async move {
         let io = filled(&host).await;
         let other = host.durable_image(file_of(SegmentFile::Index, 2)).unwrap();
@@ -173,7 +173,7 @@ fn missing_segment_is_reported_and_the_others_are_still_checked() {
 }
 
 #[test]
-fn a_damaged_segment_header_does_not_hide_the_frames() {
+fn frames_after_a_corrupt_segment_header_are_still_checked() {
     run(7, |host| async move {
         let io = filled(&host).await;
         assert!(host.flip_bit(file_of(SegmentFile::Log, 3), 30, 3));
@@ -201,7 +201,7 @@ async fn last_segment(io: &Io) -> (u64, ActiveSegment) {
 }
 
 #[test]
-fn a_torn_write_is_repairable_and_a_garbled_one_is_not() {
+fn torn_last_frame_is_repairable_but_a_flipped_bit_in_it_is_data_loss() {
     run(8, |host| async move {
         let io = filled(&host).await;
         let (number, segment) = last_segment(&io).await;
@@ -254,7 +254,7 @@ fn wipe(host: &SimHost, path: &Path, bytes: &Range<u64>) {
 }
 
 #[test]
-fn any_one_durability_record_reveals_a_lost_last_frame() {
+fn lost_last_frame_is_detected_if_any_file_records_it_as_durable() {
     for kept in [None, Some(0), Some(1), Some(2), Some(3)] {
         run(20, move |host| async move {
             let io = filled(&host).await;
@@ -278,7 +278,7 @@ fn any_one_durability_record_reveals_a_lost_last_frame() {
 }
 
 #[test]
-fn any_one_durability_record_reveals_a_zeroed_segment_to_verify_and_startup() {
+fn zeroed_last_segment_is_detected_if_any_file_records_it_as_durable() {
     for kept in [None, Some(0), Some(1), Some(2), Some(3)] {
         run(21, move |host| async move {
             let io = filled(&host).await;
@@ -306,7 +306,7 @@ fn any_one_durability_record_reveals_a_zeroed_segment_to_verify_and_startup() {
 }
 
 #[test]
-fn a_missing_log_is_reported_if_only_the_state_file_knows_of_it() {
+fn missing_log_is_reported_when_only_the_manifest_and_state_file_remain() {
     run(9, |host| async move {
         let io = filled(&host).await;
         for (path, _) in host.files() {
@@ -321,7 +321,7 @@ fn a_missing_log_is_reported_if_only_the_state_file_knows_of_it() {
 }
 
 #[test]
-fn one_bad_state_slot_is_repairable() {
+fn one_corrupt_slot_in_the_state_file_is_repairable() {
     run(9, |host| async move {
         let io = filled(&host).await;
         let state = Path::new(DIR).join("buckets/00000/state");
@@ -354,7 +354,7 @@ fn verify_fails_for_a_missing_database_an_unknown_bucket_or_a_held_lock() {
 }
 
 #[test]
-fn multiple_passes_give_the_same_report_as_one() {
+fn multi_pass_verify_with_little_memory_gives_the_same_report_as_one_pass() {
     run(11, |host| async move {
         let io = filled(&host).await;
         let manifest = Manifest::load(&io, Path::new(DIR)).await.unwrap().unwrap();
@@ -448,7 +448,7 @@ fn frames_of(rows: &[(u16, u64, u128, &str, u64)]) -> Vec<Frame> {
 }
 
 #[test]
-fn gaps_in_versions_are_found() {
+fn gaps_in_stream_versions_are_reported() {
     let problems = judge_frames(100, &[(0, 1, 1, "a", 0), (0, 1, 2, "a", 2), (0, 1, 3, "b", 1)]);
     assert_eq!(problems.len(), 2, "{problems:?}");
     assert!(problems[0].contains("'a' of partition 0 continues with version 2, expected 1"));
@@ -469,7 +469,7 @@ fn partition_in_the_wrong_bucket_is_reported() {
 }
 
 #[test]
-fn ids_used_twice_are_found_in_one_pass_and_in_many() {
+fn duplicate_event_ids_are_reported_regardless_of_the_memory_budget() {
     let names: Vec<String> = (0..60).map(|n| format!("stream {n}")).collect();
     let mut rows: Vec<_> =
         (0_u128..).zip(&names).map(|(n, name)| (0, 1, n, name.as_str(), 0)).collect();

@@ -51,7 +51,7 @@ async fn log_file_mib(io: &Io, bucket: u16) -> u64 {
 }
 
 #[test]
-fn idle_log_preallocates_its_own_length_again() {
+fn idle_log_preallocates_as_much_space_as_it_already_uses() {
     run(1, |host| async move {
         let io = host.boot();
         let db = open(&io, 1).await;

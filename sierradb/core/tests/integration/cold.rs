@@ -45,7 +45,7 @@ fn with_sealed_segments<F: Future<Output = ()> + Send + 'static>(
 }
 
 #[test]
-fn ids_of_appends_are_looked_up_together() {
+fn duplicate_id_checks_of_pipelined_appends_do_not_read_the_disk_one_by_one() {
     with_sealed_segments(|_, io, db| async move {
         let begun = io.clock().now();
         let appends = (1_000..1_320).step_by(10).map(|first| events(KEY, first..first + 10, 10));
@@ -97,7 +97,7 @@ fn retry_is_recognized_by_looking_up_only_its_first_id() {
 }
 
 #[test]
-fn readers_of_the_newest_frame_share_its_reads() {
+fn concurrent_reads_of_the_newest_frame_fetch_it_from_disk_only_once() {
     with_sealed_segments(|host, _, db| async move {
         db.append_events(events(KEY, 1_000..1_100, 1)).await.unwrap();
         db.close().await;

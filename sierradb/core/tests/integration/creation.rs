@@ -38,7 +38,7 @@ async fn killed_at(host: &SimHost, operation: u64) {
 }
 
 #[test]
-fn unsynced_files_of_a_killed_creation_are_made_durable_before_use() {
+fn append_survives_power_loss_after_database_creation_was_interrupted() {
     for operation in 1..MOST_OPERATIONS {
         let config = SimConfig { survival: Survival::Permille(0), ..SimConfig::default() };
         run_with(operation, config, |host| async move {

@@ -102,7 +102,7 @@ fn invalid_names_and_empty_appends_are_rejected() {
 }
 
 #[test]
-fn append_uses_the_same_partition_as_the_server_and_the_explicit_api() {
+fn embedded_append_picks_the_same_default_partition_as_the_server() {
     let dir = tempfile::tempdir().unwrap();
     let db = small().open(dir.path()).unwrap();
     let result = wait(db.append(&user(), EventData::new("E", "a"))).unwrap();
@@ -117,7 +117,7 @@ fn append_uses_the_same_partition_as_the_server_and_the_explicit_api() {
 }
 
 #[test]
-fn a_reopened_database_has_the_stream_and_recognizes_a_retry() {
+fn retried_append_is_deduplicated_after_the_database_is_reopened() {
     let dir = tempfile::tempdir().unwrap();
     let event = EventData::new("E", "a").with_event_id(Uuid::from_u128(7));
     let append = |db: &Database| {
@@ -172,7 +172,7 @@ fn appended_events_are_read_back_after_a_reopen() {
 }
 
 #[test]
-fn scans_over_many_segments_give_every_event_both_ways() {
+fn forward_and_backward_scans_over_many_segments_return_every_event() {
     let dir = tempfile::tempdir().unwrap();
     let streams = ["s1", "s2", "s3", "orders", "my-stream", "é"];
     let count = 400u64;
@@ -305,7 +305,7 @@ fn in_flight_append_deduplicates_its_retry_and_rejects_a_conflict() {
 }
 
 #[test]
-fn a_watch_sees_the_append() {
+fn partition_watch_wakes_when_an_append_commits() {
     let dir = tempfile::tempdir().unwrap();
     let db = small().open(dir.path()).unwrap();
     let partition = db.partition_of_key(key_of("orders"));
@@ -316,7 +316,7 @@ fn a_watch_sees_the_append() {
 }
 
 #[test]
-fn changed_partition_count_is_refused_with_the_setting_name() {
+fn reopening_with_a_different_partition_count_fails_and_names_the_setting() {
     let dir = tempfile::tempdir().unwrap();
     drop(small().open(dir.path()).unwrap());
     let other = DatabaseOptions { partition_count: 64, ..small() };
@@ -342,7 +342,7 @@ fn second_open_reports_that_the_directory_is_in_use() {
 }
 
 #[test]
-fn a_transaction_over_several_streams_is_numbered_in_order() {
+fn multi_stream_transaction_assigns_versions_and_sequences_in_event_order() {
     let dir = tempfile::tempdir().unwrap();
     let db = small().open(dir.path()).unwrap();
     let key = Uuid::from_u128(0x550e_8400_e29b_41d4_a716_4466_5544_0000);
@@ -427,7 +427,7 @@ fn dropped_database_stops_writing_before_the_directory_is_reopened() {
 }
 
 #[test]
-fn a_transaction_for_another_partition_than_that_of_its_key_is_rejected() {
+fn transaction_is_rejected_if_its_partition_does_not_match_its_partition_key() {
     let dir = tempfile::tempdir().unwrap();
     let db = small().open(dir.path()).unwrap();
     // This key belongs to partition 21.
@@ -445,7 +445,7 @@ fn a_transaction_for_another_partition_than_that_of_its_key_is_rejected() {
 }
 
 #[test]
-fn an_idempotency_key_is_rejected_because_appends_would_not_check_it() {
+fn transaction_rejects_the_reserved_idempotency_key_extension() {
     let key = Extension::IdempotencyKey("order-1".into());
     let refused = one("user-123", ExpectedVersion::Any, b"a").with_extension(0, &key).err();
     assert_eq!(refused, Some(InvalidTransaction::Reserved { event: 0, what: "idempotency key" }));

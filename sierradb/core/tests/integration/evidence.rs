@@ -75,7 +75,7 @@ async fn lose_the_last_frame(host: &SimHost) {
 }
 
 #[test]
-fn closing_a_corrupt_bucket_keeps_the_evidence_of_corruption() {
+fn corrupt_last_frame_is_still_reported_after_clean_restarts() {
     run(1, |host| async move {
         lose_the_last_frame(&host).await;
         let before = segments(&host);
@@ -118,7 +118,7 @@ fn torn_append_under_a_raised_size_limit_is_not_corruption() {
 }
 
 #[test]
-fn corrupt_bucket_is_not_preallocated() {
+fn preallocation_leaves_the_segments_of_a_corrupt_bucket_unchanged() {
     run(2, |host| async move {
         let (io, db) = open(&host).await;
         for n in 0..150 {
@@ -139,7 +139,7 @@ fn corrupt_bucket_is_not_preallocated() {
 }
 
 #[test]
-fn a_bucket_without_its_segment_files_is_damaged_not_new() {
+fn bucket_whose_segment_files_are_deleted_is_reported_as_corrupt() {
     run(3, |host| async move {
         let (_, db) = open(&host).await;
         for n in 0..150 {
@@ -163,7 +163,7 @@ fn a_bucket_without_its_segment_files_is_damaged_not_new() {
 }
 
 #[test]
-fn sync_marker_proves_that_a_lost_header_was_written() {
+fn zeroed_segment_header_is_corruption_if_a_sync_marker_covers_it() {
     run(4, |host| async move {
         let (io, db) = open(&host).await;
         assert_eq!(append(&db, 0).await, Ok(0));

@@ -126,7 +126,7 @@ async fn events(database: &Database) -> Vec<(Uuid, u64, Bytes, usize, Bytes)> {
 }
 
 #[test]
-fn a_full_export_opens_with_the_same_events_and_other_payloads() {
+fn full_export_keeps_all_events_but_replaces_their_payloads() {
     sim::run(3, async |host| {
         let io = host.boot();
         let database = fill(&io).await;
@@ -149,7 +149,7 @@ fn a_full_export_opens_with_the_same_events_and_other_payloads() {
 }
 
 #[test]
-fn tail_export_of_a_running_database_recovers_like_a_crash_image() {
+fn tail_export_of_a_running_database_plus_its_sealed_segments_has_all_events() {
     sim::run(4, async |host| {
         let io = host.boot();
         let database = fill(&io).await;
@@ -258,7 +258,7 @@ async fn unredacted_files(mut export: Export) -> BTreeMap<String, Vec<u8>> {
 }
 
 #[test]
-fn without_a_filler_only_the_notes_of_shared_users_are_redacted() {
+fn export_that_keeps_payloads_still_redacts_password_hashes() {
     sim::run(5, async |host| {
         let io = host.boot();
         with_shared_users(&io).await;
@@ -282,7 +282,7 @@ fn without_a_filler_only_the_notes_of_shared_users_are_redacted() {
 }
 
 #[test]
-fn corrupt_notes_of_shared_users_are_redacted_whatever_the_manifest_says() {
+fn export_redacts_password_hashes_in_corrupt_frames_even_without_a_current_manifest() {
     // A bit is flipped in the segment header, and in the header, the key and the payload of the note.
     for (flipped, manifest) in [(20, "own"), (4_120, "older"), (4_165, "lost"), (4_500, "own")] {
         sim::run(6, async |host| {
@@ -311,7 +311,7 @@ fn corrupt_notes_of_shared_users_are_redacted_whatever_the_manifest_says() {
 }
 
 #[test]
-fn users_that_are_shared_during_an_export_are_left_out() {
+fn export_omits_user_records_that_are_first_written_while_it_runs() {
     sim::run(7, async |host| {
         let io = host.boot();
         let database = Database::open_with(io.clone(), Path::new(DIR), options()).await.unwrap();

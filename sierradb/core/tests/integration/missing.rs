@@ -123,7 +123,7 @@ async fn is_refused_until_it_is_whole(host: &SimHost, left_out: Vec<(PathBuf, Ve
 }
 
 #[test]
-fn a_copy_without_the_newest_segment_of_a_bucket_is_refused() {
+fn startup_fails_if_the_newest_segment_of_a_bucket_is_missing() {
     run(1, |host| async move {
         filled(&host).await;
         // Remove the state file too, because it would reveal the loss by itself.
@@ -134,7 +134,7 @@ fn a_copy_without_the_newest_segment_of_a_bucket_is_refused() {
 }
 
 #[test]
-fn a_copy_without_the_content_of_a_bucket_is_refused() {
+fn startup_fails_if_all_files_of_a_bucket_are_missing() {
     run(2, |host| async move {
         filled(&host).await;
         let left_out = leave_out(&host, |_| true);
@@ -144,7 +144,7 @@ fn a_copy_without_the_content_of_a_bucket_is_refused() {
 }
 
 #[test]
-fn emptied_bucket_is_detected_without_the_ends_file() {
+fn startup_detects_an_emptied_bucket_even_without_saved_log_end_positions() {
     run(3, |host| async move {
         filled(&host).await;
         assert!(host.remove_file(Path::new(DIR).join("ends")));
@@ -155,7 +155,7 @@ fn emptied_bucket_is_detected_without_the_ends_file() {
 }
 
 #[test]
-fn log_ends_are_saved_while_idle_and_survive_a_kill() {
+fn log_end_positions_are_saved_while_idle_and_survive_a_kill() {
     run(4, |host| async move {
         let io = host.boot();
         let db = Database::open_with(io.clone(), Path::new(DIR), options()).await.unwrap();
@@ -169,7 +169,7 @@ fn log_ends_are_saved_while_idle_and_survive_a_kill() {
 }
 
 #[test]
-fn accepted_loss_is_not_reported_again() {
+fn missing_segments_are_no_longer_reported_after_a_repair() {
     for way in 0..3 {
         run(5, |host| async move {
             filled(&host).await;
@@ -242,7 +242,7 @@ fn missing_corrupt_or_stale_ends_file_does_not_prevent_startup() {
 }
 
 #[test]
-fn directory_with_only_an_ends_file_is_not_treated_as_new() {
+fn startup_fails_if_only_the_file_of_log_end_positions_remains() {
     run(8, |host| async move {
         filled(&host).await;
         for (path, _) in host.files() {
@@ -257,7 +257,7 @@ fn directory_with_only_an_ends_file_is_not_treated_as_new() {
 }
 
 #[test]
-fn a_replica_without_its_files_has_forgotten_its_votes() {
+fn replica_whose_files_were_deleted_is_marked_as_having_lost_its_votes() {
     run(11, |host| async move {
         let voters = [(0, vec![1, 2, 3]), (1, vec![1, 2, 3])].into_iter().collect();
         let members = Members { own: 1, voters };

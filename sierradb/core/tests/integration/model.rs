@@ -360,7 +360,7 @@ fn database_matches_an_in_memory_model() {
 }
 
 #[test]
-fn in_memory_filters_spare_most_appends_a_disk_read() {
+fn index_filters_let_most_appends_avoid_a_disk_read() {
     run_with(3, SimConfig::default(), |host| async move {
         let options = DatabaseOptions {
             partition_count: 1,

@@ -87,7 +87,7 @@ fn requires_order(host: &SimHost, path: &str) -> bool {
 }
 
 #[test]
-fn a_note_stays_stored_and_invisible_through_a_power_loss_and_a_seal() {
+fn internal_note_survives_power_loss_and_sealing_and_is_hidden_from_clients() {
     run(1, |host| async move {
         let io = host.boot();
         let db = open(&io, DIR).await.unwrap();
@@ -120,7 +120,7 @@ fn a_note_stays_stored_and_invisible_through_a_power_loss_and_a_seal() {
 }
 
 #[test]
-fn a_backup_with_a_note_has_format_2_and_restores_the_note_and_its_flags() {
+fn backup_and_restore_preserve_internal_notes_and_required_features() {
     run(2, |host| async move {
         let (io, mirror) = (host.boot(), Path::new(MIRROR));
         let db = open(&io, DIR).await.unwrap();
@@ -151,7 +151,7 @@ fn a_backup_with_a_note_has_format_2_and_restores_the_note_and_its_flags() {
 }
 
 #[test]
-fn startup_adds_the_flags_to_a_rebuilt_manifest() {
+fn startup_restores_required_features_in_a_rebuilt_manifest() {
     run(3, |host| async move {
         let (io, dir) = (host.boot(), Path::new(DIR));
         let db = open(&io, DIR).await.unwrap();
@@ -166,7 +166,7 @@ fn startup_adds_the_flags_to_a_rebuilt_manifest() {
 }
 
 #[test]
-fn an_unknown_flag_in_the_manifest_or_in_a_note_is_refused() {
+fn startup_fails_if_the_manifest_or_the_log_requires_an_unknown_feature() {
     run(4, |host| async move {
         let io = host.boot();
         let db = open(&io, DIR).await.unwrap();
@@ -201,7 +201,7 @@ fn an_unknown_flag_in_the_manifest_or_in_a_note_is_refused() {
 }
 
 #[test]
-fn notes_need_their_feature_and_events_with_a_note_key_stay_visible() {
+fn internal_note_is_rejected_until_the_notes_feature_is_enabled() {
     run(5, |host| async move {
         let io = host.boot();
         let db = open(&io, DIR).await.unwrap();
@@ -215,7 +215,7 @@ fn notes_need_their_feature_and_events_with_a_note_key_stay_visible() {
 }
 
 #[test]
-fn a_database_with_too_many_partitions_has_no_hidden_ones() {
+fn notes_are_unavailable_if_no_partition_ids_are_left_for_hidden_partitions() {
     for (partition_count, hidden) in [(65_532, Some(65_532)), (65_534, None)] {
         run(6, |host| async move {
             let (io, options) = (host.boot(), DatabaseOptions { partition_count, ..options() });

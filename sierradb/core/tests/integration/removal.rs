@@ -30,7 +30,7 @@ async fn trim_most(world: &mut World) {
 }
 
 #[test]
-fn a_long_time_without_writes_does_not_end_the_grace_period() {
+fn long_write_outage_does_not_use_up_the_trim_grace_period() {
     simulated(1, async |mut world| {
         let grace = std::time::Duration::from_secs(5000);
         world.fill(3).await;
@@ -45,7 +45,7 @@ fn a_long_time_without_writes_does_not_end_the_grace_period() {
 }
 
 #[test]
-fn a_compaction_waits_three_minutes_for_a_few_undoable_trims_and_keeps_them() {
+fn undoable_trim_delays_compaction_by_three_minutes_and_can_still_be_undone() {
     simulated(1, async |mut world| {
         world.fill(60).await;
         world.remove(Removal::Trim, |it| it.partition_sequence < 20).await;
@@ -61,7 +61,7 @@ fn a_compaction_waits_three_minutes_for_a_few_undoable_trims_and_keeps_them() {
 }
 
 #[test]
-fn reads_equal_a_model_through_random_removals_and_restarts() {
+fn reads_match_a_model_after_random_erasures_trims_and_restarts() {
     for seed in 0..12 {
         simulated(seed, async |mut world| {
             world.db.set_salting(seed % 2 == 0);
@@ -126,7 +126,7 @@ fn crash_at_each_step(stride: usize, begin: impl AsyncFn(&mut World)) {
 }
 
 #[test]
-fn a_crash_during_a_redaction_loses_nothing_else_and_the_work_is_finished() {
+fn redaction_resumes_after_a_crash_and_preserves_unerased_events() {
     crash_at_each_step(2, async |world| {
         world.fill(30).await;
         world.remove(Removal::Erase, |it| it.partition_sequence % 14 == 0).await;
@@ -134,12 +134,12 @@ fn a_crash_during_a_redaction_loses_nothing_else_and_the_work_is_finished() {
 }
 
 #[test]
-fn a_crash_during_a_compaction_loses_nothing_else() {
+fn crash_during_compaction_preserves_untrimmed_events() {
     crash_at_each_step(5, trim_most);
 }
 
 #[test]
-fn only_final_trims_are_compacted_and_a_jump_of_the_clock_makes_none_final() {
+fn trims_are_compacted_only_after_the_grace_period_even_if_the_clock_jumps() {
     simulated(1, async |mut world| {
         world.fill(60).await;
         world.remove(Removal::Trim, |_| true).await;
@@ -166,7 +166,7 @@ fn only_final_trims_are_compacted_and_a_jump_of_the_clock_makes_none_final() {
 }
 
 #[test]
-fn a_compacted_segment_can_be_erased_from_and_survives_the_loss_of_its_index_head_and_table() {
+fn compacted_segment_is_readable_after_erasure_index_loss_and_header_corruption() {
     simulated(1, async |mut world| {
         trim_most(&mut world).await;
         world.idle().await;
@@ -197,7 +197,7 @@ fn a_compacted_segment_can_be_erased_from_and_survives_the_loss_of_its_index_hea
 }
 
 #[test]
-fn a_retry_of_an_erased_append_does_not_confirm_a_guess() {
+fn retry_of_an_erased_append_does_not_reveal_whether_the_payload_matches() {
     simulated(1, async |mut world| {
         world.append(single(0, b"1984-02-29")).await;
         assert!(world.events[0].record.extensions.is_empty(), "a reader sees no salt");
@@ -214,7 +214,7 @@ fn a_retry_of_an_erased_append_does_not_confirm_a_guess() {
 }
 
 #[test]
-fn only_content_of_one_to_three_bytes_without_salt_is_too_short() {
+fn only_unsalted_content_of_one_to_three_bytes_is_too_short_to_redact() {
     simulated(1, async |mut world| {
         for (id, len) in (0..10).zip((0..5).cycle()) {
             world.db.set_salting(id >= 5);
@@ -235,7 +235,7 @@ fn only_content_of_one_to_three_bytes_without_salt_is_too_short() {
 }
 
 #[test]
-fn a_corrupt_frame_or_a_segment_that_was_set_aside_keeps_the_node_pending() {
+fn erasure_is_pending_while_a_corrupt_frame_or_repair_leftover_may_contain_the_data() {
     simulated(1, async |mut world| {
         world.append(single(0, b"<secret 0> and more")).await;
         world.fill(40).await;
@@ -257,7 +257,7 @@ fn a_corrupt_frame_or_a_segment_that_was_set_aside_keeps_the_node_pending() {
 }
 
 #[test]
-fn content_stays_hidden_while_the_disk_is_too_full_to_redact_it() {
+fn erased_content_is_hidden_from_reads_while_a_full_disk_blocks_redaction() {
     simulated(1, async |mut world| {
         world.fill(10).await;
         world.remove(Removal::Erase, |_| true).await;
@@ -270,7 +270,7 @@ fn content_stays_hidden_while_the_disk_is_too_full_to_redact_it() {
 }
 
 #[test]
-fn reads_fail_if_a_note_is_corrupt_and_its_effect_was_not_saved() {
+fn reads_fail_if_a_trim_note_is_corrupt_and_the_removals_file_is_missing() {
     simulated(1, async |mut world| {
         world.fill(3).await;
         world.remove(Removal::Trim, |_| true).await;
@@ -305,7 +305,7 @@ fn an_erasure_in_a_compacted_segment_waits_for_space_instead_of_filling_the_disk
 }
 
 #[test]
-fn adjacent_blocks_of_a_compacted_segment_take_one_disk_read() {
+fn adjacent_blocks_of_a_compacted_segment_are_fetched_in_one_disk_read() {
     // Each frame gets a block of its own, and every read misses the page cache.
     let config = SimConfig {
         least_knobs: &["compaction.block_bytes"],

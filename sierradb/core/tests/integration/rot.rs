@@ -132,7 +132,7 @@ async fn settle(io: &Io, db: &Database) {
 }
 
 #[test]
-fn a_damaged_first_frame_hides_no_later_event_of_its_stream() {
+fn later_events_of_a_stream_are_readable_if_its_first_frame_is_corrupt() {
     run(1, |host| async move {
         let (io, db) = open(&host).await;
         append(&db, 0..100).await;
@@ -173,7 +173,7 @@ fn a_damaged_first_frame_hides_no_later_event_of_its_stream() {
 }
 
 #[test]
-fn bit_rot_in_a_rolled_segment_stops_neither_sealing_nor_appends() {
+fn sealing_and_appends_continue_despite_bit_rot_in_a_full_segment() {
     run(2, |host| async move {
         let (io, db) = open(&host).await;
         append(&db, 0..30).await;
@@ -220,7 +220,7 @@ async fn check_around_damage(db: &Database, lost: &[u64], end: u64) {
 }
 
 #[test]
-fn a_segment_that_cannot_be_sealed_refuses_appends_and_stays_readable() {
+fn bucket_becomes_read_only_if_a_segment_cannot_be_sealed() {
     run(3, |host| async move {
         let (io, db) = open(&host).await;
         append(&db, 0..30).await;
@@ -285,7 +285,7 @@ fn segment_is_sealed_despite_unreadable_sectors() {
 }
 
 #[test]
-fn leftover_checkpoint_does_not_hide_corruption_before_a_sealed_segment() {
+fn startup_detects_corruption_in_an_unindexed_segment_despite_a_stale_checkpoint() {
     run(5, |host| async move {
         let (io, db) = open(&host).await;
         append(&db, 0..30).await;
@@ -319,7 +319,7 @@ async fn check_offline(io: &Io) -> (BucketReport, Holes) {
 }
 
 #[test]
-fn checkpointed_bit_rot_is_detected_by_reads_and_offline_checks() {
+fn bit_rot_in_checkpointed_frames_is_detected_by_reads_and_offline_checks() {
     run(6, |host| async move {
         let (_, db) = open(&host).await;
         append(&db, 0..40).await;

@@ -132,7 +132,7 @@ fn lookups_need_few_reads_with_hundreds_of_segments() {
 }
 
 #[test]
-fn results_are_the_same_without_cached_filters_or_stream_heads() {
+fn reads_are_correct_with_the_filter_and_stream_head_caches_disabled() {
     run(2, |host| async move {
         let (io, db) = open(&host).await;
         db.set_filter_memory(0);
@@ -162,7 +162,7 @@ fn key_mismatch_reports_the_expected_key_with_a_cached_stream_head() {
 }
 
 #[test]
-fn corrupt_merged_index_is_found_by_verify_hides_nothing_and_is_rebuilt() {
+fn corrupt_merged_index_is_detected_and_rebuilt_without_affecting_reads() {
     run(4, |host| async move {
         let (io, db) = open(&host).await;
         append(&io, &db, 0..EVENTS).await;
@@ -182,7 +182,7 @@ fn corrupt_merged_index_is_found_by_verify_hides_nothing_and_is_rebuilt() {
 }
 
 #[test]
-fn merge_triggers_the_rebuild_of_a_corrupt_input() {
+fn index_merge_triggers_the_rebuild_of_a_corrupt_segment_index() {
     run(5, |host| async move {
         let (io, db) = open(&host).await;
         append(&io, &db, 0..40).await;
@@ -194,7 +194,7 @@ fn merge_triggers_the_rebuild_of_a_corrupt_input() {
 }
 
 #[test]
-fn stalled_or_failed_merge_blocks_no_request_and_completes_later() {
+fn stalled_or_failed_index_merge_does_not_block_requests_and_completes_later() {
     let long = Duration::from_secs(600);
     let faults = [
         (DiskOp::Write, OpFault::NoSpace),
@@ -221,7 +221,7 @@ fn stalled_or_failed_merge_blocks_no_request_and_completes_later() {
 }
 
 #[test]
-fn merge_waits_while_disk_space_is_low() {
+fn index_merge_waits_while_disk_space_is_low() {
     run(7, |host| async move {
         let (io, db) = open(&host).await;
         append(&io, &db, 0..EVENTS).await;
@@ -258,7 +258,7 @@ fn transient_error_does_not_discard_a_merged_index() {
 }
 
 #[test]
-fn an_index_beyond_repair_hides_no_other_ids_even_without_filters_in_memory() {
+fn appends_with_new_ids_succeed_despite_an_index_that_cannot_be_rebuilt() {
     run(9, |host| async move {
         let (io, db) = open(&host).await;
         db.set_filter_memory(0);
@@ -271,7 +271,7 @@ fn an_index_beyond_repair_hides_no_other_ids_even_without_filters_in_memory() {
 }
 
 #[test]
-fn streams_with_the_same_hash_are_told_apart() {
+fn index_lookup_distinguishes_streams_whose_hashes_collide() {
     for seed in 0..4 {
         run(seed, |host| async move {
             let (io, db) = open(&host).await;

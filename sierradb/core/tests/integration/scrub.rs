@@ -49,7 +49,7 @@ fn damaged_segments(db: &Database) -> Vec<u64> {
 }
 
 #[test]
-fn a_pass_finds_rot_in_frames_headers_and_index_files_and_nothing_else() {
+fn scrub_detects_corrupt_frames_segment_headers_and_index_files() {
     run(1, |host| async move {
         let io = host.boot();
         let db = filled(&io).await;
@@ -106,7 +106,7 @@ fn scrub_pass_completes_despite_frequent_restarts() {
 }
 
 #[test]
-fn a_pass_ends_although_the_log_grows_faster_than_it_is_read() {
+fn scrub_pass_finishes_even_if_the_log_grows_faster_than_the_scrub_reads() {
     run(4, |host| async move {
         let io = host.boot();
         let db = filled(&io).await;

@@ -204,7 +204,7 @@ async fn problems(host: &SimHost) -> Vec<Problem> {
 }
 
 #[test]
-fn searches_equal_a_plain_read_with_and_without_their_index() {
+fn search_results_match_a_full_scan_with_and_without_the_secondary_index() {
     run(1, |host| async move {
         let mut store = Store::open(&host, 1).await;
         store.fill(8_000, 0).await;
@@ -338,7 +338,7 @@ fn condition_check_that_times_out_reports_slow_conditions() {
 }
 
 #[test]
-fn a_repeated_write_is_not_checked_again_and_a_start_beyond_the_end_is_refused() {
+fn retried_conditional_write_is_deduplicated_without_rechecking_its_conditions() {
     run(3, |host| async move {
         let store = Store::open(&host, 1).await;
         let (first, again) = tokio::join!(
@@ -354,7 +354,7 @@ fn a_repeated_write_is_not_checked_again_and_a_start_beyond_the_end_is_refused()
 }
 
 #[test]
-fn a_rare_name_tag_or_key_is_found_without_reading_the_log() {
+fn search_for_a_rare_name_tag_or_key_does_not_scan_the_log() {
     run(4, |host| async move {
         let mut store = Store::open(&host, 1).await;
         store.db.append_events(claim(1, "ada")).await.unwrap();
@@ -377,7 +377,7 @@ fn a_rare_name_tag_or_key_is_found_without_reading_the_log() {
 }
 
 #[test]
-fn a_corrupt_page_is_found_by_verify_hides_nothing_and_is_rebuilt() {
+fn corrupt_secondary_index_is_detected_and_rebuilt_without_affecting_searches() {
     run(5, |host| async move {
         let mut store = Store::open(&host, 1).await;
         store.db.append_events(claim(1, "ada")).await.unwrap();
@@ -411,7 +411,7 @@ fn a_corrupt_page_is_found_by_verify_hides_nothing_and_is_rebuilt() {
 }
 
 #[test]
-fn the_file_of_another_segment_is_not_used() {
+fn secondary_index_file_built_from_another_segment_is_ignored() {
     run(6, |host| async move {
         let path = format!("{DIR}/0000000001.sdx");
         let mut store = Store::open(&host, 1).await;
@@ -438,7 +438,7 @@ fn the_file_of_another_segment_is_not_used() {
 }
 
 #[test]
-fn the_index_of_the_active_segment_is_saved_and_continued_after_a_restart() {
+fn secondary_index_of_the_active_segment_is_reloaded_after_a_restart() {
     run(8, |host| async move {
         let mut store = Store::open(&host, 1).await;
         store.db.append_events(claim(1, "ada")).await.unwrap();
@@ -476,7 +476,7 @@ fn the_index_of_the_active_segment_is_saved_and_continued_after_a_restart() {
 }
 
 #[test]
-fn the_saved_index_of_another_log_is_not_used() {
+fn active_segment_ignores_a_saved_secondary_index_from_another_database() {
     run(9, |host| async move {
         let store = Store::open(&host, 1).await;
         store.db.append_events(claim(1, "bob")).await.unwrap();
@@ -497,7 +497,7 @@ fn the_saved_index_of_another_log_is_not_used() {
 }
 
 #[test]
-fn corrupt_event_fails_only_the_conditions_that_it_may_match() {
+fn conditional_write_reports_corruption_only_if_the_corrupt_event_could_match() {
     run(7, |host| async move {
         let mut store = Store::open(&host, 1).await;
         store.db.append_events(claim(1, "ada")).await.unwrap();

@@ -83,7 +83,7 @@ fn failed_truncation_during_a_seal_makes_the_bucket_read_only() {
 }
 
 #[test]
-fn a_poisoned_bucket_seals_nothing_any_more() {
+fn sealing_is_not_retried_after_a_failed_truncation() {
     run(5, |host| async move {
         let target = Target::Path(segment(1));
         let fault = Fault::On { op: DiskOp::SetLen, target, after: 0, fault: OpFault::Eio };
@@ -116,7 +116,7 @@ fn failed_preallocation_sync_makes_the_bucket_read_only() {
 }
 
 #[test]
-fn a_bucket_that_stops_while_it_waits_for_sealing_closes_at_once() {
+fn close_is_prompt_after_a_seal_fails_while_the_writer_waits_for_it() {
     run(3, |host| async move {
         // Sealing first fails for lack of file handles, which stalls the log, and then fails permanently.
         let index = Target::Suffix(".idx.tmp".to_owned());

@@ -129,7 +129,7 @@ async fn sealed_and_reopened(host: &SimHost) -> u64 {
 }
 
 #[test]
-fn startup_does_not_trust_the_page_cache_for_a_prematurely_sealed_segment() {
+fn events_recovered_after_a_failed_sync_of_a_reopened_segment_survive_power_loss() {
     for seed in 0..8 {
         run(seed, |host| async move {
             let stored = sealed_and_reopened(&host).await;

@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn a_debug_print_shows_no_password() {
+    fn debug_output_of_acl_setuser_omits_the_password() {
         assert!(!format!("{:?}", parsed("ACL SETUSER a >hush")).contains("hush"));
     }
 }

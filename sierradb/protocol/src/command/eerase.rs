@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_names_the_argument() {
+    fn eerase_parse_errors_identify_the_invalid_argument() {
         for (line, error) in [
             ("EERASE user-7", "use EERASE STREAM"),
             ("EERASE REASON x", "invalid event id 'REASON'"),

@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_names_the_argument() {
+    fn eerasure_parse_errors_identify_the_invalid_argument() {
         for (line, error) in [
             ("EERASURE FIND STREAM a", "unknown option 'STREAM'"),
             ("EERASURE FIND TAG a TAG b", "unknown option 'TAG'"),

@@ -137,7 +137,7 @@ mod tests {
     use crate::command::test_support::parsed;
 
     #[test]
-    fn a_request_maps_to_the_entry_of_its_subcommand() {
+    fn parsed_request_resolves_to_its_full_command_and_subcommand_name() {
         let names =
             ["ESVER s", "client kill id 3", "CLIENT KILL 1.2.3.4:5", "COMMAND", "ACL LOG RESET"]
                 .map(|line| Entry::of(&parsed(line)).name());
@@ -145,14 +145,14 @@ mod tests {
     }
 
     #[test]
-    fn only_admin_grants_a_new_command() {
+    fn command_added_after_0_6_is_granted_only_by_the_admin_acl_category() {
         let entry = Entry::find(b"eerasure|list").unwrap();
         let granting = entry.categories().filter(|it| entry.is_granted_by(it));
         assert_eq!(granting.collect::<Vec<_>>(), ["admin"]);
     }
 
     #[test]
-    fn application_categories_exclude_admin_commands() {
+    fn acl_categories_for_applications_exclude_admin_commands() {
         let of =
             |name: &str| Entry::find(name.as_bytes()).unwrap().categories().collect::<Vec<_>>();
         assert_eq!(of("client|setinfo"), ["fast", "connection"]);

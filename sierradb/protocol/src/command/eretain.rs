@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_names_the_argument() {
+    fn eretain_parse_errors_identify_the_invalid_argument() {
         for (line, error) in [
             ("ERETAIN SET a-", "needs a limit"),
             ("ERETAIN SET a- DRYRUN", "needs a limit"),

@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_names_the_argument() {
+    fn etrim_parse_errors_identify_the_invalid_argument() {
         for (line, error) in [
             ("ETRIM a 5", "unknown option '5'"),
             ("ETRIM a BEFORE -1", "invalid BEFORE '-1'"),

@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn channels_name_a_stream_a_partition_or_all() {
+    fn channel_names_parse_to_a_stream_a_partition_or_all_events() {
         let stream = |id: &str| {
             Topic::Stream(StreamId::new(id).unwrap(), default_partition_key(id.as_bytes()))
         };

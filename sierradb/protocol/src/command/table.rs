@@ -377,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_sorted_and_found_in_any_case() {
+    fn command_table_is_sorted_and_lookup_is_case_insensitive() {
         assert_sorted(COMMANDS);
         for spec in COMMANDS {
             assert_eq!(find(spec.name.to_lowercase().as_bytes()).unwrap().name, spec.name);

@@ -237,7 +237,7 @@ fn wrongver_reports_both_versions_and_the_full_stream_id() {
 }
 
 #[test]
-fn a_refused_write_is_explained() {
+fn ewrite_errors_have_the_expected_codes_and_messages() {
     let (partition, [a, b]) = (PartitionId::new(21), [b"a", b"b"].map(|id| Quoted::new(id)));
     let rows = [
         (

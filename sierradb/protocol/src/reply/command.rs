@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_are_filtered_by_glob() {
+    fn command_list_returns_only_names_that_match_the_glob_pattern() {
         let pattern = Some(Bytes::from_static(b"EP*"));
         let value = reply(CommandQuery::List { pattern });
         let names: Vec<_> = value.items().unwrap().iter().map(|v| v.text().unwrap()).collect();
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn help_names_every_subcommand() {
+    fn help_lists_every_subcommand_with_its_summary() {
         let value = Value::collect(|sink| write_help(sink, "CONFIG"));
         let lines: Vec<_> = value.items().unwrap().iter().map(|v| v.text().unwrap()).collect();
         assert_eq!(

@@ -190,7 +190,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn accessors_pass_an_error_reply_through() {
+    fn accessors_on_an_error_reply_fail_with_its_code_and_message() {
         let refused = Value::Error { code: ErrorCode::TryAgain, text: "later".into() };
         let expected = ReplyError::Refused { code: ErrorCode::TryAgain, text: "later".into() };
         assert_eq!(Fields::of(&refused).unwrap_err(), expected);

@@ -141,7 +141,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(16))]
 
         #[test]
-        fn old_and_new_readers_accept_erased_and_trimmed(event in any_event(), trimmed in 0..3_u64) {
+        fn all_batch_decoders_accept_erased_events_and_a_trimmed_count(event in any_event(), trimmed in 0..3_u64) {
             let event = Event { payload: Bytes::new(), metadata: Bytes::new(), ..event };
             let fields = FieldList::new(EventField::Payload).with(EventField::Tags);
             let row = Value::collect(|sink| event.fields().write_erased_row(fields, sink));

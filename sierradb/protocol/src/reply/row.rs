@@ -169,7 +169,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]
         #[test]
-        fn rows_and_maps_give_the_selected_fields(
+        fn row_batch_decodes_the_selected_fields_from_both_arrays_and_maps(
             events in prop::collection::vec(any_event(), 0..4),
             fields in any_fields(),
             has_more: bool,
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn a_row_must_have_one_value_of_the_right_type_for_each_field() {
+    fn decoding_an_event_row_rejects_a_wrong_value_count_or_type() {
         let fields = FieldList::new(EventField::StreamVersion).with(EventField::Payload);
         let read = |values: Vec<Value>| EventRow::read(&Value::Array(values), fields);
         assert!(read(vec![Value::Integer(1)]).is_err());

@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn position_replies_round_trip() {
+    fn esver_and_epseq_replies_round_trip() {
         for last in [None, Some(0), Some(u64::MAX >> 1)] {
             let value = Value::collect(|sink| write_position(sink, last));
             assert_eq!(read_position(&value), Ok(last));

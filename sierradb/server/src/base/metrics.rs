@@ -382,7 +382,7 @@ mod tests {
     const END: Mono = Mono(1_000_000_000);
 
     #[test]
-    fn percentiles_come_from_the_buckets() {
+    fn latency_percentiles_are_accurate_to_one_histogram_bucket() {
         let metrics = Metrics::new(Mono(0));
         for micros in 1..=100 {
             metrics.count(outcome("PING", Duration::from_micros(micros), Ended::Well), END, 1);

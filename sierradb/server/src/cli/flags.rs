@@ -418,7 +418,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_flag_exits_with_2() {
+    fn unknown_flag_results_in_exit_code_2() {
         assert_eq!(parse("--port 1").unwrap_err().exit_code(), 2);
         assert_eq!(parse("--help").unwrap_err().exit_code(), 0);
     }

@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn other_errors_get_no_hint() {
+    fn usage_errors_that_match_no_common_mistake_get_no_hint() {
         assert!(!told("sierradb --nonsense").contains("to run the server"));
         assert!(!told("sierradb nonsense").contains("to run the server"));
         assert!(!told("sierradb verify").contains("to run the server"));

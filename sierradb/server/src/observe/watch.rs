@@ -177,7 +177,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lasting_outage_is_reported_once_and_an_election_is_ignored() {
+    fn long_append_outage_is_reported_once_and_a_brief_outage_is_not_reported() {
         let mut outage = Outage::default();
         let mut news = |refusing, looks| -> Vec<_> {
             (0..looks).filter_map(|_| outage.look(refusing)).collect()

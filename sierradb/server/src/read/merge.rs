@@ -184,7 +184,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
         #[test]
-        fn pages_of_any_size_give_the_sorted_matches_up_to_the_horizon(
+        fn merge_returns_matching_events_in_time_order_for_any_page_size(
             mut logs in prop::collection::vec(prop::collection::vec((0..40_u64, 0..900_usize), 0..30), 1..6),
             (time_ns, page, max_bytes) in (0..45_u64, 1..20_usize, 1..4_000_usize),
             (min_len, work) in (prop_oneof![Just(0), 0..900_usize], 1..40_usize),

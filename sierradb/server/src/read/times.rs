@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn a_search_begins_in_the_first_run_that_reaches_the_time() {
+    fn timestamp_search_skips_cached_ranges_whose_events_are_all_older() {
         let (times, it) = (Times::new(), partition(1));
         assert_eq!(times.start(&it, 5), Start::default());
         for (run, latest_ms) in (1..).zip([10, 30, 30, 50]) {

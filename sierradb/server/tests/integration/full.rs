@@ -115,7 +115,7 @@ fn check_full(process: &Process, stored: u64) {
 }
 
 #[test]
-fn a_full_disk_refuses_appends_and_nothing_else() {
+fn full_disk_refuses_appends_but_serves_reads_and_subscriptions() {
     match SmallDisk::mount(12 << 20) {
         Some(disk) => {
             println!("on a file system of 12 MiB, really filled");
@@ -176,7 +176,7 @@ fn really_full(disk: &SmallDisk, leave: u64) {
 }
 
 #[test]
-fn below_the_minimum_of_free_space_appends_are_refused_and_nothing_else() {
+fn low_disk_space_refuses_only_appends() {
     below_the_minimum(tempfile::tempdir().unwrap().path());
 }
 

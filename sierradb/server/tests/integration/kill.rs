@@ -111,6 +111,6 @@ fn campaign(rounds: u64) -> String {
 }
 
 #[test]
-fn a_server_killed_at_any_moment_keeps_what_it_acknowledged() {
+fn acknowledged_appends_survive_server_kills_at_random_moments() {
     println!("{}", campaign(search_size(3, ROUNDS)));
 }

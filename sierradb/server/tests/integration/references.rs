@@ -38,7 +38,7 @@ fn is_current(name: &str, text: &str) {
 }
 
 #[test]
-fn the_reference_of_commands_is_current() {
+fn command_reference_pages_are_up_to_date() {
     let mut text = String::from(
         "# Commands\n\nEach command is described on the page of its family. [The protocol](wire.md) has the rules for all \
          requests, and [errors](errors.md) has the error codes.\n\n| Page | Commands |\n|---|---|\n",
@@ -100,7 +100,7 @@ fn documented_syntax(page: &str) -> Vec<(&str, String)> {
 }
 
 #[test]
-fn the_reference_of_the_configuration_is_current() {
+fn configuration_reference_page_is_up_to_date() {
     let mut text = String::from(
         "# Configuration\n\nThe server runs without any configuration. You can set a value in four places, listed here from \
          the highest precedence to the lowest:\n\n\
@@ -144,7 +144,7 @@ fn the_reference_of_the_configuration_is_current() {
 
 #[test]
 #[cfg(feature = "http")]
-fn the_reference_of_metrics_is_current() {
+fn metrics_reference_page_is_up_to_date() {
     use sierradb_server::http::{METRICS, Metric};
     use sierradb_server::limits::LAG_SUBSCRIPTIONS;
 
@@ -162,7 +162,7 @@ fn the_reference_of_metrics_is_current() {
 }
 
 #[test]
-fn the_reference_of_the_command_line_is_current() {
+fn command_line_reference_page_is_up_to_date() {
     let mut command = Flags::command().term_width(100);
     command.build();
     let ping = help(command.find_subcommand_mut("ping").unwrap());

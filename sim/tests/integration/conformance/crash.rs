@@ -213,7 +213,7 @@ impl DurableWrite for Checked {
 }
 
 #[test]
-fn the_stored_callback_runs_only_after_the_write_is_durable() {
+fn durable_write_calls_its_stored_callback_only_after_the_data_is_synced() {
     let config = SimConfig { sector_bytes: 512, ..SimConfig::default() };
     sim::run_with(1, config, |host| async move {
         let io = host.boot();

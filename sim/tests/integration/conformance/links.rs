@@ -13,7 +13,7 @@ const NODES: u32 = 3;
 const PORT: u16 = 9_190;
 
 #[test]
-fn links_over_simulated_sockets_keep_their_contract() {
+fn cluster_links_pass_the_conformance_suite_over_simulated_tcp() {
     for seed in 0..3 {
         let mut world = turmoil::Builder::new()
             .rng_seed(seed)

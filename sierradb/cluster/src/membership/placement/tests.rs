@@ -35,7 +35,7 @@ fn any_nodes() -> impl Strategy<Value = Vec<PlacementNode>> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(96))]
     #[test]
-    fn every_bucket_has_its_replicas_and_no_node_too_many(
+    fn every_bucket_is_fully_replicated_and_no_node_exceeds_the_load_limit(
         nodes in any_nodes(), bucket_count in 0..200_u16, factor in 0..6_u16,
     ) {
         let placement = place(&nodes, bucket_count, factor);
@@ -79,7 +79,7 @@ proptest! {
 }
 
 #[test]
-fn the_limit_is_110_percent_rounded_up() {
+fn the_load_limit_is_110_percent_of_an_even_share_rounded_up() {
     assert_eq!(place(&nodes(3), 4, 3).load_limit, 5);
     assert_eq!(place(&nodes(5), 64, 3).load_limit, 43, "38.4 · 1.1 = 42.24");
     assert_eq!(place(&nodes(1), 4, 3).load_limit, 5, "one node, one replica each");
@@ -87,7 +87,7 @@ fn the_limit_is_110_percent_rounded_up() {
 }
 
 #[test]
-fn equal_zones_each_get_a_replica() {
+fn zones_of_equal_size_each_get_one_replica_of_every_bucket() {
     let nodes: Vec<_> = (0..9_u8).map(|n| node(u128::from(n) + 1, Some(n % 3))).collect();
     let placement = place(&nodes, 256, 3);
     assert!(placement.buckets.iter().all(|bucket| zones_of(&nodes, bucket) == 3));
@@ -102,7 +102,7 @@ fn a_small_zone_is_not_overloaded() {
 }
 
 #[test]
-fn a_new_node_takes_little_more_than_its_share() {
+fn adding_a_node_moves_at_most_150_percent_of_its_even_share_of_replicas() {
     for count in 3..9 {
         let before = place(&nodes(count), 256, 3);
         let after = place(&nodes(count + 1), 256, 3);

@@ -67,7 +67,7 @@ fn a_lost_voter_is_removed_before_its_successor_is_promoted() {
 }
 
 #[test]
-fn a_leader_hands_over_and_is_removed_by_the_next_one() {
+fn an_outgoing_leader_transfers_leadership_and_is_then_removed_by_the_new_leader() {
     let steps = Bucket::of(&[1], &[]).settle(&[2], 1);
     assert_eq!(steps, "AddLearner 2, Promote 2, HandOver 2, Remove 1, Confirm 1");
 }
@@ -82,7 +82,7 @@ fn a_second_node_stays_a_learner_until_a_third_joins() {
 }
 
 #[test]
-fn a_drain_that_is_cancelled_late_leaves_no_second_voter() {
+fn a_surplus_voter_left_by_a_cancelled_drain_is_replaced_with_a_learner() {
     let steps = Bucket::of(&[1, 2], &[]).settle(&[1, 2], 1);
     assert_eq!(steps, "Remove 2, AddLearner 2");
     let mut bucket = Bucket { slow: vec![2], ..Bucket::of(&[1, 2], &[]) };
@@ -90,7 +90,7 @@ fn a_drain_that_is_cancelled_late_leaves_no_second_voter() {
 }
 
 #[test]
-fn no_step_is_taken_without_a_caught_up_majority() {
+fn membership_changes_wait_until_a_majority_of_voters_is_caught_up() {
     let mut bucket = Bucket { slow: vec![2], ..Bucket::of(&[1, 2, 3], &[]) };
     assert_eq!(bucket.settle(&[1, 2, 4], 3), "AddLearner 4, Promote 4, Remove 3, Confirm 3");
     let mut bucket = Bucket { slow: vec![2], ..Bucket::of(&[1, 2, 3], &[3]) };
@@ -99,7 +99,7 @@ fn no_step_is_taken_without_a_caught_up_majority() {
 }
 
 #[test]
-fn no_live_voter_leaves_while_another_is_dead() {
+fn no_live_voter_is_removed_while_another_voter_is_down() {
     let mut bucket = Bucket { slow: vec![2], down: vec![2], ..Bucket::of(&[1, 2, 3], &[]) };
     assert_eq!(bucket.settle(&[1, 2, 4], 3), "AddLearner 4");
     assert_eq!(bucket.verdict(&[1, 2, 4], 3), Verdict::AwaitsNode(NodeId(2)));

@@ -60,7 +60,7 @@ fn is_unknown(pending: PendingAppend) -> bool {
 }
 
 #[test]
-fn poison_reports_started_writes_as_unknown_and_rejects_the_rest() {
+fn a_failed_sync_gives_started_writes_an_unknown_outcome_and_rejects_other_appends() {
     let mut admission = admission();
     let begun = submit(&mut admission, 11, ExpectedVersion::Any);
     let begun_again = submit(&mut admission, 11, ExpectedVersion::Any);
@@ -79,7 +79,7 @@ fn poison_reports_started_writes_as_unknown_and_rejects_the_rest() {
 }
 
 #[test]
-fn a_stopped_admission_commits_written_entries_and_rejects_the_rest() {
+fn a_bucket_that_turns_read_only_commits_written_entries_and_rejects_other_appends() {
     let mut admission = admission();
     let written = submit(&mut admission, 11, ExpectedVersion::Any);
     let taken = submit(&mut admission, 12, ExpectedVersion::Any);
@@ -102,7 +102,7 @@ fn a_stopped_admission_commits_written_entries_and_rejects_the_rest() {
 }
 
 #[test]
-fn nothing_revives_a_poisoned_bucket() {
+fn a_poisoned_bucket_stays_poisoned_after_space_changes_stop_and_close() {
     let mut admission = admission();
     at(|answers| admission.poison("a sync failed", Mono(0), answers));
     let full = Health::Full { free_bytes: 0, needed_bytes: 1 };
@@ -114,7 +114,7 @@ fn nothing_revives_a_poisoned_bucket() {
 }
 
 #[test]
-fn a_full_disk_does_not_reopen_a_closing_bucket() {
+fn a_closing_bucket_still_rejects_appends_after_its_disk_fills_and_is_freed() {
     let mut admission = admission();
     let taken = submit(&mut admission, 11, ExpectedVersion::Any);
     assert_eq!(take(&mut admission), 1);
@@ -136,7 +136,7 @@ fn commit(admission: &mut Admission, index: u64) {
 }
 
 #[test]
-fn an_in_flight_id_is_accepted_for_a_retry_and_rejected_for_another_event() {
+fn reusing_an_in_flight_event_id_succeeds_for_a_retry_and_fails_for_another_event() {
     let mut admission = admission();
     let first = submit(&mut admission, 11, ExpectedVersion::Any);
     let retry = submit(&mut admission, 11, ExpectedVersion::Any);
@@ -153,7 +153,7 @@ fn an_in_flight_id_is_accepted_for_a_retry_and_rejected_for_another_event() {
 }
 
 #[test]
-fn a_retry_of_a_just_committed_entry_waits_until_the_entry_is_released() {
+fn a_retry_of_a_just_committed_entry_waits_until_the_entry_is_indexed() {
     let mut admission = admission();
     let first = submit(&mut admission, 11, ExpectedVersion::Any);
     assert_eq!(take(&mut admission), 1);
@@ -255,7 +255,7 @@ fn dropping_the_admission_fails_all_pending_appends() {
 }
 
 #[test]
-fn the_writer_is_woken_for_the_first_entry_that_it_has_not_taken() {
+fn the_writer_is_woken_only_when_its_queue_becomes_non_empty() {
     let mut admission = admission();
     let wakes_writer = |admission: &mut Admission, id| {
         let transaction = Transaction::new(key(1), key(1), vec![event(id, "s")]).unwrap();

@@ -125,7 +125,7 @@ fn retained_buffers_match_the_written_bytes_at_their_offsets() {
 }
 
 #[test]
-fn a_batch_takes_the_frames_that_fit_and_predicts_its_size() {
+fn a_batch_contains_the_frames_that_fit_the_segment_and_reports_its_exact_size() {
     let segment_size = FIRST_FRAME_OFFSET + (40 << 10);
     let before = ActiveSegment::new(SegmentHeader::first(1, segment_size, 32));
     let first = before.end().next_index;

@@ -87,7 +87,7 @@ fn a_committed_head_stays_cached_until_the_segment_changes() {
 }
 
 #[test]
-fn a_conflict_with_an_in_flight_entry_is_held_until_that_entry_commits() {
+fn a_conflict_with_an_in_flight_entry_is_reported_only_after_that_entry_commits() {
     let mut bench = Bench::new(0);
     let first = bench.planned(ExpectedVersion::Empty).index;
     let verdict = bench.plan(key(1), &[ExpectedVersion::Empty]);
@@ -123,7 +123,7 @@ fn a_conflict_with_committed_events_is_rejected_immediately() {
 }
 
 #[test]
-fn known_in_returns_the_segment_that_indexes_all_streams_of_an_entry() {
+fn a_planned_entry_reports_a_segment_only_if_that_segment_indexes_all_its_streams() {
     let mut bench = Bench::new(3);
     for _ in 0..2 {
         let planned = bench.planned(ExpectedVersion::Any);

@@ -43,7 +43,7 @@ fn small_share() -> SimConfig {
 }
 
 #[test]
-fn every_run_notices_wrong_lengths_and_repairs_the_files() {
+fn a_backup_run_repairs_segment_files_that_are_missing_or_have_the_wrong_length() {
     let harms: [Harm; 7] = [
         |host| assert!(host.truncate_file(segment(3), 30_000)),
         |host| assert!(host.truncate_file(segment(3), frame(host, 2))),
@@ -72,7 +72,7 @@ fn every_run_notices_wrong_lengths_and_repairs_the_files() {
 }
 
 #[test]
-fn runs_reread_the_old_segments_in_turn() {
+fn successive_backups_verify_and_repair_old_segments_in_round_robin_order() {
     run_with(1, small_share(), |host| async move {
         let (io, database, _) = mirrored(&host).await;
         let good = segments(&host);
@@ -106,7 +106,7 @@ fn a_check_lists_corrupt_files_and_the_next_backup_repairs_them() {
 }
 
 #[test]
-fn backups_fail_while_a_frame_is_corrupt_in_both_mirror_and_origin() {
+fn backups_fail_while_the_same_frame_is_corrupt_in_the_backup_and_the_source() {
     run_with(3, small_share(), |host| async move {
         let (io, database, _) = mirrored(&host).await;
         let (good, at_origin) = (segments(&host), "/data/buckets/00000/0000000002.seg");
@@ -173,7 +173,7 @@ fn lose_header(host: &SimHost, number: u64, nth: u64) {
 }
 
 #[test]
-fn a_restore_that_accepts_holes_keeps_every_readable_event() {
+fn a_restore_that_skips_corruption_keeps_every_readable_event() {
     let cases: [(Harm, &[u64], u64); 8] = [
         (|host| assert!(host.flip_bit(SEGMENT, 4_120, 1)), &[], 20),
         (|host| assert!(host.overwrite(SEGMENT, 9_000, b"rotten")), &[6], 20),
@@ -195,7 +195,7 @@ fn a_restore_that_accepts_holes_keeps_every_readable_event() {
 }
 
 #[test]
-fn an_older_snapshot_with_holes_never_gets_a_later_event() {
+fn restoring_a_corrupt_older_snapshot_never_includes_events_from_after_it() {
     type Expected = Option<(&'static [u64], u64)>;
     let cases: [(Harm, Expected); 4] = [
         (|host| assert!(host.overwrite(segment(1), 9_000, b"rotten")), Some((&[0], 8))),
@@ -214,7 +214,7 @@ fn an_older_snapshot_with_holes_never_gets_a_later_event() {
 }
 
 #[test]
-fn a_flipped_bit_in_a_frame_header_costs_an_older_snapshot_no_event() {
+fn an_older_snapshot_is_restored_in_full_despite_a_flipped_bit_in_a_frame_header() {
     // Each case lists (segment, frame) pairs. The last frame of the snapshot is (2, 1).
     let cases: [&[(u64, u64)]; 3] = [&[(2, 1)], &[(2, 0), (2, 1)], &[(1, 3), (3, 3)]];
     for (seed, frames) in (0..).zip(cases) {

@@ -42,7 +42,7 @@ fn a_first_backup_finishes_despite_repeated_power_loss() {
 }
 
 #[test]
-fn a_resume_point_is_dropped_if_the_origin_has_diverged() {
+fn an_interrupted_backups_progress_is_discarded_if_the_source_has_diverged() {
     run(2, |host| async move {
         let (io, database, _) = mirrored(&host).await;
         restored(&io, "/copy", None).await.unwrap();
@@ -110,7 +110,7 @@ fn an_interrupted_restore_never_opens_with_partial_data_and_can_be_rerun() {
 }
 
 #[test]
-fn a_repeated_restore_is_durable_even_if_a_killed_one_created_its_parent() {
+fn a_restore_is_durable_even_if_its_parent_directory_was_created_but_never_synced() {
     run(3, |host| async move {
         let io = host.boot();
         let database = open(&io, "/data").await.unwrap();

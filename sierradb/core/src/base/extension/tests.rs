@@ -48,7 +48,7 @@ fn replacing_values_keeps_idempotency_keys_and_transaction_ids() {
 }
 
 #[test]
-fn the_order_of_insertion_does_not_matter() {
+fn extension_encoding_is_independent_of_insertion_order() {
     let mut reversed = all();
     reversed.reverse();
     assert_eq!(built(&reversed), built(&all()));
@@ -79,7 +79,7 @@ fn an_event_has_at_most_64_tags() {
 }
 
 #[test]
-fn values_out_of_range_are_refused() {
+fn extension_values_with_invalid_length_or_utf8_are_rejected() {
     let long = Bytes::from(vec![b'x'; 256]);
     for extension in [
         Extension::Tag(String::new()),
@@ -97,7 +97,7 @@ fn values_out_of_range_are_refused() {
 }
 
 #[test]
-fn unknown_types_are_kept_but_not_written() {
+fn unknown_extension_types_can_be_read_but_not_written() {
     let bytes = Bytes::from(raw(0x77, b"later"));
     let unknown = Extension::Unknown { kind: 0x77, value: Bytes::from_static(b"later") };
     assert_eq!(decode(&bytes).unwrap(), std::slice::from_ref(&unknown));
@@ -124,7 +124,7 @@ fn an_idempotency_key_is_allowed_only_on_the_first_event() {
 }
 
 #[test]
-fn keys_and_transaction_ids_are_found() {
+fn idempotency_key_and_transaction_id_are_extracted_from_extensions() {
     let bytes = built(&all());
     assert_eq!(idempotency_key(&bytes), Ok(Some(b"key".as_slice())));
     assert_eq!(transaction_id(&bytes), Ok(Some(Uuid::from_u128(0x0102))));
@@ -154,7 +154,7 @@ fn the_total_size_of_extensions_is_limited() {
 
 proptest! {
     #[test]
-    fn arbitrary_bytes_never_panic(bytes: Vec<u8>) {
+    fn decoding_arbitrary_bytes_as_extensions_never_panics(bytes: Vec<u8>) {
         let shared = Bytes::from(bytes);
         if let Ok(list) = decode(&shared) {
             let again: usize = list.iter().map(|e| HEADER_LEN + e.value().len()).sum();

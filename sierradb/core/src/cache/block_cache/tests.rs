@@ -24,7 +24,7 @@ fn key(file: u64, block: u64) -> BlockKey {
 }
 
 #[test]
-fn the_frames_of_one_file_fill_all_shards_and_are_invalidated_in_all() {
+fn frames_of_one_file_spread_over_all_shards_and_invalidation_removes_them_all() {
     let cache = cache(1_024);
     for nth in 0..4_096 {
         load_now(&cache, key(0, (1 << 63) | (nth * 448)), 1);
@@ -51,7 +51,7 @@ fn a_cached_block_is_not_loaded_again() {
 }
 
 #[test]
-fn a_touched_block_outlives_an_untouched_one() {
+fn eviction_prefers_a_block_without_a_recent_hit() {
     let cache = cache(2);
     load_now(&cache, key(1, 0), 0);
     load_now(&cache, key(1, 1), 1);
@@ -81,7 +81,7 @@ fn concurrent_misses_share_one_load() {
 }
 
 #[test]
-fn a_failed_or_dropped_load_is_taken_over() {
+fn another_reader_loads_the_block_after_a_failed_or_cancelled_load() {
     let cache = cache(4);
     let failed = cache.get_or_load(key(1, 1), || ready(Err::<Bytes, _>("disk")));
     assert_eq!(failed.now_or_never(), Some(Err("disk")));
@@ -95,7 +95,7 @@ fn a_failed_or_dropped_load_is_taken_over() {
 }
 
 #[test]
-fn bytes_read_before_an_invalidation_are_not_kept() {
+fn block_load_started_before_a_file_invalidation_is_not_cached() {
     let cache = cache(4);
     load_now(&cache, key(1, 0), 1);
     load_now(&cache, key(2, 0), 2);

@@ -100,7 +100,7 @@ fn find(segment_set: &SegmentSet, event_id: Uuid) -> EventLookup {
 }
 
 #[test]
-fn a_large_transaction_is_read_from_the_disk_once_however_many_pages_it_takes() {
+fn paging_through_a_large_transaction_reads_it_from_disk_only_once() {
     let (segment_set, file) = segment_set(EVENTS);
     let mut next = 0;
     while next < EVENTS {

@@ -48,7 +48,7 @@ fn cached(cache: &StreamCache, version: u64) -> Option<EventRecord> {
 }
 
 #[test]
-fn adjacent_reads_are_merged_within_each_range_of_versions() {
+fn adjacent_reads_merge_into_one_cache_entry_per_64_versions() {
     let cache = cache(1 << 20);
     fill(&cache, (10..20).map(|it| event(it, 9)));
     fill(&cache, (20..70).rev().map(|it| event(it, 9)));
@@ -62,7 +62,7 @@ fn adjacent_reads_are_merged_within_each_range_of_versions() {
 }
 
 #[test]
-fn commits_stop_extending_a_stream_until_it_is_read_again() {
+fn commits_extend_a_cache_entry_at_most_eight_times_between_reads() {
     let cache = cache(1 << 20);
     fill(&cache, (0..3).map(|it| event(it, 9)));
     let extend_from = |first: u64| {
@@ -75,7 +75,7 @@ fn commits_stop_extending_a_stream_until_it_is_read_again() {
 }
 
 #[test]
-fn a_stream_with_the_same_hash_is_a_miss() {
+fn stream_hash_collision_is_a_cache_miss() {
     let cache = cache(1 << 20);
     fill(&cache, (0..3).map(|it| event(it, 9)));
     assert!(cache.get(StreamName { partition: 4, ..NAME }, 0).is_none());
@@ -83,7 +83,7 @@ fn a_stream_with_the_same_hash_is_a_miss() {
 }
 
 #[test]
-fn events_after_a_large_one_do_not_displace_those_before_it() {
+fn cache_entry_keeps_the_events_that_precede_an_oversized_event() {
     let cache = cache(1 << 20);
     fill(&cache, (0..66).map(|it| event(it, if it == 2 { 70_000 } else { 9 })));
     let is_cached = [1, 2, 3, 64].map(|it| cached(&cache, it).is_some());
@@ -94,7 +94,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
     #[test]
-    fn hits_are_what_was_added_and_memory_stays_within_the_budget(
+    fn stream_cache_returns_events_unchanged_and_stays_within_its_memory_budget(
         reads in prop::collection::vec((0..200_u64, 1..80_u64, any::<bool>()), 1..12),
         (scale, max_bytes) in (0..400_usize, 0..600_000_u64),
     ) {

@@ -129,7 +129,7 @@ proptest! {
     }
 
     #[test]
-    fn any_body_is_read_without_panic(
+    fn applying_a_mutated_delta_with_a_valid_checksum_never_panics(
         frames in frames(),
         changes in proptest::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..4),
     ) {
@@ -147,7 +147,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_read_without_panic(bytes: Vec<u8>) {
+    fn decoding_or_applying_arbitrary_bytes_as_a_delta_never_panics(bytes: Vec<u8>) {
         prop_assert!(Delta::decode(&bytes).is_err());
         let end = LogPosition { last_frame_offset: u64::MAX, end_offset: u64::MAX, chain: 0 };
         let delta = Delta { first_ordinal: 0, events: 1, end, body: &bytes };
@@ -185,7 +185,7 @@ fn zero_padding_does_not_decode_as_a_delta() {
 }
 
 #[test]
-fn a_usual_event_takes_eight_bytes() {
+fn delta_encodes_a_typical_event_in_under_eight_bytes() {
     let frames: Vec<Drawn> = (0..100).map(|nth| (0, false, vec![(nth * 2, 0)])).collect();
     let (_, deltas) = saved(&frames, usize::MAX);
     let len = deltas[0].len() - HEADER_LEN;

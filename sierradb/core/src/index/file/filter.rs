@@ -175,7 +175,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(128))]
         #[test]
-        fn every_member_passes_and_results_match_xorf(
+        fn filter_has_no_false_negatives_and_agrees_with_the_xorf_crate(
             mut hashes in prop::collection::vec(any::<u64>(), 1..2000),
             absent in prop::collection::vec(any::<u64>(), 200),
         ) {
@@ -191,7 +191,7 @@ mod tests {
         }
 
         #[test]
-        fn probes_of_a_valid_shape_stay_in_bounds(
+        fn filter_with_valid_parameters_probes_only_positions_in_bounds(
             seed: u64,
             bits in 0_u32..20,
             segments in 1_u32..50,
@@ -207,12 +207,12 @@ mod tests {
     }
 
     #[test]
-    fn no_hashes_give_no_filter() {
+    fn building_a_filter_from_no_hashes_returns_none() {
         assert_eq!(build(&mut Vec::new()), None);
     }
 
     #[test]
-    fn one_absent_hash_in_about_256_passes() {
+    fn filter_false_positive_rate_is_about_one_in_256() {
         let mut prng = Prng::new(3);
         let mut hashes: Vec<u64> = (0..20_000).map(|_| prng.next_u64()).collect();
         let (shape, fingerprints) = build(&mut hashes).unwrap();
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn shapes_and_fingerprints_never_change() {
+    fn filter_parameters_and_fingerprints_match_the_pinned_values() {
         let mut hashes: Vec<u64> = (0..10).map(|i| i * 0x0101_0101_0101).collect();
         let (shape, fingerprints) = build(&mut hashes).unwrap();
         assert_eq!((shape.segment_length, shape.segment_count_length, shape.len), (16, 16, 48));

@@ -34,18 +34,18 @@ fn written(format: Format) -> Vec<u8> {
 }
 
 #[test]
-fn the_bytes_of_format_2_0_never_change() {
+fn format_2_index_encoding_matches_the_pinned_hash() {
     assert_eq!(xxhash_rust::xxh3::xxh3_64(&written(Format::V2)), 15_745_145_205_403_906_862);
 }
 
 #[test]
-fn indexes_are_written_as_in_format_1_0() {
+fn rebuilding_a_format_1_index_reproduces_the_fixture_bytes() {
     let written = written(Format::V1);
     assert!(written == INDEX, "{} bytes, {} in the fixture", written.len(), INDEX.len());
 }
 
 #[test]
-fn an_index_of_format_1_0_is_read() {
+fn format_1_index_fixture_opens_and_answers_lookups() {
     run(1, |host| async move {
         let io = host.boot();
         host.put_file("/1.idx", INDEX);

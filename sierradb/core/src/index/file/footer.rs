@@ -301,7 +301,7 @@ mod tests {
         }
 
         #[test]
-        fn nothing_panics_on_any_bytes(bytes in prop::collection::vec(any::<u8>(), 0..400), pages: u32) {
+        fn decoding_arbitrary_bytes_as_a_footer_fails_without_panicking(bytes in prop::collection::vec(any::<u8>(), 0..400), pages: u32) {
             let mut page = page_of(&sample());
             page[8..8 + bytes.len()].copy_from_slice(&bytes);
             prop_assert!(Footer::decode(&page, pages).is_err());
@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_of_a_footer_never_change() {
+    fn footer_encoding_matches_the_pinned_bytes() {
         let bytes = sample().encode();
         assert_eq!(bytes.len(), 304);
         assert_eq!(crc32c::crc32c(&bytes), PINNED);

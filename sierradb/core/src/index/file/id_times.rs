@@ -100,7 +100,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn added_ids_are_never_ruled_out_after_a_join_and_a_round_trip(
+        fn id_time_ranges_cover_every_added_id_after_merging_and_encoding(
             own in prop::collection::vec(0_u64..300, 0..40),
             other in prop::collection::vec(0_u64..300, 0..40),
         ) {
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn new_ids_are_ruled_out_despite_a_few_outlier_timestamps() {
+    fn id_time_ranges_exclude_newer_ids_despite_outlier_timestamps() {
         let times = of([5, 1 << 47].into_iter().chain((1_000_000..1_010_000).step_by(3)));
         assert!(times.lacks(&id(1_010_001)));
         assert!(!times.lacks(&Uuid::from_u128(9)), "other ids tell no time");

@@ -92,7 +92,7 @@ mod tests {
     const SHAPE: Shape = Shape { frames: 40, partitions: 3, streams: 4, events_per_frame: 3 };
 
     #[test]
-    fn a_written_index_is_synced_renamed_and_its_name_synced() {
+    fn writing_an_index_syncs_the_temp_file_renames_it_and_syncs_the_directory() {
         let disk = MemDisk::default();
         disk.put("/b/0000000007.idx.tmp", b"left by a crash".to_vec());
         let bytes = Sample::new(5, SHAPE).build();

@@ -221,7 +221,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn entries_are_sorted_however_their_hashes_are_spread(
+        fn sorted_by_hash_sorts_correctly_for_any_hash_distribution(
             entries in prop::collection::vec(
                 (prop_oneof![any::<u64>(), 0_u64..9, (0_u64..300).prop_map(|high| high << 55)], 0_u32..9),
                 0..3000,

@@ -470,7 +470,7 @@ mod tests {
         }
 
         #[test]
-        fn nothing_panics_on_any_bytes(bytes in prop::collection::vec(any::<u8>(), 0..PAGE_LEN + 9)) {
+        fn decoding_arbitrary_bytes_as_a_page_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..PAGE_LEN + 9)) {
             prop_assert!(PLACE.verify(&bytes).is_err());
             for section in Section::TABLED {
                 if let Ok(found) = entries(&bytes, section) {
@@ -481,7 +481,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_from_another_place_is_refused() {
+    fn page_with_the_wrong_page_number_segment_or_section_is_rejected() {
         let page = one_page(Section::Log, &[1; 24]);
         assert!(PagePlace { page: 1, ..PLACE }.verify(&page).is_err());
         assert!(PagePlace { segment_number: 8, ..PLACE }.verify(&page).is_err());
@@ -501,7 +501,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_of_a_page_never_change() {
+    fn page_encoding_matches_the_pinned_bytes() {
         let page = one_page(Section::Fences, &[0xa1, 0xa2, 0xa3, 0xa4]);
         assert_eq!(page[4..13], [9, 1, 1, 0, 0xa1, 0xa2, 0xa3, 0xa4, 0]);
         assert_eq!(page[..4], PINNED_CRC);

@@ -129,7 +129,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(128))]
         #[test]
-        fn a_list_can_be_decoded_from_any_position(
+        fn offset_list_can_be_decoded_from_any_position(
             first in 0_u32..1 << 20,
             deltas in prop::collection::vec(
                 prop_oneof![Just(0_u32), 0_u32..300, 0_u32..5_000_000], 0..600),
@@ -148,7 +148,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_decode_or_are_refused(
+        fn decoding_arbitrary_bytes_gives_nondecreasing_offsets_or_an_overflow_error(
             bytes in prop::collection::vec(any::<u8>(), 0..100), offset: u32,
         ) {
             let mut decoder = Decoder::after(offset);
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_of_a_list_never_change() {
+    fn offset_list_encoding_matches_the_pinned_bytes() {
         let mut bytes = vec![];
         encode(&[512, 512, 640, 20_000], &mut bytes).unwrap();
         assert_eq!(bytes, [0, 0x80, 1, 0xa0, 0x97, 1]);
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn falling_offsets_and_overlong_deltas_are_refused() {
+    fn decreasing_offsets_and_overflowing_deltas_are_rejected() {
         assert_eq!(encode(&[5, 4], &mut vec![]), None);
         let mut decoder = Decoder::after(0);
         let pushed: Vec<_> = [0xff, 0xff, 0xff, 0xff, 0x7f].map(|byte| decoder.push(byte)).into();
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_of_one_takes_no_bytes() {
+    fn offset_list_with_at_most_one_entry_encodes_to_zero_bytes() {
         let mut bytes = vec![];
         encode(&[9], &mut bytes).unwrap();
         encode(&[], &mut bytes).unwrap();

@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cause_is_stored_as_one_line_of_limited_length() {
+    fn corruption_description_is_stored_as_one_line_of_limited_length() {
         let long = "x".repeat(1_000);
         let read = decode(&encode(&[place(1, 2, "one\ntwo"), place(1, 3, &long)])).unwrap();
         assert_eq!(read[0], place(1, 2, "one two"));
@@ -117,20 +117,20 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(256))]
         #[test]
-        fn every_flipped_bit_is_noticed(bit in 0usize..encode(&sample()).len() * 8) {
+        fn damage_list_with_any_flipped_bit_is_rejected(bit in 0usize..encode(&sample()).len() * 8) {
             let mut bytes = encode(&sample()).to_vec();
             bytes[bit / 8] ^= 1 << (bit % 8);
             prop_assert_eq!(decode(&bytes), None);
         }
 
         #[test]
-        fn arbitrary_lines_never_panic(lines in "(format = 1\n)?[0-9 ]{0,9} = [a-z]{0,9}\n") {
+        fn decoding_a_damage_list_with_arbitrary_lines_never_panics(lines in "(format = 1\n)?[0-9 ]{0,9} = [a-z]{0,9}\n") {
             drop(decode(&lines::encode(&lines)));
         }
     }
 
     #[test]
-    fn a_corrupt_list_is_loaded_as_an_empty_one() {
+    fn corrupt_damage_list_file_loads_as_an_empty_list() {
         sierradb_io::sim::run(0, |host| async move {
             let (io, dir) = (host.boot(), Path::new("/bucket"));
             host.make_dir(dir);

@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_are_saved_once_and_locations_are_rechecked_round_robin() {
+    fn damage_list_reports_each_change_once_and_rechecks_locations_round_robin() {
         use futures_util::FutureExt;
 
         let (list, wake) = (DamageList::default(), Arc::new(Notify::new()));

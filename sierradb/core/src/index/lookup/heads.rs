@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn hits_return_the_newest_head_and_memory_stays_within_the_limit() {
+    fn head_cache_returns_the_latest_stream_version_and_stays_within_its_memory_limit() {
         let (cache, mut told, mut prng) = (cache(100_000), BTreeMap::new(), Prng::new(5));
         let mut hits = 0;
         for step in 1..60_000 {
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn an_insert_that_predates_the_latest_seal_is_ignored() {
+    fn head_looked_up_before_the_latest_segment_was_sealed_is_not_cached() {
         let cache = cache(1 << 20);
         cache.begin_segment(2);
         cache.insert(1, 7, 1, 5);

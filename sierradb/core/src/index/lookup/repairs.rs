@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn a_waiting_reader_goes_on_when_the_rebuild_ends() {
+    fn waiting_reader_resumes_when_the_index_rebuild_finishes() {
         sierradb_io::sim::run(1, |host| async move {
             let io = host.boot();
             let repairs = std::sync::Arc::new(IndexRepairs::default());

@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_stay_where_they_were_put() {
+    fn pushed_values_can_be_read_and_updated_by_position() {
         let mut blocks = Blocks::<u32, 4>::new();
         for value in 0..1_000 {
             assert_eq!(blocks.get(value), None);

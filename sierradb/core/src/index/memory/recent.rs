@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_offsets_inside_a_kept_buffer_are_found() {
+    fn recent_frames_lookup_succeeds_only_for_offsets_inside_a_cached_buffer() {
         let mut recent = RecentFrames::default();
         recent.push(1, 4_096, Bytes::from_static(b"frame-01frame-02"));
         recent.push(1, 8_192, Bytes::from_static(b"frame-03"));

@@ -443,7 +443,7 @@ mod tests {
     }
 
     #[test]
-    fn chains_stay_short() {
+    fn stream_table_hash_chains_stay_short_with_ten_thousand_streams() {
         let table = table_of(10_000);
         let longest = (0..table.chains.len())
             .map(|chain| {
@@ -460,7 +460,7 @@ mod tests {
     }
 
     #[test]
-    fn every_version_is_at_most_64_steps_from_an_anchor() {
+    fn skip_list_reaches_every_stream_version_within_64_links() {
         let mut table = table_of(1);
         for nth in 1..1_000 {
             table.note(StreamRef(0), 5 + u64::from(nth), nth * 10);

@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn hashes_of_returns_the_hashes_that_find_an_ordinal() {
+    fn reverse_lookup_by_ordinal_includes_the_inserted_hash_and_only_matching_hashes() {
         let mut prng = Prng::new(2);
         let mut table = OrdinalTable::new();
         let hashes: Vec<u32> = (0..70_000).map(|_| draw(&mut prng)).collect();
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn equal_hashes_come_newest_first() {
+    fn lookup_returns_entries_with_the_same_hash_newest_first() {
         let mut table = OrdinalTable::new();
         for ordinal in 0..3_000 {
             table.insert(if ordinal % 1_000 == 0 { u32::MAX } else { ordinal * 77_777 }, ordinal);
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn an_ordinal_may_have_two_hashes() {
+    fn event_inserted_under_two_hashes_is_found_by_both() {
         let mut table = OrdinalTable::new();
         for ordinal in 0..60_000_u32 {
             table.insert(ordinal.wrapping_mul(0x9e37_79b1), ordinal);

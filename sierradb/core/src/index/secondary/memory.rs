@@ -127,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn removing_tags_gives_the_postings_of_a_rebuild() {
+    fn removing_tags_gives_the_same_index_as_rebuilding_without_them() {
         let all = || {
             (0..900)
                 .flat_map(|sequence| [(1 << 20, sequence), (2 << 20, sequence)])

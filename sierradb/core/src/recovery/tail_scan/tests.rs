@@ -48,7 +48,7 @@ fn scan_finds_valid_frames_and_their_commit_hint_after_a_corrupt_frame() {
 }
 
 #[test]
-fn last_run_starts_after_the_last_corrupt_frame() {
+fn scan_reports_the_valid_frames_after_the_last_of_several_corrupt_frames() {
     let (log, ends) = five();
     let mut image = log.image(20_000);
     image[at(ends[0].end_offset)] ^= 1;
@@ -60,7 +60,7 @@ fn last_run_starts_after_the_last_corrupt_frame() {
 }
 
 #[test]
-fn a_lost_sector_of_the_header_is_a_zero_slice() {
+fn zeroed_sector_in_a_frame_header_is_classified_as_unwritten() {
     let (log, ends) = five();
     let start = at(ends[1].end_offset);
     let mut image = log.image(20_000);
@@ -70,7 +70,7 @@ fn a_lost_sector_of_the_header_is_a_zero_slice() {
 }
 
 #[test]
-fn a_header_across_two_sectors_has_two_slices() {
+fn header_spanning_two_sectors_is_classified_as_unwritten_if_either_part_is_zero() {
     let mut log = TestSegment::first(1 << 20);
     log.push(&[9; 512 - 64 - 24 - 8], 0);
     let end = log.segment.end();
@@ -89,7 +89,7 @@ fn a_header_across_two_sectors_has_two_slices() {
 }
 
 #[test]
-fn a_lost_sector_of_the_body_is_a_zero_slice() {
+fn zeroed_sector_in_a_frame_body_is_classified_as_unwritten() {
     let (log, ends) = five();
     let start = at(ends[2].end_offset);
     let sector = (start + 64).next_multiple_of(512);
@@ -117,7 +117,7 @@ fn truncated_frame_body_counts_as_unwritten() {
 }
 
 #[test]
-fn a_valid_frame_of_another_log_is_a_bad_link() {
+fn valid_frame_from_another_log_is_classified_as_a_broken_checksum_chain() {
     let (log, ends) = five();
     let found = look_at(log.image(20_000), LogEnd { chain: 1, ..ends[1] });
     assert_eq!(found.nature, Nature::Link);
@@ -125,7 +125,7 @@ fn a_valid_frame_of_another_log_is_a_bad_link() {
 }
 
 #[test]
-fn frames_inside_a_payload_are_not_found() {
+fn scan_ignores_frames_embedded_in_the_payload_of_another_frame() {
     let (inner, _) = five();
     let mut log = TestSegment::first(1 << 20);
     let first = log.segment.end();
@@ -179,7 +179,7 @@ fn scan_from_offset_zero_classifies_the_segment_header() {
 
 proptest! {
     #[test]
-    fn arbitrary_bytes_never_panic(bytes: Vec<u8>, offset in 0..20_u64, next_index: u64) {
+    fn scanning_arbitrary_bytes_finds_no_frames_and_never_panics(bytes: Vec<u8>, offset in 0..20_u64, next_index: u64) {
         let expected = LogEnd { next_index, last_term: 1, chain: 0, end_offset: offset * 8 };
         let found = look_at(bytes, expected);
         prop_assert_eq!(found.last_run, None);
@@ -187,7 +187,7 @@ proptest! {
 }
 
 #[test]
-fn a_file_holds_bytes_unless_all_are_zero() {
+fn holds_bytes_is_true_only_for_a_file_with_a_nonzero_byte() {
     assert!(!now(holds_bytes(file(Vec::new()), Unreadable::IsDamage)).unwrap());
     let mut image = vec![0; 300_001];
     assert!(!now(holds_bytes(file(image.clone()), Unreadable::IsDamage)).unwrap());

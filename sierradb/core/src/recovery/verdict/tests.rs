@@ -43,13 +43,13 @@ const BAD: [Nature; 4] = [
 ];
 
 #[test]
-fn zeros_are_the_end_unless_the_frame_was_durable() {
+fn trailing_zeros_are_a_clean_log_end_unless_a_synced_frame_is_missing() {
     assert_eq!(judge(&scene(Nature::Zeros)), Verdict::CleanEnd);
     assert_eq!(judge(&durable(Nature::Zeros)), Verdict::CorruptTail);
 }
 
 #[test]
-fn a_zero_slice_is_torn_unless_the_frame_was_durable() {
+fn frame_with_a_zeroed_sector_is_a_torn_write_unless_it_was_synced() {
     for nature in TORN {
         assert_eq!(judge(&scene(nature)), Verdict::Torn, "{nature:?}");
         assert_eq!(judge(&durable(nature)), Verdict::CorruptTail, "{nature:?}");
@@ -57,7 +57,7 @@ fn a_zero_slice_is_torn_unless_the_frame_was_durable() {
 }
 
 #[test]
-fn bad_frame_without_a_zero_slice_is_always_corruption() {
+fn invalid_frame_without_a_zeroed_sector_is_always_classified_as_corruption() {
     for nature in BAD {
         assert_eq!(judge(&scene(nature)), Verdict::CorruptTail, "{nature:?}");
         assert_eq!(judge(&durable(nature)), Verdict::CorruptTail, "{nature:?}");
@@ -65,7 +65,7 @@ fn bad_frame_without_a_zero_slice_is_always_corruption() {
 }
 
 #[test]
-fn later_commit_hint_rules_out_a_torn_write() {
+fn invalid_frame_is_corruption_if_a_later_frame_shows_it_was_committed() {
     let mut scene = scene(TORN[0]);
     scene.tail_scan.commit_hint = 9;
     assert_eq!(judge(&scene), Verdict::Torn);
@@ -92,7 +92,7 @@ fn header(first_index: u64, chain: u32) -> SegmentHeader {
 }
 
 #[test]
-fn later_segment_means_corruption_unless_it_continues_the_log() {
+fn segment_end_is_clean_only_if_the_next_segment_follows_without_a_gap() {
     for nature in [Nature::Zeros, TORN[0], BAD[0], Nature::Link] {
         let going_on = Scene { later: Later::Segment(header(10, 77)), ..scene(nature) };
         assert_eq!(judge(&going_on), Verdict::CleanEnd, "{nature:?}");
@@ -103,7 +103,7 @@ fn later_segment_means_corruption_unless_it_continues_the_log() {
 }
 
 #[test]
-fn unreadable_later_segment_allows_a_clean_end_but_not_a_torn_write() {
+fn before_an_unreadable_segment_zeros_are_a_clean_end_and_partial_frames_are_corrupt() {
     let later = Later::Unreadable;
     assert_eq!(judge(&Scene { later, ..scene(Nature::Zeros) }), Verdict::CleanEnd);
     assert_eq!(judge(&Scene { later, ..durable(Nature::Zeros) }), Verdict::CleanEnd);

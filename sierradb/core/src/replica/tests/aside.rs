@@ -22,7 +22,7 @@ async fn all_fingerprints(log: &ReplicaLog) -> Vec<Fingerprint> {
 }
 
 #[test]
-fn a_fingerprint_is_the_same_before_the_commit_after_it_and_after_a_restart() {
+fn entry_fingerprints_are_unchanged_by_commit_and_restart() {
     simulated(async |host| {
         let (database, log) = filled(&host).await;
         let before = all_fingerprints(&log).await;
@@ -38,7 +38,7 @@ fn a_fingerprint_is_the_same_before_the_commit_after_it_and_after_a_restart() {
 }
 
 #[test]
-fn a_replica_is_set_aside_whole_or_not_at_all_whenever_the_power_fails() {
+fn moving_a_diverged_replica_aside_is_atomic_under_power_loss() {
     let mut set_aside = 0;
     for operation in (1..60).step_by(3) {
         set_aside += sierradb_io::sim::run(operation, |host| async move {

@@ -79,7 +79,7 @@ fn adding_a_replica_on_a_full_disk_leaves_no_replica_behind() {
 }
 
 #[test]
-fn a_replica_with_a_new_id_keeps_its_log_and_one_that_was_removed_begins_empty() {
+fn add_replica_reuses_the_existing_log_unless_the_replica_was_removed() {
     simulated(async |host| {
         let (partition, id) = (PartitionId::new(0), 1 << 32 | 4);
         let database = with_events(&host.boot()).await;
@@ -102,7 +102,7 @@ fn a_replica_with_a_new_id_keeps_its_log_and_one_that_was_removed_begins_empty()
 }
 
 #[test]
-fn a_removal_that_is_interrupted_leaves_the_whole_replica_or_nothing() {
+fn removing_a_replica_is_atomic_under_power_loss() {
     let mut found = std::collections::BTreeSet::new();
     for operation in 1..30 {
         found.insert(sierradb_io::sim::run(operation, |host| async move {

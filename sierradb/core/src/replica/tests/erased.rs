@@ -34,7 +34,7 @@ async fn store_and_erase(
 }
 
 #[test]
-fn a_repair_from_a_node_that_has_not_redacted_restores_no_content() {
+fn repair_from_an_unredacted_copy_does_not_restore_erased_content() {
     for (erased, compacted) in [(1, 0), (4, 1)] {
         simulated(async |host| {
             let io = host.boot();

@@ -18,7 +18,7 @@ fn seal_triggers_the_repair_of_an_unreadable_page() {
 }
 
 #[test]
-fn an_entry_that_is_repaired_during_a_seal_gets_a_complete_index() {
+fn segment_index_is_complete_after_an_entry_is_repaired_during_sealing() {
     simulated(async |host| {
         let io = host.boot();
         let (database, log) = open(&io, 1).await;

@@ -14,7 +14,7 @@ fn read(around: &mut Around, file: &MemFile, offset: u64, len: usize) -> Result<
 }
 
 #[test]
-fn only_unreadable_pages_are_replaced() {
+fn read_substitutes_the_marker_byte_only_for_unreadable_pages() {
     let (file, mut around) = (file([2, 15]), Around::default());
     let bytes = read(&mut around, &file, 4_000, 12_000).unwrap();
     assert_eq!(bytes.len(), 12_000);

@@ -78,7 +78,7 @@ const GOLDEN: &str = "0000000000000000000000000000010204030000000000000000000000
     1000100730100010074";
 
 #[test]
-fn flags_combine() {
+fn union_of_event_flags_contains_both_flags() {
     let both = EventFlags::TIMESTAMP_ASSIGNED.with(EventFlags::ID_ASSIGNED);
     assert!(both.contains(EventFlags::ID_ASSIGNED));
     assert!(!EventFlags::NONE.contains(EventFlags::ID_ASSIGNED));

@@ -25,7 +25,7 @@ fn file_names_have_ten_digits_and_round_trip() {
 }
 
 #[test]
-fn other_names_are_not_segments() {
+fn malformed_segment_file_names_do_not_parse() {
     for name in [
         "",
         "7.seg",
@@ -100,7 +100,7 @@ fn a_frame_that_exactly_fills_a_segment_fits() {
 }
 
 #[test]
-fn the_next_segment_continues_index_term_and_chain() {
+fn next_segment_header_continues_the_log_index_term_and_checksum_chain() {
     let mut segment = ActiveSegment::new(header());
     append(&mut segment, &entry(1), 3);
     let last = append(&mut segment, &entry(2), 5);
@@ -120,7 +120,7 @@ fn the_next_segment_continues_index_term_and_chain() {
 }
 
 #[test]
-fn follow_accepts_only_the_next_frame_of_the_chain() {
+fn segment_rejects_frames_that_do_not_continue_its_log() {
     let mut writer = ActiveSegment::new(SegmentHeader::first(1, 8192, 32));
     let first = append(&mut writer, &entry(1), 2);
     let second = append(&mut writer, &entry(1), 2);
@@ -153,7 +153,7 @@ fn follow_accepts_only_the_next_frame_of_the_chain() {
 
 #[test]
 #[should_panic(expected = "term 2 after 3")]
-fn terms_never_decrease() {
+fn placing_a_frame_with_a_lower_term_panics() {
     ActiveSegment::new(header()).place(2);
 }
 
@@ -173,7 +173,7 @@ proptest! {
     }
 
     #[test]
-    fn arbitrary_names_and_bytes_never_panic(name: String, bytes: Vec<u8>) {
+    fn parsing_arbitrary_file_names_and_headers_never_panics(name: String, bytes: Vec<u8>) {
         prop_assert!(SegmentHeader::decode(&bytes).is_err());
         let _outcome = SegmentFile::parse(&name);
     }

@@ -29,7 +29,7 @@ const GOLDEN: &str = "53465231dd80a9481ff214bf10000000efbeadde050002002900000000
     0700000000000000030000000000000000000000000002017369787465656e2b62797465732b78780808080808080808";
 
 #[test]
-fn frames_are_aligned_and_end_in_their_pad_length() {
+fn frames_are_8_byte_aligned_and_their_last_byte_is_the_padding_length() {
     for len in 0..40_usize {
         let entry = entry(&vec![1; len]);
         let bytes = encode(&entry, place(8));
@@ -40,7 +40,7 @@ fn frames_are_aligned_and_end_in_their_pad_length() {
 }
 
 #[test]
-fn open_and_close_produce_the_same_frame_as_append() {
+fn encoding_a_frame_in_two_steps_gives_the_same_bytes_as_in_one() {
     let zeros = entry(&[0; 2000]);
     for entry in [entry(b"body"), entry(&[7; 64]), entry(&[]), zeros] {
         let encoded = encode(&entry, place(4096));
@@ -64,7 +64,7 @@ fn open_and_close_produce_the_same_frame_as_append() {
 
 #[test]
 #[should_panic(expected = "changed in memory")]
-fn a_body_that_changed_in_memory_is_not_appended() {
+fn encoding_panics_if_the_body_no_longer_matches_its_checksum() {
     let mut entry = entry(b"before");
     entry.body = Bytes::from_static(b"behind");
     append(&entry, place(8), &mut Vec::new());
@@ -166,7 +166,7 @@ proptest! {
     }
 
     #[test]
-    fn no_slice_of_a_written_frame_is_zero(body in any_body(), slot in 0..64_u64) {
+    fn encoded_frame_has_at_least_two_non_zero_bytes_in_every_sector(body in any_body(), slot in 0..64_u64) {
         let offset = 4096 + slot * 8;
         let entry = entry(&body);
         let bytes = encode(&entry, place(offset));
@@ -179,7 +179,7 @@ proptest! {
     }
 
     #[test]
-    fn every_flipped_bit_of_a_frame_is_noticed(body in any_body(), bit: prop::sample::Index) {
+    fn decoding_rejects_a_frame_with_any_flipped_bit(body in any_body(), bit: prop::sample::Index) {
         let mut bytes = encode(&entry(&body), place(4096));
         let bit = bit.index(bytes.len() * 8);
         bytes[bit / 8] ^= 1 << (bit % 8);

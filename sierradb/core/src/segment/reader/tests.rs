@@ -76,7 +76,7 @@ fn zeros_after_the_log_are_reported_as_a_bad_frame() {
 }
 
 #[test]
-fn reading_can_start_in_the_middle() {
+fn frame_reader_can_start_in_the_middle_of_a_segment() {
     let mut log = TestSegment::first(1 << 20);
     some_frames(&mut log, 3);
     let known = ActiveSegment::resume(*log.segment.header(), log.segment.end());
@@ -111,7 +111,7 @@ fn sequential_scan_needs_few_disk_reads() {
 }
 
 #[test]
-fn passed_returns_the_stored_bytes_of_the_frames_read() {
+fn reader_exposes_the_raw_bytes_of_the_frames_it_has_returned() {
     let mut log = TestSegment::first(1 << 20);
     let start = log.segment;
     let written = some_frames(&mut log, 3);
@@ -150,7 +150,7 @@ fn frame_truncated_during_a_scan_is_reported_as_short() {
 }
 
 #[test]
-fn frame_from_another_log_breaks_the_chain() {
+fn frame_from_another_log_fails_the_checksum_chain_check() {
     let mut log = TestSegment::first(1 << 20);
     let start = log.segment;
     log.push(b"one", 0);
@@ -165,7 +165,7 @@ fn frame_from_another_log_breaks_the_chain() {
 }
 
 #[test]
-fn a_failing_disk_is_not_a_bad_frame() {
+fn disk_failure_is_reported_as_a_disk_error_not_as_corruption() {
     let memory = MemFile::new(TestSegment::first(1 << 20).image(8192));
     memory.broken.store(true, std::sync::atomic::Ordering::SeqCst);
     let broken: Arc<dyn File> = Arc::new(memory);
@@ -194,7 +194,7 @@ fn single_frames_are_read_at_their_offsets() {
 
 proptest! {
     #[test]
-    fn any_flipped_bit_stops_the_reader_at_its_frame(bit: prop::sample::Index) {
+    fn reader_stops_at_the_frame_that_contains_a_flipped_bit(bit: prop::sample::Index) {
         let mut log = TestSegment::first(1 << 20);
         let start = log.segment;
         let written = some_frames(&mut log, 12);

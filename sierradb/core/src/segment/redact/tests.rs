@@ -37,7 +37,7 @@ fn erase(frame: &Frame, sequences: &[u64]) -> Option<Redacted> {
 }
 
 #[test]
-fn patches_in_any_order_give_the_same_valid_frame() {
+fn redacting_events_in_any_order_gives_the_same_valid_frame() {
     let mut prng = Prng::new(1);
     for _ in 0..300 {
         let payloads = [(); 4].map(|()| {
@@ -62,7 +62,7 @@ fn patches_in_any_order_give_the_same_valid_frame() {
 }
 
 #[test]
-fn a_scan_that_has_read_half_of_a_frame_before_its_redaction_finds_no_corruption() {
+fn scan_reports_no_corruption_if_a_partly_buffered_frame_is_redacted() {
     let mut segment = TestSegment::first(1 << 20);
     let frames = [100, 400_000].map(|len| segment.push_entry(&entry(None, &[vec![7; len]])));
     let view = SegmentView::new(file(segment.bytes));

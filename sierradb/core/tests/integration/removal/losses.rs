@@ -132,7 +132,7 @@ async fn repair(world: &mut World) -> RemovalLoss {
 }
 
 #[test]
-fn a_restore_needs_little_more_room_than_its_trimmed_server() {
+fn restore_uses_little_more_disk_space_than_the_compacted_source_database() {
     for is_corrupt in [false, true] {
         on_small_disk(1, async |mut world| {
             append_singles(&mut world, 210, 8000, 100).await;
@@ -158,7 +158,7 @@ fn a_restore_needs_little_more_room_than_its_trimmed_server() {
 }
 
 #[test]
-fn a_restore_compacts_events_of_four_bytes() {
+fn restore_compacts_trimmed_events_even_with_four_byte_payloads() {
     on_small_disk(2, async |mut world| {
         append_singles(&mut world, 4000, 4, 100).await;
         back_up(&world).await;
@@ -174,7 +174,7 @@ fn a_restore_compacts_events_of_four_bytes() {
 }
 
 #[test]
-fn a_restore_keeps_the_content_of_trims_that_become_final_after_its_snapshot() {
+fn trim_can_be_undone_after_restoring_a_snapshot_from_its_grace_period() {
     simulated(3, async |mut world| {
         world.fill(60).await;
         world.remove(Removal::Trim, |_| true).await;
@@ -190,7 +190,7 @@ fn a_restore_keeps_the_content_of_trims_that_become_final_after_its_snapshot() {
 }
 
 #[test]
-fn the_repair_of_a_backup_loses_only_the_corrupt_frame_and_reports_it() {
+fn backup_repair_from_a_compacted_source_loses_only_the_corrupt_frames_content() {
     simulated(4, async |mut world| {
         append_singles(&mut world, 150, 1000, 1000).await;
         let (old, _) = back_up(&world).await;
@@ -210,7 +210,7 @@ fn the_repair_of_a_backup_loses_only_the_corrupt_frame_and_reports_it() {
 }
 
 #[test]
-fn the_repair_of_an_outdated_backup_file_keeps_no_erased_content() {
+fn backup_removes_erased_content_again_from_a_segment_reverted_to_an_old_copy() {
     simulated(12, async |mut world| {
         append_singles(&mut world, 3, 1000, 1).await;
         back_up(&world).await;
@@ -225,7 +225,7 @@ fn the_repair_of_an_outdated_backup_file_keeps_no_erased_content() {
 }
 
 #[test]
-fn all_reads_agree_if_compacted_events_lie_between_visible_ones() {
+fn stream_and_partition_scans_agree_with_compacted_events_in_mid_stream() {
     simulated(5, async |mut world| {
         append_singles(&mut world, 200, 1000, 1000).await;
         // A stream scan bisects for its first visible event only if version 0 is trimmed.
@@ -271,7 +271,7 @@ async fn trim_in_steps(world: &mut World) {
 }
 
 #[test]
-fn a_repair_puts_the_effect_of_a_lost_note_back_into_the_log() {
+fn repair_recreates_lost_trims_and_erasures_in_the_log() {
     for name in ["trimmed", "elapsed", "erased"] {
         simulated(7, async |mut world| {
             trim_in_steps(&mut world).await;
@@ -293,7 +293,7 @@ fn a_repair_puts_the_effect_of_a_lost_note_back_into_the_log() {
 }
 
 #[test]
-fn a_repair_does_not_let_a_trim_become_final_whose_undo_is_lost() {
+fn repair_keeps_a_trim_undone_when_its_undo_note_is_corrupt() {
     simulated(8, async |mut world| {
         world.fill(20).await;
         world.remove(Removal::Trim, |it| it.stream_version < 5).await;
@@ -307,7 +307,7 @@ fn a_repair_does_not_let_a_trim_become_final_whose_undo_is_lost() {
 }
 
 #[test]
-fn a_repair_without_the_saved_removals_reports_that_events_return() {
+fn repair_without_the_removals_file_reports_that_trimmed_events_reappear() {
     simulated(9, async |mut world| {
         trim_in_steps(&mut world).await;
         corrupt_note(&world, DIR, "trimmed");
@@ -324,7 +324,7 @@ fn a_repair_without_the_saved_removals_reports_that_events_return() {
 }
 
 #[test]
-fn a_restore_past_a_corrupt_note_reports_that_events_return() {
+fn restore_that_skips_a_corrupt_removal_note_reports_that_trimmed_events_reappear() {
     simulated(10, async |mut world| {
         trim_in_steps(&mut world).await;
         reopen(&mut world).await;
@@ -365,7 +365,7 @@ async fn check_after_lost_block(world: &World) {
 }
 
 #[test]
-fn the_repair_of_an_old_block_needs_no_room_for_the_later_segments() {
+fn repair_of_an_early_segment_succeeds_with_less_than_two_segments_of_free_space() {
     on_small_disk(11, async |mut world| {
         corrupt_old_block(&mut world).await;
         // Reboot, because the closed database still has its files open, so deleting them would free no space.

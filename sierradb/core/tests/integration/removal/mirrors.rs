@@ -107,7 +107,7 @@ fn is_compacted(world: &World) -> bool {
 }
 
 #[test]
-fn an_erasure_reaches_every_snapshot_with_the_next_run() {
+fn next_backup_applies_an_erasure_to_older_snapshots() {
     for seed in 0..2 {
         simulated(seed, async |mut world| {
             world.db.set_salting(seed == 0);
@@ -128,7 +128,7 @@ fn an_erasure_reaches_every_snapshot_with_the_next_run() {
 }
 
 #[test]
-fn an_erasure_of_many_batches_reaches_plain_and_compacted_segments() {
+fn backup_applies_a_multi_batch_erasure_to_plain_and_compacted_segments() {
     for is_trimmed in [false, true] {
         let config = SimConfig { least_knobs: &["backup.redaction_batch"], ..SimConfig::default() };
         sierradb_io::sim::run_with(1, config, |host| async move {
@@ -151,7 +151,7 @@ fn an_erasure_of_many_batches_reaches_plain_and_compacted_segments() {
 }
 
 #[test]
-fn later_erasures_skip_the_segments_without_targets() {
+fn backup_skips_unaffected_segments_when_applying_later_erasures() {
     simulated(1, async |mut world| {
         world.fill(150).await;
         back_up(&world).await;
@@ -173,7 +173,7 @@ fn later_erasures_skip_the_segments_without_targets() {
 }
 
 #[test]
-fn a_restore_or_the_next_run_finishes_an_interrupted_erasure() {
+fn erasure_interrupted_in_a_backup_is_finished_by_a_restore_or_the_next_backup() {
     for seed in 0..search_size(8, 64) {
         simulated(seed, async |mut world| {
             let before = erase_after_backup(&mut world).await;
@@ -191,7 +191,7 @@ fn a_restore_or_the_next_run_finishes_an_interrupted_erasure() {
 }
 
 #[test]
-fn checks_during_a_backup_that_applies_erasures_find_no_corruption() {
+fn backup_check_reports_no_corruption_while_erasures_are_being_applied() {
     for seed in 0..4 {
         simulated(seed, async |mut world| {
             erase_after_backup(&mut world).await;
@@ -207,7 +207,7 @@ fn checks_during_a_backup_that_applies_erasures_find_no_corruption() {
 }
 
 #[test]
-fn tombstones_that_an_earlier_release_has_copied_are_applied() {
+fn backup_and_restore_apply_erasures_that_an_older_release_only_copied() {
     for has_next_run in [false, true] {
         simulated(2, async |mut world| {
             let before = erase_after_backup(&mut world).await;
@@ -234,7 +234,7 @@ fn tombstones_that_an_earlier_release_has_copied_are_applied() {
 }
 
 #[test]
-fn a_corrupt_segment_with_erased_content_is_fetched_again() {
+fn backup_refetches_a_corrupt_segment_that_contains_erased_events() {
     simulated(3, async |mut world| {
         erase_after_backup(&mut world).await;
         world.host.flip_bit(FIRST, 4100, 0);
@@ -246,7 +246,7 @@ fn a_corrupt_segment_with_erased_content_is_fetched_again() {
 }
 
 #[test]
-fn a_restore_past_corruption_applies_unapplied_tombstones() {
+fn restore_that_skips_corruption_still_applies_pending_erasures() {
     simulated(4, async |mut world| {
         let before = erase_after_backup(&mut world).await;
         interrupt_backup(
@@ -262,7 +262,7 @@ fn a_restore_past_corruption_applies_unapplied_tombstones() {
 }
 
 #[test]
-fn a_restore_reports_that_an_unapplied_tombstone_is_corrupt() {
+fn restore_warns_of_missed_erasures_if_a_pending_tombstone_is_corrupt() {
     simulated(4, async |mut world| {
         let before = erase_after_backup(&mut world).await;
         let point = CrashPoint::Mark("backup.segment_redacted", 1);
@@ -285,7 +285,7 @@ fn a_restore_reports_that_an_unapplied_tombstone_is_corrupt() {
 }
 
 #[test]
-fn a_snapshot_from_before_a_final_trim_has_the_trimmed_events() {
+fn snapshot_taken_before_a_permanent_trim_restores_the_trimmed_events() {
     simulated(5, async |mut world| {
         world.fill(40).await;
         let before = back_up(&world).await;
@@ -298,7 +298,7 @@ fn a_snapshot_from_before_a_final_trim_has_the_trimmed_events() {
 }
 
 #[test]
-fn filler_is_compacted_in_the_mirror_and_in_the_restore() {
+fn trimmed_segments_are_compacted_in_the_backup_and_the_restored_database() {
     simulated(6, async |mut world| {
         world.fill(60).await;
         trim_most(&mut world).await;
@@ -325,7 +325,7 @@ fn filler_is_compacted_in_the_mirror_and_in_the_restore() {
 }
 
 #[test]
-fn a_run_continues_a_segment_that_an_interrupted_one_has_compacted() {
+fn backup_resumes_after_a_crash_right_after_compacting_a_segment() {
     simulated(7, async |mut world| {
         world.fill(2).await;
         back_up(&world).await;
@@ -345,7 +345,7 @@ fn a_run_continues_a_segment_that_an_interrupted_one_has_compacted() {
 }
 
 #[test]
-fn a_corrupt_block_is_found_and_repaired_without_erased_content() {
+fn backup_repairs_a_corrupt_compacted_block_without_restoring_erased_content() {
     simulated(8, async |mut world| {
         trim_most(&mut world).await;
         world.idle().await;
@@ -374,7 +374,7 @@ fn a_corrupt_block_is_found_and_repaired_without_erased_content() {
 }
 
 #[test]
-fn a_repair_keeps_the_format_if_the_origin_has_notes_after_the_snapshot() {
+fn backup_repair_does_not_upgrade_the_format_for_a_trim_made_after_the_snapshot() {
     simulated(9, async |mut world| {
         world.fill(3).await;
         back_up(&world).await;
@@ -390,7 +390,7 @@ fn a_repair_keeps_the_format_if_the_origin_has_notes_after_the_snapshot() {
 }
 
 #[test]
-fn a_new_feature_of_the_mirror_does_not_postpone_the_resume_point() {
+fn format_upgrade_during_a_backup_does_not_delay_saving_its_progress() {
     simulated(10, async |mut world| {
         world.fill(35).await;
         world.remove(Removal::Trim, |_| true).await;

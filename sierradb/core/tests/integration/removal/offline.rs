@@ -93,7 +93,7 @@ async fn export(world: &World, filler: Option<Filler>) -> String {
 }
 
 #[test]
-fn an_interrupted_erasure_is_repairable_and_its_content_is_not_exported() {
+fn export_omits_erased_content_after_an_interrupted_erasure() {
     simulated(1, async |mut world| {
         world.fill(60).await;
         world.idle().await;
@@ -138,7 +138,7 @@ fn a_redacted_export_keeps_the_trims_but_not_their_reasons() {
 }
 
 #[test]
-fn corruption_of_derived_data_is_repairable() {
+fn corrupt_removals_file_and_compacted_header_copy_are_reported_as_repairable() {
     simulated(3, async |mut world| {
         trim_most(&mut world).await;
         world.close_and_verify().await;
@@ -156,7 +156,7 @@ fn corruption_of_derived_data_is_repairable() {
 }
 
 #[test]
-fn a_repair_finishes_an_erasure_and_keeps_the_headers_of_redacted_frames() {
+fn repair_completes_an_interrupted_erasure_without_changing_frame_headers() {
     simulated(4, async |mut world| {
         world.fill(60).await;
         world.idle().await;
@@ -186,7 +186,7 @@ fn a_repair_finishes_an_erasure_and_keeps_the_headers_of_redacted_frames() {
 }
 
 #[test]
-fn a_corrupt_block_becomes_placeholders_or_the_end_of_the_log() {
+fn corrupt_compacted_block_can_be_repaired_with_placeholders_or_by_truncation() {
     for is_cut in [false, true] {
         simulated(5, async |mut world| {
             world.fill(30).await;
@@ -224,7 +224,7 @@ async fn assert_next_event_is_visible(world: &World, sequence: u64) {
 }
 
 #[test]
-fn a_lost_sequence_that_a_note_lists_is_not_given_out_again() {
+fn repair_prevents_reuse_of_lost_sequences_that_were_erased_or_trimmed() {
     for kind in [Removal::Erase, Removal::Trim] {
         simulated(6, async |mut world| {
             world.fill(5).await;
@@ -238,7 +238,7 @@ fn a_lost_sequence_that_a_note_lists_is_not_given_out_again() {
 }
 
 #[test]
-fn a_lost_undo_does_not_let_its_trim_become_final() {
+fn trim_remains_undone_after_repairing_the_loss_of_its_undo_note() {
     for has_saved_state in [false, true] {
         simulated(7, async |mut world| {
             world.fill(5).await;
@@ -263,7 +263,7 @@ fn a_lost_undo_does_not_let_its_trim_become_final() {
 }
 
 #[test]
-fn a_rebuilt_manifest_has_the_flags_whose_notes_are_lost() {
+fn rebuilt_manifest_requires_trim_and_redaction_even_if_feature_notes_are_lost() {
     simulated(8, async |mut world| {
         world.fill(5).await;
         world.remove(Removal::Trim, |it| it.stream_version == 0).await;

@@ -384,7 +384,7 @@ fn hole_repair_survives_a_power_failure_at_any_point() {
 }
 
 #[test]
-fn all_new_segment_files_are_durable_before_the_swap_begins() {
+fn repair_makes_new_segments_durable_before_replacing_the_old_segments() {
     for seed in 0..search_size(10, 40) {
         let point = CrashPoint::Mark("repair.begun", 1);
         let repaired = move |host| repaired_until_power_is_lost(host, point, 2);

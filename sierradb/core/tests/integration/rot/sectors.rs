@@ -13,7 +13,7 @@ fn spoil(host: &SimHost, offset: u64) {
 }
 
 #[test]
-fn a_log_is_served_up_to_an_unreadable_sector_and_repaired_from_there() {
+fn log_is_readable_up_to_a_bad_sector_and_can_be_truncated_there() {
     run(8, |host| async move {
         let (_, db) = open(&host).await;
         append(&db, 0..40).await;
@@ -59,7 +59,7 @@ fn unreadable_sector_in_unused_space_is_rewritten_before_use() {
 }
 
 #[test]
-fn one_unreadable_state_slot_loses_no_events() {
+fn one_unreadable_slot_in_the_state_file_loses_no_events() {
     run(10, |host| async move {
         let (_, db) = open(&host).await;
         append(&db, 0..10).await;

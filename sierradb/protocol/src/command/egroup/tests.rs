@@ -28,7 +28,7 @@ fn every_egroup_subcommand_round_trips() {
 }
 
 #[test]
-fn an_error_names_the_argument() {
+fn egroup_parse_errors_identify_the_invalid_argument() {
     for (line, error) in [
         ("EGROUP CREATE g NAME A", "needs FROM"),
         ("EGROUP CREATE a\"b FROM 0", "invalid group name"),

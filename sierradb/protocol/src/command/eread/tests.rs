@@ -40,7 +40,7 @@ fn eread_selects_partitions_like_epsub() {
 }
 
 #[test]
-fn errors_name_the_invalid_argument() {
+fn eread_eall_and_estreams_parse_errors_identify_the_invalid_argument() {
     let rows = [
         (
             "EREAD a b",
@@ -87,7 +87,7 @@ fn errors_name_the_invalid_argument() {
 }
 
 #[test]
-fn ordered_parses_in_any_position_but_not_as_a_base_command() {
+fn eall_accepts_the_ordered_option_before_or_after_count() {
     let all = EAll { cursor: Cursor::default(), count: Some(5) };
     let ordered = AnyCommand::EAllOrdered(EAllOrdered::new(all.clone()));
     assert_eq!(parsed_any("EALL 0 ORDERED COUNT 5"), ordered);

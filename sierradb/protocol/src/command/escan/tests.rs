@@ -49,7 +49,7 @@ fn documented_read_examples_parse() {
 }
 
 #[test]
-fn errors_name_the_invalid_bound_or_option() {
+fn scan_parse_errors_identify_the_invalid_range_bound_or_option() {
     let rows = [
         (
             "ESCAN s + +",
@@ -112,7 +112,7 @@ fn range_bounds_accept_a_plus_sign_and_leading_zeros() {
 }
 
 #[test]
-fn arity_is_checked_first() {
+fn wrong_argument_count_is_reported_before_invalid_values() {
     for (line, name) in [
         ("ESCAN", "escan"),
         ("EPSCAN", "epscan"),
@@ -160,7 +160,7 @@ fn the_fields_option_is_accepted_in_any_position() {
 }
 
 #[test]
-fn an_invalid_list_of_fields_is_explained() {
+fn invalid_fields_option_is_rejected_with_a_specific_error() {
     let names = "event_id, partition_key, partition_id, transaction_id, partition_sequence, \
                  stream_version, timestamp, stream_id, event_name, metadata, payload or tags";
     let invalid = |word: &str| {

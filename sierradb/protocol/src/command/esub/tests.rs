@@ -67,7 +67,7 @@ fn documented_epsub_examples_parse() {
 }
 
 #[test]
-fn options_end_the_list_of_streams() {
+fn esub_stream_list_ends_at_the_first_option_keyword() {
     let command = esub("ESUB s FROM 0 WINDOW 5");
     assert_eq!((names(&command), command.window), (vec!["s"], NonZeroU32::new(5)));
     assert_eq!(names(&esub("ESUB FROM")), ["FROM"], "the first word is always a stream");
@@ -79,7 +79,7 @@ fn options_end_the_list_of_streams() {
 }
 
 #[test]
-fn keys_belong_to_the_stream_before_them() {
+fn esub_partition_key_applies_to_the_preceding_stream() {
     let key = Uuid::parse_str(KEY).unwrap();
     let command = esub(&format!("ESUB a PARTITION_KEY {KEY} b"));
     let keys: Vec<_> = command.sources.iter().map(|source| source.partition_key).collect();
@@ -97,7 +97,7 @@ fn keys_belong_to_the_stream_before_them() {
 }
 
 #[test]
-fn duplicate_sources_collapse() {
+fn esub_deduplicates_repeated_streams() {
     let key = default_partition_key(b"a");
     let command = esub(&format!("ESUB a b a a PARTITION_KEY {key} a PARTITION_KEY {KEY}"));
     assert_eq!(names(&command), ["a", "b", "a"], "the default key spelt out is the same source");
@@ -105,7 +105,7 @@ fn duplicate_sources_collapse() {
 }
 
 #[test]
-fn map_entries_split_at_the_last_equals_sign() {
+fn from_map_entries_are_split_at_the_last_equals_sign() {
     let command = esub("ESUB a=b FROM MAP a=b=5");
     assert_eq!(starts(&command), [("a=b", Some(5))]);
     let command = esub("ESUB a b FROM MAP a=1 a=2 DEFAULT 9 PUSH message");
@@ -115,7 +115,7 @@ fn map_entries_split_at_the_last_equals_sign() {
 }
 
 #[test]
-fn a_map_entry_for_a_nonexistent_partition_is_rejected() {
+fn epsub_rejects_a_start_position_for_a_nonexistent_partition() {
     let refused = epsub("EPSUB 1 FROM MAP 42=0").starts(32).unwrap_err();
     let text = "partition 42 does not exist: this database has partitions 0 to 31";
     assert_eq!(refused.to_string(), text);

@@ -55,7 +55,7 @@ fn documented_append_examples_parse() {
 }
 
 #[test]
-fn options_come_in_any_order_and_case() {
+fn eappend_options_are_case_insensitive_and_accepted_in_any_order() {
     let line = format!("eappend s E metadata m TimeStamp +007 payload p partition_key {{{KEY}}}");
     let command = eappend(&line);
     assert_eq!(command.event.timestamp_ms, Some(7));
@@ -71,7 +71,7 @@ fn an_option_value_may_be_a_keyword() {
 }
 
 #[test]
-fn payloads_are_slices_of_the_request() {
+fn parsing_does_not_copy_the_payload() {
     let request = Bytes::from(b"EAPPEND s E PAYLOAD 12345".to_vec());
     let spans =
         [0..7, 8..9, 10..11, 12..19, 20..25].map(|Range { start, end }| Span { start, end });
@@ -84,7 +84,7 @@ fn payloads_are_slices_of_the_request() {
 }
 
 #[test]
-fn the_error_for_bare_data_suggests_the_payload_option() {
+fn error_for_data_without_an_option_keyword_suggests_the_payload_option() {
     for word in ["alice@example.com", "{\"a\":1}", "42", "x=1"] {
         let refused = refused(&format!("EAPPEND user-1 UserRegistered {word}"));
         assert!(

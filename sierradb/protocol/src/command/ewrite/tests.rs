@@ -18,7 +18,7 @@ fn stream(id: &str) -> StreamId {
 }
 
 #[test]
-fn all_clauses_are_parsed() {
+fn ewrite_parses_its_write_id_key_conditions_and_events() {
     let write = ewrite(
         "w check stream s 4 CHECK from 812 NAME N tag t PREFIX p key school CHECK FROM 0 \
          EVENT a A TAG y PAYLOAD EVENT tag x TAG y event EVENT TAG EXPECTED_VERSION empty",
@@ -39,7 +39,7 @@ fn all_clauses_are_parsed() {
 }
 
 #[test]
-fn a_write_is_repeatable_with_a_write_id_or_all_event_ids() {
+fn ewrite_is_safe_to_retry_only_with_a_write_id_or_an_id_for_every_event() {
     assert!(ewrite("w EVENT a A").is_repeatable());
     assert!(ewrite(&format!("* EVENT a A EVENT_ID {KEY}")).is_repeatable());
     assert!(!ewrite(&format!("* EVENT a A EVENT_ID {KEY} EVENT a B")).is_repeatable());
@@ -47,7 +47,7 @@ fn a_write_is_repeatable_with_a_write_id_or_all_event_ids() {
 }
 
 #[test]
-fn an_invalid_write_is_explained() {
+fn invalid_ewrite_is_rejected_with_a_specific_error() {
     let no_name =
         "missing event name for stream 'a': one stream id comes first, then one event name";
     let empty = "CHECK needs a condition: expected STREAM, TAG, NAME, PREFIX or FROM";
@@ -116,7 +116,7 @@ fn an_invalid_write_is_explained() {
 }
 
 #[test]
-fn a_write_is_refused_at_the_first_option_above_a_limit() {
+fn ewrite_parsing_fails_as_soon_as_an_option_is_repeated_too_often() {
     let rows = [
         ("w", "CHECK", "FROM 0"),
         ("w CHECK", "TAG", "t"),
@@ -163,7 +163,7 @@ fn any_event() -> impl Strategy<Value = WriteEvent> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
     #[test]
-    fn a_write_round_trips(
+    fn ewrite_round_trips_through_encoding_and_parsing(
         write_id in prop::option::of(any_bytes().prop_filter("reserved", |id| !id.is_empty() && id != "*")),
         key in prop::option::of(any_key()),
         conditions in prop::collection::vec(any_condition(), 0..4),

@@ -29,7 +29,7 @@ fn filter_of(line: &str) -> Filter {
 }
 
 #[test]
-fn every_read_parses_the_same_filter() {
+fn eread_eall_and_epsub_parse_filters_identically() {
     let first = Selector::new().name("A").name("OR").prefix("order-");
     let filter =
         Filter::from(first).or(Selector::new().tag("x").tag("y")).since(5).without_payload();
@@ -42,7 +42,7 @@ fn every_read_parses_the_same_filter() {
 }
 
 #[test]
-fn a_request_without_new_options_is_a_base_command() {
+fn unfiltered_read_parses_to_the_base_command_variant() {
     for line in ["EREAD PARTITIONS * BYTES 1 BLOCK 1", "EALL 0 COUNT 1", "EPSUB * WINDOW 1"] {
         assert!(parsed_any(line).as_base().is_some(), "{line}");
     }
@@ -54,7 +54,7 @@ fn a_request_without_new_options_is_a_base_command() {
 }
 
 #[test]
-fn a_key_is_read_from_sequence_0_by_default() {
+fn eread_by_key_starts_at_sequence_0_by_default() {
     let sources = |line: &str| match parsed_any(line) {
         AnyCommand::EReadFiltered(read) => read.sources,
         other => panic!("{other:?}"),
@@ -71,7 +71,7 @@ fn a_key_is_read_from_sequence_0_by_default() {
 }
 
 #[test]
-fn an_invalid_filter_is_explained() {
+fn invalid_filter_is_rejected_with_a_specific_error() {
     let dangling = "OR needs NAME, PREFIX or TAG on both sides";
     let rows = [
         ("OR NAME a", dangling),
@@ -100,7 +100,7 @@ fn an_invalid_filter_is_explained() {
 }
 
 #[test]
-fn invalid_sources_are_explained() {
+fn invalid_eread_streams_or_key_arguments_are_rejected_with_specific_errors() {
     let no_tag =
         "EREAD STREAMS does not support TAG: filters need PARTITIONS, KEY or PARTITION_KEY";
     let rows = [
@@ -116,7 +116,7 @@ fn invalid_sources_are_explained() {
 }
 
 #[test]
-fn a_filter_is_refused_at_the_first_option_above_a_limit() {
+fn filter_parsing_fails_as_soon_as_an_option_is_repeated_too_often() {
     for start in STARTS {
         for word in ["NAME", "PREFIX", "TAG"] {
             let full = format!("{start} {}", format!("{word} a ").repeat(64));

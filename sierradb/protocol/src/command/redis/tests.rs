@@ -61,7 +61,7 @@ fn simple_redis_commands_parse() {
 }
 
 #[test]
-fn the_subcommands_of_command_parse() {
+fn command_introspection_subcommands_parse() {
     let word = |word: &'static str| Bytes::from_static(word.as_bytes());
     let rows = [
         ("COMMAND", CommandQuery::All),

@@ -4,7 +4,7 @@ use super::*;
 use crate::command::test_support::*;
 
 #[test]
-fn unknown_commands_are_quoted_as_redis_does() {
+fn unknown_command_error_has_the_same_format_as_in_redis() {
     assert_eq!(
         refused("foo k"),
         "ERR unknown command 'foo', with args beginning with: 'k' ",
@@ -96,7 +96,7 @@ fn any_word() -> impl Strategy<Value = Bytes> {
 }
 
 #[test]
-fn newer_requests_round_trip_only_as_any_command() {
+fn newer_commands_round_trip_but_are_rejected_by_the_base_command_parser() {
     use crate::command::Entry;
     use crate::command::test_support::{KEY, parsed_any, words};
 

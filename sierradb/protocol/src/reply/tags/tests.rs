@@ -31,7 +31,7 @@ fn last_key(value: &Value) -> Option<&str> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
     #[test]
-    fn an_event_map_ends_with_tags_only_if_there_are_some(event in any_tagged()) {
+    fn event_map_ends_with_a_tags_entry_only_if_the_event_has_tags(event in any_tagged()) {
         for map in both_forms(|sink| event.fields().write_tagged(tags(&event), sink)) {
             prop_assert_eq!(last_key(&map), Some(if event.tags.is_empty() { "payload" } else { "tags" }));
             prop_assert_eq!(TaggedEvent::read(&map), Ok(event.clone()));
@@ -47,7 +47,7 @@ proptest! {
     }
 
     #[test]
-    fn frames_carry_tags(event in any_tagged(), subscription_id in any_uuid()) {
+    fn tags_round_trip_through_subscription_frames(event in any_tagged(), subscription_id in any_uuid()) {
         let expected = Frame::Event { subscription_id, cursor: 3, event: Box::new(event.event.clone()) };
         for kind in [PushKind::Message, PushKind::Event] {
             for frame in both_forms(|sink| {
@@ -63,7 +63,7 @@ proptest! {
     }
 
     #[test]
-    fn scans_carry_tags(event in any_tagged(), has_more: bool) {
+    fn tags_round_trip_through_scan_replies(event in any_tagged(), has_more: bool) {
         let fields = FieldList::new(EventField::Tags).with(EventField::Payload);
         let rows = Value::collect(|sink| {
             PageHead::Scan { has_more }.write_start(sink, 1, 0);
@@ -80,7 +80,7 @@ proptest! {
     }
 
     #[test]
-    fn filtered_reads_carry_tags_and_has_more(event in any_tagged(), has_more: bool, has_ahead: bool) {
+    fn tags_and_the_has_more_flag_round_trip_through_eread_and_eall_replies(event in any_tagged(), has_more: bool, has_ahead: bool) {
         let next = vec![(Bytes::from("21"), 812)];
         let ahead = if has_ahead { vec![(Bytes::from("21"), 5)] } else { Vec::new() };
         let found = FoundEvents { events: vec![event.clone()], next: next.clone(), has_more, trimmed: 0 };
@@ -103,7 +103,7 @@ proptest! {
     }
 
     #[test]
-    fn the_reply_to_a_write_ends_with_repeated(partition_key in any_uuid(), repeated: bool) {
+    fn ewrite_reply_has_the_repeated_flag_as_its_last_entry(partition_key in any_uuid(), repeated: bool) {
         let appended = MultiAppended {
             partition_key,
             partition_id: PartitionId::new(21),

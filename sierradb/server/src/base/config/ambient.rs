@@ -133,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_leading_tilde_is_the_home_directory() {
+    fn only_a_leading_tilde_expands_to_the_home_directory() {
         let home = Some(Path::new("/home/ann"));
         assert_eq!(below_home("~/data", home), "/home/ann/data");
         assert_eq!(below_home("~", home), "/home/ann");

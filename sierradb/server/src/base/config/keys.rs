@@ -325,7 +325,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_are_sorted_so_that_find_finds_each() {
+    fn config_keys_are_sorted_so_that_binary_search_finds_every_key() {
         for key in KEYS {
             assert_eq!(find(key.name).map(|found| found.name), Some(key.name));
         }

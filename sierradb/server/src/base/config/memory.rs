@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn a_container_finds_its_limit_in_cgroup_v1() {
+    fn memory_limit_is_detected_inside_a_cgroup_v1_container() {
         let groups = "5:cpu,cpuacct:/other\n4:memory:/docker/ab\n0::/\n";
         let mounts = "40 36 0:36 /docker/ab /sys/fs/cgroup/memory ro - cgroup cgroup rw,memory\n";
         let file = "/sys/fs/cgroup/memory/memory.limit_in_bytes";

@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn local_allows_only_loopback_and_the_servers_own_address() {
+    fn allow_plain_local_permits_plaintext_only_from_loopback_or_the_server_address() {
         let own = "10.0.0.1".parse().unwrap();
         let peers = ["127.0.0.2", "::1", "::ffff:127.0.0.1", "10.0.0.1", "10.0.0.2"];
         let allowed = |plain: AllowPlain| peers.map(|it| plain.allows(it.parse().unwrap(), own));

@@ -357,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn an_opened_ring_does_not_write_into_a_file_that_replaces_its_own() {
+    fn open_ring_does_not_write_to_a_new_file_created_at_the_same_path() {
         sim::run(1, async |host| {
             let (io, half) = (host.boot(), "/db/debug/test.0.jsonl");
             io.disk().create_dir(Path::new(DIR)).await.unwrap();

@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_have_units() {
+    fn size_argument_accepts_plain_bytes_or_binary_unit_suffixes() {
         let bytes = |text: &str| text.parse::<Size>().ok().map(|size| size.0);
         assert_eq!(bytes("64MiB"), Some(64 << 20));
         assert_eq!((bytes("1 KiB"), bytes("17")), (Some(1024), Some(17)));

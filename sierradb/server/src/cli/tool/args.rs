@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn the_local_password_is_not_used_for_an_explicit_server() {
+    fn locally_configured_password_is_not_used_if_the_server_flag_is_given() {
         let mut args =
             ServerArgs { server: Some("elsewhere:9090".to_owned()), ..ServerArgs::default() };
         args.take_settings().unwrap();

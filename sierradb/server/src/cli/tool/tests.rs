@@ -39,7 +39,7 @@ async fn seconds_until_failure(io: &Io, tool: impl Future<Output = std::io::Resu
 }
 
 #[test]
-fn a_connection_with_limits_gives_up_on_slow_and_large_replies() {
+fn peer_request_fails_if_the_reply_exceeds_the_timeout_or_size_limit() {
     run(1, |host| async move {
         let (io, timeout) = (&host.boot(), Duration::from_secs(5));
         let server = ServerArgs { server: Some(paused_server(io).await), ..ServerArgs::default() };
@@ -56,7 +56,7 @@ fn a_connection_with_limits_gives_up_on_slow_and_large_replies() {
 }
 
 #[test]
-fn tools_give_up_on_a_paused_server_after_30_s() {
+fn backup_import_and_bench_fail_after_30_s_if_the_server_stops_replying() {
     for line in ["backup /mirror", "import /events", "bench --clients 1 --seconds 600"] {
         run(1, |host| async move {
             host.put_file("/events", br#"{"stream_id":"order-1","event_name":"Placed"}"#);

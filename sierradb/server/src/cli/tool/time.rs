@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn a_time_that_could_be_misread_is_refused_with_the_cause() {
+    fn ambiguous_or_malformed_time_is_rejected_with_a_specific_message() {
         for (text, cause) in [
             ("20241018", "write the date as 2024-10-18"),
             ("2024", "write the date as 2024-01-01"),
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn seconds_and_invalid_times_are_rejected() {
+    fn timestamps_in_seconds_and_invalid_times_are_rejected() {
         let refused = |text: &str| parse_time(text).unwrap_err();
         assert!(refused("1729247400").ends_with("expected: 1729247400000"));
         assert!(refused("1729247400000000").contains("too large for milliseconds"));

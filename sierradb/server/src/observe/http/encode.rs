@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn open_metrics_is_only_for_clients_that_prefer_it() {
+    fn openmetrics_format_is_chosen_only_if_the_accept_header_prefers_it() {
         let accepted = |header: &str| Format::accepted(header.lines());
         for header in [
             "Application/OpenMetrics-Text",

@@ -391,7 +391,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_with_a_lost_voter_and_a_learner_has_one_lag() {
+    fn node_listed_as_both_voter_and_learner_reports_only_the_learners_replication_lag() {
         let bucket = BucketView {
             bucket: 3,
             leader: Some((NodeId(1), 2)),

@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_resets_the_turn_count() {
+    fn writing_replies_resets_the_count_of_turns_spent_waiting_to_batch_them() {
         let mut gather = Gather::default();
         assert!(waits(&mut gather, 200, 1) && !waits(&mut gather, 200, 0));
         for _ in 0..GATHER_TURNS {

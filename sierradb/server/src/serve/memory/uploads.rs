@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn upload_keeps_its_slot_while_awaiting_a_larger_one_and_frees_it_on_drop() {
+    fn upload_waiting_for_a_large_slot_keeps_its_medium_slot_until_dropped() {
         let io = Io::os();
         let node = Asking(Uploads::new(&io, MAX_UPLOAD_BYTES), io);
         let (mut one, mut two, mut three) = Default::default();

@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pattern_gets_an_event_once_per_channel_that_matches() {
+    fn pattern_subscription_receives_an_event_once_per_matching_channel() {
         let channels = |glob: &'static str| -> Vec<String> {
             let form = Form::Pattern { name: glob.into(), glob: glob.into() };
             assert_eq!(form.shows(&EVENT), !frames(&form).is_empty());
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_with_a_window_can_be_acknowledged() {
+    fn channel_message_includes_a_cursor_only_if_the_subscription_has_a_window() {
         let message = |has_window| {
             let form = Form::Channel { name: "es:all".into(), has_window };
             let frame = frames(&form).remove(0);
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn channel_error_is_a_single_message_with_the_reason() {
+    fn failed_channel_sends_one_message_containing_the_error_text() {
         let mut sink = ValueBuilder::default();
         let form = Form::Channel { name: "es:all".into(), has_window: false };
         form.write_error(&mut sink, "READERR \"x\"");

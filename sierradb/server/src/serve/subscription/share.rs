@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_batch_fits_into_the_memory_that_is_free() {
+    fn subscription_batch_size_is_limited_by_free_output_memory() {
         let output = OutputBudget::new(64 << 10);
         let (events, bytes) = Share::Usual.batch(&output);
         assert!(events > LITTLE_EVENTS);

@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn invalid_acknowledgements_are_explained_and_leave_the_window_unchanged() {
+    fn acknowledging_an_unsent_or_outdated_cursor_fails_and_leaves_the_window_unchanged() {
         let mut window = Window::new(None);
         let text = |result: Result<(), Refusal>| result.unwrap_err().to_string();
         assert_eq!(

@@ -95,7 +95,7 @@ mod tests {
     const SECOND: u64 = 1_000_000_000;
 
     #[test]
-    fn a_forward_jump_counts_only_after_one_grace_period() {
+    fn steady_clock_ignores_a_forward_jump_for_one_grace_period() {
         let at =
             |mono: u64, wall: u64| Arrival { now: Mono(mono * SECOND), wall_ns: wall * SECOND };
         let mut readings = SteadyClock::new(at(0, 100)).0.into_inner().unwrap();

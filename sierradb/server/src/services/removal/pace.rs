@@ -69,12 +69,12 @@ mod tests {
     }
 
     #[test]
-    fn retention_clears_the_backlog_of_one_interval_within_the_next() {
+    fn retention_clears_a_one_minute_backlog_within_a_minute_under_load() {
         assert_eq!(run(60 * 50_000, 50_000).0, 0);
     }
 
     #[test]
-    fn pauses_stay_long_while_the_backlog_shrinks() {
+    fn retention_does_not_speed_up_while_its_backlog_is_shrinking() {
         assert_eq!(run(10_000_000, 1_000).1, Pace::default());
     }
 }

@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_password_is_hashed_once() {
+    fn repeated_wrong_password_is_hashed_only_once() {
         let (mut scene, ann) = (Scene::default(), user("ann"));
         (0..60).for_each(|_| drop(scene.push(&ann, 1, "old")));
         assert_eq!(scene.hashed(Mono(0)), ["old"]);

@@ -53,7 +53,7 @@ fn the_quick_start_commands_work_as_documented() {
 }
 
 #[test]
-fn every_documented_example_of_a_command_works_as_typed() {
+fn documented_command_examples_work_verbatim_in_redis_cli() {
     if !have_cli() {
         return;
     }

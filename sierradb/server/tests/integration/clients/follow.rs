@@ -28,7 +28,7 @@ async fn cancelling_next_message_loses_no_events() {
 }
 
 #[tokio::test]
-async fn dropped_subscriptions_do_not_count_towards_the_limit() {
+async fn dropped_subscriptions_do_not_count_towards_the_subscription_limit() {
     let (_server, client) = Server::with_client().await;
     let mut manager = client.subscription_manager().await.unwrap();
     let mut stays = manager.subscribe_to_stream("stays").await.unwrap();

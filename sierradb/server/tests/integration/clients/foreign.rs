@@ -6,7 +6,7 @@ use crate::clients::server::Server;
 use crate::process::Outcome;
 
 #[test]
-fn redis_py_appends_and_reads_in_both_protocols() {
+fn redis_py_appends_and_reads_over_resp2_and_resp3() {
     let Some(mut python) = python() else { return };
     let server = Server::start();
     let script = r#"

@@ -19,7 +19,7 @@ fn first_version(error: &ClientError) -> u64 {
 }
 
 #[tokio::test]
-async fn a_load_fails_unless_its_snapshot_includes_the_trimmed_events() {
+async fn loading_a_trimmed_stream_fails_unless_a_snapshot_covers_the_trimmed_events() {
     let (_server, client) = Server::with_client().await;
     run(&client, "EWRITE * EVENT s E EVENT s E EVENT s E").await;
     let last = client.load("s", "v1", 0).await.unwrap().last.unwrap();
@@ -41,7 +41,7 @@ async fn a_load_fails_unless_its_snapshot_includes_the_trimmed_events() {
 }
 
 #[tokio::test]
-async fn readers_see_what_is_erased_and_how_much_is_trimmed() {
+async fn reads_and_subscriptions_flag_erased_events_and_report_the_trimmed_count() {
     let (_server, client) = Server::with_client().await;
     for request in [
         "EWRITE * EVENT s E EVENT s E EVENT s E PAYLOAD secret",

@@ -64,7 +64,7 @@ impl Worker {
 }
 
 #[test]
-fn every_subcommand_has_a_method() {
+fn blocking_client_supports_every_egroup_subcommand() {
     let server = Server::start();
     let client = blocking::SierraClient::connect(&server.url()).unwrap();
     let definition =
@@ -119,7 +119,7 @@ async fn a_worker_parks_a_failed_stream_and_ends_when_its_group_is_deleted() {
 }
 
 #[tokio::test]
-async fn a_worker_renews_its_lease_and_abandons_a_batch_when_it_is_lost() {
+async fn worker_renews_its_lease_and_abandons_the_batch_if_the_lease_expires() {
     let lease = Duration::from_secs(1);
     let (_server, client, _) = prepare(lease, &["a"; 14]).await;
     let mut worker = Worker::start(&client);
@@ -164,7 +164,7 @@ async fn a_stopped_worker_releases_the_rest_of_its_batch() {
 }
 
 #[tokio::test]
-async fn an_unparkable_event_is_retried_with_backoff_while_other_partitions_continue() {
+async fn worker_at_the_parked_stream_limit_retries_with_backoff_and_serves_other_partitions() {
     let streams: Vec<_> = (0..=1_000).map(|n| format!("s{n}")).collect();
     let streams: Vec<_> = streams.iter().map(String::as_str).collect();
     let (_server, client, partition) = prepare(PATIENCE, &streams).await;

@@ -129,7 +129,7 @@ fn balance(client: &SierraClient, account: &str) -> Result<i64, Box<dyn std::err
 }
 
 #[test]
-fn the_pages_show_the_functions_that_are_tested() {
+fn rust_examples_in_the_guide_match_the_tested_functions() {
     let pages = [FINDING, CONDITIONS, KEYS, SNAPSHOTS].concat();
     let blocks = pages.split("```rust\n").skip(1).map(|rest| rest.split_once("```").unwrap().0);
     let blocks: Vec<_> = blocks.collect();
@@ -140,7 +140,7 @@ fn the_pages_show_the_functions_that_are_tested() {
 }
 
 #[test]
-fn the_commands_print_what_the_pages_show() {
+fn redis_cli_examples_in_the_guide_print_the_documented_output() {
     let Some(_) = program("redis-cli", &["--version"]) else { return };
     let default = KeyRule::WholeName;
     for (page, rule) in
@@ -204,7 +204,7 @@ fn a_subscription_keeps_its_filter_after_a_restart() {
 }
 
 #[test]
-fn a_course_is_never_overbooked() {
+fn concurrent_conditional_enrolments_never_overbook_a_course() {
     under_both_rules(|client| {
         let enrolled = compete(|student| enrol(client, 7, student).unwrap());
         assert_eq!(enrolled.iter().filter(|it| **it).count(), 10);
@@ -228,7 +228,7 @@ fn only_one_of_several_competing_users_registers_a_name() {
 }
 
 #[test]
-fn invoice_numbers_have_no_gaps_and_each_order_has_one() {
+fn concurrent_writers_issue_one_invoice_per_order_with_gapless_numbers() {
     under_both_rules(|client| {
         let mut numbers = compete(|writer| invoice(client, writer / 2).unwrap());
         numbers.sort_unstable();

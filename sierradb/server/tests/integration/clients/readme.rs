@@ -8,12 +8,12 @@ const README: &str = include_str!("../../../../../README.md");
 const GETTING_STARTED: &str = include_str!("../../../../docs/index.md");
 
 #[test]
-fn every_command_of_the_readme_prints_what_the_readme_shows() {
+fn readme_commands_print_the_documented_output() {
     prints_what_it_shows(README, 2);
 }
 
 #[test]
-fn every_command_of_getting_started_prints_what_is_shown() {
+fn getting_started_commands_print_the_documented_output() {
     prints_what_it_shows(GETTING_STARTED, 10);
 }
 

@@ -8,7 +8,7 @@ use sierradb_client::{
 use crate::clients::server::Server;
 
 #[test]
-fn the_client_erases_trims_and_manages_rules() {
+fn client_can_erase_events_trim_streams_and_manage_retention_rules() {
     let server = Server::start();
     let client = blocking::SierraClient::connect(&server.url()).unwrap();
     let append = |()| client.eappend("s", "E", EAppendOptions::new().payload(b"data")).unwrap();

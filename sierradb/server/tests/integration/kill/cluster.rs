@@ -361,7 +361,7 @@ fn pipelined_appends_succeed_while_a_replica_is_paused() {
 }
 
 #[test]
-fn a_subscription_that_has_caught_up_waits_for_a_leader() {
+fn idle_subscription_stays_open_while_its_bucket_has_no_leader() {
     let mut cluster = Cluster::with(&[
         ("SIERRA_REPLICATION_FACTOR", "1"),
         ("SIERRA_REPLICATION_BUFFER_TIMEOUT_MS", "1000"),

@@ -25,7 +25,7 @@ fn append(units: &[&Unit], login: &[&str], version: i64) {
 }
 
 #[test]
-fn each_node_in_turn_loses_its_disk_and_returns_with_its_old_command_line() {
+fn any_node_can_be_replaced_after_disk_loss_without_changing_its_command_line() {
     let join = [("SIERRA_CLUSTER_JOIN_USER", "admin"), ("SIERRA_CLUSTER_JOIN_PASSWORD", "secret")];
     let first = Unit::new(&["--allow-join"], &[]).started();
     for rules in ["admin on >secret ~* +@all", "default off"] {

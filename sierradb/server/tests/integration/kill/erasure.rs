@@ -32,7 +32,7 @@ fn wait_for_compaction(unit: &Unit) {
 }
 
 #[test]
-fn a_stream_is_erased_past_a_corrupt_block_and_the_reply_counts_the_rest() {
+fn stream_erasure_skips_a_corrupt_block_and_reports_the_unreadable_events() {
     let mut unit = Unit::new(&[], &SETTINGS).started();
     // Erase a stream early, so that the first block, which is corrupted below, also contains removal notes.
     call(&unit, "EAPPEND earlier E PAYLOAD secret");
@@ -63,7 +63,7 @@ fn a_stream_is_erased_past_a_corrupt_block_and_the_reply_counts_the_rest() {
 }
 
 #[test]
-fn a_tag_is_found_on_a_replica_that_has_not_compacted_it() {
+fn eerasure_find_returns_a_trimmed_event_that_only_an_uncompacted_replica_has() {
     let mut units = grown(&SETTINGS);
     let id = fill(&units[0], "s", "customer:7");
     call(&units[0], "EWRITE w EVENT trial E");

@@ -12,7 +12,7 @@ fn first_version(unit: &Unit, action: &str) -> Reply {
 }
 
 #[test]
-fn a_leader_with_a_short_grace_period_is_reported_and_makes_no_trim_final() {
+fn trim_stays_undoable_and_nodes_warn_if_only_the_leader_shortens_its_grace_period() {
     let mut units = grown(&[("SIERRA_BUCKET_COUNT", "1")]);
     call(&units[0], "EWRITE w EVENT s E");
     assert_eq!(first_version(&units[0], "BEFORE 1"), Reply::Number(1));

@@ -17,7 +17,7 @@ fn end(unit: &Unit, verb: &str, group: &str, batch: &Reply, rest: &str) {
 }
 
 #[test]
-fn a_delivery_survives_a_planned_stop_and_a_park_survives_a_kill() {
+fn group_leases_survive_graceful_shutdown_and_parked_streams_survive_a_crash() {
     let [mut first, second, third] = grown(&[]);
     for _ in 0..3 {
         call(&second, "EAPPEND s E");

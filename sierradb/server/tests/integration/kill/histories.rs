@@ -195,7 +195,7 @@ fn follow_cursors_across_a_recovery(site: &Site, before: &str, common: &str, und
 }
 
 #[test]
-fn a_divergent_replica_serves_no_reads_and_is_moved_aside() {
+fn replica_with_a_divergent_log_serves_no_reads_and_its_files_are_set_aside() {
     let site = Site::new();
     let first = Node::start(&site, 0, &[FIRST]);
     let others = [1, 2].map(|number| Node::join(&site, number, &first));

@@ -10,7 +10,7 @@ use crate::resp::Client;
 const SECRET: (&str, &str) = ("SIERRA_CLUSTER_SECRET", "sixteen letters!");
 
 #[test]
-fn a_join_that_fails_leaves_no_member_behind() {
+fn failed_join_adds_no_cluster_member() {
     let first =
         Unit::new(&["--allow-join"], &[SECRET, ("SIERRA_CLUSTER_NAME", "billing")]).started();
 
@@ -59,7 +59,7 @@ fn a_join_that_fails_leaves_no_member_behind() {
 }
 
 #[test]
-fn a_rolling_restart_sets_a_secret_and_nodes_without_logins_are_reported() {
+fn rolling_restart_sets_the_cluster_secret_and_status_reports_differing_login_policies() {
     let mut units = upgraded(&[]);
     for settings in [&[SECRET, ("SIERRA_CLUSTER_PREVIOUS_SECRET", "none")][..], &[SECRET]] {
         for unit in &mut units {

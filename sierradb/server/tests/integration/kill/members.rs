@@ -64,7 +64,7 @@ fn replace_the_disk_of(site: &Site, node: Process, at: SocketAddr) -> Process {
 }
 
 #[test]
-fn a_server_grows_to_a_cluster_that_heals_shrinks_and_is_recovered() {
+fn events_survive_cluster_growth_disk_replacement_node_removal_and_quorum_recovery() {
     let (site, mut writers) = (Site::new(), (0..3).map(Writer::new).collect::<Vec<_>>());
     let alone = site.begin(0, &[]).ready(); // a cluster address alone does not allow joins
     while_writing(&mut writers, alone.addr, || std::thread::sleep(Duration::from_secs(1)));

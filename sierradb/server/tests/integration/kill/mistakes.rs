@@ -5,7 +5,7 @@ use crate::kill::ordered::call;
 use crate::process::run_at;
 
 #[test]
-fn a_wildcard_in_a_group_is_reported_in_the_log_and_by_the_tool() {
+fn server_log_and_cli_warn_about_a_wildcard_in_a_group_prefix() {
     let unit = Unit::new(&[], &[]).started();
     call(&unit, "EGROUP CREATE plain FROM 0 PREFIX order-");
     call(&unit, "EGROUP CREATE starred FROM 0 NAME Paid PREFIX order-*");
@@ -26,7 +26,7 @@ fn a_wildcard_in_a_group_is_reported_in_the_log_and_by_the_tool() {
 }
 
 #[test]
-fn a_repeated_mistake_in_reads_and_writes_is_logged_once_and_without_its_value() {
+fn warning_about_a_misused_option_is_logged_once_and_omits_the_option_value() {
     let unit = Unit::new(&[], &[]).started();
     let mistakes = [
         ("EWRITE * CHECK TAG ada* EVENT s E", "TAG has no wildcards"),

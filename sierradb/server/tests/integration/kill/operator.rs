@@ -29,7 +29,7 @@ fn expect_unready(at: SocketAddr, cause: &str) {
 }
 
 #[test]
-fn a_second_node_is_ready_only_while_it_reaches_the_first() {
+fn learner_node_reports_ready_only_while_the_sole_voter_is_reachable() {
     let site = Site::new();
     let (first, http) = (site.begin(0, &[FIRST]).ready(), site.addrs[5].to_string());
     let settings =
@@ -59,7 +59,7 @@ fn a_second_node_is_ready_only_while_it_reaches_the_first() {
 /// Uses a cluster whose membership has never changed. That is a special case, because such nodes exchange no status
 /// reports.
 #[test]
-fn can_stop_reports_safe_nodes_in_a_static_cluster_with_a_password() {
+fn can_stop_reports_which_nodes_are_safe_to_stop_in_a_password_protected_static_cluster() {
     let site = Site::new();
     let seeds = site.addrs.map(multiaddr)[..4].join(",");
     let begin = |node: usize| {
@@ -168,7 +168,7 @@ fn a_single_server_reports_cluster_status_but_refuses_membership_changes() {
 }
 
 #[test]
-fn the_health_check_of_the_image_works_without_the_default_user() {
+fn docker_health_check_works_with_the_default_user_disabled() {
     let dockerfile = include_str!("../../../../../ci/docker/Dockerfile");
     let line = dockerfile.lines().find(|line| line.starts_with("HEALTHCHECK")).unwrap();
     let words: Vec<String> = serde_json::from_str(line.split_once(" CMD ").unwrap().1).unwrap();

@@ -47,7 +47,7 @@ fn wait_for_nodes(unit: &Unit, count: i64) {
 }
 
 #[test]
-fn the_first_ordered_read_needs_all_nodes_and_later_ones_survive_the_loss_of_one() {
+fn only_the_first_ordered_read_after_an_upgrade_requires_all_nodes_to_be_up() {
     let [mut first, second, mut third] = upgraded(&[]);
     append_chain(&second, 0..20);
 

@@ -96,7 +96,7 @@ fn a_cluster_of_format_1_0_opens_with_all_events() {
 }
 
 #[test]
-fn a_directory_of_0_5_0_keeps_its_events_and_its_user() {
+fn data_directory_from_release_0_5_0_opens_with_its_events_and_acl_user() {
     let dir = &TestDir::new();
     unpack(SECOND_RELEASE, "single.tar.zst", dir);
     let data = dir.join("single");
@@ -117,7 +117,7 @@ fn a_directory_of_0_5_0_keeps_its_events_and_its_user() {
 }
 
 #[test]
-fn a_server_of_0_6_0_keeps_its_group_its_rule_and_its_user() {
+fn upgrade_from_0_6_0_keeps_consumer_groups_retention_rules_and_users() {
     let dir = &TestDir::new();
     unpack(THIRD_RELEASE, "single.tar.zst", dir);
     let data = dir.join("single");
@@ -135,7 +135,7 @@ fn a_server_of_0_6_0_keeps_its_group_its_rule_and_its_user() {
 }
 
 #[test]
-fn a_backup_of_0_6_0_is_checked_and_restored() {
+fn backup_from_release_0_6_0_can_be_verified_and_restored() {
     let dir = &TestDir::new();
     unpack(THIRD_RELEASE, "backup.tar.zst", dir);
     assert!(run(dir, "backup backup --check").exits(0).stdout.contains(", good\n"));
@@ -144,7 +144,7 @@ fn a_backup_of_0_6_0_is_checked_and_restored() {
 }
 
 #[test]
-fn events_of_all_releases_can_be_erased() {
+fn events_written_by_earlier_releases_can_be_erased() {
     for (release, settings) in [
         (FIRST_RELEASE, &SETTINGS[..]),
         (SECOND_RELEASE, &GROWN_SETTINGS),
@@ -187,7 +187,7 @@ fn events_of_all_releases_can_be_erased() {
 }
 
 #[test]
-fn a_backup_of_0_5_0_is_checked_restored_and_continued() {
+fn backup_from_release_0_5_0_can_be_verified_restored_and_extended() {
     let dir = &TestDir::new();
     unpack(SECOND_RELEASE, "backup.tar.zst", dir);
     let listed = run(dir, "backup backup --check").exits(0).stdout;
@@ -226,12 +226,12 @@ fn replace_old_ports(dir: &Path, listeners: &[TcpListener]) {
 }
 
 #[test]
-fn a_grown_cluster_of_0_5_0_starts_on_other_ports_and_serves_all_events() {
+fn cluster_from_release_0_5_0_restarts_on_new_ports_and_serves_all_events() {
     grown_cluster_serves_all_events(SECOND_RELEASE);
 }
 
 #[test]
-fn a_grown_cluster_of_0_6_0_starts_on_other_ports_and_serves_all_events() {
+fn cluster_from_release_0_6_0_restarts_on_new_ports_and_serves_all_events() {
     grown_cluster_serves_all_events(THIRD_RELEASE);
 }
 

@@ -139,7 +139,7 @@ fn assert_rules(nodes: [SocketAddr; 3], outcomes: &[[bool; 2]]) {
 }
 
 #[test]
-fn no_rule_is_broken_by_competing_clients_when_the_leader_is_killed() {
+fn concurrent_conditional_writes_preserve_invariants_when_the_leader_is_killed() {
     // With one bucket, a single leader handles all three partition keys.
     let mut units = grown(&[("SIERRA_BUCKET_COUNT", "1")]);
     let nodes = units.each_ref().map(|unit| unit.client);

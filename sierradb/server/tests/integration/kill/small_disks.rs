@@ -97,7 +97,7 @@ fn are_caught_up(unit: &Unit) -> Option<()> {
 }
 
 #[test]
-fn space_is_freed_whatever_the_payload_size() {
+fn retention_frees_disk_space_even_for_empty_and_tiny_payloads() {
     for payload_len in [0, 4, 48] {
         let unit = Unit::new(&[], &SETTINGS).started();
         append(&unit, 4_000, payload_len).unwrap();
@@ -108,7 +108,7 @@ fn space_is_freed_whatever_the_payload_size() {
 }
 
 #[test]
-fn removals_work_within_the_reserve_and_a_new_rule_brings_appends_back() {
+fn nearly_full_disk_allows_removals_and_accepts_appends_after_retention_frees_space() {
     let mut unit = Unit::new(&[], &[&SETTINGS[..3], &[("SIERRA_TRIM_GRACE_MS", "2000")]].concat());
     if !mount(&mut unit, 6 << 20) {
         return;
@@ -135,7 +135,7 @@ fn removals_work_within_the_reserve_and_a_new_rule_brings_appends_back() {
 }
 
 #[test]
-fn a_new_rule_brings_appends_back_to_a_cluster_whose_disks_are_full() {
+fn cluster_with_full_disks_accepts_appends_again_after_a_retention_rule_is_set() {
     let small = Some(6 << 20);
     for disks in [[small; 3], [None, small, small]] {
         let Some(units) = cluster(disks) else { return };
@@ -152,7 +152,7 @@ fn a_new_rule_brings_appends_back_to_a_cluster_whose_disks_are_full() {
 }
 
 #[test]
-fn a_stuck_replica_is_reported_and_catches_up_once_its_events_have_expired() {
+fn replica_with_a_full_disk_is_reported_stuck_and_catches_up_after_events_expire() {
     let Some([first, _second, mut third]) = cluster([None, None, Some(5 << 20)]) else { return };
     call(&first, "ERETAIN SET other- AGE 1");
     third.kill();

@@ -144,7 +144,7 @@ fn acl_load_shares_file_edits_without_undoing_other_changes() {
 }
 
 #[test]
-fn a_node_without_a_majority_admits_its_users_and_refuses_changes() {
+fn node_without_a_quorum_accepts_logins_but_refuses_acl_changes() {
     let [mut first, mut second, mut third] = grown(&[]);
     close(&first);
     agree([&third], ADMIN, "admin default");
@@ -168,7 +168,7 @@ fn a_node_without_a_majority_admits_its_users_and_refuses_changes() {
 }
 
 #[test]
-fn users_in_the_settings_stay_local_and_take_precedence() {
+fn users_from_the_settings_are_not_replicated_and_override_shared_users() {
     let [first, mut second, third] = grown(&[]);
     ok(&first, &[], "ACL SETUSER ann on >shared ~* +@all");
     second.settings = vec![("SIERRA_AUTH_USERS", "user ann on >local ~* +@all\nuser own on")];
@@ -222,7 +222,7 @@ fn edits_to_a_single_servers_users_file_reach_backups_and_new_nodes() {
 }
 
 #[test]
-fn a_new_node_does_not_serve_a_user_whose_deletion_a_recovery_has_lost() {
+fn new_node_does_not_resurrect_a_deleted_user_after_recovery_loses_the_deletion() {
     let [mut first, mut second, mut third] = grown(&[]);
     ok(&first, &[], "ACL SETUSER eve on");
     agree([&third], &[], "default eve");

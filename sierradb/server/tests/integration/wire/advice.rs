@@ -13,7 +13,7 @@ fn assert_refused(client: &mut Client, request: &str, words: &str) {
 }
 
 #[test]
-fn the_error_for_mixed_keys_explains_that_streams_cannot_change_keys() {
+fn write_across_partition_keys_fails_and_explains_that_a_stream_key_is_fixed() {
     let server = TestServer::start();
     let client = &mut server.resp3();
     client.store("EAPPEND acct-a Opened");
@@ -36,7 +36,7 @@ fn the_error_for_mixed_keys_explains_that_streams_cannot_change_keys() {
 }
 
 #[test]
-fn an_option_of_another_command_gets_a_hint_that_works() {
+fn error_for_an_option_on_the_wrong_command_suggests_a_working_alternative() {
     let server = TestServer::start();
     let client = &mut server.resp3();
     let key = client.store("EWRITE * KEY k EVENT t E").string("partition_key");
@@ -90,7 +90,7 @@ fn an_option_of_another_command_gets_a_hint_that_works() {
 }
 
 #[test]
-fn a_group_can_be_created_again_with_its_arguments_in_any_order() {
+fn egroup_create_is_idempotent_regardless_of_argument_order() {
     let mut server = TestServer::start();
     let filter = "NAME A NAME B TAG t TAG u OR PREFIX p- PREFIX q-";
     let create = format!("EGROUP CREATE g FROM MAP 1=0 2=0 {filter}");
@@ -123,7 +123,7 @@ fn a_group_can_be_created_again_with_its_arguments_in_any_order() {
 }
 
 #[test]
-fn a_repeated_request_to_an_aggregate_is_recognised_by_its_event_id() {
+fn retried_append_is_deduplicated_by_event_id_despite_a_newer_expected_version() {
     const ID: &str = "550e8400-e29b-41d4-a716-446655440000";
     let server = TestServer::start();
     let client = &mut server.resp3();
@@ -144,7 +144,7 @@ fn a_repeated_request_to_an_aggregate_is_recognised_by_its_event_id() {
 }
 
 #[test]
-fn a_batch_of_a_group_and_an_ordered_page_can_end_inside_a_transaction() {
+fn group_batches_and_ordered_pages_can_split_a_transaction() {
     let server = TestServer::start();
     let client = &mut server.resp3();
     client.store("EWRITE * KEY k EVENT a Debited EVENT b Credited");
@@ -162,7 +162,7 @@ fn a_batch_of_a_group_and_an_ordered_page_can_end_inside_a_transaction() {
 }
 
 #[test]
-fn a_wait_for_a_group_delays_the_later_replies_of_its_connection() {
+fn egroup_wait_delays_later_replies_on_the_same_connection() {
     let server = TestServer::start();
     let (client, worker) = (&mut server.resp3(), &mut server.resp3());
     let partition = client.store("EAPPEND s E").int("partition_id");

@@ -50,7 +50,7 @@ fn alerts_and_the_dashboard_select_all_commands_that_append_or_read() {
 }
 
 #[test]
-fn an_alert_names_the_group_that_holds_a_retention_rule_back() {
+fn retention_alert_names_the_consumer_group_that_blocks_trimming() {
     let alert = ALERTS.split("- alert: ").find(|it| it.starts_with("SierraDBRetentionHeld\n"));
     let (rule, summary) = alert.expect("the alert exists").split_once("summary:").unwrap();
     for metric in ["sierradb_retention_held", "sierradb_retention_lag_seconds"] {

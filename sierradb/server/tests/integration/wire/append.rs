@@ -73,7 +73,7 @@ fn the_append_examples_of_the_readme_work() {
 }
 
 #[test]
-fn a_refused_transaction_leaves_no_trace() {
+fn refused_transaction_stores_no_events_and_consumes_no_sequences() {
     let (_server, mut client) = connected();
     let long = "n".repeat(300);
     for refused in [
@@ -169,7 +169,7 @@ fn append_errors_name_the_invalid_argument() {
 }
 
 #[test]
-fn appends_without_an_id_can_be_refused() {
+fn require_event_id_setting_refuses_appends_without_an_id() {
     let (_server, mut client) = connected_with("[append]\nrequire_event_id = true");
     let refused = "INVALIDARG append.require_event_id is set: give each event an EVENT_ID, a new UUID \
                    that you reuse when you retry the request";
@@ -202,7 +202,7 @@ fn transactions_up_to_the_size_limit_are_stored() {
 }
 
 #[test]
-fn pipelined_appends_share_syncs_and_keep_their_order() {
+fn pipelined_appends_are_group_committed_in_order() {
     let (_server, mut client) = connected();
     client.raw(&request(&[b"EAPPEND", b"s", b"A", b"PAYLOAD", b"x"]).repeat(1_500));
     (0..1_500).for_each(|version| assert_eq!(client.reply().int("stream_version"), version));
@@ -210,7 +210,7 @@ fn pipelined_appends_share_syncs_and_keep_their_order() {
 }
 
 #[test]
-fn a_single_append_waits_for_no_timer() {
+fn single_append_is_acknowledged_without_a_batching_delay() {
     simulate("", async |server, mut client| {
         for version in 0..100 {
             let reply = server.within(1, client.call("EAPPEND s A")).await;

@@ -72,7 +72,7 @@ fn a_restored_server_has_the_snapshots_events_and_rejects_later_cursors() {
 }
 
 #[test]
-fn backup_corruption_is_reported_skipped_on_request_and_repaired() {
+fn corrupt_backup_is_reported_restorable_with_accept_hole_and_fixed_by_the_next_backup() {
     let dir = &TestDir::new();
     let server = Process::start(dir, &ONE_SMALL_LOG);
     let (mut client, backup) = (server.resp3(), format!("backup mirror --server {}", server.addr));
@@ -112,7 +112,7 @@ fn backup_corruption_is_reported_skipped_on_request_and_repaired() {
 }
 
 #[test]
-fn a_first_backup_shows_progress_in_a_log_and_resumes_after_a_kill() {
+fn initial_backup_prints_progress_lines_and_resumes_after_a_kill() {
     let dir = &TestDir::new();
     let server = Process::start(dir, &[]);
     let (mut client, addr) = (server.resp3(), server.addr.to_string());
@@ -154,7 +154,7 @@ fn corrupt(dir: &Path, text: &[u8]) {
 }
 
 #[test]
-fn the_tools_say_what_corruption_means_for_trimmed_events() {
+fn backup_restore_and_repair_report_corrupt_trimmed_events_and_trim_records() {
     let dir = &TestDir::new();
     let mut server = start_trimming(dir);
     let (mut client, backup) = (server.resp3(), format!("backup mirror --server {}", server.addr));
@@ -190,7 +190,7 @@ fn the_tools_say_what_corruption_means_for_trimmed_events() {
 }
 
 #[test]
-fn a_repair_warns_of_corruption_that_it_leaves() {
+fn repair_warns_if_the_bucket_is_still_corrupt_afterwards() {
     let dir = &TestDir::new();
     let server = start_trimming(dir);
     let mut client = server.resp3();

@@ -163,7 +163,7 @@ fn a_bundle_of_a_stopped_server_includes_a_verify_report() {
 }
 
 #[test]
-fn no_bundle_has_the_hashes_of_shared_users_and_a_server_starts_on_its_data() {
+fn debug_bundle_omits_password_hashes_but_remains_a_usable_data_directory() {
     const HASH: &str = "#5e884898da28047151d0e56f8dc6292773603d0d6aabbdd62a11ef721d1542d8";
     let mut server = server_with_events();
     server.stop();

@@ -162,7 +162,7 @@ fn agree_with_openssl(cases: &[(&[&str], usize, Verdict, &str)]) {
 }
 
 #[test]
-fn only_a_ca_vouches_for_other_certificates() {
+fn certificate_chain_is_rejected_unless_every_issuer_is_a_ca() {
     let not_ca = "is not marked as a CA";
     agree_with_openssl(&[
         (&[CA, LEAF], 0, BOTH, ""),
@@ -182,7 +182,7 @@ fn only_a_ca_vouches_for_other_certificates() {
 }
 
 #[test]
-fn the_extensions_of_a_ca_limit_what_it_vouches_for() {
+fn ca_key_usage_path_length_and_name_constraints_are_enforced() {
     let (no_signing, outside) =
         ("$CA|keyUsage=digitalSignature", "$CA|nameConstraints=permitted;DNS:db.test");
     agree_with_openssl(&[
@@ -203,7 +203,7 @@ fn the_extensions_of_a_ca_limit_what_it_vouches_for() {
 }
 
 #[test]
-fn a_listed_certificate_is_trusted_for_the_uses_that_it_names() {
+fn directly_trusted_certificate_is_accepted_only_for_its_declared_key_usages() {
     agree_with_openssl(&[
         (&[CA], 0, BOTH, ""),
         (&[LEAF], 0, BOTH, ""),
@@ -218,7 +218,7 @@ fn a_listed_certificate_is_trusted_for_the_uses_that_it_names() {
 }
 
 #[test]
-fn an_expired_ca_and_any_purpose_are_accepted_although_openssl_refuses_them() {
+fn expired_ca_and_any_extended_key_usage_are_accepted_unlike_in_openssl() {
     let [expired, any] = [&[EXPIRED, LEAF][..], &["$LEAF|extendedKeyUsage=anyExtendedKeyUsage"]]
         .map(|it| Chain::new(it, 0));
     for chain in [&expired, &any] {

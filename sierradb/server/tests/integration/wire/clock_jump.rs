@@ -9,7 +9,7 @@ const SETTINGS: &str = "[bucket]\ncount = 1\n[partition]\ncount = 1\n[trim]\ngra
 const DAY_MS: i64 = 86_400_000;
 
 #[test]
-fn age_rules_ignore_a_jump_of_a_month_for_one_grace_period() {
+fn age_retention_ignores_a_forward_clock_jump_for_one_grace_period() {
     simulate(SETTINGS, async |server, mut client| {
         for (stream, age_ms) in [("minute", 60_000), ("week", 7 * DAY_MS)] {
             client.call(&format!("EAPPEND {stream} E")).await;

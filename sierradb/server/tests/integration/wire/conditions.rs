@@ -53,7 +53,7 @@ fn a_retry_gets_the_original_reply_without_rechecking_conditions() {
 }
 
 #[test]
-fn each_kind_of_condition_sees_only_the_events_of_its_key() {
+fn write_conditions_match_only_events_with_the_same_partition_key() {
     let (mut server, mut client) = connected_with(
         "[partition]\ncount = 1\n[bucket]\ncount = 1\n[segment]\nsize_bytes = 131072\npreallocate = 'reserve'",
     );
@@ -97,7 +97,7 @@ fn each_kind_of_condition_sees_only_the_events_of_its_key() {
 }
 
 #[test]
-fn a_condition_sees_earlier_writes_of_its_pipeline() {
+fn write_condition_sees_earlier_writes_in_the_same_pipeline() {
     let (_server, mut client) = connected();
     let request = |n| format!("EWRITE w{n} KEY k CHECK TAG t{0} EVENT s{n} E TAG t{0}\r\n", n / 4);
     client.raw((0..100).map(request).collect::<String>().as_bytes());
@@ -107,7 +107,7 @@ fn a_condition_sees_earlier_writes_of_its_pipeline() {
 }
 
 #[test]
-fn a_malformed_write_names_the_argument_and_stores_nothing() {
+fn malformed_ewrite_stores_nothing_and_its_error_names_the_bad_argument() {
     let (_server, mut client) = connected();
     let tags = |count| (0..count).map(|n| format!("TAG t{n} ")).collect::<String>();
     let checks = |count| "CHECK TAG t ".repeat(count);
@@ -145,7 +145,7 @@ fn multi_refuses_ewrite() {
 }
 
 #[test]
-fn a_write_id_and_a_condition_satisfy_the_strict_settings() {
+fn write_id_satisfies_require_event_id_and_a_condition_satisfies_strict_versioning() {
     let (_server, mut client) =
         connected_with("[append]\nrequire_event_id = true\nstrict_versioning = true");
     assert_refused(&mut client, "* CHECK TAG t EVENT s E", "INVALIDARG ");
@@ -154,7 +154,7 @@ fn a_write_id_and_a_condition_satisfy_the_strict_settings() {
 }
 
 #[test]
-fn a_condition_needs_permission_for_the_events_that_it_reveals() {
+fn write_condition_requires_access_to_every_stream_that_it_checks() {
     let (_server, mut client) = connected();
     client.ok("ACL SETUSER app on nopass ~order-* %R~stock-* %W~log-* +@all");
     client.ok("AUTH app any");

@@ -20,7 +20,7 @@ const HELLO_KEYS: [&str; 10] = [
 ];
 
 #[test]
-fn a_connection_begins_in_resp2_and_hello_switches() {
+fn connection_starts_in_resp2_and_hello_switches_the_protocol_version() {
     let server = TestServer::start();
     let mut client = server.connect();
     client.raw(b"PING\r\n");
@@ -42,7 +42,7 @@ fn a_connection_begins_in_resp2_and_hello_switches() {
 }
 
 #[test]
-fn small_commands_answer_as_redis_does() {
+fn basic_connection_commands_return_redis_compatible_replies() {
     let server = TestServer::start();
     let mut client = server.connect();
     assert_eq!(client.call("PING x"), Value::Bulk("x".into()));
@@ -163,7 +163,7 @@ fn commands_require_authentication_when_a_password_is_set() {
 }
 
 #[test]
-fn without_a_password_only_the_long_form_of_auth_succeeds() {
+fn auth_on_a_passwordless_server_succeeds_only_with_a_user_name() {
     let server = TestServer::start();
     let mut client = server.connect();
     client.ok("AUTH default anything");
@@ -195,7 +195,7 @@ fn info_has_the_fields_that_redis_clients_expect() {
 }
 
 #[test]
-fn settings_are_shown_without_secrets() {
+fn config_get_returns_settings_without_secrets() {
     let server = TestServer::with("[auth]\npassword = 'secret'");
     let mut client = server.connect();
     client.call("AUTH default secret");

@@ -8,7 +8,7 @@ use crate::process::{Outcome, Process, SERVE, TestDir, command, run, until};
 use crate::wire::harness::connected;
 
 #[test]
-fn a_directory_without_its_lock_file_is_still_in_use() {
+fn data_directory_stays_locked_after_its_lock_file_is_deleted() {
     let dir = &TestDir::new();
     let process = Process::start(dir, &[]);
     fs::remove_file(dir.join("data/LOCK")).unwrap();
@@ -18,7 +18,7 @@ fn a_directory_without_its_lock_file_is_still_in_use() {
 }
 
 #[test]
-fn a_server_whose_directory_was_replaced_refuses_appends_and_leaves_the_new_one_alone() {
+fn server_stops_writing_when_its_data_directory_is_replaced() {
     is_left_alone(|dir| {
         fs::rename(dir, dir.with_file_name("moved")).unwrap();
         copy(&dir.with_file_name("moved"), dir);
@@ -26,7 +26,7 @@ fn a_server_whose_directory_was_replaced_refuses_appends_and_leaves_the_new_one_
 }
 
 #[test]
-fn a_server_whose_files_were_replaced_refuses_appends_and_modifies_none() {
+fn server_stops_writing_when_its_data_files_are_replaced() {
     is_left_alone(|dir| {
         let backup = dir.with_file_name("backup");
         copy(dir, &backup);

@@ -79,7 +79,7 @@ fn all_events_with_a_tag_are_found_and_erased_whether_trimmed_or_not() {
 }
 
 #[test]
-fn the_list_says_who_erased_what_when_and_why_also_after_a_restart() {
+fn eerasure_list_reports_user_event_time_and_reason_after_a_restart() {
     let (mut server, mut client) = connected();
     assert_eq!(list(&mut client), []);
     client.call(&format!("EAPPEND customer-7 Registered EVENT_ID {ID} TIMESTAMP 1 PAYLOAD secret"));
@@ -108,7 +108,7 @@ fn the_list_says_who_erased_what_when_and_why_also_after_a_restart() {
 }
 
 #[test]
-fn finding_and_listing_need_their_own_permission_and_all_streams() {
+fn eerasure_requires_its_command_permission_and_read_access_to_all_streams() {
     let (_server, mut client) = connected();
     client.call("ACL SETUSER eraser on nopass ~* +@read +@write +@stream +eerase");
     client.call("ACL SETUSER team on nopass ~order-* +@all");
@@ -124,7 +124,7 @@ fn finding_and_listing_need_their_own_permission_and_all_streams() {
 }
 
 #[test]
-fn the_reply_names_the_same_stream_id_under_other_keys() {
+fn eerase_stream_reports_other_partition_keys_that_have_the_same_stream_id() {
     let (_server, mut client) = connected();
     for key in KEYS {
         client.call(&format!("EAPPEND customer-7 E PARTITION_KEY {key} PAYLOAD secret"));
@@ -145,7 +145,7 @@ fn the_reply_names_the_same_stream_id_under_other_keys() {
 }
 
 #[test]
-fn an_id_in_a_stream_without_access_looks_like_an_unknown_one() {
+fn eerase_treats_an_event_in_a_forbidden_stream_as_not_found() {
     let (server, mut admin) = connected();
     admin.call("ACL SETUSER team on nopass ~order-* +eerase");
     let mut team = server.login("team any");
@@ -161,7 +161,7 @@ fn an_id_in_a_stream_without_access_looks_like_an_unknown_one() {
 }
 
 #[test]
-fn no_client_can_suppress_a_notice_and_repetitions_add_none() {
+fn erasure_notice_is_appended_exactly_once_even_if_a_client_took_its_id_or_stream() {
     let (key, payload) =
         (default_partition_key(b"order-1"), format!(r#"{{"event_ids":["{ID}"]}}"#));
     let (id, stream) =

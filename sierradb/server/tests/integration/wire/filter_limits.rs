@@ -20,7 +20,7 @@ fn largest_filter() -> String {
 }
 
 #[test]
-fn groups_are_refused_beyond_the_limit_of_their_filters_but_stored_ones_load() {
+fn filter_memory_limit_refuses_new_groups_but_existing_groups_still_load() {
     let mut server = TestServer::start();
     let create = |name: &str| format!("EGROUP CREATE {name} FROM 0 {}", largest_filter());
     let mut client = server.resp3();
@@ -63,7 +63,7 @@ fn groups_are_refused_beyond_the_limit_of_their_filters_but_stored_ones_load() {
 }
 
 #[test]
-fn large_filters_of_subscriptions_and_reads_share_one_limit() {
+fn subscriptions_and_reads_share_one_memory_limit_for_large_filters() {
     let server = TestServer::start();
     let (mut subscriber, mut reader, filter) = (server.resp3(), server.resp3(), largest_filter());
     let subscribe = format!("EPSUB 0 PUSH event {filter}");

@@ -123,7 +123,7 @@ fn assert_filters(client: &mut Client, count: usize) {
 }
 
 #[test]
-fn filters_agree_with_the_client_across_sealed_segments_and_a_restart() {
+fn server_filters_match_client_side_filtering_across_sealed_segments_and_a_restart() {
     let mut server = TestServer::with(SMALL_SEGMENTS);
     fill(&mut server.resp3(), 0..240);
     assert_filters(&mut server.resp3(), 240);
@@ -133,7 +133,7 @@ fn filters_agree_with_the_client_across_sealed_segments_and_a_restart() {
 }
 
 #[test]
-fn a_key_selects_its_own_stream_and_the_streams_that_were_given_it() {
+fn eread_key_returns_streams_with_that_default_or_explicit_partition_key() {
     let (server, mut client) = connected_with("[partition]\ncount = 1\n[bucket]\ncount = 1");
     for line in ["EAPPEND 7 A", "EAPPEND 8 B", "EWRITE * KEY 7 EVENT order C", "EAPPEND 8 D"] {
         client.store(line);
@@ -145,7 +145,7 @@ fn a_key_selects_its_own_stream_and_the_streams_that_were_given_it() {
 }
 
 #[test]
-fn a_blocking_read_waits_for_a_match() {
+fn blocking_filtered_read_waits_for_a_matching_event() {
     let server = TestServer::start();
     let requests = ["EREAD KEY k", "EREAD PARTITIONS *", "EALL 0", "EALL 0 ORDERED"];
     let mut readers = requests.map(|request| {
@@ -168,7 +168,7 @@ fn a_blocking_read_waits_for_a_match() {
 }
 
 #[test]
-fn a_subscription_gets_stored_and_new_matches() {
+fn filtered_subscription_delivers_existing_and_new_matching_events() {
     let (server, mut writer) = connected_with(SMALL_SEGMENTS);
     fill(&mut writer, 0..120);
     let subscribers = CASES.map(|(filter, passes)| {

@@ -64,7 +64,7 @@ fn subscription_frames_and_acknowledgements_follow_the_protocol() {
 }
 
 #[test]
-fn the_end_of_one_subscription_does_not_hold_up_the_others() {
+fn eunsub_does_not_stall_other_subscriptions_on_the_connection() {
     let server = TestServer::start();
     let (mut writer, mut client) = (server.resp3(), server.resp3());
     let ended = subscribe(&mut client, "ESUB a");
@@ -120,7 +120,7 @@ fn from_latest_delivers_only_new_events_after_a_restart() {
 }
 
 #[test]
-fn a_window_of_one_delivers_everything() {
+fn subscription_with_window_size_one_delivers_all_events_in_order() {
     let (server, mut client) = connected();
     let id = subscribe(&mut client, "EPSUB * WINDOW 1");
     append(&mut server.resp3(), "s", 400);
@@ -132,7 +132,7 @@ fn a_window_of_one_delivers_everything() {
 }
 
 #[test]
-fn from_map_and_default_set_each_streams_start() {
+fn esub_from_map_sets_per_stream_start_versions_with_a_default() {
     let (server, mut writer) = connected();
     for stream in ["user-1", "user-2", "user-3"] {
         append(&mut writer, stream, 4);
@@ -162,7 +162,7 @@ fn from_map_and_default_set_each_streams_start() {
 }
 
 #[test]
-fn push_event_sends_no_subscribe_frame() {
+fn esub_with_the_push_event_option_omits_the_subscribe_confirmation() {
     let (server, mut client) = connected();
     let id = text(&client.call("ESUB s FROM 0 PUSH event"));
     append(&mut server.resp3(), "s", 1);
@@ -197,7 +197,7 @@ fn node_redis_and_ioredis_get_event_frames_by_default() {
 }
 
 #[test]
-fn resp2_frames_are_arrays_after_hello_2_and_pushes_without_it() {
+fn subscription_frames_are_arrays_after_hello_2_and_push_frames_without_hello() {
     let server = TestServer::start();
     let mut asked = server.connect();
     asked.call("HELLO 2");
@@ -221,7 +221,7 @@ fn resp2_frames_are_arrays_after_hello_2_and_pushes_without_it() {
 }
 
 #[test]
-fn reset_ends_subscriptions_without_a_frame() {
+fn reset_ends_subscriptions_without_sending_an_end_frame() {
     let (server, mut client) = connected();
     subscribe(&mut client, "ESUB s FROM 0");
     assert_eq!(client.call("RESET"), Value::Simple("RESET".into()));
@@ -231,7 +231,7 @@ fn reset_ends_subscriptions_without_a_frame() {
 }
 
 #[test]
-fn a_stopping_server_says_where_each_subscription_ended() {
+fn shutdown_sends_each_subscription_an_end_frame_with_its_cursor() {
     let (mut server, mut client) = connected();
     let id = subscribe(&mut client, "ESUB s FROM 0");
     append(&mut server.resp3(), "s", 3);
@@ -264,7 +264,7 @@ fn a_large_partition_does_not_starve_others_in_a_subscription() {
 }
 
 #[test]
-fn a_connection_has_a_limit_of_subscriptions() {
+fn subscriptions_beyond_the_per_connection_limit_are_refused() {
     let (_server, mut client) = connected();
     for _ in 0..1_024 {
         client.send("ESUB s PUSH event");

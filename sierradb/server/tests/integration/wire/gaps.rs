@@ -210,7 +210,7 @@ fn readers_reach_the_end_of_a_partition_whose_last_events_are_trimmed() {
 }
 
 #[test]
-fn a_seek_finds_events_again_after_an_undo() {
+fn eseek_finds_a_trimmed_event_again_after_etrim_undo() {
     let (_server, mut client) = connected();
     // Write more than 4,096 events, because the server caches the maximum timestamp of each block of that size.
     client

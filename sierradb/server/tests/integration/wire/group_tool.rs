@@ -72,7 +72,7 @@ fn groups_and_parked_streams_are_shown_without_control_characters() {
 }
 
 #[test]
-fn retry_needs_a_partition_only_for_an_ambiguous_stream() {
+fn group_retry_requires_the_partition_flag_only_if_the_stream_id_is_ambiguous() {
     let (server, mut client) = connected();
     client.call("EGROUP CREATE g FROM 0 LEASE 60000");
     let mut twins = ["k", "l"].map(|key| park(&mut client, key, "twin", "failed"));

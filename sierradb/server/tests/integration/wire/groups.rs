@@ -79,7 +79,7 @@ fn a_partition_has_one_batch_in_flight_which_its_worker_can_reread() {
 }
 
 #[test]
-fn a_blocked_read_gets_a_new_event_and_ends_with_its_group() {
+fn blocked_group_read_wakes_on_a_new_event_and_fails_when_the_group_is_deleted() {
     let (server, mut client) = start("", "");
     let mut worker = server.resp3();
     worker.send("EGROUP READ g w BLOCK 0 FIELDS 1 stream_id");
@@ -98,7 +98,7 @@ fn a_blocked_read_gets_a_new_event_and_ends_with_its_group() {
 }
 
 #[test]
-fn an_event_that_outlasts_its_leases_is_isolated_and_parked() {
+fn event_whose_leases_keep_expiring_is_redelivered_alone_and_then_parked() {
     let (_server, mut client) = start("LEASE 1000 TRIES 2", "abab");
     let whole = read(&mut client, "w0").unwrap();
     let mut deliveries = Vec::new();
@@ -120,7 +120,7 @@ fn an_event_that_outlasts_its_leases_is_isolated_and_parked() {
 }
 
 #[test]
-fn a_parked_stream_waits_across_a_restart_and_returns_in_order() {
+fn parked_stream_survives_a_restart_and_is_redelivered_in_order_on_retry() {
     let (mut server, mut client) = start("", "abab");
     let batch = read(&mut client, "w").unwrap();
     client.fails(&request("PARK", &batch, "4 why"), "INVALIDARG sequence 4 is not");
@@ -152,7 +152,7 @@ fn a_parked_stream_waits_across_a_restart_and_returns_in_order() {
 }
 
 #[test]
-fn a_delivery_outlives_a_clean_restart() {
+fn in_flight_batch_keeps_its_lease_across_a_clean_restart() {
     let (mut server, mut client) = start("LEASE 600000", "ab");
     let batch = read(&mut client, "w1 COUNT 1").unwrap();
     server.restart();
@@ -193,7 +193,7 @@ fn group_creation_is_idempotent_and_validates_its_arguments() {
 }
 
 #[test]
-fn a_user_needs_the_streams_of_the_filter_and_permission_to_read() {
+fn group_worker_requires_read_and_write_commands_and_access_to_the_filtered_streams() {
     let (server, mut admin) = start("PREFIX a", "a");
     admin.ok("EGROUP CREATE all FROM 0");
     let mut login = |name: &str, rules: &str| {
@@ -227,7 +227,7 @@ fn a_stream_can_be_parked_and_retried_after_its_events_are_trimmed() {
 }
 
 #[test]
-fn the_failures_of_a_trimmed_event_do_not_park_the_next_one() {
+fn failed_deliveries_of_a_trimmed_event_are_not_charged_to_the_next_event() {
     let (_server, mut client) = start("LEASE 100 TRIES 1", "ab");
     assert_eq!(sequences(&read(&mut client, "w1 COUNT 1").unwrap()), [0]);
     assert_eq!(client.call("ETRIM a BEFORE 1"), Value::Integer(1));
@@ -236,7 +236,7 @@ fn the_failures_of_a_trimmed_event_do_not_park_the_next_one() {
 }
 
 #[test]
-fn a_repeated_batch_has_no_erased_content() {
+fn redelivered_batch_omits_content_erased_since_the_first_delivery() {
     let (_server, mut client) = start("", "");
     client.call("EAPPEND a E PAYLOAD secret");
     assert_eq!(read(&mut client, "w").unwrap().events[0].payload, "secret");

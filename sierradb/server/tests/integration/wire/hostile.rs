@@ -107,7 +107,7 @@ fn line_breaks_in_arguments_cannot_inject_replies() {
 }
 
 #[test]
-fn a_subscriber_that_never_reads_costs_bounded_memory_and_slows_nobody() {
+fn stalled_subscriber_uses_bounded_memory_and_does_not_block_appends() {
     let (server, mut lazy) = connected_with(LARGE_SEGMENTS);
     lazy.send("EPSUB * FROM 0");
     let mut writer = server.resp3();
@@ -132,7 +132,7 @@ fn a_subscriber_that_never_reads_costs_bounded_memory_and_slows_nobody() {
 }
 
 #[test]
-fn a_client_that_reads_no_replies_is_not_read_from() {
+fn server_applies_backpressure_to_a_client_that_does_not_read_replies() {
     let server = TestServer::start();
     let mut client = server.connect();
     let payload = vec![b'x'; 1 << 20];
@@ -192,7 +192,7 @@ fn random_request(prng: &mut sierradb_io::Prng) -> Vec<u8> {
 }
 
 #[test]
-fn random_requests_leave_no_connection_behind() {
+fn random_requests_leak_no_connections_or_subscriptions() {
     simulate("", async |server, mut observer| {
         let mut prng = sierradb_io::Prng::new(11);
         for _ in 0..150 {

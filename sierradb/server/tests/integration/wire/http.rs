@@ -78,7 +78,7 @@ fn wait_for(server: &Process, beginning: &str, is_expected: impl Fn(f64) -> bool
 }
 
 #[test]
-fn consumer_lag_counts_from_the_last_acknowledgement_or_from_the_socket() {
+fn consumer_lag_counts_unacknowledged_events_or_unsent_events_if_acks_are_unused() {
     let dir = &TestDir::new();
     let server = start(dir, "");
     let (mut writer, mut consumer) = (server.resp3(), server.resp3());
@@ -116,7 +116,7 @@ fn consumer_lag_counts_from_the_last_acknowledgement_or_from_the_socket() {
 }
 
 #[test]
-fn metrics_come_in_the_format_that_the_scraper_accepts() {
+fn metrics_format_follows_the_accept_header() {
     let dir = &TestDir::new();
     let server = start(dir, "");
     let classic = ask(&server, "GET /metrics").1;
@@ -166,7 +166,7 @@ fn a_server_with_a_full_disk_is_live_but_not_ready() {
 }
 
 #[test]
-fn alarms_and_the_dashboard_name_metrics_that_exist() {
+fn alert_rules_and_the_dashboard_refer_only_to_existing_metrics() {
     let rules = concat!(
         include_str!("../../../../../ci/package/alerts.yml"),
         include_str!("../../../../../ci/package/dashboard.json")
@@ -199,7 +199,7 @@ fn systemd_gets_a_readiness_notice_and_exit_code_78_for_bad_settings() {
 }
 
 #[test]
-fn a_collector_gets_each_slow_request_once() {
+fn each_slow_request_is_exported_once_to_the_trace_collector() {
     let collector = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = collector.local_addr().unwrap();
     let (_server, mut client) = connected_with(&format!("traces.address = '{address}'"));

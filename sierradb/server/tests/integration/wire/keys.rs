@@ -15,7 +15,7 @@ fn key(name: &str) -> String {
 }
 
 #[test]
-fn the_first_braces_decide_the_key_only_under_their_rule() {
+fn braces_in_a_stream_id_set_its_partition_key_only_with_the_braces_key_rule() {
     let (braces, whole) = (TestServer::with(BRACES), TestServer::start());
     assert!(text(&braces.resp3().call("INFO server")).contains("\r\nkey_rule:braces\r\n"));
     assert!(text(&whole.resp3().call("INFO server")).contains("\r\nkey_rule:whole-name\r\n"));
@@ -30,7 +30,7 @@ fn the_first_braces_decide_the_key_only_under_their_rule() {
 }
 
 #[test]
-fn all_commands_find_a_stream_by_its_braces() {
+fn all_commands_derive_the_partition_key_from_braces_in_the_stream_id() {
     let (mut server, mut client) = connected_with(BRACES);
     let mut listener = server.resp3();
     listener.call("SUBSCRIBE es:stream:order-{7}");
@@ -70,7 +70,7 @@ fn all_commands_find_a_stream_by_its_braces() {
 }
 
 #[test]
-fn a_database_keeps_the_rule_that_it_was_created_with() {
+fn startup_fails_if_the_partition_key_rule_was_changed() {
     let setting = |rule| [("SIERRA_PARTITION__KEY_RULE", rule)];
     for (created, other) in [("braces", "whole-name"), ("whole-name", "braces")] {
         let dir = &TestDir::new();
@@ -86,7 +86,7 @@ fn a_database_keeps_the_rule_that_it_was_created_with() {
 }
 
 #[test]
-fn strict_keys_refuses_a_key_that_does_not_follow_from_the_name() {
+fn strict_keys_refuses_a_partition_key_not_derived_from_the_stream_id() {
     let (_server, mut client) = connected_with(&format!("{BRACES}\n[append]\nstrict_keys = true"));
     let (own, other) = (key("7"), key("8"));
     let expected = format!("INVALIDARG stream 'order-{{7}}' belongs to key {own}, not {other}");

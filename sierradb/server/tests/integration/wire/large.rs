@@ -32,7 +32,7 @@ fn sequence(reply: &Value) -> i64 {
 }
 
 #[test]
-fn a_large_append_keeps_its_place_among_the_requests_of_its_connection() {
+fn large_append_runs_in_order_with_other_pipelined_requests() {
     let server = TestServer::start();
     for mut client in [server.connect(), server.resp3()] {
         let stream = format!("s{}", client.local_addr().port());

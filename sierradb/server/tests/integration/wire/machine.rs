@@ -40,7 +40,7 @@ fn a_server_keeps_working_when_its_log_pipe_is_full() {
 }
 
 #[test]
-fn a_limit_of_file_sizes_refuses_appends_and_nothing_else() {
+fn reaching_the_file_size_ulimit_refuses_appends_but_allows_reads() {
     let dir = &TestDir::new();
     // The unit of `ulimit -f` is 512 or 1,024 bytes, depending on the shell. Either way, the limit is far below the
     // segment size.
@@ -92,7 +92,7 @@ fn clients_beyond_the_open_file_limit_get_an_error_instead_of_hanging() {
 }
 
 #[test]
-fn a_start_that_needs_more_open_files_says_how_many() {
+fn startup_error_for_a_low_open_file_limit_states_the_required_number() {
     let dir = &TestDir::new();
     let small = [("SIERRA_SEGMENT_SIZE_BYTES", "131072")];
     let process = Process::start(dir, &small);

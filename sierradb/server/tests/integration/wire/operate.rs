@@ -6,7 +6,7 @@ use crate::resp::{Fields, get, integer, items, text};
 use crate::wire::harness::{TestServer, connected, connected_with};
 
 #[test]
-fn slow_requests_are_kept_with_their_stream_and_without_payload() {
+fn slowlog_records_the_stream_id_but_not_the_payload() {
     let (_server, mut client) = connected();
     client.ok("CONFIG SET slowlog-log-slower-than 0 slowlog-max-len 3");
     client.call("CLIENT SETNAME me");
@@ -82,7 +82,7 @@ fn scrub_now_reads_all_segments() {
 }
 
 #[test]
-fn a_stream_counts_once_after_seals_merges_restarts_and_index_corruption() {
+fn dbsize_counts_each_stream_once_across_seals_merges_restarts_and_index_corruption() {
     let segments = "[segment]\nsize_bytes = 131072\npreallocate = 'reserve'";
     let (mut server, mut client) = connected_with(&format!("[bucket]\ncount = 1\n{segments}"));
     let payload = "x".repeat(12_000);

@@ -54,7 +54,7 @@ fn assert_replays(client: &mut Client, events: usize) {
 }
 
 #[test]
-fn dependent_appends_come_in_order_for_any_page_size_and_after_a_restart() {
+fn ordered_read_returns_sequential_appends_in_order_for_any_page_size_and_after_restart() {
     let mut server = TestServer::with("[bucket]\ncount = 8");
     let (mut client, mut cursor) = (server.resp3(), "0".to_owned());
     let empty = read_page(&mut client, &mut cursor, "ORDERED");
@@ -91,7 +91,7 @@ fn an_ordered_read_sees_the_appends_before_it_in_a_pipeline() {
 }
 
 #[test]
-fn large_events_keep_their_place_and_only_the_first_may_exceed_the_byte_limit() {
+fn ordered_pages_keep_append_order_and_exceed_the_byte_limit_only_for_a_single_event() {
     for (max_bytes, large) in [(1_000, 3_000), (2_000_000, 700_000)] {
         let (_server, mut client) =
             connected_with(&format!("[network]\nreply_max_bytes = {max_bytes}"));

@@ -54,7 +54,7 @@ fn stalled_subscribers_share_one_output_budget_and_block_no_others() {
 }
 
 #[test]
-fn replies_larger_than_the_budget_come_one_after_another() {
+fn large_replies_wait_for_output_memory_without_blocking_small_replies() {
     let (server, mut writer) = connected_with(BUDGET);
     append(&mut writer, "large", &vec![b'x'; 15 << 20]);
     (0..10).for_each(|_| append(&mut writer, "small", &[b'x'; 20_000]));

@@ -14,7 +14,7 @@ const KEY: &str = "550e8400-e29b-41d4-a716-446655440000";
 const FOOBAR: &str = "c3ab8ff13720e8ad9047dd39466b3c8974e592c2fa383d4a3960714caef0c4f2";
 
 #[test]
-fn a_password_that_is_removed_by_its_hash_is_gone() {
+fn password_removed_by_its_hash_no_longer_authenticates() {
     let (mut server, mut owner) = connected();
     for line in [
         format!("ann on >other >foobar #{FOOBAR}"),
@@ -63,7 +63,7 @@ fn epseek_finds_only_events_that_the_user_may_read() {
 }
 
 #[test]
-fn a_lost_permission_closes_only_connections_that_still_rely_on_it() {
+fn revoking_a_permission_closes_only_subscribed_blocked_or_mid_transaction_connections() {
     let (server, mut owner) = connected();
     owner.ok("ACL SETUSER app on nopass ~order-* +@all");
     let after = |lines: &[&str]| {
@@ -124,7 +124,7 @@ fn create_as_in_manual(owner: &mut Client, page: &str, user: &str) {
 }
 
 #[test]
-fn each_user_of_the_manual_may_do_its_job_and_no_more() {
+fn example_acl_users_in_the_docs_have_exactly_the_intended_permissions() {
     let (server, mut owner) = connected();
     for (page, users) in [
         ("operate/security.md", &["shop", "board", "privacy"][..]),

@@ -76,7 +76,7 @@ fn a_subscription_beyond_the_end_gets_an_ahead_frame_and_continues() {
 }
 
 #[test]
-fn a_channel_that_starts_beyond_the_end_is_refused() {
+fn subscribe_from_a_version_beyond_the_end_of_the_stream_is_refused() {
     let (server, mut client) = connected();
     assert_eq!(
         client.refused("SUBSCRIBE es:stream:s?from=100"),

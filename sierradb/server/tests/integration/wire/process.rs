@@ -53,7 +53,7 @@ fn a_second_signal_aborts_a_slow_shutdown() {
 }
 
 #[test]
-fn sighup_reloads_the_users_and_no_usual_signal_ends_the_server_silently() {
+fn sighup_reloads_users_sigquit_shuts_down_and_unused_signals_are_ignored() {
     let dir = &TestDir::new();
     let mut process =
         Process::spawn(command(dir, &SERVE).args(["--log", " warn , sierradb = info\n"])).ready();
@@ -98,7 +98,7 @@ fn sighup_does_not_end_a_server_that_is_starting() {
 }
 
 #[test]
-fn an_empty_config_file_does_not_open_the_server_to_other_machines() {
+fn empty_config_file_fails_startup_on_a_public_address_without_authentication() {
     let dir = &TestDir::new();
     // Use an occupied port. A server that passes the empty-config check then fails to bind, so the test never listens
     // on all interfaces.
@@ -131,7 +131,7 @@ fn an_empty_config_file_does_not_open_the_server_to_other_machines() {
 }
 
 #[test]
-fn configurations_that_cannot_work_exit_with_1_and_say_why() {
+fn invalid_configuration_exits_with_code_1_and_logs_the_reason() {
     let dir = &TestDir::new();
     dir.write("bad.toml", "[network]\nclient_adress = 'x'");
     dir.write("sync.toml", "[bucket]\ncount = 64");
@@ -288,7 +288,7 @@ fn a_cluster_node_uses_the_scan_thread_only_for_long_streams() {
 
 #[cfg(target_os = "linux")]
 #[test]
-fn long_scans_of_several_clients_use_the_scan_thread_with_equal_replies() {
+fn long_scans_from_several_clients_move_to_the_scan_thread_without_changing_replies() {
     let dir = &TestDir::new();
     // Disable the stream cache, because scans of cached streams never use the scan thread.
     let env = [("SIERRA_THREADS_SERVE", "1"), ("SIERRA_CACHE_STREAM_BYTES", "0")];

@@ -36,7 +36,7 @@ fn message(client: &mut Client) -> (String, serde_json::Value) {
 }
 
 #[test]
-fn a_connection_that_never_said_hello_gets_plain_arrays() {
+fn pubsub_messages_are_resp2_arrays_on_a_connection_without_hello() {
     let server = TestServer::start();
     let mut client = server.connect();
     client.send("SUBSCRIBE es:stream:user-1");
@@ -55,7 +55,7 @@ fn a_connection_that_never_said_hello_gets_plain_arrays() {
 }
 
 #[test]
-fn a_channel_with_a_window_accepts_acknowledgements_from_any_connection() {
+fn flow_controlled_channel_accepts_eack_from_another_connection() {
     let (server, mut writer) = connected();
     append(&mut writer, "s", 5);
     let mut client = server.resp3();
@@ -77,7 +77,7 @@ fn a_channel_with_a_window_accepts_acknowledgements_from_any_connection() {
 }
 
 #[test]
-fn patterns_match_the_names_of_channels() {
+fn psubscribe_delivers_events_from_matching_stream_and_partition_channels() {
     let (server, mut client) = connected();
     let joined = client.call("PSUBSCRIBE es:stream:user-* es:partition:*");
     assert_eq!(words(&joined), ["psubscribe", "es:stream:user-*", "1"]);
@@ -121,7 +121,7 @@ fn pubsub_lists_channels_and_counts_a_repeated_subscription_once() {
 }
 
 #[test]
-fn one_bad_channel_subscribes_to_nothing() {
+fn subscribe_fails_entirely_if_any_channel_is_invalid() {
     let (server, mut client) = connected();
     client.fails("SUBSCRIBE es:all news", "ERR unknown channel 'news': expected es:stream:<id>");
     client.fails("SUBSCRIBE es:all es:partition:99", "INVALIDARG partition 99 does not exist");
@@ -162,7 +162,7 @@ fn a_pattern_that_can_match_no_channel_is_refused_with_a_suggestion() {
 }
 
 #[test]
-fn a_pattern_with_from_0_delivers_stored_events() {
+fn psubscribe_from_position_0_replays_existing_events() {
     let (server, mut writer) = connected();
     append(&mut writer, "user-1", 2);
     append(&mut writer, "order-1", 1);

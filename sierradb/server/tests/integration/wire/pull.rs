@@ -25,7 +25,7 @@ fn versions(reply: &Value) -> Vec<i64> {
 }
 
 #[test]
-fn scans_go_backwards_and_has_more_stays_exact() {
+fn reverse_scans_return_newest_events_first_with_an_accurate_has_more_flag() {
     let (_server, mut client) = connected();
     append(&mut client, "s", &[1, 2, 3, 4, 5]);
     let partition = client.call("ESINFO s").int("partition_id");
@@ -48,7 +48,7 @@ fn scans_go_backwards_and_has_more_stays_exact() {
 }
 
 #[test]
-fn a_source_that_could_fill_every_reply_does_not_starve_the_others() {
+fn busy_stream_does_not_starve_other_streams_in_eread() {
     let (_server, mut client) = connected();
     append(&mut client, "busy", &[1; 40]);
     append(&mut client, "quiet", &[1]);
@@ -186,7 +186,7 @@ fn estreams_lists_each_stream_with_a_prefix_once() {
 }
 
 #[test]
-fn a_stream_is_described_and_searched_by_time() {
+fn esinfo_reports_stream_timestamps_and_eseek_finds_events_by_time() {
     let (_server, mut client) = connected();
     assert_eq!(client.call("ESINFO s"), Value::Null);
     assert_eq!(client.call("ESEEK s TIME 1"), Value::Null);

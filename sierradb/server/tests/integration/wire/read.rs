@@ -74,7 +74,7 @@ fn both_ends_of_a_scan_are_inclusive_and_has_more_is_exact() {
 }
 
 #[test]
-fn rows_follow_the_order_of_the_request_in_both_protocols() {
+fn escan_fields_returns_fields_in_the_requested_order_in_resp2_and_resp3() {
     let server = TestServer::start();
     let (mut resp2, mut resp3) = (server.connect(), server.resp3());
     // The scan is sent before the appends are acknowledged, and must see them.
@@ -89,7 +89,7 @@ fn rows_follow_the_order_of_the_request_in_both_protocols() {
 }
 
 #[test]
-fn rows_have_the_same_values_and_pages_as_maps() {
+fn escan_with_fields_returns_the_same_values_and_pages_as_plain_escan() {
     let (_server, mut client) = connected_with("[network]\nreply_max_bytes = 10000");
     fill(&mut client, "s", 90);
     let names = "payload metadata event_name stream_id timestamp stream_version \
@@ -108,7 +108,7 @@ fn rows_have_the_same_values_and_pages_as_maps() {
 }
 
 #[test]
-fn a_scan_with_fields_is_checked_and_logged_like_one_without() {
+fn escan_with_fields_gets_the_same_acl_checks_and_slowlog_entry_as_plain_escan() {
     let (server, mut owner) = connected();
     owner.ok("CONFIG SET slowlog-log-slower-than 0");
     owner.call("ESCAN order-1 FIELDS 1 payload");
@@ -155,7 +155,7 @@ fn missing_streams_read_as_empty_and_invalid_ranges_are_refused() {
 }
 
 #[test]
-fn a_reply_stops_before_its_byte_limit_but_holds_an_event() {
+fn escan_returns_one_event_per_page_if_each_exceeds_the_reply_size_limit() {
     let (_server, mut client) = connected_with("[network]\nreply_max_bytes = 1000");
     for _ in 0..4 {
         client.call(&format!("EAPPEND s A PAYLOAD {}", "x".repeat(2_000)));
@@ -167,7 +167,7 @@ fn a_reply_stops_before_its_byte_limit_but_holds_an_event() {
 }
 
 #[test]
-fn everything_is_still_there_after_a_restart() {
+fn escan_returns_the_same_events_after_a_restart() {
     let (mut server, mut client) = connected();
     fill(&mut client, "s", 50);
     let before = client.call(&format!("ESCAN s - + PARTITION_KEY {KEY}"));

@@ -54,7 +54,7 @@ fn rules(client: &mut Client) -> Vec<ListedRule> {
 }
 
 #[test]
-fn a_wrong_command_removes_nothing_and_enables_no_feature() {
+fn invalid_removal_command_removes_no_events_and_sets_no_feature_flag() {
     let (_server, mut client) = start(&[]);
     let id = append(&mut client, &["s"], 2).remove(0);
     for key in [ID, KEY] {
@@ -98,7 +98,7 @@ fn a_wrong_command_removes_nothing_and_enables_no_feature() {
 }
 
 #[test]
-fn removing_needs_the_command_and_the_permission_to_append() {
+fn removal_requires_the_command_permission_and_write_access_to_the_stream() {
     let (_server, mut client) = start(&[]);
     let ids = append(&mut client, &["own-1", "other"], 1);
     client.call("ACL SETUSER app on nopass ~* +@write +@read +@stream");
@@ -119,7 +119,7 @@ fn removing_needs_the_command_and_the_permission_to_append() {
 }
 
 #[test]
-fn an_erasure_reaches_trimmed_events_and_lists_each_id_once() {
+fn erasure_includes_trimmed_events_and_its_notices_list_each_event_id_once() {
     let (_server, mut client) =
         start(&[SMALL_STEPS, "strict_keys = true\n[partition]\nkey_rule = 'braces'"]);
     let ids = append(&mut client, &["user-{7}"], 100);
@@ -166,7 +166,7 @@ fn the_request_log_is_cleared_once_for_each_erasure() {
 }
 
 #[test]
-fn an_undo_by_prefix_restores_only_its_streams_after_a_restart() {
+fn retention_undo_after_a_restart_restores_only_streams_with_the_prefix() {
     let (mut server, mut client) = start(&[ONE_PARTITION, SMALL_STEPS]);
     append(&mut client, &["t-1", "t-2", "other"], 60);
     for stream in ["t-1", "t-2", "other"] {
@@ -183,7 +183,7 @@ fn an_undo_by_prefix_restores_only_its_streams_after_a_restart() {
 }
 
 #[test]
-fn rules_trim_what_their_dry_runs_count_and_follow_new_events() {
+fn retention_trims_match_dry_run_estimates_and_continue_as_events_arrive() {
     let (_server, mut client) = start(&[ONE_PARTITION, SMALL_STEPS, SHORT_GRACE]);
     let streams = ["age", "bytes-1", "bytes-2", "count-1", "count-2", "both-1", "both-2", "young"];
     append(&mut client, &streams, 50);
@@ -215,7 +215,7 @@ fn rules_trim_what_their_dry_runs_count_and_follow_new_events() {
 }
 
 #[test]
-fn a_rule_waits_for_groups_and_parked_streams() {
+fn retention_keeps_events_that_a_consumer_group_has_parked_or_not_yet_processed() {
     for limit in ["COUNT 1", "BYTES 10"] {
         let (_server, mut client) = start(&[ONE_PARTITION, SHORT_GRACE]);
         append(&mut client, &["t-1"], 5);

@@ -80,7 +80,7 @@ fn assert_trims(client: &mut Client, rule: &str, events: u64) {
 }
 
 #[test]
-fn a_rule_trims_a_corrupt_event_that_precedes_an_expired_one() {
+fn retention_trims_a_corrupt_event_if_a_later_event_of_its_stream_has_expired() {
     for (limit, kept) in [("AGE 1", 0), ("COUNT 2", 2), ("BYTES 90", 3)] {
         let (_server, mut client) = start_with_corrupt(&["t-1", "t-1"]);
         let estimate = client.call(&format!("ERETAIN SET t- {limit} DRYRUN"));
@@ -91,7 +91,7 @@ fn a_rule_trims_a_corrupt_event_that_precedes_an_expired_one() {
 }
 
 #[test]
-fn a_rule_skips_a_corrupt_event_of_another_stream_without_trimming_it() {
+fn retention_skips_and_keeps_a_corrupt_event_outside_its_stream_prefix() {
     for (limit, events) in [("AGE 1", 10), ("COUNT 2", 8), ("BYTES 30", 7)] {
         let (mut server, mut client) = start_with_corrupt(&["t-kept"]);
         assert_trims(&mut client, &format!("t-1 {limit}"), events);
@@ -118,7 +118,7 @@ fn a_corrupt_transaction_of_several_streams_is_trimmed_only_as_a_whole() {
 }
 
 #[test]
-fn a_rule_trims_a_skipped_corrupt_event_once_it_is_readable() {
+fn retention_trims_a_skipped_corrupt_event_once_it_is_readable_again() {
     let mut server = TestServer::with(&format!("{SETTINGS}[cache]\ncapacity_bytes = 0\n"));
     write(&mut server.resp3(), &["t-1"], ROTTEN);
     write_rounds(&mut server.resp3(), &["t-2"], 3);
@@ -153,7 +153,7 @@ fn etrim_and_undo_work_across_a_corrupt_event() {
 }
 
 #[test]
-fn an_undo_restores_the_other_events_before_it_reports_a_corrupt_one() {
+fn retention_undo_restores_all_intact_events_before_reporting_corruption() {
     let mut server = TestServer::with(SETTINGS);
     write_rounds(&mut server.resp3(), &["t-2"], 3);
     write(&mut server.resp3(), &["t-1"], ROTTEN);
@@ -216,7 +216,7 @@ fn trims_and_undos_are_logged_with_their_user_and_their_effect() {
 
 #[cfg(feature = "http")]
 #[test]
-fn a_group_that_holds_a_rule_back_shows_in_the_log_and_in_the_metrics() {
+fn consumer_group_that_blocks_retention_is_reported_in_logs_and_metrics() {
     use crate::wire::http::{start, values};
 
     let dir = &TestDir::new();

@@ -82,7 +82,7 @@ fn slow_disk() -> SimConfig {
 }
 
 #[test]
-fn a_rule_does_not_wait_for_the_long_pass_of_another() {
+fn retention_rule_is_not_delayed_by_the_large_backlog_of_another_rule() {
     for limit in ["AGE 1", "BYTES 1000000"] {
         run_with(1, slow_disk(), |host| async move {
             let mut running = Running::with_history(&host, "[trim]\ngrace_ms = 100\n").await;
@@ -116,7 +116,7 @@ fn time_to_trim(min_free_bytes: u64, appends: Option<&'static str>) -> Duration 
 }
 
 #[test]
-fn retention_speeds_up_while_its_backlog_grows_or_the_disk_is_low() {
+fn retention_speeds_up_when_its_backlog_grows_or_disk_space_is_low() {
     let idle = time_to_trim(DISK_BYTES * 2 / 5, None);
     let (busy, low) = (time_to_trim(0, Some("a-2")), time_to_trim(DISK_BYTES * 3 / 5, None));
     assert!(busy < idle * 3 / 4 && low < idle / 2, "{idle:?}, {busy:?}, {low:?}");
@@ -139,7 +139,7 @@ fn a_new_grace_period_takes_effect_at_once() {
 }
 
 #[test]
-fn the_grace_period_ends_although_the_server_is_killed_again_and_again() {
+fn trim_grace_period_expires_despite_repeated_server_crashes() {
     run(1, |host| async move {
         for life in 0..7 {
             let mut running = Running::start(&host, "[trim]\ngrace_ms = 60000\n").await;

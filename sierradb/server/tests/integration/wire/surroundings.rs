@@ -50,7 +50,7 @@ fn acl_of(path: &Path) -> Option<Vec<u8>> {
 }
 
 #[test]
-fn a_change_of_users_does_not_widen_access_to_their_file() {
+fn acl_setuser_preserves_the_mode_and_posix_acl_of_the_users_file() {
     let dir = &TestDir::new();
     let [with_acl, plain] = ["with.acl", "plain.acl"].map(|name| dir.join(name));
     [&with_acl, &plain].into_iter().for_each(|it| std::fs::write(it, "# Users.\n").unwrap());
@@ -117,7 +117,7 @@ fn docker_file(name: &str) -> String {
 }
 
 #[test]
-fn the_entrypoint_of_the_image_follows_no_link_in_the_data_directory() {
+fn docker_entrypoint_does_not_follow_symlinks_in_the_data_directory() {
     // Stub out the Docker image's user and binary. Without root, `chown` can only set files to their current owner.
     let own = rustix::process::geteuid().as_raw();
     let owner = if own == 0 { ANN } else { own };

@@ -20,7 +20,7 @@ fn filled(spec: &Spec, before: u64) -> String {
 }
 
 #[test]
-fn every_command_of_the_table_is_answered() {
+fn every_known_command_gets_a_reply_without_an_internal_error() {
     let server = TestServer::start();
     let mut count = 0;
     for line in COMMANDS.iter().flat_map(requests) {

@@ -90,7 +90,7 @@ fn one_port_serves_tls_and_local_plaintext_clients() {
 }
 
 #[test]
-fn long_replies_reach_a_client_that_has_stopped_sending() {
+fn large_reply_is_fully_delivered_to_a_half_closed_tls_client() {
     let dir = &TestDir::new();
     let authority = Authority::new(dir, "ca");
     authority.sign(dir, "server");
@@ -149,7 +149,7 @@ fn a_new_certificate_is_loaded_without_dropping_connections() {
 }
 
 #[test]
-fn key_files_may_have_a_bom_and_crlf_and_invalid_ones_are_explained() {
+fn tls_key_loading_accepts_bom_and_crlf_and_reports_why_a_key_is_invalid() {
     let dir = &TestDir::new();
     let authority = Authority::new(dir, "ca");
     ["server", "another"].into_iter().for_each(|name| authority.sign(dir, name));
@@ -269,7 +269,7 @@ fn certificates_without_extensions_work_if_the_ca_has_signed_them() {
 }
 
 #[test]
-fn an_unsupported_key_gets_working_advice_and_concatenated_pem_files_load() {
+fn unsupported_tls_key_error_suggests_a_working_fix_and_combined_pem_files_load() {
     let dir = &TestDir::new();
     let key = "-nodes -newkey ec -pkeyopt ec_paramgen_curve:P-521";
     openssl(

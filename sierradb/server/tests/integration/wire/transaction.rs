@@ -64,7 +64,7 @@ fn appends_between_multi_and_exec_are_one_transaction_with_a_reply_each() {
 }
 
 #[test]
-fn events_of_one_stream_need_no_key() {
+fn multi_on_a_single_stream_needs_no_explicit_partition_key() {
     let server = TestServer::start();
     let (_, done) = execute(&mut server.resp3(), &["EAPPEND a A", "EAPPEND a B PAYLOAD x"]);
     let versions: Vec<_> = items(&done).iter().map(|it| it.int("stream_version")).collect();
@@ -73,7 +73,7 @@ fn events_of_one_stream_need_no_key() {
 }
 
 #[test]
-fn a_transaction_that_is_refused_leaves_no_trace() {
+fn refused_multi_transaction_stores_no_events() {
     let (_server, mut client) = connected();
     let (replies, done) = execute(&mut client, &["EAPPEND a A", "EAPPEND a B EXPECTED_VERSION 7"]);
     assert_eq!(replies, [queued(), queued()]);
@@ -159,7 +159,7 @@ fn multi_exec_and_discard_handle_edge_cases_like_redis() {
 }
 
 #[test]
-fn a_connection_lost_before_exec_leaves_no_trace() {
+fn disconnect_before_exec_discards_the_queued_appends() {
     let (server, mut client) = connected();
     client.call("MULTI");
     assert_eq!(client.call("EAPPEND a A"), queued());
@@ -192,7 +192,7 @@ fn multi_refuses_appends_beyond_the_transaction_size_limit() {
 }
 
 #[test]
-fn transactions_of_a_pipeline_share_syncs_and_are_counted_as_with_redis() {
+fn pipelined_transactions_are_group_committed_and_counted_in_commandstats() {
     let (_server, mut client) = connected();
     let transaction = "MULTI\r\nEAPPEND s A\r\nEXEC\r\n";
     assert_shares_syncs(transaction, 500);

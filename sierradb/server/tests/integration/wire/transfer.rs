@@ -225,7 +225,7 @@ fn import_deduplicates_events_without_ids_by_content_and_position() {
 }
 
 #[test]
-fn streams_keep_their_order_whatever_the_order_of_lines() {
+fn import_keeps_per_stream_order_however_the_streams_are_interleaved() {
     let (server, mut client) = connected();
     for (source, streams, lines) in [
         ("one stream", 1, counted(5_000, 1, |nth| (0, nth))),
@@ -365,7 +365,7 @@ fn a_dump_ends_all_partitions_at_the_same_point_in_time() {
 }
 
 #[test]
-fn a_dump_marks_erased_events_and_needs_new_versions_after_a_trim() {
+fn dump_flags_erased_events_and_importing_a_trimmed_stream_requires_renumber() {
     let (old, new) = (TestServer::start(), TestServer::start());
     let mut client = old.resp3();
     client.call("EWRITE * EVENT s A PAYLOAD secret EVENT s B PAYLOAD secret");

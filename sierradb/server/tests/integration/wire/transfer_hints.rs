@@ -29,7 +29,7 @@ fn an_import_warns_once_if_streams_are_newest_first() {
 }
 
 #[test]
-fn an_import_warns_that_an_id_from_a_hash_reveals_erased_content() {
+fn import_warns_once_about_event_ids_derived_from_content_hashes() {
     let server = TestServer::start();
     let said = try_import(&server, &lines([1, 2].map(|it| format!("\"payload\":{it}"))), &[])
         .exits(0)
@@ -42,7 +42,7 @@ fn an_import_warns_that_an_id_from_a_hash_reveals_erased_content() {
 }
 
 #[test]
-fn keys_that_an_application_has_chosen_get_no_advice_to_rekey() {
+fn import_does_not_suggest_rekey_for_explicit_partition_keys() {
     let old = TestServer::start();
     old.resp3().call("EWRITE * KEY Bank EVENT events:{Bank}:7 Opened");
     for flags in [&[][..], &["--rekey"]] {
@@ -77,7 +77,7 @@ fn a_filtered_dump_warns_of_trimmed_events() {
 }
 
 #[test]
-fn a_dump_warns_of_patterns() {
+fn dump_warns_that_wildcards_in_filters_are_taken_literally() {
     let server = TestServer::start();
     server.resp3().call("EAPPEND order-1 Placed");
     for flag in ["--prefix", "--stream"] {
@@ -88,7 +88,7 @@ fn a_dump_warns_of_patterns() {
 }
 
 #[test]
-fn the_exports_of_other_programs_get_hints_that_name_the_cause() {
+fn import_gives_specific_hints_for_foreign_export_formats() {
     let server = TestServer::start();
     let marten = r#"{"seq_id":1,"id":"550e8400-e29b-41d4-a716-446655440000","stream_id":"s","version":1,"data":{},"type":"E","tenant_id":"*DEFAULT*"}"#;
     for (file, hint) in [
@@ -128,7 +128,7 @@ fn the_exports_of_other_programs_get_hints_that_name_the_cause() {
 }
 
 #[test]
-fn streams_that_share_an_id_and_a_partition_are_explained() {
+fn import_error_explains_a_collision_of_equal_stream_ids_in_one_partition() {
     let (old, new) =
         (TestServer::start(), TestServer::with("[partition]\ncount = 1\n[bucket]\ncount = 1"));
     old.resp3().call("EWRITE * KEY user-1 EVENT customer-7 A");

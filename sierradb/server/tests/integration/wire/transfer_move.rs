@@ -181,7 +181,7 @@ fn build(server: &TestServer, steps: &[Step]) -> Vec<(String, Vec<String>)> {
 }
 
 #[test]
-fn a_random_database_is_the_same_after_a_move() {
+fn dump_and_import_preserve_the_contents_of_a_random_database() {
     let config = Config {
         failure_persistence: None,
         max_shrink_iters: 20,
@@ -231,7 +231,7 @@ fn a_random_database_is_the_same_after_a_move() {
 }
 
 #[test]
-fn versions_and_trims_survive_a_move() {
+fn dump_and_import_preserve_stream_versions_and_trims() {
     let old = TestServer::start();
     let mut client = old.resp3();
     for nth in 0..12 {
@@ -274,7 +274,7 @@ fn versions_and_trims_survive_a_move() {
 }
 
 #[test]
-fn a_repeated_import_trims_and_erases_what_an_interrupted_one_has_stored() {
+fn rerunning_an_interrupted_import_applies_the_missing_trims_and_erasures() {
     let (old, new) = (TestServer::start(), TestServer::start());
     let mut client = old.resp3();
     send(&mut client, "EWRITE * EVENT s A EVENT s B EVENT s C PAYLOAD secret");
@@ -289,7 +289,7 @@ fn a_repeated_import_trims_and_erases_what_an_interrupted_one_has_stored() {
 }
 
 #[test]
-fn erased_events_stay_erased_also_with_strict_keys() {
+fn import_preserves_erasures_with_strict_keys_enabled() {
     let strict = "[append]\nstrict_keys = true";
     let (old, new) = (TestServer::with(strict), TestServer::with(strict));
     let mut client = old.resp3();
@@ -309,7 +309,7 @@ fn erased_events_stay_erased_also_with_strict_keys() {
 }
 
 #[test]
-fn an_id_that_two_partitions_have_is_erased_only_where_the_file_says_so() {
+fn import_erases_only_the_flagged_event_if_two_partitions_share_its_id() {
     let (old, new) = (TestServer::start(), TestServer::start());
     let (mut client, id) = (old.resp3(), "550e8400-e29b-41d4-a716-446655440000");
     send(&mut client, &format!("EAPPEND user-1 E EVENT_ID {id} PAYLOAD secret"));
@@ -320,7 +320,7 @@ fn an_id_that_two_partitions_have_is_erased_only_where_the_file_says_so() {
 }
 
 #[test]
-fn an_ordered_dump_keeps_cause_before_effect() {
+fn ordered_dump_and_import_preserve_append_order_across_partitions() {
     let (old, new) = (TestServer::start(), TestServer::with("[partition]\ncount = 8"));
     let mut client = old.resp3();
     for n in 0..500 {
@@ -351,7 +351,7 @@ fn an_ordered_import_stores_nothing_after_a_refused_line() {
 }
 
 #[test]
-fn an_ordered_import_warns_if_a_refused_line_is_overtaken_in_its_partition() {
+fn ordered_import_warns_if_a_line_is_stored_after_a_refused_line_of_its_partition() {
     let (old, new) = (TestServer::start(), TestServer::start());
     send(&mut old.resp3(), "EWRITE * KEY k EVENT secret E");
     send(&mut old.resp3(), "EWRITE * KEY k EVENT user-1 E");
@@ -365,7 +365,7 @@ fn an_ordered_import_warns_if_a_refused_line_is_overtaken_in_its_partition() {
 }
 
 #[test]
-fn a_user_who_may_not_trim_stores_nothing_and_one_who_may_not_erase_is_warned() {
+fn import_fails_without_etrim_permission_and_warns_without_eerase_permission() {
     let (old, new) = (TestServer::start(), TestServer::start());
     let mut client = old.resp3();
     send(&mut client, "EWRITE * EVENT s A EVENT s B PAYLOAD secret");
@@ -391,7 +391,7 @@ fn a_user_who_may_not_trim_stores_nothing_and_one_who_may_not_erase_is_warned() 
 }
 
 #[test]
-fn an_import_removes_no_content_and_its_advice_works() {
+fn import_refuses_to_trim_or_erase_existing_events_and_suggests_the_command() {
     let (old, new) = (TestServer::start(), TestServer::start());
     let mut client = old.resp3();
     send(&mut client, "EWRITE * EVENT s A PAYLOAD first EVENT s B PAYLOAD second");
@@ -418,7 +418,7 @@ fn an_import_removes_no_content_and_its_advice_works() {
 }
 
 #[test]
-fn an_archive_counts_as_trimmed_in_the_database_that_has_trimmed_it() {
+fn import_skips_and_counts_events_that_the_database_has_already_trimmed() {
     let (server, mut client) = connected();
     send(&mut client, "EAPPEND sensor A PAYLOAD 1");
     send(&mut client, "EWRITE * EVENT sensor B EVENT sensor C EVENT sensor D");

@@ -60,7 +60,7 @@ fn a_dump_selects_by_name_prefix_and_tag() {
 }
 
 #[test]
-fn an_import_keeps_keys_of_the_other_rule_unless_it_is_told_to_convert_them() {
+fn import_under_a_different_key_rule_changes_partition_keys_only_with_rekey() {
     let old = TestServer::start();
     old.resp3().call("EWRITE * EVENT order-{7} A EVENT order-{7} B");
     old.resp3().call("EWRITE * KEY chosen EVENT order-{8} A");

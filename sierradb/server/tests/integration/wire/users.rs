@@ -15,7 +15,7 @@ fn lines(value: &Value) -> Vec<String> {
 }
 
 #[test]
-fn a_user_outlives_a_restart_and_its_password_is_stored_nowhere() {
+fn acl_user_survives_a_restart_and_its_password_is_stored_only_as_a_hash() {
     let mut server = TestServer::start();
     server.resp3().ok("ACL SETUSER board on >hush %R~order-* +@read +@connection");
     let file = std::fs::read_to_string(server.dir().join("users.acl")).unwrap();
@@ -113,7 +113,7 @@ fn errors_channels_and_transactions_do_not_bypass_stream_permissions() {
 }
 
 #[test]
-fn users_files_may_have_a_bom_and_crlf_and_invalid_ones_are_explained() {
+fn users_file_loading_accepts_bom_and_crlf_and_reports_why_a_file_is_invalid() {
     let dir = &TestDir::new();
     let file = dir.join("my.acl");
     let named = [("SIERRA_AUTH_USERS_FILE", "my.acl")];
@@ -171,7 +171,7 @@ fn permissions_of_a_queued_request_are_checked_when_it_starts() {
 }
 
 #[test]
-fn servers_that_share_a_file_keep_each_others_changes_and_edits_by_hand() {
+fn servers_sharing_a_users_file_preserve_concurrent_changes_and_manual_edits() {
     let dir = &TestDir::new();
     let (file, link) = (dir.join("real.acl"), dir.join("link.acl"));
     std::fs::write(&file, "# Ask Ann first.\nuser bob on nopass\nuser cy on >hush\n").unwrap();
@@ -239,7 +239,7 @@ fn losing_the_users_file_does_not_grant_everyone_access() {
 }
 
 #[test]
-fn revoking_read_denies_subscriptions_but_granting_it_does_not_allow_them() {
+fn subscribing_requires_the_pubsub_category_and_is_denied_by_revoking_read() {
     let (server, mut owner) = connected_with(
         "auth.users = \"user reader on nopass ~* ~old-* +@read\\nuser follower on nopass ~* +@pubsub\"",
     );
@@ -292,7 +292,7 @@ fn eget_and_the_logs_reveal_only_streams_that_the_user_may_read() {
 }
 
 #[test]
-fn dryrun_genpass_and_the_log_reply_as_in_redis() {
+fn acl_dryrun_genpass_and_log_return_redis_compatible_replies() {
     let (server, mut owner) = connected();
     owner.call("ACL SETUSER ann on nopass ~order-* +@write +@transaction");
     let verdicts = [

@@ -102,7 +102,7 @@ fn read(admission: &mut Admission, view: &Sealed, hangs: u128) -> usize {
 }
 
 #[test]
-fn appends_behind_a_stalled_read_are_prefetched_and_proceed_when_it_times_out() {
+fn appends_queued_behind_a_stalled_append_proceed_once_it_times_out() {
     let (mut admission, view) = (admission(10), view());
     let appends = [1, 50, 99].map(|id| submit(&mut admission, &view, id, 0));
     assert_eq!(read(&mut admission, &view, 1), 3);
@@ -117,7 +117,7 @@ fn appends_behind_a_stalled_read_are_prefetched_and_proceed_when_it_times_out() 
 }
 
 #[test]
-fn finished_reads_are_repeated_after_a_segment_is_sealed() {
+fn queued_appends_repeat_their_finished_disk_reads_after_a_segment_is_sealed() {
     let (mut admission, view) = (admission(10), view());
     let appends = [1, 2, 3].map(|id| submit(&mut admission, &view, id, 0));
     assert_eq!(read(&mut admission, &view, 1), 3);
@@ -128,7 +128,7 @@ fn finished_reads_are_repeated_after_a_segment_is_sealed() {
 }
 
 #[test]
-fn reads_in_progress_while_a_segment_is_sealed_are_repeated() {
+fn queued_appends_repeat_disk_reads_that_overlapped_the_sealing_of_a_segment() {
     let (mut admission, view) = (admission(10), view());
     let appends = [1, 2, 3].map(|id| submit(&mut admission, &view, id, 0));
     let needs = admission.take_needs(10);
@@ -146,7 +146,7 @@ fn reads_in_progress_while_a_segment_is_sealed_are_repeated() {
 }
 
 #[test]
-fn a_retry_racing_with_the_original_commit_repeats_its_read_after_a_seal() {
+fn a_retry_repeats_its_id_lookup_if_a_segment_is_sealed_while_the_original_commits() {
     let (mut admission, view) = (admission(10), view());
     let appends = [1, 1].map(|id| submit(&mut admission, &view, id, 0));
     let mut needs = admission.take_needs(10);
@@ -182,7 +182,7 @@ fn sealing_a_segment_can_make_a_queued_append_need_a_disk_read() {
 }
 
 #[test]
-fn a_disk_read_blocks_only_its_own_partition() {
+fn an_append_waiting_for_a_disk_read_blocks_only_its_own_partition() {
     let (mut admission, view) = (admission(10), view());
     let cold = submit(&mut admission, &view, 1, 0);
     let behind = submit(&mut admission, &view, 101, 0); // needs no read

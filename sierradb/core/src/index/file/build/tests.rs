@@ -21,7 +21,7 @@ fn the_format_1_index_encoding_is_stable() {
 }
 
 #[test]
-fn contradictions_between_frames_are_refused() {
+fn index_builder_rejects_frames_with_a_wrong_offset_log_index_or_sequence() {
     assert!(matches!(refused(|s| s.frames[3].0.offset = 4097), BuildError::FrameOffset { .. }));
     assert!(matches!(refused(|s| s.frames[3].0.offset = 4096), BuildError::FrameOffset { .. }));
     assert!(matches!(refused(|s| s.frames[39].0.offset = 1 << 28), BuildError::FrameOffset { .. }));
@@ -35,7 +35,7 @@ fn contradictions_between_frames_are_refused() {
 }
 
 #[test]
-fn contradictions_between_events_are_refused() {
+fn index_builder_rejects_version_gaps_long_stream_ids_and_events_without_a_frame() {
     let skip = |s: &mut Sample| {
         let (_, events) = s.frames.iter_mut().rfind(|(_, events)| !events.is_empty()).unwrap();
         events[0].version += 1;

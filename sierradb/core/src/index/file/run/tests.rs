@@ -115,7 +115,7 @@ fn answers(samples: &[Sample], sealed: &Sealed, step: usize) -> Answers {
 proptest! {
     #![proptest_config(ProptestConfig { rng_seed: prop::test_runner::RngSeed::Fixed(1), ..ProptestConfig::with_cases(32) })]
     #[test]
-    fn a_run_matches_its_segments_and_is_independent_of_intermediate_merges(seed: u64, frames in 0_u64..200) {
+    fn merging_in_stages_preserves_lookups_and_gives_the_same_file_as_one_merge(seed: u64, frames in 0_u64..200) {
         let (samples, mut sealed) = segments(seed, 5, Shape { frames, ..SMALL });
         let (expected, direct) = (answers(&samples, &sealed, 1), merged(&sealed, ALL));
         for span in [Span { first: 3, last: 4 }, Span { first: 1, last: 2 }, ALL] {
@@ -130,7 +130,7 @@ proptest! {
     }
 
     #[test]
-    fn no_bit_flip_in_a_run_changes_a_lookup_result(at: prop::sample::Index, bit in 0_u8..8) {
+    fn bit_flip_in_a_merged_index_never_changes_a_lookup_result(at: prop::sample::Index, bit in 0_u8..8) {
         let (samples, mut sealed) = segments(1, 4, SMALL);
         let (expected, mut bytes) = (answers(&samples, &sealed, 1), merged(&sealed, ALL));
         *at.get_mut(&mut bytes) ^= 1_u8 << bit;
@@ -187,7 +187,7 @@ fn the_entries_of_one_stream_can_span_several_pages() {
 }
 
 #[test]
-fn a_run_is_valid_only_for_the_index_files_it_was_built_from() {
+fn merged_index_is_rejected_if_its_source_index_files_differ() {
     let ((_, mut sealed), (_, mut other)) = (segments(1, 4, SMALL), segments(2, 4, SMALL));
     let bytes = merged(&sealed, ALL);
     assert!(matches!(add(&mut other, ALL, bytes.clone()), Err(IndexError::Mismatch { .. })));
@@ -199,7 +199,7 @@ fn a_run_is_valid_only_for_the_index_files_it_was_built_from() {
 }
 
 #[test]
-fn the_bytes_of_a_run_never_change() {
+fn merged_index_encoding_matches_the_pinned_hash() {
     assert_eq!(
         xxhash_rust::xxh3::xxh3_64(&merged(&segments(1, 4, SMALL).1, ALL)),
         885_434_079_275_430_223
@@ -207,7 +207,7 @@ fn the_bytes_of_a_run_never_change() {
 }
 
 #[test]
-fn only_valid_run_file_names_are_parsed() {
+fn only_valid_merged_index_file_names_are_parsed() {
     assert_eq!(Span::parse("0000000001-0000000004.idx"), Some(ALL));
     for name in
         ["0000000001.idx", "1-4.idx", "0000000004-0000000001.idx", "0000000001-0000070000.idx"]

@@ -122,7 +122,7 @@ proptest! {
     }
 
     #[test]
-    fn any_flipped_bit_gives_an_error_or_the_right_answer(
+    fn index_lookups_after_any_bit_flip_either_fail_or_return_correct_results(
         seed in 0_u64..4, at in any::<prop::sample::Index>(), bit in 0_u8..8,
     ) {
         let sample = Sample::new(seed, SMALL);
@@ -197,7 +197,7 @@ fn lookups_in_a_large_index_match_a_reference_map() {
 }
 
 #[test]
-fn opening_takes_one_read_and_little_memory() {
+fn opening_an_index_reads_the_file_once_and_pins_little_memory() {
     let sample = Sample::new(1, LARGE);
     let (file, index) = open(sample.build(), Some(sample.expect()));
     let index = index.unwrap();
@@ -239,7 +239,7 @@ fn filters_rule_out_most_absent_hashes() {
 }
 
 #[test]
-fn a_cold_hit_reads_one_page() {
+fn uncached_lookup_of_an_existing_event_id_reads_one_page() {
     let sample = Sample::new(1, LARGE);
     let bytes = sample.build();
     let hashes: Vec<u64> = sample.hashes().into_keys().collect();
@@ -255,7 +255,7 @@ fn a_cold_hit_reads_one_page() {
 }
 
 #[test]
-fn every_hit_needs_exactly_one_page_of_entries() {
+fn every_stored_event_hash_maps_to_exactly_one_index_page() {
     let sample = Sample::new(3, LARGE);
     let (_, index) = open(sample.build(), None);
     let index = index.unwrap();
@@ -265,7 +265,7 @@ fn every_hit_needs_exactly_one_page_of_entries() {
 }
 
 #[test]
-fn an_id_used_in_a_thousand_partitions_is_found_in_all() {
+fn lookup_finds_all_entries_of_a_repeated_event_id_across_several_pages() {
     let mut sample =
         Sample::new(4, Shape { frames: 1_500, partitions: 3, streams: 5, events_per_frame: 1 });
     let id = sample.frames.iter().find_map(|(_, events)| events.first()).unwrap().id;
@@ -281,7 +281,7 @@ fn an_id_used_in_a_thousand_partitions_is_found_in_all() {
 }
 
 #[test]
-fn an_index_of_another_segment_state_or_seed_is_refused() {
+fn index_that_does_not_match_its_segment_or_hash_seed_is_rejected() {
     let sample = Sample::new(1, SMALL);
     let bytes = sample.build();
     let good = sample.expect();
@@ -297,7 +297,7 @@ fn an_index_of_another_segment_state_or_seed_is_refused() {
 }
 
 #[test]
-fn a_file_cut_or_extended_anywhere_is_refused() {
+fn truncated_or_extended_index_file_is_rejected() {
     let bytes = Sample::new(1, SMALL).build();
     for len in (0..bytes.len()).step_by(1000).chain([bytes.len() - PAGE_LEN]) {
         assert!(open(bytes[..len].to_vec(), None).1.is_err(), "cut to {len}");
@@ -359,7 +359,7 @@ fn one_bad_page_leaves_its_neighbours_readable() {
 }
 
 #[test]
-fn dropping_an_index_frees_its_blocks() {
+fn dropping_an_index_removes_its_pages_from_the_block_cache() {
     let sample = Sample::new(1, SMALL);
     let cache = crate::index::testing::cache(1 << 20);
     let disk = crate::cache::testing::MemDisk::default();

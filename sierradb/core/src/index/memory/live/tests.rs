@@ -157,7 +157,7 @@ fn a_live_index_of_many_blocks_matches_a_reference_model() {
 }
 
 #[test]
-fn a_default_partition_key_is_known_without_being_stored() {
+fn live_index_does_not_store_a_default_partition_key() {
     let event =
         LiveEvent { id_hash: 1, stream: LiveStream::Named(b"s"), version: 3, key_hash: None };
     let frame = LiveFrame {
@@ -242,7 +242,7 @@ fn usual_load(has_chosen_keys: bool) -> LiveIndex {
 }
 
 #[test]
-fn an_event_takes_at_most_25_bytes() {
+fn live_index_uses_at_most_25_bytes_per_event_with_default_partition_keys() {
     // `per_event` is in hundredths of a byte. With a million events, each uses 23.6 B, or 25.2 B with explicit
     // partition keys.
     let per_event = usual_load(false).memory_bytes() / 2_000;

@@ -107,7 +107,7 @@ fn addresses_may_be_host_names_or_bracketed_ipv6() {
 }
 
 #[test]
-fn secrets_are_omitted_from_the_shown_settings() {
+fn secrets_are_omitted_from_the_settings_shown_by_config_get() {
     let environment = vec![
         ("SIERRA_AUTH_PASSWORD".to_owned(), "hush".to_owned()),
         ("SIERRA_DIR".to_owned(), "d".to_owned()),

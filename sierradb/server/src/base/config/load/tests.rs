@@ -21,7 +21,7 @@ fn error(sources: &Sources) -> String {
 }
 
 #[test]
-fn a_single_nodes_entry_applies_without_a_node_index() {
+fn node_index_is_optional_if_the_config_file_lists_only_one_node() {
     let entry = "[[nodes]]\n[nodes.threads]\nread = 4\n";
     let read =
         |text_of_file: &str| text(&load(&file("a.toml", text_of_file)).unwrap(), "threads.read");
@@ -53,7 +53,7 @@ fn sources_override_each_other_in_precedence_order() {
 }
 
 #[test]
-fn all_three_spellings_of_the_environment_work_and_double_underscore_wins() {
+fn env_variables_accept_three_separators_and_double_underscore_takes_precedence() {
     for name in [
         "SIERRA_NETWORK__CLIENT_ADDRESS",
         "SIERRA_NETWORK_CLIENT_ADDRESS",
@@ -90,7 +90,7 @@ fn an_unknown_key_is_rejected_with_a_suggestion() {
 }
 
 #[test]
-fn variables_outside_known_sections_only_give_a_warning() {
+fn env_variable_that_matches_no_config_section_is_ignored_with_a_warning() {
     let loaded =
         load(&environment(&[("SIERRA_PORT", "tcp://10.0.0.1:9090"), ("PATH", "/bin")])).unwrap();
     assert_eq!(loaded.warnings, ["ignoring environment variable SIERRA_PORT: it is not a setting"]);

@@ -81,7 +81,7 @@ fn wait_reports_unconnected_joining_nodes_and_lagging_voters() {
 }
 
 #[test]
-fn a_blocked_move_fails_at_once_with_the_reason_of_the_server() {
+fn wait_fails_on_a_blocked_replica_move_and_shows_the_reason() {
     let view = View { moves: vec![moving("blocked", 9)], ..healthy(&[&[0]]) };
     assert_eq!(
         Goal::Settled.obstacles(&view).unwrap_err().to_string(),
@@ -90,7 +90,7 @@ fn a_blocked_move_fails_at_once_with_the_reason_of_the_server() {
 }
 
 #[test]
-fn only_a_new_step_or_copied_entries_are_progress() {
+fn wait_detects_progress_only_if_a_move_reaches_a_new_step_or_copies_entries() {
     let mut tracker = Tracker::default();
     let readings = [
         ("copying", 90, true),
@@ -109,7 +109,7 @@ fn only_a_new_step_or_copied_entries_are_progress() {
 }
 
 #[test]
-fn a_move_shows_bytes_percent_and_time_left() {
+fn replica_move_is_displayed_with_bytes_percent_and_time_left() {
     let copy = Some(Copying { total: 4 << 30, left: 3 << 30, per_second: 8 << 20 });
     let line = Move { copy, ..moving("copying", 5) }.to_string();
     assert!(line.ends_with("(1.00 GiB of 4.00 GiB, 25%, 8.00 MiB/s, 6 min left)"), "{line}");

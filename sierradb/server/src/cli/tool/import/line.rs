@@ -368,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn times_are_milliseconds_or_iso_8601() {
+    fn imported_timestamp_must_be_milliseconds_or_iso_8601() {
         let time = |rest: &str| {
             let line =
                 parse(&format!(r#"{{"stream_id":"s","event_name":"E","timestamp":{rest}}}"#));
@@ -383,7 +383,7 @@ mod tests {
     }
 
     #[test]
-    fn tags_are_an_array_of_valid_strings() {
+    fn imported_tags_must_be_a_json_array_of_valid_strings() {
         let tags = |json: &str| {
             parse(&format!(r#"{{"stream_id":"s","event_name":"E","tags":{json}}}"#))
                 .map(|it| it.tags)

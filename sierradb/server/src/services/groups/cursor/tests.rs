@@ -11,7 +11,7 @@ fn deliver(cursor: &mut Cursor, end: u64, events: usize, now: Mono, repeats: Opt
 }
 
 #[test]
-fn failures_are_cleared_only_once_the_cursor_passes_the_failed_batch() {
+fn failure_count_resets_to_zero_only_after_the_cursor_advances_past_the_failed_batch() {
     let mut cursor = Cursor::at(0);
     deliver(&mut cursor, 3, 3, at(0), None);
     cursor.expire(at(9), LEASE);
@@ -29,7 +29,7 @@ fn failures_are_cleared_only_once_the_cursor_passes_the_failed_batch() {
 }
 
 #[test]
-fn rereading_a_batch_counts_as_a_failure_only_after_a_full_lease() {
+fn rereading_a_batch_is_a_failed_delivery_only_once_its_first_lease_period_has_elapsed() {
     let mut cursor = Cursor::at(0);
     deliver(&mut cursor, 3, 3, at(0), None);
     let first = cursor.take_back(at(6), LEASE).unwrap();
@@ -41,7 +41,7 @@ fn rereading_a_batch_counts_as_a_failure_only_after_a_full_lease() {
 }
 
 #[test]
-fn a_retry_advances_only_the_parked_streams_position() {
+fn retrying_a_parked_stream_advances_its_position_but_not_the_main_position() {
     let mut cursor = Cursor::at(0);
     cursor.park(&Batch { end: 9, events: 9, retry: None }, "s", 2, 4, "why".into());
     assert_eq!((cursor.position.next, cursor.retrying()), (5, None));

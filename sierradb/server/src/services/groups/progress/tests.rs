@@ -43,7 +43,7 @@ fn replay(notes: &[Vec<u8>]) -> (Progress, bool) {
 }
 
 #[test]
-fn replaying_any_prefix_keeps_parked_streams_and_reads_few_items() {
+fn replay_of_a_progress_log_truncated_at_any_record_loses_no_parked_stream() {
     let mut log = Log::new();
     for sequence in 0..60 {
         log.park(sequence);
@@ -66,7 +66,7 @@ fn replaying_any_prefix_keeps_parked_streams_and_reads_few_items() {
 }
 
 #[test]
-fn a_lost_note_discards_the_positions_once() {
+fn unreadable_progress_record_makes_replay_discard_positions_until_the_next_save() {
     let mut log = Log::new();
     log.park(0);
     log.save();
@@ -79,7 +79,7 @@ fn a_lost_note_discards_the_positions_once() {
 }
 
 #[test]
-fn a_change_during_a_save_stays_unsaved() {
+fn position_changed_during_a_save_is_still_marked_unsaved_afterwards() {
     let mut log = Log::new();
     log.park(0);
     let save = log.progress.begin_save(0, 4).unwrap();

@@ -34,7 +34,7 @@ fn written_users_are_read_back_from_a_bounded_number_of_notes() {
 }
 
 #[test]
-fn an_outdated_change_is_refused() {
+fn user_change_based_on_a_stale_snapshot_fails_with_wrong_version() {
     run(0, |host| async move {
         let io = host.boot();
         let notes = Notes { io: &io, store: &open(&io, "/data".as_ref()).await };
@@ -47,7 +47,7 @@ fn an_outdated_change_is_refused() {
 }
 
 #[test]
-fn an_interrupted_replacement_has_no_effect() {
+fn partially_written_user_snapshot_is_ignored() {
     run(0, |host| async move {
         let io = host.boot();
         let notes = Notes { io: &io, store: &open(&io, "/data".as_ref()).await };
@@ -63,7 +63,7 @@ fn an_interrupted_replacement_has_no_effect() {
 }
 
 #[test]
-fn a_note_that_cannot_be_understood_is_never_skipped() {
+fn malformed_user_note_is_reported_as_damage_until_the_next_snapshot() {
     let strange = [
         (sierradb::repair::LOST_EVENT_NAME, ""),
         (CHANGED, ""),

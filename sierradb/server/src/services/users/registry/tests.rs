@@ -41,7 +41,7 @@ fn the_digest_covers_permissions_and_ignores_passwords_and_the_order_of_rules() 
 }
 
 #[test]
-fn a_new_node_adopts_users_until_its_own_settings_define_them() {
+fn new_node_keeps_users_copied_from_a_peer_until_its_settings_override_them() {
     run(0, |host| async move {
         let io = host.boot();
         let settings = format!("auth.users = \"user default off\\nuser ann on {FOOBAR} +@all\"");
@@ -75,7 +75,7 @@ fn node_that_adopted_a_login_requirement_later_accepts_auth_password() {
 }
 
 #[test]
-fn users_that_vanish_from_the_settings_do_not_open_the_server() {
+fn startup_fails_if_removing_auth_users_would_allow_anonymous_access() {
     run(0, |host| async move {
         let io = host.boot();
         let users = start(&io, "/a", "auth.users = 'user default off'").await.unwrap();
@@ -86,7 +86,7 @@ fn users_that_vanish_from_the_settings_do_not_open_the_server() {
 }
 
 #[test]
-fn reset_is_refused_if_default_would_stay_enabled_with_auth_password() {
+fn with_auth_password_resetting_the_default_user_is_refused_unless_it_ends_up_disabled() {
     run(0, |host| async move {
         let io = host.boot();
         let users = start(&io, "/a", "auth.password = 'hush'").await.unwrap();

@@ -40,7 +40,7 @@ fn redis_acl_line_defines_an_equivalent_user() {
 }
 
 #[test]
-fn invalid_rules_return_specific_errors() {
+fn invalid_acl_rules_return_specific_errors() {
     let wrong = [
         ("hunter2", RuleError::Unknown),
         (">", RuleError::EmptyPassword),
@@ -61,7 +61,7 @@ fn invalid_rules_return_specific_errors() {
 }
 
 #[test]
-fn revoking_read_revokes_subscriptions_but_granting_it_does_not_grant_them() {
+fn subscriptions_are_revoked_with_the_read_category_but_not_granted_with_it() {
     let delivering = ["esub", "epsub", "subscribe", "psubscribe", "ebackup|read"];
     let allowed = |rules| {
         let user = user(rules);
@@ -136,7 +136,7 @@ proptest! {
     }
 
     #[test]
-    fn user_that_covers_another_can_access_all_of_its_streams(own in rules(), other in rules(), stream in "[ab*]{1,3}") {
+    fn permission_superset_and_prefix_checks_agree_with_per_stream_access(own in rules(), other in rules(), stream in "[ab*]{1,3}") {
         let ((own, _), (other, _), stream) = (made(&own), made(&other), stream.as_bytes());
         for access in [Access::Read, Access::Write] {
             prop_assert!(own.may(access, stream) || !own.covers(&other) || !other.may(access, stream));
