@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn unbounded_range_spans_zero_to_u64_max() {
+    fn open_range_spans_zero_to_u64_max() {
         assert_eq!((Range::ALL.first(), Range::ALL.last()), (0, u64::MAX));
         assert!(!Range::ALL.is_empty());
     }

@@ -1,4 +1,5 @@
-//! Measures the secondary index: its size, and how much the server reads to find the rare events of a fill.
+//! Measures the size of the secondary index, and the bytes that the server reads to find events with a rare name or
+//! tag.
 
 use super::plan::Rare;
 use super::sources::{RARE_NAME, RARE_TAG};
@@ -8,9 +9,10 @@ use crate::bench::server::Server;
 use crate::error::Failure;
 use std::path::Path;
 
-/// The bytes that the server reads to return all `expected` events of one kind. It must not be reading anything else.
+/// Returns the number of bytes that the server reads to find all `expected` events with the rare name or tag. The
+/// server must be otherwise idle.
 ///
-/// `rchar` counts reads that the page cache serves too, so only the server's own caches must be empty.
+/// `rchar` includes reads served by the page cache, so only the server's own caches must be empty.
 pub(super) fn bytes_read(server: &Server, rare: Rare, expected: u64) -> Result<u64, Failure> {
     let filter = match rare {
         Rare::Name => format!("NAME {RARE_NAME}"),

@@ -57,8 +57,8 @@ impl Node {
 }
 
 impl Shared {
-    /// Searches for another node. If the disk is too slow to finish before the caller's timeout, this searches only the
-    /// start of the range.
+    /// Runs a search on behalf of another node. If the disk is too slow to finish before the caller's timeout, searches
+    /// only the start of the range.
     pub(super) async fn search_for_another(
         &self,
         partition: PartitionId,

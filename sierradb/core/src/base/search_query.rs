@@ -49,7 +49,8 @@ impl Search {
         Self::with_starts(filter.into(), Vec::new())
     }
 
-    /// Looks for the events that break a condition: each selector counts from its own sequence on. Payloads are left out.
+    /// Creates a search for events that violate append conditions. Each selector matches only events at or after the
+    /// sequence paired with it. Results omit payloads.
     pub(crate) fn for_conditions(conditions: impl Iterator<Item = (Selector, u64)>) -> Self {
         let (selectors, starts): (Vec<_>, _) = conditions.unzip();
         let filter = selectors.into_iter().fold(Filter::default().without_payload(), Filter::or);
@@ -61,7 +62,7 @@ impl Search {
         Self { query: Arc::new(Query { filter, starts, matchers }), key: None, partition_key: None }
     }
 
-    /// Looks only for events with this partition key. A key with a name is found faster than one without.
+    /// Restricts the search to events with this partition key. Searching by `Key::Name` is faster than by `Key::Uuid`.
     #[must_use]
     pub fn with_key(self, key: Key) -> Self {
         Self { partition_key: Some(key.uuid()), key: Some(key), ..self }
@@ -86,7 +87,8 @@ impl Search {
         self.partition_key
     }
 
-    /// The one stream that can have the partition key as its default, if it is known.
+    /// If the partition key was given by name, returns that name. It is the id of the only stream that can have this
+    /// key as its default.
     pub(crate) fn key_name(&self) -> Option<&StreamId> {
         match &self.key {
             Some(Key::Name(name)) => Some(name),
@@ -152,6 +154,6 @@ pub struct Matches {
     pub next: u64,
     /// Whether the requested range continues at `next`.
     pub has_more: bool,
-    /// The number of trimmed events that the search has passed, whether or not they would match.
+    /// The number of trimmed events that the search skipped, whether or not they would have matched.
     pub trimmed: u64,
 }

@@ -1,4 +1,5 @@
-//! Searches a partition for a filtered read or a condition, and waits for the rebuild of an index file that it needs.
+//! Searches a partition for filtered reads and append conditions. A search that hits a corrupt index file is retried
+//! after the file is rebuilt.
 
 use std::collections::BTreeMap;
 

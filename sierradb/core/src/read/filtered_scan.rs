@@ -1,4 +1,5 @@
-//! A filtered scan of a partition. It reads the candidates that the secondary index leaves, and checks each event.
+//! A filtered scan of a partition. It reads the events that the secondary index cannot rule out, and checks each
+//! against the filter.
 
 use std::ops::Range;
 
@@ -16,10 +17,11 @@ use crate::base::search_query::{Matches, Search};
 use crate::index::lookup::SegmentSet;
 use crate::segment::event_codec::append_time_of_body;
 
-/// Returns the matches in `range`, stopping after about `work` units. It always advances past the first sequence.
+/// Returns the events in `range` that match `search`, stopping after about `work` units of work. Each call advances by
+/// at least one sequence.
 ///
 /// # Errors
-/// [`ReadError`] if the first sequence cannot be read or ruled out.
+/// Fails with [`ReadError`] if the first event is unreadable and the index does not rule it out.
 pub(crate) async fn search(
     segment_set: &SegmentSet,
     partition: PartitionId,
@@ -30,14 +32,15 @@ pub(crate) async fn search(
 ) -> Result<Matches, ReadError> {
     let (watermark, damage) = segment_set.end_of_partition(partition);
     let end = watermark.min(range.end.saturating_add(1));
-    // The log goes on after the corruption, so a search that ends there is not complete.
+    // If corruption cut the log short, more events may follow it, so a search that reaches that point is not complete.
     let hides_more = damage.filter(|_| range.end >= watermark && range.start <= range.end);
     if let Some(damage) = hides_more.as_ref().filter(|_| range.start >= end) {
         return Err(segment_set.damaged(damage));
     }
     let mut candidates = Candidates::new(segment_set, partition, search);
     let (mut found, mut work) = (Collector::new(search, range), Work::new(work));
-    // Most searches for few events find them among the first candidates, so runs start short.
+    // Start with a small batch of candidates and double it each time, because a search for a few events usually finds
+    // them early.
     let mut run_events = range.max_events.clamp(1, SCAN_CHUNK_EVENTS);
     let first = visibility.skip(range.start..end);
     found.matches.next = first;
@@ -59,7 +62,8 @@ pub(crate) async fn search(
     Ok(Matches { next, has_more: next < end || hides_more.is_some(), trimmed, ..found.matches })
 }
 
-/// Returns the next sequences to read, which may be none, and the position up to which no other candidate follows.
+/// Returns the next range of candidate sequences to read, which may be empty, and the sequence at which to continue
+/// afterwards. There are no candidates between the two.
 async fn next_run(
     candidates: &mut Candidates<'_>,
     left: Range<u64>,
@@ -88,7 +92,8 @@ async fn next_run(
     }
 }
 
-/// Checks the events before `end`, until the page is full or the work is spent.
+/// Reads the events from `found.matches.next` up to `end` and collects the matches, until the result page is full or
+/// the work budget is spent.
 async fn read_run(
     segment_set: &SegmentSet,
     partition: PartitionId,
@@ -112,14 +117,14 @@ async fn read_run(
     Ok(())
 }
 
-/// Checks events in order and keeps the matches. `matches.next` is the first sequence that it has not accepted.
+/// A visitor that collects the events matching a search. `matches.next` is the sequence at which the search continues.
 struct Collector<'a> {
     search: &'a Search,
     range: ReadRange,
     matches: Matches,
     bytes: usize,
     is_full: bool,
-    /// The work that is not counted yet.
+    /// The units of work that have not yet been charged to the search's budget.
     work: u64,
 }
 

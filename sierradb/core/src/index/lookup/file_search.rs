@@ -1,8 +1,8 @@
 //! Searches the index files of a bucket for a stream or an event id, newest first.
 //!
-//! An index file is skipped if in-memory data rules the key out. A filter that is not loaded is not read, because the
-//! page of entries also costs one read and gives the result. If a run fails, its segments' indexes are searched
-//! instead, so callers never see an error from a run.
+//! An index file is skipped if in-memory data rules the key out. Filters are not loaded on demand, because reading the
+//! page of entries costs the same single read and answers the lookup. If a run (merged index file) is unreadable, the
+//! per-segment indexes are searched instead, so callers never see its error.
 
 use std::slice;
 use std::sync::Arc;
@@ -32,7 +32,7 @@ pub(crate) struct Part<'a> {
 /// The matching stream entries of one index file or run, oldest first.
 pub(crate) type Parts<'a> = SmallVec<[Part<'a>; 4]>;
 
-/// Frames in one source that may hold an event: segment and offset.
+/// The frames that one index file lists for an event id hash, as (segment, offset).
 pub(crate) type Candidates<'a> = SmallVec<[(&'a SealedSegment, u64); 1]>;
 
 /// A lookup in progress, which visits the index files and runs from newest to oldest.
@@ -40,7 +40,7 @@ pub(crate) struct Search<'a> {
     segment_set: &'a SegmentSet,
     sealed: &'a Sealed,
     sources: slice::Iter<'a, Source>,
-    /// The segments of a failed run that are still to be searched.
+    /// The segments that remain to be searched individually because their merged index is unusable.
     segments: slice::Iter<'a, Arc<SealedSegment>>,
     asked: u32,
 }
@@ -144,8 +144,8 @@ impl<'a> Search<'a> {
         Ok(Some(frames))
     }
 
-    /// Handles a bad index page. Returns an empty result if the segment's filter rules `hash` out, since the index may
-    /// be impossible to rebuild. Otherwise returns the error.
+    /// Handles an unreadable index page by requesting a rebuild. Returns an empty result if the segment's filter proves
+    /// that `hash` is absent, so that such lookups work even if the rebuild fails. Otherwise returns the read error.
     async fn despite<T: Default>(
         &self,
         error: &IndexError,
@@ -159,7 +159,8 @@ impl<'a> Search<'a> {
         is_absent.then(T::default).ok_or(error)
     }
 
-    /// Yields periodically. Without runs and filters, a search could read thousands of cached pages without yielding.
+    /// Yields to other tasks periodically. If no merged indexes or filters are available, a search may read thousands
+    /// of cached pages, none of which would yield.
     async fn take_turn(&mut self) {
         self.asked += 1;
         if self.asked.is_multiple_of(SEARCH_TURN_SOURCES) {
@@ -191,7 +192,7 @@ impl<'a> Search<'a> {
     }
 }
 
-/// The segment that an entry of a run names.
+/// Returns the segment that an entry of a merged index file refers to.
 fn segment_of<'a>(
     segments: &'a [Arc<SealedSegment>],
     entry: &[u8],
