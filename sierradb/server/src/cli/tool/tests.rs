@@ -3,6 +3,7 @@
 use std::future::Future;
 use std::time::Duration;
 
+use bytes::BufMut;
 use clap::Parser;
 use sierradb_io::sim::run;
 use sierradb_io::{Io, TaskName};
