@@ -109,7 +109,6 @@ fn appended(leader: Leader<'_>) -> u64 {
         .service
         .database
         .partitions_of(leader.bucket_id)
-        .into_iter()
         .map(|it| watch.watermark(it))
         .sum()
 }
@@ -269,7 +268,7 @@ async fn dry_run_bucket(
     rule: &RetentionRule,
 ) -> Result<Vec<DryRun>, Refusal> {
     let mut open: VecDeque<_> =
-        service.database.partitions_of(bucket_id).into_iter().map(|it| (it.get(), None)).collect();
+        service.database.partitions_of(bucket_id).map(|it| (it.get(), None)).collect();
     let mut done = Vec::new();
     while let Some((partition, run)) = open.pop_front() {
         match run_step(service, bucket_id, Step::DryRun { partition, rule: rule.into(), run })
