@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use sierradb_protocol::command::{EGroup, ERetain, EWrite, Flag, Needs, Profile, Scope};
+use sierradb_protocol::command::{EWrite, Flag, Profile};
 use sierradb_protocol::id::default_partition_key;
 use sierradb_protocol::{AnyCommand, Command, ErrorCode, Key};
 

@@ -6,12 +6,10 @@
 use bytes::Bytes;
 use uuid::Uuid;
 
-use crate::command::PushKind;
-use crate::cursor::Cursor;
 use crate::field::{EventField, FieldList};
 use crate::reply::event::EventFields;
 use crate::reply::fields::{Fields, ReplyError};
-use crate::reply::pull::{read_positions, write_place, write_positions};
+use crate::reply::pull::{read_positions, write_positions};
 use crate::value::{Sink, Value};
 
 /// The `trimmed` frame, which reports that a subscription with `PUSH event` skipped trimmed events.

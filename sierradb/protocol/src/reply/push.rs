@@ -7,7 +7,7 @@ use uuid::Uuid;
 
 use crate::command::PushKind;
 use crate::error_code::ErrorCode;
-use crate::reply::event::{Event, EventFields};
+use crate::reply::event::Event;
 use crate::reply::fields::{Fields, ReplyError};
 use crate::reply::pull::{read_positions, write_positions};
 use crate::reply::tags::tags_of;

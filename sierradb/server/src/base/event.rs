@@ -1,8 +1,6 @@
 //! Converts stored events to `EventView`, from which replies and push frames are written.
 
 use sierradb::{EventRecord, EventRef};
-use sierradb_net::Encoder;
-use sierradb_protocol::FieldList;
 use sierradb_protocol::reply::{EventFields, EventView, TaggedEvent};
 
 /// Event times are kept in nanoseconds and shown in milliseconds.

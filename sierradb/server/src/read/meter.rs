@@ -3,14 +3,8 @@
 //! A long reply leases memory in steps from the server-wide output budget. If the budget is exhausted, the data read so
 //! far is dropped and the rest is only measured. The caller can then retry the read with that much memory.
 
-use std::fmt;
-use std::future::Future;
-
-use bytes::BytesMut;
-use sierradb_io::Fut;
 use sierradb_net::limits::{OUTPUT_GROWTH, OWN_OUTPUT_BYTES};
 use sierradb_net::{OutputBudget, OutputLease};
-use sierradb_protocol::Refusal;
 
 /// Leases output memory for one reply as it grows.
 pub(crate) struct Meter {

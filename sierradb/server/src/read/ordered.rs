@@ -5,14 +5,10 @@
 //! unreadable partition, so a read error ends the page. A blocking read that finds nothing waits for new events, and
 //! then establishes a new horizon.
 
-use std::sync::Arc;
-
 use bytes::BytesMut;
 use futures_util::future::try_join_all;
 use futures_util::{FutureExt, StreamExt, stream};
 use sierradb::{Horizon, ReadError, ReadRange, Sources, TimedEvent};
-use sierradb_net::Dialect;
-use sierradb_protocol::command::{EAll, EAllFiltered};
 use sierradb_protocol::reply::PageHead;
 use sierradb_protocol::{Cursor, PartitionId, Refusal};
 
@@ -24,7 +20,6 @@ use super::passed::Passed;
 use super::plan::{ReadPlan, Reader, SearchTime};
 use crate::base::blocking::time_left;
 use crate::base::errors;
-use crate::base::filters::HeldSearch;
 use crate::base::limits::{ORDERED_ENCODED_EVENTS, ORDERED_READS_AT_ONCE, ORDERED_RETRY_PAUSE};
 use crate::read::batch::{search_partition, wait_at_most};
 

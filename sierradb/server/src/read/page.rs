@@ -6,7 +6,6 @@
 use bytes::{Buf, BytesMut};
 use sierradb::EventRecord;
 use sierradb_net::{Dialect, Encoder};
-use sierradb_protocol::Cursor;
 use sierradb_protocol::reply::PageHead;
 
 use crate::base::event::view;

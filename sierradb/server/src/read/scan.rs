@@ -7,12 +7,11 @@ use sierradb::{
     Direction, EventRef, EventVisitor, Immediate, ReadError, ReadRange, Subject, Visited,
 };
 use sierradb_io::{MutantFlag, mutant};
-use sierradb_net::{Dialect, Encoder, OutputBudget};
-use sierradb_protocol::reply::{PageHead, tags_len, write_scan_ahead};
+use sierradb_net::{Dialect, Encoder};
+use sierradb_protocol::reply::{PageHead, write_scan_ahead};
 use sierradb_protocol::{FieldList, PartitionId, Sink, StreamId};
 
 use super::plan::Reader;
-use crate::base::errors;
 use crate::base::event::view_in_place;
 use crate::base::limits::SCAN_ROOM_MAX_BYTES;
 use crate::data::store::Store;

@@ -4,7 +4,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use sierradb::backup::Fork;
 use sierradb_io::{Io, Shutdown};
 use sierradb_net::{ClientCounts, OutputBudget};
 

@@ -8,12 +8,12 @@ use clap::Parser;
 use sierradb_io::sim::run;
 use sierradb_io::{Io, TaskName};
 use sierradb_protocol::Command;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::AsyncWriteExt;
 
 use crate::cli::flags::{Command as Tool, Flags};
 use crate::cli::output::FAILED;
 use crate::cli::tool::{ServerArgs, run_backup, run_bench, run_import};
-use crate::data::peer::{Peer, REPLY_TIMEOUT};
+use crate::data::peer::Peer;
 
 const HELLO: &[u8] = b"%6\r\n$6\r\nserver\r\n$8\r\nsierradb\r\n$7\r\nversion\r\n$5\r\n0.4.0\r\n$5\r\nproto\r\n:3\r\n\
     $2\r\nid\r\n:1\r\n$7\r\npeer_id\r\n$1\r\np\r\n$14\r\nnum_partitions\r\n:32\r\n";

@@ -4,10 +4,7 @@
 //! `EERASE` and `ACL SETUSER` are logged by their own handlers instead, so that ids and passwords can be left out.
 
 use bytes::Bytes;
-use sierradb_protocol::command::{
-    Acl, AnyCommand, ClientCommand, Command, ConfigQuery, ECluster, EGroup, ERetain, Latency,
-    SlowLog,
-};
+use sierradb_protocol::command::{AnyCommand, Command, ConfigQuery};
 
 use super::Caller;
 use crate::base::limits::AUDIT_REQUEST_MAX_BYTES;

@@ -1,7 +1,6 @@
 //! CLIENT: inspects, configures and closes connections.
 
 use bytes::Bytes;
-use sierradb_io::mutant;
 use sierradb_protocol::command::{
     ClientCommand, ClientFilter, ClientKind, ClientList, LibraryAttribute, ReplyMode as Asked,
     SkipMe,

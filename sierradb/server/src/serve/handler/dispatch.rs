@@ -1,12 +1,10 @@
 //! Finds the partitions that a command touches, and calls its handler.
 
-use sierradb::Database;
 use sierradb_io::mutant;
 use sierradb_protocol::command::{
-    AnyCommand, Command, ConfigQuery, Memory, ModuleQuery, Needs, Profile, ReadSources, Scope,
+    AnyCommand, Command, ConfigQuery, Memory, ModuleQuery, Profile, Scope,
 };
-use sierradb_protocol::{KeyRule, PartitionId, PartitionSelector, Refusal, StreamId, Value};
-use uuid::Uuid;
+use sierradb_protocol::{KeyRule, PartitionId, Refusal, Value};
 
 use crate::base::errors;
 use crate::serve::handler::append::{self, AppendKey};

@@ -1,8 +1,5 @@
 //! MULTI, EXEC, DISCARD, WATCH and UNWATCH.
 
-use sierradb::PendingAppend;
-use sierradb_io::mutant;
-use sierradb_protocol::command::AppendEvent;
 use sierradb_protocol::{PartitionId, Refusal};
 
 use crate::base::errors::internal;

@@ -11,10 +11,7 @@ use bytes::Bytes;
 use sierradb::Arrival;
 use sierradb_io::{Fut, Mono, TaskName, mutant, mutant_flag};
 use sierradb_net::{Outgoing, ProtocolError};
-use sierradb_protocol::command::{
-    AnyCommand, Auth, ClientCommand, Command, EErase, EGroup, EraseTarget, Needs, Profile, Scope,
-    Spec, table,
-};
+use sierradb_protocol::command::{AnyCommand, ClientCommand, Command, Profile, Spec, table};
 use sierradb_protocol::{ErrorCode, ParseError, Refusal, Request, StreamId, Word};
 
 use crate::base::clients::Client;

@@ -13,7 +13,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use sierradb::{ReadError, Source, Sources, Subject};
-use sierradb_io::mutant;
 use uuid::Uuid;
 
 use crate::base::clients::Client;

@@ -105,12 +105,7 @@ struct Pass<'a> {
 /// The number of events that were ever appended to a bucket.
 fn appended(leader: Leader<'_>) -> u64 {
     let watch = leader.database().watch_all();
-    leader
-        .service
-        .database
-        .partitions_of(leader.bucket_id)
-        .map(|it| watch.watermark(it))
-        .sum()
+    leader.service.database.partitions_of(leader.bucket_id).map(|it| watch.watermark(it)).sum()
 }
 
 impl<'a> Pass<'a> {

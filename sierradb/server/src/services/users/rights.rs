@@ -6,10 +6,7 @@
 //! read.
 
 use sierradb_io::{Io, mutant};
-use sierradb_protocol::command::{
-    AnyCommand, Command, EBackup, EErasure, EGroup, ESub, EWrite, Entry, EraseTarget, Memory,
-    Needs, Pattern, Profile, PubSub, ReadSources, Scope, Topic,
-};
+use sierradb_protocol::command::{AnyCommand, EWrite, Entry, Needs, Pattern, Profile, Topic};
 use sierradb_protocol::{Condition, Filter, Quoted, Refusal, Selector, StreamId};
 
 use super::user::{Access, User, plain_head};
