@@ -6,7 +6,7 @@ use std::path::Path;
 
 /// Installs `package` into the environment at `prefix`, which is created if it is missing.
 pub(crate) fn install(root: &Path, prefix: &Path, package: &str) -> Result<(), Failure> {
-    // `create` would remove what an existing environment contains.
+    // Use `install` on an existing environment, because `create` would remove its packages.
     let verb = if prefix.join("conda-meta").is_dir() { "install" } else { "create" };
     let prefix = prefix.to_string_lossy();
     let arguments =

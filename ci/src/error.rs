@@ -58,7 +58,7 @@ pub(crate) enum Failure {
         "no row of the selected groups contains the text of --only; run without it to see the names"
     )]
     NoRows,
-    /// A server completed no request during a benchmark round.
+    /// A server completed no request during a benchmark measurement.
     #[error("{name} completed no request in its turn; raise --seconds")]
     NoReplies { name: String },
     /// Dropping files from the page cache had no effect.
@@ -78,7 +78,7 @@ pub(crate) enum Failure {
     /// The simulator's line coverage is below the required percentage.
     #[error("the simulator reaches {reached} of {lines} lines, which is less than {floor} %")]
     Coverage { reached: usize, lines: usize, floor: usize },
-    /// Some benchmark results missed their limits.
+    /// Some benchmark results missed their performance targets.
     #[error("{low} benchmark results missed their limit")]
     Floors { low: usize },
     /// A simulator-only feature is enabled for the server, or disabled for the simulator.
@@ -92,7 +92,7 @@ pub(crate) enum Failure {
 }
 
 impl Failure {
-    /// A closure for `map_err` on file operations.
+    /// Returns a closure for `map_err` that turns an I/O error on `path` into a `Failure`.
     pub(crate) fn file(path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> Self {
         let path = path.into();
         |source| Self::File { path, source }

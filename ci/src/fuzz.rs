@@ -6,8 +6,8 @@ use std::path::Path;
 
 /// The directory for fuzzing builds, and for inputs that reached new code.
 const TARGET_DIR: &str = "target/fuzz";
-/// cargo-fuzz appends to `RUSTFLAGS`, which overrides `.cargo/config.toml`, so our flag is repeated here. LTO is off
-/// because it would take longer than most runs.
+/// The environment for fuzzing builds. `--cfg tokio_unstable` is repeated here, because cargo-fuzz sets `RUSTFLAGS`,
+/// which overrides `.cargo/config.toml`. LTO is off, because it would usually take longer than the fuzzing itself.
 pub(crate) const ENVIRONMENT: [(&str, &str); 2] =
     [("RUSTFLAGS", "--cfg tokio_unstable"), ("CARGO_PROFILE_RELEASE_LTO", "off")];
 /// The time limit per input and the memory limit of the process. Exceeding either is a failure.

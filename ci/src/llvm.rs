@@ -43,7 +43,7 @@ fn in_folder(root: &Path, folder: &Path, major: u32) -> Option<Tools> {
     Some(Tools { profdata: tool("llvm-profdata")?, cov: tool("llvm-cov")? })
 }
 
-/// The major version of LLVM in the output of `rustc -vV` or of a tool's `--version`.
+/// Parses the major LLVM version from the output of `rustc -vV` or of an LLVM tool's `--version`.
 fn llvm_major(text: &str) -> Option<u32> {
     let (_, rest) = text.split_once("LLVM version")?;
     rest.trim_start_matches([':', ' ']).split('.').next()?.parse().ok()

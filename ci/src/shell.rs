@@ -79,7 +79,7 @@ pub(crate) fn output_in(
         .map_err(|error| Failure::Output { command, what: error.to_string() })
 }
 
-/// The folder of the workspace's `Cargo.toml`.
+/// Returns the directory that contains the workspace's `Cargo.toml`.
 pub(crate) fn workspace_root() -> Result<PathBuf, Failure> {
     let manifest = output(
         Path::new("."),

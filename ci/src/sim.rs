@@ -4,7 +4,7 @@ use crate::error::Failure;
 use crate::shell;
 use std::path::Path;
 
-/// The simulator's lanes, fastest first.
+/// The simulator's lanes (kinds of simulation), fastest first.
 const LANES: [&str; 4] = ["disk", "replica", "members", "everything"];
 
 /// The options of `cargo ci sim`. Each seed runs twice and must give the same trace.
@@ -26,7 +26,7 @@ pub(crate) struct Mutants {
     write: bool,
 }
 
-/// Runs the same seeds in every lane.
+/// Runs the same seeds in each kind of simulation in `LANES`.
 pub(crate) fn run(root: &Path, seeds: &Seeds) -> Result<(), Failure> {
     LANES
         .into_iter()
@@ -52,7 +52,7 @@ pub(crate) fn mutant_command(options: &[&str]) -> Vec<String> {
     command(&[&build[..], &["--target-dir", "target/mutants", "--", "mutants"]].concat(), options)
 }
 
-/// Joins the arguments and adds one job per core, because each seed runs on one thread.
+/// Concatenates `start`, a `--jobs` flag and `options`. Uses one job per core, because each seed runs on one thread.
 fn command(start: &[&str], options: &[&str]) -> Vec<String> {
     let jobs = std::thread::available_parallelism().map_or(1, usize::from).to_string();
     [start, &["--jobs", &jobs], options].concat().into_iter().map(ToOwned::to_owned).collect()

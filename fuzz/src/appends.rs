@@ -14,7 +14,8 @@ use sim::workload::payload::payload;
 use crate::disk_ops::pick;
 use crate::script::{Append, Event, Expectation, StreamChoice};
 
-/// The maximum number of concurrent appends, and of events per append. The excess is ignored.
+/// The maximum number of concurrent appends, and of events per append. A fuzz script's further appends or events are
+/// ignored.
 const MAX_TOGETHER: usize = 64;
 /// Wall time of the first event id, in milliseconds since 1970.
 const FIRST_ID_MS: u64 = 1_767_225_600_000;
@@ -81,7 +82,7 @@ impl Appends<'_> {
         pick(&self.world.places.homes, nth).expect("a run has at least one key")
     }
 
-    /// Records an append in the model's ledger and returns its id.
+    /// Records an append in the reference model and returns the append's operation id.
     fn submit(&self, home: u8, events: impl Iterator<Item = Event>) -> OpId {
         let home = self.home(home);
         let mut ledger = self.world.ledger.borrow_mut();

@@ -21,8 +21,9 @@ impl Image for OneFile<'_> {
     }
 }
 
-/// Parses the input as a debug bundle. The bundle's hashes reject most mutations, so a rejected input is parsed as the
-/// bundle's contents instead: as a log segment, and as requests and notes separated by an empty line.
+/// Parses the input as a debug bundle. Most mutated inputs fail the bundle's hash checks, so those inputs go directly
+/// to the parsers for the files inside a bundle: once as a log segment, and once as recorded requests and recorded
+/// server events, separated by an empty line.
 pub fn bundle_load(bytes: &[u8]) {
     let record = match Bundle::read_tar(bytes) {
         Ok(bundle) => Record::of(&bundle),

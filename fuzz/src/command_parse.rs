@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use sierradb_protocol::{AnyCommand, Condition, FilterError, Value, check_tags};
 
-/// The maximum length of an error message. It covers the fixed text and a few quoted arguments, each truncated to 128
-/// bytes, which can expand threefold.
+/// The maximum length of an error message. It allows for the fixed text and a few quoted arguments. Each argument is
+/// truncated to 128 bytes, but can triple in size when converted to text.
 const ERROR_MAX_BYTES: usize = 2048;
 
 /// Parses the lines of the input as the arguments of one request.

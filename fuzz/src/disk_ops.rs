@@ -1,8 +1,8 @@
-//! Fuzzes operations and crashes on the embedded store, with the checkers of the simulator's `disk` lane.
+//! Fuzzes operations and crashes on the embedded store, using the same checkers as the `disk` simulation.
 //!
-//! A script boots one store repeatedly on a simulated disk. After each shutdown or crash, the independent reader checks
-//! the durable data. At the end, all events are read back and compared with the model. The same input gives the same
-//! run.
+//! A script boots one store repeatedly on a simulated disk. After each shutdown or crash, the simulator's own log
+//! parser checks the durable data. At the end, all events are read back and compared with the reference model. The same
+//! input always gives the same execution.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -28,11 +28,12 @@ use crate::script::{Crash, End, Loss, LossKind, Point, Reopen, Scan, Script, Sha
 
 /// The data directory on the simulated machine.
 const DIR: &str = "/data";
-/// The maximum number of files corrupted between two boots. The excess is ignored.
+/// The maximum number of files to corrupt between two boots. Further corruptions in a fuzz script are ignored.
 const MAX_LOSSES: usize = 8;
 /// The sector size, which is the unit of a lost write.
 const SECTOR_BYTES: u64 = 512;
-/// The maximum number of boots for the final verification of all events, which a pending injected crash can interrupt.
+/// The maximum number of attempts at the final verification of all events. Retries are needed because a crash that the
+/// script scheduled earlier can interrupt the verification.
 const LAST_LIVES: u32 = 3;
 
 /// Decodes the input as a script and runs it.
@@ -46,7 +47,8 @@ pub fn disk_ops(bytes: &[u8]) {
     }
 }
 
-/// Runs a script to its end. Returns the simulated machine, which holds the trace and the coverage marks.
+/// Runs a fuzz script to its end. Returns the simulated machine, which has recorded the trace and the code paths
+/// reached.
 fn play(script: &Script) -> SimHost {
     let spec = spec(script);
     run_with(spec.seed, spec.machine.clone(), |host| async move {
@@ -277,8 +279,8 @@ fn spec(script: &Script) -> DiskSpec {
             capacity_bytes: 1 << 30,
             survival: Survival::Drawn,
             sectors: SectorWrites::Atomic,
-            // Without a cache, each append reads from every segment. With disk latency, 64 such appends would exceed
-            // the client timeout.
+            // Disable disk latency if the cache is tiny. Each append then reads from every segment, so with latency, 64
+            // appends would exceed the client timeout.
             latency: machine.latency.filter(|_| !is_cache_tiny),
             ..machine
         },

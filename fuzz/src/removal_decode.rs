@@ -1,6 +1,8 @@
-//! Fuzzes removal notes, the files `redaction` and `removals`, and the `.seq` files of a backup.
+//! Fuzzes the decoders for removal notes (internal log records), the files `redaction` and `removals`, and the `.seq`
+//! files of a backup.
 
-/// Decodes the input, with a valid checksum, as a removal note and as a `redaction`, `removals` and `.seq` file.
+/// Adds a valid checksum to the input, and decodes it as a removal log record and as a `redaction`, `removals` and
+/// `.seq` file.
 ///
 /// # Panics
 ///

@@ -17,8 +17,8 @@ pub(crate) struct Script {
 }
 
 impl<'a> Arbitrary<'a> for Script {
-    /// Decodes steps until the input runs out. The derived implementation would stop with a probability of one half
-    /// before each step.
+    /// Decodes steps until the input runs out. A derived `Arbitrary` would produce very short scripts, because it has a
+    /// 50 % chance of stopping before each step.
     fn arbitrary(bytes: &mut Unstructured<'a>) -> arbitrary::Result<Self> {
         let (seed, shape, mut steps) = (bytes.arbitrary()?, bytes.arbitrary()?, Vec::new());
         while !bytes.is_empty() && steps.len() < MAX_STEPS {

@@ -81,9 +81,9 @@ fn unpack(mut packed: &[u8]) -> Vec<u8> {
     file
 }
 
-/// Corrupts one page per eight bytes of `damage`, which give the page, the kind of corruption, the offset and up to 32
-/// bits to flip. Each page is corrupted only once: its checksum always detects one such burst, but several could cancel
-/// out.
+/// Corrupts pages of `file`. Each eight bytes of `damage` select a page, a kind of corruption, an offset and up to 32
+/// adjacent bits to flip. A page is corrupted at most once, because its checksum always detects one 32-bit burst error
+/// but might miss several.
 fn do_damage(file: &mut Vec<u8>, damage: &[u8]) {
     let original = file.clone();
     let pages = file.len() / PAGE_LEN;

@@ -7,7 +7,7 @@ use std::path::Path;
 use sierradb_io::sim::run;
 use sierradb_server::codecs::check_user_notes;
 
-/// The maximum number of notes per input.
+/// The maximum number of internal log records (notes) parsed from one fuzz input.
 const MAX_NOTES: usize = 16;
 
 /// Writes the input to the log as internal user records (notes), and loads the users from these records.

@@ -7,11 +7,12 @@ use sierradb_io::sim::search_size;
 
 /// The number of mutated inputs per fuzz target in a long test run. An ordinary test run uses a tenth as many.
 const DERIVED_INPUTS: usize = 2000;
-/// Replaces `DERIVED_INPUTS` for the targets in `RUNS`, where each input is a whole simulation.
+/// The number of mutated inputs for the fuzz targets in `RUNS`. It is lower than `DERIVED_INPUTS`, because each input
+/// runs a whole simulation.
 const DERIVED_RUNS: usize = 300;
 const RUNS: [&str; 3] = ["bundle_load", "disk_ops", "repro_load"];
 
-/// The files of a corpus, sorted by name so that derived inputs are the same everywhere.
+/// Returns the contents of a corpus's files, sorted by file name so that mutated inputs are the same on every machine.
 #[expect(clippy::disallowed_methods, reason = "the corpus is a directory of this crate")]
 fn corpus(name: &str) -> Vec<Vec<u8>> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus").join(name);

@@ -12,8 +12,8 @@ use crate::Fut;
 /// Future of a disk operation.
 pub type DiskFut<'a, T> = Fut<'a, Result<T, DiskError>>;
 
-/// The callbacks of a combined write and sync, which may run on another thread. They must not wait for the disk or for
-/// another task. The value is dropped before the write's future completes.
+/// The callbacks of a combined write and sync. They may run on another thread, and must not wait for the disk or for
+/// another task. The implementing value is dropped before the write's future completes.
 pub trait DurableWrite: Send {
     /// Produces the buffers to write. Called once, before anything is written.
     fn make(&mut self) -> Vec<Bytes>;
@@ -65,7 +65,7 @@ pub trait Disk: Send + Sync {
     /// Removes a file, or an empty directory. Open handles stay usable.
     fn remove<'a>(&'a self, path: &'a Path) -> DiskFut<'a, ()>;
 
-    /// Free and total bytes of the file system that holds `path`.
+    /// Returns the free and total bytes of the file system that contains `path`.
     fn space<'a>(&'a self, path: &'a Path) -> DiskFut<'a, Space>;
 
     /// Takes an exclusive lock on the file at `path`, which is created if it is missing. Fails with `Locked` if the
@@ -123,8 +123,8 @@ pub trait File: Send + Sync {
     fn sync_data(&self) -> DiskFut<'_, ()>;
 
     /// Starts a [`File::write_all_at`] followed by a [`File::sync_data`], so that the caller can do other work before
-    /// awaiting them. They may start at this call or at the first poll. If the future is dropped early, any part of
-    /// them may still run, but it finishes before a [`DirLock`] of this disk is released.
+    /// awaiting the result. The I/O may start at this call or at the first poll. If the future is dropped early, some
+    /// or all of the I/O may still happen, but never after a [`DirLock`] of this disk is released.
     fn begin_durable_write(&self, write: Box<dyn DurableWrite>, offset: u64) -> DiskFut<'_, ()> {
         Box::pin(async move {
             let mut write = write;
@@ -141,7 +141,7 @@ pub trait File: Send + Sync {
     /// Makes `len` bytes at `offset` read as zeros; extends the file if the range ends beyond it.
     fn zero_range(&self, offset: u64, len: u64) -> DiskFut<'_, ()>;
 
-    /// Length in bytes.
+    /// Returns the file's length in bytes.
     fn len(&self) -> DiskFut<'_, u64>;
 
     /// Truncates the file to `len` bytes, or extends it with zeros.
@@ -151,7 +151,7 @@ pub trait File: Send + Sync {
 /// How a file is opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OpenOptions {
-    /// Whether the file is opened, created, or either.
+    /// Whether the file must already exist, must be new, or is created if it is missing.
     pub mode: OpenMode,
     /// Whether writes are allowed.
     pub write: bool,

@@ -104,7 +104,7 @@ impl Io {
         }
     }
 
-    /// Coverage mark: tells the simulation that a rare branch was reached.
+    /// Reports to the simulator that the rarely executed branch `site` was reached. Does nothing in production.
     pub fn mark(&self, site: Site) {
         if let Some(probe) = &self.probe {
             probe.mark(site);

@@ -14,8 +14,8 @@ pub const SYNC_QUEUE: usize = 64;
 /// The number of threads for background durable writes, which limits how many of them sync concurrently.
 pub const SYNC_THREADS: usize = 8;
 
-/// How long dropping a directory lock waits for abandoned in-flight writes. After that, the drop returns and the lock
-/// is released when they finish.
+/// How long dropping a directory lock waits for in-flight writes whose futures were dropped. After this timeout, `drop`
+/// returns, and the lock is released once those writes finish.
 pub const LOCK_RELEASE_WAIT: Duration = Duration::from_secs(1);
 
 /// How long the logger waits when its output is blocked. After this timeout, log lines are dropped without waiting
@@ -25,7 +25,8 @@ pub const LOG_PATIENCE: Duration = Duration::from_millis(100);
 /// The largest write that a pipe accepts atomically (`PIPE_BUF`).
 pub const LOG_PIECE_BYTES: usize = 4_096;
 
-/// Connections the kernel holds for a listener that has not yet accepted them; more are refused or retried.
+/// The maximum number of connections that the kernel queues until the listener accepts them. Further connection
+/// attempts are refused or retried.
 pub const LISTEN_BACKLOG: u32 = 1_024;
 
 /// The idle time after which a socket sends TCP keepalive probes.

@@ -39,14 +39,14 @@ pub enum LinkEvent {
     Down {
         /// The peer that disconnected.
         peer: NodeId,
-        /// The epoch that ended.
+        /// The epoch (id) of the connection that closed.
         epoch: LinkEpoch,
     },
     /// A frame has arrived.
     Frame {
         /// The sender.
         peer: NodeId,
-        /// The epoch in which the frame was sent.
+        /// The epoch (id) of the connection on which the frame was sent.
         epoch: LinkEpoch,
         /// The traffic class.
         class: Class,
@@ -117,7 +117,7 @@ pub trait ClusterLink: Send + Sync {
         None
     }
 
-    /// Returns the credential that the peer authenticated with in this epoch.
+    /// Returns the credential that the peer authenticated with on the connection identified by `epoch`.
     fn proof_of(&self, _peer: NodeId, _epoch: LinkEpoch) -> Proof {
         Proof::Nothing
     }
@@ -126,10 +126,11 @@ pub trait ClusterLink: Send + Sync {
     /// waiting process do not replace the connections of the current holder of the id.
     fn set_waiting(&self, _is_waiting: bool) {}
 
-    /// Marks the peer process connected in this epoch as trusted. While that process is alive, any other process that
+    /// Marks the peer process on the connection `epoch` as trusted. While that process is alive, any other process that
     /// claims the same node id is denied a link and is sent the messages in `for_rivals` as [`Class::Rpc`] frames.
     fn accept_peer(&self, _peer: NodeId, _epoch: LinkEpoch, _for_rivals: Vec<Bytes>) {}
 
-    /// Marks the peer of this epoch as refused, so that another process with the same node id may take over the link.
+    /// Marks the peer process on the connection `epoch` as refused, so that another process with the same node id may
+    /// take over the link.
     fn refuse_peer(&self, _peer: NodeId, _epoch: LinkEpoch) {}
 }

@@ -1,15 +1,16 @@
-//! Random numbers in independent keyed streams, so that adding or removing a draw in one stream affects no other.
+//! Independent random number generators, selected by component and key. Using one generator more or less often does not
+//! change the output of any other.
 
 use rand_core::{Rng, SeedableRng};
 use rand_xoshiro::Xoshiro256PlusPlus;
 
-/// A source of random number streams and of secret bytes.
+/// A source of random number generators and of secret bytes.
 ///
 /// # Contract
-/// The same root seed, component and key give the same sequence, regardless of other draws. On a real machine, each
-/// process has a random root seed. Secrets and unguessable ids must come from `fill_secret`.
+/// The same root seed, component and key give the same sequence, regardless of how other generators are used. On a real
+/// machine, each process has a random root seed. Secrets and unguessable ids must come from `fill_secret`.
 pub trait Entropy: Send + Sync {
-    /// Returns the generator for `component` and `key`. Use a separate stream for each purpose.
+    /// Returns the random number generator for `component` and `key`. Use a separate generator for each purpose.
     fn stream(&self, component: &'static str, key: u64) -> Prng;
 
     /// Fills `buf` with unpredictable bytes, for ids and keys. In production, they come from the operating system.

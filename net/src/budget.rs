@@ -27,9 +27,9 @@ struct Lines {
     max_bytes: usize,
     /// The half of the budget from which `try_take` reserves memory without waiting.
     open: Line,
-    /// The FIFO pool for leases of at most [`limits::SMALL_OUTPUT_BYTES`].
+    /// The pool from which `take` serves reservations of at most [`limits::SMALL_OUTPUT_BYTES`], in FIFO order.
     small: Line,
-    /// The FIFO pool for larger leases.
+    /// The pool from which `take` serves reservations above `limits::SMALL_OUTPUT_BYTES`, in FIFO order.
     large: Line,
     waiting: WaitCount,
 }
@@ -71,7 +71,7 @@ pub struct OutputLease {
 }
 
 impl OutputLease {
-    /// Returns the size of the lease.
+    /// Returns the number of bytes that this lease reserves.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
@@ -170,7 +170,8 @@ impl Drop for Waiting<'_> {
     }
 }
 
-/// The number of reply bytes that one connection may buffer, and the leases that cover them.
+/// The number of reply bytes that one connection may buffer, and the reservations in the shared output budget that
+/// account for those bytes.
 #[derive(Debug)]
 pub(crate) struct Allowance {
     budget: OutputBudget,
@@ -206,7 +207,7 @@ impl Allowance {
         self.leases.push(lease);
     }
 
-    /// Releases the leases that are not needed to cover `len` bytes.
+    /// Releases the memory reservations that a reply buffer of `len` bytes does not need.
     #[inline]
     pub(crate) fn shrink_to(&mut self, len: usize) {
         while let Some(last) = self.leases.pop_if(|last| self.bytes - last.bytes >= len) {
@@ -236,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn try_take_can_use_only_half_of_the_budget_and_take_can_use_the_rest() {
+    fn half_of_the_output_budget_is_available_only_to_reservations_that_can_wait() {
         let budget = budget(64 << 20);
         let open = budget.try_take(32 << 20).unwrap();
         assert!(budget.try_take(1).is_none() && budget.is_short());
@@ -263,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn leases_larger_than_the_budget_are_granted_one_at_a_time() {
+    fn memory_reservations_larger_than_the_budget_are_granted_one_at_a_time() {
         let budget = budget(1 << 20);
         let first = now(pin!(budget.take(16 << 20))).unwrap();
         let mut second = Box::pin(budget.take(16 << 20));

@@ -1,11 +1,12 @@
 //! One client connection: moves bytes between the socket, the [`Decoder`] and the [`Outgoing`] buffer.
 //!
-//! A [`turn`](Connection::turn) writes pending output in as few system calls as the socket allows, and then reads. The
-//! size of a read adapts to the traffic. This module does not interpret requests.
+//! Each call of [`Connection::turn`] writes pending output in as few system calls as the socket allows, and then reads.
+//! The size of a read adapts to the traffic. This module does not interpret requests.
 //!
 //! # Invariants
 //!
-//! - A turn is cancel-safe, so the connection's task can wait for the socket and for finished requests at the same time.
+//! - `turn` is cancel-safe, so the connection's task can wait for the socket and for finished requests at the same
+//!   time.
 //! - Backpressure: nothing is read while unsent replies exceed their budget.
 //! - A connection yields to other tasks after it has written [`WRITE_TURN_BYTES`](limits::WRITE_TURN_BYTES).
 
@@ -60,7 +61,7 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// A connection that takes requests of up to `max_request_bytes`.
+    /// Wraps `stream` in a connection that accepts requests of up to `max_request_bytes`.
     pub fn new(stream: Box<dyn Stream>, max_request_bytes: usize) -> Self {
         Self {
             stream,
@@ -122,13 +123,13 @@ impl Connection {
         !self.is_unflushed
     }
 
-    /// Writes pending output, including new pushes, and reads input until an event of [`Turn`] occurs. With
-    /// [`Reading::Off`] and no pending replies it never returns, so the caller must also wait for something else.
+    /// Writes pending replies and push messages and reads input, until one of the outcomes in [`Turn`] occurs. With
+    /// [`Reading::Off`] and no pending replies it never returns, so the caller must also wait for another future.
     ///
     /// Cancel-safe: dropping the future loses no data.
     ///
     /// # Errors
-    /// Fails if the socket does. The connection is then unusable.
+    /// Fails on a socket error. The connection is then unusable.
     pub async fn turn(&mut self, reading: Reading) -> io::Result<Turn> {
         poll_fn(|context| self.poll_turn(context, reading)).await
     }
@@ -161,7 +162,8 @@ impl Connection {
         let had_replies = self.outgoing.unsent_reply_bytes() > 0;
         self.poll_write(context)?;
         if reading == Reading::On {
-            // If the replies are over budget, the write above has already registered the waker.
+            // Do not read while unsent replies exceed their budget. Returning `Pending` is safe, because the write
+            // above has registered the waker.
             return if self.outgoing.is_over_budget() {
                 Poll::Pending
             } else {

@@ -15,19 +15,22 @@ pub const BEFORE_AUTH_MAX_ARGS: usize = 10;
 /// Maximum length of an argument before authentication. A longer one is a protocol error.
 pub const BEFORE_AUTH_MAX_ARG_BYTES: usize = 16 << 10;
 
-/// Capacity for argument positions that the decoder keeps between requests. A larger allocation is freed.
+/// The number of argument positions for which the decoder keeps memory between requests. If a request needed more, that
+/// allocation is freed afterwards.
 pub const KEPT_SPANS: usize = 1_024;
 
 /// A connection stops reading requests while its unsent replies exceed this many bytes.
 pub const REPLY_BUDGET_BYTES: usize = 8 << 20;
 
-/// Maximum size of a connection's queued pushes before its subscriptions wait. A single push may be larger.
+/// Maximum total size of a connection's queued push messages. At this limit, its subscriptions wait. One oversized
+/// message is still accepted if the queue is empty.
 pub const PUSH_BUDGET_BYTES: usize = 8 << 20;
 
-/// Overhead that is charged for each queued push, in addition to its length.
+/// The bytes added to each queued push message's length when it is counted against `PUSH_BUDGET_BYTES`.
 pub const PUSH_OVERHEAD_BYTES: usize = 64;
 
-/// Output that each connection may hold outside the shared budget: replies, pushes and the events read for them.
+/// The bytes that each connection may buffer without reserving them from the shared output budget. This covers replies,
+/// push messages and the events read to build them.
 pub const OWN_OUTPUT_BYTES: usize = 4 << 10;
 
 /// Memory for the output of all connections unless configured otherwise.
@@ -36,13 +39,13 @@ pub const OUTPUT_BUDGET_BYTES: usize = 128 << 20;
 /// Reservations of output memory up to this size wait in their own queue, separately from larger reservations.
 pub const SMALL_OUTPUT_BYTES: usize = 1 << 20;
 
-/// When a connection has filled its reserved reply memory, it reserves this many times that amount in addition.
+/// A connection that has filled its `n` bytes of reserved reply memory reserves another `OUTPUT_GROWTH * n` bytes.
 pub const OUTPUT_GROWTH: usize = 3;
 
 /// A connection's queued push messages may use at most `1 / OUTPUT_QUEUE_PART` of the free output memory.
 pub const OUTPUT_QUEUE_PART: usize = 16;
 
-/// When less than 1/N of the output memory is free, subscriptions read smaller batches.
+/// Subscriptions read smaller batches when less than `1 / OUTPUT_SHORT_PART` of the output memory is free.
 pub const OUTPUT_SHORT_PART: usize = 8;
 
 /// Maximum number of slices in one vectored write.
@@ -78,10 +81,10 @@ pub const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Largest frame between nodes: the largest transaction plus message overhead.
 pub const MAX_LINK_FRAME_BYTES: usize = 80 << 20;
 
-/// Maximum number of queued frames per peer and class.
+/// Maximum number of outgoing frames queued per peer and traffic class.
 pub const LINK_QUEUE_FRAMES: usize = 1_024;
 
-/// Maximum number of queued bytes per peer and class. The last frame may exceed it.
+/// Maximum number of outgoing bytes queued per peer and traffic class. The queue may overshoot this limit by one frame.
 pub const LINK_QUEUE_BYTES: usize = 128 << 20;
 
 /// Maximum number of received frames, from all peers, that wait to be consumed. At the limit, reading pauses.
@@ -90,10 +93,12 @@ pub const LINK_EVENTS: usize = 4_096;
 /// Size of the buffers that are allocated for reads from a peer.
 pub const LINK_READ_BYTES: usize = 64 << 10;
 
-/// Largest frame size that a peer's read buffer adapts to. The buffer is sized for one whole frame plus 25 %.
+/// Upper bound on the frame size used to size the read buffer of a peer connection. The buffer is allocated 25 % larger
+/// than recently received frames.
 pub const LINK_READ_MAX_BYTES: usize = 512 << 10;
 
-/// A frame smaller than 1/N of its read buffer is copied into its own allocation.
+/// A received frame smaller than `1 / LINK_PIECE_PART` of the read buffer is copied out, so that it does not keep the
+/// whole buffer allocated.
 pub const LINK_PIECE_PART: usize = 16;
 
 /// A new read buffer is allocated when the current one has less spare capacity than this.
@@ -114,7 +119,7 @@ pub const LINK_PING_INTERVAL: Duration = Duration::from_millis(500);
 /// A link is considered dead after this long without incoming data.
 pub const LINK_SILENCE: Duration = Duration::from_secs(3);
 
-/// Timeout for connecting to a peer, and separately for its greeting.
+/// Timeout for connecting to a peer. The same timeout then applies again to receiving the peer's greeting.
 pub const LINK_DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Initial delay before redialing a peer. It doubles with each failure.
@@ -126,13 +131,15 @@ pub const LINK_RETRY_MAX: Duration = Duration::from_secs(1);
 /// Interval between checks of whether a peer is still connected.
 pub const LINK_WATCH_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Failed attempts after which a discovered address is dropped until it is discovered again.
+/// The number of failed connection attempts after which a node stops dialing a discovered address. Dialing resumes if
+/// the address is discovered again.
 pub const LINK_SHORT_PATIENCE: u32 = 10;
 
 /// Maximum number of node addresses from mDNS that are accepted at a time.
 pub const LINK_FOUND: usize = 64;
 
-/// After this long without a discovery, all discovered addresses are retried, because mDNS reports each only once.
+/// If mDNS discovers no node for this long, all previously discovered addresses are dialed again. This is needed
+/// because mDNS reports each address only once.
 pub const LINK_FOUND_AGAIN: Duration = Duration::from_secs(10);
 
 /// Interval between DNS lookups of a seed's host name.
@@ -151,8 +158,8 @@ pub const LINK_RIVALS: usize = 64;
 /// Maximum number of rejected peer processes that a node remembers. The oldest entry is evicted first.
 pub const LINK_REFUSED: usize = 64;
 
-/// How long a node with a new data directory listens for members of an existing cluster. A member redials within
-/// [`LINK_DIAL_TIMEOUT`] plus [`LINK_RETRY_MAX`], and the rest is a margin.
+/// How long a node with a new data directory waits to be dialed by a member of an existing cluster. This is the longest
+/// time that a member needs to redial ([`LINK_DIAL_TIMEOUT`] plus [`LINK_RETRY_MAX`]), plus a safety margin.
 pub const LINK_CALL_WAIT: Duration = Duration::from_secs(4);
 
 /// The least time between two warnings about the same problem with links.

@@ -59,7 +59,7 @@ impl Drop for ClientPlace {
 }
 
 impl Acceptor {
-    /// Serves at most `max_clients` at a time from `listener`.
+    /// Creates an acceptor that allows at most `max_clients` concurrent clients on `listener`.
     pub fn new(io: Io, listener: Box<dyn Listener>, max_clients: u32) -> Self {
         let places = usize::try_from(max_clients).unwrap_or(usize::MAX);
         let counts = ClientCounts {

@@ -49,11 +49,11 @@ pub struct Outgoing {
 struct Shared {
     /// The remaining capacity of the push queue, with one permit per byte.
     budget: Semaphore,
-    /// Bytes charged to pushes that are queued and not yet written.
+    /// The total size of the queued, unwritten push messages, including their per-message overhead.
     queued: AtomicUsize,
     /// Notified when `queued` reaches zero, and when a sender or the connection closes.
     drained: Notify,
-    /// Whether a frame was sent since the last `collect`. Set under the lock of `waiting`.
+    /// Whether a subscription has queued a frame since the last `collect`. Set while the `waiting` mutex is locked.
     has_news: AtomicBool,
     /// Whether a subscription was closed, so that its frames must be discarded.
     has_closed: AtomicBool,
@@ -71,7 +71,7 @@ struct Waiting {
 struct Frame {
     bytes: Bytes,
     charge: u32,
-    /// The memory lease that this frame shares with the rest of its batch.
+    /// The reservation of output memory that this frame shares with the other frames in its batch.
     _lease: Option<Arc<OutputLease>>,
     origin: Arc<Origin>,
 }
@@ -81,7 +81,7 @@ struct Frame {
 struct Origin {
     /// Set when the subscription closes.
     is_void: AtomicBool,
-    /// Frames that are queued and not completely written. Only metrics read it.
+    /// The number of this subscription's frames that are queued but not fully written. Used only for metrics.
     unwritten: AtomicUsize,
 }
 
@@ -134,8 +134,8 @@ impl Outgoing {
         self.replies.len()
     }
 
-    /// Whether reading requests should pause, because unsent replies have reached the connection's limit or no more
-    /// memory can be leased.
+    /// Returns whether the connection should stop reading requests, because its unsent replies have reached the
+    /// per-connection limit or exhausted the shared output budget.
     pub fn is_over_budget(&mut self) -> bool {
         !self.allowance.covers(self.replies.len())
     }
@@ -146,7 +146,8 @@ impl Outgoing {
         PushSender { shared, origin: Arc::default(), leaves_no_waker }
     }
 
-    /// Returns the bytes of the push budget in use, including the shared queue and per-push overhead.
+    /// Returns the total size of this connection's unwritten push messages, including per-message overhead and messages
+    /// that `collect` has not picked up yet.
     pub fn waiting_push_bytes(&self) -> usize {
         self.shared.queued.load(Ordering::Acquire)
     }
@@ -265,7 +266,7 @@ impl<'a> Replies<'a> {
         &mut self.encoder
     }
 
-    /// Keeps the memory lease of the reply that was just encoded until the reply has been sent.
+    /// Keeps `lease`, the memory reservation for the reply that was just encoded, until that reply has been sent.
     pub fn hold(&mut self, lease: OutputLease) {
         self.allowance.add(lease);
     }
@@ -319,12 +320,12 @@ pub struct PushSender {
 }
 
 impl PushSender {
-    /// Bytes of the push budget in use by all subscriptions of the connection.
+    /// Returns the total size of the push messages queued by all subscriptions of the connection.
     pub fn waiting_bytes(&self) -> usize {
         self.shared.queued.load(Ordering::Acquire)
     }
 
-    /// The number of this subscription's frames that the socket has not taken yet.
+    /// Returns the number of this subscription's frames that are not yet fully written to the socket.
     pub fn unwritten_frames(&self) -> usize {
         self.origin.unwritten.load(Ordering::Relaxed)
     }
@@ -354,8 +355,9 @@ impl PushSender {
         }
     }
 
-    /// Queues one complete frame, waiting in FIFO order for the push budget. `lease` covers the frame's memory and may
-    /// be shared with other frames. Without one, the frame uses the connection's own small allowance.
+    /// Queues one complete frame, waiting in FIFO order for room in the connection's push queue. `lease` reserves the
+    /// frame's memory and may be shared with other frames. If it is `None`, the frame uses the small amount of memory
+    /// that each connection gets without a reservation.
     ///
     /// Cancel-safe: if the future is dropped while it waits, the frame is not sent.
     ///
@@ -371,7 +373,7 @@ impl PushSender {
     ) -> Result<(), PushClosed> {
         assert!(!frame.is_empty(), "a frame has a first byte");
         let counted = frame.len().saturating_add(limits::PUSH_OVERHEAD_BYTES);
-        // An oversized push is charged the whole budget, so that it can still be queued.
+        // Cap the counted size at the queue's capacity, so that a larger push message can still be queued.
         let charge = u32::try_from(counted.min(limits::PUSH_BUDGET_BYTES)).unwrap_or(u32::MAX);
         let places = self.shared.budget.acquire_many(charge).await;
         let places = places.map_err(|_closed| PushClosed)?;
@@ -392,8 +394,8 @@ impl PushSender {
         Ok(())
     }
 
-    /// Closes the sender. Its queued frames are discarded, except for a partly written frame, and later sends fail. The
-    /// client receives no frame from this sender after any reply that is encoded after this call.
+    /// Closes the sender. Its queued frames are discarded, except for a partly written frame, and later sends fail. If
+    /// a reply is encoded after this call, no frame from this sender follows that reply.
     pub fn close(&self) {
         let mut waiting = self.shared.waiting();
         self.origin.is_void.store(true, Ordering::Release);

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The suffix of the listing line for a trait item that has no default.
 pub(super) const REQUIRED: &str = " is required";
 
-/// The compiler implements these traits, and programs cannot name them.
+/// Compiler-implemented traits that programs cannot name, and that the API listing therefore omits.
 const UNSTABLE_TRAITS: [&str; 4] = ["Freeze", "StructuralPartialEq", "TrivialClone", "UnsafeUnpin"];
 
 /// Identifies an API item by the index of its crate in `Lister::crates` and its rustdoc id within that crate.
@@ -19,7 +19,7 @@ type Key = (usize, u64);
 
 struct Lister<'a> {
     crates: &'a [Value],
-    /// The items of all crates, by the path and the kind of their definition.
+    /// The items of all crates, keyed by the path where the item is defined and by the item's kind.
     defined: BTreeMap<(Vec<&'a str>, &'a str), Key>,
     /// The public paths of each item in the crate that defines it.
     paths: BTreeMap<Key, Vec<String>>,
@@ -28,7 +28,8 @@ struct Lister<'a> {
     lines: BTreeSet<String>,
 }
 
-/// Lists all public items of the first `promised` crates, and the items of the remaining crates that they expose.
+/// Lists all public items of the first `promised` crates, plus each item of the remaining crates that is reachable from
+/// those public items.
 pub(super) fn list(crates: &[Value], promised: usize) -> BTreeSet<String> {
     let (defined, paths) = (BTreeMap::new(), BTreeMap::new());
     let mut lister = Lister { crates, defined, paths, reached: Vec::new(), lines: BTreeSet::new() };
@@ -174,7 +175,7 @@ impl<'a> Lister<'a> {
             _ => (each(content, "fields"), ["{ ", " }"]),
         };
         let mut names = Vec::new();
-        // A private field of a tuple has the id null.
+        // In rustdoc's JSON, a private tuple field has a null id.
         for id in ids.iter().filter(|id| !id.is_null()) {
             let field = self.item(home, id);
             names.push(text(field, "name"));

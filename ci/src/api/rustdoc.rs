@@ -35,7 +35,7 @@ impl Library {
     fn from_message(message: &Value) -> Option<Self> {
         let text = |pointer| Some(message.pointer(pointer)?.as_str()?.to_owned());
         let (kind, file) = (text("/target/kind/0")?, text("/filenames/0")?);
-        // A library that build scripts use is built a second time, as an rlib.
+        // A library that build scripts use is also built as an rlib. Skip that copy and keep only the `.rmeta` file.
         let is_checked = kind.ends_with("lib") && file.ends_with(".rmeta");
         let is_test = message.pointer("/profile/test")?.as_bool()?;
         ((is_checked || kind == "proc-macro") && !is_test).then_some(Self {

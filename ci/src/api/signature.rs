@@ -17,7 +17,7 @@ pub(super) struct Printer<'a> {
     pub(super) mentioned: Vec<&'a Value>,
 }
 
-/// A field of an object; null if it is missing.
+/// Returns the field `name` of a JSON object, or null if the field is missing.
 pub(super) fn get<'a>(value: &'a Value, name: &str) -> &'a Value {
     value.get(name).unwrap_or(&Value::Null)
 }
@@ -170,7 +170,7 @@ impl<'a> Printer<'a> {
         if bounds.is_empty() { String::new() } else { format!(": {}", self.bounds(bounds)) }
     }
 
-    /// The generic parameters of an item. Its `where` clause is printed as further parameters.
+    /// Prints the generic parameters of an item, followed by its `where` predicates inside the same angle brackets.
     pub(super) fn generics(&mut self, item: &'a Value) -> String {
         let (generics, mut parts) = (get(item, "generics"), Vec::new());
         for parameter in each(generics, "params") {

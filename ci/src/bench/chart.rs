@@ -27,7 +27,7 @@ const PANELS: [Panel; 2] = [
     },
 ];
 
-/// A column of bars.
+/// One column of the chart, which shows one metric with a bar for each benchmark.
 struct Panel {
     left: f64,
     title: &'static str,

@@ -1,5 +1,5 @@
-//! `cargo ci bench --cluster`: compares a fully replicated three-node cluster with a single node. Both sides share the
-//! cores and the disk of this machine, so the ratio is below what three machines reach.
+//! `cargo ci bench --cluster`: compares a fully replicated three-node cluster with a single node. All nodes share this
+//! machine's cores and disk, so the cluster is slower here than it would be on three machines.
 
 use super::load::{self, Load, Measured, Until};
 use super::process::{Process, rest};
@@ -21,8 +21,8 @@ const LATENCY_ROUNDS: usize = 3;
 const IDLE: Duration = Duration::from_secs(10);
 /// The minimum ratio of cluster throughput to single-node throughput, with many clients.
 const RATE_FLOOR: f64 = 0.35;
-/// The default number of throughput rounds. Background load makes rounds differ by a third, so a median of three can
-/// still be off by 10 %.
+/// The default number of throughput measurements. Three would be too few: background load makes measurements differ by
+/// a third, so their median could still be off by 10 %.
 const RATE_ROUNDS: usize = 9;
 /// With one client, the cluster's append latency may be twice that of a single node, plus this margin.
 const LATENCY_MORE: Duration = Duration::from_millis(1);
@@ -36,8 +36,8 @@ struct Compared {
 }
 
 impl Compared {
-    /// Returns the minimum, median and maximum per-round ratio of cluster to single-node throughput. The two
-    /// measurements of a round see about the same background load.
+    /// Returns the minimum, median and maximum ratio of cluster to single-node throughput. Each ratio compares two
+    /// back-to-back measurements, because they ran under about the same background load.
     fn ratios(&self) -> [f64; 3] {
         let rounds = self.alone.iter().zip(&self.cluster);
         let ratios = rounds.map(|(alone, cluster)| cluster.rate() / alone.rate().max(1e-9));

@@ -26,13 +26,13 @@ const SAMPLE_STEP: u64 = 100;
 /// With segments of this size, most events are in sealed segments, whose indexes are on the disk as in a large database.
 const SEGMENT_BYTES: u64 = 16 * 1024 * 1024;
 
-/// The program that serves a database.
+/// The server program to benchmark.
 enum Engine {
     SierraDb(Side),
     Postgres(PathBuf),
 }
 
-/// The data directory of one server for one benchmark row. The server runs only while it is filled or measured.
+/// The data directory of one server for one benchmark. The server runs only while it is being filled or measured.
 struct Database<'a> {
     engine: &'a Engine,
     dir: PathBuf,
@@ -44,7 +44,7 @@ struct Database<'a> {
 /// Runs each selected cold-cache benchmark on new databases that are filled with the same number of events.
 pub(super) fn measure(bench: &Bench<'_>, results: &mut Results) -> Result<(), Failure> {
     let engines = engines(bench)?;
-    // A scrub would read the files back into the page cache.
+    // Disable scrubbing, which would read the files back into the page cache.
     let scrub = Setting::new("scrub.interval_hours", 0);
     let settings = &bench.settings([Setting::new("segment.size_bytes", SEGMENT_BYTES), scrub]);
     for row in bench.options.rows(Group::Cold) {
@@ -144,7 +144,7 @@ fn evict(dir: &Path) -> std::io::Result<()> {
             evict(&entry.path())?;
         } else if kind.is_file() {
             let file = File::open(entry.path())?;
-            // Dirty pages would stay in the cache.
+            // Sync first, because the kernel does not evict dirty pages.
             file.sync_data()?;
             fadvise(&file, 0, None, Advice::DontNeed)?;
         }

@@ -71,7 +71,7 @@ enum Running {
 struct Registrations {
     bytes: Vec<u8>,
     gap_offsets: Vec<usize>,
-    /// The number of requests so far, in all rounds.
+    /// The number of requests generated so far, across all measurements.
     count: u64,
 }
 

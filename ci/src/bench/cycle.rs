@@ -1,8 +1,10 @@
-//! The command cycle of an event-sourced application: load a stream, then append to it with an expected version.
+//! Benchmarks the command cycle of an event-sourced application: load a stream, then append to it with an expected
+//! version.
 //!
-//! Streams are chosen from a Zipf distribution. A client that draws a stream which another client is using draws again,
-//! as if the application handled the commands of one stream in order. So no append conflicts, every server does the same
-//! work, and any error fails the run. The few most popular streams get a smaller share than the distribution gives them.
+//! Streams are chosen at random from a Zipf distribution. If another client is using the chosen stream, the client
+//! picks again, as if the application handled the commands of one stream in order. As a result appends never conflict,
+//! every server does the same work, and any error fails the benchmark. Picking again also gives the few most popular
+//! streams a smaller share than the distribution would.
 
 use super::load::Source;
 use super::request::{Kind, Question, Template, encode};
@@ -11,7 +13,7 @@ use super::streams::{NAME_LEN, mix, name, template};
 
 const ZIPF_EXPONENT: f64 = 0.99;
 
-/// Generates the load and append requests for one server, and tracks stream versions across rounds.
+/// Generates the read and append requests for one server, and tracks stream versions across measurements.
 pub(super) struct Cycles {
     kind: Kind,
     load: Template<NAME_LEN>,

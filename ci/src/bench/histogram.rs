@@ -4,7 +4,7 @@ use std::time::Duration;
 
 const SUB_BITS: u32 = 5;
 const SUBS: u64 = 1 << SUB_BITS;
-/// Enough for durations up to 2^63 ns.
+/// The number of histogram buckets, which covers durations up to 2^63 ns.
 const BUCKETS: usize = 60 * (1 << SUB_BITS);
 
 /// A histogram of durations with logarithmic buckets.

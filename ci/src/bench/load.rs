@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 const READ_BYTES: usize = 256 * 1024;
 /// The maximum number of readiness events per poll.
 const EVENTS_MAX: usize = 1_024;
-/// The run fails if the server sends nothing for this long.
+/// The load generator fails if the server sends nothing for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 
 /// The concurrency and duration of a load generator run.
@@ -63,7 +63,7 @@ pub(crate) trait Source {
     fn hear(&mut self, _bytes: &[u8]) {}
 }
 
-/// The reply counts and latencies measured during a load.
+/// The reply counts and latencies that the load generator measured.
 pub(crate) struct Measured {
     pub(crate) replies: u64,
     /// The total number of replies, including replies received before or after the measured period.
@@ -73,7 +73,7 @@ pub(crate) struct Measured {
 }
 
 impl Measured {
-    /// Replies per second.
+    /// Returns the number of replies per second.
     pub(crate) fn rate(&self) -> f64 {
         let replies = u32::try_from(self.replies).map_or(f64::from(u32::MAX), f64::from);
         replies / self.elapsed.as_secs_f64().max(1e-9)

@@ -18,7 +18,8 @@ use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// PostgreSQL refuses to run as root, so root runs it with the user and group id of `nobody`.
+/// The user and group id of `nobody`. A benchmark run by root starts PostgreSQL with this id, because PostgreSQL
+/// refuses to run as root.
 const NOBODY: u32 = 65_534;
 /// The name of the user and of the database.
 const USER: &str = "postgres";
@@ -91,7 +92,7 @@ impl Postgres {
              lpad((n % {streams})::text, {NAME_LEN}, '0'), '{EVENT_NAME}', repeat('x', {PAYLOAD_BYTES}) \
              FROM generate_series(0, {last}) AS n"
         );
-        // Without the vacuum, the first read of a page would also write it.
+        // Vacuum now, or PostgreSQL would have to update each table page when the benchmark first reads it.
         self.execute(&[CREATE_TABLE, &insert, CREATE_INDEX, "VACUUM (FREEZE, ANALYZE) events"])
     }
 
@@ -132,7 +133,8 @@ impl Postgres {
         run(&mut psql)
     }
 
-    /// Loads `loads` streams with a prepared statement, in the order `Spread`. The first load is not timed.
+    /// Measures `loads` whole-stream reads with a prepared statement, choosing streams as `Order::Spread` does. The
+    /// first read is not timed.
     pub(super) fn load(&self, streams: u64, events: u64, loads: u64) -> Result<Sample, Failure> {
         // `\aset` stores the last result row in variables. If that row is not the stream's last event, the script
         // divides by zero to make `pgbench` fail.
@@ -190,7 +192,7 @@ impl Postgres {
 
 impl Drop for Postgres {
     fn drop(&mut self) {
-        // A killed server would leave its shared memory behind, and would recover at its next startup.
+        // Shut down cleanly: a killed server would leak its shared memory and run crash recovery at its next startup.
         if let Err(failure) = self.process.stop(End::Polite) {
             println!("{failure}");
         }

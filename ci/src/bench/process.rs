@@ -58,7 +58,8 @@ impl Process {
         system_figure(&format!("/proc/{}/{file}", self.child.id()), name)
     }
 
-    /// The user and system time of the process and its children, running or ended. PostgreSQL does its work in children.
+    /// Returns the user and system CPU time of the process. Running and exited child processes are included, because
+    /// PostgreSQL does its work in them.
     pub(super) fn cpu_time(&self) -> Result<Duration, Failure> {
         let pid = self.child.id();
         let read = |path: String| std::fs::read_to_string(&path).map_err(Failure::file(path));
@@ -102,7 +103,7 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // These fail only if the process is already gone.
+        // Ignore errors: `kill` and `wait` fail only if the process has already exited.
         self.child.kill().ok();
         self.child.wait().ok();
     }
@@ -131,12 +132,12 @@ pub(super) fn settle(processes: &[&Process], watched: Duration) -> Result<(), Fa
     Ok(())
 }
 
-/// The number in the line `<name>:` of a file under `/proc`.
+/// Returns the number on the line that starts with `<name>:` in the `/proc` file at `path`.
 pub(super) fn system_figure(path: &str, name: &str) -> Result<u64, Failure> {
     figure(path, &std::fs::read_to_string(path).map_err(Failure::file(path))?, name)
 }
 
-/// The number in the line `<name>:` of `text`.
+/// Returns the number on the line of `text` that starts with `<name>:`.
 pub(super) fn figure(origin: &str, text: &str, name: &str) -> Result<u64, Failure> {
     let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
     let number = value.and_then(|value| value.split_whitespace().next()?.parse().ok());

@@ -4,7 +4,8 @@ use crate::error::Failure;
 use crate::{conda, shell};
 use std::path::{Path, PathBuf};
 
-/// Each package is installed into a folder of its own here, because Redis and Valkey have files with the same names.
+/// The directory for installed servers. Each package gets its own subdirectory, because Redis and Valkey have files
+/// with the same names.
 const PREFIX: &str = "target/bench-peers";
 
 pub(super) const REDIS: Program =
@@ -66,7 +67,8 @@ impl Program {
     }
 }
 
-/// The product and version of a peer's server, such as `Redis 8.8.0`. Valkey may be installed as `redis-server`.
+/// Returns the product name and version of a server binary, such as `Redis 8.8.0`. Prefers the `--version` output to
+/// the file name, because Valkey may be installed as `redis-server`.
 pub(super) fn title(binary: &Path) -> String {
     let text = version_text(binary);
     let products = [("Redis", REDIS), ("Valkey", VALKEY), ("PostgreSQL", POSTGRES)];

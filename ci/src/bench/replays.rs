@@ -57,7 +57,7 @@ pub(super) enum Reader {
     TagPerName,
 }
 
-/// The writes that fill the database.
+/// Generates the write requests that fill the database.
 struct Fill {
     streams: u64,
     bytes: Vec<u8>,

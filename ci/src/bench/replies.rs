@@ -1,4 +1,4 @@
-//! Counts replies in a stream of RESP2 or RESP3 bytes without building them.
+//! Counts the replies in a stream of RESP2 or RESP3 bytes without decoding their values.
 
 use super::request::PAYLOAD_BYTES;
 
@@ -7,12 +7,12 @@ use super::request::PAYLOAD_BYTES;
 pub(crate) struct Replies {
     /// Values still missing in the current reply; 0 between replies.
     missing: u64,
-    /// Bytes of a bulk string, with its line end, that are still to come.
+    /// The number of unread bytes in the current bulk string, including its trailing CRLF.
     skip: usize,
     /// The start of a line that was cut off by the end of the last read.
     line: Vec<u8>,
-    /// The number of bulk strings of length `PAYLOAD_BYTES` seen so far. This counts events in any server's reply
-    /// format.
+    /// The number of bulk strings of length `PAYLOAD_BYTES` seen so far. Each event has one such payload, so this is
+    /// the event count regardless of the server's reply format.
     pub(crate) payloads: usize,
     /// The number of error replies so far.
     pub(crate) errors: u64,
@@ -102,7 +102,7 @@ fn line_end(bytes: &[u8]) -> Option<usize> {
     let mut passed = 0;
     for word in words {
         let differing = u64::from_le_bytes(*word) ^ LINE_FEEDS;
-        // The lowest bit set marks the first byte that is 0, hence a line feed.
+        // The XOR turned line feeds into zero bytes. The lowest set bit of `zeros` locates the first zero byte.
         let zeros = differing.wrapping_sub(ONES) & !differing & HIGHS;
         if zeros != 0 {
             return Some(passed + zeros.trailing_zeros() as usize / 8 + 1);

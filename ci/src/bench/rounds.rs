@@ -1,4 +1,4 @@
-//! Runs a workload (a row) on each server in turn, for several rounds, and computes the medians.
+//! Measures a workload repeatedly, alternating between the compared servers, and computes the medians.
 
 use super::load::Measured;
 use super::page::Mark;
@@ -11,7 +11,7 @@ use std::time::Duration;
 /// A measurement ends once the server has been idle for this long.
 pub(super) const IDLE_TIME: Duration = Duration::from_millis(250);
 
-/// The throughput and latency that the client measured in one round on one server.
+/// The throughput and latency that the client observed during one measurement of one server.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Sample {
     /// Requests per second.
@@ -22,7 +22,7 @@ pub(super) struct Sample {
     pub(super) requests: u64,
 }
 
-/// The result of one round on one server.
+/// One measurement of one server: the client's throughput and latency, and the server's CPU time.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Round {
     pub(super) sample: Sample,
@@ -30,7 +30,7 @@ pub(super) struct Round {
     pub(super) cpu_micros: f64,
 }
 
-/// The results of all rounds of one workload on one server.
+/// All repeated measurements of one workload on one server.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Series {
     pub(super) name: String,
@@ -100,8 +100,8 @@ impl Series {
 }
 
 impl Compared {
-    /// Measures each server in `sides` once per round by calling `turn`, rotating which server goes first. The first
-    /// entry of `sides` is the server under test.
+    /// Calls `turn` to measure each server in `sides`, and repeats this `rounds` times, rotating which server goes
+    /// first. The first entry of `sides` is the server under test.
     pub(super) fn in_turns<S>(
         row: &'static Row,
         rounds: usize,
@@ -137,7 +137,8 @@ impl Compared {
         self.ours.cpu_micros() / self.best.cpu_micros().max(1e-9)
     }
 
-    /// Returns the lowest and highest per-round ratio of our CPU time to the CPU time of the fastest peer.
+    /// Divides SierraDB's CPU time by the fastest compared server's CPU time for each pair of measurements, and returns
+    /// the lowest and the highest ratio.
     pub(super) fn cpu_ratio_range(&self) -> (f64, f64) {
         let pairs = self.ours.rounds.iter().zip(&self.best.rounds);
         let ratios = pairs.map(|(ours, best)| ours.cpu_micros / best.cpu_micros.max(1e-9));
@@ -162,7 +163,7 @@ mod tests {
     use crate::bench::rows::Group;
 
     #[test]
-    fn benchmark_fails_if_a_server_sends_no_replies_in_a_round() {
+    fn benchmark_fails_if_a_server_sends_no_replies_during_a_measurement() {
         let silent = Round { sample: Sample::default(), cpu_micros: 0.0 };
         let sides = [("peer".to_owned(), ())];
         let compared = Compared::in_turns(Group::Appends.rows()[0], 1, sides, |(), _| Ok(silent));

@@ -38,7 +38,7 @@ pub(super) enum Group {
     Footprint,
 }
 
-/// One workload.
+/// A benchmark workload with its performance targets, shown as one row of the report.
 pub(super) struct Row {
     pub(super) name: &'static str,
     pub(super) client: Client,
@@ -86,8 +86,8 @@ impl Group {
         }
     }
 
-    /// Returns the default number of rounds. Write benchmarks have fewer, because each round must wait for SierraDB's
-    /// background work.
+    /// Returns the default number of measurements per server. Write benchmarks are repeated less often, because each of
+    /// their measurements must wait for SierraDB's background work.
     pub(super) fn default_rounds(self) -> usize {
         if matches!(self, Self::Appends | Self::Conditions | Self::Groups) { 3 } else { 5 }
     }

@@ -61,7 +61,7 @@ impl Server {
         figure("INFO", &self.ask(&["INFO", section])?, name)
     }
 
-    /// The value of a numeric setting, or `None` if the server has no such setting.
+    /// Returns the value of a numeric setting, or `None` if the server has no such setting.
     pub(crate) fn setting(&self, key: &str) -> Result<Option<u64>, Failure> {
         match self.ask(&["CONFIG", "GET", key])?.as_str() {
             "" => Ok(None),
@@ -203,7 +203,7 @@ fn start_redis(binary: &Path, dir: &Path) -> Result<Server, Failure> {
     let settings =
         ["--bind", "127.0.0.1", "--appendonly", "yes", "--appendfsync", "always", "--save", ""];
     let mut command = Command::new(binary);
-    // Disable AOF rewrites, which would unfairly slow Redis down during a round.
+    // Disable AOF rewrites, which would unfairly slow Redis down during a measurement.
     command.args(["--auto-aof-rewrite-percentage", "0"]);
     command.args(["--port", &address.port().to_string()]).args(settings).arg("--dir").arg(dir);
     command.stdout(Stdio::null());
@@ -229,7 +229,7 @@ fn answers(address: SocketAddr) -> bool {
         && &reply == b"+PONG"
 }
 
-/// A port that was free a moment ago. Redis and PostgreSQL cannot choose one by themselves.
+/// Returns a local address whose port was free a moment ago. Redis and PostgreSQL cannot pick a free port themselves.
 pub(super) fn free_address() -> Result<SocketAddr, Failure> {
     let address = TcpListener::bind((Ipv4Addr::LOCALHOST, ANY_PORT)).and_then(|it| it.local_addr());
     address.map_err(|source| Failure::Start { command: "bind".to_owned(), source })

@@ -58,7 +58,8 @@ impl Bench<'_> {
         Ok(sides)
     }
 
-    /// Returns the servers of `pair`, followed by the other peers (Valkey by default).
+    /// Returns the two servers that `pair` selects, followed by any further servers to compare with (Valkey by
+    /// default).
     pub(super) fn all_sides(&self) -> Result<Vec<Side>, Failure> {
         let mut sides = self.pair()?;
         if self.options.beside.is_none() && !self.options.noise {

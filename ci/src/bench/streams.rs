@@ -5,7 +5,8 @@ use super::request::{Kind, Question, Template, encode};
 use super::server::Server;
 use crate::error::Failure;
 
-/// A stream's name is its number with this many digits, which is how `redis-benchmark` writes `__rand_int__`.
+/// The length of a stream name. Names are zero-padded numbers, in the format that `redis-benchmark` substitutes for
+/// `__rand_int__`.
 pub(super) const NAME_LEN: usize = 12;
 /// The step between streams in `Order::Spread`. It is a prime larger than any stream count, so stepping modulo the
 /// count visits each stream once. At the default stream counts, this prime also keeps the sampled streams far apart.

@@ -1,7 +1,8 @@
-//! The workload from which `cargo ci dist` learns which code is hot.
+//! The training workload for the profile-guided optimization in `cargo ci dist`.
 //!
-//! The compiler optimizes code that never runs here for size. So the workload has every path on which users spend much
-//! time, including those that the benchmark does not measure: subscriptions, clusters, recovery and the tools.
+//! The compiler optimizes for size any code that this workload never runs. The workload therefore covers every code
+//! path that is hot in production, even if no benchmark measures it: subscriptions, clusters, recovery and the
+//! command-line tools.
 
 use super::load::{self, Load, Source, Until};
 use super::process::End;
@@ -18,7 +19,7 @@ const STREAMS: u64 = 20_000;
 const PARTITIONS: u64 = 32;
 /// Small segments, so that the workload seals them and merges their indexes.
 const SETTINGS: [(&str, &str); 1] = [("SIERRA_SEGMENT__SIZE_BYTES", "2097152")];
-/// Each entry is a number of clients, their pipeline depth, and their share of the requests in 32nds.
+/// The concurrency levels of the training workload, as (clients, pipeline depth, share of the requests out of 32).
 const SHAPES: [(usize, usize, u64); 3] = [(64, 16, 23), (64, 1, 8), (1, 1, 1)];
 /// Request counts are divided by this number when the training workload runs against a cluster.
 const CLUSTER_DIVISOR: u64 = 4;
@@ -58,7 +59,7 @@ const READS: [(&str, u64); 14] = [
     ("EREAD KEY users COUNT 100", 1_000),
 ];
 
-/// Fills in a request's placeholders.
+/// Generates requests by filling in the placeholders of the template `pattern`.
 struct Lines<'a> {
     pattern: &'a str,
     /// The number of requests so far, in all workloads.

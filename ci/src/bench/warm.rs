@@ -1,7 +1,7 @@
-//! Runs the warm-cache benchmarks, in which servers are not restarted between rounds.
+//! Runs the warm-cache benchmarks, in which servers are not restarted between measurements.
 //!
-//! To measure stream loads, each stream is loaded once beforehand, into a stream cache that is large enough for all
-//! streams. Clients then load random streams of ten scattered events.
+//! Before stream reads are measured, each stream is read once to fill a stream cache that is large enough for all
+//! streams. Clients then read random streams, each with ten events scattered over the log.
 
 use super::cycle::Cycles;
 use super::load::{self, Load, Until};
@@ -22,7 +22,7 @@ use std::path::Path;
 /// The stream cache size, which is large enough for all streams at the default value of `--streams`.
 const STREAM_CACHE_BYTES: u64 = 512 * 1024 * 1024;
 
-/// A closure that runs one round of a benchmark against one server, given the round number.
+/// A closure that measures one server once. Its argument is the index of the repetition.
 type Turn<'a> = Box<dyn FnMut(u64) -> Result<Sample, Failure> + 'a>;
 
 /// A running server that has been filled with events.

@@ -33,7 +33,7 @@ pub(super) fn start(binary: &Path, dir: &Path) -> Result<Server, Failure> {
     Server::start(Kind::SierraDb, binary, dir)
 }
 
-/// All files of all buckets.
+/// Returns the paths of the files in all bucket directories.
 fn files(buckets: &Path) -> Result<Vec<PathBuf>, Failure> {
     let list = |dir: &Path| -> Result<Vec<PathBuf>, Failure> {
         let entries = std::fs::read_dir(dir).map_err(Failure::file(dir))?;

@@ -32,7 +32,7 @@ pub(super) struct Host {
     binary: PathBuf,
     dir: PathBuf,
     pub(super) port: u16,
-    /// `None` only if a restart failed.
+    /// The running server, or `None` if a restart failed.
     server: Option<Server>,
 }
 

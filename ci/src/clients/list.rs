@@ -11,7 +11,8 @@ pub(super) struct Client {
     pub(super) command: &'static [&'static str],
     /// The command that prints the client's version.
     pub(super) version: &'static [&'static str],
-    /// Whether the client is also tested before a merge. Such clients need only the dependencies of the ordinary tests.
+    /// Whether `--quick`, which runs before a merge, tests this client. Set only for clients that need no dependencies
+    /// beyond those of the regular test suite.
     pub(super) is_quick: bool,
 }
 
@@ -30,9 +31,9 @@ pub(super) enum Kit {
     Rust,
     /// The client of SierraDB 0.3.1.
     Former,
-    /// A C program on hiredis.
+    /// A C program that uses hiredis.
     C,
-    /// A Go program on Redigo.
+    /// A Go program that uses Redigo.
     Go,
 }
 

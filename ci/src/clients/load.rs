@@ -11,7 +11,7 @@ use crate::error::Failure;
 use crate::shell;
 use std::path::Path;
 
-/// The stream lengths to test, in rising order. A page holds 100 events.
+/// The stream lengths to test, in ascending order. They cover the boundaries of `ESCAN` pages, which have 100 events.
 const LENGTHS: [u64; 5] = [0, 1, 100, 101, 250];
 /// The version of the one event that is not a payment. Its payload is not valid UTF-8.
 const BINARY_VERSION: u64 = 200;

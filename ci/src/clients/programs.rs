@@ -18,11 +18,11 @@ pub(super) struct Program {
 pub(super) enum Role {
     /// Appends the payments that it reads from stdin.
     Pays,
-    /// Follows all events and prints each new balance.
+    /// Subscribes to all events and prints each new account balance.
     Follows,
     /// Combines `Pays` and `Follows`.
     PaysAndFollows,
-    /// Follows all events and prints the count for each event name.
+    /// Subscribes to all events and prints the count for each event name.
     Counts,
     /// Appends a payment for each order.
     Answers,
@@ -55,7 +55,7 @@ const fn follows(program: Program) -> Program {
 const OURS: &[&str] = &["{lock}", "sierradb-client"];
 const NODE_REDIS: &[&str] = &["{node}", "redis"];
 
-/// The programs that are tested under faults.
+/// The example programs that are tested while connection and server faults are injected.
 pub(super) const PROGRAMS: &[Program] = &[
     pays(program("pay.py", Kit::Python, PY_VERSION)),
     follows(program("balances.py", Kit::Python, PY_VERSION)),

@@ -6,7 +6,7 @@ use crate::error::Failure;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// The page that holds the results, between the markers `BEGIN` and `END`.
+/// The documentation page that contains the result tables, between the markers `BEGIN` and `END`.
 pub(super) const PAGE: &str = "sierradb/docs/guide/clients.md";
 const BEGIN: &str = "<!-- clients -->";
 const END: &str = "<!-- end of clients -->";

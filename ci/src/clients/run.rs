@@ -13,7 +13,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-/// The password of the `locked` server.
+/// The password of the test server that requires a login (`Servers::locked`).
 const PASSWORD: &str = "a secret";
 
 /// The password of the user `board`.
@@ -105,7 +105,7 @@ pub(super) fn target(root: &Path) -> PathBuf {
     std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| root.join("target"), |dir| root.join(dir))
 }
 
-/// Runs a client's test script. The script may request a restart of the `open` server.
+/// Runs a client's test script. The script may request a restart of the main test server, `servers.open`.
 fn attempt(root: &Path, client: &Client, kit: &Path, servers: &mut Servers, number: usize) -> Row {
     let scripts = root.join("ci/clients");
     let fill = |word: &&str| {

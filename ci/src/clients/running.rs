@@ -46,7 +46,7 @@ impl Running {
         Ok(())
     }
 
-    /// Writes to the program's stdin. A failed write shows up later as missing payments.
+    /// Writes to the program's stdin. Write errors are ignored, because a later check reports the missing payments.
     pub(super) fn give(&mut self, lines: &str) {
         if let Some(input) = &mut self.input {
             input.write_all(lines.as_bytes()).ok();
@@ -85,7 +85,7 @@ impl Running {
     }
 
     fn end(&mut self) {
-        // These fail only if the process has already exited.
+        // Ignore errors: `kill` and `wait` fail only if the process has already exited.
         self.child.kill().ok();
         self.child.wait().ok();
     }

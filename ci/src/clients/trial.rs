@@ -18,10 +18,10 @@ const ORDERS: &str = "orders";
 const ORDER_PAYMENTS: &str = "payment-orders";
 /// The stream that the `bank_account` example appends to.
 const BANK_ACCOUNT: &str = "account-7";
-/// The number of orders placed per round.
+/// The number of orders placed in each fault scenario of `ROUNDS`.
 const ORDERS_PLACED: usize = 10;
 
-/// The name and column heading of each fault injection round.
+/// The name and column heading of each fault scenario, in execution order.
 pub(super) const ROUNDS: &[(&str, &str)] = &[
     ("work", "append and follow"),
     ("cut", "dropped connections"),
@@ -30,7 +30,8 @@ pub(super) const ROUNDS: &[(&str, &str)] = &[
     ("pause", "server pauses for 6 s"),
     ("again", "program crash, payments resent"),
 ];
-/// Payments per program and round. There are enough that the program is still busy when the fault is injected.
+/// The number of payments submitted to each program per fault scenario. It is large enough that the program is still
+/// busy when the fault is injected.
 const PAYMENTS: usize = 100;
 /// The delay between submitting the payments and injecting the fault.
 const MOMENT: Duration = Duration::from_millis(50);
@@ -38,7 +39,7 @@ const MOMENT: Duration = Duration::from_millis(50);
 const PATIENCE: Duration = Duration::from_secs(40);
 const GLANCE: Duration = Duration::from_millis(200);
 
-/// The failure, if any, of each program in each round.
+/// Maps each program and fault scenario to a failure message, or to `None` on success.
 pub(super) type Outcome = BTreeMap<&'static str, BTreeMap<String, Option<String>>>;
 
 /// A running example program, and the payments that the test has submitted to it.
@@ -57,7 +58,7 @@ impl Member {
     }
 }
 
-/// Runs the programs through the rounds, and stops after the first round with a failure.
+/// Tests the programs under each fault scenario of `ROUNDS`, and stops after the first scenario with a failure.
 pub(super) fn run(host: &mut Host, running: Vec<Running>) -> Result<Outcome, Failure> {
     let mut members: Vec<_> =
         running.into_iter().map(|running| Member { running, made: Vec::new() }).collect();
@@ -89,7 +90,7 @@ fn work(host: &mut Host, members: &mut [Member], round: &str) -> Result<(), Fail
         let lines: String = lines.collect();
         member.running.give(&lines);
     }
-    // Programs that exit by themselves are restarted in each round.
+    // Programs that exit by themselves are restarted for each fault scenario.
     for member in members.iter_mut().filter(|member| member.is_brief()) {
         if member.running.ended().is_some() {
             let before = host.ask(&["ESVER", BANK_ACCOUNT])?;
@@ -188,8 +189,8 @@ fn faults(host: &Host, members: &mut [Member]) -> Result<BTreeMap<&'static str, 
     Ok(faults)
 }
 
-/// Appends one round's `OrderPlaced` events. This runs before the fault is injected, because the client that appends
-/// the orders is not under test.
+/// Appends the `OrderPlaced` events for one fault scenario. This runs before the fault is injected, because the client
+/// that appends the orders is not under test.
 fn place_orders(host: &Host) -> Result<(), Failure> {
     let before = stored(host, ORDERS)?.len();
     (before + 1..=before + ORDERS_PLACED).try_for_each(|number| {

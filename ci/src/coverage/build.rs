@@ -1,7 +1,8 @@
 //! Builds the simulator with coverage counters.
 //!
-//! Stable cargo cannot pass flags to single crates, so this program also acts as its `RUSTC_WORKSPACE_WRAPPER`. The other
-//! crates run at full speed, and the flags of `.cargo/config.toml` still apply.
+//! Stable cargo cannot pass flags to individual crates, so this program acts as cargo's `RUSTC_WORKSPACE_WRAPPER` and
+//! instruments only the measured crates. Uninstrumented crates run at full speed, and the flags of `.cargo/config.toml`
+//! still apply.
 
 use crate::error::Failure;
 use crate::shell;

@@ -11,7 +11,7 @@ const EXCLUDED: &[&str] = &[
     // Command-line tools.
     "sierradb/server/src/cli",
     "sierradb/server/src/main.rs",
-    // Only a real process has an environment, a log on stdout and signals.
+    // Environment variables, logging to stdout and signal handling, which a simulated server does not have.
     "sierradb/server/src/base/config/ambient.rs",
     "sierradb/server/src/base/logging.rs",
     "sierradb/server/src/base/stop.rs",

@@ -51,7 +51,7 @@ pub(super) fn table(files: &Files) -> String {
     text + &total(files).row("total")
 }
 
-/// Every range of unreached lines, with its source text.
+/// Formats every range of uncovered lines, together with its source text.
 pub(super) fn missed(root: &Path, files: &Files) -> Result<String, Failure> {
     let mut text = String::new();
     for (path, lines) in files {

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 /// The share of the lines that the simulator must reach, in percent.
 const FLOOR: usize = 90;
-/// Each simulator lane, with the percentage of the time budget that it runs for.
+/// Each simulator lane (kind of simulation), with the percentage of the time budget that it runs for.
 const LANES: [(&str, u64); 4] =
     [("everything", 70), ("disk", 10), ("replica", 10), ("members", 10)];
 /// The size of the seed range assigned to each simulator process.
@@ -116,7 +116,7 @@ impl Measurement<'_> {
 }
 
 /// Prints each simulator process's result, and fails if a seed failed or a process did not finish. Exit codes are
-/// ignored, because a short run also exits with 1 if it misses a coverage mark.
+/// ignored, because the simulator also exits with 1 if it ran too briefly to reach every required code path.
 fn check_seeds(processes: &[Process]) -> Result<(), Failure> {
     let mut result = Ok(());
     for Process { log, .. } in processes {

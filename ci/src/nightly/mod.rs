@@ -1,4 +1,5 @@
-//! The nightly search: runs new seeds, new fuzz inputs and the deliberate bugs, and writes one report.
+//! The nightly search for bugs: simulates new seeds, fuzzes, checks that the simulator catches deliberately injected
+//! bugs, and writes one report.
 
 mod page;
 mod plot;

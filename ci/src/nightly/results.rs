@@ -16,15 +16,15 @@ pub(crate) struct Night {
     pub(crate) earlier: Vec<(Failing, bool)>,
 }
 
-/// The results of running many seeds in one simulator lane.
+/// The results of running many seeds in one simulator lane (kind of simulation).
 #[derive(Debug, Default)]
 pub(crate) struct Lane {
     pub(crate) name: String,
     pub(crate) seeds: u64,
     pub(crate) counts: BTreeMap<String, u64>,
-    /// The number of seeds that reached each coverage mark.
+    /// The number of seeds that reached each coverage mark (a named point in the code).
     pub(crate) marks: BTreeMap<String, u64>,
-    /// The required coverage marks that were not reached.
+    /// The coverage marks (named points in the code) that the simulation was required to reach but did not.
     pub(crate) missed: Vec<String>,
     pub(crate) failing: Vec<Failing>,
 }

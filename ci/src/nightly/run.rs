@@ -8,10 +8,12 @@ use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
-/// Each lane's share of the time that remains after the builds, in percent. The fuzz targets get the rest.
+/// Each simulator lane (kind of simulation), with its percentage of the time that remains after the builds. The rest of
+/// the time is spent on fuzzing.
 const LANES: [(&str, u32); 4] =
     [("everything", 40), ("disk", 16), ("replica", 12), ("members", 12)];
-/// The minimum time budget of a step. It applies when earlier steps have used up the time by building or shrinking.
+/// The minimum time budget of a nightly step. It applies when builds, or minimizing failing seeds, have used up the
+/// total time.
 const LEAST: Duration = Duration::from_secs(5);
 /// The size of the seed range reserved for each day.
 const SEEDS_PER_DAY: u64 = 1 << 24;
@@ -102,8 +104,8 @@ impl Search<'_> {
         Ok(String::from_utf8_lossy(&bytes).into_owned())
     }
 
-    /// Returns the `cargo` arguments that run today's seeds in a lane, each twice. Failures produce repro files and
-    /// timelines.
+    /// Returns the `cargo` arguments that run each of today's seeds twice in the simulator lane (kind of simulation)
+    /// `name`. Failures produce repro files and timelines.
     fn lane(&self, name: &str, budget: Duration) -> Vec<String> {
         let days = SystemTime::UNIX_EPOCH.elapsed().map_or(0, |time| time.as_secs() / 86_400);
         let first = days * SEEDS_PER_DAY;

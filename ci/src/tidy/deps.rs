@@ -24,7 +24,8 @@ const ARROWS: [(&str, &[&str]); 11] = [
 /// External crates, each with the only package that may depend on it.
 const HOMES: [(&str, &str); 3] =
     [("raft", "sierradb-cluster"), ("libp2p", "sierradb-net"), ("turmoil", "sim")];
-/// Members that a plain `cargo build` leaves out: cargo would unify the simulator's features into the product.
+/// The workspace members that a plain `cargo build` must skip. Otherwise feature unification would enable simulator
+/// features in the server.
 const NOT_DEFAULT: [&str; 3] = ["sim", "sierradb-fuzz", "ci"];
 /// Crates that bypass `Io` for time or randomness. The packages in `DETERMINISTIC` must not pull them in.
 pub(crate) const HIDDEN_AMBIENT: [&str; 3] = ["futures-timer", "web-time", "fastrand"];
@@ -33,7 +34,7 @@ const DETERMINISTIC: [&str; 3] = ["sierradb", "sierradb-cluster", "sierradb-serv
 /// The workspace's dependency information, as reported by cargo.
 #[derive(Default)]
 pub(crate) struct Workspace {
-    /// Package → (dependency, "normal" | "dev" | "build").
+    /// Maps each package to its dependencies, as pairs of a name and a kind (`normal`, `dev` or `build`).
     pub(crate) packages: BTreeMap<String, Vec<(String, String)>>,
     pub(crate) default_members: BTreeSet<String>,
     /// The transitive dependencies of each deterministic package, without dev-dependencies and libp2p.
@@ -41,7 +42,7 @@ pub(crate) struct Workspace {
 }
 
 impl Workspace {
-    /// Loads the information with `cargo metadata` and `cargo tree`.
+    /// Loads the workspace's dependency information with `cargo metadata` and `cargo tree`.
     pub(crate) fn load(root: &Path) -> Result<Self, Failure> {
         let text =
             shell::output(root, "cargo", &["metadata", "--no-deps", "--format-version", "1"])?;

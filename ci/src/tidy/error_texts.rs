@@ -53,7 +53,7 @@ fn formats(tree: &Tree) -> Vec<String> {
     formats
 }
 
-/// The string literal at `index`, without its quotes.
+/// Returns the string literal at token `index`, without its quotes.
 fn literal(source: &Source, index: usize) -> Option<String> {
     let inner = source.at(index).strip_prefix('"')?.strip_suffix('"')?;
     Some(inner.replace("\\\"", "\""))
@@ -70,7 +70,8 @@ fn codes(tree: &Tree) -> BTreeSet<String> {
     sources.flat_map(|(_, source)| literals(source)).collect()
 }
 
-/// Returns the line number and the text of each code span `CODE text`, except in code blocks and in [`OTHER_SOURCES`].
+/// Finds the error replies that `document` quotes as inline code (`CODE message`), and returns each line number and
+/// message. Skips code blocks and the [`OTHER_SOURCES`] section.
 fn shown<'a>(document: &'a str, codes: &BTreeSet<String>) -> Vec<(usize, &'a str)> {
     let (mut shown, mut in_fence, mut must_exist) = (Vec::new(), false, true);
     for (number, line) in document.lines().enumerate() {

@@ -8,7 +8,8 @@ use super::layout::ARCHITECTURE;
 use super::tokens::Source;
 use super::tree::Tree;
 
-/// The text that introduces a list of layers on the architecture page. The folder and a code block follow it.
+/// The text that introduces a list of layers on the architecture page. It is followed by the crate's source folder and
+/// a code block with one layer per line.
 const MARK: &str = "Layers of `";
 
 /// Maps each module path, relative to the crate's source folder, to the index of its layer.

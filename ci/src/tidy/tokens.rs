@@ -8,7 +8,7 @@ pub(crate) struct Token {
     pub(crate) text: String,
     /// The 1-based line on which the token starts.
     pub(crate) line: usize,
-    /// For an opening delimiter: the index of its closing one.
+    /// The index of the matching closing delimiter, if this token is an opening delimiter.
     pub(crate) close: Option<usize>,
     /// Whether the token is inside a `#[cfg(test)]` item.
     pub(crate) in_test: bool,

@@ -47,7 +47,7 @@ impl Tree {
         Self { files, sources, unreadable }
     }
 
-    /// Path and text of every file whose name ends with `suffix`.
+    /// Returns the path and contents of every file whose name ends with `suffix`.
     pub(crate) fn ending_with(&self, suffix: &str) -> impl Iterator<Item = (&str, &str)> {
         self.files
             .iter()
@@ -55,7 +55,7 @@ impl Tree {
             .map(|(path, text)| (path.as_str(), text.as_str()))
     }
 
-    /// Every Rust file that could be split into tokens.
+    /// Returns the path and tokens of every Rust file that could be tokenized.
     pub(crate) fn sources(&self) -> impl Iterator<Item = (&str, &Source)> {
         self.sources.iter().map(|(path, source)| (path.as_str(), source))
     }

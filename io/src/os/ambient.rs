@@ -73,7 +73,8 @@ impl Clock for OsClock {
     }
 }
 
-/// Returns the id of this thread's runtime if the thread is dedicated, and so has its own timers.
+/// Returns the id of this thread's own runtime, or `None` if this is not a dedicated thread with its own runtime and
+/// timers.
 fn own_runtime() -> Option<runtime::Id> {
     is_dedicated().then(|| Handle::current().id())
 }
@@ -84,13 +85,14 @@ fn nanoseconds(time: Timespec) -> u64 {
     seconds.saturating_mul(1_000_000_000).saturating_add(u64::try_from(time.tv_nsec).unwrap_or(0))
 }
 
-/// Randomness from the operating system. Each process draws a root seed, from which its streams are derived.
+/// Randomness from the operating system. Each process generates a random root seed, from which it derives all its
+/// pseudorandom number generators.
 pub struct OsEntropy {
     root: u64,
 }
 
 impl OsEntropy {
-    /// Draws a random root seed.
+    /// Creates an entropy source with a random root seed.
     ///
     /// # Panics
     /// Panics if the operating system provides no random bytes.

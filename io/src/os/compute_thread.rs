@@ -22,7 +22,7 @@ const WORK_MAX: usize = 2;
 /// A lazily started compute thread, which takes CPU-bound jobs off the shared runtime thread.
 #[derive(Debug, Default)]
 pub(super) struct Beside {
-    /// `None` if the thread could not be spawned.
+    /// The compute thread's runtime, or `None` if the thread could not be spawned.
     runtime: OnceLock<Option<Runtime>>,
     under_way: Arc<AtomicUsize>,
 }

@@ -216,7 +216,8 @@ fn open(path: &Path, options: OpenOptions) -> Result<OpenOutcome, DiskError> {
     })
 }
 
-/// Opens or creates a file, and returns whether it was created. Avoids plain `O_CREAT`, which does not report that.
+/// Opens or creates a file, and returns whether it was created. Plain `O_CREAT` is avoided, because it does not report
+/// whether the file already existed.
 fn open_file(path: &Path, options: OpenOptions) -> io::Result<(fs::File, bool)> {
     let existing = || fs::OpenOptions::new().read(true).write(options.write).open(path);
     let new = || {
@@ -257,7 +258,7 @@ fn hand_over(
         return Ok(());
     }
     match give(Some(parent.uid()), Some(parent.gid())) {
-        // The owner cannot be changed if root is a mapped user or the file system has no owners.
+        // Ignore a denied `chown`, which happens to root in a user namespace and on file systems without file owners.
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
         given => given,
     }
@@ -311,7 +312,8 @@ fn space(path: &Path) -> Result<Space, DiskError> {
 fn lock(path: &Path) -> io::Result<fs::File> {
     let file = match open_file(path, OpenOptions::OPEN_OR_CREATE) {
         Ok((file, _)) => file,
-        // The file may belong to another user. On a local file system, a lock needs only read access.
+        // The file may belong to another user, so fall back to opening it read-only. On a local file system, that is
+        // enough to lock it.
         Err(denied) if denied.kind() == io::ErrorKind::PermissionDenied => {
             fs::File::open(path).map_err(|_| denied)?
         }

@@ -25,9 +25,9 @@ const SLICES_PER_CALL: usize = 64;
 /// overwriting it.
 const BLOCK_BYTES: u64 = 4 << 10;
 
-/// The maximum size of one write call. Linux caches each call's data as one folio of up to several megabytes, and every
-/// later small write and sync walks the whole folio. Small writes and syncs use twice the CPU time in space that was
-/// preallocated with 1 MiB calls.
+/// The maximum size of one write call. Larger calls slow down later writes: Linux caches each call's data as one folio
+/// (group of pages) of up to several megabytes, and every later small write and sync walks the whole folio.
+/// Preallocating with 1 MiB calls doubles the CPU time of those writes and syncs.
 const BYTES_PER_CALL: usize = 64 << 10;
 
 /// An upper bound on the memory page size.
@@ -54,7 +54,8 @@ struct Inner {
     is_direct: bool,
     /// Whether non-blocking reads (`RWF_NOWAIT`) are unsupported for this file.
     always_waits: AtomicBool,
-    /// Each running sync holds a read lock until it has succeeded or poisoned the file.
+    /// Lets a sync wait for the outcome of concurrent syncs. Each sync holds the read lock until it has succeeded or
+    /// has poisoned the file.
     syncs: RwLock<()>,
     poison: Arc<PoisonSet>,
 }
@@ -202,9 +203,9 @@ impl Inner {
         Ok(is_all(count, wanted, offset, found.len()))
     }
 
-    /// Asks the kernel to drop clean pages, so that the next read comes from the device. After a failed sync, pages can
-    /// be marked clean without having been written. This is only a hint: dirty pages, pages in use and partly covered
-    /// pages stay cached.
+    /// Asks the kernel to drop clean cached pages, so that the next read comes from the device. This matters after a
+    /// failed sync, which can leave pages marked clean that were never written. Dirty pages, pages in use and pages
+    /// partly outside the range stay cached.
     fn forget_cached(&self, offset: u64, len: u64) {
         let end = offset.saturating_add(len).checked_next_multiple_of(LARGEST_PAGE_BYTES);
         let offset = offset - offset % LARGEST_PAGE_BYTES;
@@ -332,7 +333,7 @@ fn sync_file(file: &fs::File) -> Result<(), Errno> {
     rustix::fs::fdatasync(file)
 }
 
-/// On macOS, a plain fsync does not flush the drive's cache.
+/// Syncs the file with `F_FULLFSYNC`, because a plain fsync on macOS does not flush the drive's cache.
 #[cfg(target_vendor = "apple")]
 fn sync_file(file: &fs::File) -> Result<(), Errno> {
     rustix::fs::fcntl_fullfsync(file)

@@ -17,7 +17,7 @@ use crate::limits;
 
 type Job = Box<dyn FnOnce() + Send>;
 
-/// The thread pools of one disk. Their threads exit when it is dropped.
+/// The thread pools of one disk. The threads exit when this value is dropped.
 pub(super) struct Helpers {
     /// The pool for reads that miss the page cache.
     pub(super) readers: Pool,
@@ -119,7 +119,8 @@ struct Shared {
     wake: Condvar,
 }
 
-/// Invariants: `idle <= threads <= max_threads`, and the jobs and free slots add up to the queue's capacity.
+/// A pool's pending jobs and thread counts. Invariants: `idle <= threads <= max_threads`, and the queued jobs plus the
+/// free slots in `Shared::room` equal the queue's capacity.
 #[derive(Default)]
 struct Queue {
     jobs: VecDeque<Job>,
@@ -292,8 +293,8 @@ mod tests {
                 let pool = Arc::clone(&pool);
                 tasks.spawn(async move { pool.run(|| ()).await });
             }
-            // This loop runs only if the full queue has not blocked this thread, which must go on to unblock the first
-            // job.
+            // Wait until the queue is full. If a full queue blocked this thread, the test would deadlock here, because
+            // this thread releases the first job.
             while pool.shared.room.available_permits() > 0 {
                 tokio::task::yield_now().await;
             }

@@ -15,8 +15,8 @@ use std::time::{Duration, Instant};
 use crate::os::task::{Home, spawn_thread, while_dedicated};
 use crate::{Fut, TaskName};
 
-/// A task poll that lasts at least this long is considered slow. At this duration, the cost of a thread switch is
-/// negligible.
+/// A task poll that lasts at least this long is considered slow. Compared with such a poll, switching to another thread
+/// costs almost nothing.
 const SLOW_TURN: Duration = Duration::from_millis(2);
 
 /// The disk is considered slow once the time spent in recent slow polls adds up to this threshold.
@@ -29,7 +29,7 @@ const FORGIVEN: u32 = 4;
 /// A slow disk counts as fast again after this many consecutive fast polls, which is a few seconds under load.
 const CALM_TURNS: u32 = 10_000;
 
-/// Tracks whether the disk is slow, from the poll durations of all syncing tasks.
+/// Tracks whether the disk is slow, based on how long it takes to poll the tasks that call fsync.
 #[derive(Debug, Default)]
 pub(super) struct Pace {
     is_slow: AtomicBool,
@@ -39,7 +39,7 @@ pub(super) struct Pace {
 /// A summary of recent poll durations.
 #[derive(Debug, Default)]
 struct Turns {
-    /// The time spent in slow polls, after decay.
+    /// The total duration of recent slow polls. It decreases over time at the rate set by `FORGIVEN`.
     lost: Duration,
     /// The time at which the last poll ended.
     ended: Option<Instant>,
@@ -99,7 +99,7 @@ impl Turns {
     }
 }
 
-/// A syncing task that currently runs on the shared runtime.
+/// A task that calls fsync and currently runs on the shared runtime.
 pub(super) struct Nearby {
     pub(super) name: TaskName,
     /// The task's future, or `None` once it has finished or moved to its own thread.
@@ -152,8 +152,8 @@ impl Future for Nearby {
     }
 }
 
-/// A syncing task that currently runs on its own thread. Resolves to the task's future if the task should move back to
-/// the shared runtime, or to `None` if the task has finished.
+/// A task that calls fsync and currently runs on its own thread. Resolves to the task's future if the task should move
+/// back to the shared runtime, or to `None` if the task has finished.
 struct Away {
     body: Option<Fut<'static, ()>>,
     pace: Arc<Pace>,

@@ -2,7 +2,8 @@
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// The fallback limit for systems that report an unlimited hard limit but reject it as the soft limit.
+/// The soft limit on open files to try if the system reports an unlimited hard limit but refuses an unlimited soft
+/// limit.
 const OFTEN_ACCEPTED: u64 = 10_240;
 
 /// Raises the soft limit on open files to the hard limit. Returns the resulting limit, or [`u64::MAX`] if there is

@@ -19,7 +19,7 @@ use crate::limits::{LOG_PATIENCE, LOG_PIECE_BYTES};
 pub struct LogOutput(Arc<Mutex<Output>>);
 
 struct Output {
-    /// `None` if the process was started without a standard output.
+    /// The output's file descriptor, or `None` if the process was started without a standard output.
     file: Option<OwnedFd>,
     /// The number of lines dropped since the last successful write.
     lost: u64,

@@ -86,7 +86,7 @@ mod acl {
     const OWNING_GROUP: Key = (0x04, u32::MAX);
     const MASK: Key = (0x10, u32::MAX);
 
-    /// The tag and the id of an entry.
+    /// The key of an ACL entry: its type tag, and its user or group id.
     type Key = (u16, u32);
     type Entries = BTreeMap<Key, u16>;
 
@@ -142,8 +142,8 @@ mod acl {
         let entry = |&[t0, t1, p0, p1, id @ ..]: &[u8; 8]| {
             ((u16::from_le_bytes([t0, t1]), u32::from_le_bytes(id)), u16::from_le_bytes([p0, p1]))
         };
-        // Entries for users that are unmapped in a container share one id and collapse in the map. That is harmless,
-        // because the kernel rejects an ACL with this id anyway.
+        // In a container, the ACL entries of all unmapped users have the same id, so the map keeps only one of them.
+        // That is harmless, because the kernel refuses to set an ACL with this id anyway.
         Some(entries.iter().map(entry).collect())
     }
 

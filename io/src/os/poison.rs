@@ -10,7 +10,7 @@ pub(super) type FileId = (u64, u64);
 /// The poisoned files of one [`OsDisk`](super::OsDisk).
 #[derive(Debug, Default)]
 pub(super) struct PoisonSet {
-    /// Size of `files`, so that healthy disks never take the lock.
+    /// The length of `files`. It lets `contains` skip the mutex while no file is poisoned.
     count: AtomicUsize,
     files: Mutex<BTreeSet<FileId>>,
 }
@@ -26,7 +26,7 @@ impl PoisonSet {
         self.count.store(files.len(), Ordering::Release);
     }
 
-    /// Clears the poison of an inode that a newly created file has reused.
+    /// Removes an inode from the poisoned set. Called when a newly created file reuses the inode.
     pub(super) fn forget(&self, id: FileId) {
         if self.contains(id) {
             let mut files = self.files();

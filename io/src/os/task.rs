@@ -72,7 +72,7 @@ pub fn wait<T: Send>(future: impl Future<Output = T> + Send) -> T {
     })
 }
 
-/// The runtime of one dedicated thread: timers, no sockets, no workers.
+/// Builds the single-threaded runtime of a dedicated thread. It supports timers but not sockets.
 fn timers_only() -> Runtime {
     Builder::new_current_thread()
         .enable_time()
@@ -262,7 +262,8 @@ struct Guarded {
     body: Fut<'static, ()>,
     name: TaskName,
     on_panic: OnPanic,
-    /// Declared last, so that the task's locks are released before it is reported as finished.
+    /// Signals the task's completion on drop. It is the last field, so that `body` releases its locks before the task
+    /// is reported as finished.
     _done: DropGuard,
 }
 

@@ -34,8 +34,8 @@ struct ClockState {
     /// The most recently read simulated time. Reads outside a runtime return this value, because tokio reports real
     /// time there.
     seen_ns: u64,
-    /// Whether each boot has its own tokio runtime. If so, `is_stopped` freezes the clock between boots, when no
-    /// runtime provides valid instants.
+    /// Whether each boot has its own tokio runtime. If so, there is no tokio clock between boots, so `is_stopped`
+    /// freezes simulated time until the next boot.
     has_runtimes: bool,
     is_stopped: bool,
     drift_ppm: i128,

@@ -9,7 +9,8 @@ use crate::Prng;
 /// The settings of a simulated host, which are fixed before the run.
 #[derive(Debug, Clone)]
 pub struct SimConfig {
-    /// The host's number in the simulation. It is mixed into all random draws, so that hosts with the same seed differ.
+    /// The host's number in the simulation. It is mixed into the random seed, so that hosts that share a seed still
+    /// make different random choices.
     pub host: u64,
     /// The sector size, 512 or 4096 bytes. Unsynced sectors survive a power loss independently of each other.
     pub sector_bytes: u32,
@@ -39,11 +40,11 @@ pub struct SimConfig {
     pub dedicated_stall_one_in: u32,
     /// Whether tasks that sync share a thread, as on a machine with few cores.
     pub syncs_share_thread: bool,
-    /// Whether `Io::chaos` injects yields and delays.
+    /// Whether `Io::chaos` injects yields and delays at race-prone points.
     pub chaos: Seeded,
-    /// Whether `Io::knob` returns unusual values.
+    /// Whether `Io::knob` returns unusual values for sizes and timeouts.
     pub knobs: Seeded,
-    /// The sites at which `Io::knob` always returns the minimum.
+    /// The names of the tunable sizes and timeouts for which `Io::knob` always returns the minimum.
     pub least_knobs: &'static [&'static str],
     /// Deliberate bugs switched on, without their `mutant/` prefix.
     pub mutants: BTreeSet<String>,
@@ -58,8 +59,8 @@ pub struct SimConfig {
 }
 
 impl Default for SimConfig {
-    /// Returns a healthy machine without latency or faults. The seed determines its yields and how much data survives
-    /// each power loss.
+    /// Returns the configuration of a healthy machine without latency or faults. The seed determines how often tasks
+    /// yield and how much unsynced data survives each power loss.
     fn default() -> Self {
         Self {
             host: 0,
@@ -125,7 +126,7 @@ impl SimConfig {
 pub enum SectorWrites {
     /// The sector holds one complete version of its contents.
     Atomic,
-    /// One in eight of the sectors that reach the device holds garbage.
+    /// Each unsynced sector that reaches the device has a one-in-eight chance of containing garbage.
     Torn,
 }
 
@@ -193,10 +194,10 @@ impl Yields {
     }
 }
 
-/// The handling of a host's tasks after a crash. In both cases they are never polled again.
+/// When the tasks of a crashed host are dropped. With either option, they are never polled again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DeadTasks {
-    /// The tasks are dropped immediately, as in the `disk` lane.
+    /// The tasks are dropped at the moment of the crash. The `disk` simulation uses this.
     Abort,
     /// The tasks are kept until their runtime is dropped. Dropping them earlier would close sockets, which a power loss
     /// does not do.

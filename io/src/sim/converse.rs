@@ -9,7 +9,8 @@ use bytes::{BufMut, Bytes, BytesMut};
 use crate::{Class, ClusterLink, Fut, Io, LinkEpoch, LinkEvent, NodeId, SendError};
 
 const CLASSES: [Class; 3] = [Class::Raft, Class::Rpc, Class::Bulk];
-/// The number of frames sent to each peer per class and round. It exceeds the capacity of the queues.
+/// The number of frames sent to each peer per traffic class in one test round. It is large enough to fill the send
+/// queues.
 const FRAMES: u64 = 3_000;
 /// The length of the idle phase, which exceeds the dead-link timeout.
 const QUIET: Duration = Duration::from_secs(4);
@@ -54,14 +55,15 @@ pub async fn converse(
     }
 }
 
-/// The contents of a test frame. The sender numbers its frames per class, from 0 in each of its epochs.
+/// The contents of a test frame. The sender numbers the frames of each traffic class, starting from 0 on each new
+/// connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Word {
     epoch: u64,
     number: u64,
     /// The latest test round for which the sender has sent all frames of this traffic class, including this frame.
     told: u64,
-    /// The last round for which the sender has received all of the recipient's frames.
+    /// The sender's acknowledgement: the latest test round for which it has received all of the recipient's frames.
     heard: u64,
 }
 
@@ -86,14 +88,14 @@ impl Word {
     }
 }
 
-/// The send and receive state for one peer and class.
+/// The send and receive state for one peer and traffic class.
 #[derive(Debug, Clone, Copy, Default)]
 struct Lane {
     /// The sequence number of the next frame to send.
     next: u64,
-    /// Frames that are still to be sent in this round.
+    /// The number of frames still to be sent in the current test round.
     left: u64,
-    /// The last frame received in the current epoch.
+    /// The last frame received on the current connection.
     last: Option<Word>,
     told: u64,
 }
@@ -103,9 +105,9 @@ struct Lane {
 struct Peer {
     epoch: Option<LinkEpoch>,
     lanes: BTreeMap<Class, Lane>,
-    /// The last round that the peer has acknowledged receiving completely.
+    /// The latest test round for which the peer has acknowledged all of this node's frames.
     heard: u64,
-    /// The last round that we have acknowledged to the peer in the current epoch.
+    /// The latest test round whose frames this node has acknowledged to the peer on the current connection.
     confirmed: u64,
 }
 
@@ -115,7 +117,7 @@ impl Peer {
         self.lanes.values().map(|lane| lane.told).min().unwrap_or(0)
     }
 
-    /// Restarts the round, so that all of its frames are sent to this peer.
+    /// Resets the send counters, so that all frames of the current test round are sent to this peer from the start.
     fn begin(&mut self) {
         for lane in self.lanes.values_mut() {
             lane.left = FRAMES;
@@ -139,7 +141,7 @@ impl<'a> Talk<'a> {
         Self { io, peers: others.map(peer).collect(), link, round: 1 }
     }
 
-    /// Exchanges this round's frames with every peer, until both sides have acknowledged them.
+    /// Exchanges one full set of test frames with every peer, until both sides have acknowledged them.
     async fn exchange(&mut self) -> Result<(), String> {
         let round = self.round;
         self.peers.values_mut().for_each(Peer::begin);

@@ -25,29 +25,31 @@ pub enum CrashPoint {
     Completion(u64),
     /// Like `Completion`, but counts only `sync_data` calls.
     Sync(u64),
-    /// During the n-th `sync_data` that can tear a write: one that covers at least two sectors of a file whose name has
-    /// the given suffix. The sync has no effect.
+    /// Crashes during the n-th `sync_data` that could tear a write, before the sync takes effect. Only syncs of at
+    /// least two sectors, on a file whose name has the given suffix, are counted.
     Unsynced(&'static str, u64),
     /// At this simulated time. The crash is triggered by the next disk operation, or by a task that waits in
     /// [`SimHost::crashed`](super::SimHost::crashed) or [`SimHost::until_crash`](super::SimHost::until_crash).
     Time(Duration),
-    /// When the named coverage mark is hit for the n-th time from now, counting from 1.
+    /// Crashes when the code calls `Io::mark` with this site name for the n-th time from now, counting from 1.
     Mark(&'static str, u64),
-    /// A given number of disk operations after a coverage mark in the chosen group is hit. Marks are hashed by name
-    /// into eight groups, so that rarely hit marks also get to trigger crashes.
+    /// Crashes a given number of disk operations after the code reaches a coverage mark (an `Io::mark` call). Marks are
+    /// hashed by name into eight groups and only one group is watched, so that frequent marks do not crowd out rare
+    /// ones.
     AfterMark {
-        /// The group of coverage marks to watch, modulo eight.
+        /// Selects which of the eight groups of `Io::mark` sites to watch, modulo eight.
         group: u8,
-        /// The countdown to the crash starts at the `nth` hit of any coverage mark in the group, counting from 1.
+        /// The countdown to the crash starts at the `nth` call of `Io::mark` for a site in `group`, counting from 1.
         nth: u64,
-        /// The crash happens when this many disk operations (at least 1) have completed after the triggering coverage
-        /// mark.
+        /// The number of disk operations (at least 1) that complete between the triggering `Io::mark` call and the
+        /// crash.
         operation: u64,
     },
 }
 
 impl CrashPoint {
-    /// Returns the remaining sync count if this is an `Unsynced` point that matches `path`.
+    /// Returns the number of syncs left until the crash, if this is a `CrashPoint::Unsynced` whose suffix matches
+    /// `path`.
     pub(super) fn syncs_left(&mut self, path: &Path) -> Option<&mut u64> {
         match self {
             Self::Unsynced(suffix, left) => path.to_str()?.ends_with(*suffix).then_some(left),
@@ -67,7 +69,7 @@ pub(crate) struct ArmedCrash {
     pub(crate) kind: CrashKind,
 }
 
-/// Chooses which sectors survive a power loss, with random draws keyed by crash, file and sector.
+/// Chooses at random which sectors survive a power loss. Each choice is seeded by the crash, the file and the sector.
 struct PowerDraws<'a> {
     key: u64,
     permille: u64,

@@ -143,7 +143,7 @@ impl OpFault {
     }
 }
 
-/// An injected fault whose operation has not happened yet.
+/// An injected fault that is waiting for a matching disk operation.
 #[derive(Debug, Clone)]
 pub(crate) struct ArmedFault {
     pub(crate) op: DiskOp,
@@ -155,34 +155,35 @@ pub(crate) struct ArmedFault {
 /// The probability of each random fault, per million operations.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct FaultRates {
-    /// Syncs that fail.
+    /// The number of syncs per million that fail with EIO.
     pub sync_eio: u32,
-    /// Reads that find an unreadable sector.
+    /// The number of reads per million that hit an unreadable sector.
     pub read_latent: u32,
-    /// Writes that fail with EIO after being partly applied.
+    /// The number of writes per million that fail with EIO after being partly applied.
     pub write_eio: u32,
-    /// Reads that encounter bit rot in their range.
+    /// The number of reads per million that encounter bit rot in their range.
     pub bit_rot: u32,
-    /// Writes that go to the wrong offset in their file.
+    /// The number of writes per million that go to the wrong offset in their file.
     pub misdirected: u32,
-    /// Writes that succeed but never reach the device.
+    /// The number of writes per million that succeed but never reach the device.
     pub phantom: u32,
-    /// Syncs that return `Ok` without writing anything.
+    /// The number of syncs per million that return `Ok` without writing anything.
     pub lying_flush: u32,
-    /// Writes, allocations, creations and renames that find no space.
+    /// The number of writes, allocations, file creations and renames per million that fail with ENOSPC.
     pub no_space: u32,
-    /// Opens that fail with EIO, EMFILE or EACCES.
+    /// The number of opens per million that fail with EIO, EMFILE or EACCES.
     pub open_error: u32,
-    /// Listings that fail with EIO.
+    /// The number of directory listings per million that fail with EIO.
     pub list_error: u32,
-    /// Renames that fail with EIO.
+    /// The number of renames per million that fail with EIO.
     pub rename_error: u32,
-    /// Operations that stall for 0.2 to 5 s.
+    /// The number of operations per million that stall for 0.2 to 5 s.
     pub stall: u32,
 }
 
 impl FaultRates {
-    /// Enables each fault except `lying_flush` with a probability of one half, at a random rate of up to 2 %.
+    /// Returns random fault rates. Each kind of fault has a 50 % chance of being enabled, at a rate of up to 2 %.
+    /// `lying_flush` is never enabled.
     pub fn drawn(seed: u64) -> Self {
         let draw = |class: u64| {
             let mut prng = Prng::new(mix(mix(seed, 0x0066_6c74), class));
@@ -210,7 +211,8 @@ impl FaultRates {
         *self == Self::default()
     }
 
-    /// Returns the random fault for an operation, if any. Each kind of fault is drawn independently.
+    /// Decides at random whether the operation `op` gets a fault, and returns that fault. The chance of each kind of
+    /// fault is evaluated independently.
     pub(crate) fn strike(&self, op: DiskOp, key: u64) -> Option<OpFault> {
         let hit = |class: u64, rate: u32| {
             rate > 0 && super::num::below(mix(key, 0x100 + class), 1_000_000) < u64::from(rate)

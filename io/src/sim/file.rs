@@ -94,8 +94,8 @@ impl SimFile {
         self.door.perform(self.subject(op, 0), work).await
     }
 
-    /// Returns the granularity at which a write may be split. It is a page if the file has unreadable pages, which must
-    /// be rewritten whole.
+    /// Returns the granularity at which a write may be split. This is the sector size, or the page size if the file has
+    /// unreadable pages, because such pages must be rewritten whole.
     fn unit_bytes(&self) -> u32 {
         let state = self.door.host.disk();
         let has_bad = state.tree.file(self.node).is_some_and(Inode::has_unreadable);

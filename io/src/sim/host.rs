@@ -72,7 +72,7 @@ impl HostShared {
         }
     }
 
-    /// Counts a hit of the coverage mark `name`, and triggers any crash that is scheduled for that hit.
+    /// Records that the code reached the `Io::mark` site `name`, and crashes the host if a crash is scheduled there.
     pub(crate) fn crash_if_marked(&self, name: &str) {
         let due = self.disk().crash_due_at_mark(name);
         if let Some(kind) = due {
@@ -141,7 +141,7 @@ impl std::fmt::Debug for SimHost {
     }
 }
 
-/// Booting, pausing and crashing.
+/// Methods that boot, pause and crash the simulated machine.
 impl SimHost {
     /// Creates a powered-off machine with an empty disk. All hosts of a simulation share `seed`, and differ in
     /// [`SimConfig::host`].
@@ -258,7 +258,8 @@ impl SimHost {
     }
 
     /// Drops the remaining tasks of a crashed boot, in the order in which they started. This is for hosts with one
-    /// runtime per boot ([`DeadTasks::Hold`]). Call it on the host, before or right after its runtime is dropped.
+    /// runtime per boot ([`DeadTasks::Hold`]). Call it in this host's context, before or right after the boot's runtime
+    /// is dropped.
     pub fn drop_tasks(&self) {
         let bodies = self.shared.tasks().take_bodies();
         drop(bodies);
@@ -284,7 +285,7 @@ impl SimHost {
         lock(&self.shared.power).boots
     }
 
-    /// Messages of tasks that panicked, in order.
+    /// Returns the panic messages of this host's tasks, oldest first.
     pub fn panics(&self) -> Vec<String> {
         lock(&self.shared.power).panics.clone()
     }
@@ -301,7 +302,7 @@ impl SimHost {
     }
 }
 
-/// Fault injection.
+/// Methods that inject disk and clock faults.
 impl SimHost {
     /// Injects a fault. It takes effect immediately, or at the operation that it specifies.
     pub fn inject(&self, fault: Fault) {
@@ -391,7 +392,7 @@ impl SimHost {
         Some(disk.tree.file(node)?.current().to_vec())
     }
 
-    /// All files as processes see them: absolute paths and lengths, sorted.
+    /// Returns the absolute path and length of every file, including unsynced changes, sorted by path.
     pub fn files(&self) -> Vec<(PathBuf, u64)> {
         self.shared.disk().files()
     }

@@ -1,6 +1,7 @@
-//! Bytes of a file as sparse copy-on-write pages: a zero page costs nothing, a snapshot shares all pages.
+//! Stores a simulated file's contents as sparse copy-on-write pages. All-zero pages need no memory, and a clone shares
+//! its pages with the original.
 //!
-//! Invariant: bytes at and beyond `len` are zero.
+//! Invariant: bytes at and beyond the file length are zero.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -19,11 +19,12 @@ use crate::limits::SIM_PENDING_CHANGES;
 /// The cached and durable state of a simulated file.
 #[derive(Debug, Default)]
 pub(crate) struct Inode {
-    /// The seed for this file's random draws: a hash of its original path and of how often that path has been created.
+    /// The seed for random choices about this file: a hash of its original path and of how often that path has been
+    /// created.
     pub(crate) key: u64,
     /// The number of operations on this file so far.
     pub(crate) ordinal: u64,
-    /// Open handles of the running boot.
+    /// The number of open handles to this file.
     pub(crate) handles: u32,
     /// Whether a write or sync has failed in the running boot.
     pub(crate) poisoned: bool,
@@ -31,7 +32,7 @@ pub(crate) struct Inode {
     durable: Image,
     pending: VecDeque<Change>,
     lost: BTreeSet<u64>,
-    /// The pages in `lost` that a failed sync did not write.
+    /// The cached pages that differ from the device because a sync failed to write them. This is a subset of `lost`.
     unsynced: BTreeSet<u64>,
     bad: BTreeSet<u64>,
     reserved_bytes: u64,
@@ -116,9 +117,9 @@ impl Change {
     }
 }
 
-/// Page cache operations.
+/// Methods that read and modify the file's contents in the simulated page cache.
 impl Inode {
-    /// An empty file.
+    /// Creates an empty file with the random seed `key`.
     pub(crate) fn new(key: u64) -> Self {
         Self { key, ..Self::default() }
     }
@@ -226,8 +227,9 @@ impl Inode {
         self.evict_unless(offset, len, |_| false);
     }
 
-    /// Like `evict`, but unreliable, because a direct read is only a hint to the kernel. Pages that a failed sync did
-    /// not write may stay cached: all of them in half of the calls, and a quarter of them otherwise.
+    /// Like `evict`, but may leave pages cached, because the kernel treats a request to bypass the cache as a hint.
+    /// Only pages that a failed sync did not write can remain. Half of the calls keep all such pages, and the other
+    /// half keep a random quarter of them.
     pub(crate) fn advise_against(&mut self, offset: u64, len: u64, draw: u64) {
         self.evict_unless(offset, len, |page| draw & 1 == 0 || mix(draw, page).is_multiple_of(4));
     }
@@ -261,7 +263,7 @@ impl Inode {
     }
 }
 
-/// Syncs and crashes.
+/// Methods that simulate the effect of syncs and crashes on the file.
 impl Inode {
     /// Makes all changes before `seq` durable.
     pub(crate) fn settle(&mut self, seq: u64) {
@@ -293,7 +295,8 @@ impl Inode {
                 length = Some((change.seq, len));
             }
         }
-        // The file system's journal retries the length change. Only data pages are lost.
+        // Keep the length change pending, because a real file system's journal would retry it. A failed sync loses only
+        // data pages.
         if let Some((seq, len)) = length.filter(|(_, len)| *len != self.durable.len()) {
             let what = match self.durable.len().checked_sub(len) {
                 Some(cut) => What::Zero { offset: len, len: cut },

@@ -51,12 +51,12 @@ pub(crate) struct Tree {
     nodes: BTreeMap<NodeId, Node>,
     next: NodeId,
     journal: Vec<NameChange>,
-    /// How often each path has been created, so that a recreated file gets different random draws.
+    /// How often each path has been created, so that a recreated file gets a different random seed.
     births: BTreeMap<u64, u64>,
 }
 
 impl Tree {
-    /// A disk with an empty root.
+    /// Creates a file tree that contains only an empty root directory.
     pub(crate) fn new() -> Self {
         let nodes = BTreeMap::from([(ROOT, Node::Dir(Dir::default()))]);
         Self { nodes, next: ROOT + 1, journal: Vec::new(), births: BTreeMap::new() }

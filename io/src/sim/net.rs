@@ -54,7 +54,7 @@ impl Sockets {
         drop(closed);
     }
 
-    /// Both ends of a new connection.
+    /// Creates an in-memory connection, and returns its client end and its server end.
     fn pair(&self, client: SocketAddr, server: SocketAddr) -> (MemStream, MemStream) {
         let number = {
             let mut state = self.state();

@@ -17,7 +17,7 @@ use super::probe::trace_kind;
 use super::state::DiskState;
 use crate::{DiskError, DiskOp};
 
-/// A handle through which one boot runs disk operations on its host.
+/// A handle for running disk operations on a simulated host. It is valid only until the host next crashes or reboots.
 #[derive(Clone)]
 pub(crate) struct Door {
     pub(crate) host: Arc<HostShared>,
@@ -41,7 +41,8 @@ pub(crate) struct Plan {
     pub(crate) op: DiskOp,
     /// The seed for this operation's remaining random choices.
     pub(crate) key: u64,
-    /// The next change sequence number at the time when this operation started. A sync covers only lower numbers.
+    /// The sequence number that the disk's next change would have had when this operation started. A sync makes only
+    /// changes with lower numbers durable.
     pub(crate) seq: u64,
     pub(crate) fault: Option<OpFault>,
     wait: Duration,
@@ -105,7 +106,8 @@ impl Plan {
 }
 
 impl Door {
-    /// Runs one operation. `apply` is called at its completion or, at random, before its latency elapses.
+    /// Runs one simulated disk operation. `apply` performs its effect, usually after the operation's latency, but
+    /// sometimes (chosen at random) before it.
     pub(crate) async fn perform<T>(
         &self,
         subject: Subject<'_>,

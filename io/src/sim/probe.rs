@@ -26,7 +26,7 @@ pub struct TraceLine {
     pub fields: String,
 }
 
-/// The coverage marks and trace of one host, over all its boots.
+/// The trace of one host and its counts of `Io::mark` calls, over all its boots.
 #[derive(Debug)]
 pub(crate) struct HostProbe {
     disk_ops: bool,
@@ -147,7 +147,7 @@ pub(crate) fn trace_kind(op: DiskOp) -> &'static str {
     }
 }
 
-/// The probe of one boot. It ignores marks and events after the boot has ended.
+/// The `Probe` for one boot of a host. It ignores `mark` and `event` calls after that boot has ended.
 pub(crate) struct SimProbe {
     host: Arc<HostShared>,
     boot: u64,

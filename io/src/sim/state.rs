@@ -78,7 +78,7 @@ impl DiskState {
         self.boot = Some(boot);
     }
 
-    /// Disk operations completed in all boots.
+    /// Returns the number of completed disk operations, over all boots.
     pub(crate) fn completions(&self) -> u64 {
         self.completions
     }
@@ -270,7 +270,8 @@ impl DiskState {
         self.crash_due(|point| point.syncs_left(subject.path))
     }
 
-    /// Counts a hit of the coverage mark `name`, and returns the scheduled crash that this hit triggers, if any.
+    /// Records that the code reached the `Io::mark` site `name`, and returns the scheduled crash that this triggers, if
+    /// any.
     pub(crate) fn crash_due_at_mark(&mut self, name: &str) -> Option<CrashKind> {
         for ArmedCrash { point, .. } in &mut self.armed_crashes {
             if let CrashPoint::AfterMark { group, nth, operation } = point

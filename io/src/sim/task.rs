@@ -248,7 +248,7 @@ struct Gated {
     yield_one_in: u32,
     stall_one_in: u32,
     stall: Option<Fut<'static, ()>>,
-    /// Declared last, so that the future is dropped before the task is reported as finished.
+    /// Marks the task as finished on drop. It is the last field, so that the task's future is dropped first.
     end: End,
 }
 

@@ -20,7 +20,7 @@ enum Bug {
     NoSync,
     /// About one sync in a thousand is skipped.
     SkipsSome,
-    /// A sync returns immediately, and is only performed by the next write or sync.
+    /// A sync reports success immediately, but the data is synced only at the next write or sync call.
     Late,
     /// A sync begins before the data is written.
     Early,

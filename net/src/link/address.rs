@@ -16,7 +16,7 @@ pub fn host_and_port(address: &str) -> Option<(String, u16)> {
     Some((host.to_owned(), port.parse().ok()?)).filter(|_| is_valid)
 }
 
-/// The multiaddr of a socket address.
+/// Formats a socket address as a multiaddr.
 pub fn multiaddr(address: SocketAddr) -> String {
     let ip = address.ip().to_canonical();
     let kind = if ip.is_ipv4() { "ip4" } else { "ip6" };

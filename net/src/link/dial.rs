@@ -32,8 +32,8 @@ pub(super) enum Patience {
     Endless,
     /// Retry for as long as the address is the last known address of a cluster member.
     Member,
-    /// Retry a few times, because the address came from mDNS or DNS and will be reported again. A node that answers at
-    /// the address gets its own dial task.
+    /// Retry only a few times, because the address came from mDNS or DNS and will be reported again. If a node answers,
+    /// a separate task takes over redialing that node.
     Short,
     /// Like `Short`, but failures are not logged, because the address was tried before.
     Again,
@@ -46,7 +46,7 @@ pub(super) enum Patience {
 enum GivenUp {
     /// The address leads to this node.
     Own,
-    /// The address is outdated or unreachable, or another task has taken it over.
+    /// The address is outdated or unreachable, or another task now dials it.
     Other,
 }
 

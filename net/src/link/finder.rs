@@ -41,7 +41,8 @@ pub(super) struct Finder {
 /// interface.
 struct Listening {
     at: SocketAddr,
-    /// The IP address of a listener that is bound to one specific address. `poll` takes it in order to report it once.
+    /// The listener's IP address, if it is bound to one specific address. `poll` reports the address once and then
+    /// clears this field.
     only: Option<IpAddr>,
     /// Watches the network interfaces, if the listener is bound to all of them.
     interfaces: Option<IfWatcher>,

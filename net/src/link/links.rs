@@ -45,7 +45,8 @@ pub(super) struct Shared {
     is_waiting: AtomicBool,
     state: Mutex<LinkTable>,
     pub(super) known: Known,
-    /// Limits the connections that wait for another process to release their node id.
+    /// Limits the number of peer connections that are waiting because another process is connected with the same node
+    /// id.
     pub(super) rivals: Semaphore,
     pub(super) rival_warning: Throttle,
     pub(super) calls: Calls,
@@ -124,7 +125,7 @@ impl Links {
 
 /// The side that opened a connection.
 pub(super) enum Maker<'a> {
-    /// This node dialed the address. The last field receives the id of the node that answered.
+    /// This node dialed the address. The `&mut Option<NodeId>` is set to the id of the node that answered.
     Own(&'a str, Patience, &'a mut Option<NodeId>),
     /// The peer dialed. The permit counts the connection against `LINK_STRANGERS` until its greeting arrives.
     Other(Option<IpAddr>, OwnedSemaphorePermit),

@@ -46,7 +46,7 @@ pub(super) struct P2p {
     port: LinkPort,
     /// One Noise configuration per accepted cluster secret, the current one first.
     handshakes: Vec<noise::Config>,
-    /// How many connections were accepted.
+    /// The number of accepted connections, which is used to alternate between the entries of `handshakes`.
     accepted: AtomicUsize,
     finder: Option<Mutex<Finder>>,
 }
@@ -58,7 +58,8 @@ impl P2p {
         let key = key.map_err(|error| format!("invalid node key: {error}"))?;
         let own = key.public().to_peer_id();
         let noise = noise::Config::new(&key).map_err(|error| error.to_string())?;
-        // The session keys depend on the prologue, and so on the cluster secret.
+        // Put the cluster secret into the Noise prologue. The session keys depend on the prologue, so the handshake
+        // fails if the nodes' secrets differ.
         let handshake = |password: Option<String>| {
             noise
                 .clone()

@@ -41,8 +41,8 @@ impl Shared {
             match entry {
                 Some(Entry::Entered(ticket)) => return Ok(Some(ticket)),
                 Some(Entry::Duplicate) => return Ok(None),
-                // Check whether the process that holds the node id is still sending. If it had died, its last bytes
-                // would have been read by now.
+                // Check whether the already connected process is still sending. After this wait, any data left by a
+                // dead process would have been read, so new reads suggest that it is alive.
                 Some(Entry::Held(holder)) if waited >= LINK_PING_INTERVAL => {
                     let (epoch, reads) = holder.activity;
                     if activity
@@ -70,9 +70,9 @@ impl Shared {
         };
         let Some(home) = home.filter(|_| !peer.is_waiting) else { return false };
         let Ok((other, _)) = self.look_at(&home).await else {
-            // Remember that the old address did not answer, so that it is probed only once. While we waited, the peer
-            // may already have replaced this connection. If every new connection waited for a probe timeout, the
-            // connections to two addresses of the peer would replace each other forever.
+            // Remember that the old address did not answer, so that it is probed only once. A probe can take so long
+            // that the peer replaces this connection in the meantime. If every replacement were delayed by another
+            // probe, no connection would ever become the link.
             self.lock().home_is_vacant(peer);
             return false;
         };
@@ -83,8 +83,8 @@ impl Shared {
             && !self.lock().was_refused(&other)
     }
 
-    /// Notifies a process that its node id is taken. The connection stays open briefly, so that the process can verify
-    /// the sender and does not redial at once.
+    /// Notifies the process `peer` that another process is using its node id. The connection stays open briefly, so
+    /// that `peer` can verify this node's identity and does not redial at once.
     async fn turn_away(
         &self,
         stream: &mut Box<dyn Stream>,

@@ -1,10 +1,11 @@
 //! Mutual authentication of two nodes. Later traffic is encrypted, unless both nodes are on the same machine.
 //!
-//! An attacker who can read or alter traffic within one machine can also read the nodes' memory, and encryption is a
-//! fifth of the cost of an append on three nodes. Encryption is skipped only if both nodes see equal local and remote
-//! IP addresses, because a proxy may be relaying the connection.
+//! Encryption accounts for a fifth of the cost of an append on three nodes. Within one machine it protects nothing,
+//! because an attacker who can read or alter local traffic can also read the nodes' memory. A proxy can make a remote
+//! connection look local to one side, so encryption is skipped only if both nodes see equal local and remote IP
+//! addresses.
 //!
-//! Before it switches to plaintext, each node waits for a byte from its peer. So a buffered read never mistakes
+//! Each node waits for a byte from its peer before it switches to plaintext, so that a buffered read never mistakes
 //! plaintext for ciphertext.
 
 use std::io;
@@ -22,7 +23,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::limits::{LINK_READ_BYTES, WIRE_READ_BYTES};
 
-/// The libp2p protocol name of Noise. No protocol is negotiated.
+/// The libp2p protocol name of Noise. libp2p's upgrade API requires a name, although the nodes do not negotiate
+/// protocols.
 const NAME: &str = "/noise";
 
 /// The byte that a node sends after the handshake if the socket's local and remote IP addresses are equal.

@@ -79,8 +79,8 @@ async fn read(
                 Err(error) => return error.to_string(),
             }
         }
-        // Earlier frames still refer to the read buffer, so making room allocates a new buffer. Prefer to do so between
-        // frames, because a partly received frame has to be copied.
+        // Making room allocates a new buffer, because earlier frames still refer to the current buffer. Prefer to
+        // allocate between frames, when no partly received frame has to be copied.
         let room = bytes.capacity() - bytes.len();
         if room < LINK_READ_MIN_BYTES || (bytes.is_empty() && room < usual_len + HEAD_BYTES) {
             bytes.reserve(LINK_READ_BYTES.max(usual_len / 4 * 5 + HEAD_BYTES)); // extra room for short frames

@@ -31,11 +31,11 @@ pub(super) struct LinkTable {
 #[derive(Debug, Clone, Default)]
 struct Home {
     address: String,
-    /// The process id (`Hello::life`) with which the member was last trusted, or `None` if it has not been since our
-    /// startup.
+    /// The id (`Hello::life`) of the member's most recently trusted process, or `None` if this node has not trusted the
+    /// member since starting up.
     life: Option<u64>,
-    /// The id of a process that claimed this node id from another address, after which `address` was probed and did not
-    /// answer. The probe is not repeated for that process.
+    /// The id of a process that claimed this member's node id from a new address. It is set once a probe of the old
+    /// `address` gets no answer, so that the probe is not repeated when that process reconnects.
     checked_for: Option<u64>,
 }
 
@@ -43,7 +43,7 @@ struct Home {
 enum Standing {
     /// The cluster layer has neither accepted nor refused the peer yet.
     Unjudged,
-    /// The peer is trusted. These frames are sent to any other process that claims its node id.
+    /// The peer is trusted. Contains the rejection frames to send to any other process that claims the peer's node id.
     Trusted(Vec<Bytes>),
     /// The peer was refused, or is still waiting for its node id. Another process may take over the link.
     Replaceable,
@@ -59,9 +59,10 @@ pub(super) enum Entry {
     Held(Holder),
 }
 
-/// The existing link that blocks another process with the same node id.
+/// Describes a peer's existing connection, which prevents a second process from connecting with the same node id.
 pub(super) struct Holder {
-    /// The link's epoch and read count.
+    /// The connection's id and its number of socket reads, used to check whether the connected process is still
+    /// sending.
     pub(super) activity: (LinkEpoch, u64),
     pub(super) life: u64,
     pub(super) address: Option<String>,
@@ -81,7 +82,7 @@ struct Connection {
     ticket: Ticket,
 }
 
-/// The send queue for one peer and class.
+/// The send queue for one peer and traffic class.
 #[derive(Default)]
 struct Queue {
     frames: VecDeque<Bytes>,
@@ -154,10 +155,11 @@ impl Connection {
 }
 
 impl LinkTable {
-    /// Registers a connection as the peer's link, unless an existing connection takes precedence. If both nodes dialed
-    /// at once, the connection dialed by the lower node id is kept. A different process can take over only a
-    /// [replaceable](Standing::Replaceable) link, and only if it has not been refused and is not waiting for its node
-    /// id.
+    /// Registers a connection as the peer's link, unless an existing connection takes precedence.
+    ///
+    /// If both nodes dialed at once, the connection dialed by the lower node id is kept. A new process with the same
+    /// node id takes over only if the existing link is [replaceable](Standing::Replaceable), and the new process is
+    /// neither refused nor waiting for the node id to become free.
     pub(super) fn enter(&mut self, own: NodeId, peer: Hello, way: Way) -> Entry {
         let mut standing = if peer.is_waiting { Standing::Replaceable } else { Standing::Unjudged };
         if let Some(known) = self.connections.get_mut(&peer.node) {
@@ -237,8 +239,8 @@ impl LinkTable {
         self.homes.iter().rfind(|(_, home)| home.address == address).map(|(node, _)| *node)
     }
 
-    /// Returns the last known address for the node id of `peer`, if `peer` is a new process at a different address and
-    /// the old address has not been probed for it yet.
+    /// Returns the address to probe for an older process with the same node id as `peer`. Returns `None` if `peer` is
+    /// the known process, uses the known address, or has already caused a probe that got no answer.
     pub(super) fn other_home(&self, peer: &Hello, way: &Way) -> Option<String> {
         let home = self.homes.get(&peer.node).filter(|home| !home.address.is_empty())?;
         let is_same = home.life == Some(peer.life) || way.address.as_ref() == Some(&home.address);
@@ -271,7 +273,8 @@ impl LinkTable {
         self.connections.insert(peer, connection);
     }
 
-    /// Removes the link with this epoch and reports it as down, unless it was already replaced.
+    /// Removes the connection `epoch` to `peer` and queues a `Down` event. Does nothing if a newer connection has
+    /// replaced it.
     pub(super) fn leave(&mut self, peer: NodeId, epoch: LinkEpoch) {
         if self.connections.get(&peer).is_some_and(|known| known.ticket.epoch == epoch) {
             self.connections.remove(&peer);
@@ -325,7 +328,8 @@ impl LinkTable {
         queue.is_none_or(Queue::has_room)
     }
 
-    /// Returns the next frame for a peer, by priority: introductions, Raft, RPC, bulk.
+    /// Returns the next frame to send to `peer`. Announcements of other nodes' addresses go first, followed by Raft,
+    /// RPC and bulk frames.
     pub(super) fn next_frame(&mut self, peer: NodeId, epoch: LinkEpoch) -> Option<(Kind, Bytes)> {
         let connection = self.connections.get_mut(&peer).filter(|it| it.ticket.epoch == epoch)?;
         if let Some((node, address)) = connection.introductions.pop_first() {

@@ -102,7 +102,7 @@ fn libp2p_transport_passes_the_cluster_link_conformance_test() {
     let_talk(1, by_libp2p);
 }
 
-/// A connection from 127.0.0.1 to 127.0.0.2 has two different IP addresses, so it stays encrypted.
+/// Uses 127.0.0.2 to force encryption, which is skipped if both ends of a connection have the same IP address.
 #[cfg(feature = "libp2p")]
 #[test]
 fn encrypted_transport_passes_the_cluster_link_conformance_test() {
@@ -178,7 +178,7 @@ fn find_each_other(seed: fn(u16) -> String, begin: Begin) {
             meet(&first, [2, 3]).await;
             meet(&second, [1, 3]).await;
             meet(&third, [1, 2]).await;
-            // Node 3 restarts at another address, and the seed introduces it again.
+            // Node 3 restarts at another address, which the seed node then announces to node 2.
             drop(third);
             let third = begin(3, addresses[0]).await;
             meet(&third, [1, 2]).await;
@@ -207,7 +207,7 @@ fn nodes_find_each_other_through_one_seed_address() {
     find_each_other(|port| format!("/ip4/127.0.0.1/tcp/{port}"), by_tcp);
 }
 
-/// `localhost` may also resolve to an IPv6 address, on which no node listens.
+/// Also covers names with an unreachable address: `localhost` may resolve to an IPv6 address, where no node listens.
 #[cfg(feature = "libp2p")]
 #[test]
 fn nodes_find_each_other_through_one_dns_name() {

@@ -51,10 +51,10 @@ pub(super) enum NoWire {
     Failed(String),
 }
 
-/// The listening port for other nodes, and the plain TCP transport on it. Clones share the port.
+/// The listening port for other nodes, and the plain TCP transport on that port. Clones share the port.
 ///
-/// It is bound once and exclusively, before the node makes any durable change. One [`Links`](super::Links) at a time
-/// uses it.
+/// The port is bound once and exclusively, before the node makes any durable change. Only one [`Links`](super::Links)
+/// instance uses it at a time.
 #[derive(Clone)]
 pub struct LinkPort {
     io: Io,

@@ -40,7 +40,7 @@ fn a_client_over_the_limit_gets_an_error_and_is_disconnected() {
 }
 
 #[test]
-fn drained_completes_only_after_the_last_client_disconnects() {
+fn waiting_for_clients_to_drain_completes_only_after_the_last_client_disconnects() {
     let io = Io::os();
     wait(async {
         let acceptor = acceptor(&io, 10).await;

@@ -143,7 +143,7 @@ fn push_larger_than_the_queue_limit_is_accepted_once_the_queue_is_empty() {
 }
 
 #[test]
-fn dropping_the_connection_fails_waiting_and_later_sends() {
+fn pending_and_later_push_sends_fail_after_the_connection_is_dropped() {
     let out = Outgoing::new();
     let sender = out.push_sender();
     let full = Bytes::from(vec![b'x'; limits::PUSH_BUDGET_BYTES]);
@@ -213,7 +213,7 @@ fn replies_staged_in_the_encoder_count_against_the_budget() {
 }
 
 #[test]
-fn drained_returns_when_pushes_are_written_or_the_connection_closes() {
+fn waiting_for_pushes_to_drain_ends_when_all_are_written_or_the_connection_closes() {
     let mut out = Outgoing::new();
     let sender = out.push_sender();
     wait(sender.drained()).unwrap();

@@ -1,6 +1,6 @@
 //! Formats integers as decimal text without a loop.
 
-/// The longest line: sixteen digits, CR, LF.
+/// The maximum length of a formatted number: sixteen digits plus CRLF.
 pub(super) const LINE_BYTES: usize = 18;
 
 /// Writes `value` and CRLF to the start of `place`, and returns the length. The remaining bytes of `place` are
@@ -74,7 +74,8 @@ mod tests {
         for value in (0..200_000).chain(9_990_000..10_010_000).chain(99_990_000..100_010_000) {
             assert_eq!(written(value), Some(value.to_string()));
         }
-        // Try every four-digit group in several positions, to check that the reciprocals are exact.
+        // Try every four-digit group in several positions, to check that multiplying by a rounded reciprocal gives the
+        // same result as dividing.
         for half in 0..10_000 {
             for value in [half * 10_000 + 1, half * 10_000 + half, half * 1_000_010_000 + half] {
                 assert_eq!(written(value), Some(value.to_string()));

@@ -32,7 +32,7 @@ pub enum Access {
 pub struct Decoder {
     /// Bytes received after `frame`.
     buffer: BytesMut,
-    /// Bytes split off the buffer that contain at least one complete request, or empty.
+    /// The input that has been split off `buffer` for decoding. It is either empty or starts with a complete request.
     frame: Bytes,
     /// The number of bytes of `frame` that earlier requests have consumed.
     taken: usize,
@@ -75,7 +75,8 @@ impl Decoder {
     /// Appends received bytes to the input.
     pub fn receive(&mut self, bytes: &[u8]) {
         let room = bytes.len().max(limits::READ_CHUNK_MIN_BYTES);
-        // Use the buffer's spare capacity first, even if requests in flight still refer to it.
+        // Fill the buffer's spare capacity before allocating, even if in-flight requests still refer to earlier parts
+        // of the buffer.
         if self.buffer.capacity() - self.buffer.len() < bytes.len() {
             self.make_room(room);
         }
@@ -87,9 +88,10 @@ impl Decoder {
         &mut self.buffer
     }
 
-    /// Like [`input`](Self::input), but reserves `room` bytes of spare capacity. Between requests, existing capacity of
-    /// `room / 4` is accepted, in order to use up a buffer that in-flight requests keep allocated anyway. An empty
-    /// buffer that is much larger than `room` is freed first.
+    /// Like [`input`](Self::input), but reserves `room` bytes of spare capacity.
+    ///
+    /// Between requests, nothing is allocated if at least `room / 4` bytes are spare, because in-flight requests keep
+    /// the current buffer allocated anyway. An empty buffer that is much larger than `room` is freed first.
     pub fn input_with_room(&mut self, room: usize) -> &mut BytesMut {
         self.give_back_above(room);
         let least = if self.missing() > 0 { room } else { room / 4 };
@@ -123,7 +125,7 @@ impl Decoder {
         self.guard = Guard::new();
     }
 
-    /// Bytes received and not yet part of a request.
+    /// Returns the number of received bytes that have not yet been decoded into a request.
     pub fn buffered(&self) -> usize {
         self.frame.len() - self.taken + self.buffer.len()
     }
@@ -156,7 +158,7 @@ impl Decoder {
         }
     }
 
-    /// Finds the next request, and leaves its argument spans in `guard`.
+    /// Finds the next request, and stores the byte ranges of its arguments in the scanner `self.guard`.
     fn cut(&mut self) -> Result<Cut, ProtocolError> {
         loop {
             let is_framed = self.taken < self.frame.len();

@@ -35,16 +35,16 @@ impl Dialect {
     }
 }
 
-/// Appends replies to a buffer. The last bytes are flushed to it when the encoder is dropped.
+/// Encodes replies and appends them to an output buffer.
 ///
-/// A reply consists of many small pieces. They are collected in a stack buffer, the stage, because appending each one
-/// to a growable buffer costs more than encoding it. Reuse an encoder for many replies, since creating one zeroes the
-/// stage.
+/// A reply consists of many small pieces, and appending each piece to a growable buffer would cost more than encoding
+/// it. The pieces are therefore collected in a staging buffer on the stack, which is flushed when it is full or the
+/// encoder is dropped. Reuse an encoder for many replies, because each new encoder has to zero its staging buffer.
 #[derive(Debug)]
 pub struct Encoder<'a> {
     out: &'a mut BytesMut,
     dialect: Dialect,
-    /// The capacity to reserve in `out` if it has none.
+    /// The capacity to allocate for `out` on the first write, if `out` is still unallocated.
     room: usize,
     staged: [u8; STAGE_BYTES],
     staged_len: usize,
@@ -84,17 +84,17 @@ impl<'a> Encoder<'a> {
     /// body has been encoded. [`Encoder::put_head`] writes the header.
     pub fn reserve_head(&mut self, room: usize) {
         debug_assert_eq!(self.total_len(), 0, "the head comes first");
-        // The reserved bytes may have any content. Reserving them in the staging buffer postpones the first heap
-        // allocation.
+        // The header's placeholder bytes need no initialization. Reserve them in the staging buffer instead of in
+        // `out`, to postpone the first heap allocation.
         self.staged_len = room.min(STAGE_BYTES);
     }
 
-    /// Places the output of `write` directly before the body, and drops the unused part of the `room` bytes that were
-    /// passed to [`Encoder::reserve_head`].
+    /// Writes a header, which `write` encodes, directly before the already encoded body. `room` is the size that was
+    /// passed to [`Encoder::reserve_head`], and any unused part of it is dropped.
     ///
     /// # Panics
     ///
-    /// Panics if the head is longer than `room` or than 1 KiB, or if the room was not reserved.
+    /// Panics if the header is longer than `room` or than 1 KiB, or if `reserve_head` was not called.
     pub fn put_head(&mut self, room: usize, write: impl FnOnce(&mut Self)) {
         self.flush();
         let len = self.out.len();
@@ -105,7 +105,7 @@ impl<'a> Encoder<'a> {
         self.out.split_at_mut(head_len).0.copy_from_slice(self.staged.split_at(head_len).0);
     }
 
-    /// Returns the current dialect.
+    /// Returns the RESP protocol variant in which values are currently encoded.
     pub fn dialect(&self) -> Dialect {
         self.dialect
     }
@@ -115,7 +115,7 @@ impl<'a> Encoder<'a> {
         self.dialect = dialect;
     }
 
-    /// Returns the length of the buffer, including staged bytes.
+    /// Returns the length of the output, including bytes that are still in the staging buffer.
     pub fn total_len(&self) -> usize {
         self.out.len() + self.staged_len
     }
@@ -185,7 +185,8 @@ impl<'a> Encoder<'a> {
     }
 
     /// Writes the type byte `kind`, `value` and CRLF. If the staging buffer has room for 16 digits, the number is
-    /// formatted in place, without a call or loop. Bytes written past its end are overwritten by the next value.
+    /// formatted in place, without a function call or loop. That may leave garbage after the CRLF, which the next value
+    /// overwrites.
     fn long_number_line(&mut self, kind: u8, value: u64) {
         if let Some(rest) = self.staged.get_mut(self.staged_len..)
             && let Some((first, rest)) = rest.split_first_mut()

@@ -4,7 +4,8 @@
 //! against the limits and never used to allocate, so memory use is proportional to the bytes received. Requests never
 //! nest, so there is no recursion.
 //!
-//! Invariants: `at <= next frame's start`; everything before `at` is checked; `spans` lie before `at`, in order.
+//! Invariants: the scan offset `at` never moves past the start of the next request. All input before `at` has been
+//! validated, and the argument ranges in `spans` are in order and end before `at`.
 
 use sierradb_protocol::Span;
 
@@ -31,15 +32,15 @@ pub(super) enum ScanOutcome {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {
-    /// The first byte of a request.
+    /// Expects the first byte of a request.
     Start,
-    /// An inline request.
+    /// Expects the end of the line of an inline request.
     Inline,
-    /// The argument count, after `*`.
+    /// Expects the argument count that follows `*`.
     Count,
-    /// The type byte of an argument.
+    /// Expects the type byte of the next argument.
     Type,
-    /// A simple argument, after `+`, `:` or `(`.
+    /// Expects the text of a single-line argument, which follows `+`, `:` or `(`.
     Simple,
     /// Expects the length line of a bulk (`$`) or verbatim (`=`) string. The first `skip` bytes of the string are a
     /// format prefix.
@@ -70,7 +71,7 @@ impl Guard {
         &self.spans
     }
 
-    /// Returns the spans for the inline parser to fill.
+    /// Returns the list of argument byte ranges, so that the parser for inline requests can fill it.
     pub(super) fn spans_mut(&mut self) -> &mut Vec<Span> {
         &mut self.spans
     }
@@ -252,7 +253,7 @@ impl Guard {
         self.searched = 0;
     }
 
-    /// Position of the line feed that ends the line at `at`; `None` if it has not arrived.
+    /// Returns the offset of the line feed that ends the current line, or `None` if it has not been received yet.
     fn line_feed(
         &mut self,
         bytes: &[u8],
@@ -300,7 +301,7 @@ fn short_length(bytes: &[u8]) -> Option<(usize, usize)> {
     ([fourth, fifth] == *b"\r\n").then_some((6, three))
 }
 
-/// Whether the line from `start` with its line feed at `end` ends in CR LF.
+/// Returns whether the line that begins at `start` has a carriage return before its line feed at `end`.
 fn has_carriage_return(bytes: &[u8], start: usize, end: usize) -> bool {
     end > start && bytes.get(end - 1) == Some(&b'\r')
 }

@@ -37,7 +37,8 @@ pub(super) fn split(line: &[u8], spans: &mut Vec<Span>) -> Result<Bytes, Protoco
     Ok(words.into())
 }
 
-/// Whether a line is HTTP. A web page can make a browser post a form to this port, so such connections are closed.
+/// Returns whether a line that starts with `first_word` is part of an HTTP request. Such connections are closed,
+/// because a malicious web page could otherwise run commands by making a browser post a form to this port.
 fn is_http(first_word: &[u8]) -> bool {
     first_word.eq_ignore_ascii_case(b"post") || first_word.eq_ignore_ascii_case(b"host:")
 }

@@ -120,7 +120,7 @@ fn explain_certificate(error: &CertificateError) -> Option<String> {
     })
 }
 
-/// The name inside the `DnsName("db")` or `IpAddress(10.0.0.1)` that rustls reports.
+/// Extracts the host name or IP address from rustls's notation, such as `DnsName("db")` or `IpAddress(10.0.0.1)`.
 fn bare_name(reported: &str) -> &str {
     let inner = reported.strip_prefix("DnsName(").or_else(|| reported.strip_prefix("IpAddress("));
     inner.map_or(reported, |name| name.trim_matches(['"', ')']))

@@ -17,7 +17,8 @@ use super::stream::Encrypted;
 use super::trust::{ClientTrust, Trust};
 use super::validity::Validity;
 
-/// Maximum ciphertext to buffer for a client that does not read: one TLS record. It is outside the output budget.
+/// Maximum ciphertext to buffer for a client that does not read. It is limited to one TLS record, because the shared
+/// output budget does not account for this buffer.
 const UNSENT_BYTES: usize = 16 << 10;
 
 /// The server side of the TLS handshake.
@@ -50,7 +51,7 @@ impl TlsAcceptor {
         Ok(Self { acceptor: Arc::new(config).into(), validity: own.validity, warnings })
     }
 
-    /// The period in which the certificate and its intermediate CAs are all valid.
+    /// Returns the period in which the server's certificate and its intermediate CAs are all valid.
     pub fn validity(&self) -> Validity {
         self.validity
     }

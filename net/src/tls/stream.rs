@@ -41,7 +41,8 @@ impl AsyncRead for Encrypted {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        // Most clients close without `close_notify`. That is safe, because RESP framing reveals a truncated message.
+        // Treat an unexpected EOF as a normal close, because most clients do not send `close_notify`. This is safe,
+        // because RESP framing reveals a truncated message.
         Pin::new(&mut self.0).poll_read(context, buffer).map(|read| match read {
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(()),
             read => read.map_err(explained),

@@ -45,7 +45,7 @@ use super::x509::{Certificate, PublicKey};
 #[derive(Debug)]
 pub(super) struct Trust {
     roots: Arc<RootCertStore>,
-    /// The certificates that `roots` was made of, in the same order.
+    /// The full DER certificate of each trust anchor in `roots`, in the same order.
     certificates: Vec<CertificateDer<'static>>,
     algorithms: WebPkiSupportedAlgorithms,
     /// Whether the warning about an expired CA has been logged.

@@ -16,7 +16,8 @@ const KEY_ENCIPHERMENT: u8 = 0x20;
 const KEY_AGREEMENT: u8 = 0x08;
 const KEY_CERT_SIGN: u8 = 0x04;
 
-/// The object identifiers 1.3.6.1.5.5.7.3.1, 1.3.6.1.5.5.7.3.2 and 2.5.29.37.0.
+/// The object identifiers of `serverAuth` (1.3.6.1.5.5.7.3.1), `clientAuth` (1.3.6.1.5.5.7.3.2) and
+/// `anyExtendedKeyUsage` (2.5.29.37.0).
 const SERVER_AUTH: &[u8] = &[0x2b, 0x06, 0x01, 0x05, 0x05, 0x07, 0x03, 0x01];
 const CLIENT_AUTH: &[u8] = &[0x2b, 0x06, 0x01, 0x05, 0x05, 0x07, 0x03, 0x02];
 const ANY_PURPOSE: &[u8] = &[0x55, 0x1d, 0x25, 0x00];
@@ -79,8 +80,8 @@ impl Certificate<'_> {
         intermediate_count: usize,
     ) -> Result<(), Forbidden> {
         let (constraints, key_usage) = (self.basic_constraints(), self.key_usage());
-        // Legacy root CAs lack `basicConstraints`. Accept self-issued version 1 certificates, and certificates that
-        // have `keyUsage`.
+        // Legacy root CAs lack `basicConstraints`. Without that extension, treat a certificate as a CA if it is a
+        // self-issued version 1 certificate or has `keyUsage`.
         let is_old_root = (self.is_version_1 && self.is_self_issued()) || key_usage.is_some();
         self.require(constraints.map_or(is_old_root, |it| it.is_ca), Cause::NotCa)?;
         self.require(key_usage.is_none_or(|bits| bits & KEY_CERT_SIGN != 0), Cause::NoCertSign)?;

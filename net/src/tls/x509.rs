@@ -27,11 +27,11 @@ const KEY_USAGE: u8 = 15;
 const SUBJECT_ALT_NAME: u8 = 17;
 const BASIC_CONSTRAINTS: u8 = 19;
 const EXTENDED_KEY_USAGE: u8 = 37;
-/// Further extensions that may be marked critical: name constraints, which rustls checks, and the revocation list and
-/// policy extensions, which we do not use.
+/// The numbers of additional standard extensions that are accepted when marked critical. They are the name constraints,
+/// which rustls checks, and the revocation list and policy extensions, which are ignored.
 const OTHER_KNOWN: [u8; 6] = [30, 31, 32, 33, 36, 54];
 
-/// The fields of a certificate. Names and algorithms are the contents of their DER sequences.
+/// The fields of an X.509 certificate. Names and algorithms are kept as raw DER, without their outer `SEQUENCE` header.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Certificate<'a> {
     /// Whether this is an X.509 version 1 certificate, which has no version field and no extensions.
@@ -46,7 +46,7 @@ pub(super) struct Certificate<'a> {
     pub(super) signed: &'a [u8],
     pub(super) signature_algorithm: &'a [u8],
     pub(super) signature: &'a [u8],
-    /// The contents of the list of extensions.
+    /// The certificate's extensions, as consecutive DER values.
     extensions: &'a [u8],
 }
 
@@ -128,13 +128,13 @@ impl<'a> Certificate<'a> {
         })
     }
 
-    /// The first eight bits of `keyUsage`.
+    /// Returns the first eight bits of the `keyUsage` extension, if it is present.
     pub(super) fn key_usage(&self) -> Option<u8> {
         let bits = self.extension(KEY_USAGE)?.take_tagged(BIT_STRING);
         Some(bits.and_then(|bits| bits.get(1)).copied().unwrap_or(0))
     }
 
-    /// The object identifiers in `extendedKeyUsage`.
+    /// Returns the object identifiers in the `extendedKeyUsage` extension, if it is present.
     pub(super) fn purposes(&self) -> Option<impl Iterator<Item = &'a [u8]> + use<'a>> {
         let list = self.extension(EXTENDED_KEY_USAGE)?.take_tagged(SEQUENCE).unwrap_or_default();
         Some(Reader(list).filter(|it| it.tag == OBJECT_ID).map(|it| it.contents))
@@ -167,12 +167,12 @@ impl<'a> Certificate<'a> {
         })
     }
 
-    /// The common name, with its control characters escaped.
+    /// Returns the subject's common name for error messages, with control characters escaped.
     pub(super) fn name_for_messages(&self) -> String {
         self.common_name().unwrap_or("without a common name").escape_debug().to_string()
     }
 
-    /// The last common name of the subject, which is the most specific one.
+    /// Returns the subject's common name. If there are several, returns the last, which is the most specific.
     pub(super) fn common_name(&self) -> Option<&'a str> {
         let sets = Reader(self.subject).filter(|it| it.tag == SET);
         let names = sets.flat_map(|set| Reader(set.contents)).filter_map(|attribute| {
@@ -191,7 +191,7 @@ impl<'a> PublicKey<'a> {
     }
 }
 
-/// The Unix time of `YYMMDDHHMMSSZ` or `YYYYMMDDHHMMSSZ`. Times before 1970 become 0.
+/// Converts a DER time (`YYMMDDHHMMSSZ` or `YYYYMMDDHHMMSSZ`) to Unix seconds. Times before 1970 become 0.
 fn seconds(time: Element<'_>) -> Option<u64> {
     let digits = time.contents.strip_suffix(b"Z").filter(|it| it.iter().all(u8::is_ascii_digit))?;
     let (pairs, []) = digits.as_chunks() else { return None };

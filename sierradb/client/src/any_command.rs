@@ -71,12 +71,12 @@ pub trait SierraAnyCommandExt: SierraAsyncClientExt {
     /// Returns a page of up to `count` events from all partitions, 100 by default, in a global order that is the same
     /// in every replay (`EALL … ORDERED`). Cursors work as in [`eall`](SierraAsyncClientExt::eall).
     ///
-    /// An event is ordered after all events that its node had acknowledged or returned before the append began. Across
-    /// nodes, this guarantee is only as accurate as their clocks. Unlike `eall`, the read makes no progress while any
-    /// bucket is unavailable.
+    /// If a node acknowledged or returned event A before it began to append event B, A is ordered before B. Across
+    /// different nodes, this guarantee is only as accurate as their clocks. Unlike `eall`, this read makes no progress
+    /// while any bucket is unavailable.
     ///
-    /// In a cluster, the first ordered read requires all nodes to be up. After that read, the nodes cannot be
-    /// downgraded below 0.6.0.
+    /// In a cluster, the first `EALL … ORDERED` requires all nodes to be up. Afterwards, the nodes cannot be downgraded
+    /// below 0.6.0.
     fn eall_ordered(
         &self,
         cursor: Cursor,
@@ -128,7 +128,7 @@ pub trait SierraAnyCommandExt: SierraAsyncClientExt {
         query.all_pages(self)
     }
 
-    /// Returns the event with this id and its tags, or `None` if there is none (`EGET`).
+    /// Returns the event with this id together with its tags, or `None` if the event does not exist (`EGET`).
     fn eget_tagged(
         &self,
         event_id: Uuid,
@@ -264,9 +264,9 @@ pub trait SierraAnyCommandExt: SierraAsyncClientExt {
         }
     }
 
-    /// Parks the stream of the event at `sequence`, which suspends its delivery until it is retried, and ends the batch
-    /// (`EGROUP PARK`). Earlier events in the batch are acknowledged, and later events of other streams are
-    /// redelivered.
+    /// Parks the stream that contains the event at `sequence`, and ends the batch (`EGROUP PARK`). The group delivers
+    /// no events from a parked stream until `EGROUP RETRY`. Earlier events in the batch are acknowledged, and later
+    /// events of other streams are redelivered.
     fn egroup_park(
         &self,
         group: &str,
@@ -280,7 +280,8 @@ pub trait SierraAnyCommandExt: SierraAsyncClientExt {
         }
     }
 
-    /// Returns up to 10,000 parked streams, sorted by partition and stream id (`EGROUP PARKED`).
+    /// Returns up to 10,000 streams whose delivery the consumer group has suspended after a failure, sorted by
+    /// partition and stream id (`EGROUP PARKED`).
     fn egroup_parked(
         &self,
         group: &str,
@@ -291,8 +292,8 @@ pub trait SierraAnyCommandExt: SierraAsyncClientExt {
         }
     }
 
-    /// Resumes delivery for all parked streams of a consumer group (`EGROUP RETRY`). Returns the number of these
-    /// streams.
+    /// Resumes delivery for all parked (suspended) streams of a consumer group (`EGROUP RETRY`). Returns the number of
+    /// resumed streams.
     fn egroup_retry(&self, group: &str) -> impl Future<Output = Result<u64, ClientError>> + Send {
         async move {
             let command = EGroup::Retry { group: group::name(group)?, stream: None };
@@ -364,7 +365,7 @@ pub trait SierraAnyCommandExt: SierraAsyncClientExt {
         async move { Ok(self.run_any(AnyCommand::ETrim(request)).await?.number()?) }
     }
 
-    /// Creates or replaces the retention rule for a prefix (`ERETAIN SET`).
+    /// Creates or replaces the retention rule for a stream id prefix (`ERETAIN SET`).
     fn eretain_set(
         &self,
         rule: RetentionRule,
@@ -387,7 +388,8 @@ pub trait SierraAnyCommandExt: SierraAsyncClientExt {
 
     /// Deletes a retention rule (`ERETAIN DELETE`).
     ///
-    /// It fails with `NOTFOUND` if there is no such rule, which includes a retry after a lost reply.
+    /// Fails with `NOTFOUND` if the rule does not exist. This also happens if the deletion succeeded, but its reply was
+    /// lost and the request was retried.
     fn eretain_delete(&self, prefix: &str) -> impl Future<Output = Result<(), ClientError>> + Send {
         async move { group::expect_ok(&self.run_any(ERetain::Delete(prefix.to_owned()).into()).await?) }
     }

@@ -34,7 +34,7 @@ pub(super) const ROWS: [Row; 2] = [
     },
 ];
 
-/// The appends that create the backlog.
+/// Generates the append requests that create the backlog.
 struct Fill {
     kind: Kind,
     streams: u64,
@@ -70,7 +70,7 @@ pub(super) fn measure(bench: &Bench<'_>, results: &mut Results) -> Result<(), Fa
     Ok(())
 }
 
-/// Drains all `stored` events, and repeats that with a new group until the drains have taken `time`.
+/// Measures how fast a new consumer group reads all `stored` events. Repeats until the total read time reaches `time`.
 fn turn(server: &Server, row: &Row, stored: u64, time: Duration) -> Result<Sample, Failure> {
     let (mut elapsed, mut latency, mut requests) = (Duration::ZERO, Histogram::new(), 0);
     while requests == 0 || elapsed < time {

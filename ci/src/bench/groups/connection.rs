@@ -1,4 +1,4 @@
-//! A blocking connection that passes each value of a reply to its caller, without building the reply.
+//! A blocking connection that streams the values of a reply to a callback, without assembling the reply in memory.
 
 use crate::bench::server::ANSWER_MAX;
 use std::io::{self, BufRead, BufReader, Write};

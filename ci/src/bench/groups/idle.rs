@@ -57,7 +57,7 @@ pub(super) fn measure(bench: &Bench<'_>, results: &mut Results) -> Result<(), Fa
 }
 
 fn start(bench: &Bench<'_>, name: &str) -> Result<Server, Failure> {
-    // A scrub would write its progress to the disk.
+    // Disable scrubbing, which would write its progress to disk.
     let settings = bench.settings([Setting::new("scrub.interval_hours", 0)]);
     let server = bench.ours()?.start(&bench.dir.join(name), &settings)?;
     appends(Order::InTurn).send(&server, FEW_STREAMS).map(|()| server)

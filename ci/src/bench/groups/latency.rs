@@ -99,7 +99,7 @@ impl Reader {
         Ok(Self::Subscriber(connection))
     }
 
-    /// Waits for one batch or frame, and returns the numbers of its events.
+    /// Waits for one consumer group batch or subscription push, and returns the serial number in each event's payload.
     fn receive(&mut self) -> io::Result<Vec<u64>> {
         match self {
             Self::Worker(worker) => {

@@ -6,9 +6,9 @@ use crate::bench::server::Server;
 use crate::error::Failure;
 use std::io::{self, Write};
 
-/// A group in Redis reads one stream, so this stream holds all events.
+/// The Redis stream that receives all events, because a Redis consumer group reads only one stream.
 const REDIS_STREAM: &str = "events";
-/// A payload starts with the number of its event, in this many digits.
+/// The number of digits in the serial number with which each event's payload starts.
 const DIGITS: usize = 12;
 
 /// A connection that reads batches and acknowledges them.
@@ -19,7 +19,7 @@ pub(super) struct Worker {
     read: Vec<u8>,
     /// The encoded request that acknowledges the last batch. Empty if there is nothing to acknowledge.
     ack: Vec<u8>,
-    /// The numbers of the events that have arrived.
+    /// The serial numbers of the events that this worker has received.
     pub(super) received: Vec<u64>,
 }
 

@@ -32,7 +32,7 @@ pub(crate) enum Scale {
 }
 
 impl Scale {
-    /// Returns the default duration of a round of reads.
+    /// Returns the default duration of one read measurement.
     pub(crate) fn round_time(self) -> Duration {
         match self {
             Self::Small => Duration::from_secs(2),

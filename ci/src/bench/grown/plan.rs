@@ -16,7 +16,8 @@ const SCATTERED_SHARE: u64 = 10;
 const HUNDRED_SHARE: u64 = 4;
 /// The total event count is rounded up to a multiple of this, so that every fixed-length stream gets all its events.
 const STEP: u64 = CYCLE * 100 / HUNDRED_SHARE;
-/// The number of events that get the rare name, and the number that get the rare tag. Very small databases have fewer.
+/// The number of events that get `RARE_NAME` for the search benchmark. Equally many get `RARE_TAG`. Very small
+/// databases have fewer such events.
 const RARE_EVENTS: u64 = 1_000;
 
 // All events of a `Set::Adjacent` stream must be sent in the same pipeline, so that they end up together in the log.
@@ -92,8 +93,8 @@ impl Plan {
         RARE_EVENTS.min(self.events / 2)
     }
 
-    /// Returns the rare property of the event with index `sent`, if any. Rare events are spread evenly, so they share
-    /// no blocks.
+    /// Returns whether the event with index `sent` gets the rare name, the rare tag or neither. Rare events are spread
+    /// evenly over the log, so that no two are in the same block.
     pub(super) fn rare(self, sent: u64) -> Option<Rare> {
         let step = self.events / self.rare_count();
         match sent % step {
@@ -103,12 +104,13 @@ impl Plan {
         }
     }
 
-    /// Returns a pseudorandom stream of `set`, determined by `draw`.
+    /// Returns a stream of `set`, chosen pseudorandomly with `draw` as the seed.
     pub(super) fn any(self, set: Set, draw: u64) -> Stream {
         Stream { set, number: mix(draw) % self.stream_count(set) }
     }
 
-    /// Returns the stream of the set's `nth` event. Each pass visits every stream once, from a pseudorandom start.
+    /// Returns the stream that receives the `nth` event of `set`. Events are assigned round-robin, and each pass over
+    /// the streams starts at a pseudorandom stream.
     fn in_passes(self, set: Set, nth: u64) -> Stream {
         let count = self.stream_count(set);
         Stream { set, number: (nth + mix(nth / count) % count) % count }

@@ -25,7 +25,7 @@ pub(super) struct Results {
     pub(super) compared: Vec<Compared>,
     pub(super) footprint: Footprint,
     pub(super) searches: Searches,
-    /// The grown server's time from startup to its first reply, after a clean shutdown.
+    /// The time from starting the large database's server to its first reply, after a clean shutdown.
     pub(super) after_stop: Duration,
     pub(super) after_kill: Duration,
 }
@@ -47,13 +47,13 @@ pub(super) struct Log {
     pub(super) bytes: u64,
 }
 
-/// The results of one workload: a list of rounds for each measured server.
+/// The results of one workload: the repeated measurements of each server.
 pub(super) struct Compared {
     pub(super) row: Row,
     pub(super) rounds: Vec<Vec<Round>>,
 }
 
-/// The result of one round on one server.
+/// One measurement of a workload on one server.
 #[derive(Clone, Copy)]
 pub(super) struct Round {
     pub(super) figure: f64,
@@ -61,11 +61,13 @@ pub(super) struct Round {
     pub(super) processor_micros: f64,
 }
 
-/// The grown server's disk writes while it was filled, and its memory use over the whole run.
+/// The resource usage of the large database's server: disk writes while it was filled, and memory use over the whole
+/// benchmark.
 pub(super) struct Footprint {
     /// Bytes passed to `write` calls. This excludes replies, which use `send`.
     pub(super) written_bytes: u64,
-    /// Bytes of pages dirtied. A page counts in full, and again if it is modified after a sync.
+    /// The total size of the pages that the server dirtied. A partly written page is counted in full, and is counted
+    /// again if it is modified after a sync.
     pub(super) dirtied_bytes: u64,
     pub(super) log_bytes: u64,
     pub(super) resident_bytes: u64,
@@ -162,7 +164,7 @@ impl Page {
             );
             self.line(&name, [cell, mib(bytes)]);
         }
-        // Missing index files give NaN, which fails the size limit.
+        // If there are no index files, use NaN so that the size target is reported as missed.
         let each =
             if index_bytes == 0 { f64::NAN } else { index_bytes as f64 / sealed_events as f64 };
         let cell = format!("{each:.2}{}", self.judge(each, limit(INDEX_BYTES_PER_EVENT)));
@@ -208,7 +210,7 @@ impl Page {
     }
 }
 
-/// Formats the result of a round with its unit.
+/// Formats a measured latency or throughput with its unit.
 pub(super) fn figure(work: Work, value: f64) -> String {
     match work {
         Work::AppendAlone => format!("p50 {value:.0} µs"),

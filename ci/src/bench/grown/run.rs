@@ -25,11 +25,11 @@ const FULL_EVENTS: [u64; 2] = [2_400_000, 20_000_000];
 const PROBE_EVENTS: u64 = 24_000;
 const APPEND_CLIENTS: usize = 64;
 const READ_CLIENTS: usize = 16;
-/// The number of appends per round with one client.
+/// The number of appends in each single-client measurement.
 const ALONE_EVENTS: u64 = 3_000;
-/// The number of appends per round with many clients, in percent of the young database's events.
+/// The number of appends in each multi-client measurement, as a percentage of the small database's event count.
 const MANY_PER_CENT: u64 = 25;
-/// The small database is rebuilt before a round if its event count has grown by more than this percentage.
+/// The small database is rebuilt before a measurement if its event count has grown by more than this percentage.
 const YOUNG_GAIN_MAX_PER_CENT: u64 = 5;
 /// The number of events appended just before the server is killed, so that the restart has to run recovery.
 const KILL_EVENTS: u64 = 20_000;
@@ -71,7 +71,8 @@ impl<'a> Run<'a> {
     pub(crate) fn measure(&self) -> Result<(String, usize), Failure> {
         let grown_dir = self.grown_dir()?;
         let [young_plan, plan] = self.plans()?;
-        // Fill the peers first, so that their files, which are never read, do not evict ours from the page cache.
+        // Fill the Redis-compatible servers first, so that their files, which are never read, do not evict SierraDB's
+        // files from the page cache.
         let mut peers = self.peers(plan)?;
         let mut grown = self.fill("grown", self.start(&grown_dir)?, plan)?;
         let written_bytes = grown.server.process.figure("io", "wchar")?;
@@ -149,8 +150,8 @@ impl<'a> Run<'a> {
         std::fs::canonicalize(&dir).map_err(Failure::file(&dir))
     }
 
-    /// Returns the plans for the young and the grown database. Scattering events evenly requires their total number in
-    /// advance.
+    /// Returns the fill plans for the small and the large database. Each plan fixes its event count in advance, which
+    /// is necessary to spread a stream's events evenly over the log.
     fn plans(&self) -> Result<[Plan; 2], Failure> {
         let plan = |events| Plan::new(events, self.growth.scale.random_streams());
         // Only `Scale::Small` uses the size of this trial database. Build it anyway, so that an invalid setting is
@@ -224,7 +225,7 @@ impl<'a> Run<'a> {
         Ok(Side { server, plan, ids: fill.ids, filled, gained: 0 })
     }
 
-    /// Measures one round on one server. The CPU time includes the background work that the requests cause.
+    /// Measures the workload `row` once on one server. The CPU time includes background work caused by the requests.
     fn round(
         &self,
         side: &mut Side,

@@ -12,7 +12,8 @@ use std::path::Path;
 /// Returns the number of bytes that the server reads to find all `expected` events with the rare name or tag. The
 /// server must be otherwise idle.
 ///
-/// `rchar` includes reads served by the page cache, so only the server's own caches must be empty.
+/// The server's own caches must be empty. The page cache may be warm, because the kernel's `rchar` counter includes
+/// reads served from it.
 pub(super) fn bytes_read(server: &Server, rare: Rare, expected: u64) -> Result<u64, Failure> {
     let filter = match rare {
         Rare::Name => format!("NAME {RARE_NAME}"),
@@ -25,7 +26,7 @@ pub(super) fn bytes_read(server: &Server, rare: Rare, expected: u64) -> Result<u
     Ok(server.process.figure("io", "rchar")?.saturating_sub(before))
 }
 
-/// The total size of the secondary indexes of sealed segments in and below `dir`.
+/// Returns the total size of the secondary index files of sealed segments in and below `dir`.
 pub(super) fn index_bytes(dir: &Path) -> Result<u64, Failure> {
     let mut bytes = 0;
     for entry in std::fs::read_dir(dir).map_err(Failure::file(dir))? {

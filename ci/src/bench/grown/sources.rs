@@ -8,7 +8,8 @@ use crate::bench::request::{
 };
 use crate::bench::streams::mix;
 
-/// Loads a whole stream. The count exceeds the length of every stream, so that a surplus event is detected.
+/// The request that reads a whole stream. It asks for more events than any stream should have, so that unexpected extra
+/// events are detected.
 const LOAD: Question = Question::Scan { count: 1_000 };
 /// The bytes that precede the event id in an append reply.
 const BEFORE_ID: &[u8] = b"+event_id\r\n+";
@@ -153,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn consecutive_rounds_use_different_streams() {
+    fn append_generators_with_different_seeds_choose_different_streams() {
         let [first, second] = [1, 2].map(|seed| {
             let mut appends = ToStreams::appends(Kind::SierraDb, Plan::new(1, 1_000_000), seed);
             Vec::from_iter((0..100).map(|sent| appends.request(sent, 0).to_vec()))

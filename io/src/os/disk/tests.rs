@@ -223,7 +223,7 @@ fn new_files_are_chowned_to_the_directory_owner_only_when_running_as_root() {
     let dir = tempfile::tempdir().unwrap();
     if !rustix::process::geteuid().is_root() {
         hand_over(&dir.path().join("f"), |_, _| panic!("only root may change owners")).unwrap();
-        // The test runner would hide the output of `eprintln` for a passing test.
+        // Write to stderr directly, because the test runner hides the `eprintln!` output of passing tests.
         let notice = b"LEFT OUT: the half of an ownership test that needs root\n";
         return io::Write::write_all(&mut io::stderr(), notice).unwrap();
     }

@@ -117,7 +117,7 @@ fn an_empty_read_before_the_end_of_the_file_is_a_cache_miss() {
 }
 
 #[test]
-fn try_read_at_always_misses_for_a_file_opened_with_direct() {
+fn try_read_at_reports_a_cache_miss_for_a_file_opened_to_bypass_the_page_cache() {
     let (dir, disk, file) = fresh();
     wait(file.write_all_at(vec![Bytes::from_static(b"abcdef")], 0)).unwrap();
     wait(file.sync_data()).unwrap();
@@ -209,7 +209,7 @@ fn a_failed_sync_poisons_every_handle_of_the_file() {
 #[test]
 fn eio_in_a_write_poisons_the_file() {
     let disk = OsDisk::new();
-    // Nothing is mapped at address zero: the kernel answers EIO.
+    // Writing to offset 0 of `/proc/self/mem` fails with `EIO`, because nothing is mapped at that address.
     let memory = open(&disk, "/proc/self/mem", OpenOptions::WRITE);
     let error = wait(memory.write_all_at(vec![Bytes::from_static(b"x")], 0)).unwrap_err();
     assert_eq!((error.kind, error.errno), (DiskErrorKind::Io, Some(5)));

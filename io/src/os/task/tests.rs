@@ -21,7 +21,7 @@ impl Drop for Dropped {
 }
 
 #[tokio::test]
-async fn wait_can_be_called_inside_a_runtime() {
+async fn blocking_wait_can_be_called_inside_a_tokio_runtime() {
     let outer = String::from("borrowed");
     let got = wait(async {
         assert!(is_dedicated());
@@ -33,7 +33,7 @@ async fn wait_can_be_called_inside_a_runtime() {
 }
 
 #[test]
-fn wait_propagates_a_panic() {
+fn blocking_wait_propagates_a_panic_from_the_future() {
     let caught = catch_unwind(|| wait(async { panic!("inside") }));
     assert_eq!(caught.unwrap_err().downcast_ref::<&str>(), Some(&"inside"));
 }

@@ -75,7 +75,7 @@ fn data_lost_in_a_failed_sync_is_still_readable_from_the_page_cache() {
 }
 
 #[test]
-fn a_direct_read_may_return_unwritten_data_after_a_failed_sync() {
+fn cache_bypassing_read_may_still_return_non_durable_data_after_a_failed_sync() {
     with_log(config(), |host, _, _| async move {
         let (mut cached, mut durable) = (0, 0);
         for round in 2..40 {
@@ -104,7 +104,7 @@ fn a_direct_read_may_return_unwritten_data_after_a_failed_sync() {
 }
 
 #[test]
-fn file_extension_missed_by_a_failed_sync_is_persisted_by_the_next_sync() {
+fn file_length_change_missed_by_a_failed_sync_is_persisted_by_the_next_sync() {
     with_log(config(), |host, _, file| async move {
         write(&file, 2, 8_192..9_000).await.unwrap();
         host.inject(on(DiskOp::Sync, 0, OpFault::Eio));
@@ -371,7 +371,7 @@ fn random_faults_follow_their_rates_and_are_deterministic() {
 }
 
 #[test]
-fn random_fault_rates_enable_about_half_of_the_fault_kinds_but_never_fake_syncs() {
+fn random_fault_rates_enable_about_half_of_the_fault_kinds_and_never_skip_syncs() {
     let mut on = 0;
     for seed in 0..100 {
         let rates = FaultRates::drawn(seed);

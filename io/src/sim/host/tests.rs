@@ -186,7 +186,7 @@ fn a_crash_can_be_scheduled_during_a_multi_sector_sync() {
 }
 
 #[test]
-fn crash_can_be_triggered_by_elapsed_time_a_sync_or_a_coverage_mark() {
+fn crash_can_be_triggered_by_elapsed_time_a_sync_or_reaching_a_named_code_location() {
     run(1, |host| async move {
         let io = host.boot();
         host.crash_at(CrashPoint::Time(Duration::from_secs(3)), CrashKind::Kill);

@@ -7,14 +7,14 @@ use super::super::task::TaskCount;
 use super::SimHost;
 use crate::Site;
 
-/// Trace and statistics.
+/// Methods that access the simulated machine's trace and statistics.
 impl SimHost {
-    /// Returns the hit count of each coverage mark, over all boots.
+    /// Returns how often the code reached each `Io::mark` call site, over all boots.
     pub fn marks(&self) -> BTreeMap<Site, u64> {
         self.shared.probe.marks()
     }
 
-    /// Returns the hit count of one coverage mark.
+    /// Returns how often the code reached the `Io::mark` call site `name`.
     pub fn mark_hits(&self, name: &'static str) -> u64 {
         self.marks().get(&Site::new(name)).copied().unwrap_or(0)
     }

@@ -24,7 +24,7 @@ fn decode_in(bytes: &[u8], sizes: &[usize]) -> (Vec<Vec<Vec<u8>>>, Option<Protoc
             return (requests, None);
         }
         let (piece, tail) = rest.split_at(sizes.next().unwrap().clamp(1, rest.len()));
-        // `receive` and `input` must be interchangeable.
+        // Feed the decoder through both `receive` and `input`, to check that the two methods are interchangeable.
         if tail.len() % 2 == 0 {
             decoder.receive(piece);
         } else {
@@ -294,7 +294,7 @@ fn near_resp() -> impl Strategy<Value = Vec<u8>> {
 }
 
 #[test]
-fn spare_buffer_capacity_is_used_while_requests_are_in_flight() {
+fn decoder_keeps_filling_its_input_buffer_while_earlier_requests_still_reference_it() {
     let mut decoder = Decoder::new(LIMIT);
     let mut in_work = Vec::new();
     let mut buffers = std::collections::BTreeSet::new();
@@ -311,7 +311,7 @@ fn spare_buffer_capacity_is_used_while_requests_are_in_flight() {
 }
 
 #[test]
-fn input_with_room_reserves_all_missing_bytes_of_a_long_request() {
+fn input_buffer_grows_to_fit_all_missing_bytes_of_a_partly_received_request() {
     let mut decoder = Decoder::new(LIMIT);
     decoder.input_with_room(4096).extend_from_slice(b"*2\r\n$4\r\nECHO\r\n$6000\r\n");
     assert_eq!(decoder.next(), Ok(None));

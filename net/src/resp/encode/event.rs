@@ -104,7 +104,8 @@ impl Encoder<'_> {
         }
     }
 
-    /// Writes a bulk string. `end` is its CR and LF, together with the fixed text that follows.
+    /// Writes `bytes` as a bulk string. `end` contains the terminating CRLF, followed by any constant text that comes
+    /// next, such as the next map key.
     #[inline(always)]
     fn put_bulk(&mut self, bytes: &[u8], end: &[u8]) {
         self.number_line(b'$', count(bytes.len()));

@@ -129,7 +129,7 @@ fn uuids_are_formatted_as_by_the_uuid_crate() {
     }
 }
 
-/// An event in which `number` determines the integers and the partition key.
+/// Returns a test event whose integer fields and partition key are derived from `number`.
 fn sample_event(number: u64, data: &[u8]) -> EventFields<'_> {
     EventFields {
         event_id: Uuid::from_u128(0x0123_4567_89ab_cdef_0f1e_2d3c_4b5a_6978),
@@ -227,7 +227,7 @@ fn an_event_field_above_i64_max_panics() {
 }
 
 #[test]
-fn put_head_places_the_header_before_the_body() {
+fn header_encoded_after_the_body_appears_before_it_in_the_output() {
     for items in [0, 1, 1_000] {
         let written = bytes(Dialect::Resp3, |e| {
             e.reserve_head(16);

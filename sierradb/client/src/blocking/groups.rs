@@ -85,8 +85,8 @@ impl SierraClient {
         self.wait(self.client.egroup_release(group, delivery, next))
     }
 
-    /// Parks the stream of the event at `sequence`, which suspends its delivery until it is retried, and ends the
-    /// batch. See [`SierraAnyCommandExt::egroup_park`].
+    /// Parks the stream that contains the event at `sequence`, and ends the batch. The group delivers no events from a
+    /// parked stream until `EGROUP RETRY`. See [`SierraAnyCommandExt::egroup_park`].
     ///
     /// # Errors
     ///
@@ -101,8 +101,8 @@ impl SierraClient {
         self.wait(self.client.egroup_park(group, delivery, sequence, reason))
     }
 
-    /// Returns up to 10,000 parked streams, sorted by partition and stream id.
-    /// See [`SierraAnyCommandExt::egroup_parked`].
+    /// Returns up to 10,000 streams whose delivery the consumer group has suspended after a failure, sorted by
+    /// partition and stream id. See [`SierraAnyCommandExt::egroup_parked`].
     ///
     /// # Errors
     ///
