@@ -49,7 +49,8 @@ use crate::subscription::SubscriptionManager;
 #[derive(Clone)]
 pub struct SierraClient {
     shared: Arc<Shared>,
-    /// An idle connection kept for blocking reads. On the shared connection, they would delay all later requests.
+    /// An idle connection kept for blocking reads. A blocking read on the shared connection would delay all later
+    /// requests.
     waiting: Arc<Mutex<Option<MultiplexedConnection>>>,
 }
 
@@ -229,7 +230,7 @@ impl SierraClient {
         self.open(first, || config().set_push_sender(push.clone())).await.map(|(_, it)| it)
     }
 
-    /// Returns the shared connection and its number, and connects first if necessary.
+    /// Returns the shared connection and its serial number (`Link::number`). Connects first if there is no connection.
     async fn connection(&self) -> Result<(u64, MultiplexedConnection), ClientError> {
         let mut link = self.shared.link.lock().await;
         if let Some(connection) = &link.connection {

@@ -1,4 +1,4 @@
-//! Sends requests through the `redis` crate, and converts its values to those of the protocol crate.
+//! Sends requests through the `redis` crate, and converts each `redis::Value` reply to the protocol crate's `Value`.
 
 use redis::aio::MultiplexedConnection;
 use sierradb_protocol::reply::ReplyError;

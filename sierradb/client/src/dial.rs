@@ -15,13 +15,13 @@ use crate::ambient;
 use crate::client::ClientOptions;
 use crate::limits::CONNECT_TIMEOUT;
 
-/// An open stream to a server.
+/// An open byte stream to a server, such as a TCP or TLS connection.
 #[doc(hidden)]
 pub trait Transport: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Transport for T {}
 
-/// Opens a stream to a server.
+/// A callback that opens a byte stream to a server.
 #[doc(hidden)]
 pub type Dial = Arc<
     dyn Fn() -> Pin<Box<dyn Future<Output = io::Result<Box<dyn Transport>>> + Send>> + Send + Sync,

@@ -47,8 +47,8 @@ pub enum ClientError {
     /// key.
     #[error("invalid partition {word} in read positions: expected a number or a partition key")]
     PartitionName { word: Quoted },
-    /// A subscription names the same stream id with two partition keys. It tracks positions by stream id, so it cannot
-    /// tell the two streams apart.
+    /// A subscription names the same stream id with two partition keys. The client tracks positions by stream id, so it
+    /// could not distinguish the two streams.
     #[error("stream {stream_id} is listed with two partition keys; use one subscription per key")]
     TwoKeys { stream_id: StreamId },
     /// The requested position `next` is past the end of the stream or partition `name`, whose next event will have the

@@ -49,8 +49,8 @@ impl GroupDefinition {
         Self { lease: Some(lease), ..self }
     }
 
-    /// Sets how often an event's lease may expire before the server parks (stops delivering) the event's stream. The
-    /// default, 0, sets no limit.
+    /// Sets how many times an event's lease may expire before the server parks (stops delivering) the event's stream.
+    /// The default, 0, sets no limit.
     #[must_use]
     pub fn max_tries(self, max_tries: u32) -> Self {
         Self { max_tries, ..self }
@@ -102,7 +102,7 @@ pub(crate) fn name(group: &str) -> Result<GroupName, ClientError> {
     GroupName::new(group).map_err(ClientError::Name)
 }
 
-/// Converts a time to milliseconds, up to the largest number that the server accepts.
+/// Converts a duration to milliseconds, capped at the largest number that the server accepts.
 pub(crate) fn milliseconds(time: Duration) -> u64 {
     i64::try_from(time.as_millis()).unwrap_or(i64::MAX).unsigned_abs()
 }

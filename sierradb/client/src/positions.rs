@@ -15,7 +15,8 @@ use sierradb_protocol::{
 
 use crate::error::ClientError;
 
-/// A subscription request and the next position of each source. `request.from` keeps the original start.
+/// A subscription request, and the next position to deliver in each of its streams or partitions. `request.from` keeps
+/// the original start position.
 #[derive(Debug, Clone)]
 pub(crate) enum Positions {
     Streams { request: ESub, next: BTreeMap<StreamId, u64> },
@@ -24,8 +25,9 @@ pub(crate) enum Positions {
 
 impl Positions {
     pub(crate) fn of_streams(request: ESub) -> Result<Self, ClientError> {
-        // Positions are tracked by stream id. The client does not know the server's key rule, so two entries for one id
-        // must have the same key under both rules.
+        // Positions are tracked by stream id, so a stream id that is listed twice must have the same partition key both
+        // times. The client does not know which `KeyRule` the server derives default keys with, so it checks both
+        // rules.
         let ids = request.sources.iter().map(|source| {
             let key = |rule: KeyRule| {
                 source.partition_key.unwrap_or_else(|| rule.key_of(source.stream_id.as_bytes()))
@@ -74,7 +76,8 @@ impl Positions {
         }
     }
 
-    /// Stores the start position of each source, given the reply to the read that `question` returned.
+    /// Stores the start position of each stream or partition from `answer`, the reply to the `EREAD` request that
+    /// `Self::question` built.
     pub(crate) fn answer(&mut self, answer: &PulledEvents) {
         for (name, position) in &answer.next {
             match self {
@@ -92,9 +95,9 @@ impl Positions {
         }
     }
 
-    /// Returns an error if the start position of a stream or partition is past its end. `ends` lists the sources for
-    /// which the server reports this. A default position shared by several sources is not an error, because some of
-    /// those sources may simply be shorter.
+    /// Returns an error if the subscription starts past the end of a stream or partition. `ends` lists the sources that
+    /// the server reported as too short, with their end positions. A default start position shared by several sources
+    /// causes no error, because some of those sources may simply have fewer events.
     pub(crate) fn beyond(&self, ends: &[(Bytes, u64)]) -> Option<ClientError> {
         let ahead = ends.iter().find_map(|(name, end)| Some((name, *end, self.meant_for(name)?)));
         ahead.map(|(name, end, next)| {
@@ -227,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn a_start_past_the_end_of_a_source_fails_unless_it_is_a_shared_default() {
+    fn subscribing_past_the_end_fails_unless_several_sources_share_the_start_position() {
         let told = |line: &str, name: &'static str| {
             parsed(line).beyond(&[(name.into(), 3)]).map(|error| error.to_string())
         };
@@ -255,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn latest_is_resolved_to_fixed_positions_once() {
+    fn subscription_from_latest_is_resolved_to_fixed_positions_only_once() {
         let mut streams = parsed("ESUB a b WINDOW 5");
         let question = streams.question().expect("nobody knows yet");
         assert_eq!(words(&question), "EREAD STREAMS a b FROM LATEST COUNT 0");

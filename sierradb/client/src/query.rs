@@ -54,7 +54,7 @@ pub struct KeyEvents {
     pub trimmed: u64,
 }
 
-/// A partition key whose name has not been validated yet.
+/// A partition key as the application gave it: a UUID, or a name that has not been validated yet.
 #[derive(Debug, Clone)]
 pub(crate) enum KeyArgument {
     Name(String),
@@ -84,7 +84,7 @@ impl KeyQuery {
         Self { key: KeyArgument::Name(name.into()), from: Some(0), options: Options::default() }
     }
 
-    /// Reads the partition key `key`, from sequence 0.
+    /// Creates a query for the events with the partition key `key`, from sequence 0.
     pub fn of_partition_key(key: Uuid) -> Self {
         Self { key: KeyArgument::Uuid(key), from: Some(0), options: Options::default() }
     }
@@ -136,7 +136,7 @@ impl KeyQuery {
 }
 
 impl PartitionQuery {
-    /// Reads `partitions` from sequence 0.
+    /// Creates a query for the events in `partitions`, from sequence 0.
     pub fn new(partitions: PartitionSet) -> Self {
         Self { partitions, positions: Vec::new(), options: Options::default() }
     }

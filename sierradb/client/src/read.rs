@@ -102,11 +102,12 @@ impl<'c, C: SierraAsyncClientExt + ?Sized> EReadRequest<'c, C> {
         Ok(pulled)
     }
 
-    /// As [`execute`](Self::execute), but the reply also has tags, marks erased events and counts trimmed ones.
+    /// Sends the request like [`execute`](Self::execute), but the result also includes each event's tags, whether each
+    /// event is erased, and the number of trimmed events.
     ///
     /// # Errors
     ///
-    /// The same as for `execute`.
+    /// Fails in the same cases as `execute`.
     pub async fn execute_tagged(self) -> Result<FoundEvents, ClientError> {
         let reply = self.send().await?;
         let mut found = FoundEvents::read(&reply)?;
@@ -140,7 +141,7 @@ pub(crate) fn check_not_ahead(reply: &Value, next: &[(Bytes, u64)]) -> Result<()
     Err(ClientError::Ahead { name: String::from_utf8_lossy(&name).into_owned(), next, end })
 }
 
-/// Converts the positions of an earlier reply to the start of a read of partitions.
+/// Converts the next positions from an earlier reply to the `FROM` clause of `EREAD PARTITIONS`.
 pub(crate) fn partition_positions(
     positions: impl IntoIterator<Item = (impl AsRef<[u8]>, u64)>,
 ) -> Result<FollowFrom<PartitionSelector>, ClientError> {

@@ -12,8 +12,8 @@ use crate::limits::REMOVAL_TIMEOUT;
 
 /// Gives ids to the events that `command` appends, so that the server recognizes a retry.
 ///
-/// An id contains a hint at its partition. The client does not know the server's key rule and assumes `whole-name`. A
-/// wrong hint only makes `EGET` slower.
+/// Each generated id embeds a hint of the event's partition. The client does not know how the server derives partition
+/// keys from stream ids, so it assumes the `whole-name` key rule. A wrong hint only makes `EGET` slower.
 pub(crate) fn with_event_ids(mut command: AnyCommand) -> AnyCommand {
     match &mut command {
         AnyCommand::Base(Command::EAppend(append)) => {
@@ -59,8 +59,8 @@ pub(crate) fn is_append(command: &AnyCommand) -> bool {
 pub(crate) fn is_verdict(command: &AnyCommand, error: &ClientError) -> bool {
     match error.code() {
         Some(ErrorCode::WrongVer | ErrorCode::DupEvent) => true,
-        // During an upgrade, a leader that runs an older release rejects `EWRITE` with `INVALIDARG`. The previous
-        // leader may have stored an earlier attempt.
+        // During an upgrade, a new leader that runs an older release rejects `EWRITE` with `INVALIDARG`, although the
+        // previous leader may have stored an earlier attempt. So this error proves nothing for `EWRITE`.
         Some(ErrorCode::InvalidArg) => !matches!(command, AnyCommand::EWrite(_)),
         _ => false,
     }

@@ -86,11 +86,12 @@ impl<'c, C: SierraAsyncClientExt + ?Sized> EScanRequest<'c, C> {
         Ok(EventBatch::read(&reply)?)
     }
 
-    /// As [`execute`](Self::execute), but the page also has tags, marks erased events and counts trimmed ones.
+    /// Sends the request like [`execute`](Self::execute), but the page also includes each event's tags, whether each
+    /// event is erased, and the number of trimmed events.
     ///
     /// # Errors
     ///
-    /// The same as for `execute`.
+    /// Fails in the same cases as `execute`.
     pub async fn execute_tagged(self) -> Result<TaggedBatch, ClientError> {
         let client = self.client;
         Ok(TaggedBatch::read(&client.run(Command::EScan(self.into_scan()?)).await?)?)
@@ -170,11 +171,12 @@ impl<'c, C: SierraAsyncClientExt + ?Sized> EPScanRequest<'c, C> {
         Ok(EventBatch::read(&client.run(Command::EPScan(self.into_scan()?)).await?)?)
     }
 
-    /// As [`execute`](Self::execute), but the page also has tags, marks erased events and counts trimmed ones.
+    /// Sends the request like [`execute`](Self::execute), but the page also includes each event's tags, whether each
+    /// event is erased, and the number of trimmed events.
     ///
     /// # Errors
     ///
-    /// The same as for `execute`.
+    /// Fails in the same cases as `execute`.
     pub async fn execute_tagged(self) -> Result<TaggedBatch, ClientError> {
         let client = self.client;
         Ok(TaggedBatch::read(&client.run(Command::EPScan(self.into_scan()?)).await?)?)

@@ -15,7 +15,7 @@ use uuid::Uuid;
 
 use crate::convert;
 
-/// A frame, with the tags and the erased flag of its event.
+/// A subscription push frame, paired with the tags and the erased flag of the event that it carries.
 pub(crate) type TaggedFrame = (Frame, Extras);
 
 #[derive(Debug, PartialEq, Eq)]
@@ -31,8 +31,8 @@ pub(crate) struct Routes {
     table: Arc<Mutex<Table>>,
 }
 
-/// Receives the pushes of a connection, and closes all queues when dropped. After a failed write, the `redis` crate
-/// drops its push handler without sending a disconnection push.
+/// The push handler of a connection. Dropping it closes all subscription queues, because after a failed write the
+/// `redis` crate drops its push handler without sending a disconnection push.
 #[derive(Debug)]
 pub(crate) struct Sink(pub(crate) Routes);
 
@@ -53,7 +53,7 @@ struct Table {
 struct Route {
     /// The sending half of the queue, or `None` once the queue is closed.
     sender: Option<mpsc::Sender<TaggedFrame>>,
-    /// The receiver, until the subscription claims it.
+    /// The receiving half of the queue, or `None` once the subscription has taken it with `claim`.
     unclaimed: Option<mpsc::Receiver<TaggedFrame>>,
     /// The total number of skipped events that `trimmed` frames have reported. These frames are summed instead of
     /// queued, because the subscription window does not limit their number.
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn an_early_frame_is_buffered_until_its_queue_is_claimed() {
+    fn a_frame_that_arrives_before_its_subscription_is_registered_is_buffered() {
         let routes = Routes::new(1);
         let id = Uuid::from_u128(1);
         routes.push(end_frame(id));
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn more_frames_than_the_window_end_the_queue_instead_of_leaving_a_gap() {
+    fn a_subscription_queue_that_overflows_is_closed_instead_of_skipping_frames() {
         let routes = Routes::new(1);
         let id = Uuid::from_u128(1);
         let mut queue = routes.claim(id).unwrap();

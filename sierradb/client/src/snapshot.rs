@@ -40,7 +40,7 @@ impl From<Appended> for LastEvent {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Loaded {
-    /// The state in the newest snapshot, or `None` if there is none or it cannot be used.
+    /// The aggregate state from the newest snapshot, or `None` if there is no snapshot or the newest one is unusable.
     pub state: Option<Bytes>,
     /// The events to apply to `state`, oldest first. If `state` is `None`, these are all events of the stream.
     pub events: Vec<LoadedEvent>,
@@ -117,7 +117,7 @@ fn snapshot_stream(stream_id: &str) -> String {
     format!("snapshot-{stream_id}")
 }
 
-/// Returns the last included event and the state, if `event` is a snapshot with this schema.
+/// If `event` is a snapshot with this schema, returns the last event that the snapshot covers and the saved state.
 fn read_snapshot(event: Event, schema: &str) -> Option<(LastEvent, Bytes)> {
     let (version, rest) = str::from_utf8(&event.metadata).ok()?.split_once(' ')?;
     let (id, its_schema) = rest.split_once(' ')?;

@@ -212,15 +212,16 @@ impl Subscription {
         }
     }
 
-    /// Returns the number of trimmed events that the server has skipped for this subscription. A gap is counted before
-    /// the event after it is returned. After a reconnect, gaps after the last returned event are counted again.
+    /// Returns the number of trimmed events that the server has skipped for this subscription. Skipped events are
+    /// counted before the event that follows them is delivered. A reconnect resumes after the last delivered event, so
+    /// events skipped after that one are counted twice.
     #[must_use]
     pub fn trimmed(&self) -> u64 {
         self.trimmed
             .saturating_add(self.feed.as_ref().map_or(0, |feed| feed.lane.routes.trimmed(feed.id)))
     }
 
-    /// Returns the current feed, and subscribes again first if there is none.
+    /// Returns the current server-side subscription (`Feed`). If there is none, subscribes again first.
     async fn feed(&mut self) -> Result<&mut Feed, ClientError> {
         if self.feed.is_none() {
             let (hub, command) = (Arc::clone(&self.hub), self.positions.command());
@@ -291,7 +292,7 @@ impl Subscription {
         Ok(())
     }
 
-    /// Discards a feed that the server has ended, but keeps the connection.
+    /// Discards the server-side subscription after the server has ended it, but keeps the connection.
     fn end_feed(&mut self) {
         self.trimmed = self.trimmed();
         if let Some(feed) = self.feed.take() {
@@ -299,7 +300,8 @@ impl Subscription {
         }
     }
 
-    /// Discards the feed and marks its connection as closed, so that the other subscriptions reconnect too.
+    /// Discards the server-side subscription and marks its connection as closed, so that the other subscriptions on
+    /// that connection reconnect too.
     fn lose_feed(&mut self) {
         if let Some(feed) = &self.feed {
             feed.lane.routes.close();

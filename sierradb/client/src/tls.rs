@@ -44,8 +44,8 @@ impl Certificates {
         if matches!(info.addr(), ConnectionAddr::TcpTls { .. })
             && CryptoProvider::get_default().is_none()
         {
-            // rustls picks no default if the program links two providers. An error only means that another thread
-            // installed one first.
+            // Install a crypto provider, because rustls picks no default if the program links two providers. An error
+            // only means that another thread installed a provider first.
             drop(ring::default_provider().install_default());
         }
         if self.authorities.is_none() && self.own.is_none() {

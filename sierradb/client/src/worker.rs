@@ -168,8 +168,8 @@ where
     }
 }
 
-/// Returns the name of the error's type, or the text of a `&str` error. That text is safe to store, because it cannot
-/// borrow from the event, which the handler owns.
+/// Returns the reason to store when a handler error parks a stream: the name of the error's type, or the text of a
+/// `&str` error. A `&str` cannot borrow from the event, which the handler owns, so storing it leaks no payload data.
 fn park_reason<E: Display>(error: &E) -> String {
     match type_name::<E>() {
         name if name == type_name::<&str>() => error.to_string(),
@@ -204,11 +204,11 @@ fn is_temporary(error: &ClientError) -> bool {
     error.is_retryable() || error.code() == Some(ErrorCode::WriteErr)
 }
 
-/// The application's request to stop. It is `None` once the future has completed.
+/// The application's future that completes when the worker should stop, or `None` once that future has completed.
 struct Stop<'a, S>(Option<Pin<&'a mut S>>);
 
 impl<S: Future<Output = ()>> Stop<'_, S> {
-    /// Polls the future once, without waiting for it.
+    /// Returns true if the application has asked the worker to stop. Polls the stop future once, without waiting.
     async fn is_requested(&mut self) -> bool {
         std::future::poll_fn(|context| {
             self.0.take_if(|stop| stop.as_mut().poll(context).is_ready());

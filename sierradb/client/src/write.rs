@@ -53,8 +53,8 @@ impl EWriteRequest {
         Self { write_id: Some(write_id.into()), ..self }
     }
 
-    /// Uses the partition key that a stream called `name` gets by default. Without a key, all streams of the write must
-    /// have the same default key.
+    /// Sets the write's partition key to the default key of a stream called `name`. If no key is set, all streams of
+    /// the write must have the same default key.
     #[must_use]
     pub fn key(self, name: impl Into<String>) -> Self {
         Self { key: Some(KeyArgument::Name(name.into())), ..self }

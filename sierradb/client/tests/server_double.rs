@@ -392,7 +392,7 @@ async fn a_write_that_times_out_and_is_refused_on_retry_reports_an_unknown_outco
 }
 
 #[tokio::test]
-async fn a_read_of_a_key_continues_after_an_empty_page() {
+async fn read_key_requests_the_next_page_after_an_empty_page_with_has_more() {
     let page = |events: &str, next: u64, has_more: char| {
         format!(
             "%3\r\n+events\r\n{events}+next\r\n%1\r\n$2\r\n21\r\n:{next}\r\n+has_more\r\n#{has_more}\r\n"

@@ -49,7 +49,8 @@ impl Drop for Hold<'_> {
 }
 
 impl Shared {
-    /// Returns the event counts of all buckets once two consecutive rounds agree, pausing appends if needed.
+    /// Counts the committed events of all buckets until two consecutive counts agree, and returns the counts. Pauses
+    /// appends if needed.
     async fn still_counts(&self) -> Result<Vec<u64>, BackupError> {
         let first = self.counts().await?;
         if mutant!(self.io, moment_not_confirmed) || first == self.counts().await? {
@@ -69,7 +70,8 @@ impl Shared {
         Err(BackupError::NoMoment)
     }
 
-    /// Counts the committed events of all buckets until two consecutive rounds agree. Counts never decrease.
+    /// Counts the committed events of all buckets repeatedly, until the same result appears twice in a row. Counts
+    /// never decrease, so no bucket has changed in between.
     async fn count_until_still(&self) -> Result<Vec<u64>, ReadError> {
         let mut before = self.counts().await?;
         loop {
@@ -112,7 +114,7 @@ impl Shared {
         let handle = self.replicas.active(bucket_id).ok_or(ReadError::NoLeader { bucket_id })?;
         self.caught_up(PartitionId::new(bucket_id), true).await?;
         let count = self.database.count_events(bucket_id)?;
-        // If the replica was replaced meanwhile, the count may come from its empty successor.
+        // If the replica was replaced meanwhile, the count may come from the new, still empty replica, so discard it.
         if handle.retired.is_cancelled() {
             Err(ReadError::NoLeader { bucket_id })
         } else {

@@ -22,7 +22,7 @@ use crate::node::{Node, Shared};
 use crate::replication::handle::ReplicaHandle;
 use crate::rpc::calls::CallId;
 
-/// The part of a server that acts for the buckets which its node leads.
+/// The server component that keeps state, such as consumer groups, for the buckets that this node leads.
 pub trait Coordinator: Send + Sync {
     /// Answers the request of another node. The future is dropped after two seconds.
     fn answer(self: Arc<Self>, request: Bytes) -> Fut<'static, Bytes>;
@@ -64,12 +64,12 @@ impl Node {
         shared.who_plans(bucket_id).map(|(node, _)| node)
     }
 
-    /// The other nodes that are connected and trusted.
+    /// Returns the other nodes that are connected and trusted.
     pub fn connected_peers(&self) -> Vec<NodeId> {
         self.shared.greetings().keys().copied().collect()
     }
 
-    /// All nodes in the table, including those that are down, joining or leaving.
+    /// Returns all nodes in the cluster's node table, including nodes that are down, joining or leaving.
     pub fn members(&self) -> Vec<NodeId> {
         self.shared.layout().table.rows.iter().map(Row::node).collect()
     }

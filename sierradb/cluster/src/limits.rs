@@ -2,14 +2,16 @@
 
 use std::time::Duration;
 
-/// The shortest election timeout, in ticks. Voters refuse to vote for ten ticks after a heartbeat.
+/// The shortest election timeout, in ticks. It is above ten, because voters refuse to vote for ten ticks after a
+/// heartbeat.
 pub const ELECTION_FIRST_TICK: u64 = 11;
 
-/// The range of ticks over which election timeouts are spread. The `raft` crate requires all of them to be below twice
-/// `ELECTION_TICKS`.
+/// The range of ticks over which election timeouts are spread. The `raft` crate requires every election timeout to be
+/// below twice `ELECTION_TICKS`.
 pub const ELECTION_SPREAD_TICKS: u64 = 9;
 
-/// A node holds at most this percentage of its even share of replicas, rounded up.
+/// The maximum number of replicas on one node, as a percentage of the average number per node. The result is rounded
+/// up.
 pub const PLACEMENT_LOAD_PERCENT: u64 = 110;
 
 /// Time between two ticks of a replica.
@@ -30,19 +32,20 @@ pub const MAX_INFLIGHT_MESSAGES: usize = 64;
 /// Maximum size of the committed entries that are applied at a time.
 pub const MAX_COMMITTED_BYTES: u64 = 8 << 20;
 
-/// With more uncommitted entries than this, a leader holds the next replication round until they are committed.
+/// If more than this many sent entries are uncommitted, a leader waits for them to commit before it sends the next
+/// batch of entries to its followers.
 pub const FEW_ENTRIES: u64 = 8;
 
-/// After a replication round of more than [`FEW_ENTRIES`] entries, the leader delays the next round until it has almost
-/// as many entries: fewer by at most 1/N, where N is this value.
+/// After replicating a batch of `n` entries, with `n` above [`FEW_ENTRIES`], the leader delays the next batch until
+/// that batch has at least `n - n / COMPANY_LESS` entries.
 pub const COMPANY_LESS: usize = 8;
 
-/// Maximum time that a replication round waits for more entries. This is the only timer in the append path. Without the
-/// wait, 64 clients without pipelining lose 20 % of their throughput and see higher latency. With half the value they
-/// lose 10 %, and with twice the value 16 pipelining clients lose 10 %.
+/// Maximum time that a leader waits for more entries before it replicates a batch. This is the only timer in the append
+/// path. Without the wait, 64 clients without pipelining lose 20 % of their throughput and see higher latency. With
+/// half the value they lose 10 %, and with twice the value 16 pipelining clients lose 10 %.
 pub const GATHER_TIME: Duration = Duration::from_millis(4);
 
-/// Maximum number of replication rounds that are merged for the follower whose appends are deferred.
+/// Maximum number of entry batches that a leader defers and merges for a follower that it does not need for the quorum.
 pub const OWED_ROUNDS: usize = 4;
 
 /// Maximum time for which a leader defers sending entries to a follower.
@@ -60,14 +63,14 @@ pub const MAX_INBOX_MESSAGES: usize = 1024;
 /// Size in bytes of the recent log entries that are kept in memory for replicas that lag slightly.
 pub const RING_BYTES: u64 = 4 << 20;
 
-/// Size to which the in-memory entries shrink once all replicas have them. It is small, so that their memory is reused
-/// while it is still in the CPU cache.
+/// Size to which the in-memory cache of recent log entries shrinks once all replicas have those entries. It is small,
+/// so that freed memory is reused while still in the CPU cache.
 pub const RING_SPARE_BYTES: u64 = 64 << 10;
 
 /// Maximum number of queued disk reads for lagging replicas. Further ones are dropped, and Raft requests them again.
 pub const MAX_FETCHES: usize = 64;
 
-/// Entries read from disk at a time for a replica that is far behind.
+/// Number of bytes of log entries that a leader reads from disk at a time for a replica that is far behind.
 pub const FETCH_BYTES: u64 = 1 << 20;
 
 /// Maximum number of Raft requests that can wait for the same disk read.
@@ -81,17 +84,19 @@ pub const UNFIT_TICKS: u32 = 10;
 /// takes.
 pub const STUCK_TICKS: u32 = 100;
 
-/// How often a replica that is out of space asks for new removal notes.
+/// How often a replica that is out of disk space asks for new removal notes (log records that erase or trim events).
 pub const PREVIEW_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Maximum number of removal notes that a replica which is out of space reads at once.
+/// Maximum number of removal notes (log records that erase or trim events) that a replica reads at once when it is out
+/// of disk space.
 pub const PREVIEW_NOTES: usize = 64;
 
 /// With this many log writes pending, a replica drops incoming entries, which the leader resends. A healthy disk never
 /// has more pending writes than there are messages in flight.
 pub const MAX_UNSTORED: usize = 2 * MAX_INFLIGHT_MESSAGES;
 
-/// Like `MAX_UNSTORED`, for the size of the pending entries. The last write may exceed it.
+/// Once the pending log writes reach this many bytes, a replica drops incoming entries, as with `MAX_UNSTORED`. The
+/// last accepted write may exceed the limit.
 pub const MAX_UNSTORED_BYTES: u64 = 32 << 20;
 
 /// Maximum number of message batches that wait for writes to become durable. Further messages are dropped.
@@ -103,17 +108,18 @@ pub const READ_AGAIN_TICKS: u32 = 4;
 /// Timeout for a request to another node.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A read for another node returns a partial result after this long.
+/// Time after which a read that this node serves for a peer stops and returns a partial result.
 pub const READ_WITHIN: Duration = Duration::from_secs(1);
 
-/// Initial chunk size, in events, of a read for another node. It doubles after each fast chunk.
+/// Number of events in the first chunk of a read that this node serves for a peer. The chunk size doubles after each
+/// chunk that is read within `PIECE_QUICK`.
 pub const PIECE_EVENTS: usize = 32;
 
-/// A chunk that is read within this time counts as fast.
+/// When serving a peer's read, a node doubles the chunk size after each chunk that it reads within this time.
 pub const PIECE_QUICK: Duration = Duration::from_millis(100);
 
-/// Number of sequences to which a search for another node is narrowed if searching the whole range takes longer than
-/// [`READ_WITHIN`].
+/// If a search that this node serves for a peer takes longer than [`READ_WITHIN`], the node searches only this many
+/// sequences instead of the whole range.
 pub const SLOW_SEARCH_EVENTS: u64 = 32;
 
 /// The most events that are read at a time from a node of an older release, to be filtered on this node.
@@ -128,17 +134,18 @@ pub const PARCEL_APPENDS: usize = 256;
 /// Maximum size of a forwarded batch, measured as for the transaction limit. A larger transaction is sent alone.
 pub const PARCEL_BYTES: u64 = 1 << 20;
 
-/// Before a batch is retried, the leader is also asked whether this many later appends are stored.
+/// Before retrying a batch, a node asks the leader whether the batch's appends, and up to this many appends queued
+/// after them, are stored.
 pub const MARKS_BEHIND: usize = 256;
 
 /// How long an append waits for a leader before it checks again, unless it is woken earlier.
 pub const LEADER_WAIT: Duration = Duration::from_millis(100);
 
-/// Number of recent startups that a node's record lists. A peer that has seen none of them cannot distinguish an older
-/// copy of the directory from the original.
+/// Number of recent startup ids that a node keeps in its `cluster` file. A peer that has seen none of these ids cannot
+/// distinguish an older copy of the node's data directory from the original.
 pub const REMEMBERED_LIVES: usize = 100;
 
-/// Interval between greetings while a new cluster waits for all of its nodes.
+/// Interval at which a node resends its greeting (handshake message) while a new cluster waits for all of its nodes.
 pub const GREET_AGAIN: Duration = Duration::from_millis(500);
 
 /// Interval between log messages that say what a starting node is waiting for.
@@ -159,7 +166,8 @@ pub const MEND_AGAIN: Duration = Duration::from_secs(1);
 /// Number of disk errors after which the repair of a corrupt segment gives up.
 pub const MEND_ATTEMPTS: u32 = 10;
 
-/// Maximum number of entry fingerprints in one message. A longer range takes several.
+/// Maximum number of log entry fingerprints in one message. Comparing a longer range of entries requires several
+/// messages.
 pub const COMPARED_ENTRIES: usize = 4096;
 
 /// The timeouts of a replica's successive attempts to fetch log entry fingerprints from another node.
@@ -189,8 +197,8 @@ pub const BLOCKED_TICKS: u32 = 20;
 /// Timeout for a leadership transfer that an operator has requested.
 pub const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A node asks to take over the leadership of a bucket once another node has led at least two more buckets than itself
-/// for this long.
+/// How long another node must lead at least two more buckets than this node before this node asks to take over one of
+/// them.
 pub const BALANCE_AFTER: Duration = Duration::from_secs(60);
 
 /// Upper limit of the balancing delay, which doubles after each unsuccessful request.
@@ -208,8 +216,8 @@ pub(crate) const PREPARE_TRANSFER_TIMEOUT: Duration = Duration::from_millis(500)
 /// The highest node id. Ids start at 1.
 pub const MAX_NODE: u32 = 65_535;
 
-/// How often a leader compares its bucket's members with the target placement, and so the minimum time between two
-/// steps of a move.
+/// How often a leader compares its bucket's members with the target placement. This is also the minimum time between
+/// two steps of moving a replica to another node.
 pub const RECONCILE_LOOK: Duration = Duration::from_millis(200);
 
 /// Interval at which a node resends its replica status report if nothing has changed.
@@ -221,8 +229,8 @@ pub const REPORT_STALE: Duration = Duration::from_secs(4);
 /// A replica that has sent its leader nothing for this many ticks does not count as caught up.
 pub const SILENT_TICKS: u32 = 10;
 
-/// A node copies one bucket at a time. Once its learner has applied nothing for this many ticks, the node may start
-/// copying another bucket.
+/// A node normally copies only one bucket at a time. If that copy (a Raft learner) has applied no entry for this many
+/// ticks, the node may start copying another bucket.
 pub const FORSAKEN_TICKS: u32 = 50;
 
 /// Maximum number of append messages in flight to a learner.
@@ -240,7 +248,8 @@ pub const JOIN_PATIENCE: Duration = Duration::from_secs(10 * 60);
 /// Timeout for a change of the node table.
 pub const AMEND_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A drain or removal waits this long for an arriving node to become active, and is then refused.
+/// How long a request to drain or remove a node waits for a joining node to become active. After that, the request is
+/// refused.
 pub const ARRIVAL_WAIT: Duration = Duration::from_secs(5);
 
 /// Polling interval while waiting for a change of the node table.
@@ -252,8 +261,8 @@ pub const HOST_AGAIN: Duration = Duration::from_secs(1);
 /// Maximum time for which new appends are paused while a backup takes its snapshot.
 pub const HOLD_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How many times a backup may pause appends for one snapshot, and the interval between pauses. After that it fails and
-/// can be retried.
+/// How many times a backup may pause appends for one snapshot, and the interval between pauses. If no pause yields a
+/// snapshot, the backup fails and can be retried.
 pub const HOLDS: (u32, Duration) = (3, Duration::from_secs(1));
 
 const _: () = assert!(READ_WITHIN.as_millis() * 2 <= CALL_TIMEOUT.as_millis());

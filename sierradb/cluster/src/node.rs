@@ -51,9 +51,9 @@ pub struct Node {
 /// State shared by the tasks of a node.
 pub(crate) struct Shared {
     pub(crate) io: Io,
-    /// The internal database handle, which can also read notes.
+    /// The internal database handle, which can also read notes (internal log records).
     pub(crate) database: Database,
-    /// The database handle for callers, which cannot read notes.
+    /// The database handle that `Node::database` returns. It cannot read notes (internal log records).
     public_database: Database,
     /// The features that all nodes are known to have enabled.
     agreed_features: Mutex<Features>,
@@ -77,7 +77,7 @@ pub(crate) struct Shared {
     coordinator: Mutex<Option<Weak<dyn Coordinator>>>,
     /// Whether the server must compare its authentication settings with its peers' at this startup.
     pub(crate) is_access_unchecked: bool,
-    /// Fires once the server has compared its authentication settings.
+    /// Fires once the server has compared its authentication settings with its peers' settings.
     pub(crate) access_checked: Shutdown,
     /// The last known cluster address of each other member.
     addresses: Mutex<Vec<(NodeId, String)>>,
@@ -189,7 +189,7 @@ impl Node {
         self.shared.layout().table.charter.identity
     }
 
-    /// The nodes that vote in a bucket, ascending.
+    /// Returns the nodes that have a voting replica of a bucket, in ascending order.
     pub fn holders(&self, bucket_id: u16) -> Vec<NodeId> {
         self.shared.replicas.holders(bucket_id)
     }
@@ -270,7 +270,8 @@ impl Shared {
         self.greetings().get(&peer).map_or(0, Greeting::protocol)
     }
 
-    /// Whether a peer understands searches and conditions; `None` if it is not trusted now.
+    /// Returns whether a peer's release supports filtered reads and conditional appends, or `None` if the peer is not
+    /// currently trusted.
     pub(crate) fn knows_filters(&self, peer: NodeId) -> Option<bool> {
         self.greetings().get(&peer).map(|greeting| greeting.protocol() >= 1)
     }
@@ -284,7 +285,7 @@ impl Shared {
         self.link.try_send(peer, Class::Rpc, self.own_greeting().encode()).unwrap_or_default();
     }
 
-    /// Queues a committed table, to be saved and adopted if it is newer than the current one.
+    /// Queues a committed node table, to be saved and adopted if it is newer than the current one.
     pub(crate) fn offer(&self, table: Table) {
         let mut offered = lock(&self.offer.0);
         if offered.as_ref().is_none_or(|offered| table.follows(offered)) {
@@ -293,7 +294,7 @@ impl Shared {
         }
     }
 
-    /// Waits for a table from `offer`. Supports one caller. Cancel-safe.
+    /// Waits for a node table that `offer` has queued. Only one task may call this at a time. Cancel-safe.
     pub(crate) async fn offered(&self) -> Table {
         loop {
             self.offer.1.notified().await;
@@ -303,7 +304,8 @@ impl Shared {
         }
     }
 
-    /// Adopts the table that `trust` has saved.
+    /// Starts using the node table that `trust` has saved: updates the peers and the target placement, and stops the
+    /// replicas if this node was removed.
     pub(crate) fn set_table(&self, trust: &Trust) {
         let (table, before) = (trust.table(), self.layout());
         for old in before.table.rows.iter().filter(|it| !table.knows(it.node(), it.incarnation)) {
@@ -375,7 +377,8 @@ impl Shared {
         driver.run(retired).await;
     }
 
-    /// Repairs corruption found at startup from other nodes. Returns `None` if the replica must stay suspended.
+    /// Uses other nodes' copies to repair any log corruption that was found at startup. Returns `None` if the replica
+    /// must stay suspended.
     async fn make_whole(&self, handle: &ReplicaHandle, mut start: LogStart) -> Option<LogStart> {
         let bucket = handle.log.bucket_id();
         while start.terms.is_empty() && handle.id != 0 {

@@ -47,7 +47,7 @@ pub struct NodeOptions {
 /// How a directory becomes a member of a cluster.
 #[derive(Debug, Clone)]
 pub enum Beginning {
-    /// Found a cluster of nodes 1 to `nodes`, all with new directories.
+    /// Create a new cluster of the nodes 1 to `nodes`, all of which have new data directories.
     Together {
         /// The number of founding nodes.
         nodes: u16,
@@ -79,7 +79,8 @@ pub struct Belonging {
     pub has_peers: bool,
     /// Whether the node table has ever changed.
     pub has_changed: bool,
-    /// Whether an existing cluster lists another directory for this node.
+    /// Whether an existing cluster lists a different data directory for this node, so that this directory is waiting to
+    /// replace it.
     pub is_stand_in: bool,
     /// The cluster's name when this node joined.
     pub cluster_name: Option<String>,
@@ -124,7 +125,8 @@ impl NodeOptions {
         }
     }
 
-    /// Returns the cluster settings from the configuration. The database id is nil unless it comes from a welcome.
+    /// Returns the cluster settings from the configuration. Their database id is nil, unless this node is joining an
+    /// existing cluster and has the id from its welcome message.
     fn charter(&self, io: &Io) -> Charter {
         let (cluster, founders, factor) = match &self.beginning {
             Beginning::Joining(welcome) => return welcome.charter().clone(),
@@ -345,8 +347,8 @@ impl OpenNode {
         Ok(self.database.require_features(Feature::BraceKeys.into()).await?)
     }
 
-    /// Advances the order clock past every append time that ordered reads may have covered while the database ran on a
-    /// single server.
+    /// Advances the order clock past every append time that `EALL ... ORDERED` may have covered while the database ran
+    /// on a single server, so that new events sort after those reads.
     fn settle_order_clock(&mut self) {
         match &self.options.beginning {
             Beginning::Joining(welcome) => self.record.raise_first_order(welcome.order_clock_ns()),
@@ -385,8 +387,9 @@ impl OpenNode {
         Ok(trusted)
     }
 
-    /// Adopts `table`; the caller must then save the record. Only a founder keeps the replicas that it has opened,
-    /// because they have the initial replica ids.
+    /// Adopts `table` as the node table; the caller must then save the `cluster` file. Unless this node is a founding
+    /// node, also deletes the replicas that it has opened, because their ids are reserved for the founding nodes'
+    /// replicas.
     async fn take_place(&mut self, table: Table) -> Result<(), OpenError> {
         if !table.row(NodeId(self.record.node)).is_some_and(|row| row.is_founder) {
             let logs = std::mem::take(&mut self.logs).into_iter();
@@ -408,7 +411,7 @@ impl OpenNode {
         self.logs.iter().any(|log| !log.is_empty())
     }
 
-    /// The other nodes, each with its address if that is known.
+    /// Returns the other nodes, each with its address, or an empty string if the address is unknown.
     fn peers(&self) -> Vec<(NodeId, String)> {
         let peers: Vec<(NodeId, String)> = match (&self.record.table, &self.options.beginning) {
             (Some(_), _) => self.record.peers(),
@@ -466,8 +469,8 @@ fn check_member(
     fits.then_some(()).ok_or(JoinError::OtherSettings { dir })
 }
 
-/// Returns the replicas that a directory must have under their initial ids. With a `table`, these are only the
-/// unreplicated buckets, whose state can be rebuilt from their log.
+/// Returns the buckets for which this node must have a replica with its initial replica id, and their voters. Once the
+/// node has a `table`, only unreplicated buckets qualify, because their Raft state can be rebuilt from their log.
 fn first_replicas(
     own: NodeId,
     table: Option<&Table>,

@@ -59,7 +59,7 @@ pub struct Console {
     pub(crate) downloads: Arc<Semaphore>,
 }
 
-// The futures are boxed, so that they are compiled once, in this crate.
+// These methods return boxed futures, so that their code is compiled once, in this crate, instead of in each caller.
 impl Console {
     /// Creates a console, without contacting the server.
     ///

@@ -62,7 +62,7 @@ impl PageError {
     }
 }
 
-/// Turns a missing permission into `None`, for a part that a page can do without.
+/// Converts a permission error to `Ok(None)`. Use this for optional parts of a page.
 pub(crate) fn if_permitted<T>(result: Result<T>) -> Result<Option<T>> {
     match result {
         Err(PageError::Denied(_)) => Ok(None),

@@ -15,7 +15,7 @@ pub(crate) const STALL_TIMEOUT: Duration = Duration::from_mins(1);
 /// The maximum size of a form body.
 pub(crate) const FORM_MAX_BYTES: usize = 1 << 20;
 
-/// The maximum number of logins. At the limit, a new login evicts the least recently used one.
+/// The maximum number of login sessions. At the limit, a new session evicts the least recently used one.
 pub(crate) const MAX_LOGINS: usize = 256;
 
 /// The maximum length of a user name or password.
@@ -85,12 +85,12 @@ pub(crate) const MAX_DEPTH: usize = 32;
 /// The maximum number of partitions that the Events page supports, since it reads all of them.
 pub(crate) const MAX_PARTITIONS: usize = 4_096;
 
-/// The maximum length of a cursor in a URL. Longer ones are replaced by bookmarks. A URL can have two cursors, and by
-/// default nginx accepts a redirect of 4 KiB.
+/// The maximum length of a cursor in a URL. A longer cursor is replaced by a bookmark (a short name that the console
+/// remembers). The value leaves room for two cursors within nginx's default limit of 4 KiB for a redirect.
 pub(crate) const URL_CURSOR_MAX_BYTES: usize = 1_000;
 
-/// The capacity of each of the two LRU bookmark caches: one for cursors that pages link to, and one for cursors that
-/// visitors have opened.
+/// The capacity of each of the two LRU caches that map bookmarks (short names in URLs) to long cursors. One cache holds
+/// the cursors that pages link to, and the other the cursors that visitors have opened.
 pub(crate) const BOOKMARKS_BYTES: usize = 8 << 20;
 
 /// How far an event's time may be ahead of the console's clock and still be trusted as its append time.
@@ -99,7 +99,7 @@ pub(crate) const CLOCK_TOLERANCE: Duration = Duration::from_hours(24);
 /// How long the Streams page keeps searching for more streams once it has found at least one.
 pub(crate) const LISTING_PATIENCE: Duration = Duration::from_secs(1);
 
-/// The number of recent events that are sampled to find stream categories.
+/// The number of recent events that the Streams page samples to find stream categories (id prefixes such as `order-`).
 pub(crate) const CATEGORY_SAMPLE: usize = 500;
 
 /// The number of samples that a chart keeps.

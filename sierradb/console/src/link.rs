@@ -28,8 +28,8 @@ impl Link {
         Self { page, parameters: parameters.filter(|(_, value)| !value.is_empty()).collect() }
     }
 
-    /// Creates a link to a page about a stream. The partition key is omitted if it is the stream's default key under
-    /// both key rules.
+    /// Creates a link to a page about a stream. The link omits the partition key if it is the stream's default key,
+    /// whichever `KeyRule` the server uses.
     pub(crate) fn to_stream(page: &'static str, stream: &str, key: Uuid) -> Self {
         let link = Self::to(page).with("stream", stream);
         let is_implied = !stream.contains('{') && key == default_partition_key(stream.as_bytes());

@@ -22,7 +22,7 @@ const CLIENT_NAME: &str = "console";
 #[derive(Clone)]
 pub(crate) struct Server {
     client: SierraClient,
-    /// The stream prefixes that the user may read, unless it may read all streams.
+    /// The stream prefixes that the user may read, or `None` if the user may read all streams.
     pub(crate) prefixes: Option<Vec<String>>,
     /// Whether the server has denied `INFO` or `ECLUSTER STATUS` to this visitor.
     pub(crate) lacks_info: Arc<AtomicBool>,

@@ -88,7 +88,7 @@ impl Visit {
         self.server = None;
     }
 
-    /// Content that is updated by rendering the same URL again.
+    /// Wraps `markup` as live content, which is updated by rendering this request's URL again.
     pub(crate) fn live(&self, markup: Markup) -> Content {
         Content::Live(markup, self.link.clone())
     }

@@ -17,7 +17,8 @@ use sierradb_io::{DiskError, Io, OpenOptions};
 mod support;
 
 const FRAME_BYTES: usize = 400;
-/// The size of the preallocated file. Its number of sectors is a power of two.
+/// The size in bytes of the preallocated benchmark file. Write offsets wrap around at this size, which is a
+/// power-of-two number of sectors.
 const ROOM: u64 = 16 << 20;
 const ROOM_LEN: usize = 16 << 20;
 

@@ -44,7 +44,7 @@ fn range(start: u64, max_events: usize) -> ReadRange {
     ReadRange { start, end, direction, max_events, max_bytes }
 }
 
-/// Returns the time that `rounds` sequential steps take on one thread that may block.
+/// Runs `step` `rounds` times in sequence, on a thread that may block, and returns the total time.
 fn timed<F: Future<Output = ()> + Send>(
     rounds: u64,
     step: impl Fn(u64) -> F + Send + Sync,

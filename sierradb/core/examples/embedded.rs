@@ -13,7 +13,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let dir = std::env::args().nth(1).unwrap_or_else(|| "./data".to_owned());
     let db = Database::open(dir)?;
 
-    // Append an event, and load the stream. It also has the events of earlier runs.
+    // Append an event, and load the stream. The stream also has the events from earlier runs of this example.
     let user = StreamId::new("user-1")?;
     db.append(&user, EventData::new("LoggedIn", r#"{"device":"laptop"}"#)).await?;
     let history = db.load_stream(&user).await?;

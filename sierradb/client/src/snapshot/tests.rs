@@ -134,7 +134,8 @@ fn apply(schema: &str, loaded: &Loaded) -> Vec<u8> {
     state
 }
 
-/// Runs the steps, and checks a load after each. Returns whether the last load used a snapshot, and its number of scans.
+/// Runs the steps, and checks after each that `load` matches a full replay. Returns whether the last load used a
+/// snapshot, and how many scans that load made.
 async fn check(steps: &[Step], interval: u64, page_max: usize) -> (bool, u64) {
     let model = Model { page_max, ..Model::default() };
     let (mut schema, mut loaded) = ("schema 1".to_owned(), Loaded::default());
@@ -203,7 +204,7 @@ proptest! {
     #![proptest_config(Config { cases: 300, rng_seed: RngSeed::Fixed(12), failure_persistence: None, ..Config::default() })]
 
     #[test]
-    fn a_load_equals_a_full_replay(
+    fn loading_with_snapshots_gives_the_same_state_as_replaying_the_whole_stream(
         steps in proptest::collection::vec(step(), 1..20),
         interval in 0..10_u64,
         page_max in 1..15_usize,

@@ -1,7 +1,7 @@
-//! A batch: the appends that start on this node for one bucket before its forwarding task next runs.
+//! Collects the appends that this node receives for one bucket into batches for the bucket's leader.
 //!
-//! There is no timer. A batch is sent when its forwarding task runs, which is after the tasks that were ready earlier. So
-//! the busier a node is, the larger its batches are.
+//! There is no timer. A batch grows until its forwarding task runs, which is after the tasks that were ready earlier.
+//! So the busier a node is, the larger its batches are.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -16,7 +16,8 @@ use crate::message::filter::conditions_bytes;
 
 pub(crate) type Answer = Result<AppendResult, AppendError>;
 
-/// Identifies an append when asking whether it is stored: its partition and the id of its first event.
+/// An append's partition and the id of its first event. They identify the append when a node asks the leader whether
+/// the append is stored.
 pub(crate) type Mark = (u16, Uuid);
 
 /// Appends of one bucket, in order.
@@ -57,7 +58,7 @@ impl AppendBatch {
     }
 }
 
-/// The size of a transaction with its conditions.
+/// Returns the size of a transaction in bytes, including its conditions.
 fn size_bytes(transaction: &Transaction) -> u64 {
     transaction.size_bytes().saturating_add(conditions_bytes(transaction))
 }

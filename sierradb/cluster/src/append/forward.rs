@@ -43,11 +43,12 @@ pub(crate) struct ForwardedAppend {
     left: Vec<Open>,
     /// Whether an attempt was made, so that some appends may be stored.
     was_sent: bool,
-    /// The leader and term that have reported, since the last attempt, which appends are stored.
+    /// The node id and term of the leader that has told this node which of the appends are stored. Each new attempt
+    /// resets this to `None`.
     looked_back: Option<(NodeId, u64)>,
 }
 
-/// An append without an answer.
+/// An append whose caller has not received a result yet.
 struct Open {
     /// The append's position in the batch.
     number: usize,
@@ -210,7 +211,8 @@ impl Shared {
         self.partition_of(transaction) % self.database.bucket_count()
     }
 
-    /// Retries until every append has a definite result or the deadline passes.
+    /// Sends the batch to the bucket's leader, and retries until every append has a definite result or the deadline
+    /// passes.
     async fn see_through(self: &Arc<Self>, mut forwarded: ForwardedAppend) {
         let io = &self.io;
         let leader = self.who_plans(forwarded.bucket_id);
@@ -282,8 +284,8 @@ impl Shared {
         }
     }
 
-    /// Starts an attempt with `leader`. Returns `None` if earlier batches must go first, the leader's release is not
-    /// known yet, or no append is left.
+    /// Starts an attempt to store the batch's unanswered appends through `leader`. Returns `None` if earlier batches
+    /// must be sent first, if it is not yet known whether the leader supports conditions, or if no append is left.
     fn attempt(
         self: &Arc<Self>,
         forwarded: &mut ForwardedAppend,
@@ -348,7 +350,7 @@ impl Shared {
         Some(Attempt { leader, outcomes: Box::pin(outcomes) })
     }
 
-    /// Plans appends on this node, in order.
+    /// Starts the appends, in order, in the local database as the leader of `term`.
     fn begin_here(
         &self,
         term: u64,
@@ -431,7 +433,7 @@ impl Shared {
     }
 }
 
-/// Whether a refusal depends on the stored events.
+/// Returns true if the append was refused because of the events stored in the log, as with a version conflict.
 fn rests_on_log(error: &AppendError) -> bool {
     matches!(
         error,
@@ -500,8 +502,8 @@ pub(crate) fn answer(
     };
     let handle = shared.replicas.handle(bucket_id);
     let Some((leads_in, handle)) = handle.and_then(|it| Some((it.status().planning?, it))) else {
-        // The request is not recorded as received, so the peer's next batch is refused too, even if this node leads by
-        // then.
+        // Refuse without recording the request as received. The peer's next batch names this request as its
+        // predecessor, so that batch is refused too, even if this node has become leader by then.
         shared.io.mark(site!("append.before_lead"));
         return refuse(Refused::NotLeader { bucket_id });
     };
@@ -512,7 +514,7 @@ pub(crate) fn answer(
     if leads_in != term {
         shared.io.mark(site!("append.of_earlier_term"));
     }
-    // Plan before spawning the task, so that batches are planned in arrival order.
+    // Start the appends before spawning the task, so that batches enter the log in arrival order.
     let pending = shared.begin_here(term, transactions.into_iter(), arrival);
     let in_work = Calls::begin_work(shared, id.peer, bucket_id);
     let shared = Arc::clone(shared);
@@ -573,7 +575,7 @@ mod tests {
         assert_eq!(plain, Poll::Pending);
     }
 
-    /// Returns the result of an append whose leader hit corruption, after `end` has run on its batch.
+    /// Simulates an append attempt that fails on corrupt data, calls `end` on the batch, and polls the append's result.
     fn after_damage(end: impl FnOnce(&mut ForwardedAppend)) -> Poll<Answer> {
         let partition = PartitionId::new(3);
         let append = transaction();

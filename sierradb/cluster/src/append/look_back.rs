@@ -1,13 +1,13 @@
-//! Before a retry, asks the leader which of the appends, and of those queued after them, are already stored.
+//! Before appends are retried, asks the leader whether they, and the appends queued after them, are already stored.
 //!
 //! Suppose that a leader rightly refuses append A, stores the later append B, and is deposed before its reply arrives.
 //! A retry of A might now succeed, because B has changed the stream, and the two would be stored in the wrong order. So
-//! an append is not retried once a later one is stored. If it is missing then, it will never be stored: a leader stores
-//! appends in order, and a log has no gaps.
+//! an append is not retried once a later one is stored. If A is missing when B is stored, A will never be stored: a
+//! leader stores appends in order, and a log has no gaps.
 //!
-//! The current leader reports what is stored. It has every committed entry of earlier terms, and no others can appear
-//! later. It first finishes the appends that it has received itself. An append that timed out may still commit if
-//! followers are slow, so the leader also waits for all entries that it has planned.
+//! The current leader can answer reliably, because it has every committed entry of earlier terms, and no other entries
+//! of those terms can appear later. Before answering, it finishes the appends that it has received itself. An append
+//! that timed out may still commit if followers are slow, so the leader also waits for all its pending log entries.
 
 use std::sync::Arc;
 
@@ -22,8 +22,8 @@ use crate::node::Shared;
 use crate::rpc::calls::CallId;
 
 impl Shared {
-    /// Fails the appends of `forwarded` that a later append has overtaken. Returns `false` if `leader`, a node and its
-    /// term, cannot report what is stored.
+    /// Asks `leader` which appends are stored, and fails each unstored append of `forwarded` that a later append has
+    /// overtaken. Returns `false` if `leader` cannot answer for `term`.
     pub(crate) async fn look_back(
         self: &Arc<Self>,
         forwarded: &mut ForwardedAppend,
@@ -96,7 +96,7 @@ impl Shared {
             return None;
         }
         self.calls.worked_off(node, bucket_id).await;
-        // Appends that timed out have been answered, but may still commit.
+        // Wait for all pending log entries, because an append that has already failed with a timeout may still commit.
         if !mutant!(self.io, unsettled_forgotten) {
             self.io.timeout(self.append_timeout, handle.log.settled()).await?;
         }

@@ -21,7 +21,7 @@ use tokio::sync::Notify;
 use crate::append::batch::{AppendBatch, Claim, Mark};
 use crate::limits::MARKS_BEHIND;
 
-/// The batches of one bucket that have no answer yet.
+/// The ordered queue of one bucket's append batches that are still waiting for results.
 #[derive(Default)]
 pub(crate) struct AppendQueue(Mutex<QueueState>);
 
@@ -44,7 +44,8 @@ struct Standing {
     way: Option<Way>,
     /// Notified when the earlier batches are in flight or finished.
     wake: Arc<Notify>,
-    /// All appends of the batch, answered or not. Empty until the batch is taken.
+    /// The partition and first event id of every append in the batch, answered or not. Empty until the forwarding task
+    /// takes the batch.
     marks: Vec<Mark>,
 }
 
@@ -53,7 +54,7 @@ struct Standing {
 pub(crate) struct Way {
     /// The leader and its term.
     pub(crate) leader: (NodeId, u64),
-    /// The number of the request that carries the batch; 0 if it is planned on this node.
+    /// The number of the request that carries the batch to the leader, or 0 if this node is the leader.
     pub(crate) call: u64,
 }
 
@@ -88,7 +89,7 @@ impl AppendQueue {
         (batch.put(partition, append), is_new)
     }
 
-    /// Takes the oldest open batch, with its queue position.
+    /// Takes the oldest batch that no forwarding task has taken yet, and returns it with its queue position.
     pub(crate) fn take(self: &Arc<Self>) -> Option<(QueueSlot, AppendBatch)> {
         let (number, batch) = {
             let mut state = self.lock();
@@ -123,7 +124,8 @@ impl QueueState {
     fn wake_behind(&mut self, number: u64) {
         let was_back = self.back.remove(&number);
         let mut behind = self.places.range(number + 1..).map(|(_, standing)| standing);
-        // A batch that awaited a retry may be followed by batches that are still in flight.
+        // If this batch was waiting for a retry, later batches may still be in flight. Skip them to find the first
+        // unsent batch.
         let next = if was_back { behind.find(|it| it.way.is_none()) } else { behind.next() };
         if let Some(next) = next.filter(|it| it.way.is_none()) {
             next.wake.notify_one();
@@ -167,8 +169,8 @@ impl QueueSlot {
     }
 
     /// Returns the partition and first event id of each append in this batch, and of the next `MARKS_BEHIND` queued
-    /// appends. The rest are not needed: appends are stored in order, so if any later append was stored, the first one
-    /// that was not refused was stored too.
+    /// appends. That is enough to detect whether any later append was stored: appends are stored in order, so the first
+    /// later append that was not refused would be stored too.
     pub(crate) fn marks(&self) -> Vec<Mark> {
         let state = self.line.lock();
         let mut standing = state.places.range(self.number..).map(|(_, standing)| &standing.marks);

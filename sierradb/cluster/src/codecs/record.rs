@@ -7,8 +7,8 @@ use crate::membership::record::Record;
 use crate::membership::table::{Amendment, NodeState, Table};
 use crate::membership::welcome::Welcome;
 
-/// Placement is checked only for tables with at most this many founding nodes and this many buckets, because its cost
-/// is proportional to their product.
+/// Replica placement is checked only for node tables with at most this many founding nodes and this many buckets,
+/// because computing it takes time proportional to nodes times buckets.
 const MAX_PLACED: u16 = 16;
 
 /// Decodes the bytes as a `cluster` file twice: unchanged, and with a valid checksum line appended. Returns whether the

@@ -15,7 +15,7 @@ use super::trust::Greeting;
 use super::welcome::reachable_client_address;
 use crate::node::{Node, Shared};
 
-/// The access that a node grants to unauthenticated clients. The variants are ordered from open to closed.
+/// The access that a node grants to unauthenticated clients. The variants are ordered from most to least permissive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Anonymous {
     /// All commands and streams are allowed.
@@ -33,24 +33,25 @@ pub struct Access {
     pub anonymous: Anonymous,
     /// A digest of the users and their permissions, for comparing them between nodes.
     pub users_digest: u64,
-    /// The node's version of the replicated users.
+    /// The version of this node's copy of the user definitions that are replicated through the log.
     pub shared: SharedUsers,
 }
 
-/// A node's version of the users that are replicated through the log. A new node must not serve with an older version.
+/// The version of a node's copy of the user definitions that are replicated through the log. A new node must not serve
+/// clients with an older version than its peers have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SharedUsers {
     /// The node does not replicate its users through the log.
     None,
     /// The database is new, and the log may not have the users of this node yet.
     Pending,
-    /// The node has a copy of the replicated users, current up to a particular note in the log.
+    /// The node has a copy of the replicated user definitions, current up to a particular log record.
     Copy {
-        /// The number of user notes that the copy includes.
+        /// The number of log records with user changes that the copy includes.
         version: u64,
-        /// The event id of the last note that the copy includes.
+        /// The event id of the last log record with user changes that the copy includes.
         id: Uuid,
-        /// Rises whenever an operator replaces all users.
+        /// A counter that increases whenever an operator replaces all users.
         epoch: u64,
     },
 }
@@ -128,7 +129,7 @@ impl Node {
         users.map(|Secret(users)| users)
     }
 
-    /// Whether the directory is new, and [`Node::access_checked`] was never called for it.
+    /// Returns true if this node's data directory is new and [`Node::access_checked`] has never been called for it.
     pub fn is_access_unchecked(&self) -> bool {
         self.shared.is_access_unchecked && !self.shared.access_checked.is_cancelled()
     }

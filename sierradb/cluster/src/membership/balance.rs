@@ -22,11 +22,11 @@ use crate::replication::handle::ReplicaHandle;
 struct Patience {
     usual: Duration,
     now: Duration,
-    /// The time since which another node has led at least two more buckets.
+    /// The time since which another node has led at least two more buckets than this node.
     short_since: Option<Mono>,
     /// The number of buckets that this node led after its last successful request.
     has_taken: usize,
-    /// The number of requests that failed or whose leadership was lost again.
+    /// The number of leadership requests that failed, or that won a leadership which this node then lost.
     setbacks: usize,
     last_setback: Mono,
 }
@@ -37,7 +37,8 @@ impl Patience {
         Self { usual, now: usual, short_since, has_taken: 0, setbacks: 0, last_setback }
     }
 
-    /// Whether the delay has passed. Called while this node leads `own` buckets and another node leads too many.
+    /// Returns true if the backoff has elapsed, so that this node may request a leadership. Called while this node
+    /// leads `own` buckets and another node leads at least two more.
     fn is_over(&mut self, now: Mono, own: usize) -> bool {
         if own < self.has_taken {
             self.set_back(now);
@@ -46,7 +47,8 @@ impl Patience {
     }
 
     fn set_back(&mut self, now: Mono) {
-        // Reset the delay after a long period without setbacks, excluding the time spent waiting in the backoff.
+        // Reset the delay if no request has failed and no leadership was lost for `BALANCE_AFTER_MAX`, not counting the
+        // time spent in the backoff.
         let did_well = now.since(self.last_setback) > self.now + BALANCE_AFTER_MAX;
         if did_well {
             self.now = self.usual;
@@ -122,7 +124,8 @@ impl Shared {
         buckets.retain(|handle| self.reaches_all(handle.log.bucket_id()));
         let layout = self.layout();
         buckets.retain(|handle| layout.wish(handle.log.bucket_id()).contains(&self.id()));
-        // Vary the choice by node and by attempt, so that requests do not collide or repeat.
+        // Vary the chosen bucket by node and by attempt, so that nodes do not all request the same bucket, and a failed
+        // request is not repeated.
         let turn = usize::try_from(self.id().0).unwrap_or(0) + setbacks;
         buckets.get(turn % buckets.len().max(1)).map(|handle| (leader, Arc::clone(handle)))
     }

@@ -71,26 +71,26 @@ pub(crate) struct Applicant<'a> {
     pub(crate) link: &'a dyn ClusterLink,
     pub(crate) options: &'a NodeOptions,
     pub(crate) record: &'a mut Record,
-    /// The settings of the cluster to join. The identity is nil if that cluster may not exist yet.
+    /// The settings of the cluster to join. Their database id (`identity`) is nil if that cluster may not exist yet.
     pub(crate) charter: &'a Charter,
     /// The nodes to send greetings to.
     pub(crate) peers: Vec<NodeId>,
     pub(crate) has_entries: bool,
 }
 
-/// The greeting of each connected node, with the epoch of its link.
+/// The greeting (handshake message) of each connected node, with the epoch of the connection on which it arrived.
 pub(crate) type Met = BTreeMap<NodeId, (LinkEpoch, Greeting)>;
 
 /// The information that a node has gathered from its peers while it waits to become a member.
 #[derive(Default)]
 struct Heard {
-    /// Peers with new directories, which may found the cluster.
+    /// The connected peers that also have new data directories, and so can create the cluster together with this node.
     met: Met,
     /// The indexes of peers whose empty directory is waiting to replace a member of an existing cluster.
     stand_ins: BTreeSet<u32>,
     /// The client address of a member, if the cluster already exists.
     member: Option<String>,
-    /// When a member last reported that another process has this node id.
+    /// When a member last reported that another process is using the local node's id.
     taken_at: Option<Mono>,
 }
 
@@ -271,7 +271,8 @@ pub(crate) fn first_table(charter: &Charter, directories: &BTreeMap<u32, Uuid>) 
     Table::first(charter, directories.values().copied())
 }
 
-/// Records the current startup of each other founder, and returns the links that need no further greeting.
+/// Copies each other founding node's startup count and startup id from its greeting into `record`. Returns the
+/// connections that can be trusted without a further greeting.
 pub(crate) fn note_met(record: &mut Record, met: Met) -> BTreeMap<NodeId, LinkEpoch> {
     for (node, (_, greeting)) in &met {
         if let Some(member) = record.member(*node) {

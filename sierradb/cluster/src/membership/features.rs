@@ -1,15 +1,16 @@
 //! Enables a [`Feature`] on all nodes before any of them stores data that needs it.
 //!
-//! The first use of a feature checks that every node of the table is up and supports it. Each node then adds the feature
-//! to its manifest and confirms. Last, a note in bucket 0 records that all nodes have it, so that later uses work while a
-//! node is down.
+//! The first use of a feature checks that every node in the node table is up and supports it. Each node then adds the
+//! feature to its manifest and confirms. Last, a note (internal log record) in bucket 0 records that all nodes have the
+//! feature, so that later uses work while a node is down.
 //!
-//! Greetings list the supported and the enabled features. A node enables those of a trusted peer before it accepts
-//! anything else from it. That informs nodes that join, and completes an attempt that was interrupted.
+//! A node's greeting lists the features that it supports and the features that it has enabled. The receiver enables a
+//! trusted peer's enabled features before it accepts anything else from that peer. This is how joining nodes learn of
+//! features, and how an interrupted attempt is completed.
 //!
 //! # Invariant
 //!
-//! A node does not work with a peer that lacks one of its enabled features.
+//! A node refuses a peer that does not support every feature that the node has enabled.
 
 use std::sync::Arc;
 
@@ -35,7 +36,8 @@ pub enum EnableError {
     /// The node with this index runs a release without the feature.
     #[error("node {0} runs an older release")]
     Unsupported(u32),
-    /// The hidden partitions would get numbers above 65,535.
+    /// The database has so many partitions that the hidden partitions, which store internal records, would get numbers
+    /// above 65,535.
     #[error("the database has too many partitions")]
     TooManyPartitions,
     /// Bucket 0 could not be read or written.
@@ -75,14 +77,14 @@ impl Node {
         Err(EnableError::Unavailable)
     }
 
-    /// Makes one attempt to enable `feature` on all nodes. Returns false if a concurrent attempt appended its feature
-    /// note first.
+    /// Makes one attempt to enable `feature` on all nodes and to record that in the log. Returns false if a concurrent
+    /// attempt appended its log record first.
     async fn try_enable(&self, feature: Feature) -> Result<bool, EnableError> {
         let shared = &self.shared;
         let hidden = shared.database.hidden_partition(0).ok_or(EnableError::TooManyPartitions)?;
         let mut expected = ExpectedVersion::Empty;
-        // Read the feature notes only if `Feature::Notes` is enabled. Otherwise the nodes that hold bucket 0 may not
-        // support hidden partitions.
+        // Read the log records of enabled features only if `Feature::Notes` is enabled. They are in a hidden partition,
+        // which the nodes that hold bucket 0 may not support otherwise.
         if shared.database.features().contains(Feature::Notes) {
             let (stream, all) = (NoteStream::Features.id(), ReadRange::from(0, usize::MAX));
             let notes = self.read_stream(hidden, &stream, all).await;
@@ -144,8 +146,8 @@ impl Shared {
         }
     }
 
-    /// Enables salts once all nodes support them, and disables them if one does not. An older leader would mistake the
-    /// retry of a salted append for a different append.
+    /// Turns on the salting of new events once all nodes support redaction, and turns it off if any node does not. A
+    /// leader on an older release would mistake the retry of a salted append for a different append.
     pub(crate) fn decide_on_salts(&self) {
         let layout = self.layout();
         let others = layout.table.rows.iter().map(Row::node).filter(|node| *node != self.id());

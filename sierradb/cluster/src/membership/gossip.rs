@@ -14,12 +14,12 @@ use crate::message::report::{CopyBytes, Held, Lead, Report};
 #[derive(Default)]
 pub(crate) struct Gossip {
     heard: Mutex<BTreeMap<NodeId, Heard>>,
-    /// Notified when a report arrives. It supports one waiter.
+    /// Notified when a report arrives. Only one task may wait on it.
     pub(crate) came: Notify,
 }
 
 struct Heard {
-    /// The link epoch and sequence number, which order a node's reports.
+    /// The report's connection epoch and sequence number. They determine which of two reports from one node is newer.
     place: (LinkEpoch, u64),
     at: Mono,
     report: Arc<Report>,
@@ -77,7 +77,7 @@ impl Reports {
         })
     }
 
-    /// The latest leader of each bucket.
+    /// Returns, for each bucket, the leader with the highest term in these reports.
     pub(crate) fn leaders(&self) -> BTreeMap<u16, Leader<'_>> {
         let mut leaders: BTreeMap<u16, Leader<'_>> = BTreeMap::new();
         for report in self.0.values() {

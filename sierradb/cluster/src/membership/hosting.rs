@@ -52,8 +52,9 @@ impl Shared {
         self.layout().wish(bucket_id).contains(&self.id())
     }
 
-    /// Whether a replica can be deleted: it was removed, and a majority has stored that the removal is committed. If
-    /// the placement still includes this node, the log is kept for the next replica.
+    /// Returns true if a local replica can be deleted: it was removed from its bucket's membership, and a majority has
+    /// durably recorded the removal as committed. Returns false while the target placement includes this node, so that
+    /// the node's next replica can reuse the log.
     fn is_needless(&self, handle: &ReplicaHandle) -> bool {
         let bucket_id = handle.log.bucket_id();
         let members = self.replicas.members(bucket_id);
@@ -66,8 +67,8 @@ impl Shared {
         is_out && !self.is_wished(bucket_id)
     }
 
-    /// Returns the next replica to create. A node copies one bucket at a time, because each copy runs at the full
-    /// allowed rate.
+    /// Returns the bucket, replica id and membership of the next replica that a leader has asked this node to create. A
+    /// node copies one bucket at a time, because each copy runs at the full allowed rate.
     fn invitation(&self) -> Option<(u16, u64, Membership)> {
         let state = self.layout().table.row(self.id())?.state;
         let is_copying = self.replicas.all().iter().any(|handle| self.is_copying(handle));

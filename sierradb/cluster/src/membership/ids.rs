@@ -37,7 +37,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_replica_newer_than_the_membership_does_not_count_as_removed() {
+    fn a_replica_added_by_a_later_membership_change_is_not_treated_as_removed() {
         let (old, new) = (replica_id(3, NodeId(4)), replica_id(6, NodeId(4)));
         assert_eq!((node_of(old), replica_id(0, NodeId(2))), (NodeId(4), 2));
         let members = Membership { number: 5, ..Membership::first(vec![1, 2]) };

@@ -1,9 +1,12 @@
-//! The key rule of a cluster, which is fixed when the cluster is created.
+//! Records a cluster's key rule (how partition keys are derived from stream ids), which is fixed when the cluster is
+//! created.
 //!
-//! The id of a cluster with the rule `braces` begins with a fixed mark. Every welcome, greeting and cluster record carries
-//! that id. So a node knows the rule as soon as it is a member, also if it has no peer to ask and its manifest was rebuilt.
+//! The id of a cluster with the rule `braces` begins with a fixed prefix. Every welcome message, greeting and `cluster`
+//! file carries that id. So a node knows the rule as soon as it is a member, even if it has no peer to ask and its
+//! manifest was rebuilt.
 //!
-//! A backup has only the logs. The founders therefore write a note to bucket 0 before they first serve clients.
+//! A backup contains only the logs. The founding nodes therefore also record the rule in the log of bucket 0 before
+//! they first serve clients.
 
 use sierradb::{Database, Feature};
 use uuid::Uuid;
@@ -38,8 +41,9 @@ impl Charter {
 }
 
 impl Node {
-    /// Makes sure that the log records the key rule. Call it before the node serves clients, and before
-    /// [`Node::access_checked`]. In a new cluster with the rule `braces`, it waits until bucket 0 has stored the note.
+    /// Makes sure that the log records the partition key rule. Call this before the node serves clients, and before
+    /// [`Node::access_checked`]. In a new cluster with the rule `braces`, it waits until bucket 0 has stored that
+    /// record.
     pub async fn record_key_rule(&self) {
         let shared = &self.shared;
         let is_alone = shared.layout().table.rows.len() == 1;

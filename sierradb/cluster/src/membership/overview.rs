@@ -33,7 +33,7 @@ pub struct NodeView {
     pub state: NodeState,
     /// Whether the node's version is too old to support membership changes.
     pub is_outdated: bool,
-    /// The incarnation of an empty directory that is waiting to replace the node.
+    /// The id of an empty data directory that is waiting to replace the node's directory.
     pub waiting: Option<Uuid>,
 }
 
@@ -66,7 +66,7 @@ pub struct BucketView {
     pub replicas: Vec<(NodeId, Option<u64>)>,
     /// The learners, in the same form as `replicas`.
     pub learners: Vec<(NodeId, Option<u64>)>,
-    /// False if this node is a voter but its replica is not serving.
+    /// False if this node is a voter of the bucket but its replica is not serving requests. True otherwise.
     pub takes_part: bool,
 }
 
@@ -91,12 +91,12 @@ impl Node {
         self.shared.link.listens()
     }
 
-    /// The nodes that should hold a bucket, ascending.
+    /// Returns the nodes that should hold a bucket according to the target placement, in ascending order.
     pub fn wish(&self, bucket_id: u16) -> Vec<NodeId> {
         self.shared.layout().wish(bucket_id).to_vec()
     }
 
-    /// Whether an operator has paused all moves.
+    /// Returns true if an operator has paused all moves of replicas between nodes.
     pub fn is_paused(&self) -> bool {
         self.shared.layout().table.is_paused
     }
@@ -120,8 +120,8 @@ impl Node {
         let movement = |bucket| match leaders.get(&bucket) {
             Some(leader) if leader.table_version >= version && is_informed(bucket, leader) => {
                 let movement = leader.lead.movement.clone()?;
-                // The nodes report their log sizes at different times, so under load the sizes differ even if the
-                // learners have every entry.
+                // Report 0 bytes left once the learners have every entry. The log sizes may still differ under load,
+                // because the nodes report them at different times.
                 let is_copied = movement.entries_left == 0;
                 let bytes = reports.copy_bytes(leader.held);
                 let bytes =

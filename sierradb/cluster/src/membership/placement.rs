@@ -96,7 +96,8 @@ pub fn place(nodes: &[PlacementNode], bucket_count: u16, factor: u16) -> Placeme
     Placement { buckets, load_limit }
 }
 
-/// Returns the moves that turn `current` into `wish`, in bucket order. Buckets that only one of them has are ignored.
+/// Returns the replica moves that turn the placement `current` into the target placement `wish`, in bucket order.
+/// Buckets that appear in only one placement are ignored.
 pub fn moves(current: &[Vec<Uuid>], wish: &[Vec<Uuid>]) -> Vec<Move> {
     let mut moves = Vec::new();
     for ((is, should), bucket) in current.iter().zip(wish).zip(0..) {
@@ -125,10 +126,11 @@ struct Demand {
 
 /// Chooses the nodes for `bucket`, best first.
 ///
-/// The remaining buckets can be placed if and only if `Σ min(room, left) ≥ replicas · left`, because a node takes at
-/// most one replica of each. Call the difference `slack`. A node with room for all remaining buckets lowers that sum by
-/// one in this step whether it is chosen or not; any other node does so only if chosen. So at most `slack` of the
-/// former may be skipped, and the rest are chosen regardless of score. This matters only for the last few buckets.
+/// Let `room` be a node's remaining capacity, and `left` the number of remaining buckets. A node holds at most one
+/// replica of each bucket, so the remaining buckets can be placed if and only if `Σ min(room, left) ≥ replicas · left`.
+/// Call the difference of the two sides `slack`. A "roomy" node, with `room ≥ left`, lowers the sum by one in this step
+/// whether it is chosen or not; any other node does so only if chosen. So at most `slack` roomy nodes may be skipped,
+/// and the other roomy nodes are chosen regardless of score. This matters only for the last few buckets.
 fn choose(
     nodes: &BTreeMap<Uuid, &PlacementNode>,
     room: &BTreeMap<Uuid, u64>,

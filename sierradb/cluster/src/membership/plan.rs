@@ -38,7 +38,7 @@ pub(crate) struct Situation<'a> {
     pub(crate) bugs: Bugs,
 }
 
-/// Deliberate bugs in the rules; none without feature `mutants`.
+/// Deliberate bugs in the membership planning, for mutation testing. All are off without the Cargo feature `mutants`.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Bugs {
     /// Promotes a single learner at once, which leaves two voters.
@@ -49,7 +49,8 @@ pub(crate) struct Bugs {
     pub(crate) reuses_ids: MutantFlag,
 }
 
-/// One step of a move: a membership change, or a leadership transfer that precedes one.
+/// One step of moving a bucket's replicas: a membership change, or a leadership transfer that precedes a membership
+/// change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Step {
     AddLearner(u64),
@@ -57,7 +58,8 @@ pub(crate) enum Step {
     Remove(u64),
     /// Transfer leadership to this voter, which then removes the current leader.
     HandOver(u64),
-    /// Append the same membership again, after the change that added or removed this voter.
+    /// Append the unchanged membership to the log again, to confirm the previous change, which added or removed this
+    /// voter.
     Confirm(u64),
 }
 
@@ -174,7 +176,8 @@ impl Situation<'_> {
         self.members.voters.iter().copied().find(|id| self.is_dead(*id))
     }
 
-    /// Returns the best voter to remove: lost, dead and lagging ones first, and the leader last.
+    /// Returns the best voter to remove among those that are lost or outside the target placement. Prefers lost, then
+    /// dead, then lagging voters, and picks the leader last.
     fn outgoing(&self) -> Option<u64> {
         let outgoing = self.members.voters.iter().copied().filter(|id| !self.stays(*id));
         outgoing.min_by_key(|id| {
@@ -182,7 +185,8 @@ impl Situation<'_> {
         })
     }
 
-    /// Returns the outgoing voter, unless a dead voter must be replaced first.
+    /// Returns the voter to remove next. Returns `None` if that voter is alive while another voter is dead, because the
+    /// dead voter must be replaced first.
     fn next_to_leave(&self) -> Option<u64> {
         self.outgoing().filter(|id| self.is_dead(*id) || self.dead_voter().is_none())
     }
@@ -225,8 +229,8 @@ impl Situation<'_> {
     fn lost_voter(&self) -> Option<u64> {
         self.level_learners().next()?;
         let voters = &self.members.voters;
-        // Remove a further lost voter only after the previous one is replaced, or if it is on the same node as the
-        // learner to promote.
+        // Remove a lost voter only if the bucket has its full number of voters, so that lost voters are replaced one at
+        // a time, or if the lost voter is on the same node as the learner to promote.
         let is_in_the_way = |id: &&u64| {
             voters.len() >= self.voter_count
                 || self.level_learners().all(|learner| node_of(learner) == node_of(**id))

@@ -34,8 +34,9 @@ struct Reconciler {
 #[derive(Default)]
 struct Leading {
     term: u64,
-    /// Learners proposed in this term that their nodes have not created yet. Maps each replica id to the random startup
-    /// id of the only process that may create the replica.
+    /// The learners that this leader has proposed in this term, but that their nodes have not created yet. Maps each
+    /// replica id to the startup id of its node's process. A restarted process has a new id, and must not create the
+    /// replica.
     invited: BTreeMap<u64, u64>,
     /// The last sample of copy progress: total bytes read for learners, sample time, and bytes per second.
     copied: (u64, Option<Mono>, u64),
@@ -214,8 +215,8 @@ impl Leading {
         mut step: Step,
     ) {
         match step {
-            // A follower may be elected just before it applies its removal. This knob lets the simulator reach that
-            // state.
+            // This knob makes the leader remove itself without a handover, so that the simulator covers that case. In
+            // production it occurs when a follower is elected just before it applies its own removal.
             Step::HandOver(_) if shared.io.knob(site!("members.hands_over"), 1, 0) == 0 => {
                 step = Step::Remove(handle.id);
             }

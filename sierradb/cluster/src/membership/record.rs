@@ -54,14 +54,14 @@ pub(crate) struct Record {
     /// The cluster name received when joining. It is used if the settings have none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) cluster_name: Option<String>,
-    /// The cluster's order clock when this directory founded or joined the cluster. Every startup advances the local
-    /// order clock to at least this value. The value cannot be recovered from a bucket's log, because a single server
-    /// serves ordered reads without writing ticks.
+    /// The cluster's order clock (the clock that orders events across buckets) when this directory founded or joined
+    /// the cluster. Every startup advances the local order clock to at least this value. It is saved here because the
+    /// logs may not contain it: a single server serves `EALL ... ORDERED` without logging its clock.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) first_order_ns: Option<u64>,
     /// All members by node id. Empty until the cluster has formed.
     pub(crate) members: BTreeMap<String, Member>,
-    /// The latest table that this node knows. Release 0.4.0 does not write it.
+    /// The latest node table (list of cluster members) that this node knows. Release 0.4.0 does not write this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) table: Option<Table>,
 }
@@ -120,7 +120,7 @@ impl Record {
         read.await.unwrap_or_else(|| Err(RecordError::Damaged { cause: "interrupted".into() }))
     }
 
-    /// Records a new startup with a random id.
+    /// Increments the startup count, and adds a random id for this startup to `lives`.
     pub(crate) fn begin_life(&mut self, io: &Io) {
         self.boot += 1;
         self.lives.push(u32::from_le_bytes(chance(io)).into());
@@ -150,7 +150,7 @@ impl Record {
         self.members.get_mut(&node.0.to_string())
     }
 
-    /// The other nodes, each with its last known address, which may be empty.
+    /// Returns the other members, each with its last known address, which may be empty.
     pub(crate) fn peers(&self) -> Vec<(NodeId, String)> {
         let peer =
             |(name, it): (&String, &Member)| Some((NodeId(name.parse().ok()?), it.address.clone()));
@@ -160,7 +160,7 @@ impl Record {
         peers
     }
 
-    /// Returns the incarnation of each member, by node id.
+    /// Returns the data directory id (incarnation) of each member, by node id.
     pub(crate) fn directories(&self) -> BTreeMap<u32, Uuid> {
         let number = |name: &String| name.parse().unwrap_or(0);
         self.members.iter().map(|(name, it)| (number(name), it.incarnation)).collect()
@@ -172,7 +172,8 @@ impl Record {
         stored.unwrap_or_else(|| identity_of(&self.directories()))
     }
 
-    /// Marks the directory as being recovered, so that no version starts it as a node.
+    /// Marks the directory as being recovered, so that neither this release nor an older one starts a cluster node on
+    /// it.
     pub(crate) fn begin_recovery(&mut self) {
         (self.format, self.is_recovering) = (2, true);
     }
@@ -233,7 +234,7 @@ pub fn new_name(io: &Io) -> Uuid {
     uuid::Builder::from_random_bytes(chance(io)).into_uuid()
 }
 
-/// Derives the database id from the incarnations of a cluster's founders.
+/// Derives the database id from the data directory ids of a cluster's founding nodes.
 pub(crate) fn identity_of(directories: &BTreeMap<u32, Uuid>) -> Uuid {
     Uuid::from_u128(directories.values().fold(0, |all, it| all ^ it.as_u128()))
 }

@@ -37,7 +37,7 @@ impl Layout {
         Self { wish: table.wish(), table }
     }
 
-    /// The nodes that should hold a bucket.
+    /// Returns the nodes that should hold a bucket according to the target placement.
     pub(crate) fn wish(&self, bucket_id: u16) -> &[NodeId] {
         self.wish.get(usize::from(bucket_id)).map_or(&[], Vec::as_slice)
     }
@@ -66,10 +66,11 @@ impl Node {
         Ok(self.shared.welcome(node, incarnation, table))
     }
 
-    /// Replaces the lost directory of `node` with the empty one that is waiting under its id.
+    /// Replaces the lost data directory of `node` with the empty directory of a server that is waiting with the same
+    /// node id.
     ///
     /// # Errors
-    /// Fails with an [`AmendError`] if the node is up, no directory is waiting, a bucket has no quorum without it, or
+    /// Fails with an [`AmendError`] if `node` is up, no directory is waiting, a bucket has no quorum without `node`, or
     /// the node table cannot be changed.
     pub async fn replace(&self, node: NodeId) -> Result<(), AmendError> {
         let (shared, index) = (&self.shared, index_of(node));
@@ -256,8 +257,8 @@ impl Shared {
         handle.log.fetch(index, index + 1, 1).await.map(adopt).err()
     }
 
-    /// Keeps the local table in sync with the log, and makes the automatic state changes while this node leads bucket
-    /// 0. Never returns.
+    /// Keeps the local copy of the node table in sync with the log. While this node leads bucket 0, also makes the
+    /// automatic changes of node states, such as activating new nodes. Never returns.
     pub(crate) async fn keep_table(self: Arc<Self>) {
         let (begun, mut seen) = (self.io.clock().now(), BTreeMap::<NodeId, Mono>::new());
         let mut has_warned = false;
@@ -287,8 +288,8 @@ impl Shared {
         }
     }
 
-    /// Returns the automatic state change that is due for a node, if any; `Some(None)` removes it. `seen` has the time
-    /// when each node was last up.
+    /// Returns the automatic state change that is due for the node in `row`, if any. `Some(None)` means that the node
+    /// is to be removed from the table. `seen` has the time when each node was last up.
     fn next_state(
         &self,
         table: &Table,

@@ -18,14 +18,14 @@ use crate::node::{Node, Shared};
 use crate::replication::handle::ReplicaHandle;
 
 impl Node {
-    /// The buckets in which the replica of a node has stopped storing entries, as far as this node knows.
+    /// Returns the buckets whose replica on `node` has stopped storing entries, according to that node's latest report.
     pub fn stuck_buckets(&self, node: NodeId) -> Vec<u16> {
         let reports = self.shared.gossip.fresh(self.shared.io.clock().now());
         reports.of(node).map(|it| it.disk.stuck.clone()).unwrap_or_default()
     }
 
-    /// Periodically fetches removal notes from other nodes for each local replica that is out of space, so that it can
-    /// compact. Runs until the node stops.
+    /// For each local replica that is out of disk space, periodically fetches the log records of trims and erasures
+    /// from other nodes, so that the replica can compact its log. Runs until the node stops.
     pub(crate) async fn keep_previewing(self) {
         loop {
             self.shared.io.sleep(PREVIEW_INTERVAL).await;

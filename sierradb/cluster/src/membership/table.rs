@@ -43,8 +43,8 @@ pub(crate) struct Table {
     next_node: u32,
     /// Whether replica moves are paused.
     pub(crate) is_paused: bool,
-    /// The target placement as of the last join or removal; empty before the first. A node that returns from an outage,
-    /// or whose drain is cancelled, therefore gets its old buckets back.
+    /// The target placement of replicas when a node last joined or was removed; empty until that first happens. Outages
+    /// and drains do not update it, so a node that returns, or whose drain is cancelled, gets its old buckets back.
     holders: Vec<Vec<u32>>,
     pub(crate) charter: Charter,
     /// The nodes, sorted by id.
@@ -313,7 +313,7 @@ impl Table {
         found.ok_or(AmendError::NoSuchNode { node: index_of(NodeId(node)) })
     }
 
-    /// Checks that enough active nodes remain to keep the number of voters.
+    /// Checks that this table has enough active nodes for as many voters per bucket as the table `before` had.
     fn check_copies(&self, before: &Self, node: u32) -> Result<(), AmendError> {
         let (left, copies) = (self.active().len(), self.charter.voter_count(before.active().len()));
         match left < copies {

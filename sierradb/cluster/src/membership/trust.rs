@@ -26,20 +26,20 @@ use crate::start::NodeOptions;
 /// of message increments it. Releases that send no version are treated as version 0.
 const PROTOCOL: u32 = 2;
 
-/// Temporary refusal: this node could not record the peer's greeting yet.
+/// The reason for refusing a peer temporarily, when this node could not yet save the details from the peer's greeting.
 pub(crate) const NOT_NOTED: &str = "NOT_NOTED";
 
-/// Refusal: the peer's directory is an older copy.
+/// The reason for refusing a peer that runs on an older copy of its data directory.
 pub(crate) const BOOT_WENT_BACK: &str = "BOOT_WENT_BACK";
 
-/// Refusal: another process is connected with the same node id. The id of that process's data directory follows this
-/// prefix.
+/// The reason for refusing a peer when another process is connected with the same node id. The id of that process's
+/// data directory follows this prefix.
 pub(crate) const NODE_ID_TAKEN: &str = "NODE_ID_TAKEN ";
 
-/// Refusal: one of the two nodes has enabled a feature that the other's release lacks.
+/// The reason for refusing a peer when one of the two nodes has enabled a feature that the other node's release lacks.
 pub(super) const FEATURE_UNSUPPORTED: &str = "FEATURE_UNSUPPORTED";
 
-/// Refusal: the peer's key differs from the recorded one.
+/// The reason for refusing a peer whose transport key differs from the key recorded for it.
 const KEY_CHANGED: &str = "KEY_CHANGED";
 
 /// The message with which a node identifies itself on every new link.
@@ -49,7 +49,7 @@ pub(crate) struct Greeting {
     pub(super) boot: u64,
     /// The random ids of the sender's most recent startups.
     pub(super) lives: Vec<u64>,
-    /// The incarnation of each member. Empty if the sender has no cluster yet.
+    /// The data directory id of each member, by node id. Empty if the sender has no cluster yet.
     pub(super) members: BTreeMap<u32, Uuid>,
     /// The address on which the sender serves clients.
     pub(crate) client_address: String,
@@ -73,16 +73,16 @@ pub(super) struct Extras {
     pub(super) cluster_name: String,
     /// The sender's authentication settings; `None` until its server has published them.
     pub(super) access: Option<Access>,
-    /// Whether the sender requests the receiver's users.
+    /// Whether the sender asks for the receiver's user definitions.
     pub(super) wants_users: bool,
-    /// The sender's users, for a trusted peer that has asked.
+    /// The sender's user definitions. They are sent only to a trusted peer that has asked for them.
     pub(super) users: Option<Secret>,
     /// The names of the features that the sender's release has.
     pub(super) supported: Vec<String>,
     /// The names of the features that the sender has enabled.
     pub(super) enabled: Vec<String>,
-    /// The sender's order clock. Nodes that join a former single server cannot recover this clock from a bucket's log,
-    /// because a single server serves ordered reads without writing ticks.
+    /// The sender's order clock (the clock that orders events across buckets). Nodes that join a former single server
+    /// cannot recover it from the logs, because a single server serves `EALL ... ORDERED` without logging its clock.
     pub(super) order_clock_ns: u64,
 }
 
@@ -93,7 +93,8 @@ pub(super) struct Sequel {
     pub(super) table: Option<Table>,
 }
 
-/// Reads a field at the end of a message, which earlier versions do not send.
+/// Deserializes an optional field at the end of a message. Returns `None` if it is missing, as in messages from earlier
+/// releases.
 pub(super) fn if_there<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
     deserializer: D,
 ) -> Result<Option<T>, D::Error> {
@@ -155,12 +156,12 @@ impl Greeting {
         self.extras.as_ref().map_or(0, |extras| extras.protocol)
     }
 
-    /// Returns the sender's order clock, or 0.
+    /// Returns the sender's order clock, or 0 if the sender's release does not send one.
     pub(crate) fn order_clock_ns(&self) -> u64 {
         self.extras.as_ref().map_or(0, |extras| extras.order_clock_ns)
     }
 
-    /// Returns the sender's incarnation if it has no cluster yet and is waiting to join one.
+    /// Returns the sender's data directory id if the sender has no cluster yet and is waiting to join one.
     pub(crate) fn newcomer(&self) -> Option<Uuid> {
         (self.members.is_empty() && !self.is_outdated()).then_some(self.incarnation)
     }
@@ -182,14 +183,15 @@ impl Greeting {
 pub(crate) struct Trust {
     io: Io,
     dir: PathBuf,
-    /// The cluster record. It always contains a table.
+    /// The contents of the `cluster` file. They always include a node table.
     record: Record,
     /// Whether the node table is saved on disk. A table derived from the configuration is saved only after a peer has
     /// confirmed it.
     pub(crate) is_table_noted: bool,
-    /// The trusted peers, each with the link on which it greeted.
+    /// The trusted peers, each with the epoch of the connection on which its greeting was accepted.
     trusted: BTreeMap<NodeId, LinkEpoch>,
-    /// Links on which a refusal was logged. This avoids duplicates, because a refused peer keeps greeting.
+    /// For each peer, the connection of its latest greeting. A refused peer keeps greeting, so a refusal is logged only
+    /// for the first greeting on a connection.
     told: BTreeMap<NodeId, LinkEpoch>,
     /// Links on which [`Self::refuse`] has logged a refusal, so that it logs only once per link.
     withdrawn: BTreeMap<NodeId, LinkEpoch>,
@@ -221,7 +223,7 @@ impl Trust {
         self.record.table.as_ref().expect("trust begins with a table")
     }
 
-    /// Whether the table lists this directory.
+    /// Returns true if the node table lists this node with its current data directory.
     pub(crate) fn is_member(&self) -> bool {
         self.table().knows(NodeId(self.record.node), self.record.incarnation)
             || mutant!(self.io, stranger_trusted)
@@ -237,7 +239,8 @@ impl Trust {
         holder == Some(self.record.incarnation)
     }
 
-    /// Records that this directory is stale. If that fails, peers refuse it again at its next startup.
+    /// Marks this data directory as a stale copy in the `cluster` file. If saving fails, peers refuse the directory
+    /// again at its next startup.
     pub(crate) async fn note_outrun(&mut self) {
         let mut next = self.record.clone();
         next.is_outrun = true;
@@ -252,10 +255,10 @@ impl Trust {
         self.note(next).await.unwrap_or_default();
     }
 
-    /// Adopts a committed table if it is newer than the current one. Durable on return.
+    /// Adopts a committed node table if it is newer than the current one, and durably saves it in the `cluster` file.
     ///
     /// # Errors
-    /// Fails with [`NOT_NOTED`] if the record cannot be saved.
+    /// Fails with [`NOT_NOTED`] if the file cannot be saved.
     pub(crate) async fn adopt(
         &mut self,
         table: &Table,
@@ -333,7 +336,8 @@ impl Trust {
         Ok(greeting.boot)
     }
 
-    /// Withdraws the trust that [`Self::hear`] has just given.
+    /// Stops trusting a peer that [`Self::hear`] has just accepted, and logs `reason` once per connection, unless the
+    /// refusal is temporary.
     pub(crate) fn refuse(
         &mut self,
         peer: NodeId,
@@ -347,7 +351,8 @@ impl Trust {
         }
     }
 
-    /// Whether the peer claims a known directory but has a different key.
+    /// Returns true if the peer claims its recorded data directory id, but presents a transport key other than the
+    /// recorded key.
     fn is_impostor(&mut self, peer: NodeId, greeting: &Greeting, key: &str) -> bool {
         let known = self.record.member(peer).filter(|it| it.incarnation == greeting.incarnation);
         known.is_some_and(|known| !known.key.is_empty() && known.key != key)
@@ -451,7 +456,7 @@ mod tests {
         }
     }
 
-    /// The greeting of node 2, in the format of release 0.4.0.
+    /// Returns a greeting from node 2 in the format of release 0.4.0.
     fn greeting(boot: u64, lives: &[u64]) -> Greeting {
         Greeting {
             incarnation: Uuid::from_u128(2),

@@ -1,6 +1,7 @@
-//! The information that an empty directory receives about a cluster before it becomes a member.
+//! The welcome message, which describes a cluster to a new node with an empty data directory before the node becomes a
+//! member.
 //!
-//! It learns this from the node that it asks to join, or from a member that calls its address.
+//! The new node gets this information from the member that it contacts to join, or from a member that connects to it.
 
 use serde::{Deserialize, Serialize};
 use sierradb_io::{Class, ClusterLink, LinkEvent, NodeId};
@@ -31,13 +32,14 @@ struct Details {
     cluster_name: String,
     /// The last known cluster address of each other member.
     addresses: Vec<(u32, String)>,
-    /// The order clock of the node that gave the welcome.
+    /// The order clock (the clock that orders events across buckets) of the node that sent the welcome.
     order_clock_ns: u64,
 }
 
 impl Welcome {
-    /// Builds a welcome for the directory `incarnation` from the first greeting of a member on `link`. The link must
-    /// use the node id that the member expects at this address. Returns `None` if the table does not list that id.
+    /// Waits for the first greeting from a cluster member on `link`, and builds a welcome from it for the data
+    /// directory with id `incarnation`. The local node id of `link` must be the id that the member expects at this
+    /// address. Returns `None` if the member's node table does not list that id.
     pub async fn from_caller(link: &dyn ClusterLink, incarnation: Uuid) -> Option<Self> {
         link.set_waiting(true);
         loop {
@@ -79,7 +81,7 @@ impl Welcome {
         self.details.as_ref().map(|it| it.cluster_name.as_str()).filter(|name| !name.is_empty())
     }
 
-    /// The order clock of the node that gave the welcome, or 0.
+    /// Returns the order clock of the node that sent the welcome, or 0 if its release does not send one.
     pub(crate) fn order_clock_ns(&self) -> u64 {
         self.details.as_ref().map_or(0, |details| details.order_clock_ns)
     }

@@ -140,7 +140,7 @@ impl WireConditions {
     }
 }
 
-/// The approximate number of bytes that the conditions of `transaction` add to a message.
+/// Returns the approximate number of bytes that the conditions of `transaction` add to a message.
 pub(crate) fn conditions_bytes(transaction: &Transaction) -> u64 {
     let values_len = |condition: &Condition| match condition {
         Condition::Stream { stream_id, .. } => stream_id.as_bytes().len(),

@@ -270,7 +270,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn arbitrary_bytes_never_panic(bytes: Vec<u8>, kind in 1u8..15) {
+        fn decoding_arbitrary_bytes_as_raft_messages_never_panics(bytes: Vec<u8>, kind in 1u8..15) {
             let mut frame = BytesMut::new();
             frame.put_u16_le(1);
             frame.put_u32_le(u32::try_from(bytes.len() + 1).unwrap());

@@ -29,7 +29,7 @@ pub(crate) enum Question {
     Sequence {
         partition: u16,
     },
-    /// Like `Event`, but the receiver must hold this bucket.
+    /// Looks up an event by id like `Event`, but requires that the receiving node has a replica of `bucket_id`.
     EventIn {
         bucket_id: u16,
         event_id: Uuid,
@@ -39,7 +39,7 @@ pub(crate) enum Question {
         partition: u16,
         range: Range,
     },
-    /// A filtered read of a partition, from protocol 1 on.
+    /// A filtered read of a partition. Requires protocol version 1.
     Search {
         partition: u16,
         search: WireSearch,
@@ -52,7 +52,7 @@ pub(crate) enum Question {
         stream_id: Option<Bytes>,
         range: Range,
     },
-    /// The positions of all events with this id, including trimmed ones. It exists from protocol 1 on.
+    /// Asks for the positions of all events with this id, including trimmed events. Requires protocol version 1.
     Places {
         bucket_id: u16,
         event_id: Uuid,
@@ -83,7 +83,7 @@ pub(crate) enum ReadReply {
     NotNow,
     /// Events with their append times.
     Timed(Vec<(u64, Event)>),
-    /// The fields of a `Matches`, with the append time before each event.
+    /// The result of a filtered read (the wire form of `Matches`). Each event is paired with its append time.
     Matches {
         events: Vec<(u64, Event)>,
         next: u64,

@@ -40,7 +40,8 @@ pub(crate) struct DiskTrouble {
 pub(crate) struct Held {
     pub(crate) bucket_id: u16,
     pub(crate) id: u64,
-    /// The membership in effect on the replica, which is therefore committed.
+    /// The bucket membership in effect on the replica. It is always committed, because a membership change takes effect
+    /// only after it commits.
     #[serde(serialize_with = "put_members", deserialize_with = "take_members")]
     pub(crate) members: Membership,
     /// Set if the replica is the leader.
@@ -53,8 +54,9 @@ pub(crate) struct Lead {
     pub(crate) term: u64,
     /// Whether the leader accepts appends, which implies that no membership change is in progress.
     pub(crate) is_planning: bool,
-    /// The ids of learners that their nodes have not created yet, each with the random startup id of the only process
-    /// that may create it. Any other process might have held that replica before and lost its votes.
+    /// The learners that their nodes have not created yet, as pairs of replica id and process startup id. Only the
+    /// process with that startup id may create the learner: after a restart, the node might already have held that
+    /// replica and lost its Raft votes.
     pub(crate) invitations: Vec<(u64, u64)>,
     pub(crate) movement: Option<Movement>,
 }

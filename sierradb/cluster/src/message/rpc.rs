@@ -65,10 +65,11 @@ pub(crate) enum Content {
     Entry { bucket_id: u16, index: u64 },
     /// The reply to `Entry`; `None` if this node cannot read it either.
     EntryIs(Option<EntryParts>),
-    /// Notifies the receiver that it is refused, because its data directory does not match the sender's records.
+    /// Tells the receiving node that the sender refuses to work with it, because the receiver's data directory does not
+    /// match the sender's records.
     Dismissed { reason: String },
-    /// Asks the leader of `term` which of these appends are stored. It replies after answering the sender's earlier
-    /// appends to the bucket.
+    /// Asks the leader of `term` which of the appends that `marks` identifies are stored. The leader replies only after
+    /// answering the sender's earlier appends to the bucket.
     Stored { bucket_id: u16, term: u64, marks: Vec<Mark> },
     /// The reply to `Stored`; `None` if the node does not lead in that term.
     StoredAre(Option<Vec<bool>>),
@@ -88,7 +89,7 @@ pub(crate) enum Content {
     Copy { bucket_id: u16, segment: u64, offset: u64, index: u64 },
     /// The reply to `Copy`: the segment number and the raw frames; `None` if they cannot be read.
     Copied(Option<(u64, Bytes)>),
-    /// A repair request or reply. It exists from protocol 1 on.
+    /// A repair request or reply. Requires protocol version 1.
     Repair(RepairCall),
     /// Asks a node that supports this feature to enable it.
     Enable { feature: String },
@@ -116,9 +117,9 @@ pub(crate) enum Content {
 }
 
 impl Content {
-    /// Returns true if the sender's order clock is appended to the encoding of this message, to preserve causal order
-    /// between nodes. Never add optional trailing fields to such a message, because the clock's bytes would be decoded
-    /// as those fields.
+    /// Returns true if the sender's order clock (the clock that orders events across buckets) is appended to this
+    /// message's encoding, to preserve causal order between nodes. Never add optional trailing fields to such a
+    /// message, because the clock's bytes would be decoded as those fields.
     fn carries_clock(&self) -> bool {
         matches!(
             self,
@@ -131,7 +132,7 @@ impl Content {
     }
 }
 
-/// The messages of [`crate::repair`] that protocol 1 has added.
+/// The requests and replies that [`crate::repair`] uses. They require protocol version 1.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) enum RepairCall {
     /// Asks for the fingerprints of up to `count` entries from index `first` on.
@@ -140,9 +141,11 @@ pub(crate) enum RepairCall {
     Sampled(Option<LogSample>),
     /// Asks for the file `history`.
     History,
-    /// The reply: the id of the earlier database and the first new sequence of each partition, if there is such a file.
+    /// The reply to `History`: the id of the database that this one was restored or recovered from, and the first new
+    /// sequence of each partition. `None` if the node has no `history` file.
     HistoryIs(Option<(Uuid, Vec<u64>)>),
-    /// Reports why the sender cannot copy a bucket that it leads, or `None` once it can again. There is no reply.
+    /// Reports why the sender, as a bucket's leader, cannot copy its log to other replicas. `reason` is `None` once
+    /// copying works again. There is no reply.
     Blocked { bucket_id: u16, reason: Option<String> },
 }
 
@@ -157,7 +160,7 @@ pub(crate) enum Authority {
     Committed,
 }
 
-/// A part of a replica's log, as fingerprints.
+/// The fingerprints of a range of entries in a replica's log, for comparison with another replica's log.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct LogSample {
     /// The replica's term.
@@ -168,10 +171,11 @@ pub(crate) struct LogSample {
     pub(crate) entries: Vec<(u64, u64, u32)>,
 }
 
-/// The maximum encoded size of an envelope with short content.
+/// The number of bytes to reserve for an encoded envelope, excluding bulk content such as transactions or append
+/// results.
 pub(super) const ENVELOPE_BYTES: usize = 64;
 
-/// The size of a message's trailer, which holds two lengths.
+/// The size of a message's trailer, which holds the envelope's length and the total length, each as a `u32`.
 const END_BYTES: usize = 8;
 
 /// The encoded size of the result of a one-event append, including its length prefix.
@@ -180,11 +184,11 @@ const APPENDED_BYTES: usize = 69;
 /// Index, term and frame of a log entry.
 pub(crate) type EntryParts = (u64, u64, Bytes);
 
-/// Entries for a replica that has lost them.
+/// Log entries that a leader sends to a replica that has lost the end of its log.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Refill {
     pub(crate) term: u64,
-    /// The last entry that is committed.
+    /// The index of the last committed entry.
     pub(crate) committed: u64,
     pub(crate) entries: Vec<EntryParts>,
     /// Whether `entries` reach the end of the leader's log.
@@ -199,9 +203,9 @@ pub(crate) enum Expected {
     Exact(u64),
 }
 
-/// The wire form of an `AppendResult`. It has a custom encoding for speed, since two of three appends are forwarded:
-/// partition key, partition u16, first and last sequence, duplicate flag u8, then the id, stream version and time of
-/// each event. Little endian, except for ids.
+/// The wire form of an `AppendResult`. It has a custom encoding for speed, because a three-node cluster forwards two of
+/// every three appends. The fields are: partition key, partition u16, first and last sequence, duplicate flag u8, then
+/// the id, stream version and time of each event. Little endian, except for ids.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Appended {
     partition_key: Uuid,
@@ -360,7 +364,8 @@ impl Refused {
                 Self::DiskFull { free_bytes, needed_bytes }
             }
             AppendError::NotLeader { bucket_id } => Self::NotLeader { bucket_id },
-            // Nothing was stored, and another node may lead soon.
+            // Report these errors as `NotLeader`, so that the append is retried: nothing was stored, and another node
+            // may lead soon.
             AppendError::FileLimit | AppendError::ReadOnly { .. } | AppendError::Closing => {
                 Self::NotLeader { bucket_id }
             }
@@ -423,9 +428,9 @@ impl Refused {
 }
 
 impl Envelope {
-    /// Encodes the message: the transactions of an append, the rest of the envelope, and then the length of that rest
-    /// and the total length, each as a little-endian u32. With this layout, transactions are not copied by the
-    /// receiver, nor by the sender if their buffer has [`ENVELOPE_BYTES`] to spare.
+    /// Encodes the message as the transactions (for an append request), the other envelope fields, the length of those
+    /// fields, and the total length. Both lengths are little-endian `u32`s. With this layout the receiver never copies
+    /// the transactions, and neither does the sender if their buffer has [`ENVELOPE_BYTES`] of spare capacity.
     pub(crate) fn encode(self) -> Bytes {
         self.encode_with_clock(0)
     }

@@ -162,7 +162,7 @@ impl Node {
 }
 
 impl Shared {
-    /// Looks for an event here, or else on another node that holds the bucket.
+    /// Looks up an event in the local replica of a bucket. If that read fails, asks another node that holds the bucket.
     async fn event_in(
         &self,
         bucket_id: u16,
@@ -193,7 +193,8 @@ impl Shared {
             self.database.read_event_in(bucket_id, event_id).await?
         };
         match found {
-            // The event may be in a different bucket from the one that has caught up.
+            // The event was found in a bucket other than `bucket_id`. Ignore it if that bucket's local replica may not
+            // serve reads.
             Some(event)
                 if event.partition_id.get() % self.database.bucket_count() != bucket_id
                     && !self.may_serve_locally(event.partition_id).await =>
@@ -218,7 +219,8 @@ impl Shared {
             {
                 Question::Event { event_id }
             }
-            // Nothing can be trimmed while a node runs an older release.
+            // Send an older release the equivalent request without trimmed events. No event is missed, because trimming
+            // cannot be enabled while a node runs such a release.
             Question::Places { bucket_id, event_id } if !self.knows_filters(node)? => {
                 Question::EventIn { bucket_id, event_id }
             }
@@ -234,7 +236,8 @@ impl Shared {
         })
     }
 
-    /// Waits until the local replica has applied everything that is committed now. Fails if a slow disk makes it lag.
+    /// Waits until the local replica has applied everything that is committed now. Fails if the replica lags because of
+    /// a slow disk, so that the caller can read from another node.
     async fn catch_up(&self, partition: PartitionId) -> Result<(), ReadError> {
         self.caught_up(partition, true).await
     }
@@ -263,8 +266,9 @@ impl Shared {
         }
     }
 
-    /// Sends a read to the partition's other voters in turn. Retries until the deadline unless all report a failure,
-    /// because links are not up yet just after startup.
+    /// Sends a read to the other voters of the partition's bucket, one at a time. Retries nodes that do not answer
+    /// until the deadline, because connections are not up yet just after startup. Stops early if every node reports a
+    /// read failure.
     pub(super) async fn ask_others(
         &self,
         partition: PartitionId,
@@ -275,8 +279,8 @@ impl Shared {
         let deadline = self.io.clock().now() + self.append_timeout;
         let (mut unable, mut failed) = (Vec::new(), None);
         loop {
-            // Refresh the list, since the bucket may move. Ask the leader first: a node with a stalled disk does not
-            // lead for long.
+            // Look up the voters on every pass, since the bucket's replicas may move. Ask the leader first: it is
+            // unlikely to have a stalled disk, because such a leader is soon replaced.
             let mut open = self.replicas.others(bucket_id);
             let leader = self.replicas.leader(bucket_id).map(|(leader, _)| leader);
             open.retain(|node| !unable.contains(node));

@@ -27,7 +27,7 @@ pub(crate) struct Reads {
     waiting: Vec<Reader>,
     /// Readers that wait for the request in flight.
     asking: Vec<Reader>,
-    /// The number of the last request.
+    /// The request number of the most recent read index request.
     last: u64,
     age_ticks: u32,
     /// Readers that have their read index and wait for it to be applied.
@@ -90,7 +90,7 @@ impl Reads {
         self.committed > applied
     }
 
-    /// The longest time for which a reader has waited for an entry.
+    /// Returns the longest time, in ticks, that any current reader has waited for its read index to be applied.
     pub(crate) fn longest_ticks(&self) -> u32 {
         self.answered.iter().map(|it| it.ticks).max().unwrap_or(0)
     }
@@ -113,7 +113,7 @@ impl Reads {
     pub(crate) fn applied(&mut self, index: u64) {
         let is_early = self.answers_early.is_on();
         for it in self.answered.extract_if(.., |it| it.index <= index || is_early) {
-            // The reader may have been cancelled.
+            // Ignore send errors, because the reader may have been cancelled.
             it.readers.into_iter().for_each(|reader| reader.tell.send(()).unwrap_or_default());
         }
     }

@@ -98,7 +98,7 @@ pub(super) fn unfiltered(partition: u16, range: Range) -> Question {
     Question::Partition { partition, range: range.into() }
 }
 
-/// Collects matches until the limits of a range are reached.
+/// Collects the events that match a search, until the event count or byte limit of `range` is reached.
 struct Collector<'a> {
     search: &'a Search,
     range: ReadRange,
@@ -130,7 +130,7 @@ impl EventVisitor for Collector<'_> {
     }
 }
 
-/// Searches `batch`, which holds the first events of `range`.
+/// Applies `search` locally to `batch`, the unfiltered events that another node returned for the start of `range`.
 fn filter(batch: &EventBatch, search: &Search, range: ReadRange) -> Matches {
     let mut matches = Matches::default();
     matches.next = range.start;
@@ -148,7 +148,8 @@ mod tests {
 
     use super::*;
 
-    /// Filters the sequences 10 to 19, of which 12, 15 and 18 match.
+    /// Filters events with the sequences 10 to 19, of which 12, 15 and 18 match. Returns the sequences found, the next
+    /// position and `has_more`.
     fn found(range: ReadRange, has_more: bool) -> (Vec<u64>, u64, bool) {
         let event = |partition_sequence: u64| EventRecord {
             event_id: Uuid::nil(),

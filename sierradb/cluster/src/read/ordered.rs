@@ -1,8 +1,10 @@
-//! Closes a time in all buckets for an ordered read, and reads events with their append times.
+//! The cluster side of `EALL ... ORDERED`: finds the append time up to which all buckets can be read, and reads events
+//! with their append times.
 //!
-//! A time is *closed* in a bucket once no further event can be committed at or before it. Only the leader can close
-//! one. The first round closes the newest time that this node knows, and learns the newest event of each bucket. If one
-//! is later, a second round closes that time. The read then includes everything that was acknowledged before it began.
+//! A time is *closed* in a bucket once no further event can be committed at or before it. Only the bucket's leader can
+//! close a time. This node first asks all leaders to close the newest append time that it knows, and their replies give
+//! the time of each bucket's newest event. If any of those times is later, the node asks all leaders to close the
+//! latest one. The read then includes everything that was acknowledged before it began.
 
 use std::sync::Arc;
 
@@ -40,7 +42,8 @@ impl Node {
         Ok(Horizon::new(newest_ns, &close_all(newest_ns).await?))
     }
 
-    /// Like [`Database::read_timed`](sierradb::Database::read_timed), for a range that begins with a committed event.
+    /// Reads events with their append times like [`Database::read_timed`](sierradb::Database::read_timed), from another
+    /// node if necessary. `range` must begin with a committed event.
     ///
     /// # Errors
     /// Fails with a [`ReadError`] if no replica can serve the read.

@@ -1,5 +1,5 @@
-//! Runs reads for other nodes in pieces. A slow disk may not finish before the caller's timeout, so the caller receives
-//! a partial result and requests the rest.
+//! Serves reads that other nodes have forwarded, one chunk at a time. If the disk is too slow to finish before the
+//! requesting node's timeout, that node receives a partial result and requests the rest.
 
 use sierradb::{Direction, EventBatch, EventRecord, ReadError, ReadRange};
 use sierradb_io::{Io, site};

@@ -1,7 +1,8 @@
 //! Keeps a lagging replica from serving erased or trimmed events, and reads trimmed events on request.
 //!
-//! A replica can have all events of a partition and still lack the note that removes one. So a request that wants to read
-//! locally first learns how many notes the bucket has committed, and then uses only a replica that has as many.
+//! A replica can have all events of a partition and still lack the note (internal log record) that erases or trims one
+//! of them. So before a request reads locally, it learns how many notes the bucket has committed. It then uses the
+//! local replica only if that replica has all of those notes.
 
 use sierradb::{EventVisitor, Feature, PartitionId, ReadError, ReadRange, Subject, Visited};
 use sierradb_io::mutant;
@@ -10,7 +11,8 @@ use crate::message::read::Question;
 use crate::node::{Node, Shared};
 
 impl Node {
-    /// Fetches the number of notes that a bucket has committed, if erasure or trimming is enabled.
+    /// Fetches and remembers how many notes (internal log records, including erasures and trims) a bucket has
+    /// committed. Does nothing unless erasure or trimming is enabled.
     ///
     /// # Errors
     /// Fails if no replica can serve the read.
@@ -23,7 +25,8 @@ impl Node {
         Ok(())
     }
 
-    /// Whether the local replica of a partition has all notes that [`Self::learn_removals`] has counted.
+    /// Returns true if the local replica of a partition has applied every erasure and trim that was committed as of the
+    /// last [`Self::learn_removals`] call.
     #[must_use]
     pub fn has_known_removals(&self, partition: PartitionId) -> bool {
         let database = &self.shared.database;
@@ -69,8 +72,8 @@ impl Shared {
             && !mutant!(self.io, stale_replica_serves_erased)
     }
 
-    /// Returns the hidden partition that stores a bucket's removal notes, or `None` if neither erasure nor trimming is
-    /// enabled.
+    /// Returns the hidden partition that stores the log records of a bucket's erasures and trims, or `None` if neither
+    /// erasure nor trimming is enabled.
     fn removal_partition(&self, bucket_id: u16) -> Option<PartitionId> {
         self.database.hidden_partition(bucket_id).filter(|_| self.checks_removals())
     }

@@ -36,7 +36,8 @@ impl Node {
 }
 
 impl Shared {
-    /// The events with this id in the buckets of this node. The list is complete for `bucket_id`.
+    /// Returns the positions of the events with this id in all local buckets. Only `bucket_id` is caught up first, so
+    /// events in other buckets may be missing.
     async fn locate_here(
         &self,
         bucket_id: u16,

@@ -12,7 +12,7 @@ use crate::replication::handle::{ReplicaHandle, Status};
 use crate::rpc::calls::CallId;
 
 impl Shared {
-    /// The partitions of a bucket, ascending.
+    /// Returns the partitions of a bucket, in ascending order.
     fn partitions(&self, bucket_id: u16) -> impl Iterator<Item = PartitionId> + use<> {
         let (count, step) = (self.database.partition_count(), self.database.bucket_count());
         (bucket_id..count).step_by(step.into()).map(PartitionId::new)

@@ -1,7 +1,8 @@
 //! Finds the first entry in which two logs of a bucket differ.
 //!
-//! Two rules of Raft make a difference a proof that the logs have different histories: a committed entry is the same in every
-//! log that holds it, and so are two entries with the same index and term. Equal logs cost one fingerprint from each side.
+//! Raft guarantees that a committed entry is the same in every log that holds it, and that two entries with the same
+//! index and term are identical. So a difference in such an entry proves that the logs have different histories. If the
+//! logs are equal, the comparison reads only one fingerprint from each.
 
 use std::ops::RangeInclusive;
 
@@ -35,9 +36,9 @@ pub(crate) enum Comparison {
 pub(crate) struct Pair<'a, A, B>(pub(crate) &'a A, pub(crate) &'a B);
 
 impl<A: Fingerprints, B: Fingerprints> Pair<'_, A, B> {
-    /// Compares the logs from their start to the end of `range`, which must be committed, using their chain checksums.
-    /// If the logs encode an equal entry differently, later chain checksums are useless, and only the entries in
-    /// `range` are compared by content.
+    /// Compares the logs from their start to the end of `range`, which must be committed. Uses the chain checksums,
+    /// each of which covers all entries up to its own. If the logs encode the same entry differently, all later chain
+    /// checksums differ, so this falls back to comparing the content of the entries in `range`.
     pub(crate) async fn committed(&self, range: RangeInclusive<u64>) -> Comparison {
         let Some(mut differing) = self.at(*range.end()).await else { return Comparison::Unknown };
         if differing.0.chain == differing.1.chain {
@@ -58,8 +59,8 @@ impl<A: Fingerprints, B: Fingerprints> Pair<'_, A, B> {
         self.scan(high.max(*range.start())..=*range.end(), |_, _| true).await
     }
 
-    /// Compares entries that are not known to be committed. It is not a difference if the two entries at an index have
-    /// different terms, or if one log is shorter.
+    /// Compares entries that are not known to be committed. Reports a difference only if two entries have the same
+    /// index and term but different content. Different terms or log lengths are normal for uncommitted entries.
     pub(crate) async fn uncommitted(&self, range: RangeInclusive<u64>) -> Comparison {
         match self.scan(range, |own, other| own.term == other.term).await {
             Comparison::Unknown => Comparison::Equal,
@@ -117,8 +118,8 @@ mod tests {
         }
     }
 
-    /// Returns a log up to index 100. The entry at index `content` has different content, and the one at `bytes` only a
-    /// different encoding.
+    /// Returns a log up to index 100. Compared with the reference log, `log(NONE, NONE)`, its entry at index `content`
+    /// has different content, and its entry at index `bytes` has only a different encoding.
     fn log(content: u64, bytes: u64) -> Log {
         let print = |index: u64| Fingerprint {
             term: 1,

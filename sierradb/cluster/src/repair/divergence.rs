@@ -67,8 +67,8 @@ impl Node {
         self.shared.may_serve_locally(partition).await
     }
 
-    /// Returns how many diverged replicas were set aside since startup. An older subscription may hold positions from
-    /// such a replica.
+    /// Returns how many local replicas were moved aside since startup because their logs had diverged. A subscription
+    /// that began before this count increased may hold positions from the discarded log.
     pub fn replicas_set_aside(&self) -> u64 {
         self.shared.repairs.verified.set_aside.load(Ordering::Acquire)
     }
@@ -82,7 +82,8 @@ struct Remote<'a> {
     authority: Authority,
     /// The last index of the remote log, as of the last reply.
     last_index: AtomicU64,
-    /// Whether the remote replica lacks the required authority or its link is down.
+    /// Whether the remote replica does not have the role that `authority` requires, or the connection to its node is
+    /// down.
     is_gone: AtomicBool,
 }
 
@@ -173,7 +174,8 @@ impl Shared {
             let checked = checked.filter(|_| !mutant!(self.io, divergence_ignored));
             let checked = checked.unwrap_or(Checked::Passed);
             self.conclude(handle, leader, checked);
-            // Use a timeout: the same leader may need another check at once, so the status may never appear to change.
+            // Wait until the replica has processed the result. Use a timeout, because the same leader may need another
+            // check at once, so the status may never appear to change.
             let taken = handle.until(|status| status.unchecked != Some(leader));
             self.io.timeout(LEADER_WAIT, taken).await;
         }
@@ -221,8 +223,8 @@ impl Shared {
         handle.put(|inbox| inbox.checked.push((leader, checked)));
     }
 
-    /// Compares a replica with the leader of a term. `status` is from that term or an earlier one, so the leader must
-    /// hold all entries up to `status.applied`. Entries in `suspect` are compared first.
+    /// Compares the local replica's log with the log of `leader`. `status` is from the leader's term or an earlier one,
+    /// so the leader must hold all entries up to `status.applied`. Entries in `suspect` are compared first.
     async fn compare_with(
         &self,
         handle: &ReplicaHandle,
@@ -271,7 +273,8 @@ impl Shared {
         }
     }
 
-    /// Marks a disputed replica to be set aside once a majority is known to follow another history.
+    /// Waits until the replica's log differs from its leader's log and a majority is known to follow that leader's
+    /// history. Then flags the replica as diverged, so that its files are moved aside.
     async fn settle_disputes(&self, handle: &ReplicaHandle) {
         loop {
             handle.until(|status| disputed_range(status).is_some()).await;
@@ -377,7 +380,7 @@ async fn sample_when_durable(
     }
 }
 
-/// Returns the entry at which a disputed replica differs from its leader, as a range.
+/// If the replica's log differs from its leader's log, returns the index of the differing entry as a one-element range.
 fn disputed_range(status: &Status) -> Option<RangeInclusive<u64>> {
     let Verification::Disputed { index, .. } = status.verification else { return None };
     Some(index..=index)

@@ -73,7 +73,7 @@ impl Shared {
         greetings.iter().filter(|(_, it)| it.protocol() >= 1).map(|(node, _)| *node).collect()
     }
 
-    /// Asks `nodes` for their history, and returns those that replied.
+    /// Asks `nodes` for their `history` file, and caches the first one received. Returns the nodes that replied.
     async fn ask_for_history(&self, nodes: Vec<NodeId>) -> Vec<NodeId> {
         let ask = |node| async move {
             let asked = self.ask_repair(node, RepairCall::History)?;

@@ -79,7 +79,8 @@ impl Input {
         log.segments().into_iter().map(|segment| log.segment_bytes(segment)).sum()
     }
 
-    /// Returns why the cluster would not have accepted this directory, or one of its replicas, as it is.
+    /// Returns a warning for each reason why the running cluster would have refused this directory or one of its
+    /// replicas.
     pub(super) fn warnings(&self, all: &[Self]) -> Vec<String> {
         let (dir, own) = (self.dir.display(), NodeId(self.record.node));
         let (node, mut warnings) = (index_of(own), Vec::new());
@@ -155,15 +156,16 @@ impl Input {
         life.is_some_and(|life| *life != known_life)
     }
 
-    /// Refuses two directories that hold different entries at the same index: their logs cannot be combined.
+    /// Fails if this directory and `other` hold different entries at the same log index, because such logs cannot be
+    /// combined.
     pub(super) async fn require_same_history(&self, other: &Self) -> Result<(), RecoveryError> {
         for (log, start) in &self.logs {
             let bucket = log.bucket_id();
             let Some((other_log, other_start)) = other.log(bucket) else { continue };
             let (logs, committed) =
                 (Pair(log, other_log), start.committed.min(other_start.committed));
-            // The last entries may be corrupt in either log, so step back. Any entry's chain checksum covers all
-            // earlier ones.
+            // The last committed entries may be corrupt in either log, so step back until both logs have a readable
+            // entry. Comparing that one entry is enough, because its chain checksum covers all earlier entries.
             let mut compared = Comparison::Unknown;
             let steps_back = (0..u64::BITS).map(|bit| (1 << bit) - 1);
             for index in

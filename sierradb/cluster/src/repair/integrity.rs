@@ -122,8 +122,8 @@ async fn find_entry(
     }
 }
 
-/// Returns at least one entry from `next` on, which `source` knows to be committed. If `source` cannot read that entry, it
-/// comes from one of `others`. `own` is the log that is being recovered.
+/// Reads one or more entries from index `next` on, up to the commit index of `source`. If `source` cannot read entry
+/// `next`, reads from one of `others` instead. `own` is the log that is being recovered.
 pub(super) async fn fetch_committed(
     source: &Input,
     bucket: u16,

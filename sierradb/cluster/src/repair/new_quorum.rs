@@ -73,10 +73,10 @@ pub struct Salvage {
     pub source: Option<PathBuf>,
     /// The last index of the source log.
     pub last: u64,
-    /// The last index that is known to be committed. Later entries may or may not have been.
+    /// The last index that is known to be committed. Later entries may or may not have been committed.
     pub committed: u64,
-    /// The last index known to have been committed, if the source log ends before it because it was being copied or is
-    /// corrupt.
+    /// The highest index that the bucket is known to have committed. Set only if the source log ends before that index,
+    /// because the log was still being copied or is corrupt.
     pub reached: Option<u64>,
     /// Whether the source log belongs to a learner or a removed replica. Such a log may lack acknowledged events,
     /// because appends did not wait for it.
@@ -120,7 +120,7 @@ impl Recovery {
         Ok(())
     }
 
-    /// Returns a sentence for each directory or replica that the cluster would not have accepted as it is.
+    /// Returns a warning for each input directory or replica that the running cluster would have refused.
     pub fn warnings(&self) -> Vec<String> {
         self.remains.iter().flat_map(|input| input.warnings(&self.remains)).collect()
     }
@@ -239,8 +239,9 @@ impl Recovery {
         }
     }
 
-    /// Returns the position of the first directory with the most advanced log of a bucket. A higher last term is not
-    /// enough: the log must hold all committed entries, and an entry of an older term may have been committed later.
+    /// Returns the index in `remains` of the first directory with the most advanced log of a bucket. Only logs that
+    /// hold all committed entries qualify. The log with the highest last term may not, because an entry of an older
+    /// term can be committed later.
     fn best(&self, bucket: u16) -> Option<usize> {
         let logs = || {
             self.remains.iter().enumerate().filter_map(|(at, it)| Some((at, &it.log(bucket)?.1)))
@@ -271,8 +272,8 @@ impl Recovery {
     /// point.
     async fn fork(&self, own: &Input) -> Fork {
         let parent = own.record.identity();
-        // An interrupted recovery has marked every entry that it kept as committed, so cap each watermark at the fork
-        // point that it saved.
+        // An earlier, interrupted recovery may have marked every entry that it kept as committed. So cap each
+        // directory's watermarks at the fork point that the earlier recovery saved there.
         let mut limits = Vec::new();
         for input in &self.remains {
             let earlier = Fork::load(&self.io, &input.dir).await;
@@ -303,8 +304,8 @@ impl Recovery {
         let mut meter =
             Meter { progress: RecoveryProgress { done_bytes: 0, total_bytes }, on_progress };
         let Some((own, others)) = self.remains.split_first_mut() else { return Ok(()) };
-        // Copy the removal features from the other directories. Their entries may be redacted or trimmed, and the notes
-        // that enabled these features may have been lost with bucket 0.
+        // Enable redaction and trimming if any other directory has them enabled. Entries copied from there may be
+        // redacted or trimmed, and the log records that enabled these features may have been lost with bucket 0.
         for feature in [Feature::Redaction, Feature::Trim] {
             if others.iter().any(|other| other.database.features().contains(feature)) {
                 own.database.require_features(feature.into()).await?;

@@ -34,7 +34,8 @@ impl Repairs {
 }
 
 impl Shared {
-    /// Runs the repair tasks of a replica: entry repair, divergence checks, blockage reports and rollback recovery.
+    /// Runs the repair tasks of a replica: repairing corrupt entries, checking for a diverged log, reporting corruption
+    /// that blocks copying, and catching up after a disk rollback.
     pub(crate) async fn look_after(self: Arc<Self>, handle: Arc<ReplicaHandle>) {
         join4(
             Arc::clone(&self).mend(Arc::clone(&handle)),

@@ -72,7 +72,7 @@ impl Replica {
         self.silent_ticks.get(&id).is_some_and(|ticks| *ticks >= SILENT_TICKS)
     }
 
-    /// Advances the silence counter of each follower by one tick.
+    /// Adds one to each follower's count of ticks since its last message.
     pub(super) fn count_silence(&mut self) {
         let raft = &self.node.raft;
         let others = self.members.replicas().filter(|id| *id != raft.id);
@@ -81,8 +81,8 @@ impl Replica {
         self.silent_ticks = others.map(|id| (id, before(id).saturating_add(1))).collect();
     }
 
-    /// Whether a voter would accept a leadership transfer. It refuses until it has applied the last membership change,
-    /// and a failed transfer stalls appends for a second.
+    /// Returns true if voter `id` would accept a leadership transfer. A voter refuses until it has applied the last
+    /// membership change. This is checked first, because a failed transfer stalls appends for a second.
     pub(super) fn may_succeed(&self, id: u64) -> bool {
         let told = self.node.raft.prs().get(id).map_or(0, |it| it.committed_index);
         self.members.voters.contains(&id)
@@ -90,7 +90,8 @@ impl Replica {
             && (self.members.number == 0 || told >= self.members.index)
     }
 
-    /// Accepts a proposal, unless it is based on another membership or term, or a change is in progress.
+    /// Queues a proposed membership change. Ignores the proposal if it was made for another term or an outdated
+    /// membership, or if another change is in progress.
     pub(super) fn want(&mut self, proposal: Proposal) {
         if self.planning == Some(proposal.term) && proposal.next.index == self.members.index {
             self.proposal = Some(proposal);
@@ -139,8 +140,8 @@ impl Replica {
         effects.push(Effect::Members(next));
     }
 
-    /// Sets a lower in-flight limit for learners. They always have a backlog, and heartbeats queue behind their
-    /// entries.
+    /// Gives learners a lower limit of in-flight messages than voters. Learners always have a backlog, so with the full
+    /// limit their heartbeats would queue behind many entries.
     pub(super) fn limit_inflight(&mut self) {
         let (raft, most) = (&mut self.node.raft, MAX_INFLIGHT_MESSAGES);
         for id in self.members.replicas() {

@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn deferred_rounds_are_merged_into_one_message() {
+    fn consecutive_appends_deferred_for_a_follower_are_merged_into_one_message() {
         let mut deferred = DeferredAppends::default();
         assert_eq!(pass(&mut deferred, round(2, 1, 9, 1)), [(2, 0, 9, 0)], "nobody is spared yet");
         assert!(deferred.spare(Some(2)).is_none());

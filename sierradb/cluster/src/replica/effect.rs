@@ -14,11 +14,11 @@ pub(crate) enum Input {
     Peer(Message),
     /// The replica with this id is currently unreachable.
     Unreachable(u64),
-    /// New entries that this leader has planned.
+    /// New log entries that this leader has built from accepted appends, to be replicated.
     Planned(Vec<ReplicaEntry>),
     /// A read index request with this number. The answer, if any comes, is an [`Effect::Readable`].
     Read(u64),
-    /// Log writes up to this ticket are durable.
+    /// All log writes up to and including the write with this ticket (serial number) are durable.
     Stored(u64),
     /// The entries read for an `Effect::Fetch`; empty if the read failed.
     Fetched(Wanted, Vec<ReplicaEntry>),
@@ -34,15 +34,15 @@ pub(crate) enum Effect {
     Store(Order),
     /// Send a message to another replica, if it is reachable.
     Send(Message),
-    /// Entries up to this one are committed.
+    /// The log entries up to and including this index are committed.
     Commit(u64),
-    /// Start planning appends as the leader of this term.
+    /// Start accepting appends as the leader of this term.
     Lead(u64),
-    /// Stop planning appends, because of a step-down, a leadership transfer or a membership change.
+    /// Stop accepting appends, because of a step-down, a leadership transfer or a membership change.
     Follow,
     /// The result of a read index request: the read is linearizable once entry `index` is applied.
     Readable {
-        /// As given in [`Input::Read`].
+        /// The request number from [`Input::Read`].
         request: u64,
         /// The read index.
         index: u64,
@@ -51,7 +51,8 @@ pub(crate) enum Effect {
     Members(Membership),
     /// Read entries from disk for a lagging replica.
     Fetch(Wanted),
-    /// The replica with this id expects entries that are missing locally, so they were acknowledged and then lost.
+    /// A message from the replica with this id refers to entries that the local log lacks. This replica must have
+    /// acknowledged those entries and then lost them.
     Lacking(u64),
 }
 

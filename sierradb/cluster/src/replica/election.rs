@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn the_shortest_timeout_rotates_among_voters_by_group() {
+    fn consecutive_raft_groups_give_the_shortest_election_timeout_to_different_voters() {
         let voters = [1, 2, 3];
         let first = |group| {
             let slots = ElectionSlots::new(7, group);

@@ -45,11 +45,12 @@ pub(crate) struct Replica {
     pub(super) silent_ticks: BTreeMap<u64, u32>,
     /// Makes the contexts of read index requests unique across restarts.
     nonce: u64,
-    /// The ticket and entry size of each log write that is not durable yet.
+    /// The ticket (serial number) and total entry size in bytes of each log write that is not durable yet.
     unstored: VecDeque<(u64, u64)>,
-    /// Messages to send once the writes up to their ticket are durable.
+    /// Outgoing messages that wait for the disk. Each batch is paired with the ticket (serial number) of the last log
+    /// write that must be durable before the batch is sent.
     held: VecDeque<(u64, Vec<Message>)>,
-    /// The last ticket that was reported to the `raft` crate as durable.
+    /// The ticket (serial number) of the last log write that was reported to the `raft` crate as durable.
     told: u64,
     last_ready: u64,
     /// The term and vote last passed to the log writer. `stored_vote` is the last term and vote known to be durable.
@@ -58,7 +59,8 @@ pub(crate) struct Replica {
     vote_tickets: VecDeque<(u64, (u64, u64))>,
     /// The term in which this replica accepts appends as the leader.
     pub(super) planning: Option<u64>,
-    /// On the leader, the commit index last sent to each other replica. If it is lost, the next heartbeat repeats it.
+    /// On the leader, the commit index last sent to each other replica. If that message is lost, the next heartbeat
+    /// repeats the index.
     pub(super) told_commits: BTreeMap<u64, u64>,
     /// Whether `Effect::Lacking` was emitted, which happens only once.
     is_lacking_told: bool,
@@ -368,7 +370,8 @@ impl Replica {
         }
     }
 
-    /// Returns the last index that all replicas have. A follower keeps no entries for others, so it returns `u64::MAX`.
+    /// On the leader, returns the last log index that all replicas have. On a follower, returns `u64::MAX`, because a
+    /// follower need not keep entries in memory for other replicas.
     fn held_by_all(&self) -> u64 {
         let raft = &self.node.raft;
         let matched = raft.prs().iter().map(|(_, progress)| progress.matched);
@@ -390,8 +393,9 @@ impl Replica {
         Order { ticket, vote, cut_from, entries: order, ..Order::default() }
     }
 
-    /// Sends the messages that need not wait for the disk: read index requests, and heartbeat replies if the vote is
-    /// durable. If too many messages are held, the rest are dropped, which Raft tolerates.
+    /// Sends the messages that need not wait for the disk: read index requests, and heartbeat replies if the term and
+    /// vote are durable. Drops the other outgoing messages if too many are already waiting for the disk; Raft tolerates
+    /// the loss.
     fn send_unbound(&mut self, effects: &mut Vec<Effect>) {
         let raft = &mut self.node.raft;
         let is_vote_stored = (raft.term, raft.vote) == self.stored_vote;
@@ -457,8 +461,8 @@ impl Replica {
                 let is_old = message.term < self.node.raft.term;
                 is_old || message.commit <= self.node.raft.raft_log.last_index()
             }
-            // A follower may reply with a commit index beyond the end of this log. The `raft` crate would then treat
-            // that follower as holding entries that do not exist yet.
+            // Reject a follower's reply whose index is beyond the end of this leader's log, as the follower's commit
+            // index can be. The `raft` crate would treat that follower as holding entries that do not exist yet.
             MessageType::MsgAppendResponse if self.node.raft.state == StateRole::Leader => {
                 message.term != self.node.raft.term || message.index <= self.last_index()
             }

@@ -180,8 +180,8 @@ fn a_replica_does_not_campaign_with_an_unapplied_membership_change() {
     assert!(replica.members.number == 1 && stands(&mut replica));
 }
 
-/// If such a transfer paused appends, repeated transfers to a lost voter would keep the bucket from replacing that
-/// voter (simulator seed 0x17d, lane 4).
+/// A leadership transfer to an unresponsive voter must not pause appends. Otherwise repeated transfers to a lost voter
+/// would keep the bucket from replacing that voter. The simulator reproduces this with seed 0x17d in lane 4.
 #[test]
 fn a_transfer_to_an_unresponsive_voter_does_not_pause_appends() {
     let mut replica = replica();

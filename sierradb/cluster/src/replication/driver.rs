@@ -28,7 +28,8 @@ use crate::replication::leader_check::{LeaderCheck, Verification};
 use crate::replication::pace::Pace;
 use crate::rpc::outbox::Outbox;
 
-/// The maximum disk read time, in nanoseconds, that is subtracted from the throttling pause after a read for learners.
+/// Copying to learners is throttled by a pause after each disk read. The read's own duration counts toward that pause,
+/// up to this many nanoseconds.
 const COPY_CREDIT_NS: u64 = 20_000_000;
 
 /// The maximum throttling pause between disk reads for learners. Reads for voters wait in the same queue, so one huge
@@ -43,9 +44,9 @@ pub(crate) struct Driver {
     post: Outbox,
     reads: Reads,
     effects: Vec<Effect>,
-    /// The ticket of the last durable write.
+    /// The ticket (serial number) of the last log write that is durable.
     stored: u64,
-    /// The ticket of the last submitted write.
+    /// The ticket (serial number) of the last write that was submitted to the log writer.
     ordered: u64,
     fitness: Fitness,
     /// Whether a vote for another replica is about to be sent.
@@ -54,7 +55,7 @@ pub(crate) struct Driver {
     /// The leadership that was logged last, so that resuming after a membership change is not logged again.
     announced: Leadership,
     fetches: Fetches,
-    /// The earliest time for the next read for learners.
+    /// The earliest time at which the copy rate limit allows the next disk read of entries for learners.
     next_copy: Mono,
     pace: Pace,
     deferred: DeferredAppends,
@@ -62,9 +63,11 @@ pub(crate) struct Driver {
     /// After a failed read for another replica: the remaining ticks for which this leader is reported as blocked, and
     /// the index of the unreadable entry.
     blocked: (u32, u64),
-    /// The number of redaction rounds when the in-memory entries were last dropped.
+    /// The log's count of completed redaction passes (removals of erased content from disk) when the cached entries
+    /// were last dropped.
     redaction_rounds: u64,
-    /// Whether a redaction round has ended since the last read from disk.
+    /// Whether the log was redacted since the last disk read finished, so that the next read's result may still contain
+    /// erased content.
     is_fetch_stale: bool,
 }
 
@@ -73,11 +76,11 @@ pub(crate) struct Driver {
 struct Fitness {
     /// The number of ticks for which the leader's disk has been slow, full or unreadable.
     unfit_ticks: u32,
-    /// The ticket of the last durable write, as of the previous tick.
+    /// The ticket (serial number) of the last durable log write, as of the previous tick.
     stored: u64,
     /// Ticks for which writes have been pending and none has completed.
     stuck_ticks: u32,
-    /// Entries that another replica lacks cannot be read here.
+    /// Whether this node has failed to read log entries that another replica needs.
     is_unreadable: bool,
 }
 
@@ -88,7 +91,7 @@ enum Event {
     Stored(Result<u64, String>),
     Came,
     Planned,
-    /// The wait for more entries to fill the next round has timed out.
+    /// The leader's wait for more entries to fill the next replication batch has timed out.
     Alone,
     /// The appends deferred for a follower must be flushed.
     Due,
@@ -332,8 +335,9 @@ impl Driver {
 
     async fn next_event(&mut self, stop: &Shutdown, tick: &mut Fut<'_, ()>) -> Event {
         let (log, clock) = (&self.handle.log, self.io.clock());
-        // Entries planned during a round are batched into the next one: one message and one sync per node. With few
-        // entries in flight there is no need to wait, because the load is low and the round trip may be long.
+        // Entries that arrive while a batch is being replicated wait for the next batch, which costs only one message
+        // and one sync per node. They do not wait if few entries are in flight, because the load is then low and the
+        // round trip may be long.
         let is_round_over = self.ordered == self.stored
             && self.pace.is_few(self.replica.open_count())
             && !self.pace.is_awaiting();
@@ -500,7 +504,8 @@ impl Driver {
                 wait_until(io.clock(), not_before).await;
                 let (tell, told) = oneshot::channel();
                 let read = async move { drop(tell.send(log.fetch(index, end, FETCH_BYTES).await)) };
-                // Verifying and re-encoding about a thousand frames is slow, and must not delay appends.
+                // Run the read apart from the other tasks, because verifying and re-encoding about a thousand frames is
+                // slow, and must not delay appends.
                 io.spawner().apart(Box::pin(read)).await;
                 told.await.unwrap_or(Ok(Vec::new())).unwrap_or_else(|error| {
                     if handle.set_unreadable(&error.to_string()) {

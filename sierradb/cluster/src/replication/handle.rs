@@ -21,7 +21,8 @@ pub(crate) struct ReplicaHandle {
     pub(crate) id: u64,
     /// Fires when the replica is stopped, which ends all of its tasks.
     pub(crate) retired: Shutdown,
-    /// Whether a majority has a different history, so that the replica's files must be set aside.
+    /// Whether a majority of the voters has a log history that differs from this replica's, so that this replica's
+    /// files must be moved aside.
     pub(crate) is_diverged: AtomicBool,
     /// The error message, including the log position, of the last failed read for another replica.
     unreadable: Mutex<Option<String>>,
@@ -58,7 +59,7 @@ pub(crate) struct Inbox {
     pub(crate) proposal: Option<Proposal>,
     /// Whether another node has reported that this replica was removed.
     pub(crate) is_removed: bool,
-    /// Requests for the unapplied entries. Only a leader answers them.
+    /// Requests for this replica's unapplied entries, made to repair another replica's log. Only a leader answers them.
     pub(crate) refills: Vec<oneshot::Sender<OpenEntries>>,
     /// Entries that another replica needs could not be read.
     pub(crate) is_unreadable: bool,

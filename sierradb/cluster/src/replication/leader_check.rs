@@ -34,7 +34,8 @@ pub(crate) enum Checked {
     LeaderGone,
 }
 
-/// The messages that one replica holds back or ignores.
+/// Filters a replica's incoming messages: holds back a new leader's entries until the two logs have been compared, and
+/// ignores leaders whose logs differ.
 #[derive(Default)]
 pub(crate) struct LeaderCheck {
     pub(crate) verification: Verification,

@@ -46,7 +46,7 @@ impl Wanted {
 /// Entries and terms of one log.
 pub(crate) struct LogStorage {
     state: RaftState,
-    /// The first index and the number of each term.
+    /// For each term in the log, the index of its first entry and the term number.
     terms: Vec<(u64, u64)>,
     ring: VecDeque<Entry>,
     ring_bytes: u64,
@@ -175,8 +175,8 @@ impl LogStorage {
     }
 }
 
-/// Returns the size limit for [`limited`]. The `raft` crate is given no limit, because it would measure every entry
-/// repeatedly.
+/// Returns the byte limit to pass to [`limited`] for this request. The limit is applied here instead of in the `raft`
+/// crate, which would measure every entry repeatedly.
 fn most_bytes(context: &GetEntriesContext) -> u64 {
     if context.can_async() { MAX_MESSAGE_BYTES } else { MAX_COMMITTED_BYTES }
 }
@@ -219,7 +219,8 @@ pub(crate) fn into_raft(entry: ReplicaEntry) -> Entry {
     Entry { index, term, data: entry.into_frame(), ..Entry::default() }
 }
 
-/// Converts an entry back without verifying it, since all entries are verified before they reach Raft.
+/// Converts an entry of the `raft` crate to a `ReplicaEntry` without verifying it, since all entries are verified
+/// before they reach Raft.
 pub(crate) fn from_raft(entry: &Entry) -> ReplicaEntry {
     ReplicaEntry::from_checked_frame((entry.index, entry.term), entry.data.clone())
 }
@@ -272,7 +273,8 @@ impl Storage for LogStorage {
     }
 
     fn snapshot(&self, _request_index: u64, _to: u64) -> raft::Result<Snapshot> {
-        // The log's prefix is never discarded, so every replica can catch up from entries.
+        // Raft should never need a snapshot: the start of the log is never discarded, so every replica can catch up
+        // from log entries.
         tracing::error!("internal error: Raft requested a snapshot; please report this bug");
         Err(Error::Store(StorageError::SnapshotTemporarilyUnavailable))
     }

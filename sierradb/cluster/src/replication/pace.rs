@@ -1,13 +1,14 @@
-//! Decides when a leader under load sends its next replication round.
+//! Decides when a leader under load sends its next batch of log entries to its followers (a replication *round*).
 //!
-//! A round costs each node an fsync and several thread switches, however many entries it carries, so fewer and larger
-//! rounds give more throughput. After a round of more than a few entries, the next one waits for two things:
+//! A batch costs each node an fsync and several thread switches, however many entries it carries, so fewer and larger
+//! batches give more throughput. After a batch of more than a few entries, the next one waits for two things:
 //!
-//! - All followers but one have stored the last round, which keeps them from falling behind. The remaining follower is
-//!   [spared](crate::replica::DeferredAppends). It is the slow one if there is one; otherwise it depends on the bucket.
-//! - Almost as many entries are waiting as the last round carried. Clients that have just received a reply send their
-//!   next append at once, and a round that left before those arrive would be half empty. This wait lasts at most
-//!   [`GATHER_TIME`], and its target shrinks when the load drops.
+//! - All followers but one have stored the last batch, which keeps them from falling behind. Appends to the remaining
+//!   follower are [deferred](crate::replica::DeferredAppends). That follower is the slow one if there is one; otherwise
+//!   the bucket id selects it.
+//! - Almost as many entries are waiting as the last batch carried. Clients that have just received a reply send their
+//!   next append at once, and a batch that left before those appends arrive would be half empty. This wait lasts at
+//!   most [`GATHER_TIME`], and its target shrinks when the load drops.
 //!
 //! # Invariants
 //!
@@ -22,24 +23,24 @@ use sierradb_io::Mono;
 
 use crate::limits::{COMPANY_LESS, GATHER_TIME};
 
-/// A leader's pacing state: its last replication round, and which followers were slow.
+/// A leader's pacing state: the last batch of entries that it replicated, and which followers were slow.
 #[derive(Debug)]
 pub(crate) struct Pace {
-    /// After a replication round of at most this many entries, the next round is sent without waiting.
+    /// After replicating a batch of at most this many entries, the leader sends the next batch without waiting.
     few: u64,
     begun: Mono,
-    /// The last index of the last round.
+    /// The index of the last entry in the most recently replicated batch.
     last: u64,
-    /// The number of entries in the last round.
+    /// The number of entries in the most recently replicated batch.
     count: usize,
-    /// The deadline until which the next round waits for more entries.
+    /// The deadline until which the leader collects more entries for the next batch.
     gathers_until: Option<Mono>,
     committed_in: Option<Duration>,
-    /// Replicas that have not stored the last round yet.
+    /// The followers that have not stored the most recently replicated batch yet.
     behind: Vec<u64>,
-    /// Replicas that were slow.
+    /// The followers that were slow to store an earlier batch. The leader does not wait for them.
     slow: BTreeSet<u64>,
-    /// Whether the next round waits for followers and for more entries.
+    /// Whether the leader delays the next batch until its followers have caught up and more entries have arrived.
     waits: bool,
 }
 
@@ -61,8 +62,9 @@ impl Pace {
         }
     }
 
-    /// Starts a round of `count` entries, ending at index `last`, to the voters `others`. Returns the follower whose
-    /// appends to defer. `turn` picks it if none is slow.
+    /// Records that a batch of `count` entries, ending at index `last`, is being sent to the voters `others`. Returns
+    /// the follower, if any, whose appends should be deferred. If no follower is slow, `turn` modulo the number of
+    /// followers selects one.
     pub(crate) fn begin(
         &mut self,
         now: Mono,
@@ -93,7 +95,8 @@ impl Pace {
         }
     }
 
-    /// Updates the progress of the round from the commit index and the matched indexes, and marks slow replicas.
+    /// Records which followers have stored the last batch, given each follower's `matched` index. Marks a follower as
+    /// slow if it took more than twice as long as the batch took to commit.
     pub(crate) fn look(&mut self, now: Mono, committed: u64, matched: impl Fn(u64) -> u64) {
         if self.behind.is_empty() {
             return;
@@ -112,13 +115,13 @@ impl Pace {
         }
     }
 
-    /// Ends all waits. Called on every tick.
+    /// Stops delaying the next batch, whether for followers or for more entries. Called on every tick.
     pub(crate) fn tick(&mut self) {
         self.waits = false;
     }
 
-    /// Returns the number of entries that the next round should wait for and the deadline, or `None` if the round can
-    /// be sent with a single entry. Call this once the previous round is over.
+    /// Returns how many entries the leader should collect for the next batch, and the deadline for collecting them.
+    /// Returns `None` if a single entry is enough. Call this once the previous batch has been replicated.
     pub(crate) fn company(&mut self, now: Mono) -> Option<(usize, Mono)> {
         if !self.waits {
             return None;
@@ -127,12 +130,13 @@ impl Pace {
         (now < until).then_some((self.count - self.count / COMPANY_LESS, until))
     }
 
-    /// Whether the next round may be sent while `open` entries are uncommitted.
+    /// Returns true if `open`, the number of uncommitted entries, is low enough for the leader to send the next batch.
     pub(crate) fn is_few(&self, open: u64) -> bool {
         open <= self.few
     }
 
-    /// Whether the next round should wait for a replica.
+    /// Returns true if the next batch should wait because a follower that is normally fast has not stored the last
+    /// batch yet.
     pub(crate) fn is_awaiting(&self) -> bool {
         self.waits && self.behind.iter().any(|replica| !self.slow.contains(replica))
     }
@@ -149,14 +153,14 @@ mod tests {
         Mono(millis * 1_000_000)
     }
 
-    /// Starts a round of `count` entries, with `start` as both its time and its last index. Returns the deferred
-    /// follower.
+    /// Starts replicating a batch of `count` entries. `start` is both the time in ms and the batch's last index.
+    /// Returns the follower whose appends are deferred.
     fn begin(pace: &mut Pace, start: u64, count: usize) -> Option<u64> {
         pace.begin(at(start), start, count, vec![2, 3, 4], 2)
     }
 
-    /// Reports that `replicas` have stored round `start` after `millis` ms. Returns whether the leader still waits for
-    /// others.
+    /// Reports that `replicas` have stored the batch that began at `start`, `millis` ms later. Returns whether the
+    /// leader still waits for other followers.
     fn have(pace: &mut Pace, start: u64, millis: u64, replicas: &[u64]) -> bool {
         let matched = |replica| if replicas.contains(&replica) { start } else { 0 };
         pace.look(at(start + millis), start, matched);
@@ -164,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn after_a_large_replication_round_the_leader_waits_for_all_followers_but_one() {
+    fn after_replicating_a_large_batch_the_leader_waits_for_all_followers_but_one() {
         let mut pace = Pace::new(at(0), FEW_ENTRIES);
         assert_eq!(begin(&mut pace, 100, MANY), Some(4));
         assert!(have(&mut pace, 100, 4, &[2]));
@@ -174,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn appends_are_deferred_for_one_slow_follower_but_not_for_two() {
+    fn appends_to_a_slow_follower_are_deferred_only_if_no_other_follower_is_slow() {
         let mut pace = Pace::new(at(0), FEW_ENTRIES);
         begin(&mut pace, 100, MANY);
         have(&mut pace, 100, 4, &[2]);
@@ -189,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn after_a_large_round_the_leader_waits_briefly_to_collect_almost_as_many_entries() {
+    fn after_a_large_batch_the_leader_waits_briefly_to_collect_a_batch_of_similar_size() {
         let mut pace = Pace::new(at(0), FEW_ENTRIES);
         assert_eq!(pace.company(at(1)), None);
         begin(&mut pace, 100, 80);
@@ -205,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tick_or_a_small_round_ends_the_wait_for_followers() {
+    fn the_leader_stops_waiting_for_followers_after_a_timer_tick_or_a_small_batch() {
         let mut pace = Pace::new(at(0), FEW_ENTRIES);
         begin(&mut pace, 100, MANY);
         assert!(have(&mut pace, 100, 4, &[2]));

@@ -21,9 +21,10 @@ pub(crate) struct Replicas {
 
 /// This node's state for one bucket.
 struct Slot {
-    /// The replica held here.
+    /// This node's replica of the bucket, if it has one.
     handle: Mutex<Option<Arc<ReplicaHandle>>>,
-    /// The newest membership reported by any node. It is only a guess while its index is 0.
+    /// The newest membership of the bucket that any node has reported. While its `index` is 0, it is only a guess based
+    /// on the target placement.
     known: Mutex<Membership>,
     /// The nodes that currently claim to lead the bucket, each with its term. A claim is removed when its node denies
     /// leading or does not reply. This differs from `Replicas::hints`, which only routes requests and is never cleared.
@@ -52,7 +53,7 @@ impl Replicas {
         self.buckets.get(usize::from(bucket_id))
     }
 
-    /// The replica held here, if there is one.
+    /// Returns this node's replica of a bucket, if it has one.
     pub(crate) fn handle(&self, bucket_id: u16) -> Option<Arc<ReplicaHandle>> {
         lock(&self.slot(bucket_id)?.handle).clone()
     }
@@ -109,7 +110,8 @@ impl Replicas {
         }
     }
 
-    /// The latest members of a bucket that are known here.
+    /// Returns the newest membership of a bucket that this node knows, from its own replica or from other nodes'
+    /// reports.
     pub(crate) fn members(&self, bucket_id: u16) -> Membership {
         let Some(slot) = self.slot(bucket_id) else { return Membership::default() };
         let own = self.handle(bucket_id).map(|handle| handle.members());
@@ -173,7 +175,7 @@ impl Replicas {
         leader.filter(|(node, _)| if *node == self.own { has_majority } else { is_up(*node) })
     }
 
-    /// The nodes that vote in a bucket, ascending.
+    /// Returns the nodes that have a voting replica of a bucket, in ascending order.
     pub(crate) fn holders(&self, bucket_id: u16) -> Vec<NodeId> {
         let mut holders: Vec<_> = self.members(bucket_id).voters.into_iter().map(node_of).collect();
         holders.sort_unstable();

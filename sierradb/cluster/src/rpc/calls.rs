@@ -20,7 +20,7 @@ pub(crate) struct CallId {
 /// Tracks a node's outgoing requests and the order of incoming ones.
 pub(crate) struct Calls {
     link: Arc<dyn ClusterLink>,
-    /// The source of the order clock.
+    /// The local database. Outgoing messages carry its order clock (the clock that orders events across buckets).
     database: Database,
     state: Mutex<CallTable>,
     /// Notified when an in-flight append batch has been answered.
@@ -147,8 +147,8 @@ impl Calls {
         }
     }
 
-    /// Whether append request `number` directly follows its predecessor `after` (0 for none). If so, records it as the
-    /// latest.
+    /// Returns true if `after`, the predecessor that append request `id` names, is 0 or the last request accepted from
+    /// this peer for the bucket. If so, records `id` as the last accepted request.
     pub(crate) fn is_in_line(&self, id: CallId, bucket_id: u16, after: u64) -> bool {
         let mut state = self.lock();
         let last = state.appends.entry((id.peer, bucket_id)).or_default();

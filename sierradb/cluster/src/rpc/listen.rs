@@ -153,8 +153,8 @@ impl Shared {
         self.decide_on_salts();
     }
 
-    /// Adopts the last saved table if it is new, and then exchanges greetings again with the previously trusted
-    /// `peers`.
+    /// Starts using the node table that `trust` last saved, if it is new, and then exchanges greetings again with the
+    /// previously trusted `peers`.
     fn follow_table(&self, trust: &Trust, peers: &[NodeId]) {
         let addresses = trust.record().peers();
         if std::mem::replace(&mut *self.addresses(), addresses.clone()) != addresses {
@@ -198,8 +198,8 @@ impl Shared {
         // Once the node table has changed, only the table decides membership. A refusal other than `BOOT_WENT_BACK`
         // then just means that the peer's table is outdated.
         let is_told_by_table = self.layout().table.version > 0 && reason != BOOT_WENT_BACK;
-        // The peer knows a different data directory under this node's id, which also means that the peer's node table
-        // is outdated.
+        // `NODE_ID_TAKEN` here means that the peer has a different data directory recorded under this node's id. Ignore
+        // the refusal, because the peer's node table is outdated.
         let is_of_other = reason.starts_with(NODE_ID_TAKEN);
         if !self.dismissed.is_cancelled() && !is_told_by_table && !is_of_other {
             self.io.mark(site!("node.dismissed"));
@@ -225,7 +225,7 @@ impl Shared {
             let handle = group.checked_sub(1).and_then(|bucket| self.replicas.handle(bucket));
             // `from` need not be the peer: a former leader forwards read index requests with their original sender.
             let is_meant = |id: u64| message.to == id && message.from != id;
-            // A suspended replica would never drain its inbox.
+            // Drop messages for a suspended replica, because it would never drain its inbox.
             if let Some(handle) = handle.filter(|it| is_meant(it.id) && it.takes_part()) {
                 handle.message(message);
             }
@@ -262,7 +262,8 @@ impl Shared {
                 }
             }
             Content::Stored { bucket_id, term, marks } => {
-                // This advances the request order, so an earlier append that arrives late is ignored.
+                // `is_next` records this as the peer's latest request, so an earlier append that arrives after it is
+                // ignored and cannot invalidate the reply.
                 if self.calls.is_next(peer, epoch, number) {
                     look_back::answer(self, id, bucket_id, term, marks);
                 }
@@ -285,7 +286,8 @@ impl Shared {
             }
             Content::Report(report) => self.hear_report(peer, (epoch, number), report),
             Content::Amend(amendment) => {
-                // A reordered amendment could undo a later decision of an operator.
+                // Ignore a node table change that arrives out of order, because it could undo a later decision of an
+                // operator.
                 if self.calls.is_next(peer, epoch, number) {
                     registry::answer(self, id, amendment);
                 }

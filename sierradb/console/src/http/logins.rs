@@ -31,7 +31,7 @@ impl Login {
     }
 }
 
-/// Each login by its token, with the time of its last use.
+/// Maps each session token to its login and the time when the login was last used.
 type Table = BTreeMap<Uuid, (Arc<Login>, Instant)>;
 
 pub(crate) struct Logins {

@@ -101,14 +101,15 @@ async fn log_in(visit: &Visit, form: &Link, headers: &HeaderMap) -> Response {
     page::framed(routes::find("login"), visit, error.status(), Ok(Content::Fixed(form)))
 }
 
-/// Verifies a login with the server. Concurrent checks are bounded only by the connection limit. The server delays its
-/// reply to a wrong password, so failed logins could fill any lower limit and block valid logins.
+/// Verifies a login with the server. Concurrent checks deliberately have no limit other than the connection limit: the
+/// server delays its reply to a wrong password, so failed logins could exhaust a lower limit and block valid logins.
 async fn check(console: &Console, login: &Login) -> Result<()> {
     // Reject an empty password, because the client would skip authentication instead of checking it.
     if login.password.is_empty() || login.user.len().max(login.password.len()) > LOGIN_MAX_BYTES {
         return Err(PageError::Login);
     }
-    // If the server stopped requiring a login after the console started, it accepts any password for `default`.
+    // Check again that the server requires a login. If it stopped doing so after the console started, it would accept
+    // any password for the user `default`.
     let checked = console.check_server().await;
     checked.map_err(|error| PageError::Invalid(format!("The console refuses logins: {error}")))?;
     Server::connect(&console.options, Some(login)).await.map(drop)

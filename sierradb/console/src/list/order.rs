@@ -22,7 +22,8 @@ const NO_CLUSTER: &str = "0000000000000000";
 /// The append time of an event, estimated from its id or timestamp.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Appended {
-    /// Unix time in milliseconds. A time in the future becomes 0, or it would sort as newer than all new appends.
+    /// Unix time in milliseconds. A time too far in the future is replaced by 0, because the event would otherwise sort
+    /// as newer than all later appends.
     pub(crate) time_ms: u64,
     /// Whether the time comes from a generated event id, rather than from a timestamp that a client may have chosen.
     pub(crate) is_certain: bool,
@@ -79,11 +80,11 @@ async fn read_ordered(source: &Source, mut cursor: Cursor, count: usize) -> Resu
     }
 }
 
-/// Returns true if an ordered read has no side effects. The first ordered read in a cluster enables a feature that
+/// Returns true if `EALL … ORDERED` can be sent without side effects. Its first use in a cluster enables a feature that
 /// prevents downgrades, which merely viewing a page must not do.
 ///
-/// The check needs `INFO` and `ECLUSTER STATUS`. Each denial is recorded in `ACL LOG`, so the console skips the check
-/// for a user who is limited to some streams, and does not repeat it for a login that was denied.
+/// The check needs `INFO` and `ECLUSTER STATUS`, and each denial is recorded in `ACL LOG`. So this returns false
+/// without checking if the user may read only some streams, or if this login was denied before.
 async fn may_read_ordered(server: &Server) -> Result<bool> {
     if server.prefixes.is_some() || server.lacks_info.load(Ordering::Relaxed) {
         return Ok(false);
@@ -97,7 +98,7 @@ async fn is_ordered_read_harmless(server: &Server) -> Result<bool> {
     if server.info(&["server"]).await?.text("features").split(' ').any(|it| it == "order") {
         return Ok(true);
     }
-    // `INFO` does not distinguish a single-node server from a cluster of one node.
+    // Use `ECLUSTER STATUS`, because `INFO` does not distinguish a standalone server from a cluster of one node.
     let status = server.call(&["ECLUSTER", "STATUS"]).await?;
     Ok(text(field(&status, "cluster_id")) == NO_CLUSTER)
 }

@@ -41,7 +41,7 @@ pub(crate) struct Row {
     pub(crate) preview: Option<(String, usize)>,
 }
 
-/// The matches of one read, and the first position that it has not examined.
+/// The result of one read: the matching events, and the first position that the read has not examined.
 pub(crate) struct Chunk {
     pub(crate) rows: Vec<Row>,
     pub(crate) next: u64,
@@ -54,8 +54,8 @@ pub(crate) trait Tracks: Sync {
     /// Reads up to `count` matching events, starting at `from`. Always examines at least one position.
     fn read(&self, from: ListPosition, count: u64) -> BoxFuture<'_, Result<Chunk>>;
 
-    /// Ranks `rows` in append order. They must be consecutive matches within each track. The caller orders unranked
-    /// rows by their estimated append times.
+    /// Ranks `rows` in append order. The rows from each stream or partition must be consecutive matches. The caller
+    /// orders unranked rows by their estimated append times.
     fn rank<'a>(&'a self, rows: &'a [&'a Row]) -> BoxFuture<'a, Result<Ranks>>;
 }
 
@@ -79,7 +79,8 @@ struct Track {
     /// Matches that were read and not taken yet, in the direction of the scan.
     rows: VecDeque<Row>,
     span: u64,
-    /// Whether this track can still contribute rows to the page. Only such tracks are ranked again.
+    /// Whether this stream or partition can still contribute rows to the page. If not, its rows are left out when the
+    /// append order is determined.
     is_candidate: bool,
 }
 
@@ -135,13 +136,13 @@ pub(crate) async fn scan(
     }
 }
 
-/// The rows that were read and can still become part of the page.
+/// Returns the buffered rows that can still become part of the page.
 fn candidates(tracks: &[Track]) -> impl Iterator<Item = &Row> {
     tracks.iter().filter(|it| it.is_candidate).flat_map(|it| &it.rows)
 }
 
-/// Keeps as candidates only the `limit` tracks whose next rows come first in scan order. No other track can contribute
-/// to a page of `limit` rows.
+/// Keeps as candidates only the `limit` tracks (streams or partitions) whose next rows come first in scan order. No
+/// other track can contribute to a page of `limit` rows.
 fn keep_leading(tracks: &mut [Track], ranks: &Ranks, direction: Direction, limit: usize) {
     let mut heads: Vec<_> =
         tracks.iter_mut().filter_map(|it| Some((it.order(ranks)?, it))).collect();
@@ -152,7 +153,7 @@ fn keep_leading(tracks: &mut [Track], ranks: &Ranks, direction: Direction, limit
     heads.into_iter().skip(limit).for_each(|(_, track)| track.is_candidate = false);
 }
 
-/// The number of positions between two cursors.
+/// Returns the number of event positions between two cursors, summed over all streams or partitions.
 pub(crate) fn distance(range: Range<&[u64]>) -> u64 {
     range.start.iter().zip(range.end).map(|(start, end)| end.saturating_sub(*start)).sum()
 }
@@ -162,7 +163,8 @@ impl Track {
         self.rows.is_empty() && !self.unread.is_empty()
     }
 
-    /// Returns the merge key of the track's next row. A later append has a greater key.
+    /// Returns the sort key of the next buffered row, for merging rows across partitions. A later append has a greater
+    /// key.
     fn order(&self, ranks: &Ranks) -> Option<(usize, u64, usize)> {
         let row = self.rows.front().filter(|_| self.is_candidate)?;
         let rank = ranks.get(&row.place).copied().unwrap_or(usize::MAX);
@@ -177,7 +179,8 @@ impl Track {
         }
     }
 
-    /// Reads once, and returns by how much the unread range has shrunk.
+    /// Reads the next chunk of this stream or partition, and returns the number of positions by which the unread range
+    /// has shrunk.
     async fn read(&mut self, source: &dyn Tracks) -> Result<u64> {
         let Range { start, end } = self.unread;
         let from = match self.direction {
@@ -195,8 +198,9 @@ impl Track {
                 return Ok(0);
             }
             Direction::Older => {
-                // The server reads past the end of the span until it has `count` matches. After an empty span, make the
-                // next span longer than the distance just read, which bounds the wasted work.
+                // The server reads past the end of the requested span of positions until it has `count` matches. If the
+                // span had no match, make the next span twice as long as the distance that the server read, which
+                // bounds the wasted work.
                 self.span = if rows.is_empty() {
                     (next - from).saturating_mul(2)
                 } else {
@@ -220,7 +224,7 @@ mod tests {
     struct Log {
         ends: Vec<u64>,
         matches: fn(u64) -> bool,
-        /// A read stops after this many positions, as the server does after a second.
+        /// The maximum number of positions that one read examines. It models the server's one-second limit on a search.
         effort: u64,
         examined: AtomicU64,
     }

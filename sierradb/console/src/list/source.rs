@@ -113,7 +113,7 @@ impl Source {
         self.is_stream() || (matches!(self.kind, Kind::Partitions) && self.arguments.is_empty())
     }
 
-    /// The cursor after the newest event.
+    /// Returns the cursor at the end of the list: the next position of the stream, or of each partition.
     pub(crate) async fn ends(&self) -> Result<Vec<u64>> {
         if let Kind::Stream(stream) = &self.kind {
             let version = self.call(&["ESVER", stream], &[]).await?;
@@ -161,7 +161,7 @@ impl Source {
         Ok(FoundEvents::read(&self.call(&["EREAD", word, name, "FROM", from], options).await?)?)
     }
 
-    /// Sends a command with the filter or the key of this source.
+    /// Sends the command `start`, followed by this source's filter or partition key arguments, and then `options`.
     pub(crate) fn call(
         &self,
         start: &[&str],
@@ -199,7 +199,7 @@ impl Tracks for Source {
     }
 }
 
-/// The arguments that name the partition key in `link`, if it has one.
+/// Returns the `PARTITION_KEY` arguments for the `key` parameter of `link`, or nothing if it has no such parameter.
 pub(crate) fn key_arguments(link: &Link) -> Vec<&str> {
     link.get("key").map(|key| vec!["PARTITION_KEY", key]).unwrap_or_default()
 }

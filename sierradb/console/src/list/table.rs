@@ -28,7 +28,7 @@ pub(crate) async fn show(visit: &mut Visit, heading: &Markup, empty: &Markup) ->
         ordered.reverse();
     }
     let newest = if is_ascending { link.with("before", "end") } else { link.clone() };
-    // The stream page has its own notice about trimmed versions.
+    // Do not count trimmed events for a stream, because the stream page has its own notice about trimmed versions.
     let trimmed = if source.is_stream() { 0 } else { window.trimmed(&source) };
     let content = html! {
         (heading)

@@ -34,7 +34,8 @@ pub(crate) struct Window {
 }
 
 impl Window {
-    /// Reads the window that the visit's URL selects, or updates the existing window of a live view.
+    /// Reads the page of events that the request's URL selects. For a live view, updates the page that is already
+    /// shown.
     pub(super) async fn read(source: &Source, visit: &mut Visit) -> Result<Self> {
         let ends = source.ends().await?;
         let known = match &visit.window {
@@ -120,8 +121,8 @@ impl Window {
         add_previews(source, &mut self.rows).await
     }
 
-    /// Counts the trimmed events between the two cursors. With a filter it returns 0, because they are
-    /// indistinguishable from events that do not match.
+    /// Counts the trimmed events between the cursors `older` and `newer`. Returns 0 for a filtered list, in which
+    /// trimmed events are indistinguishable from events that do not match.
     pub(super) fn trimmed(&self, source: &Source) -> u64 {
         let positions = if source.is_dense() { distance(&self.older..&self.newer) } else { 0 };
         positions.saturating_sub(self.rows.len() as u64)
@@ -215,7 +216,7 @@ pub(crate) async fn add_previews(source: &Source, rows: &mut [Row]) -> Result<()
         };
         row.is_erased = event.is_erased;
         row.preview = Some((preview(&event.payload), event.payload.len()));
-        // Cap the cost of each event, so that a single large one cannot exhaust the budget.
+        // Charge each event at most half of the preview byte budget, so that a single large event cannot exhaust it.
         bytes += (event.payload.len() + event.metadata.len()).min(PREVIEW_BUDGET_BYTES / 2);
         if bytes >= PREVIEW_BUDGET_BYTES {
             break;

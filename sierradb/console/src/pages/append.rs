@@ -35,7 +35,7 @@ pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
 async fn append(visit: &mut Visit, values: &Link) -> Result<Link> {
     let server = visit.server().await?;
     let stream = visit.link.require("stream").or_else(|_| values.require("stream"))?;
-    // A browser sends each line break as CRLF.
+    // Restore LF line breaks, because a browser sends each line break in a form as CRLF.
     let [payload, metadata] =
         ["payload", "metadata"].map(|it| values.get(it).unwrap_or_default().replace("\r\n", "\n"));
     let mut request = vec![
@@ -70,7 +70,7 @@ fn form(link: &Link, values: &Link, error: Option<&PageError>) -> Markup {
         @if link.get("stream").is_none() { (input("Stream", "stream", values, "")) }
         (input("Event name", "name", values, ""))
         (input("Expected version", "expected", values, "a number, empty, exists or any"))
-        // A browser drops the first line break of a text area.
+        // Start each text area with an extra line break, because browsers drop the first one.
         label { "Payload" textarea name="payload" rows="8" spellcheck="false" { "\n" (values.get("payload").unwrap_or_default()) } }
         label { "Metadata" textarea name="metadata" rows="2" spellcheck="false" { "\n" (values.get("metadata").unwrap_or_default()) } }
         (input("Partition key", "key", values, "only if the application appends to this stream with a key"))

@@ -76,7 +76,8 @@ pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
 async fn add_details(server: &Server, status: &Value, buckets: &mut [Value]) -> Result<()> {
     for bucket in buckets {
         if ![None, number(status, "node_id")].contains(&number(bucket, "leader")) {
-            // Bucket n holds partition n.
+            // `ECLUSTER PARTITIONS` expects a partition number. The bucket number works, because bucket n holds
+            // partition n.
             let partition = number(bucket, "bucket").unwrap_or(0).to_string();
             let reply = server.call(&["ECLUSTER", "PARTITIONS", &partition]).await?;
             reply.items()?.iter().for_each(|detailed| bucket.clone_from(detailed));

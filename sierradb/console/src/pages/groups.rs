@@ -18,7 +18,7 @@ use crate::visit::{Content, Visit};
 /// their highest lag.
 const STRIP_CELLS: usize = 64;
 
-/// The darkest level of the heat map. Each level stands for ten times the lag.
+/// The darkest level of the lag heat map. Each level stands for ten times as much lag as the previous level.
 const MAX_HEAT: u32 = 6;
 
 /// The maximum number of wildcard warnings shown for a group's filter.

@@ -13,7 +13,8 @@ use crate::view::format::{count, name, time};
 use crate::view::parts::{fact, scope, tab};
 use crate::visit::{Content, Visit};
 
-/// A jump target of at least this value is a Unix time in milliseconds. A smaller one is a version.
+/// A number entered in the "Version or time" field is a Unix time in milliseconds if it is at least this value, and a
+/// stream version otherwise.
 const MIN_TIME_MS: u64 = 100_000_000_000;
 
 pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
@@ -93,7 +94,8 @@ pub(super) async fn jump(visit: &mut Visit) -> Result<Content> {
     Ok(Content::Redirect(link.with("order", "oldest").with("after", version)))
 }
 
-/// Returns the stream in `link` and its first version that is not trimmed, or `None` if it has never had an event.
+/// Returns the `ESINFO` summary of the stream that `link` names, and the stream's first untrimmed version. Returns
+/// `None` if the stream has never had an event.
 pub(super) async fn describe(server: &Server, link: &Link) -> Result<Option<(StreamInfo, u64)>> {
     let reply: Value = server
         .call(&[vec!["ESINFO", link.require("stream")?], key_arguments(link)].concat())

@@ -5,7 +5,8 @@ use crate::limits::MAX_DEPTH;
 const PUNCTUATION: [char; 6] = ['{', '}', '[', ']', ',', ':'];
 const SPACE: [char; 4] = [' ', '\t', '\r', '\n'];
 
-/// Calls `write` with each piece of the indented text, and with its CSS class if it has one. The text may be cut off.
+/// Indents the JSON `text`, and calls `write` with each piece of the output and its CSS class, if it has one. `text`
+/// may be truncated JSON.
 pub(super) fn indent(text: &str, write: &mut dyn FnMut(&str, Option<&'static str>)) {
     let (mut rest, mut depth, mut previous) = (text.trim_start_matches(SPACE), 0_usize, "");
     while !rest.is_empty() {

@@ -100,7 +100,7 @@ impl Decoding {
     }
 }
 
-/// The beginning of a payload on one line.
+/// Returns the beginning of a payload as one line of text.
 pub(crate) fn preview(bytes: &[u8]) -> String {
     let text = match Decoding::guess(bytes) {
         Decoding::Hex => binary::hex(bytes.get(..PREVIEW_CHARS).unwrap_or(bytes)),

@@ -3,7 +3,7 @@
 use maud::{Markup, html};
 use time::OffsetDateTime;
 
-/// A number with separators, such as `1,234,567`.
+/// Formats a number with thousands separators, such as `1,234,567`.
 pub(crate) fn count(number: u64) -> String {
     match number / 1_000 {
         0 => number.to_string(),
@@ -15,7 +15,7 @@ pub(crate) fn plural(number: u64, noun: &str) -> String {
     format!("{} {noun}{}", count(number), if number == 1 { "" } else { "s" })
 }
 
-/// A short number, such as `1.2M`.
+/// Formats a number in abbreviated form, such as `1.2M`.
 pub(crate) fn compact(number: u64) -> String {
     scaled(number, "", &[(1_000, "k"), (1_000_000, "M"), (1_000_000_000, "G")])
 }

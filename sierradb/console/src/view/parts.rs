@@ -1,4 +1,4 @@
-//! Small elements that several pages have.
+//! Small HTML components that several pages share.
 
 use maud::{Markup, Render, html};
 
@@ -19,7 +19,7 @@ pub(crate) fn tab(label: &str, target: &Link, is_current: bool) -> Markup {
     html! { a.button href=(target) aria-current=[is_current.then_some("true")] { (label) } }
 }
 
-/// A table that scrolls sideways in a narrow window, also with the keyboard.
+/// Renders a table that can be scrolled horizontally in a narrow window, including with the keyboard.
 pub(crate) fn table(label: &str, class: &str, content: &Markup) -> Markup {
     html! { div.table role="region" aria-label=(label) tabindex="0" { table class=(class) { (content) } } }
 }
@@ -38,7 +38,7 @@ pub(crate) fn tags(tags: &[String]) -> Markup {
     html! { @for tag in tags { a.tag href=(Link::to("events").with("tag", tag)) { (name(tag)) } " " } }
 }
 
-/// Renders a note that the list has only the stream prefixes that the user may read.
+/// If the user may read only some stream prefixes, renders a notice that the list is limited to those prefixes.
 pub(crate) fn scope(server: &Server) -> Markup {
     html! { @if let Some(prefixes) = server.prefixes.as_ref().filter(|it| !it.is_empty()) {
         span.muted { "only streams that begin with " (name(&prefixes.join(", "))) }
@@ -58,7 +58,7 @@ pub(crate) fn wildcard_hint(kind: &str, value: &str) -> Markup {
     } }
 }
 
-/// A `redis-cli` command for a POSIX shell, with a button that copies it.
+/// Renders a `redis-cli` command, quoted for a POSIX shell, with a button that copies it.
 pub(crate) fn command(options: &ConsoleOptions, arguments: &[&str]) -> Markup {
     let (host, port) = options.server.rsplit_once(':').unwrap_or((&options.server, "9090"));
     let tls: &[&str] = if options.tls.is_some() { &["--tls"] } else { &[] };

@@ -43,7 +43,7 @@ use crate::base::limits::MAX_IN_FLIGHT_BYTES;
 use crate::base::sorted::least_shared;
 use crate::base::transaction::Transaction;
 
-/// An append that has been submitted but not yet planned.
+/// An append that has been submitted but not yet planned (checked, and assigned its versions and sequences).
 #[derive(Debug)]
 pub(crate) struct Job {
     pub(crate) transaction: Transaction,
@@ -104,9 +104,10 @@ pub(crate) struct Bugs {
     is_forgetful: MutantFlag,
     /// A deposed leader acknowledges its uncommitted entries.
     denies_defeat: MutantFlag,
-    /// Appends meant for another term are planned.
+    /// An append is accepted even if its sender expected a different leader term.
     ignores_term: MutantFlag,
-    /// While the disk is full, even the internal notes that would free space are rejected.
+    /// While the disk is full, even the internal log records that would free space, such as retention rules, are
+    /// rejected.
     refuses_notes: MutantFlag,
 }
 
@@ -135,8 +136,8 @@ pub(super) enum Leading {
     Elsewhere,
 }
 
-/// Signals that an entry is still in the overlay while another thread adds it to the index. An append that refers to
-/// the entry must wait until [`Admission::release`].
+/// Signals that a committed entry has left the in-flight queue, and another thread is still adding it to the index. An
+/// append that refers to the entry must wait until [`Admission::release`].
 struct Applied;
 
 /// The background tasks that the caller must wake.
@@ -206,7 +207,7 @@ impl Admission {
         self.waiting.len()
     }
 
-    /// Whether no append is in flight, waiting or held.
+    /// Returns true if no append is in flight or waiting, and no reply is waiting for a commit.
     pub(crate) fn is_idle(&self) -> bool {
         self.in_flight.is_empty() && self.waiting.is_empty() && self.held.is_empty()
     }
@@ -316,8 +317,9 @@ impl Admission {
         self.outbox.take()
     }
 
-    /// Records that the entries up to `index` are about to be written. Returns `false` if the bucket is poisoned. This
-    /// is atomic with respect to `poison`, which therefore knows exactly which entries may be on disk.
+    /// Records that the entries up to `index` are about to be written. Returns `false` if the bucket is poisoned
+    /// (stopped by a disk error). This and `poison` run under the same lock, so `poison` knows exactly which entries
+    /// may be on disk.
     pub(crate) fn begin_write(&mut self, index: u64) -> bool {
         if self.health.is_poisoned() {
             return false;
@@ -326,8 +328,8 @@ impl Admission {
         true
     }
 
-    /// Moves the durable entries up to `index` into `out` for indexing. They stay in the planner's overlay until
-    /// [`Admission::release`].
+    /// Moves the durable entries up to `index` into `out` for indexing. The planner keeps treating them as in flight
+    /// until [`Admission::release`].
     pub(crate) fn take_committed(&mut self, index: u64, out: &mut Vec<Planned>) {
         out.reserve(self.in_flight.partition_point(|planned| planned.index <= index));
         while let Some(planned) = self.in_flight.pop_front_if(|first| first.index <= index) {
@@ -391,7 +393,8 @@ impl Answers {
 }
 
 impl Drop for Answers {
-    /// The wakers are no longer registered anywhere else, so they must be called even during a panic.
+    /// Calls the remaining wakers, even during a panic. They are no longer registered anywhere else, so their tasks
+    /// would otherwise never wake.
     fn drop(&mut self) {
         self.wake_all();
     }

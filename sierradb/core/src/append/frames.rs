@@ -149,8 +149,8 @@ impl Frames {
         self.slots.last().map(|slot| slot.index)
     }
 
-    /// Finalizes the frames for `term` at the end of `segment` and returns them individually, without copying each one.
-    /// Advances `segment` past them, rolling it over at the same points as the log will.
+    /// Finalizes the frames as entries of `term` at the end of `segment`, and returns one slice per frame, without
+    /// copying. Advances `segment` past the frames, and starts a new segment wherever the log writer will.
     ///
     /// # Panics
     /// Panics if the frames are not the segment's next entries.
@@ -181,7 +181,8 @@ impl Frames {
         self.slots.iter().take_while(fits).count()
     }
 
-    /// Assigns the frames their offsets at the end of `before`, and fills in their checksums and headers.
+    /// Assigns the frames their file offsets at the end of the segment `before`, and fills in their checksums and
+    /// headers.
     ///
     /// # Panics
     /// Panics if the frames are not the segment's next entries.
@@ -203,7 +204,8 @@ impl Frames {
                 rest = behind;
                 closed.add(slot, frame, term, segment);
             }
-            // Unused capacity would stay allocated for as long as readers of the log tail hold the buffer.
+            // Shrink a mostly empty buffer, because its unused capacity would stay allocated for as long as readers of
+            // the log tail hold the buffer.
             if piece.bytes.len() < piece.bytes.capacity() / 2 {
                 piece.bytes.shrink_to_fit();
             }
@@ -213,7 +215,8 @@ impl Frames {
     }
 }
 
-/// Whether the capacity of `memory` is between `room` and twice that. An oversized buffer would be copied in `close`.
+/// Returns true if the capacity of `memory` is between `room` and `2 * room`. A larger buffer is not worth reusing,
+/// because `close` would shrink it, which copies it.
 fn fits(memory: &Vec<u8>, room: usize) -> bool {
     (room..=room.saturating_mul(2)).contains(&memory.capacity())
 }
@@ -236,7 +239,7 @@ impl Closed {
         let place = self.after.place(term);
         assert_eq!(place.index, slot.index, "entries are written in the order of their indexes");
         if slot.known_in != Some(segment) {
-            // Collect the stream ids now, before the body is masked.
+            // Collect the stream ids now, because `frame::close` may mask (XOR) the body, which makes them unreadable.
             let ids = stream_ids(frame::open_body(frame, slot.body_len), slot.fields.event_count);
             ids.for_each(|id| self.names.push(id));
         }
@@ -328,7 +331,7 @@ pub(crate) struct Written {
     pub(crate) end_offset: u64,
     /// The header checksum of the last frame.
     pub(crate) chain: u32,
-    /// The buffers that hold runs of small frames, each with its file offset.
+    /// The buffers that hold consecutive small frames, each with its file offset.
     pub(crate) stretches: Vec<(u64, Bytes)>,
     /// The stream ids that indexing needs: one per event, omitting entries whose streams are all
     /// [known](Planned::known_in) to be in the segment's index.

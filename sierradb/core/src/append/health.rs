@@ -10,7 +10,8 @@ use crate::base::error::AppendError;
 pub(crate) enum Health {
     /// The bucket accepts appends.
     Serving,
-    /// The file system is nearly full. Until space is available, only notes that can free space are written.
+    /// The file system is nearly full. Until space is available, only internal log records that help to free space are
+    /// written.
     Full { free_bytes: u64, needed_bytes: u64 },
     /// The process's file size limit was reached. The bucket is read-only, and the error names the limit to raise.
     FileLimit,
@@ -25,7 +26,8 @@ pub(crate) enum Health {
 }
 
 impl Health {
-    /// Whether accepting appends depends only on free disk space.
+    /// Returns true if the bucket has neither failed nor begun to close, so that only free disk space decides whether
+    /// it accepts appends.
     pub(crate) fn is_about_space(&self) -> bool {
         matches!(self, Self::Serving | Self::Full { .. })
     }
@@ -65,10 +67,11 @@ impl Health {
     }
 }
 
-/// Whether this error on a segment file stops the bucket's appends until the process restarts.
+/// Returns true if this error on a segment file must stop the bucket's appends until the process restarts.
 ///
-/// A failed sync always does, even for lack of space: the kernel has marked the pages clean, so the next sync would
-/// falsely succeed. A failed write does too, unless it ran out of space, which leaves the data in use unchanged.
+/// A failed sync always stops them, even if the cause is a full disk: the kernel has marked the pages clean, so the
+/// next sync would falsely succeed. A failed write stops them too, unless the cause is a full disk, which leaves the
+/// existing data unchanged.
 pub(crate) fn stops_bucket(error: &DiskError) -> bool {
     match error.op {
         _ if error.lacks_handles() => false, // the operation never started

@@ -90,7 +90,7 @@ impl Overlaid {
     }
 }
 
-/// The heads, ids and tags of in-flight entries, plus the heads of recently committed ones.
+/// The stream heads, event ids and tags of in-flight entries, plus the stream heads of recently committed entries.
 #[derive(Debug)]
 pub(crate) struct Overlay {
     streams: HashTable<Overlaid>,
@@ -153,7 +153,8 @@ impl Overlay {
         self.ids.insert((partition, event_id), index);
     }
 
-    /// Removes the head with this hash once entry `index` is indexed, unless a later entry has replaced it.
+    /// Removes the head of the stream with this hash, after log entry `index` has been indexed. Keeps the head if a
+    /// later entry has changed the stream.
     pub(crate) fn release_head(&mut self, hash: u64, index: u64) {
         let is_last = |it: &Overlaid| it.hash == hash && it.head.index == index;
         if let Ok(overlaid) = self.streams.find_entry(hash, is_last) {
@@ -175,7 +176,7 @@ impl Overlay {
         self.ids.swap_remove(&(partition, event_id));
     }
 
-    /// The last sequence in flight that may have the tag with this hash.
+    /// Returns the partition sequence of the last in-flight event that has a tag with this hash.
     pub(crate) fn last_with_tag(&self, hash: u64) -> Option<u64> {
         self.tags.get(&hash).copied()
     }

@@ -52,7 +52,7 @@ pub(crate) trait View {
     /// Looks up a stream in the newest unsealed segment that has it.
     fn live_stream(&self, name: StreamName<'_>) -> Option<FoundStream>;
 
-    /// Frames in unsealed segments that may hold an event id: (segment, offset).
+    /// Returns the segment number and offset of each frame in an unsealed segment that may contain `event_id`.
     fn live_candidates(&self, event_id: Uuid) -> Vec<(u64, u64)>;
 
     /// Returns the number of the newest segment that is indexed only on disk, or 0 if there is none.
@@ -64,7 +64,7 @@ pub(crate) trait View {
     /// Looks up a stream's head in the sealed segments. The outer `None` means that a disk read is needed. `key` is the
     /// partition key that the stream is expected to have.
     fn sealed_head(&self, name: StreamName<'_>, key: Uuid) -> Option<Option<Head>>;
-    /// The next sequence of a partition.
+    /// Returns the next sequence of a partition, counting only committed events.
     fn committed_end(&self, partition: PartitionId) -> u64;
     /// Returns true if the in-memory index proves that no event in `sequences` has the tag with this hash.
     fn live_lacks_tag(&self, partition: PartitionId, hash: u64, sequences: Range<u64>) -> bool;
@@ -135,7 +135,7 @@ pub(crate) enum Verdict {
     AfterCommit,
 }
 
-/// The planner of one bucket.
+/// Validates the transactions of one bucket, and assigns their versions, sequences and log indexes.
 #[derive(Debug)]
 pub(crate) struct Planner {
     bucket_id: u16,
@@ -221,7 +221,7 @@ impl Planner {
         self.clock = Arc::clone(clock);
     }
 
-    /// The index of the last entry that was planned.
+    /// Returns the log index of the last entry that was planned.
     pub(crate) fn last_index(&self) -> u64 {
         self.next_index - 1
     }
@@ -245,7 +245,8 @@ impl Planner {
         self.reset(end);
     }
 
-    /// Plans `transaction`, which is in flight from then on.
+    /// Validates `transaction`, and assigns its log index, sequences and versions. Later transactions are checked
+    /// against it as an in-flight entry.
     ///
     /// # Errors
     /// Returns a [`Verdict`] if the transaction was not planned.
@@ -357,7 +358,8 @@ impl Planner {
         })
     }
 
-    /// Checks and numbers the events in order. Unless a disk read is needed, the result has one element per event.
+    /// Checks each event's partition key and expected version, in order, and assigns its stream version. Unless a disk
+    /// read is needed, the result has one element per event.
     fn check_streams(
         &self,
         attempt: &mut Attempt<'_>,
@@ -430,8 +432,8 @@ impl Planner {
         let sealed = match live {
             Some(_) => None,
             None if attempt.view.last_sealed() == 0 => None,
-            // An in-flight head avoids a disk read here, because the committed version is needed only to report a
-            // rejection.
+            // If the stream has an in-flight entry, use that entry's head instead of reading the disk. The committed
+            // version would be needed only to report a rejection.
             None => match (attempt.facts.and_then(|facts| facts.stream(stream_id)), overlaid) {
                 (Some(known), _) => known,
                 (None, Some(overlaid)) => Some(Head { next_version: 0, ..overlaid.head }),
@@ -480,7 +482,7 @@ impl Planner {
         self.overlay.tidy(if is_open_too { u64::MAX } else { self.committed_index });
     }
 
-    /// The last entry known to be committed and durable.
+    /// Returns the log index of the last entry known to be committed and durable.
     pub(crate) fn committed_index(&self) -> u64 {
         self.committed_index
     }
@@ -494,14 +496,14 @@ impl Planner {
 }
 
 impl Judged {
-    /// A stream whose last event is committed and in the index.
+    /// Creates the state of a stream whose last event is committed and indexed.
     fn committed(OverlaidHead { head, place, .. }: OverlaidHead, hash: u64) -> Self {
         let next = head.next_version;
         let standing = Standing { committed_next: next, next, in_flight: None };
         Self { standing, key: Some(StreamKey::Chosen(head.partition_key)), hash, place }
     }
 
-    /// A stream with entries in flight.
+    /// Creates the state of a stream that has entries in flight.
     fn in_flight(overlaid: OverlaidHead, committed_next: u64, hash: u64) -> Self {
         let OverlaidHead { head, index, place } = overlaid;
         Self {

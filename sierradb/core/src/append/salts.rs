@@ -26,7 +26,8 @@ impl Salts {
         Self { io, feed, unused: Vec::new() }
     }
 
-    /// Returns the salt for a transaction, if it gets one. Internal notes get none, because they are never erased.
+    /// Returns the salt for a transaction, if it gets one. Notes (internal log records) get no salt, because they are
+    /// never erased.
     pub(super) fn next(&mut self, transaction: &Transaction) -> Option<Salt> {
         let first = transaction.events.first()?;
         if !self.feed.is_salting()

@@ -11,10 +11,11 @@ use crate::index::lookup::heads::StreamKey;
 use crate::index::lookup::{FoundStream, StreamPlace};
 use crate::index::memory::streams::StreamRef;
 
-/// The index location of the only stream.
+/// The location of the fake view's only stream in the segment index.
 pub(super) const PLACE: StreamPlace = StreamPlace { segment: 4, stream: StreamRef(9) };
 
-/// A view that has at most one stream, with [`key`] 1, in an unsealed segment. It counts stream lookups.
+/// A fake committed state with at most one stream, which is in an unsealed segment. By default the stream's partition
+/// key is `key(1)`. `looks` counts the stream lookups.
 #[derive(Default)]
 pub(super) struct Committed {
     /// The stream's next version, or 0 if there is no stream.

@@ -40,7 +40,7 @@ const WHOLE_LOG: Unapplied = Unapplied { segment: 1, index: 0 };
 /// The contents of a backup: its source database, its snapshots and the ends of its logs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Catalog {
-    /// The id and sizes of the database, stored as an empty snapshot at time 0.
+    /// The database's id, partition count, bucket count and size limits, stored as an empty snapshot at time 0.
     beginning: Moment,
     /// Where the logs end at the newest snapshot, by bucket.
     pub(super) logs: Vec<Copied>,
@@ -57,12 +57,13 @@ pub(super) struct Catalog {
     /// The corruption in the file `backup`, if this catalog was read from the spare copy.
     pub(super) fault: Option<Corruption>,
     pub(super) needs: Needs,
-    /// The first unapplied tombstone of each bucket. `None` if the catalog was written by an earlier release, which
-    /// copies tombstones without applying them.
+    /// For each bucket, the position of the first tombstone (erasure record) that was copied but not yet applied to the
+    /// backup. `None` if the catalog was written by an earlier release, which copies tombstones without applying them.
     unapplied: Option<BTreeMap<u16, Unapplied>>,
 }
 
-/// The first frame of a log that may be an unapplied tombstone.
+/// The position of the first frame in a log that may be a tombstone (erasure record) which is not yet applied to the
+/// backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Unapplied {
     pub(super) segment: u64,
@@ -118,7 +119,7 @@ impl Catalog {
         self.lengths.retain(|_, lengths| !lengths.is_empty());
     }
 
-    /// Where the unapplied tombstones of a log begin, if it may have any.
+    /// Returns the position from which a bucket's log may have unapplied tombstones, or `None` if all are applied.
     pub(super) fn unapplied(&self, bucket_id: u16) -> Option<Unapplied> {
         match &self.unapplied {
             Some(known) => known.get(&bucket_id).copied(),
@@ -137,7 +138,8 @@ impl Catalog {
         self.unapplied_mut().remove(&bucket_id);
     }
 
-    /// Records the features needed to read the mirror's frames. Returns whether any of them is new.
+    /// Records the features needed to read the backup's frames. Returns true if any of these features was not recorded
+    /// before.
     pub(super) fn require(&mut self, needs: Needs) -> bool {
         let before = self.needs;
         self.needs.unite(needs);
@@ -150,7 +152,7 @@ impl Catalog {
         self.unapplied.get_or_insert_with(|| self.logs.iter().map(whole).collect())
     }
 
-    /// The length of a full segment, if it is known.
+    /// Returns the length in bytes of the full segment `number` of a bucket, if the catalog records it.
     pub(super) fn length(&self, bucket_id: u16, number: u64) -> Option<u64> {
         self.lengths.get(&bucket_id)?.get(slot(number)).copied().filter(|len| *len > 0)
     }

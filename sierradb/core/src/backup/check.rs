@@ -18,14 +18,14 @@ use crate::base::features::Feature;
 use crate::segment::file::ActiveSegment;
 use crate::segment::frame;
 
-/// The state of a backup.
+/// The result of verifying a backup: which snapshots can be restored, and which files are corrupt.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Inspection {
     /// The snapshots that can be restored, oldest first.
     pub good: Vec<Moment>,
-    /// For each snapshot in `good`, the number of events that were not yet trimmed at that snapshot but are missing
-    /// from it, because the server trimmed and compacted them before they were copied.
+    /// For each snapshot in `good`, the number of events that it should contain but lacks, because the server trimmed
+    /// and compacted them after the snapshot was taken and before they were copied.
     pub trimmed_later: Vec<u64>,
     /// The snapshots that cannot be restored because they include corrupt data, oldest first. All are newer than the
     /// snapshots in `good`.

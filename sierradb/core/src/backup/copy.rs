@@ -67,10 +67,10 @@ impl Copied {
 /// The format and features that a release must support to read a set of frames.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Needs {
-    /// Whether the frames contain internal notes or redacted events, which require backup format 2.
+    /// Whether the frames contain notes (internal log records) or redacted events, which require backup format 2.
     pub(super) is_format_2: bool,
-    /// The erasure and trim features that the frames require. They are tracked from the frames, because a redacted
-    /// event can be copied before the note that enabled its feature.
+    /// The erasure and trim features that the frames require. They are derived from the frames themselves, because a
+    /// redacted event can be copied before the log record that enabled redaction.
     pub(super) removals: Features,
 }
 
@@ -129,7 +129,7 @@ pub(super) struct LogWriter<'a> {
     pub(super) removed: RemovalState,
     /// The reclaimable space in the frames that this writer has copied into the last segment.
     waste: Waste,
-    /// A full segment that waits for [`Self::compact`].
+    /// The number of a full segment that the next [`Self::compact`] call should compact.
     to_compact: Option<u64>,
 }
 
@@ -157,7 +157,8 @@ impl<'a> LogWriter<'a> {
             to_compact: None,
         };
         if log.has_frames() {
-            // Expand the segment if necessary, because an interrupted backup run may have filled and compacted it.
+            // Restore the last segment to its uncompacted layout if necessary, because an interrupted backup run may
+            // have filled and compacted it.
             let file = open_expanded(io, &writer.dir, last).await?;
             file.set_len(log.place().offset).await?;
             writer.file = Some(FileWriter { io, file, unsynced_bytes: 0 });

@@ -26,7 +26,7 @@ use crate::repair::visit_readable_frames;
 use crate::segment::file::FIRST_LOG_INDEX;
 use crate::segment::frame::Frame;
 
-/// The unapplied tombstones of one log.
+/// The tombstones (erasure records) of one log that were copied into the backup but not yet applied to it.
 #[derive(Default)]
 pub(super) struct Tombstones {
     pub(super) targets: EventSet,

@@ -50,7 +50,7 @@ proptest! {
     }
 
     #[test]
-    fn the_order_of_nodes_does_not_matter(nodes in any_nodes(), factor in 1..4_u16) {
+    fn placement_is_independent_of_the_order_of_the_node_list(nodes in any_nodes(), factor in 1..4_u16) {
         let reversed: Vec<_> = nodes.iter().rev().cloned().collect();
         prop_assert_eq!(place(&nodes, 32, factor), place(&reversed, 32, factor));
     }

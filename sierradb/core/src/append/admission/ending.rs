@@ -102,8 +102,8 @@ impl Admission {
         self.refuse_waiting(answers);
     }
 
-    /// Fails the appends that have timed out. Those waiting for capacity or a search are rejected, and those waiting
-    /// for their commit get an unknown outcome.
+    /// Fails the appends that have timed out. Appends that were waiting for capacity, or for a log search to check
+    /// their conditions, are rejected. Appends that were waiting for their commit get an unknown outcome.
     pub(crate) fn expire(&mut self, now: Mono, answers: &mut Answers) {
         let (bucket_id, timeout) = (self.bucket_id, self.limits.timeout);
         let is_late = |begun: Mono| now.since(begun) >= timeout;

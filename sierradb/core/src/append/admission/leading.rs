@@ -1,4 +1,4 @@
-//! Opens the admission when this node becomes the bucket's leader, and closes it when it steps down.
+//! Starts accepting appends when this node becomes the bucket's leader, and stops accepting them when it steps down.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,7 +30,7 @@ impl Admission {
         self.leading = Leading::In(term);
     }
 
-    /// The index of the last entry that was planned.
+    /// Returns the log index of the last entry that was planned.
     pub(crate) fn last_planned(&self) -> u64 {
         self.planner.last_index()
     }

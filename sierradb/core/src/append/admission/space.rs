@@ -49,8 +49,8 @@ impl Admission {
 }
 
 impl Space {
-    /// Returns true if a transaction may use the reserved disk space, because operators need such transactions to free
-    /// space or to erase events.
+    /// Returns true if a transaction may use the reserved disk space. Only transactions that operators need in order to
+    /// free space or to erase events may do so.
     fn admits(&self, transaction: &Transaction) -> bool {
         let [event] = transaction.events.as_slice() else { return false };
         let name = event.event_name.as_bytes();
@@ -61,7 +61,8 @@ impl Space {
             Some(NoteStream::Removals) if name == TRIM_NOTE_NAME.as_bytes() => {
                 !(self.is_half_used && self.has_many_undoable)
             }
-            // A retention rule may be waiting for a consumer group to make progress.
+            // Admit the progress records of consumer groups, because a retention rule may be unable to trim until a
+            // group advances.
             Some(NoteStream::Progress) => !self.is_half_used,
             Some(NoteStream::Ticks) => name == BARRIER_NAME.as_bytes(),
             Some(

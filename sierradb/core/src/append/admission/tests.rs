@@ -102,7 +102,7 @@ fn a_bucket_that_turns_read_only_commits_written_entries_and_rejects_other_appen
 }
 
 #[test]
-fn a_poisoned_bucket_stays_poisoned_after_space_changes_stop_and_close() {
+fn freeing_space_stopping_or_closing_a_bucket_does_not_clear_its_sync_failure() {
     let mut admission = admission();
     at(|answers| admission.poison("a sync failed", Mono(0), answers));
     let full = Health::Full { free_bytes: 0, needed_bytes: 1 };
@@ -269,7 +269,7 @@ fn the_writer_is_woken_only_when_its_queue_becomes_non_empty() {
 }
 
 #[test]
-fn dropping_unsent_answers_wakes_their_waiters() {
+fn waiting_append_tasks_are_woken_even_if_their_replies_are_dropped_unsent() {
     use std::pin::pin;
     use std::sync::atomic::{AtomicBool, Ordering};
     use std::task::{Context, Wake};

@@ -15,7 +15,7 @@ use crate::base::limits::{LOOKS_AT_ONCE, MAX_WAITING_APPENDS};
 /// A disk read that a waiting append needs. The start time and the partition identify the append.
 pub(crate) type WaitingNeed = (Mono, PartitionId, ColdNeed);
 
-/// A job that could not be planned yet.
+/// A queued append that could not be planned (checked, and assigned its versions) yet.
 #[derive(Debug)]
 pub(super) struct Waiting {
     pub(super) job: Job,
@@ -44,8 +44,8 @@ impl Waiting {
             && self.need.as_ref().is_some_and(|need| !need.searches.is_empty())
     }
 
-    /// Whether planning is pointless until the disk read finishes. An append that needs only one stream is worth
-    /// retrying, because an earlier append may have loaded that stream.
+    /// Returns true if it is pointless to retry planning this append until its disk read finishes. Returns false if the
+    /// append needs only one stream's head, because an earlier append may have loaded that head meanwhile.
     fn awaits_read(&self) -> bool {
         let is_much = |need: &ColdNeed| {
             !need.ids.is_empty() || !need.searches.is_empty() || need.streams.len() > 1
@@ -224,7 +224,8 @@ impl Admission {
         needs
     }
 
-    /// Delivers a read result to the job that began at `begun`. A read error fails the job.
+    /// Delivers the result of a disk read to the waiting append that requested it, identified by its start time,
+    /// partition and request. A read error fails the append.
     pub(crate) fn provide(
         &mut self,
         (begun, partition, need): WaitingNeed,

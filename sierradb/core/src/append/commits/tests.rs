@@ -72,7 +72,7 @@ fn a_disk_error_fails_unsynced_entries_and_reports_started_writes_as_unknown() {
 }
 
 #[test]
-fn abandoned_entries_have_an_unknown_outcome() {
+fn entries_still_uncommitted_when_the_database_stops_have_an_unknown_outcome() {
     let (commits, woken) = (Commits::new(3, TIMEOUT, 4), Arc::new(Woken::default()));
     assert!(poll(&commits, 5, &woken).is_pending());
     assert_eq!(wakes(|wakers| commits.end(0, Ending::Abandoned, wakers)), 1);
@@ -148,7 +148,8 @@ fn a_commit_on_another_thread_never_loses_a_wakeup() {
     let poll =
         |commits: &Commits, index, context: &Context<'_>| commits.poll(index, Mono(0), context);
     assert_eq!(woken(ROUNDS, Duration::from_secs(10), poll), ROUNDS);
-    // Control: a poll that does not check again under the lock does miss a wakeup.
+    // To prove that this test can detect a lost wakeup, check that one is lost with a faulty poll, which does not check
+    // again under the lock.
     let hasty = |commits: &Commits, index, context: &Context<'_>| {
         if commits.has(index) {
             return Poll::Ready(Ok(()));

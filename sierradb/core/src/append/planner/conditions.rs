@@ -22,7 +22,7 @@ pub(crate) struct SearchNeed {
     /// The transaction's partition key, to which the search is limited. It is the same for all conditions of the
     /// transaction.
     pub(crate) key: Option<Key>,
-    /// No event before this sequence breaks the condition.
+    /// The sequence at which the search starts. No earlier event violates the condition.
     pub(crate) start: u64,
 }
 

@@ -13,7 +13,8 @@ use crate::append::planner::{PlanStart, Planner};
 use crate::base::transaction::{NewEvent, Transaction};
 use crate::index::lookup::FoundStream;
 
-/// A view in which each sealed segment makes another 100 event ids need a disk read.
+/// A fake committed state with `last` sealed segments. Looking up an event id needs a disk read if the id is at most
+/// `100 * last`.
 struct Sealed {
     last: Cell<u64>,
 }
