@@ -155,7 +155,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn scanning_a_frame_row_finds_all_pushed_events() {
+    fn scanning_a_frame_buffer_finds_all_pushed_events() {
         let mut row = FrameRow::new(1 << 20);
         for _ in 0..100 {
             row.push(&[7; 256]);
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_row_is_cleared_when_its_segment_is_full() {
+    fn frame_buffer_is_cleared_when_it_reaches_the_segment_size() {
         let mut row = FrameRow::new(64 << 10);
         for _ in 0..1000 {
             row.push(&[7; 256]);
@@ -176,7 +176,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_codec_panics(bytes: Vec<u8>) {
+        fn log_decoders_never_panic_on_arbitrary_bytes(bytes: Vec<u8>) {
             let (_, frames) = decode_anything(&bytes);
             prop_assert_eq!(frames, 0);
         }

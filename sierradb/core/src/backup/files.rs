@@ -1,10 +1,10 @@
-//! The segment files of one log in a mirror: their lengths, their contents, and the marks on corrupt ones.
+//! Lists, reads and verifies the segment files of one bucket's log in a backup.
 //!
-//! Each segment can be verified by itself. Its header says where the log stands at its start, and the header of the next
-//! segment (or the catalog, for the last one) says where the log must stand at its end.
+//! Each segment can be verified by itself. Its header records the log index and checksum at its start. The next
+//! segment's header (or the catalog, for the last segment) records the index and checksum expected at its end.
 //!
-//! A *mark* is an empty file `<segment>.corrupt`. It makes the next run verify and repair that segment. A check can create
-//! marks without the lock of the mirror.
+//! A *mark* is an empty file `<segment>.corrupt`. It makes the next backup run verify and repair that segment. A backup
+//! check can create marks without locking the backup directory.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -50,7 +50,8 @@ pub(super) struct Listing {
     pub(super) marked: BTreeSet<u64>,
 }
 
-/// The expected log position at the end of a segment. The checksum of the last frame covers all frames before it.
+/// The expected end of a segment: the next log index and the last frame's checksum. That checksum is chained, so a
+/// match also confirms all earlier frames.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Goal {
     pub(super) next_index: u64,
@@ -59,7 +60,7 @@ pub(crate) struct Goal {
 
 /// The result of reading a segment file.
 pub(super) struct Verified {
-    /// The segment up to its last good frame.
+    /// The state of the segment after its last intact frame.
     pub(super) end: ActiveSegment,
     /// The number of events in the intact frames.
     pub(super) events: u64,
@@ -313,8 +314,8 @@ impl LogReader<'_> {
     }
 }
 
-/// Advances `segment` over the frames in `bytes`, as long as they continue it and come before `goal`. Their bodies must
-/// be verified already. Returns the number of events in those frames.
+/// Advances `segment` past the frames in `bytes`, stopping at `goal` or at the first frame that does not chain onto the
+/// previous frame. The caller must have verified the frame bodies. Returns the number of events in the accepted frames.
 ///
 /// # Errors
 /// Fails if the first frame does not continue the segment.

@@ -40,7 +40,7 @@ pub async fn check_catalog(io: &Io, dir: &Path, bytes: &[u8]) -> bool {
     true
 }
 
-/// Replaces the catalog's file and reads it.
+/// Overwrites the catalog file with the bytes in `file`, then loads it. Returns `None` if loading fails.
 async fn load(io: &Io, dir: &Path, file: Bytes) -> Option<Catalog> {
     io.replace_file(dir, CATALOG_NAME, file).await.expect("the disk works");
     Catalog::load(io, dir).await.ok().flatten()

@@ -11,7 +11,7 @@ use super::error::BackupError;
 use super::files::{LogFiles, LogReader, TOO_SHORT};
 use super::origin::{Frames, LogPlace};
 
-/// A mirror with at least one snapshot. Its readers take no lock.
+/// A backup directory with at least one snapshot, opened for reading without a lock.
 pub(super) struct Mirror<'a> {
     io: &'a Io,
     pub(super) dir: &'a Path,
@@ -39,7 +39,7 @@ impl<'a> Mirror<'a> {
         }
     }
 
-    /// The logs up to the newest snapshot, by bucket.
+    /// Returns each bucket's log files, up to the newest snapshot.
     pub(super) fn logs(&self) -> Vec<LogFiles<'a>> {
         self.catalog.logs.iter().map(|end| LogFiles::new(self.io, self.dir, *end)).collect()
     }

@@ -1,10 +1,10 @@
-//! The file `<segment>.seq` of a mirror, which lists the sequences in a full segment.
+//! The backup file `<segment>.seq`, which lists each partition's sequence range in a full segment.
 //!
-//! A mirror has no index. An erasure writes this file for each segment that it had to read, so that later erasures can skip
-//! that segment. A missing, corrupt or stale file is ignored.
+//! A backup has no index. An erasure therefore writes this file for each segment that it had to read, so that later
+//! erasures can skip segments without their target events. A missing, corrupt or stale file is ignored.
 //!
-//! The file has the magic `SIERRSQ1`, varints, and a CRC-32C of both. The varints are the next log index and the chain at
-//! the end of the segment, and for each partition its number, its first sequence and its number of events.
+//! The file consists of the magic `SIERRSQ1`, varints, and a CRC-32C of both. The varints are the next log index and
+//! the chained checksum at the end of the segment, then each partition's number, first sequence and event count.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

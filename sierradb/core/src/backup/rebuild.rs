@@ -27,7 +27,7 @@ use crate::segment::window::Window;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Guide {
     Mirror,
-    /// Prefer the origin, because the mirror's file may be outdated or belong to another log.
+    /// Prefer the source database, because the backup's segment file may be outdated or belong to another log.
     Origin,
 }
 

@@ -17,7 +17,7 @@ pub struct Progress {
 /// Receives the progress of a copy.
 pub type OnProgress<'a> = &'a mut (dyn FnMut(Progress) + Send);
 
-/// The progress of one stage, or something that the operator should know.
+/// A progress update or a warning from a backup, a backup check or a restore.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Report {
@@ -32,7 +32,7 @@ pub enum Report {
     },
     /// A restore is building the indexes.
     Indexing {
-        /// Bytes of the segments that have an index.
+        /// The total size of the segments indexed so far.
         bytes: u64,
         /// Bytes of all segments.
         total_bytes: u64,
@@ -68,7 +68,7 @@ pub enum Report {
 /// A callback that receives progress reports and warnings.
 pub type OnReport<'a> = &'a mut (dyn FnMut(Report) + Send);
 
-/// The first fault in a file of a backup.
+/// The location and cause of the first corruption in a backup file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Corruption {

@@ -40,7 +40,8 @@ use crate::store::database::Database;
 pub struct RestoreOptions {
     /// Take the newest snapshot that is not after this time, in ms since 1970; `None` takes the newest of all.
     pub until_ms: Option<u64>,
-    /// Go on after corruption instead of failing, as [`accept_hole`](crate::repair::accept_hole) does in a data directory.
+    /// Whether to skip corrupt data instead of failing, as [`accept_hole`](crate::repair::accept_hole) does in a data
+    /// directory.
     pub accept_holes: bool,
 }
 
@@ -60,7 +61,8 @@ pub struct Restored {
     /// The number of lost events that are not listed in `holes`. They were at the ends of their partitions, so they
     /// have no placeholders.
     pub missing_events: u64,
-    /// The key rule of the database. A server needs the same rule in its settings.
+    /// The rule by which the restored database derives partition keys from stream ids. The server must be configured
+    /// with the same rule.
     pub key_rule: KeyRule,
     /// Whether the database stores its users in its log, so that they were restored too.
     pub has_users: bool,
@@ -199,8 +201,8 @@ async fn build(
     let (mut holes, mut removal_losses) = (Vec::new(), Vec::new());
     if !corrupt_buckets.is_empty() {
         database.close().await;
-        // Set the erasure and trim features in the staged manifest. The repair handles removals only if they are set,
-        // and corruption may hide the notes that would enable them.
+        // Set the erasure and trim feature flags in the staged manifest. The repair handles removals only if these
+        // flags are set, and corruption may hide the log records that would set them.
         if let Some(mut staged) =
             Manifest::load(io, dir).await?.filter(|_| needs.removals.allow_removals())
         {
@@ -223,8 +225,8 @@ async fn build(
     let (events, fork) = (count_events(&database), fork_of(&database, &moment));
     let (features, key_rule) = (database.needed_features().await, database.key_rule());
     database.close().await;
-    // Add the backup's removal features: an older snapshot can contain redacted events, yet end before the note that
-    // enabled redaction.
+    // Add the backup's erasure and trim feature flags: an older snapshot can contain redacted events, yet end before
+    // the log record that enabled redaction.
     let features = features?.union(needs.removals);
     if !mutant!(io, restore_loses_flag) {
         manifest.requires = features;
@@ -314,7 +316,8 @@ async fn copy(
     Ok(writer.sync().await?)
 }
 
-/// Finishes a restore that was interrupted after its commit point, provided that `dir` holds exactly `moment`.
+/// Finishes a restore that was interrupted after its commit point. Fails unless the database in `dir` matches the
+/// snapshot `moment` exactly.
 async fn finish_committed(
     io: &Io,
     dir: &Path,

@@ -1,4 +1,4 @@
-//! Redacts and compacts single segments of a mirror, or of a directory that is being restored.
+//! Redacts and compacts individual segments of a backup, or of a data directory that is being restored.
 
 use std::path::Path;
 
@@ -66,7 +66,7 @@ pub(super) async fn redact_segment(
     Ok((ranges, end))
 }
 
-/// The redactions of one segment that go into the same journal.
+/// A batch of redacted frames from one segment, which are written together in a single journaled overwrite.
 struct Batch<'a> {
     log: &'a LogFiles<'a>,
     number: u64,

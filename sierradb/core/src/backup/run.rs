@@ -1,11 +1,11 @@
-//! One run of a backup: it brings a mirror up to a new snapshot of its origin.
+//! A backup run, which extends a backup to a new snapshot of the source database:
 //!
-//! 1. It makes sure that the origin continues each log of the mirror, including what an interrupted run has copied.
-//! 2. It repairs the segments that are missing, have the wrong length, or are marked as corrupt.
-//! 3. It copies the new frames, and saves a resume point every [`BACKUP_SAVE_INTERVAL`].
-//! 4. It lists the snapshot in the catalog.
-//! 5. It applies new tombstones to the frames of earlier runs.
-//! 6. It re-reads a share of the old data. This comes last so that it never delays the protection of new events.
+//! 1. Check that each backed-up log, including frames from an interrupted run, is a prefix of the source's log.
+//! 2. Repair the segments that are missing, have the wrong length, or are marked as corrupt.
+//! 3. Copy the new frames, saving a resume point every [`BACKUP_SAVE_INTERVAL`].
+//! 4. Add the snapshot to the catalog.
+//! 5. Apply new tombstones to the frames that earlier runs copied.
+//! 6. Verify a fraction of the old data. This comes last so that it never delays backing up new events.
 
 use std::path::Path;
 
@@ -174,7 +174,8 @@ impl<O: Origin> Run<'_, O> {
         }
     }
 
-    /// Copies frames until all logs have the events of `moment`. Durable on return.
+    /// Copies new frames from the source database until every backed-up log reaches the snapshot `moment`. Durable on
+    /// return.
     async fn copy(&mut self, moment: &Moment) -> Result<Progress, BackupError> {
         let ends = self.catalog.ends();
         let had: u64 = ends.iter().map(|log| log.events).sum();
@@ -217,7 +218,8 @@ impl<O: Origin> Run<'_, O> {
         Ok(progress)
     }
 
-    /// Adds to the catalog what `writer` has durably copied after `start`.
+    /// Records the synced progress of `writer` since `start` in the catalog: the resume point, the lengths of completed
+    /// segments, and the first unapplied tombstone.
     fn record(
         &mut self,
         writer: &LogWriter<'_>,

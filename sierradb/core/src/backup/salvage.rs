@@ -1,10 +1,11 @@
-//! Restores a log that is corrupt in the mirror, for a caller who accepts the loss.
+//! Restores a log that is corrupt in the backup, if the caller accepts losing the corrupt events.
 //!
-//! The rest of the log is copied as it is, up to the end of the snapshot, and then [`accept_hole`] rewrites it.
+//! The rest of the log is copied unchanged up to the end of the snapshot, and then [`accept_hole`] rewrites the copy.
 //!
-//! The catalog has the position of the newest snapshot only; of older ones it has the number of events. Frame headers give
-//! those numbers, so events are counted forwards up to the first lost header, and backwards from the newest snapshot down to the
-//! last lost header. A restore never includes an event from after its snapshot, and fails where it cannot be sure of that.
+//! The catalog stores an end position only for the newest snapshot, and just an event count for older snapshots. To
+//! find an older snapshot's end, the event counts in frame headers are summed forwards up to the first lost header, and
+//! backwards from the newest snapshot down to the last lost header. If the end remains uncertain, the restore fails,
+//! because it must never include an event from after its snapshot.
 
 use std::ops::ControlFlow;
 use std::path::Path;
@@ -34,7 +35,7 @@ use crate::segment::frame::{self, FRAME_ALIGN, FRAME_HEADER_LEN, FrameHeader};
 use crate::segment::reader::{FrameReader, read_segment_header};
 use crate::segment::window::Window;
 
-/// The position after a frame whose header is good.
+/// The state of a scan through a corrupt log, just after a frame with an intact header.
 #[derive(Clone, Copy)]
 struct Step {
     segment: ActiveSegment,

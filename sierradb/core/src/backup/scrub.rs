@@ -1,11 +1,11 @@
-//! Finds corruption in the old segments of a mirror during a run, and repairs it from the origin.
+//! Finds corruption in a backup's old segments during a backup run, and repairs it from the source database.
 //!
-//! A segment is a *suspect* if it is missing, is marked, or has another length than the catalog says. Every run verifies all
-//! suspects, and all segments whose length the catalog lacks. It also re-reads a share of the rest, and the next run goes on
-//! from there.
+//! A segment is a *suspect* if it is missing, is marked as corrupt, or differs in length from the catalog. Every run
+//! verifies all suspects, and all segments whose length the catalog lacks. It also verifies a fraction of the other
+//! segments, continuing where the previous run stopped.
 //!
-//! A repair writes a new file and renames it only once its last frame has the expected checksum. The segment stays marked until
-//! then, so every later run fails too while it cannot be repaired.
+//! A repair writes a new file and renames it into place only once its last frame has the expected checksum. Until then
+//! the segment stays marked, so every later run retries the repair and fails if it is still impossible.
 
 use std::time::Duration;
 
@@ -180,7 +180,7 @@ impl<O: Origin> Run<'_, O> {
         }
     }
 
-    /// Whether the origin's copy of the segment has, or may have, more frames after `place`.
+    /// Returns true if the source database's copy of the segment has, or may have, more frames after `place`.
     async fn has_origin_more(&mut self, place: LogPlace) -> Result<bool, BackupError> {
         match self.origin.frames(place).await {
             Ok(frames) => Ok(frames.segment == place.segment),

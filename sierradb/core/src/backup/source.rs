@@ -42,7 +42,7 @@ impl Origin for Database {
     }
 }
 
-/// The parts from which a cluster node builds its own [`Origin`].
+/// Methods that a cluster node uses to implement [`Origin`] for backups.
 #[doc(hidden)]
 impl Database {
     /// Builds a snapshot at the current time from the event count of each bucket.
@@ -110,7 +110,7 @@ impl Database {
 }
 
 impl LogPlace {
-    /// Where the frames of `segment` end.
+    /// Returns the position just after the last frame of `segment`.
     pub(super) fn end_of(segment: &ActiveSegment) -> Self {
         let (header, end) = (segment.header(), segment.end());
         let (bucket_id, segment) = (header.group - 1, header.number);

@@ -1,15 +1,15 @@
-//! The target of a restore while the restore runs. No server starts there until the database is complete.
+//! Manages the target directory during a restore, so that no server can start in it until the database is complete.
 //!
-//! | Step | The directory then holds | A server |
+//! | Step | The directory then contains | A server started in it |
 //! |---|---|---|
 //! | 1 | the empty staging directory | refuses to create a database |
-//! | 2 | a manifest that no version accepts | refuses it, whatever its version |
-//! | 3 | a database in the staging directory: copied, repaired if wanted, and indexed | the same |
-//! | 4 | the buckets of that database | the same |
+//! | 2 | a manifest that no version accepts | refuses the manifest |
+//! | 3 | a database in the staging directory: copied, optionally repaired, and indexed | refuses the manifest |
+//! | 4 | that database's buckets, moved out of the staging directory | refuses the manifest |
 //! | 5 | the real manifest | starts with all events |
-//! | 6 | no staging directory | the same |
+//! | 6 | no staging directory | starts with all events |
 //!
-//! A restore that finds steps 1 to 4 starts over. One that finds step 5 only has to finish.
+//! If a restore is interrupted in steps 1 to 4, the retry starts over. After step 5, the retry only performs step 6.
 
 use std::path::{Path, PathBuf};
 
@@ -48,7 +48,8 @@ impl<'a> Staging<'a> {
         if let Some(parent) = target.parent().filter(|parent| !parent.as_os_str().is_empty()) {
             create_dirs(io, parent).await?;
         }
-        // Create both directories back to back, without even a sync: an empty target would let a server start.
+        // Create the target and staging directories with no sync in between. While the target is empty, a server could
+        // create a new database in it.
         create(io, target).await?;
         create(io, &dir).await?;
         let lock = target::lock(io, target).await?;

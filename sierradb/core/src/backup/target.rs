@@ -31,7 +31,7 @@ impl TargetDisk {
         (Arc::clone(&disk), io.clone().with_disk(disk))
     }
 
-    /// Tells the caller if a directory could not be synced.
+    /// Emits `Report::DirectoriesNotSynced` if any directory sync was skipped.
     pub(super) fn report(&self, on_report: OnReport<'_>) {
         if self.has_skipped_sync.load(Ordering::Relaxed) {
             on_report(Report::DirectoriesNotSynced);

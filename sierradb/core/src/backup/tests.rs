@@ -145,7 +145,8 @@ fn an_incremental_backup_fails_if_the_source_log_has_diverged() {
     run(4, |host| async move {
         let (io, database, [first, _]) = mirrored(&host).await;
         restored(&io, "/copy", Some(first.time_ms)).await.unwrap();
-        // Imitate a copy of the old directory, which has the same database id but gets different events.
+        // Simulate a file-level copy of the source database that then diverges: give `/copy` the source's database id,
+        // and append different events to it.
         host.put_file("/copy/manifest", &host.durable_image("/data/manifest").unwrap());
         drop(database);
         let copy = Database::open_with(io.clone(), Path::new("/copy"), options()).await.unwrap();

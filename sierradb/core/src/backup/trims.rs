@@ -1,8 +1,8 @@
-//! Works out the trims of a snapshot from the notes in its frames.
+//! Determines which events are trimmed in a snapshot, by replaying the removal records in its log.
 //!
-//! A restore drops the content of the events whose trims are final in its snapshot. The notes come after the events, so it
-//! reads each log twice. The same pass finds the events that a snapshot should show, but whose content the mirror lacks
-//! because the server had compacted them when they were copied.
+//! A restore drops the content of events that are permanently trimmed in its snapshot. Trim records follow the events
+//! that they trim, so the restore reads each log twice: once here, and once to copy it. This first pass also finds
+//! events that the snapshot should show, but whose content the server had compacted away before the backup copied them.
 
 use super::copy::Copied;
 use super::error::BackupError;
@@ -16,7 +16,7 @@ use crate::repair::visit_readable_frames;
 use crate::segment::file::ActiveSegment;
 use crate::segment::frame::{self, Frame};
 
-/// The removals in the frames of one log, from its start up to some point.
+/// The erasure and trim state that results from replaying a prefix of one log.
 #[derive(Default)]
 pub(super) struct Trims {
     pub(super) state: RemovalState,
@@ -71,8 +71,8 @@ impl Trims {
         Ok(trims)
     }
 
-    /// Like [`Self::read`], but skips corrupt frames. Removal notes in those frames are treated as lost, as they will
-    /// be in the repaired database.
+    /// Like [`Self::read`], but skips corrupt frames. Erasures and trims recorded in corrupt frames are treated as
+    /// lost, as they will be in the repaired database.
     ///
     /// # Errors
     /// Fails on a disk error.
@@ -89,8 +89,8 @@ impl Trims {
             let Some(file) = log.open(number).await? else { continue };
             let visit = |frame: &Frame| {
                 let header = frame.header;
-                // A checksum chain mismatch means that the frames come from a different log, whose trim notes must not
-                // be applied to this log.
+                // A checksum chain mismatch means that the frames come from a different log, whose trim records must
+                // not be applied to this log.
                 is_foreign |= header.index == next_index && header.prev_crc != chain;
                 if !is_foreign && (next_index..end.end().next_index).contains(&header.index) {
                     (next_index, chain) = (header.index + 1, header.header_crc);

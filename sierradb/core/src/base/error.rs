@@ -195,8 +195,8 @@ pub enum ReadError {
     /// The database was closed.
     #[error("the database was closed; no more events will be delivered")]
     Closed,
-    /// An ordered read cannot fix the order of the newest events, because appends to this bucket have neither committed
-    /// nor failed yet.
+    /// A read in append-time order cannot determine the final order of the newest events, because some appends to this
+    /// bucket have neither committed nor failed yet.
     #[error(
         "the order is not final, because appends to bucket {bucket_id} have no outcome: {cause}"
     )]

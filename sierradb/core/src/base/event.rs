@@ -92,24 +92,24 @@ pub struct EventRef<'a> {
 }
 
 impl<'a> EventRef<'a> {
-    /// As [`EventRecord::tags`].
+    /// Returns the event's tags. See [`EventRecord::tags`].
     pub fn tags(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
         extension::tags(self.extensions)
     }
 
-    /// As [`EventRecord::is_erased`].
+    /// Returns whether the event was erased. See [`EventRecord::is_erased`].
     pub fn is_erased(&self) -> bool {
         self.extensions == extension::ERASED_MARKER
     }
 
-    /// Returns the event with `marker` in place of its content.
+    /// Returns a copy of the event with empty payload and metadata, and with `marker` as its extensions.
     pub(crate) fn without_content(&self, marker: &'static [u8]) -> Self {
         Self { metadata: &[], payload: &[], extensions: marker, ..*self }
     }
 }
 
 impl EventRef<'_> {
-    /// As [`EventRecord::data_len`].
+    /// Returns the event's size as counted by read limits. See [`EventRecord::data_len`].
     pub fn data_len(&self) -> usize {
         let parts = [self.stream_id, self.event_name, self.metadata, self.payload];
         parts.iter().fold(FIXED_LEN + self.extensions.len(), |sum, part| sum + part.len())
@@ -168,7 +168,7 @@ pub struct Visited {
     pub has_more: bool,
 }
 
-/// The result of a successful append. The positions in it never change.
+/// The result of a successful append. The assigned sequences and stream versions are final.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AppendResult {
     /// The partition key of the transaction.

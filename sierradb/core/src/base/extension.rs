@@ -41,10 +41,12 @@ pub(crate) const SALT_HEADER: [u8; HEADER_LEN] = [0x13, 0, 4, 0];
 /// The encoded length of the salt extension.
 pub(crate) const SALT_LEN: usize = HEADER_LEN + size_of::<Salt>();
 
-/// The extensions that readers get for an erased event: the type 0x14 without a value. It is never stored.
+/// The encoded extension (type 0x14, empty value) that tells readers that an event was erased. Reads return it in place
+/// of the event's extensions, and it is never written to disk.
 pub(crate) const ERASED_MARKER: &[u8] = &[0x14, 0, 0, 0];
 
-/// The extensions of an event whose content a compaction has dropped. This marker never leaves the store.
+/// The encoded extension that identifies an event whose content was dropped by compaction. It is internal and never
+/// returned to clients.
 pub(crate) const COMPACTED_MARKER: &[u8] = &[0x15, 0, 0, 0];
 
 /// One optional field of an event.
@@ -66,9 +68,10 @@ pub enum Extension {
         /// The hash, 1 to 254 bytes.
         hash: Bytes,
     },
-    /// Makes the transaction unique in its partition, 1 to 255 bytes. First event only.
+    /// A deduplication key for the transaction, 1 to 255 bytes and unique within the partition. Allowed only on the
+    /// transaction's first event.
     IdempotencyKey(Bytes),
-    /// The transaction's own id. First event only.
+    /// An explicit id for the transaction. Allowed only on the transaction's first event.
     TransactionId(Uuid),
     /// How the payload is encrypted.
     Encryption {
@@ -291,7 +294,8 @@ pub(crate) fn check_readable(extensions: &[u8]) -> Result<(), ExtensionError> {
     Ok(())
 }
 
-/// The tags among `extensions`, ascending. Tags have the lowest type, so they come first.
+/// Iterates over the tags in `extensions`, in sorted order. Tags are encoded before all other extension types, so
+/// iteration stops at the first non-tag.
 pub(crate) fn tags(extensions: &[u8]) -> impl Iterator<Item = &[u8]> {
     let readable = entries(extensions).map_while(Result::ok);
     readable.take_while(|entry| entry.kind == TAG).map(|entry| entry.value)

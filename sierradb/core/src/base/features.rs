@@ -9,7 +9,7 @@ use std::fmt;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Feature {
-    /// Logs contain [notes](super::note). Every other feature implies this one.
+    /// Logs contain [notes](super::note), the server's internal log records. Every other feature implies `Notes`.
     Notes,
     /// Cluster leaders follow the lease rules in `base::order`, so the order of append times stays final across leader
     /// changes.
@@ -19,7 +19,7 @@ pub enum Feature {
     BraceKeys,
     /// Logs contain the definitions and the progress of consumer groups.
     Groups,
-    /// Logs contain the users that all nodes share.
+    /// Logs contain user accounts, which all nodes share.
     Users,
     /// Logs contain tombstones and redacted events, and segments can be compacted.
     Redaction,

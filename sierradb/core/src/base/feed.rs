@@ -26,9 +26,10 @@ pub(crate) struct Feed {
     pub(crate) clock: Arc<OrderClock>,
     /// The bits of the [`Features`] that the manifest on disk requires.
     features: AtomicU32,
-    /// The number of partitions that are not hidden.
+    /// The number of client-visible partitions. It excludes the hidden partitions that store internal log records.
     visible_count: u16,
-    /// Notified when a feature is enabled, and when an internal note that might erase or trim events is committed.
+    /// Notified when a feature is enabled, and when an internal log record that might erase or trim events is
+    /// committed.
     pub(crate) noted: Notify,
     is_salting: AtomicBool,
 }
@@ -54,8 +55,8 @@ impl Feed {
         }
     }
 
-    /// Creates a feed for `partition_count` partitions plus one hidden partition per bucket. The hidden partitions are
-    /// omitted if the total would not fit in 16 bits.
+    /// Creates a feed for `partition_count` partitions, plus one hidden partition per bucket for internal log records.
+    /// The hidden partitions are omitted if the total would not fit in 16 bits.
     pub(crate) fn with_hidden(partition_count: u16, bucket_count: u16) -> Self {
         let all = count_with_hidden(partition_count, bucket_count).unwrap_or(partition_count);
         Self { visible_count: partition_count, ..Self::new(all) }
@@ -82,8 +83,8 @@ impl Feed {
         }
     }
 
-    /// Whether new transactions get a salt. The `Notes` feature turns salting on, because every release that supports
-    /// notes also supports salts.
+    /// Returns whether new transactions are stored with a random salt. Enabling `Feature::Notes` also turns salting on,
+    /// because every release that supports that feature also supports salts.
     pub(crate) fn is_salting(&self) -> bool {
         self.is_salting.load(Ordering::Relaxed) || self.features().contains(Feature::Notes)
     }
@@ -92,7 +93,7 @@ impl Feed {
         self.is_salting.store(is_on, Ordering::Relaxed);
     }
 
-    /// The watermark; 0 for a partition that does not exist.
+    /// Returns this node's watermark for `partition`, or 0 if the partition does not exist.
     pub(crate) fn watermark(&self, partition: PartitionId) -> u64 {
         self.cell(partition).map_or(0, |cell| cell.next_sequence.load(Ordering::Acquire))
     }
@@ -133,7 +134,8 @@ impl Feed {
         }
     }
 
-    /// Discards the remembered watermark, because this node's copy of the partition belonged to a different history.
+    /// Clears the watermark that `forget` or `tell` recorded for watchers. Used when this node's copy of the partition
+    /// turns out to belong to a different database history.
     pub(crate) fn disown(&self, partition: PartitionId) {
         if let Some(cell) = self.cell(partition) {
             cell.told.store(0, Ordering::Release);
@@ -155,7 +157,8 @@ impl Feed {
         self.any.notify_waiters();
     }
 
-    /// The partitions of a bucket, ascending. Its hidden partition comes last.
+    /// Iterates over a bucket's partition ids in ascending order, ending with the hidden partition that stores its
+    /// internal log records.
     pub(crate) fn partitions_of(
         &self,
         bucket_id: u16,

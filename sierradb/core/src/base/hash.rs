@@ -1,8 +1,9 @@
 //! The hashes under which events, idempotency keys and streams are looked up.
 //!
 //! All use xxh3 with the database's secret seed, so that clients cannot choose ids that collide. A hash match is only a
-//! candidate, which is then verified against a check word or the stored frame. Event ids and idempotency keys share the
-//! E section of an `.idx` file, so they are hashed with different prefix bytes.
+//! candidate, which is then verified against the stored frame or a *check word* (a second, independent 32-bit hash).
+//! Event ids and idempotency keys share one section (E) of an `.idx` file, so they are hashed with different prefix
+//! bytes.
 
 use uuid::Uuid;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -11,12 +12,14 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 const EVENT_ID: u8 = 1;
 /// The prefix byte for hashes of idempotency keys.
 const IDEMPOTENCY_KEY: u8 = 2;
-/// Longest input hashed without an allocation: tag, partition, and a key or stream id of 255 bytes.
+/// The longest input that is hashed without allocating: a prefix byte, a partition id, and a 255-byte key or stream id.
 const STACK_LEN: usize = 1 + 2 + 255;
-/// A smaller buffer size that fits most inputs and is cheaper to zero.
+/// The size of the small stack buffer for hash inputs. It fits most inputs and is cheaper to zero than `STACK_LEN`
+/// bytes.
 const SHORT_LEN: usize = 64;
 
-/// The placeholder for an unknown check word. No stream has this value.
+/// Indicates that a stream's check word (its 32-bit verification hash) is unknown. `check_word` never returns this
+/// value.
 pub(crate) const NO_CHECK_WORD: u32 = 0;
 
 /// XORed with the hash seed to derive the seed of the independent second stream hash.
@@ -110,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn seed_domain_and_partition_all_affect_the_hash() {
+    fn lookup_hashes_depend_on_the_seed_the_partition_and_the_kind_of_key() {
         let id = Uuid::from_u128(1);
         assert_ne!(event_id_hash(0, &id), event_id_hash(1, &id));
         assert_ne!(stream_hash(0, 1, b"a"), stream_hash(0, 2, b"a"));

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-/// How many index rebuilds a read waits for before it fails. Each may be for a different segment.
+/// The maximum number of index rebuilds that one read waits for before failing. A read may need several, because it can
+/// encounter corrupt indexes in several segments.
 pub(crate) const INDEX_REPAIRS_PER_READ: u32 = 16;
 
 /// How many times the rebuild of an index may fail with a transient disk error before it is left until the next
@@ -54,15 +55,15 @@ pub const MAX_SEGMENT_SIZE_BYTES: u64 = 10 << 30;
 /// Largest segment number: ten digits of a file name.
 pub const MAX_SEGMENT_NUMBER: u64 = 9_999_999_999;
 
-/// A batch of frames is closed once it holds this many bytes. This is part of the format, because recovery relies on
-/// it.
+/// The byte size at which the log writer stops adding frames to a write batch. Crash recovery relies on this limit, so
+/// it is part of the file format.
 pub const MAX_BATCH_BYTES: u64 = 1 << 20;
 
-/// A batch of frames is closed once it holds this many frames. This is part of the format, because recovery relies on
-/// it.
+/// The maximum number of frames in one write batch. Crash recovery relies on this limit, so it is part of the file
+/// format.
 pub const MAX_BATCH_FRAMES: u64 = 4096;
 
-/// The batch size from which the simulator's coverage counts a write as a group commit.
+/// The minimum batch size that the simulator's coverage statistics count as a group commit.
 pub const GROUP_COMMIT_MARK: usize = 8;
 
 /// Bytes of a cached block unless configured otherwise.
@@ -95,7 +96,8 @@ pub(crate) const BLOCK_BYTES: u64 = 4 << 10;
 /// chunk.
 pub(crate) const SPACE_PIECE_BYTES: u64 = 1 << 20;
 
-/// The pause between two chunks of zeros, which lets log writes through. It limits preallocation to about 300 MB/s.
+/// The pause between writing two chunks of preallocated zeros, during which log writes can proceed. The pause limits
+/// preallocation to about 300 MB/s.
 pub(crate) const SPACE_PAUSE: Duration = Duration::from_millis(1);
 
 /// The step size when the log writer runs out of preallocated space and allocates inline. It is small because the
@@ -188,11 +190,12 @@ pub const DEFAULT_HEAD_BYTES: u64 = 96 << 20;
 /// The default memory limit for the filters of index files. Lookups work without the filters that do not fit.
 pub const DEFAULT_FILTER_BYTES: u64 = 256 << 20;
 
-/// The maximum number of events per transaction whose stream heads are prefetched before planning. Heads for any
-/// further events may need a background read.
+/// The maximum number of events per transaction whose stream heads (latest versions) are prefetched before the append
+/// is validated. Looking up the heads for further events may need a background read.
 pub(crate) const PREFETCHED_HEADS: usize = 16;
 
-/// The number of index files that are merged into one run. Each merge level rewrites all entries once.
+/// The number of index files that are combined into one merged index file (a run). A higher value means fewer merge
+/// levels, each of which rewrites all entries.
 pub(crate) const RUN_INPUTS: u64 = 16;
 
 /// The maximum number of segments that a run (merged index file) covers. Runs of this size are not merged further.
@@ -208,7 +211,8 @@ pub(crate) const SEARCH_TURN_SOURCES: u32 = 64;
 /// The maximum write rate of an index merge, which leaves disk bandwidth for the logs.
 pub(crate) const MERGE_BYTES_PER_SECOND: u64 = 32 << 20;
 
-/// A merge syncs and checks free space after this many bytes, so that a log sync never waits behind more data.
+/// An index merge syncs its output and checks free space after this many bytes. This bounds the unsynced merge data
+/// that can delay a log sync.
 pub(crate) const MERGE_SYNC_BYTES: u64 = 4 << 20;
 
 /// The initial delay before a failed merge or filter read is retried. It doubles after each failure.
@@ -217,7 +221,8 @@ pub(crate) const INDEX_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum delay before a failed merge or filter read is retried.
 pub(crate) const INDEX_RETRY_MAX: Duration = Duration::from_secs(600);
 
-/// A rolled segment whose in-memory index is larger than this is sealed even during a write burst.
+/// A full segment whose in-memory index is larger than this is sealed (its index is written to disk) immediately, even
+/// during a write burst.
 pub(crate) const SEAL_AT_ONCE_INDEX_BYTES: usize = 24 << 20;
 
 /// The bytes of recent frames that each bucket keeps in memory for readers of the log tail.
@@ -238,8 +243,9 @@ pub const OPENED_FRAMES_BYTES: usize = 32 << 20;
 /// Memory for the stream cache, unless configured otherwise. When it is full, streams that were not read recently are evicted.
 pub const DEFAULT_STREAM_CACHE_BYTES: u64 = 256 << 20;
 
-/// How far past its newest committed entry a leader may declare the event order final. A longer lease needs fewer
-/// ticks, but pushes timestamps further ahead after a leader change. All nodes must use the same value.
+/// How far past the append time of its newest committed entry a leader may declare the event order final. With a longer
+/// lease, leaders write fewer empty log records (ticks) to advance that time, but timestamps jump further ahead after a
+/// leader change. All nodes must use the same value.
 pub(crate) const ORDER_LEASE_NS: u64 = 1_000_000_000;
 
 /// The number of consecutive stream versions that one stream cache entry covers.
@@ -257,13 +263,14 @@ pub(crate) const STREAM_CACHE_SHARDS: usize = 8;
 /// path.
 pub(crate) const IMMEDIATE_READ_ENTRIES: usize = 3;
 
-/// The maximum number of frame reads that a scan has in flight. Further frames are located once those reads finish.
+/// The maximum number of frame reads that a scan has in flight. The scan looks up further frames only after those reads
+/// finish.
 pub(crate) const PREFETCHED_FRAMES: u64 = 128;
 
 /// The most index pages that a lookup requests at once.
 pub(crate) const PREFETCHED_INDEX_PAGES: usize = 16;
 
-/// The event data that a scan visits before it yields to other tasks: about 0.1 ms of work.
+/// The number of bytes of event data that a scan visits before it yields to other tasks: about 0.1 ms of work.
 pub const SCAN_TURN_BYTES: usize = 64 << 10;
 
 /// The number of events whose positions a scan looks up in the index at a time.
@@ -280,24 +287,26 @@ pub(crate) const CONDITION_WORK: u64 = 8 * SEARCH_WORK;
 /// The bytes of events that count as one unit of a search's work.
 pub(crate) const SEARCH_UNIT_BYTES: usize = 512;
 
-/// A search yields to other tasks after this much work.
+/// A search yields to other tasks after this many work units, as defined at `SEARCH_WORK`.
 pub(crate) const SEARCH_TURN_WORK: u64 = 1_024;
 
 /// If two search candidates are at most this many events apart, the events between them are read too, which is cheaper
 /// than another index lookup.
 pub(crate) const SEARCH_GAP_EVENTS: u64 = 4;
 
-/// How many sequences a search looks up at a time in the stream whose default partition key is the searched key.
+/// A search by partition key also consults the stream whose id that key is derived from. This is the number of that
+/// stream's sequences to fetch per index lookup.
 pub(crate) const SEARCH_OWN_STREAM_EVENTS: usize = 32;
 
 /// The most secondary index files that a bucket keeps open. Beyond that, the least recently used one is closed.
 pub(crate) const OPEN_SECONDARY_FILES: u64 = 128;
 
-/// The growth of an unsealed segment after which its secondary index is saved. After a crash, this much is scanned again.
+/// An unsealed segment's secondary index is saved once the segment has grown by this many bytes. After a crash, the
+/// data written since the last save must be indexed again.
 pub(crate) const SECONDARY_SAVE_BYTES: u64 = 32 << 20;
 
-/// A secondary index is saved again only if its segment has also grown by the segment length divided by this, so long
-/// segments are saved less often.
+/// Between two saves of its secondary index, a segment must also grow by at least `segment length /
+/// SECONDARY_SAVE_GROWTH`. The indexes of long segments are therefore saved less often.
 pub(crate) const SECONDARY_SAVE_GROWTH: u64 = 8;
 
 /// How many appends of a bucket may read from disk concurrently, and how many ids or streams each looks up
@@ -314,7 +323,8 @@ pub const EXPIRY_INTERVAL: Duration = Duration::from_millis(250);
 /// The number of committed stream heads that a bucket's planner caches before it evicts them.
 pub const KEPT_HEADS: usize = 1_024;
 
-/// The maximum number of rolled segments per bucket that await sealing. At the limit, log writes wait.
+/// The maximum number of full segments per bucket that are waiting to be sealed. At the limit, log writes block until a
+/// segment is sealed.
 pub const MAX_ROLLED_SEGMENTS: usize = 2;
 
 /// Frames up to this size share one buffer, which is kept for readers of the log tail. A larger frame gets its own
@@ -334,8 +344,8 @@ pub const START_READ_ATTEMPTS: u32 = 3;
 /// The pause between attempts to read a log at startup.
 pub const START_READ_PAUSE: Duration = Duration::from_millis(300);
 
-/// How many frames before a checkpoint startup may read to find the latest append time. The last frame is enough unless
-/// it is corrupt.
+/// The maximum number of frames before a checkpoint that startup reads to find the latest append time. It reads more
+/// than the last frame only if that frame is corrupt.
 pub(crate) const MAX_TIME_PROBES: usize = 64;
 
 /// Startup buffers up to this much log data that is not known to be synced, and then rewrites it in one write.
@@ -392,10 +402,10 @@ pub const SEAL_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum delay before a seal is retried. Appends may stay blocked this long after the cause is fixed.
 pub const SEAL_RETRY_MAX: Duration = Duration::from_secs(4);
 
-/// How long a log's write rate is measured before one of its segments is sealed.
+/// The period over which a log's write rate is sampled before sealing a segment, to detect a write burst.
 pub const SEAL_WATCH_INTERVAL: Duration = Duration::from_millis(250);
 
-/// A log that grows faster than this is in a write burst, during which sealing of one rolled segment is deferred.
+/// The log growth rate that counts as a write burst. During a burst, one full segment may be left unsealed until later.
 pub const SEAL_BURST_BYTES_PER_SECOND: u64 = 4 << 20;
 
 /// A segment smaller than this is sealed even during a write burst, because that takes only a few milliseconds.
@@ -408,8 +418,8 @@ pub const MAX_UNPROVEN_BYTES: usize = 64 << 20;
 /// The number of failed seal attempts after which the bucket rejects appends. Failures for lack of space do not count.
 pub const SEAL_ATTEMPTS: u32 = 16;
 
-/// While idle, a log preallocates space equal to its current length, up to this limit. It allocates no more because
-/// every startup has to read the preallocated space.
+/// While idle, a log preallocates space equal to its current length, up to this limit. The limit exists because every
+/// startup has to read all preallocated space.
 pub const SPACE_BURST_BYTES: u64 = 128 << 20;
 
 /// Idle preallocation for one bucket is also limited to the free disk space divided by this.
@@ -436,7 +446,8 @@ pub const DEFAULT_SCRUB_BYTES_PER_SECOND: u64 = 16 << 20;
 /// The bytes of log that the scrub reads between two pauses.
 pub(crate) const SCRUB_PIECE_BYTES: u64 = 1 << 20;
 
-/// The longest delay after startup before the scrub reads a segment. Long pauses are also recomputed at this interval.
+/// The maximum delay between startup and the scrub's first segment read. It is also the interval at which the scrub
+/// recomputes the length of a long pause.
 pub(crate) const SCRUB_FIRST_PAUSE: Duration = Duration::from_secs(600);
 
 /// The minimum interval between saves of the scrub's progress. Unsaved work is repeated after a restart.
@@ -458,14 +469,16 @@ pub const MAX_FINDINGS: usize = 1000;
 /// The most index filters that an append checks inline, at about 0.1 µs each. Beyond that it uses a background read.
 pub const INLINE_FILTERS: usize = 256;
 
-/// A busy writer writes a sync marker after this many syncs. More markers would gain little: each costs a system call,
-/// and the kernel may take seconds to write it to disk.
+/// A busy writer writes a sync marker (a record of how far the log is synced) after this many syncs. More frequent
+/// markers would gain little: each costs a system call, and the kernel may take seconds to write it to disk.
 pub(crate) const SYNCS_PER_MARKER: u32 = 16;
 
-/// A replica that has been idle for this long writes a sync marker, however few syncs it has made.
+/// A replica that has been idle for this long writes a sync marker (a record of how far the log is synced), even if it
+/// has made fewer than `SYNCS_PER_MARKER` syncs.
 pub(crate) const MARKER_PAUSE: Duration = Duration::from_millis(10);
 
-/// A batch with more appends than this yields before it syncs, so that other writers on its thread can write.
+/// If a batch has more appends than this, the log writer yields before syncing, so that other buckets' writers on the
+/// same thread can issue their writes.
 pub(crate) const LONE_BATCH_APPENDS: usize = 1;
 
 /// A batch of this many appends is written without waiting for more, so that disk I/O overlaps with request handling.
@@ -480,17 +493,18 @@ pub(crate) const GATHER_TURNS: usize = 8;
 /// yield can take milliseconds.
 pub(crate) const GATHER_TIME: Duration = Duration::from_millis(2);
 
-/// A batch with more bytes than this yields before it syncs, like one that exceeds `LONE_BATCH_APPENDS`.
+/// If a batch has more bytes than this, the log writer yields to the other writers on its thread before syncing.
 pub(crate) const LONE_BATCH_BYTES: u64 = 32 << 10;
 
-/// In a cluster, the file offset of every nth committed entry in unsealed segments is remembered, so that entries can
-/// be found when a replica requests them again. This is n.
+/// The spacing, in log entries, of the sparse table of file offsets that a cluster node keeps for committed entries in
+/// unsealed segments. The table locates entries that a replica requests again.
 pub(crate) const MARKED_ENTRIES: u64 = 64;
 
 /// The maximum size of one backup read from a log, unless a single frame is larger.
 pub const BACKUP_READ_BYTES: usize = 512 << 10;
 
-/// A log copy is synced after this many bytes, so that a server on the same disk never waits behind more data.
+/// A backup or restore syncs its output after this many bytes. This bounds the unsynced data that can delay the syncs
+/// of a server on the same disk.
 pub const BACKUP_SYNC_BYTES: u64 = 4 << 20;
 
 /// The poll interval and timeout with which a restore waits for its last full segments to be sealed. After a timeout,
@@ -524,40 +538,45 @@ pub const BACKUP_MOMENTS: usize = 256;
 /// The maximum number of bytes read from a backup's catalog or a restored directory's `history` file.
 pub const MAX_CATALOG_BYTES: usize = 8 << 20;
 
-/// The most events that one removal note lists. A larger removal takes several notes.
+/// The maximum number of events listed in one erasure or trim log record. A larger removal is split across several
+/// records.
 pub(crate) const MAX_NOTE_TARGETS: usize = 16_384;
 
-/// The part of the transaction limit that a removal note leaves for its name and metadata.
+/// The number of bytes of the transaction size limit that are reserved for the name and metadata of an erasure or trim
+/// log record.
 pub(crate) const NOTE_RESERVE_BYTES: u64 = 800;
 
-/// The highest sequence that a removal may name. A note or file with a higher one counts as corrupt.
+/// The highest sequence that can be erased or trimmed. A removal record or file that contains a higher sequence is
+/// treated as corrupt.
 pub(crate) const MAX_REMOVABLE_SEQUENCE: u64 = (1 << 48) - 1;
 
 /// The number of steps into which the grace period of trims is divided. A new trim starts its grace period at the next
 /// step. Progress is saved at each step, so a crash extends the period by at most one step.
 pub(crate) const GRACE_STEPS: u32 = 1024;
 
-/// The most batches of undoable trims. Further trims join the newest batch, whose grace period begins again.
+/// The maximum number of separately timed batches of trims that can still be undone. At the limit, new trims are added
+/// to the newest batch, which restarts that batch's grace period.
 pub(crate) const MAX_TRIM_BATCHES: usize = 2048;
 
-/// The progress of the trim grace period is saved at least this often. One `elapsed` note advances it by at most this
-/// much.
+/// The maximum interval between `elapsed` log records, which save the progress of the trim grace period. One such
+/// record also advances the grace period by at most this much.
 pub(crate) const GRACE_SAVE_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// The number of random salts that a bucket fetches from the operating system at a time.
 pub(crate) const SALTS_PER_DRAW: usize = 256;
 
-/// The maximum number of a bucket's events that are redacted in one round. The other buckets are served before its next
-/// round.
+/// The maximum number of a bucket's events that are redacted in one batch. The other buckets are processed before this
+/// bucket's next batch.
 pub(crate) const REDACTION_BATCH_EVENTS: usize = 65_536;
 
 /// The limit on the average rate at which redaction overwrites data.
 pub(crate) const REDACTION_BYTES_PER_SECOND: u64 = 64 << 20;
 
-/// The maximum size of the journal of one redaction round. A longer journal file is treated as corrupt.
+/// The maximum size of the journal of one redaction batch. A longer journal file is treated as corrupt.
 pub(crate) const MAX_JOURNAL_BYTES: usize = 512 * REDACTION_BATCH_EVENTS;
 
-/// The pause after a failed redaction doubles up to this.
+/// The maximum delay before a failed redaction is retried. The delay doubles after each failure until it reaches this
+/// limit.
 pub(crate) const REDACTION_RETRY_MAX: Duration = Duration::from_secs(4);
 
 /// How often buckets are checked for redactions and compactions that are due.
@@ -566,11 +585,11 @@ pub(crate) const REMOVAL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The limit on the average write rate for saving a bucket's removal bitmaps. Larger bitmaps are saved less often.
 pub(crate) const REMOVALS_SAVE_BYTES_PER_SECOND: u64 = 64 << 10;
 
-/// During a long removal, the pause after saving the removal bitmaps grows by this much for each removal note that the
-/// save included.
+/// The extra delay before the next save of the removal bitmaps, per removal log record included in the previous save.
+/// It makes saves less frequent during a long removal.
 pub(crate) const REMOVALS_SAVE_PAUSE_PER_NOTE: Duration = Duration::from_millis(250);
 
-/// The upper limit on the pause that `REMOVALS_SAVE_PAUSE_PER_NOTE` adds up to.
+/// The cap on the total delay that `REMOVALS_SAVE_PAUSE_PER_NOTE` adds between two saves of the removal bitmaps.
 pub(crate) const REMOVALS_SAVE_PAUSE_MAX: Duration = Duration::from_secs(60);
 
 /// A segment is compacted once that would free this share of its size.
@@ -579,11 +598,13 @@ pub(crate) const COMPACTION_SHARE_PERCENT: u64 = 25;
 /// The lower compaction threshold that applies when the disk is nearly full.
 pub(crate) const COMPACTION_SHARE_PERCENT_WHEN_FULL: u64 = 5;
 
-/// A compaction waits while more than this share of the remaining events of its segment are in their grace period.
+/// Compaction of a segment is postponed while more than this percentage of its remaining events are trimmed but still
+/// in their grace period.
 pub(crate) const COMPACTION_WAIT_PERCENT: u64 = 20;
 
-/// If at most `COMPACTION_WAIT_PERCENT` of a segment's remaining events are in their grace period, compaction waits for
-/// them no longer than this. That gives a retention pass enough time to cover a segment.
+/// The maximum time that compaction of a segment waits for trim grace periods to end, when they affect at most
+/// `COMPACTION_WAIT_PERCENT` of its remaining events. It is long enough for a retention pass to process a whole
+/// segment.
 pub(crate) const COMPACTION_WAIT_MS: u64 = 180_000;
 
 /// How many trimmed events, and how many untrimmed ones, are sampled to estimate the gain of a compaction.

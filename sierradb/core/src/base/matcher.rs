@@ -73,7 +73,7 @@ impl Matcher {
         let mut found: SmallVec<[&Value; 8]> = SmallVec::new();
         if left & !self.tags.unrestricted != 0 {
             found.extend(tags.filter_map(|tag| self.tags.equal_to(tag)));
-            // An event can have a tag twice.
+            // Deduplicate the matched tags, because an event can contain the same tag twice.
             found.sort_unstable_by_key(|it| &it.text);
             found.dedup_by(|one, other| one.text == other.text);
             left &= found.iter().fold(self.tags.unrestricted, |all, it| all | it.selectors);
@@ -140,7 +140,7 @@ impl Values {
         Some(at)
     }
 
-    /// The number of values that do not sort after `text`.
+    /// Returns the number of values that are less than or equal to `text`.
     fn count_up_to(&self, text: &[u8]) -> usize {
         self.sorted.partition_point(|it| {
             #[cfg(test)]

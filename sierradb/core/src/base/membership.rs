@@ -25,15 +25,16 @@ pub struct Membership {
     pub voters: Vec<u64>,
     /// The ids of the replicas that receive entries but do not vote, ascending.
     pub learners: Vec<u64>,
-    /// The voter that this change added or removed, or 0. Until the next change, a restarting node may not know that
-    /// this one is committed, and may use the previous voters.
+    /// The id of the voter that this membership change added or removed, or 0. It identifies the previous voter set,
+    /// which a restarted node may still use until the next change, because the node may not know that this change
+    /// committed.
     pub changed_voter: u64,
     /// The log index of the latest entry that contains the cluster's node table, or 0 if there is none.
     pub table_index: u64,
 }
 
 impl Membership {
-    /// The members with which a log begins.
+    /// Returns the initial membership of a new log, with these voters and no learners.
     pub fn first(voters: Vec<u64>) -> Self {
         Self { index: 1, voters, ..Self::default() }
     }

@@ -18,34 +18,37 @@ use super::features::{Feature, Features};
 use super::id::uuid_v7_with_partition_hash_in;
 use super::transaction::{EventDraft, IdOrigin, Transaction};
 
-/// The partition key of notes, without its last two bytes, which are the number of the bucket.
+/// The common prefix of the partition keys of notes (internal log records). The last two bytes of each key are the
+/// bucket id.
 const KEY_START: u128 = 0x6e6f_7465_7300_8000_8000_0000_0000_0000;
 
-/// The start of the name of a note that enables a feature. The feature's name is not in the payload, because debug
-/// bundles replace payloads.
+/// The event name prefix of the log record that enables a feature. The feature's name follows the prefix instead of
+/// being in the payload, because debug bundles replace payloads.
 const ENABLED: &str = "enabled-";
 
-/// The event name of a barrier: a note in [`NoteStream::Ticks`] whose only purpose is that, once it commits, the
-/// outcome of all earlier appends is decided.
+/// The event name of a barrier: an internal log record in [`NoteStream::Ticks`]. Once a barrier commits, every earlier
+/// append has either committed or failed for good.
 pub const BARRIER_NAME: &str = "barrier";
 
-/// A stream of notes.
+/// The hidden streams that store notes (the server's internal log records).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum NoteStream {
-    /// In bucket 0: one note for each feature that all nodes have enabled.
+    /// One record for each feature that all nodes have enabled. Stored in bucket 0.
     Features,
-    /// In every bucket: notes that only commit an append time, for [ordered reads](super::order) or as a barrier.
+    /// Empty records that only commit an append time, for [ordered reads](super::order) or as a barrier. Stored in
+    /// every bucket.
     Ticks,
-    /// In bucket 0: one note for each consumer group that was created or deleted.
+    /// One record for each creation or deletion of a consumer group. Stored in bucket 0.
     Groups,
-    /// In every bucket: the positions and the parked streams of consumer groups.
+    /// The read positions of consumer groups, and the streams that they have parked (suspended delivery of). Stored in
+    /// every bucket.
     Progress,
-    /// In bucket 0: the users that all nodes share. The payloads contain password hashes.
+    /// The user accounts that all nodes share, including their password hashes. Stored in bucket 0.
     Users,
-    /// In every bucket: [erasures and trims](super::removal).
+    /// Records of [erasures and trims](super::removal). Stored in every bucket.
     Removals,
-    /// In bucket 0: the retention rules.
+    /// The retention rules. Stored in bucket 0.
     Retention,
 }
 
@@ -60,7 +63,7 @@ impl NoteStream {
         Self::Users,
     ];
 
-    /// Returns the stream id under which these notes are stored.
+    /// Returns the stream id of this internal stream.
     #[expect(clippy::missing_panics_doc, reason = "the names are valid")]
     pub fn id(self) -> StreamId {
         let name = match self {
@@ -81,17 +84,18 @@ pub(crate) fn count_with_hidden(partition_count: u16, bucket_count: u16) -> Opti
     partition_count.checked_add(bucket_count)
 }
 
-/// The partition key of a bucket's notes.
+/// Returns the partition key of a bucket's notes (internal log records).
 pub(crate) fn key_of(bucket_id: u16) -> Uuid {
     Uuid::from_u128(KEY_START | u128::from(bucket_id))
 }
 
-/// The bucket whose notes have this key.
+/// Returns the id of the bucket whose internal log records use the partition key `key`. This is the inverse of
+/// `key_of`.
 pub(crate) fn bucket_of(key: Uuid) -> Option<u16> {
     u16::try_from(key.as_u128() ^ KEY_START).ok()
 }
 
-/// The hidden partition of a bucket.
+/// Returns the id of the hidden partition that stores a bucket's internal log records, or `None` if it exceeds 16 bits.
 pub(crate) fn partition_of(bucket_id: u16, partition_count: u16) -> Option<PartitionId> {
     partition_count.checked_add(bucket_id).map(PartitionId::new)
 }
@@ -101,23 +105,25 @@ pub(crate) fn partition_of(bucket_id: u16, partition_count: u16) -> Option<Parti
 /// # Errors
 /// Returns the name of the first feature that this release does not know.
 pub fn enabled_by(notes: &[EventRecord]) -> Result<Features, &str> {
-    // Skip notes without the `ENABLED` prefix. They come from later releases or are placeholders for lost notes.
+    // Skip records whose name lacks the `ENABLED` prefix. They come from later releases or are placeholders for lost
+    // records.
     let names = notes.iter().filter_map(|note| str::from_utf8(&note.event_name).ok());
     Features::named(names.filter_map(|name| name.strip_prefix(ENABLED)))
 }
 
-/// Builds the note which records that all nodes have enabled `feature`.
+/// Builds the internal log record which states that all nodes have enabled `feature`.
 pub fn enabled(io: &Io, feature: Feature, expected: ExpectedVersion) -> Transaction {
     let name = format!("{ENABLED}{}", feature.name());
     new(io, (0, NoteStream::Features), (&name, Bytes::new()), expected)
 }
 
-/// Builds an empty note, whose only purpose is to commit an append time.
+/// Builds a tick: an empty internal log record whose only purpose is to commit an append time.
 pub(crate) fn tick(io: &Io, bucket_id: u16) -> Transaction {
     new(io, (bucket_id, NoteStream::Ticks), ("tick", Bytes::new()), ExpectedVersion::Any)
 }
 
-/// Builds a transaction that appends one note to a note stream of a bucket.
+/// Builds a transaction that appends one note (internal log record). `place` is the bucket id and stream, and `content`
+/// is the event name and payload.
 ///
 /// # Panics
 /// Panics if the name in `content` is not a valid event name.
@@ -130,7 +136,7 @@ pub fn new(
     with_metadata(io, place, content, Bytes::new(), expected)
 }
 
-/// As [`new`], with metadata.
+/// Like [`new`], but also sets the record's event metadata.
 pub(crate) fn with_metadata(
     io: &Io,
     (bucket_id, stream): (u16, NoteStream),

@@ -40,10 +40,11 @@ impl OrderClock {
     }
 }
 
-/// The state of a bucket after a time was closed, which means that no more events can appear up to that time.
+/// The result of *closing* an append time in a bucket, which guarantees that no more events can commit at or before
+/// that time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClosedBucket {
-    /// No committed event of the bucket has a later append time.
+    /// An upper bound on the append times of the bucket's committed events.
     pub newest_ns: u64,
     /// For each partition of the bucket, in id order: an exclusive upper bound on the sequences of events appended up
     /// to the closed time. It is `u64::MAX` if the end of the log is unknown because of corruption.
@@ -55,12 +56,13 @@ pub struct ClosedBucket {
 pub struct Horizon {
     /// No bucket can commit further events with an append time at or before this time.
     pub time_ns: u64,
-    /// As [`ClosedBucket::ends`], for all partitions.
+    /// For every partition, in id order: an exclusive upper bound on the sequences of events appended up to `time_ns`.
+    /// See [`ClosedBucket::ends`].
     pub ends: Vec<u64>,
 }
 
 impl Horizon {
-    /// Combines the results of closing `time_ns` in all `buckets`.
+    /// Builds the horizon at `time_ns` by merging the end sequences of all `buckets` into partition id order.
     pub fn new(time_ns: u64, buckets: &[ClosedBucket]) -> Self {
         let slots = 0..buckets.first().map_or(0, |bucket| bucket.ends.len());
         let ends = slots.flat_map(|slot| buckets.iter().filter_map(move |it| it.ends.get(slot)));

@@ -1,11 +1,12 @@
-//! The notes that erase, trim and restore events, and the types that describe removed events.
+//! The notes (internal log records) that erase, trim and restore events, and the types that describe removed events.
 //!
-//! A note lists sequences, so a replica applies it without a clock and without reading any event.
+//! A note lists the exact sequences that it affects, so a replica applies it without a clock and without reading any
+//! event.
 //!
 //! | Event name | Payload, as varints |
 //! |---|---|
-//! | `erased`, `trimmed`, `restored` | the partition, the first sequence, and the difference to each further one |
-//! | `elapsed` | the milliseconds since the previous such note, and the grace period in milliseconds |
+//! | `erased`, `trimmed`, `restored` | the partition, the first sequence, and the delta to each further sequence |
+//! | `elapsed` | the milliseconds since the previous `elapsed` note, and the grace period in milliseconds |
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -20,23 +21,23 @@ use super::varint;
 /// The event name, and the stream id prefix, of erasure notices: the events that list the ids of erased events.
 pub const NOTICE_NAME: &str = "sierradb.erased";
 
-/// The name of the notes that trim events.
+/// The event name of the internal log records that trim events.
 pub(crate) const TRIM_NOTE_NAME: &str = "trimmed";
 
-/// The content of a note in [`NoteStream::Removals`](super::note::NoteStream::Removals).
+/// The content of an internal log record in [`NoteStream::Removals`](super::note::NoteStream::Removals).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Removal {
-    /// A tombstone: the events lose their content for good.
+    /// Permanently erases the content of the target events. This record is called a tombstone.
     Erase(Targets),
     /// Hides the target events from readers.
     Trim(Targets),
     /// Makes trimmed events visible again, unless the trim's grace period has ended.
     Restore(Targets),
-    /// Advances the grace period of trims. Trims made since the previous such note start their grace period now.
+    /// Advances the grace period of trims. Trims made since the previous `Elapsed` record start their grace period now.
     Elapsed {
-        /// At least this much time has passed since the previous note of this kind.
+        /// A lower bound on the time since the previous `Elapsed` record.
         elapsed_ms: u64,
-        /// Trims of at least this age become final.
+        /// The length of the grace period. Trims of at least this age can no longer be undone.
         grace_ms: u64,
     },
 }
@@ -51,7 +52,7 @@ pub struct Targets {
 }
 
 impl Removal {
-    /// Returns the event name and the payload of the note.
+    /// Encodes this removal as the event name and payload of a log record.
     ///
     /// # Panics
     /// Panics if the target sequences are not ascending or exceed `MAX_NOTE_TARGETS`.
@@ -67,7 +68,8 @@ impl Removal {
         (name, payload.into())
     }
 
-    /// Parses a note. Returns `None` for any other event, such as the placeholder of a lost note.
+    /// Parses a removal record from its event name and payload. Returns `None` for any other event, such as the
+    /// placeholder of a lost record.
     pub fn decode(name: &[u8], mut payload: &[u8]) -> Option<Self> {
         match name {
             b"erased" => Targets::decode(payload).map(Self::Erase),
@@ -114,11 +116,11 @@ impl Targets {
 /// Counts of the erased and trimmed events of one bucket on this node.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct RemovalStatus {
-    /// The number of removal notes that have been applied.
+    /// The number of removal log records that have been applied.
     pub notes: u64,
     /// The number of erased events.
     pub erased: u64,
-    /// The erased events whose content may still be in a file.
+    /// The number of erased events whose content may not have been overwritten on disk yet.
     pub unredacted: u64,
     /// The number of trimmed events.
     pub trimmed: u64,
@@ -127,7 +129,8 @@ pub struct RemovalStatus {
 }
 
 impl RemovalStatus {
-    /// Returns the expected version that makes a new note fail if other notes were added since this status.
+    /// Returns the expected stream version for appending the next removal record. With it, the append fails if another
+    /// removal was recorded after this status was read.
     pub fn expected(&self) -> ExpectedVersion {
         self.notes.checked_sub(1).map_or(ExpectedVersion::Empty, ExpectedVersion::Exact)
     }
@@ -138,7 +141,7 @@ impl RemovalStatus {
 pub struct RemovalStats {
     /// The number of erased events.
     pub erased: u64,
-    /// The erased events whose content may still be in a file.
+    /// The number of erased events whose content may not have been overwritten on disk yet.
     pub unredacted: u64,
     /// The number of trimmed events.
     pub trimmed: u64,

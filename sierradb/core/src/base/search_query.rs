@@ -23,7 +23,8 @@ pub struct Search {
 /// The part of a search that its clones share.
 struct Query {
     filter: Filter,
-    /// The first sequence that each alternative can match. It is empty if they all begin at 0.
+    /// For each alternative of the filter, the lowest sequence that it can match. Empty if all alternatives match from
+    /// sequence 0.
     starts: Vec<u64>,
     /// The filter's alternatives, compiled for matching.
     matchers: Vec<Matcher>,
@@ -73,7 +74,7 @@ impl Search {
         &self.query.filter
     }
 
-    /// The first sequence that the alternative at this position can match.
+    /// Returns the lowest sequence that the filter alternative with index `alternative` can match.
     pub(crate) fn start_of(&self, alternative: usize) -> u64 {
         self.query.starts.get(alternative).copied().unwrap_or(0)
     }
@@ -87,8 +88,8 @@ impl Search {
         self.partition_key
     }
 
-    /// If the partition key was given by name, returns that name. It is the id of the only stream that can have this
-    /// key as its default.
+    /// If the search's partition key was given as `Key::Name`, returns that name. Only the stream with this id can have
+    /// the searched key as its default partition key.
     pub(crate) fn key_name(&self) -> Option<&StreamId> {
         match &self.key {
             Some(Key::Name(name)) => Some(name),
@@ -114,9 +115,9 @@ impl Search {
             && (matchers.is_empty() || matchers.iter().enumerate().any(is_matched))
     }
 
-    /// Returns `event` as a result of this search.
+    /// Copies `event` into an owned search result, without the payload if the filter omits payloads.
     ///
-    /// A match is copied, because a few matches must not keep the blocks around them in memory.
+    /// The bytes are copied rather than shared, so that a few small results do not keep whole cache blocks in memory.
     #[doc(hidden)]
     pub fn record(&self, event: &EventRef<'_>) -> EventRecord {
         let payload: &[u8] = if self.filter().omits_payload { &[] } else { event.payload };

@@ -1,4 +1,5 @@
-//! Checks over many items that sort them to avoid quadratic time, since a transaction may have 65,535 events.
+//! Finds items that two lists have in common. It sorts to avoid quadratic time, since a transaction may have 65,535
+//! events.
 
 /// Returns the smallest item that is in both `items` and `others`.
 pub(crate) fn least_shared<T: Ord>(

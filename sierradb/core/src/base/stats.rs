@@ -98,11 +98,11 @@ pub struct IndexStats {
     pub merges_due: u64,
     /// Bytes written by index merges since the database was opened.
     pub merged_bytes: u64,
-    /// Memory used by the loaded filters, in bytes.
+    /// Memory used by the loaded index filters, which let lookups skip index files, in bytes.
     pub filter_bytes: u64,
-    /// Memory needed to load all filters, in bytes.
+    /// Memory needed to load the filters of all index files, in bytes.
     pub filter_wanted_bytes: u64,
-    /// The memory limit for filters, in bytes.
+    /// The memory limit for the filters of index files, in bytes.
     pub filter_max_bytes: u64,
     /// The number of streams whose latest version is in the head cache.
     pub heads: u64,
@@ -120,7 +120,7 @@ pub struct IndexStats {
 pub struct StreamCacheStats {
     /// The number of cache hits. Each hit serves up to 64 events of one stream.
     pub hits: u64,
-    /// How often a read of a stream had to go to the log.
+    /// The number of cache misses, for which a stream's events were read from the log instead.
     pub misses: u64,
     /// The number of entries that were evicted to make room.
     pub evictions: u64,

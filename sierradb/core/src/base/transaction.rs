@@ -161,7 +161,8 @@ pub struct Transaction {
     has_default_key: bool,
     /// Whether the events own their memory, rather than sharing a receive buffer.
     is_detached: bool,
-    /// Whether this is an internal note, stored in the hidden partition of the bucket that its key encodes.
+    /// Whether this transaction is a note (internal log record). If so, its partition key encodes a bucket id, and it
+    /// is stored in that bucket's hidden partition.
     is_note: bool,
     conditions: Option<Box<Conditions>>,
 }
@@ -332,7 +333,8 @@ impl Transaction {
         self.conditions.as_ref()?.key_name.as_ref()
     }
 
-    /// Returns the partition key, as a name if one is known.
+    /// Returns the partition key as `Key::Name` if the name that it was derived from is known, and otherwise as
+    /// `Key::Uuid`.
     pub(crate) fn key(&self) -> Key {
         let first = self.events.first().map(|event| &event.stream_id);
         let name = self.key_name().into_iter().chain(first).find(|it| self.has_default_key_of(it));
@@ -383,14 +385,15 @@ impl Transaction {
         again
     }
 
-    /// Marks the transaction as a [note](super::note). This has no effect unless it has the partition key of notes.
+    /// Marks the transaction as a [note](super::note) (internal log record). Has no effect unless its partition key is
+    /// one of the keys reserved for notes.
     #[must_use]
     #[doc(hidden)]
     pub fn into_note(self) -> Self {
         Self { is_note: note::bucket_of(self.partition_key).is_some(), ..self }
     }
 
-    /// Whether the transaction is a [note](super::note).
+    /// Returns whether the transaction is a [note](super::note) (internal log record).
     #[doc(hidden)]
     pub fn is_note(&self) -> bool {
         self.is_note

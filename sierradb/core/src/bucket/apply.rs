@@ -38,7 +38,7 @@ pub(crate) struct Applied {
     /// The segment that contains the entries.
     segment: u64,
     touched: Vec<PartitionId>,
-    /// The buffer of an earlier batch, just evicted from the recent frames and available for reuse.
+    /// An earlier batch's buffer that was just evicted from the cache of recent frames. A new batch can reuse it.
     spare: Option<Bytes>,
 }
 
@@ -162,7 +162,7 @@ impl Bucket {
         }
     }
 
-    /// Marks the active segment as rolled, and makes `file` the new active segment.
+    /// Marks the active segment as full (`is_rolled`), and makes `file` the new active segment.
     pub(crate) fn roll(&self, file: Arc<DataFile>) {
         let mut segments = self.segment_set.write();
         if let Some(active) = segments.live.last_mut() {
@@ -191,7 +191,8 @@ impl Bucket {
         self.sealed.notify_waiters(); // the awaited seal will never happen
     }
 
-    /// Clears the corruption found at startup, because the affected part of the log is being rewritten.
+    /// Clears the bucket's record of the corruption found at startup. Called when the corrupt part of the log is being
+    /// rewritten.
     pub(crate) fn heal(&self) {
         self.segment_set.write().damage = None;
         self.admission().heal();
@@ -260,7 +261,7 @@ impl LiveSegment {
         self.take_body(&frame.header, frame.offset, &frame.body)
     }
 
-    /// Like `take`, for a frame given as its header, offset and body.
+    /// Indexes one committed frame, given as its header, offset and body. Returns its append time, like `take`.
     ///
     /// # Errors
     /// Fails if the events cannot be decoded.
@@ -273,7 +274,7 @@ impl LiveSegment {
         self.take_bodies([(header, offset, body)].into_iter())
     }
 
-    /// Like `take_body`, for consecutive frames. Returns the latest append time.
+    /// Indexes consecutive committed frames, and returns the latest of their append times.
     ///
     /// # Errors
     /// Fails without indexing any frame if an event cannot be decoded.

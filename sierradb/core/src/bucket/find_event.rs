@@ -1,7 +1,8 @@
-//! Finds an event by its id, trying the partition that the id hints at first.
+//! Finds an event by its id. The search starts in the *hinted* partition, which is derived from the partition hash
+//! embedded in the id.
 //!
-//! The same id may be used once in each partition. All nodes then return the same event: the one in the hinted
-//! partition, or otherwise the one in the lowest partition.
+//! Ids are unique only within a partition. If several events have the id, all nodes return the same event: the match in
+//! the hinted partition, or otherwise the match in the lowest-numbered partition.
 
 use std::sync::Arc;
 

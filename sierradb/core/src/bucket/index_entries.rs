@@ -25,7 +25,7 @@ use crate::segment::file::{ActiveSegment, LogEnd};
 use crate::segment::frame::{Frame, FrameHeader};
 use crate::segment::reader::{FrameReader, ReadFrameError, ScanError, read_frame};
 
-/// A handle to the in-memory index of a rolled segment. That index no longer changes.
+/// A handle to the in-memory index of a full segment that is being sealed. That index no longer changes.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Memory<'a> {
     pub(crate) segment_set: &'a SegmentSet,
@@ -58,9 +58,10 @@ impl Memory<'_> {
     }
 }
 
-/// A run of unreadable frames, and the frame that follows it.
+/// Consecutive unreadable frames, and the intact frame that follows them.
 struct Hole {
-    /// The offsets of the unreadable frames. Empty if the first frame turns out to be readable on its own.
+    /// The offsets of the unreadable frames. Empty if the frame at which the scan failed is readable after all when it
+    /// is read individually.
     lost: Vec<u64>,
     /// The first intact frame after the hole, or `None` if the hole ends the segment.
     next: Option<Frame>,
@@ -152,7 +153,7 @@ impl<'a> IndexEntries<'a> {
         }
     }
 
-    /// Whether the segment's last frame ends here.
+    /// Returns true if the position `end` is the expected end of the segment.
     fn is_end(&self, end: LogEnd) -> bool {
         self.request.used_len == Some(end.end_offset)
             || self.request.next == Some((end.next_index, end.chain))
@@ -234,8 +235,8 @@ impl<'a> IndexEntries<'a> {
         Ok(true)
     }
 
-    /// Finds the run of unreadable frames at the current position. Returns `None` if the next intact frame is not the
-    /// one that the in-memory index expects.
+    /// Finds the consecutive unreadable frames at the current position. Returns `None` if the next intact frame does
+    /// not have the expected log index and term.
     async fn measure(&self, memory: Memory<'_>) -> Result<Option<Hole>, SealError> {
         let before = self.position.end();
         let mut lost = Vec::new();
@@ -280,7 +281,8 @@ impl<'a> IndexEntries<'a> {
     /// hole's last frame. Returns `false` if the in-memory index lacks any of the frames.
     fn fill(&mut self, hole: &Hole, chain: u32, memory: Memory<'_>) -> bool {
         let before = self.position.end();
-        // Append times never decrease along a log, so a neighbouring frame's time keeps the time bounds correct.
+        // The lost frames' append times are unknown, so use a neighbouring frame's time. Append times never decrease
+        // along a log, so the index's time bounds stay correct.
         let next_time = hole.next.as_ref().and_then(append_time_ns);
         let append_time_ns = self.append_time_ns.or(next_time).unwrap_or(0);
         let mut index = before.next_index;

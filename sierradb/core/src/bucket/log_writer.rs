@@ -170,7 +170,8 @@ impl LogWriter {
         }
     }
 
-    /// Whether the entries up to `last_index` may use the disk reserve, because freeing space depends on writing them.
+    /// Returns true if the entries up to `last_index` may use the reserved free disk space. This is allowed only when
+    /// space cannot be freed until they are written.
     fn may_use_reserve(&self, last_index: u64) -> bool {
         let admission = self.bucket.admission();
         match self.patience {
@@ -288,7 +289,8 @@ impl LogWriter {
         self.unmarked > 0
     }
 
-    /// Writes a sync marker if enough syncs have completed or the writer is idle. No acknowledgement depends on it.
+    /// Writes a sync marker (a record of how far the log is synced) after `SYNCS_PER_MARKER` syncs, or when the writer
+    /// is idle. Appends are acknowledged without waiting for the marker.
     pub(crate) async fn mark_if_due(&mut self, is_idle: bool) {
         if self.unmarked >= SYNCS_PER_MARKER || (is_idle && self.unmarked > 0) {
             self.unmarked = 0;

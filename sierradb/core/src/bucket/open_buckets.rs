@@ -10,8 +10,8 @@ use sierradb_io::Shutdown;
 use super::running::Bucket;
 use crate::directory::log_space::LogSpace;
 
-/// An open bucket and its files. Every task that writes those files keeps an `Arc` of this struct, so all writes have
-/// ended once it is dropped.
+/// An open bucket and its files. Every task that writes those files keeps an `Arc<OpenBucket>`, so all writes have
+/// ended once the last `Arc` is dropped.
 #[derive(Debug)]
 pub(crate) struct OpenBucket {
     pub(crate) bucket: Arc<Bucket>,

@@ -16,7 +16,7 @@ use crate::read;
 use crate::read::visibility::Showing;
 
 impl Bucket {
-    /// As [`read::filtered_scan::search`].
+    /// Runs [`read::filtered_scan::search`] on a partition, and retries after a corrupt index file has been rebuilt.
     pub(crate) async fn search(
         &self,
         partition: PartitionId,
@@ -43,8 +43,8 @@ impl Bucket {
         }
     }
 
-    /// Finds the first event that violates any condition of a transaction, in one pass with bounded work. The argument
-    /// and the result are keyed by the position of the condition.
+    /// Finds the first event that violates any condition of a transaction, in one pass with bounded work. `needs` and
+    /// the returned map are keyed by each condition's index in the transaction.
     pub(super) async fn search_for_conditions(
         &self,
         partition: PartitionId,

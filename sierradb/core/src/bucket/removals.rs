@@ -1,11 +1,12 @@
 //! Keeps the [bitmaps of removed events](crate::index::removed) up to date for the readers of a bucket.
 //!
-//! Committing a removal note does not update the bitmaps. Instead, each read first checks whether the hidden partition
-//! has grown, and loads the new notes if so. The same code therefore works on a single node, on a replica and after a
-//! restart.
+//! Erasures and trims are stored as removal records in the bucket's hidden partition. Committing such a record does not
+//! update the bitmaps. Instead, each read first checks whether the hidden partition has grown, and loads the new
+//! records if so. The same code therefore works on a single node, on a replica and after a restart.
 //!
 //! # Invariant
-//! A read applies all notes that were committed on this node when it began. If a note is unreadable, the read fails.
+//! A read applies all removal records that were committed on this node when the read began. If a record is unreadable,
+//! the read fails.
 
 use std::sync::atomic::Ordering;
 
@@ -24,7 +25,8 @@ use crate::segment::frame::{self, Frame};
 use crate::segment::redact::redact;
 
 impl Bucket {
-    /// Returns the hidden partition and its watermark, if it may have removal notes that are not loaded.
+    /// If the bucket's hidden partition may contain removal records that are not loaded yet, returns its id and
+    /// watermark.
     fn unloaded(&self) -> Option<(PartitionId, u64)> {
         let hidden = self.removals.hidden.filter(|_| self.feed.features().allow_removals())?;
         let watermark = self.feed.watermark(hidden);
@@ -32,8 +34,8 @@ impl Bucket {
             .then_some((hidden, watermark))
     }
 
-    /// Returns the `Visibility` that hides removed events from a read of `partition`, or `None` if new removal notes
-    /// must be loaded first.
+    /// Returns the `Visibility` that hides removed events from a read of `partition`, or `None` if new removal records
+    /// must first be loaded from the log.
     pub(crate) fn try_visibility(
         &self,
         partition: PartitionId,
@@ -47,10 +49,11 @@ impl Bucket {
             .then(|| Visibility { removed: self.removals.of(partition.get()), showing })
     }
 
-    /// Loads any new removal notes, and returns the `Visibility` that hides removed events from a read of `partition`.
+    /// Loads any new removal records from the log, and returns the `Visibility` that hides removed events from a read
+    /// of `partition`.
     ///
     /// # Errors
-    /// Fails if a removal note cannot be read.
+    /// Fails if a removal record cannot be read.
     pub(crate) async fn visibility(
         &self,
         partition: PartitionId,
@@ -63,10 +66,10 @@ impl Bucket {
         Ok(Visibility { removed: self.removals.of(partition.get()), showing })
     }
 
-    /// Applies the removal notes that are committed on this node.
+    /// Updates the bitmaps of removed events with the removal records that are committed on this node.
     ///
     /// # Errors
-    /// Fails if a note cannot be read.
+    /// Fails if a record cannot be read.
     pub(crate) async fn load_removals(&self) -> Result<(), ReadError> {
         let Some((hidden, watermark)) = self.unloaded() else { return Ok(()) };
         let mut attempts = 0;
@@ -79,8 +82,8 @@ impl Bucket {
         Ok(())
     }
 
-    /// Returns the number of notes in the stream `stream_id`. The partition key of notes is known, so the index answers
-    /// without reading a frame, and a corrupt old note causes no error.
+    /// Returns the number of records in the internal stream `stream_id`. Its partition key is known, so the count comes
+    /// from the index without reading a frame, and a corrupt old record causes no error.
     async fn count_notes(&self, hidden: u16, stream_id: &StreamId) -> Result<u64, ReadError> {
         let sealed = {
             let segments = self.segment_set.read();
@@ -147,7 +150,8 @@ impl Bucket {
         out.into()
     }
 
-    /// Returns `frame` without erased or permanently trimmed content, for comparison with a retry.
+    /// Returns `frame` without erased or permanently trimmed content. The result is compared with an incoming append to
+    /// decide whether that append is a retry.
     pub(super) async fn for_comparison(&self, frame: &Frame) -> Result<Frame, ReadError> {
         let removed = self
             .visibility(PartitionId::new(frame.header.partition), Showing::Stored)

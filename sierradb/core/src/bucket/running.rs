@@ -224,8 +224,8 @@ impl Bucket {
         }
     }
 
-    /// Runs `work` with the locked admission and a view of the committed state. Sends replies and wakeups after
-    /// unlocking.
+    /// Calls `work` with the locked append queue (`Admission`) and a view of the committed state. Sends the resulting
+    /// replies and wakeups after unlocking.
     pub(crate) fn with_admission(
         &self,
         work: impl FnOnce(&mut Admission, &dyn View, &mut Answers) -> Wakes,
@@ -366,8 +366,8 @@ impl Bucket {
         }
     }
 
-    /// Waits for the index rebuild if a read failed on a corrupt index page, and returns whether to retry the read.
-    /// `attempts` counts the retries of one read.
+    /// If `error` was caused by a corrupt index page, waits for the index to be rebuilt. Returns whether the caller
+    /// should retry its read. `attempts` tracks the number of retries of that read.
     pub(crate) async fn is_mended(&self, error: &ReadError, attempts: &mut u32) -> bool {
         let ReadError::Damaged { segment, .. } = error else { return false };
         *attempts += 1;

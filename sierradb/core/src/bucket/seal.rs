@@ -52,13 +52,13 @@ pub(crate) struct Request<'a> {
 /// An encoded index file that has not been written yet.
 pub(crate) struct Laid {
     pub(crate) pages: Vec<bytes::Bytes>,
-    /// Where the frames end.
+    /// The log position after the segment's last frame.
     end: LogEnd,
     /// Whether some frames were corrupt, so that their entries came from the in-memory index.
     is_damaged: bool,
 }
 
-/// Why a segment got no index file.
+/// An error from sealing a segment or building its index file.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SealError {
     #[error(transparent)]
@@ -194,7 +194,7 @@ pub(crate) fn note(bucket: &Bucket, segment: u64, error: &SealError) {
     }
 }
 
-/// The oldest rolled segment of a bucket.
+/// Returns the number of the bucket's oldest segment that is full but not yet sealed.
 pub(crate) fn oldest_rolled(bucket: &Bucket) -> Option<u64> {
     let segments = bucket.segment_set.read();
     segments.live.first().filter(|segment| segment.is_rolled).map(|segment| segment.file.number)
@@ -288,7 +288,8 @@ pub(crate) async fn mend(
     let hash_seed = bucket.segment_set.hash_seed();
     let request =
         Request { dir, file: raw, header, hash_seed, used_len: None, next: None, memory: None };
-    // Keep the old format, so that the file is identical and merged runs that were built from it stay valid.
+    // Rebuild in the index file's original format. The new file is then identical to the original, so merged index
+    // files that were built from the original stay valid.
     build(io, request, segment.index.footer().format).await?;
     let path = dir.join(SegmentFile::Index.name(number));
     let index = SealedIndex::open(io, &path, None, cache.clone()).await?;

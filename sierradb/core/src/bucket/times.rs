@@ -13,15 +13,16 @@ use crate::base::feed::WatchAll;
 /// The newest append times of a bucket.
 #[derive(Debug, Default)]
 pub(crate) struct Times {
-    /// The number of visible partitions.
+    /// The number of client-visible partitions. Higher partition ids store internal log records.
     partition_count: u16,
-    /// An upper bound on the append times of visible events. Ticks (empty internal notes) do not raise it. If they did,
-    /// each ordered read of an idle cluster would force another tick.
+    /// An upper bound on the append times of client-visible events. It ignores ticks (empty log records that advance
+    /// the committed time), because otherwise each ordered read of an idle cluster would force another tick.
     pub(crate) newest_event: AtomicU64,
-    /// The latest append time of any entry, including notes, committed since the bucket was opened, or 0 if there is
-    /// none.
+    /// The latest append time of any entry committed since the bucket was opened, including internal log records, or 0
+    /// if there is none.
     pub(crate) newest_entry: AtomicU64,
-    /// Held while committing a tick, so that concurrent ordered reads use one tick instead of each committing its own.
+    /// Held while committing a tick (an empty log record that advances the committed time), so that concurrent ordered
+    /// reads use one tick instead of each committing its own.
     pub(crate) tick_turn: tokio::sync::Mutex<()>,
 }
 

@@ -91,7 +91,7 @@ pub(crate) struct BlockCache {
     next_file: AtomicU64,
     /// Incremented whenever a file is invalidated, so that `offer` can reject data that was read earlier.
     epoch: AtomicU64,
-    /// The parsed frames that are too long for the block cache or slow to scan.
+    /// A separate cache of parsed frames, for frames that are too long for the block cache or slow to scan.
     pub(super) opened: OpenedFrames,
     /// Limits concurrent long reads that bypass the cache. A read allocates its buffer only once it has a permit.
     pub(super) long_reads: Semaphore,
@@ -181,13 +181,14 @@ impl BlockCache {
         self.epoch.load(Ordering::Acquire)
     }
 
-    /// Counts a miss and may cache a copy of `bytes`, unless a file has been invalidated since `epoch`.
+    /// Records a cache miss, and caches a copy of `bytes` if there is room. A full cache accepts only a pseudo-random
+    /// fraction of such offers. Nothing is cached if any file was invalidated since `epoch`.
     pub(crate) fn offer(&self, key: BlockKey, bytes: &[u8], epoch: u64) {
         let mut shard = self.shard(key);
         shard.misses += 1;
         let has_room = shard.blocks.has_room_for(bytes);
-        // Pick the admitted offers pseudo-randomly. Admitting exactly every 16th would always pick the same block if a
-        // workload cycles through 16 blocks.
+        // A full shard accepts about one offered block in 16, chosen pseudo-randomly. Accepting exactly every 16th
+        // would always pick the same block if a workload cycles through 16 blocks.
         let is_drawn = shard.misses.wrapping_mul(SPREAD_FILE) < u64::MAX / OFFERS_PER_ADMISSION;
         if (has_room || is_drawn) && epoch == self.epoch() {
             shard.blocks.store(key, Bytes::copy_from_slice(bytes));

@@ -11,7 +11,7 @@ use sierradb_io::{Map, map};
 /// The memory of an entry apart from its bytes: the key, the slot in the map, and the reference count.
 pub(super) const ENTRY_OVERHEAD: u64 = 96;
 
-/// The hash key of the map. It need not be secret, because clients do not choose the keys.
+/// The seed of the map's hasher. It need not be secret, because clients do not choose the cache keys.
 const HASH_KEY: u64 = 0x9e37_79b9_7f4a_7c15;
 
 struct Entry {

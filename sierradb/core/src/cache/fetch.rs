@@ -28,8 +28,9 @@ use crate::segment::frame::{FRAME_HEADER_LEN, FrameHeader, unverified_frame_len}
 /// then the file offset of the first frame.
 const FRAMES_KEY: u64 = 1 << 63;
 
-/// If a frame starts less than this many bytes before the end of a page, its first read includes the next page.
-/// Otherwise it does not, because an extra page from disk costs almost as much as a second read.
+/// If a frame starts less than this many bytes before the end of a page, its first read includes the next page. For
+/// other frames the first read stays within the page, because an extra page from disk costs almost as much as a second
+/// read.
 const SHORT_FRAME_BYTES: u64 = 512;
 
 /// Whether frames that are read go into the block cache.
@@ -41,7 +42,8 @@ pub(crate) enum Keep {
     No,
 }
 
-/// A file whose stable part is read through a [`BlockCache`].
+/// A file that is read through a [`BlockCache`]. Only the prefix that can no longer change (below `stable_end`) is
+/// cached.
 pub(crate) struct CachedFile {
     file: Arc<dyn File>,
     cache: Arc<BlockCache>,
@@ -109,7 +111,7 @@ impl CachedFile {
         Some(cut(self.try_block(span.first)?, span.skip, usize::MAX))
     }
 
-    /// The rest of the block at `offset`, if it is cached.
+    /// Returns the bytes from `offset` to the end of its block, if that block is cached.
     pub(crate) fn cached_from(&self, offset: u64) -> Option<Bytes> {
         let span = Span::new(offset, 1, self.cache.block_len())?;
         let block = self.cache.get(BlockKey { file: self.id, block: span.first })?;
@@ -287,7 +289,7 @@ pub(crate) fn try_read(
     Ok(Some(buffer.freeze()))
 }
 
-/// The part of `bytes` at `skip`, at most `len` long.
+/// Returns up to `len` bytes of `bytes`, starting at index `skip`.
 fn cut(mut bytes: Bytes, skip: usize, len: usize) -> Bytes {
     bytes.advance(skip.min(bytes.len()));
     bytes.truncate(len);
@@ -337,7 +339,8 @@ impl FramesLoad {
     }
 }
 
-/// Whether `frames`, which begin at the first offset of `starts`, extend past its last offset.
+/// Returns true if the buffer `frames`, which was read at file offset `starts.start()`, extends past offset
+/// `starts.end()`.
 fn reaches(frames: &[u8], starts: &RangeInclusive<u64>) -> bool {
     frames.len() as u64 > starts.end() - starts.start()
 }
@@ -346,7 +349,7 @@ fn reaches(frames: &[u8], starts: &RangeInclusive<u64>) -> bool {
 struct Span {
     first: u64,
     last: u64,
-    /// Bytes of the first block before the range.
+    /// The offset of the range's first byte within the first block.
     skip: usize,
     block_len: usize,
 }

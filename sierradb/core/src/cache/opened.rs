@@ -31,13 +31,14 @@ use crate::segment::frame::{Frame, FrameHeader};
 /// The number of low bits of a `Directory` entry that hold the event's position. The rest hold a hash prefix.
 const NUMBER_BITS: u32 = u16::BITS;
 
-/// Whether a frame belongs in this cache: it has many events, or several events and is too long for the block cache.
+/// Returns true if a frame should be cached in parsed form. That applies to frames with at least `LARGE_FRAME_EVENTS`
+/// events, and to multi-event frames that are too long for the block cache.
 pub(crate) fn is_large(header: &FrameHeader) -> bool {
     let is_long = usize::try_from(header.body_len).is_ok_and(|len| len > MAX_CACHED_RANGE);
     header.event_count >= LARGE_FRAME_EVENTS || (header.event_count > 1 && is_long)
 }
 
-/// A verified frame, with an index of its events if it is large.
+/// A verified frame. A large frame (`Opened`) comes with lookup tables for its events.
 #[derive(Debug, Clone)]
 pub(crate) enum ReadFrame {
     Plain(Frame),

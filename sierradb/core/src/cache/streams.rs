@@ -132,8 +132,8 @@ impl StreamCache {
         self.misses.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Whether a commit of `version` should be added to the cache: a recently read entry with this stream hash ends
-    /// just before it. A hash collision can give a false positive.
+    /// Returns true if a newly committed event at `version` should be cached, because a recently read cache entry for
+    /// this stream hash ends at the previous version. A hash collision can give a false positive.
     pub(crate) fn awaits(&self, hash: u64, version: u64) -> bool {
         let Some(previous) = version.checked_sub(1) else { return false };
         let key = (hash, self.number_of(previous));
@@ -161,9 +161,9 @@ impl StreamCache {
         }
     }
 
-    /// Caches the encoded `events`, which have these `versions`. They are merged with the existing entry if its
-    /// versions overlap or are adjacent, and replace it otherwise. Does nothing if the resulting entry would be too
-    /// large.
+    /// Caches the encoded `events`, whose stream versions are `versions`. If the existing cache entry overlaps or
+    /// adjoins that range, the events are merged into it. Otherwise they replace it. Does nothing if the resulting
+    /// entry would be too large.
     fn add(
         &self,
         name: StreamName<'_>,

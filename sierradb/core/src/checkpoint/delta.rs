@@ -42,7 +42,7 @@ pub(crate) const HEADER_LEN: usize = 28;
 /// The offset of the header fields that follow the length and the checksum.
 const CHECKED_FROM: usize = 8;
 
-/// Offsets of frames are counted in units of this.
+/// Frame offsets in a delta are stored in units of this many bytes.
 const FRAME_ALIGN: u64 = 8;
 
 /// The upper limit for the first sequence or stream version in a segment. It ensures that adding the segment's event
@@ -52,7 +52,8 @@ const MAX_FIRST: u64 = u64::MAX >> 2;
 /// The position in the log at which a delta ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct LogPosition {
-    /// Where the last frame starts. It need not be a transaction.
+    /// The segment offset of the last frame that the delta covers. That frame may be of any kind, not only a
+    /// transaction.
     pub(crate) last_frame_offset: u64,
     /// The offset at which the last frame ends.
     pub(crate) end_offset: u64,
@@ -317,7 +318,8 @@ impl<'a> Reader<'a, '_> {
         let first_sequence =
             given_sequence.or(expected_sequence).ok_or_else(|| self.error("no sequence"))?;
         self.require(first_sequence <= MAX_FIRST || !is_new_partition, "a sequence out of range")?;
-        // The frame needs no partition key, because each new stream carries its own.
+        // Use a nil partition key. The index needs the key only for new streams, and the delta stores it with each new
+        // stream.
         Ok(LiveFrame { offset, partition, first_sequence, partition_key: Uuid::nil() })
     }
 
@@ -340,7 +342,8 @@ impl<'a> Reader<'a, '_> {
             Some(number) => {
                 let stream = u32::try_from(number).ok().filter(|number| *number < next_stream);
                 let stream = StreamRef(stream.ok_or_else(|| self.error("an unknown stream"))?);
-                // A stream that is new in this frame had its partition checked at its first event.
+                // The index does not yet know a stream that first appeared earlier in this frame. Use the frame's
+                // partition for it, which was checked at the stream's first event.
                 let known = self.index.stream_name(stream).map(|(partition, _)| partition);
                 (RecalledStream::Known(stream), known.or(*partition))
             }

@@ -26,7 +26,7 @@ const MINOR: u16 = 0;
 /// The number of leading header bytes that the checksum covers.
 const CHECKED_LEN: usize = 60;
 
-/// Which segment, of which database, a checkpoint belongs to.
+/// The header of a checkpoint file, which identifies the segment that the checkpoint belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct CheckpointHeader {
     /// The Raft group number: 0 for the metadata group, `b + 1` for bucket `b`.
@@ -34,7 +34,8 @@ pub(crate) struct CheckpointHeader {
     pub(crate) segment: u64,
     /// Log index of the segment's first frame.
     pub(crate) first_index: u64,
-    /// The hash seed from the manifest. It is stored because a rebuilt manifest may have a different one.
+    /// The seed used for the hashes in this checkpoint. It is stored so that the checkpoint is ignored if a rebuilt
+    /// manifest has a different seed.
     pub(crate) hash_seed: u64,
 }
 

@@ -19,7 +19,7 @@ pub(crate) const SLOT_LEN: usize = 32;
 /// The number of slots in the ring.
 pub(crate) const SLOTS: u32 = 128;
 
-/// Where the ring starts in the file.
+/// The offset of the ring of sync markers in the checkpoint file.
 pub(crate) const RING_OFFSET: u64 = 4_096;
 
 const _: () = assert!(SLOT_LEN * SLOTS as usize == super::PAGE_LEN, "the ring is one page");

@@ -71,7 +71,8 @@ impl SyncMarkers {
         self.ring = None;
         let path = self.dir.join(SegmentFile::Checkpoint.name(segment));
         match self.clear(&path).await {
-            // The file may have just been removed, and the removal may not be durable yet.
+            // The checkpoint file may have been deleted just now. Sync the directory, so that a crash cannot bring its
+            // markers back.
             Err(error) if error.kind == DiskErrorKind::NotFound => {
                 self.io.disk().sync_dir(&self.dir).await
             }

@@ -17,9 +17,9 @@ const HEADER: CheckpointHeader =
 pub struct RecalledEvents {
     /// The total that the index reports.
     pub all: u64,
-    /// The number found by querying each stream.
+    /// The number of events found by querying every stream in the index.
     pub by_stream: u64,
-    /// The number found by querying each partition.
+    /// The number of events found by querying every partition in the index.
     pub by_partition: u64,
 }
 

@@ -83,7 +83,7 @@ fn sample_frames() -> Vec<u8> {
     row.into_bytes().into()
 }
 
-/// Valid inputs for [`check_compacted`], with their names.
+/// Returns named, valid sample inputs for [`check_compacted`].
 pub fn sample_compacted() -> Vec<(&'static str, Vec<u8>)> {
     let first = Block::after(None, 4000, 300);
     let blocks = [first.clone(), Block::after(Some(&first), 800, 200)];

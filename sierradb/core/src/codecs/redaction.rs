@@ -115,7 +115,7 @@ pub(super) fn sample_frame(salt: Option<Salt>) -> Frame {
     frame_of(3, body.into())
 }
 
-/// Valid inputs for [`check_redaction`], with their names.
+/// Returns named, valid sample inputs for [`check_redaction`].
 pub fn sample_redactions() -> Vec<(&'static str, Vec<u8>)> {
     let input = |salt| [&[3, 0b110, 0b011], &*sample_frame(salt).body].concat();
     vec![("salted", input(Some(*b"salt"))), ("unsalted", input(None))]

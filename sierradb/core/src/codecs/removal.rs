@@ -1,5 +1,5 @@
-//! The fuzzing entry point for removal notes, the redaction journal, the removal state file and the sequence ranges
-//! file.
+//! The fuzzing entry point for erasure and trim log records, the redaction journal, the removal state file and the
+//! sequence ranges file.
 
 use bytes::Bytes;
 use sierradb_protocol::PartitionId;
@@ -13,8 +13,8 @@ use crate::index::removed::{EventSet, RemovalState, file};
 
 const NOTE_NAMES: [&str; 4] = ["erased", "trimmed", "restored", "elapsed"];
 
-/// Decodes `bytes` as the payload of each kind of removal note and, with a valid checksum added, as a redaction
-/// journal, a removal state file and a sequence ranges file. Returns how many decoders accept them.
+/// Decodes `bytes` as the payload of each kind of removal log record. Also adds a valid checksum and decodes them as a
+/// redaction journal, a removal state file and a sequence ranges file. Returns how many decoders accept the input.
 ///
 /// # Panics
 /// Panics if a decoded value changes in a round trip, or gives inconsistent results when used.
@@ -95,7 +95,7 @@ fn sample_notes() -> [Removal; 5] {
     ]
 }
 
-/// Valid inputs for [`check_removal_formats`], with their names.
+/// Returns named, valid sample inputs for [`check_removal_formats`].
 pub fn sample_removal_formats() -> Vec<(&'static str, Vec<u8>)> {
     let frames =
         sample_events().redact(&sample_frame(None)).map(|it| it.into_patch()).into_iter().collect();

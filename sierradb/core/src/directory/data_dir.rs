@@ -55,7 +55,7 @@ pub(crate) async fn refuse_backup(io: &Io, dir: &Path) -> Result<(), OpenError> 
     }
 }
 
-/// Name of a bucket's directory.
+/// Returns the path of a bucket's directory within the data directory `dir`.
 pub(crate) fn bucket_dir(dir: &Path, bucket_id: u16) -> PathBuf {
     dir.join(BUCKETS_NAME).join(format!("{bucket_id:05}"))
 }

@@ -90,7 +90,8 @@ impl Ends {
         Ok(ends)
     }
 
-    /// Like `load`, for offline tools. The state files decide which buckets the directory should hold.
+    /// Loads the `ends` file for an offline tool, which has no cluster configuration. The buckets' state files are used
+    /// to infer which buckets the directory should contain.
     ///
     /// # Errors
     /// Fails on a disk error.
@@ -110,8 +111,9 @@ impl Ends {
         Self::load(io, dir, &held).await
     }
 
-    /// If any bucket has events, records the start of segment 1 as the log end of each bucket whose directory is empty.
-    /// Such a bucket must have lost files, because every bucket gets a state file before the first event is stored.
+    /// Detects buckets that have lost all their files. Every bucket gets a state file before the first event is stored,
+    /// so once any bucket has events, no bucket directory may be empty. For each empty directory, this records a log
+    /// end in segment 1, so that the loss is reported.
     async fn infer(&mut self, io: &Io, dir: &Path, held: &[u16]) -> Result<(), DiskError> {
         let mut emptied = Vec::new();
         let mut has_events = !self.by_bucket.is_empty();
@@ -295,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn forgetting_a_log_end_succeeds_when_the_ends_file_is_unreadable() {
+    fn removing_a_recorded_log_end_succeeds_when_the_ends_file_is_unreadable() {
         sierradb_io::sim::run(1, |host| async move {
             let (io, dir) = (host.boot(), Path::new("/data"));
             host.put_file(dir.join(ENDS_NAME), &sample().encode());

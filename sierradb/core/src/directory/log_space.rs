@@ -44,11 +44,13 @@ pub(crate) struct LogSpace {
     spaces: Mutex<Spaces>,
 }
 
-/// The writer's view of the active segment's space, which makes the check before each batch cheap.
+/// The range of the active segment that the writer has claimed, and a cached end of the preallocated space. With these,
+/// the space check before each batch need not lock `spaces`.
 struct Claim {
     /// The end of the preallocated space at the last check.
     ready: u64,
-    /// The end of the claimed range. No started or announced write goes past it.
+    /// The end of the range that the writer has claimed. All writes that are in progress or about to start end at or
+    /// before this offset.
     end_offset: u64,
 }
 
@@ -167,7 +169,7 @@ impl LogSpace {
         spaces.growth.mode(self.mode, Progress { at: self.io.clock().now(), bytes, writes })
     }
 
-    /// The bytes that [`Self::reach`] would allocate.
+    /// Returns how many bytes [`Self::reach`] would have to allocate to preallocate up to `end_offset`.
     pub(crate) async fn missing_bytes(&self, end_offset: u64) -> u64 {
         if self.claim().ready >= end_offset {
             return 0;
@@ -243,7 +245,8 @@ impl LogSpace {
         let space = SegmentSpace::open(&self.io, &self.dir, number, size).await?;
         let space = space.with_stop(self.stop.clone());
         let left = std::mem::replace(&mut spaces.active, space.clone());
-        // Keep only the direct successor open. Later files are reopened when the log reaches them.
+        // Keep the previously active segment open only if it directly follows segment `number`. Later segment files are
+        // reopened when the log reaches them.
         spaces.next = (spaces.active_number == number + 1).then_some(left);
         spaces.active_number = number;
         let ready = space.mark().get();
@@ -410,7 +413,7 @@ mod tests {
     const MIB: u64 = 1 << 20;
 
     #[test]
-    fn nothing_is_preallocated_after_stop() {
+    fn no_log_space_is_allocated_after_preallocation_is_stopped() {
         sierradb_io::sim::run(1, |host| async move {
             let (io, dir) = (host.boot(), PathBuf::from("/log"));
             host.make_dir(&dir);
@@ -482,7 +485,7 @@ mod tests {
     }
 
     #[test]
-    fn an_idle_log_preallocates_about_its_own_length() {
+    fn an_idle_log_preallocates_about_as_many_bytes_as_it_already_contains() {
         sierradb_io::sim::run(1, |host| async move {
             let io = host.boot();
             host.make_dir("/log");

@@ -45,7 +45,8 @@ pub(crate) struct Manifest {
     pub(crate) bucket_count: u16,
     pub(crate) segment_size_bytes: u64,
     pub(crate) hash_seed: u64,
-    /// The largest transaction size ever allowed. It never decreases, so later checks accept every stored transaction.
+    /// The highest transaction size limit ever configured. It never decreases, so it is an upper bound for every stored
+    /// transaction even after the setting is lowered.
     pub(crate) max_transaction_bytes: u64,
     pub(crate) writer_version: String,
     /// The features that a release must have to open the directory.

@@ -49,8 +49,8 @@ pub(crate) async fn overwrite(
     if !mutant!(io, overwrite_before_journal)
         && let Err(error) = io.replace_file(dir, JOURNAL_NAME, journal.encode()).await
     {
-        // Remove the journal in case it reached the disk. The next startup must not apply it, because by then the tags
-        // of its frames may be in the secondary index again.
+        // Remove the journal in case it reached the disk despite the error. The next startup must not apply it, because
+        // by then the unredacted events' tags may have been added to the secondary index again.
         io.remove_if_present(&dir.join(JOURNAL_NAME)).await?;
         return Err(error.into());
     }

@@ -20,10 +20,12 @@ use tokio::sync::Notify;
 
 use crate::base::limits::{RESERVE_RAISE_FACTOR, SPACE_STEP_BYTES};
 
-/// The name of the marker file which records that the disk once had enough free space for the raised reserve.
+/// The name of the marker file that allows raising the free space reserve for compaction. It is created once the disk
+/// has had enough free space for the larger reserve.
 const RESERVE_NAME: &str = "reserve";
 
-/// The reserve of one data directory, and the free space that was last measured.
+/// Tracks the disk space that appends must leave free in a data directory (the reserve), and the last measured free
+/// space.
 #[derive(Debug)]
 pub(crate) struct Reserve {
     dir: PathBuf,
@@ -73,7 +75,8 @@ impl Reserve {
         self.bytes() / 4 * 3
     }
 
-    /// Returns the space that a segment rewrite must leave free for internal notes.
+    /// Returns the disk space that a segment rewrite must leave free, so that internal log records can still be
+    /// written.
     pub(crate) fn rewrite_floor_bytes(&self) -> u64 {
         (self.bytes() / 16).min(SPACE_STEP_BYTES)
     }
@@ -82,7 +85,7 @@ impl Reserve {
         self.segment_size_bytes
     }
 
-    /// The result of the last measurement, or `u64::MAX` before the first one.
+    /// Returns the most recently measured free disk space, or `u64::MAX` before the first measurement.
     pub(crate) fn free_bytes(&self) -> u64 {
         self.free_bytes.load(Ordering::Relaxed)
     }
@@ -119,7 +122,8 @@ impl Reserve {
         self.has_plain_segment.store(exists, Ordering::Relaxed);
     }
 
-    /// Checks for the file `reserve`, and creates it if the last measurement left room for the raised reserve.
+    /// Sets `has_had_room` if the marker file `reserve` exists. Creates that file first if the last measured free space
+    /// is enough for the larger reserve that compaction needs.
     ///
     /// # Errors
     /// Fails on a disk error.

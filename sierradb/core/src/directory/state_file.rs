@@ -120,7 +120,8 @@ impl SlotState {
         before.unwrap_or(&self.members)
     }
 
-    /// Whether the saved membership change comes after entry `last`, so that a log ending there lacks it.
+    /// Returns true if the saved membership change is not known to be committed and its log index is above `last`. A
+    /// log that ends at index `last` then lacks that change.
     pub(crate) fn has_change_behind(&self, last: u64) -> bool {
         self.members_before.is_some() && last < self.members.index
     }
@@ -172,7 +173,7 @@ impl SlotState {
         out.freeze()
     }
 
-    /// Reads a slot.
+    /// Decodes a state slot and verifies its checksum.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, SlotError> {
         let short = SlotError::Short { len: bytes.len() };
         let (mut body, mut crc) =

@@ -46,16 +46,17 @@ pub(super) type Links = BTreeMap<u64, Option<Link>>;
 pub(super) struct Rewriter {
     window: Window,
     /// The filler that replaces event content. If `None`, intact frames are copied, and only erased content and the
-    /// payloads of user account notes are replaced.
+    /// payloads of user account records are replaced.
     filler: Option<Filler>,
     erased: Arc<EventSet>,
-    /// The partition count from the segment header. Without a header, no event is treated as a removal note.
+    /// The partition count from the segment header, used to recognize internal log records, which have higher partition
+    /// ids. It is `u32::MAX` without a header, so that no event is treated as internal.
     partition_count: u32,
     /// The segment offset of the file's first byte. It is 0 unless the file is a copy of part of a segment.
     base: u64,
     offset: u64,
     end: u64,
-    /// The checksums of the previous frame, which may be in the previous segment.
+    /// The previous frame's header checksum before and after redaction. That frame may be in the previous segment.
     last: Option<Link>,
     /// Whether a frame is expected to start at `offset`.
     is_at_frame: bool,
@@ -126,8 +127,8 @@ impl Rewriter {
         Ok((!self.out.is_empty()).then(|| Bytes::from(std::mem::take(&mut self.out))))
     }
 
-    /// Returns the old and new checksum of the last frame, the same for each frame in `wanted`, and the digest of the
-    /// rewritten file.
+    /// Returns the last frame's old and new checksum, the old and new checksums of the frames in `wanted`, and the
+    /// digest of the rewritten file.
     pub(super) fn finish(self) -> (Option<Link>, Links, u128) {
         (self.last, self.wanted, self.digest.digest128())
     }
@@ -249,7 +250,7 @@ impl Rewriter {
     fn body(&self, frame: &Frame) -> Bytes {
         match frame.header.kind {
             FrameKind::Transaction => {}
-            // These hold no application data, so they need no redaction.
+            // Frames of these kinds contain no application data, so they need no redaction.
             FrameKind::NoOp | FrameKind::Membership | FrameKind::Control => {
                 return frame.body.clone();
             }
@@ -300,8 +301,8 @@ impl Parts {
         })
     }
 
-    /// Redacts an internal note. Removal notes and retention rules keep their payloads, because they decide which
-    /// events are visible.
+    /// Redacts an internal log record. Removal records and retention rules keep their payloads, because those payloads
+    /// determine which events are visible.
     fn of_note(note: &EventKeys<'_>, filler: &Filler) -> Option<Self> {
         let mut parts = Self::of(note, filler)?;
         if [NoteStream::Removals, NoteStream::Retention]
@@ -323,8 +324,8 @@ impl Parts {
         }
     }
 
-    /// Copies the event's content unchanged, unless it is a user account note. That payload contains password hashes
-    /// and is replaced.
+    /// Copies the event's content unchanged, except that the payload of a user account record is replaced, because it
+    /// contains password hashes.
     fn without_secrets(partition_key: Uuid, event: &EventKeys<'_>) -> Self {
         Self {
             extensions: Bytes::copy_from_slice(event.extensions),

@@ -59,7 +59,8 @@ pub(super) async fn jobs(
 ) -> Result<(VecDeque<Job>, Vec<DiskError>), DiskError> {
     let (mut jobs, mut unread) = (VecDeque::new(), Vec::new());
     let top = io.disk().list(dir).await?;
-    // Export the `ends` file before the logs, which may grow in the meantime.
+    // Export the `ends` file before the logs. Logs may grow during the export, and the recorded ends must not lie
+    // beyond the exported logs.
     let is_taken = |name: &&str| name.starts_with(MANIFEST_NAME) || *name == ENDS_NAME;
     jobs.extend(
         files(&top).filter(is_taken).map(|name| Job { file: name.to_owned(), take: Take::Whole }),

@@ -37,7 +37,7 @@ pub struct ExportOptions {
     /// How much of the directory is exported.
     pub depth: ExportDepth,
     /// The filler that replaces payloads and metadata, or `None` to export them unchanged. The payloads of user account
-    /// notes, which contain password hashes, are always replaced.
+    /// records, which contain password hashes, are always replaced.
     pub filler: Option<Filler>,
 }
 
@@ -80,8 +80,9 @@ pub struct Export {
     body: Body,
     /// The checkpoint that is held back until its segment has been rewritten.
     checkpoint: Option<Checkpoint>,
-    /// The old and new checksum of the last frame in the most recently rewritten segment. `links` has the same for the
-    /// frames that its checkpoint refers to, and `digest` is that segment's new digest.
+    /// The old and new checksum of the last frame in the most recently rewritten segment. The next two fields describe
+    /// that segment too: `links` has the old and new checksums of the frames in its checkpoint, and `digest` is its new
+    /// digest.
     last: Option<Link>,
     links: Links,
     digest: u128,
@@ -169,8 +170,8 @@ impl Export {
     pub async fn read(&mut self) -> Result<Option<Bytes>, DiskError> {
         const EAGAIN: i32 = 11;
         let bytes = self.read_body().await?;
-        // The `users` feature flag is durable before the first user note is written, so bytes read before the flag
-        // appeared contain no password hashes.
+        // Recheck the manifest after each unredacted read. The `users` feature flag is durable before the first user
+        // account is logged, so if the flag is still absent, the bytes just read contain no password hashes.
         if let Some(path) = self.plain_frames.clone().filter(|_| bytes.is_some()) {
             self.users = SharedUsers::in_manifest(&self.io, &self.dir).await;
             if self.users != SharedUsers::Absent {

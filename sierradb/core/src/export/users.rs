@@ -1,7 +1,9 @@
-//! Finds out whether a directory stores shared users, whose notes contain password hashes and are never exported.
+//! Detects whether a data directory's log stores user accounts. Their records contain password hashes, which must never
+//! be exported.
 //!
-//! The feature flag in the manifest is durable before the first such note is written, so it normally decides. A rebuilt manifest
-//! lacks the flag until the next startup, so the files to export are also searched for the beginning of such a note.
+//! The manifest's `users` feature flag normally gives the answer, because it is durable before the first such record is
+//! written. A rebuilt manifest lacks the flag until the next startup, so the files to export are also searched for such
+//! records.
 
 use std::path::Path;
 
@@ -65,12 +67,12 @@ impl SharedUsers {
     }
 }
 
-/// Whether an event with this partition key and stream id is an internal note that stores user accounts.
+/// Returns true if an event with this partition key and stream id is an internal log record that stores user accounts.
 pub(super) fn is_note(partition_key: Uuid, stream_id: &[u8]) -> bool {
     partition_key == note::key_of(BUCKET_ID) && stream_id == NoteStream::Users.id().as_bytes()
 }
 
-/// Whether the file at `path` contains the start of a user account note, in an intact or a corrupt frame.
+/// Returns true if the file at `path` contains the start of a user account record, in an intact or a corrupt frame.
 async fn has_note(io: &Io, path: &Path) -> Result<bool, DiskError> {
     let file = open_segment(io, path, OpenOptions::READ).await?;
     let (key, stream_id) = (note::key_of(BUCKET_ID), NoteStream::Users.id());

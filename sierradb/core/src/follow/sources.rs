@@ -23,9 +23,9 @@ use crate::base::feed::WatchAll;
 /// The stream or partition that a source follows.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Subject {
-    /// A stream, by version.
+    /// Follows one stream. Positions are stream versions.
     Stream(StreamId),
-    /// A partition, by sequence.
+    /// Follows a whole partition. Positions are partition sequences.
     Partition,
 }
 
@@ -57,13 +57,14 @@ pub struct Sources {
     pub skips_overtaken: MutantFlag,
 }
 
-/// One read from a source. Dropping it leaves the position unchanged, so the same events can be read again.
+/// A handle for reading one batch from a followed stream or partition. Dropping it without reporting a result leaves
+/// the position unchanged, so the same events can be read again.
 #[derive(Debug)]
 pub struct Turn<'a> {
     source: &'a mut Source,
     error: &'a mut Option<ReadError>,
     feed: &'a WatchAll,
-    /// The watermark before the read. Events committed after it are left to a later turn.
+    /// The partition's watermark before this read. Events committed after that point are picked up by a later read.
     seen: u64,
     skips_overtaken: MutantFlag,
 }
@@ -74,8 +75,8 @@ impl Turn<'_> {
         self.source
     }
 
-    /// Marks `batch`, which was read during this turn, as delivered. Returns whether the read reached the end but more
-    /// events were committed in the meantime.
+    /// Marks `batch` as delivered, and advances the source's position past it. Returns whether the read reached the end
+    /// but more events were committed in the meantime.
     pub fn delivered(self, batch: &EventBatch) -> bool {
         let next = self.source.next_after(batch);
         self.passed(next, batch.has_more)
@@ -149,7 +150,7 @@ impl Source {
 }
 
 impl Sources {
-    /// Creates the set from at least one source.
+    /// Creates a subscription's source list from `all`, which must not be empty.
     pub fn new(all: Vec<Source>) -> Self {
         Self { all, turn: 0, error: None, skips_overtaken: MutantFlag::default() }
     }
@@ -175,8 +176,8 @@ impl Sources {
         self.all.iter_mut()
     }
 
-    /// Starts a turn for the next source that may have unread events. On `None`, the caller should check
-    /// [`Sources::take_error`] and otherwise wait for `feed`.
+    /// Picks the next source that may have unread events, and returns a handle for reading one batch from it. On
+    /// `None`, the caller should check [`Sources::take_error`] and otherwise wait for `feed`.
     pub fn next_turn<'a>(&'a mut self, feed: &'a WatchAll) -> Option<Turn<'a>> {
         let found = self.take_turn(|partition| feed.watermark(partition))?;
         let skips_overtaken = self.skips_overtaken;
@@ -252,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_source_does_not_block_the_others() {
+    fn read_error_in_one_followed_partition_does_not_block_other_partitions() {
         let mut sources = Sources::new(vec![partition(0, 0), partition(1, 0)]);
         sources.next_behind(|_| 1).unwrap().cut();
         let healthy = sources.next_behind(|_| 1).unwrap();

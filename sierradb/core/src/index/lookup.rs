@@ -91,13 +91,15 @@ pub(crate) struct SegmentSet {
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Bugs {
     frame: frame::Bugs,
-    /// Injected bug: a matching stream hash is accepted without comparing the check word.
+    /// Injected bug: an index entry with a matching stream hash is accepted without comparing its second, confirming
+    /// hash.
     ignores_check_word: MutantFlag,
     /// Injected bug: if a merged index is unreadable, a lookup skips its segments instead of using their own indexes.
     passes_failed_run: MutantFlag,
     /// Injected bug: a scan skips the first frame that it has not prefetched.
     pub(crate) skips_frame: MutantFlag,
-    /// Injected bug: a search misses candidates at the end of the last row chunk in a segment's secondary index.
+    /// Injected bug: a search misses the events at the end of a secondary index's last chunk of event names and
+    /// categories.
     pub(crate) misses_chunk_end: MutantFlag,
     /// Injected bug: a search skips the unsealed segments.
     pub(crate) skips_unsealed: MutantFlag,
@@ -210,7 +212,8 @@ impl SegmentSet {
         (self.feed.watermark(partition), segments.damage.clone())
     }
 
-    /// The watermark of a partition, which cannot change while the caller holds `_segments`.
+    /// Returns the watermark of a partition. `_segments` proves that the caller holds the segment lock, under which the
+    /// watermark cannot change.
     pub(crate) fn watermark(&self, _segments: &Segments, partition: PartitionId) -> u64 {
         self.feed.watermark(partition)
     }
@@ -267,7 +270,7 @@ impl SegmentSet {
         }
     }
 
-    /// Head of a stream; `None` if it has no events.
+    /// Returns a stream's next version and partition key, or `None` if the stream has no events.
     pub(crate) async fn head(
         &self,
         partition: u16,
@@ -319,8 +322,9 @@ impl SegmentSet {
         self.known_end_of_stream(partition, stream_id, hash)
     }
 
-    /// Like [`Self::head`], but without the partition key, and it succeeds even if the end of the log is corrupt. With
-    /// `needs_all`, the index pages for all of the stream's versions are prefetched.
+    /// Returns a stream's next version. Unlike [`Self::head`], it does not determine the partition key, and it succeeds
+    /// even if the end of the log is corrupt. If `needs_all` is set, it prefetches the index pages for all of the
+    /// stream's versions.
     pub(crate) async fn end_of_stream<'a>(
         &self,
         partition: u16,
@@ -341,8 +345,8 @@ impl SegmentSet {
         Ok(StreamEnd { stream, next_version, damage })
     }
 
-    /// Whether in-memory data proves that `sealed` does not contain an event id. Does no I/O, and `false` means
-    /// unknown.
+    /// Returns true if in-memory filters and time ranges prove that no sealed segment contains `event_id`. Does no I/O,
+    /// so `false` means that the id may or may not be present.
     pub(crate) fn rules_out_event(&self, sealed: &Sealed, event_id: Uuid) -> bool {
         let (hash, sources) = (event_id_hash(self.hash_seed, &event_id), sealed.sources());
         sources.len() <= INLINE_FILTERS
@@ -601,7 +605,7 @@ pub(crate) struct EventLookup {
     pub(crate) frame: Option<ReadFrame>,
     /// The locations of all matching events. Filled instead of `frame` for [`WantedPartition::Every`].
     pub(crate) places: Vec<EventPlace>,
-    /// The candidates in unsealed segments that were checked without ending the search, as (segment, offset).
+    /// The (segment, offset) of each candidate frame in unsealed segments that was read but was not a definitive match.
     pub(crate) seen: Vec<(u64, u64)>,
     /// Corruption that hides the end of the log. If set, "not found" is uncertain.
     pub(crate) damage: Option<Damage>,

@@ -48,7 +48,8 @@ pub(super) struct Sample {
     pub(super) end: SegmentEnd,
 }
 
-/// The first version or sequence, and the frame offset of each event.
+/// The expected index contents for one stream or partition: its first version or sequence, and each event's frame
+/// offset.
 pub(super) type Versions = (u64, Vec<u64>);
 
 impl Sample {
@@ -190,7 +191,7 @@ pub(super) fn cache(capacity_bytes: u64) -> Arc<BlockCache> {
     Arc::new(BlockCache::new(CacheOptions { capacity_bytes, ..CacheOptions::default() }))
 }
 
-/// Opens an index of these bytes.
+/// Stores `bytes` as an in-memory index file and opens it. Returns the file and the result of opening.
 pub(super) fn open(
     bytes: Vec<u8>,
     expect: Option<Expect>,

@@ -17,7 +17,7 @@ fn segment(number: u64) -> String {
     format!("/mirror/buckets/00000/{number:010}.seg")
 }
 
-/// Where the frame of the `nth` event of a segment begins.
+/// Returns the byte offset of the `nth` event's frame within a segment.
 fn frame(host: &SimHost, nth: u64) -> u64 {
     let len = u64::try_from(host.current_image(SEGMENT).unwrap().len()).unwrap();
     4096 + nth * (len - 4096) / 6
@@ -118,7 +118,8 @@ fn backups_fail_while_the_same_frame_is_corrupt_in_the_backup_and_the_source() {
                 matches!(&error, BackupError::Damaged { cause, .. } if cause.contains(SEGMENT))
             );
         }
-        // Two copies that are corrupt in different places can be combined into an intact one.
+        // Move the source's corruption to a different frame than the backup's. The repair can then combine the intact
+        // frames of both copies.
         host.flip_bit(at_origin, 9_000, 1);
         host.flip_bit(at_origin, 40_000, 1);
         run_into(&io, &database, "/mirror").await.unwrap();

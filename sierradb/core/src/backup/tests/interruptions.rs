@@ -46,7 +46,8 @@ fn an_interrupted_backups_progress_is_discarded_if_the_source_has_diverged() {
     run(2, |host| async move {
         let (io, database, _) = mirrored(&host).await;
         restored(&io, "/copy", None).await.unwrap();
-        // Imitate a copy of the old directory, which has the same database id but gets different events.
+        // Simulate a file-level copy of the source database that then diverges: give `/copy` the source's database id,
+        // and append different events to it below.
         host.put_file("/copy/manifest", &host.durable_image("/data/manifest").unwrap());
         append(&database, 20..50).await;
         assert!(!run_briefly(&io, &database).await);

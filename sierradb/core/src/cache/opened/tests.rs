@@ -24,7 +24,7 @@ use crate::segment::frame::{EntryFields, FramePlace, LogEntry, append, decode};
 
 const SEED: u64 = 5;
 
-/// The maximum number of events in a transaction. Every third test event belongs to a second stream.
+/// The number of events in the test frame, which is the maximum for one transaction.
 const EVENTS: u64 = 65_535;
 
 fn stream_of(nth: u64) -> &'static [u8] {
@@ -58,7 +58,8 @@ fn frame_bytes(events: u64) -> Vec<u8> {
     bytes
 }
 
-/// Returns a bucket whose only frame has `events` events, and its file, which counts reads.
+/// Builds a segment set with a single frame of `events` events. Also returns the in-memory segment file, so that tests
+/// can count its reads.
 fn segment_set(events: u64) -> (SegmentSet, Arc<MemFile>) {
     let bytes = frame_bytes(events);
     let start = usize::try_from(FIRST_FRAME_OFFSET).unwrap();
@@ -129,7 +130,7 @@ fn paging_through_a_large_transaction_reads_it_from_disk_only_once() {
         assert!(find(&segment_set, id_of(nth)).frame.is_some());
     }
     assert!(find(&segment_set, Uuid::from_u128(5)).frame.is_none());
-    // The reads fetch the block with the frame's header, and then the whole frame.
+    // The file should have been read only for the block containing the frame header, and once for the whole frame.
     assert!(file.reads() <= 3, "{} reads", file.reads());
 }
 

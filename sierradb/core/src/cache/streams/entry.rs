@@ -16,7 +16,7 @@ use crate::base::event::EventRef;
 /// The header's length without the stream id.
 const HEADER_LEN: usize = 30;
 
-/// An event's length without its four variable fields.
+/// The encoded length of an event without its name, metadata, payload and extensions.
 const EVENT_LEN: usize = 56;
 
 /// The maximum size of an entry in bytes, chosen so that every field length fits in a `u16`.

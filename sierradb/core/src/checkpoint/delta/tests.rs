@@ -5,8 +5,8 @@ use sierradb_protocol::id::default_partition_key;
 use super::*;
 use crate::index::memory::live::{EventAt, LiveEvent, LiveStream};
 
-/// A generated frame: its partition, whether its key is explicit, and the id hash and stream of each event. A first
-/// event with an odd hash also gets an idempotency key.
+/// A randomly generated frame: (partition, whether the partition key is explicit, the id hash and stream of each
+/// event). If the first event's id hash is odd, that event also gets an idempotency key.
 type Drawn = (u16, bool, Vec<(u32, u8)>);
 
 const SEED: u64 = 11;

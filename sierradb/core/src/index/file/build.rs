@@ -23,7 +23,8 @@ use crate::base::hash::{event_id_hash, idempotency_hash};
 
 /// The maximum number of frames between two entries of the log section.
 pub(crate) const LOG_EVERY: u64 = 64;
-/// The maximum number of bits for offset / 8 in an event entry, which leaves at least 32 bits for the hash.
+/// The maximum number of bits that a 64-bit event entry uses for the frame offset (in 8-byte units). At least 32 bits
+/// remain for the id hash.
 pub(crate) const MAX_OFFSET_BITS: u8 = 32;
 
 /// Collects the frames and events of a segment, and builds its index file.
@@ -47,7 +48,8 @@ pub(crate) struct IndexBuilder {
     /// The byte offset of the last frame, divided by 8.
     last_offset: u32,
     last_has_events: bool,
-    /// Whether only 32 hash bits are known for some ids. All entries then keep 32 bits, and there is no event filter.
+    /// Whether only 32 hash bits are known for some event ids, because their frames are corrupt. If so, every event
+    /// entry stores just 32 hash bits, and no event filter is built.
     is_coarse: bool,
     id_times: IdTimes,
     min_append_ns: u64,
@@ -429,8 +431,8 @@ impl IndexBuilder {
         writer.begin(Section::Log);
         for entry in &self.log {
             if writer.at_page_start() {
-                // The distance fits in a `u32`: each frame has a distinct offset / 8, which is a `u32`, so there are
-                // fewer than 2^32 frames.
+                // The distance fits in a `u32` because a segment has fewer than 2^32 frames: each frame has a distinct
+                // offset, and offsets in 8-byte units fit in a `u32`.
                 let distance = entry.index - self.options.first_index;
                 fences.push(u32::try_from(distance).unwrap_or(u32::MAX));
             }
@@ -497,7 +499,8 @@ pub(crate) struct EventFact<'a> {
 pub(crate) struct LostEventFact<'a> {
     pub(crate) stream_id: &'a [u8],
     pub(crate) stream_version: u64,
-    /// The upper 32 bits of candidate hashes. They include those of the event's id and of its idempotency key, if any.
+    /// The upper 32 bits of each hash under which the event is indexed. The list includes at least the hash of its
+    /// event id and, if present, of its idempotency key.
     pub(crate) hashes: &'a [u32],
 }
 

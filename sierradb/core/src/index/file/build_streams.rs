@@ -11,7 +11,8 @@ use super::footer::Format;
 use super::layout::StreamTable;
 use crate::base::hash::{NO_CHECK_WORD, check_word, second_hash, stream_hash};
 
-/// The number of events per prefetch group. A larger group would gain little, and should itself stay in the CPU cache.
+/// The number of events whose stream lookups are prefetched together. A larger group would gain little, and might not
+/// fit in the CPU cache.
 const GROUP_LEN: usize = 64;
 
 /// Assigns the events of a segment to their streams while the index is built.
@@ -133,7 +134,8 @@ impl Streams {
             if found != expected {
                 return Err(BuildError::Version { partition, offset, expected, found });
             }
-            // Cannot overflow: a stream has no more events than its partition, which was counted before.
+            // The count cannot overflow: it is at most the partition's event count, which the caller has already
+            // checked for overflow.
             stream.count = stream.count.saturating_add(1);
             return Ok(number);
         }

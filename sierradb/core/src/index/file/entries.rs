@@ -6,7 +6,7 @@ use super::footer::Format;
 use super::page::take;
 use crate::base::hash::NO_CHECK_WORD;
 
-/// The byte range of the check word in a stream entry.
+/// The byte range, within a stream entry, of the check word (a 32-bit hash that confirms the stream's identity).
 pub(crate) const CHECK_WORD_AT: Range<usize> = 28..32;
 
 /// The index entry for a stream's events in one segment.
@@ -20,7 +20,8 @@ pub(crate) struct StreamEntry {
     pub(crate) postings: u32,
     /// The byte offset of the frame with the stream's first event. The stream id can be read from that frame.
     pub(crate) first_offset: u64,
-    /// The check word that confirms the stream's identity, or `NO_CHECK_WORD`.
+    /// A second, 32-bit hash of the stream and its partition key, which confirms a match of the stream hash.
+    /// `NO_CHECK_WORD` if unknown.
     pub(crate) check: u32,
 }
 
@@ -79,7 +80,8 @@ pub(crate) fn stream_entry(mut rest: &[u8], format: Format) -> (u64, StreamEntry
     (hash, entry)
 }
 
-/// Returns the range of event entries that match `hash`. The low bits of an entry hold the offset / 8.
+/// Returns the range of packed event entry values that match `hash`. It is a range because the low `offset_bits` of an
+/// entry store a frame offset instead of hash bits.
 pub(crate) fn event_keys(hash: u64, offset_bits: u8) -> RangeInclusive<u64> {
     let offset = (1 << offset_bits) - 1;
     hash & !offset..=hash | offset

@@ -12,7 +12,8 @@ use super::page::take;
 /// Bytes of a stored [`FilterShape`].
 pub(crate) const SHAPE_LEN: usize = 20;
 
-/// A loaded filter. Each of its parts covers an equally large range of hashes.
+/// A binary fuse filter loaded into memory. It consists of one or more sub-filters (`parts`), which divide the hash
+/// space evenly.
 #[derive(Debug)]
 pub(crate) struct Filter {
     /// For each part: its shape (`None` if it could not be built) and its offset in `fingerprints`.
@@ -57,9 +58,9 @@ pub(crate) fn range_of(hash: u64, count: u64) -> u64 {
 /// The parameters needed to query a filter, in addition to its fingerprints.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct FilterShape {
-    /// Mixed into every hash.
+    /// The seed that is mixed into each hash before its fingerprint positions are computed.
     pub(crate) seed: u64,
-    /// Fingerprints per segment; a power of two.
+    /// The number of fingerprints in each segment of the filter's array (unrelated to log segments). A power of two.
     pub(crate) segment_length: u32,
     /// The number of positions available to the first of a hash's three fingerprints.
     pub(crate) segment_count_length: u32,

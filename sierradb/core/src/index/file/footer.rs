@@ -32,8 +32,8 @@ pub(crate) enum Format {
     /// Stream entries end with the partition and the id length. Written only to verify or rebuild a file of this
     /// format.
     V1 = 1,
-    /// Stream entries end with a check word, and the footer stores the timestamp ranges of the segment's UUIDv7 event
-    /// ids.
+    /// Stream entries end with a 32-bit hash that confirms the stream's identity, and the footer stores the timestamp
+    /// ranges of the segment's UUIDv7 event ids.
     V2 = 2,
 }
 
@@ -41,7 +41,7 @@ pub(crate) enum Format {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Footer {
     pub(crate) format: Format,
-    /// The number of low bits of an event entry that hold the offset / 8.
+    /// The number of low bits of an event entry that store the frame offset, in 8-byte units.
     pub(crate) offset_bits: u8,
     /// Number of the segment.
     pub(crate) segment_number: u64,
@@ -73,7 +73,7 @@ pub(crate) struct Footer {
     pub(crate) event_filter: Option<FilterShape>,
     /// The filter over the hashes in the streams section. With `None`, lookups must search the section.
     pub(crate) stream_filter: Option<FilterShape>,
-    /// Extents of [`Section::TABLED`], in that order.
+    /// The page range and entry count of each section, in the order of [`Section::TABLED`].
     pub(crate) sections: [Extent; 9],
     pub(crate) id_times: IdTimes,
 }

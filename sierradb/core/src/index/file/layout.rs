@@ -5,7 +5,7 @@ use super::filter::{self, FilterShape};
 use super::page::{Extent, PageWriter, Section};
 use super::postings;
 
-/// Writes entries that share a hash prefix, starting a new page unless they all fit into the open one.
+/// Writes entries that share a hash prefix. Starts a new page first if they do not all fit into the current page.
 pub(crate) fn put_together<const N: usize>(
     writer: &mut PageWriter,
     fences: &mut Vec<u32>,
@@ -88,7 +88,7 @@ pub(crate) fn put_filter(
     (shape, writer.end())
 }
 
-/// Offsets sorted by group (stream or partition), each group in the order of its events.
+/// The frame offsets of all events, grouped by stream or by partition. Within a group, the offsets are in log order.
 pub(crate) struct Lists {
     offsets: Vec<u32>,
     /// End of each group in `offsets`.

@@ -34,9 +34,9 @@ const _: () = assert!(BODY_LEN <= 65_535);
 /// The section of an index file that a page belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Section {
-    /// Hashes of event ids and idempotency keys → frame.
+    /// Maps the hashes of event ids and idempotency keys to frame offsets.
     Events,
-    /// Hashes of streams → first version, count, postings.
+    /// Maps each stream's hash to its first version, its event count and the position of its frame offset list.
     Streams,
     /// Frame offsets per stream.
     StreamPostings,
@@ -44,13 +44,13 @@ pub(crate) enum Section {
     PartitionPostings,
     /// Log index → term and offset.
     Log,
-    /// Fingerprints over the hashes of [`Section::Events`].
+    /// The fingerprints of the membership filter for the hashes in [`Section::Events`].
     EventFilter,
-    /// Fingerprints over the hashes of [`Section::Streams`].
+    /// The fingerprints of the membership filter for the hashes in [`Section::Streams`].
     StreamFilter,
-    /// Partitions: first sequence, count, postings.
+    /// For each partition: its first sequence, its event count and the position of its frame offset list.
     Partitions,
-    /// The first hash bits of each page, which direct a lookup to the right page.
+    /// A 32-bit prefix of the first key on each sorted page. A lookup searches these prefixes to find the page to read.
     Fences,
     /// The file's metadata and the extents of its sections.
     Footer,
@@ -94,7 +94,8 @@ impl Keys {
         }
     }
 
-    /// Returns how many low bits of an entry's key hold an offset rather than the hash, given the file's offset bits.
+    /// Returns how many low bits of an entry's key store a frame offset instead of hash bits: the file's offset width
+    /// `of_file` for events, and 0 for streams.
     pub(crate) const fn offset_bits(self, of_file: u8) -> u8 {
         match self {
             Self::Streams => 0,
@@ -214,7 +215,7 @@ pub(crate) fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
 /// The expected location of a page, which its checksum covers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct PagePlace {
-    /// The number of the file's segment, or `Span::page_owner` for a run.
+    /// The number of the segment that the index file belongs to, or `Span::page_owner` for a merged index file.
     pub(crate) segment_number: u64,
     /// Number of the page in the file, from 0.
     pub(crate) page: u32,
@@ -286,7 +287,7 @@ pub(crate) struct Extent {
     pub(crate) first_page: u32,
     /// The number of pages in the section.
     pub(crate) pages: u32,
-    /// The number of entries, or of bytes in a byte section.
+    /// The number of entries in the section. For a section that stores raw bytes, this is its length in bytes.
     pub(crate) entries: u64,
 }
 
@@ -321,7 +322,7 @@ pub(crate) struct PageWriter {
     done: Vec<Bytes>,
     chunk: BytesMut,
     next_page: u32,
-    /// The open page's entries.
+    /// The encoded entries of the page that is currently being filled.
     body: Vec<u8>,
     section: Section,
     extent: Extent,
@@ -341,7 +342,7 @@ impl PageWriter {
         }
     }
 
-    /// Begins a section; the one before must be ended.
+    /// Starts writing `section`. The previous section must have been finished with `end`.
     pub(crate) fn begin(&mut self, section: Section) {
         assert!(self.body.is_empty(), "section {} has an open page", self.section);
         self.section = section;
@@ -368,7 +369,7 @@ impl PageWriter {
         }
     }
 
-    /// Appends bytes to a section of bytes, over as many pages as they take.
+    /// Appends `bytes` to the current section, which must store raw bytes. Continues on new pages as needed.
     pub(crate) fn bytes(&mut self, mut bytes: &[u8]) {
         assert_eq!(self.section.entry_len(), 1, "section {} has entries", self.section);
         while !bytes.is_empty() {
@@ -383,7 +384,7 @@ impl PageWriter {
         }
     }
 
-    /// Closes the open page if it has entries.
+    /// Finishes the current page, if it has any entries, by adding its header and checksum.
     pub(crate) fn close_page(&mut self) {
         if self.body.is_empty() {
             return;
@@ -429,7 +430,7 @@ impl PageWriter {
         self.take_closed()
     }
 
-    /// The pages that were closed since the last call.
+    /// Removes and returns the pages that were finished since the last call.
     pub(crate) fn take_closed(&mut self) -> Vec<Bytes> {
         if !self.chunk.is_empty() {
             self.done.push(self.chunk.split().freeze());

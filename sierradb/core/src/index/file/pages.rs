@@ -18,7 +18,7 @@ use crate::cache::fetch::{read, try_read};
 /// The page length as `u64`, for computing file offsets.
 const PAGE_STEP: u64 = 4096;
 
-/// Most pages of a section that are read at once.
+/// The maximum number of pages that one read fetches when scanning a section.
 const READ_PAGES: usize = 64;
 
 const _: () = assert!(PAGE_LEN == 4096);
@@ -249,7 +249,7 @@ impl SectionReader {
     }
 }
 
-/// The entries in the verified `bytes` of a page.
+/// Extracts the entry bytes from a page whose checksum has already been verified.
 fn entries_of(mut bytes: Bytes, section: Section, page: u32) -> Result<Bytes, IndexError> {
     let len = entries(&bytes, section)
         .map_err(|fault| IndexError::Damaged { section, page, fault })?

@@ -15,7 +15,7 @@ pub(crate) const SKIP_EVERY: u32 = 128;
 /// Length of an entry of the skip table.
 pub(crate) const SKIP_LEN: u32 = 8;
 
-/// Entries in the skip table of a list.
+/// Returns the number of skip table entries in a list of `count` offsets.
 pub(crate) const fn skip_entries(count: u32) -> u32 {
     count.saturating_sub(1) / SKIP_EVERY
 }

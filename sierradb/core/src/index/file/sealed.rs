@@ -1,11 +1,12 @@
 //! Lookups in the `.idx` file of a sealed segment.
 //!
-//! The footer, the fences (the first hash bits of every page) and the partitions are pinned in memory, at about 0.015 B
-//! per event. Everything else is read page by page through the block cache. A lookup reads exactly one page, which the
-//! fences locate. Filters are read whole, and the caller keeps them.
+//! The footer, the fences (the first hash bits of every page) and the partition table are pinned in memory, at about
+//! 0.015 B per event. Everything else is read page by page through the block cache. A lookup reads exactly one page,
+//! which the fences locate. Filters are read whole, and the caller keeps them.
 //!
-//! Results are candidates, because only hashes are compared. The caller confirms them with the check word or the frame.
-//! A page that fails verification gives an error that names it, never a result. Nothing is retried here.
+//! Results are only candidates, because only hashes are compared. The caller confirms them with the entry's second hash
+//! (its check word) or by reading the frame. If a page fails verification, the lookup returns an error with the page
+//! number. Nothing is retried here.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -329,8 +330,8 @@ impl SealedIndex {
         Ok(found)
     }
 
-    /// Finds the last event at or before `nth` whose absolute offset is stored. Returns its number, its offset / 8, and
-    /// the position of the next delta.
+    /// Uses the skip table to find where to start decoding `list` to reach event `nth`. Returns the starting event's
+    /// index in the list, its frame offset in 8-byte units, and the position of the delta that follows it.
     async fn entry_point(&self, list: List, nth: u32) -> Result<(u32, u32, u32), IndexError> {
         let extent = self.footer.extent(list.section);
         let (page, _) = extent.place(list.start);
@@ -369,7 +370,7 @@ impl SealedIndex {
         self.pages.entries(section, page).await
     }
 
-    /// Converts a stored offset / 8 to bytes, and checks that it is within the segment.
+    /// Converts a stored offset from 8-byte units to bytes, and checks that it is within the segment.
     pub(crate) fn in_bytes(&self, unit: u64) -> Result<u64, &'static str> {
         let offset = unit.checked_mul(8).filter(|offset| *offset < self.footer.used_len);
         offset.ok_or("offset outside the segment")

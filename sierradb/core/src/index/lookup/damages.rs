@@ -32,7 +32,8 @@ struct Noted {
     is_changed: bool,
     /// Wakes the task that saves the list.
     keeper: Option<Arc<Notify>>,
-    /// The location that was most recently rechecked.
+    /// The (segment, offset) of the corrupt location that was most recently re-read to see whether it has become
+    /// readable.
     read_again: (u64, u64),
 }
 

@@ -27,7 +27,7 @@ pub(crate) struct DataFile {
 }
 
 impl DataFile {
-    /// A segment whose first `stable_end` bytes may be cached.
+    /// Creates the handle for segment `number`. Only its first `stable_end` bytes are final and may be cached.
     pub(crate) fn new(
         number: u64,
         view: Arc<SegmentView>,

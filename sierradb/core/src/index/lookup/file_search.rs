@@ -29,13 +29,13 @@ pub(crate) struct Part<'a> {
     pub(crate) entry: StreamEntry,
 }
 
-/// The matching stream entries of one index file or run, oldest first.
+/// The entries that one index file has for a stream hash, oldest segment first.
 pub(crate) type Parts<'a> = SmallVec<[Part<'a>; 4]>;
 
 /// The frames that one index file lists for an event id hash, as (segment, offset).
 pub(crate) type Candidates<'a> = SmallVec<[(&'a SealedSegment, u64); 1]>;
 
-/// A lookup in progress, which visits the index files and runs from newest to oldest.
+/// A lookup in progress, which visits the per-segment and merged index files from newest to oldest.
 pub(crate) struct Search<'a> {
     segment_set: &'a SegmentSet,
     sealed: &'a Sealed,
@@ -105,10 +105,11 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// As [`Self::next_parts`], for an event id with this hash.
+    /// Returns the candidate frames for `event_id` (whose hash is `hash`) in the next index file, or `None` after the
+    /// oldest file.
     ///
     /// # Errors
-    /// As [`Self::next_parts`].
+    /// Fails like [`Self::next_parts`].
     pub(crate) async fn next_frames(
         &mut self,
         event_id: &Uuid,

@@ -1,12 +1,13 @@
-//! A bounded cache of the heads of streams whose last event is in a sealed segment.
+//! A bounded cache of the heads (next versions) of streams whose last event is in a sealed segment.
 //!
-//! An entry has 16 bytes: the stream's hash, a check word, and its next version across all sealed segments (0 if it has
-//! no events there). Entries never go stale, so a hit needs no index lookup. Before a segment counts as sealed, its
-//! heads replace all entries with the same hashes, and from then on inserts from lookups that did not cover it are
-//! ignored.
+//! An entry has 16 bytes: the stream's hash, a second 32-bit hash that confirms a match (the check word), and the
+//! stream's next version across all sealed segments (0 if it has no events there).
+//!
+//! Entries never go stale, so a hit needs no index lookup. To ensure this, sealing a segment first replaces the entries
+//! of all its streams. From then on, the cache ignores results of lookups that did not search that segment.
 //!
 //! The upper bits of a hash select a shard, and the lower bits a set of eight entries, of which the oldest is evicted.
-//! A lookup therefore costs one CPU cache miss, and a seal, whose streams are sorted by hash, fills one shard at a
+//! A lookup therefore costs one CPU cache miss. Sealing inserts streams in hash order, so it updates one shard at a
 //! time.
 
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -23,7 +24,7 @@ use crate::index::file::filter::range_of;
 /// briefly.
 const SHARD_BITS: u32 = 8;
 
-/// The number of entries per set, which fill two adjacent CPU cache lines.
+/// The associativity of the cache: the number of entries per set. One set fills two adjacent CPU cache lines.
 const WAYS: usize = 8;
 
 /// A shard doubles its size when its sets average this many entries. At that load, about 1 % of the entries have been
@@ -107,7 +108,7 @@ impl HeadCache {
         }
     }
 
-    /// The next version of the stream with this hash and check word, if it is known.
+    /// Returns the cached next version of the stream identified by `hash` and the second, confirming hash `check`.
     pub(crate) fn get(&self, hash: u64, check: u32) -> Option<u64> {
         self.shard(hash).get(hash, check)
     }
@@ -116,7 +117,8 @@ impl HeadCache {
     /// since.
     pub(crate) fn insert(&self, through_segment: u64, hash: u64, check: u32, next_version: u64) {
         let mut shard = self.shard(hash);
-        // Check under the shard lock: a concurrent seal is either visible here, or will refresh this hash afterwards.
+        // Compare `through_segment` while holding the shard lock. A concurrent seal has then either already raised it,
+        // or will later overwrite this stream's entry if the stream changed.
         let is_current = through_segment == self.through_segment.load(Ordering::Acquire);
         if is_current && shard.get(hash, check).is_none() {
             shard.put(hash, check, next_version);
@@ -157,8 +159,8 @@ impl Shard {
         found.map(|entry| entry.next_version.into())
     }
 
-    /// Inserts a head. A version that exceeds 32 bits is not cached: so busy a stream has events in the newest
-    /// segments, where lookups find it quickly.
+    /// Inserts a stream's next version, unless it exceeds 32 bits. A stream with that many events almost certainly
+    /// appears in the newest segments, where lookups find it quickly without the cache.
     fn put(&mut self, hash: u64, check: u32, next_version: u64) {
         assert!(self.sets.len() <= self.max_sets, "the head cache exceeds its budget");
         let Ok(next_version) = u32::try_from(next_version) else { return };
@@ -226,7 +228,7 @@ mod tests {
         let (cache, mut told, mut prng) = (cache(100_000), BTreeMap::new(), Prng::new(5));
         let mut hits = 0;
         for step in 1..60_000 {
-            // Two streams share each hash.
+            // Simulate hash collisions: each hash is shared by two streams, which differ only in `check`.
             let hash = Prng::new(prng.below(10_000)).next_u64();
             let check = 1 + u32::from(prng.chance(1, 2));
             let next_version = told.entry((hash, check)).or_insert(0);
@@ -247,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn inserting_heads_in_hash_order_evicts_few_of_them() {
+    fn head_cache_evicts_few_entries_when_streams_are_inserted_in_hash_order() {
         let (cache, mut prng) = (cache(1 << 30), Prng::new(5));
         let mut hashes: Vec<u64> = (0..50_000).map(|_| prng.next_u64()).collect();
         hashes.sort_unstable();
@@ -267,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn an_uncacheable_head_still_invalidates_the_old_entry() {
+    fn refreshing_with_an_uncacheable_stream_head_removes_the_stale_cache_entry() {
         for (check, next_version) in [(NO_CHECK_WORD, 6), (1, 1 << 32)] {
             let cache = cache(1 << 20);
             cache.insert(1, 7, 1, 5);

@@ -1,9 +1,10 @@
 //! Determines which stream an entry of a sealed index belongs to.
 //!
-//! Entries are found by hash. If the check word also matches the wanted stream and key, the entry is confirmed: among a
-//! billion streams, the chance that any two share both is 6 in 10^12. Otherwise the stream may have another key, or the
-//! file may have no check words, so the stream id is read from a frame. The entry's first frame is used, and others
-//! only if that one is corrupt.
+//! Entries are found by a 64-bit hash. Each also stores a *check word*: an independent 32-bit hash of the stream and
+//! its partition key. If both match, the entry is confirmed: among a billion streams, the chance that any two share
+//! both is 6 in 10^12. Otherwise the stream may have a different partition key than expected, or the file may have no
+//! check words, so the stream id is read from the entry's first frame. Other frames are read only if the first is
+//! corrupt.
 
 use sierradb_protocol::StreamId;
 use uuid::Uuid;
@@ -24,7 +25,7 @@ pub(crate) struct Wanted<'a> {
     pub(crate) key: Uuid,
     pub(crate) hash: u64,
     pub(crate) second_hash: u64,
-    /// The stream's check word, assuming that it has `key`.
+    /// The 32-bit confirmation hash that the stream's index entries contain if its partition key is `key`.
     pub(crate) check: u32,
 }
 
@@ -36,7 +37,8 @@ impl SegmentSet {
         Wanted { partition, id, key, hash, second_hash, check: check_word(second_hash, Some(&key)) }
     }
 
-    /// Whether the check word confirms that `entry`, whose hash matches, has the stream and key of `wanted`.
+    /// Returns true if the confirmation hash in `entry` proves that it belongs to the stream and partition key of
+    /// `wanted`. The caller must already have matched the main stream hash.
     pub(crate) fn is_proven(&self, entry: &StreamEntry, wanted: &Wanted<'_>) -> bool {
         entry.check == wanted.check || self.bugs.ignores_check_word.is_on()
     }

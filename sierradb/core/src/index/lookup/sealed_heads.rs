@@ -117,7 +117,8 @@ impl SegmentSet {
         }
     }
 
-    /// Caches the heads from the `pages` of a new index file. Call this while lookups still use the in-memory index.
+    /// Updates the stream head cache from the `pages` of a segment's new index file. Call this before lookups switch
+    /// from the segment's in-memory index to that file.
     pub(crate) fn refresh_heads(&self, segment: u64, pages: &[Bytes]) {
         self.heads.begin_segment(segment);
         let pages = pages.iter().flat_map(|pages| pages.chunks(PAGE_LEN));

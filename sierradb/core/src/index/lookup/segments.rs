@@ -36,11 +36,11 @@ pub(crate) struct LiveSegment {
     pub(crate) next_delta_offset: u64,
     /// The last committed frame; `None` if there is none.
     pub(crate) end: Option<LogPosition>,
-    /// Whether a later segment has begun.
+    /// Whether this segment is full, so that the log has moved on to a later segment.
     pub(crate) is_rolled: bool,
 }
 
-/// A segment that never changes again.
+/// A sealed segment: a full segment that has an index file and receives no more appends.
 #[derive(Debug)]
 pub(crate) struct SealedSegment {
     pub(crate) file: Arc<DataFile>,
@@ -70,7 +70,7 @@ pub(crate) type Damage = crate::base::stats::DamagedPlace;
 pub(crate) struct StreamPlace {
     /// Number of the segment.
     pub(crate) segment: u64,
-    /// The stream in that segment's index.
+    /// The stream's number in the segment's in-memory index.
     pub(crate) stream: StreamRef,
 }
 
@@ -102,7 +102,7 @@ pub(crate) struct EventLocation {
 }
 
 impl Segments {
-    /// Head of a stream in unsealed segments, newest first.
+    /// Returns a stream's next version and partition key from the newest unsealed segment that contains the stream.
     pub(crate) fn live_head(&self, partition: u16, stream_id: &StreamId) -> Option<StreamHead> {
         let hash =
             stream_hash(self.live.last()?.index.hash_seed(), partition, stream_id.as_bytes());
@@ -126,7 +126,7 @@ impl Segments {
         })
     }
 
-    /// Frames in unsealed segments that may hold an event id, newest segment first.
+    /// Returns the frames in unsealed segments that may contain the event id with hash `id_hash`, newest segment first.
     pub(crate) fn candidates(&self, id_hash: u32) -> Vec<Places> {
         let mut candidates = Vec::new();
         for segment in self.live.iter().rev() {
@@ -139,7 +139,7 @@ impl Segments {
         candidates
     }
 
-    /// The secondary index in memory that covers a sequence.
+    /// Returns the in-memory secondary index that covers `sequence` of `partition`, if any.
     pub(crate) fn live_secondary(&self, partition: u16, sequence: u64) -> Option<&MemoryIndex> {
         let indexes = self.live.iter().rev().filter_map(|segment| segment.secondary.index());
         indexes.map(Arc::as_ref).find(|index| index.sequences(partition).contains(&sequence))
@@ -215,7 +215,8 @@ impl Segments {
         let place = |at: EventAt| EventLocation {
             offset: at.offset,
             position: at.position,
-            // Use the recent frames only for the last, still growing block. For all others the block cache is faster.
+            // Use the cache of recent frames only if the frame is in the file's last, still growing block. For earlier
+            // blocks, the block cache is faster.
             bytes: (!file.data.is_cacheable(at.offset))
                 .then(|| self.recent.get(file.number, at.offset))
                 .flatten(),

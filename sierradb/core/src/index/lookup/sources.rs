@@ -1,10 +1,10 @@
-//! The sealed segments of a bucket and the *sources* that index them: runs, and the index files of segments that are in
-//! no run.
+//! The sealed segments of a bucket, and the index files (*sources*) that lookups search. A source is either a merged
+//! index of several segments (a run), or the index of a single segment that no run covers.
 //!
 //! The list is copy-on-write. A change publishes a new list, and readers keep their snapshot with its files and
 //! filters.
 //!
-//! Invariant: each segment belongs to exactly one source, and both are sorted by segment number.
+//! Invariant: each segment belongs to exactly one source. Segments and sources are sorted by segment number.
 
 use std::ops::{Deref, Range};
 use std::sync::Arc;
@@ -36,7 +36,7 @@ pub(crate) struct Source {
     stream_filter: Option<Arc<Filter>>,
 }
 
-/// The index file of one segment, or a run that merges several.
+/// Either the index file of one segment, or a merged index file (a run) that covers several segments.
 #[derive(Debug, Clone)]
 pub(crate) enum Index {
     Segment(Arc<SealedSegment>),
@@ -44,12 +44,12 @@ pub(crate) enum Index {
 }
 
 impl Sealed {
-    /// Creates a list with no runs and no loaded filters.
+    /// Creates a list that uses each segment's own index file, with no merged indexes and no loaded filters.
     pub(crate) fn new(segments: Vec<Arc<SealedSegment>>) -> Self {
         Self { sources: segments.iter().map(Source::of_segment).collect(), segments }
     }
 
-    /// Returns the index files and runs to search, oldest first.
+    /// Returns the per-segment and merged index files to search, oldest first.
     pub(crate) fn sources(&self) -> &[Source] {
         &self.sources
     }
@@ -134,7 +134,8 @@ impl Sealed {
         }
     }
 
-    /// Installs a segment's rebuilt index. A run that was built from a different index file is marked as failed.
+    /// Installs a segment's rebuilt index. If a merged index covers the segment and no longer matches the rebuilt file,
+    /// the merged index is marked as failed.
     pub(crate) fn replace(&mut self, segment: &Arc<SealedSegment>) {
         let number = segment.file.number;
         if let Some(old) = self.segments.iter_mut().find(|old| old.file.number == number) {
@@ -249,7 +250,7 @@ impl Index {
         }
     }
 
-    /// Low bits of an event's entry that hold the offset / 8.
+    /// Returns the number of low bits of an event entry's key that store the frame offset, in 8-byte units.
     pub(crate) fn offset_bits(&self) -> u8 {
         match self {
             Self::Segment(segment) => segment.index.footer().offset_bits,

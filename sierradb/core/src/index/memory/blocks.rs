@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn a_small_array_uses_little_memory_and_a_large_one_wastes_at_most_a_block() {
+    fn block_array_starts_small_and_overallocates_by_at_most_one_block() {
         let mut blocks = Blocks::<u64, 4_096>::new();
         blocks.push(1);
         assert!(blocks.memory_bytes() < 200, "{}", blocks.memory_bytes());

@@ -93,7 +93,7 @@ pub(crate) struct LastEvent {
 /// An event's place: its sequence or version, and the frame that holds it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct EventAt {
-    /// The sequence or version asked for.
+    /// The event's partition sequence or stream version, depending on the kind of lookup.
     pub(crate) position: u64,
     /// The file offset of the frame that contains the event.
     pub(crate) offset: u64,
@@ -210,8 +210,9 @@ impl LiveIndex {
         std::hint::black_box(seen); // keep the prefetches from being optimized away
     }
 
-    /// Resolves the stream ids of `events` to references, where this index has them. `streams` gives each event's
-    /// partition and stream hash. This is faster in a batch than one event at a time.
+    /// Replaces the stream id of each event in `events` with a `StreamRef` if this index already has the stream.
+    /// `streams` gives each event's partition and stream hash. Resolving a whole batch lets the CPU cache misses
+    /// overlap.
     pub(crate) fn recognize(&self, events: &mut [LiveEvent<'_>], streams: &[(u16, u64)]) {
         std::hint::black_box(self.streams.touch_hashed(streams.iter().map(|(_, hash)| *hash)));
         for (event, (partition, hash)) in events.iter_mut().zip(streams) {
@@ -317,7 +318,7 @@ impl LiveIndex {
         })
     }
 
-    /// As [`Self::stream`], where the hash of the stream is known.
+    /// Like [`Self::stream`], but takes the precomputed stream hash.
     pub(crate) fn hashed_stream(
         &self,
         partition: u16,
@@ -327,12 +328,12 @@ impl LiveIndex {
         self.streams.find_hashed(partition, stream_id, hash)
     }
 
-    /// The seed of the hashes of streams.
+    /// Returns the seed used to hash stream ids.
     pub(crate) const fn hash_seed(&self) -> u64 {
         self.streams.hash_seed()
     }
 
-    /// Like `stream`, for a stream given by reference.
+    /// Returns the version range and partition key of the stream with this handle.
     #[cfg(test)]
     pub(crate) fn stream_span(&self, stream: StreamRef) -> Option<StreamSpan> {
         self.streams.span(stream)
@@ -354,8 +355,8 @@ impl LiveIndex {
     }
 
     /// Appends to `out` the frame offsets of up to `count` events of `stream` in this segment, ascending from
-    /// `from_version`. Follows at most `count` + 64 links. To read backwards, request the preceding range and iterate
-    /// over it in reverse.
+    /// `from_version`. This visits at most `count` + 64 of the stream's events. To read backwards, request the
+    /// preceding range and iterate over it in reverse.
     pub(crate) fn stream_offsets(
         &self,
         stream: StreamRef,
@@ -383,22 +384,22 @@ impl LiveIndex {
         out.get_mut(before..).unwrap_or_default().reverse();
     }
 
-    /// Where the frame of the event with this ordinal starts.
+    /// Returns the frame offset of the event at zero-based position `ordinal` in the segment.
     pub(crate) fn frame_offset(&self, ordinal: u32) -> Option<u64> {
         self.rows.get(ordinal).map(|row| u64::from(row.frame) * FRAME_ALIGN)
     }
 
-    /// Events in the segment.
+    /// Returns the number of events in the segment.
     pub(crate) const fn len(&self) -> u32 {
         self.rows.len()
     }
 
-    /// Streams with an event in the segment.
+    /// Returns the number of streams that have an event in the segment.
     pub(crate) const fn stream_count(&self) -> u32 {
         self.streams.len()
     }
 
-    /// Streams whose first event is in the segment.
+    /// Returns the number of streams whose first event (version 0) is in the segment.
     pub(crate) const fn new_stream_count(&self) -> u32 {
         self.streams.new_count
     }

@@ -1,10 +1,11 @@
-//! The streams of an unsealed segment: their heads, and backward links through their events.
+//! The streams of an unsealed segment: their latest versions, and backward links through their events.
 //!
-//! Each stream is a fixed entry (32 B) and its id in an arena, compared exactly. Entries are found by linear
-//! hashing: chains whose number grows by one with each new stream, so nothing is ever rehashed at once. Every
-//! event knows the ordinal of its stream's event before it; every 64th is also in a skip list, so any version is at
-//! most 64 steps away.
-//! A partition key takes room only where it is not the stream's default one.
+//! Each stream has a fixed 32 B entry, and its id is stored in an arena and compared exactly. A partition key is stored
+//! only if it is not the stream's default key. Entries are found by linear hashing, which adds one hash chain per new
+//! stream, so the table is never rehashed all at once.
+//!
+//! Each event links to the previous event of its stream. Every 64th event is also in a skip list, so any version can be
+//! reached by following at most 64 links.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -21,7 +22,8 @@ const SKIP_EVERY: u32 = 64;
 /// The length of a partition key, which is stored after the stream id.
 const KEY_LEN: usize = 16;
 
-/// One stream of one unsealed segment, numbered in order of appearance. Meaningless for another segment.
+/// A handle to a stream in one unsealed segment's index. Streams are numbered in order of appearance, so the handle is
+/// not valid for any other segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct StreamRef(pub(crate) u32);
 
@@ -30,9 +32,9 @@ pub(crate) struct StreamRef(pub(crate) u32);
 pub(crate) struct StreamSpan {
     /// The handle for further lookups in the same index.
     pub(crate) stream: StreamRef,
-    /// Version of its first event in this segment.
+    /// The version of the stream's first event in this segment.
     pub(crate) first_version: u64,
-    /// One above the version of its last event in this segment.
+    /// The version after the stream's last event in this segment.
     pub(crate) next_version: u64,
     /// The stream's partition key, or `None` if it is the default key derived from the stream id.
     pub(crate) chosen_key: Option<Uuid>,
@@ -51,7 +53,7 @@ pub(crate) struct NewStream<'a> {
 #[derive(Debug, Clone, Copy)]
 struct Entry {
     first_version: u64,
-    /// Events in this segment.
+    /// The number of the stream's events in this segment.
     count: u32,
     last_ordinal: u32,
     hash: u32,
@@ -169,8 +171,8 @@ impl StreamTable {
         StreamRef(number)
     }
 
-    /// Builds all hash chains of an unlinked table at once, which avoids chain splits and lets CPU cache misses
-    /// overlap. Returns `false` if a stream appears twice.
+    /// Inserts all streams added with `add_unlinked` into the hash table. Doing so in bulk avoids chain splits and lets
+    /// CPU cache misses overlap. Returns `false` if a stream appears twice.
     pub(crate) fn link_all(&mut self) -> bool {
         assert_eq!(self.chains.len(), 0, "no stream is linked");
         let numbers = 0..self.entries.len();

@@ -20,13 +20,14 @@ const GROWTH_BITS: u32 = 2;
 
 const _: () = assert!((MAX_SLOT_BITS - MIN_SLOT_BITS).is_multiple_of(GROWTH_BITS));
 
-/// The number of low bits of a slot that hold the position + 1. The high bits hold the tag.
+/// The number of low bits of a slot that store the event's position in its block, plus 1. The high bits store the low
+/// 16 bits of the hash (the tag).
 const POSITION_BITS: u32 = 16;
 
 /// The part of a slot that holds the position plus one; an empty slot is 0.
 const POSITION_MASK: u32 = (1 << POSITION_BITS) - 1;
 
-/// Maps hashes to event ordinals, with rare false positives.
+/// A hash table from event id hashes to ordinals (event positions within the segment), with rare false positives.
 #[derive(Debug, Default)]
 pub(crate) struct OrdinalTable {
     blocks: Vec<Block>,
@@ -123,7 +124,7 @@ impl Block {
 
     fn candidates(&self, hash: u32, out: &mut Vec<u32>) {
         let mut at = self.home(hash);
-        // Probing ends at an empty slot, and at least a quarter of the slots are empty.
+        // This loop terminates: probing stops at an empty slot, and at least a quarter of the slots are always empty.
         while let Some(slot) = self.slots.get(at).copied().filter(|slot| *slot != 0) {
             if (slot ^ (hash << POSITION_BITS)) >> POSITION_BITS == 0 {
                 out.push(self.first_ordinal + (slot & POSITION_MASK) - 1);
@@ -155,7 +156,8 @@ impl Block {
         }
     }
 
-    /// Returns the first slot to probe, from the upper bits of the hash. The lower half is the tag.
+    /// Returns the first slot to probe, which is selected by the upper bits of `hash`. The lower 16 bits are stored in
+    /// the slot instead.
     const fn home(&self, hash: u32) -> usize {
         (hash >> (u32::BITS - self.slot_bits)) as usize
     }

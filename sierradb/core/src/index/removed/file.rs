@@ -1,13 +1,15 @@
-//! The file `removals`, which saves the bitmaps of a bucket so that startup need not read all notes again.
+//! The file `removals`, which saves a bucket's bitmaps of erased and trimmed events, so that startup need not replay
+//! all removal records in the log.
 //!
-//! It has the magic `SIERRRM1`, its content, and a CRC-32C of both. Numbers are varints, and bitmaps have the portable
-//! 64-bit Roaring format. A *set* is a count, followed by that many pairs of a partition and a bitmap. The content is:
+//! It consists of the magic `SIERRRM1`, the content, and a CRC-32C of both. Numbers are varints, and bitmaps have the
+//! portable 64-bit Roaring format. A *set* is a count, followed by that many pairs of a partition and a bitmap. The
+//! content is:
 //!
-//! 1. the number of notes, and the sequence after the last one;
+//! 1. the number of applied removal records, and the sequence after the last record;
 //! 2. the sets of the erased, the trimmed and the unredacted events, and of the trims whose grace period has not begun;
 //! 3. up to the end, the age in milliseconds and the set of each batch of undoable trims.
 //!
-//! The magic is `SIERRRM2` if a note was lost. Release 0.6.0 discards such a file, and reads the notes again.
+//! The magic is `SIERRRM2` if a removal record was lost. Release 0.6.0 discards such a file and replays the records.
 
 use std::path::Path;
 use std::sync::Arc;

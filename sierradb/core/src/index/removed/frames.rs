@@ -15,8 +15,8 @@ fn events(frame: &Frame) -> impl Iterator<Item = EventKeys<'_>> {
     event_keys(frame).into_iter().flat_map(|(_, events)| events.flatten())
 }
 
-/// Whether `frame` contains internal notes. This checks for a hidden partition, because a client could imitate the
-/// partition key and stream id of a note.
+/// Returns true if `frame` contains notes (internal log records). They are recognized by their reserved partition id,
+/// because a client could imitate their partition key and stream id.
 pub(crate) fn has_notes(frame: &Frame, partition_count: u32) -> bool {
     frame.header.kind.has_events() && u32::from(frame.header.partition) >= partition_count
 }
@@ -32,19 +32,20 @@ pub(crate) fn compacted_sequences(frame: &Frame) -> impl Iterator<Item = u64> {
     compacted.map(|event| frame.header.first_sequence + u64::from(event.position))
 }
 
-/// Returns the events in `frame` that belong to the `removals` note stream, including placeholders for lost notes.
+/// Returns the events in `frame` that belong to the internal `removals` stream, including placeholders for lost
+/// records.
 fn removal_notes(frame: &Frame, partition_count: u32) -> impl Iterator<Item = EventKeys<'_>> {
     let notes = has_notes(frame, partition_count).then(|| events(frame)).into_iter().flatten();
     notes.filter(|note| note.stream_id == NoteStream::Removals.id().as_bytes())
 }
 
-/// The removal notes in `frame`.
+/// Decodes the erasure and trim records in `frame`.
 pub(crate) fn removals(frame: &Frame, partition_count: u32) -> impl Iterator<Item = Removal> {
     removal_notes(frame, partition_count)
         .filter_map(|note| Removal::decode(note.name, note.payload))
 }
 
-/// Returns the events that each tombstone (erasure note) in `frame` erases.
+/// Returns the events that each tombstone (erasure record) in `frame` erases.
 pub(crate) fn tombstones(frame: &Frame, partition_count: u32) -> impl Iterator<Item = Targets> {
     removals(frame, partition_count).filter_map(|removal| match removal {
         Removal::Erase(targets) => Some(targets),
@@ -52,7 +53,7 @@ pub(crate) fn tombstones(frame: &Frame, partition_count: u32) -> impl Iterator<I
     })
 }
 
-/// Returns the feature flags that the manifest must require because of the removal notes and redacted events in
+/// Returns the feature flags that the manifest must require because of the removal records and redacted events in
 /// `frame`.
 pub(crate) fn needed_features(frame: &Frame, partition_count: u32) -> Features {
     let of_notes = removals(frame, partition_count).map(|removal| match removal {
@@ -68,8 +69,8 @@ pub(crate) fn needed_features(frame: &Frame, partition_count: u32) -> Features {
 }
 
 impl RemovalState {
-    /// Applies the removal notes in `frame` that have not been applied yet. A gap in the note versions is handled by
-    /// [`Self::lose_notes_before`].
+    /// Applies the removal records in `frame` that have not been applied yet. A gap in the records' stream versions is
+    /// handled by [`Self::lose_notes_before`].
     pub(crate) fn replay(&mut self, frame: &Frame, partition_count: u32, blank_below: u64) {
         for note in removal_notes(frame, partition_count) {
             self.lose_notes_before(note.stream_version, blank_below);
@@ -81,8 +82,9 @@ impl RemovalState {
         }
     }
 
-    /// Advances past the missing removal notes before version `end`. Missing versions below `blank_below` are ignored.
-    /// Any later one is applied as a lost note, which restores all trims that are not final.
+    /// Skips the missing removal records before stream version `end`. Missing versions below `blank_below` have no
+    /// effect. Any later missing version is treated as a lost record, which undoes all trims that are still in their
+    /// grace period.
     pub(crate) fn lose_notes_before(&mut self, end: u64, blank_below: u64) {
         if end > self.notes.max(blank_below) {
             self.apply(None, self.next_sequence, Bugs::default());
@@ -121,7 +123,7 @@ impl EventSet {
         redact(frame, flags_of).ok().flatten()
     }
 
-    /// The number of events in a range of one partition.
+    /// Returns how many of the set's events are in `partition` and within `sequences`.
     pub(crate) fn count_in(&self, partition: u16, sequences: std::ops::Range<u64>) -> u64 {
         self.0.get(&partition).map_or(0, |set| set.range_cardinality(sequences))
     }

@@ -1,12 +1,13 @@
 //! The erased and the trimmed events of a bucket, as compressed bitmaps in memory.
 //!
-//! The bitmaps are derived from the [notes](crate::base::removal) in the log. Every read applies them after all caches, so
-//! a stale copy of a frame never reaches a client. `sets` has the bitmaps that readers use, `state` applies the notes,
-//! `shared` holds the state of a running bucket, and `file` saves it for the next startup.
+//! The bitmaps are derived from the [removal records](crate::base::removal) in the log. Every read applies the bitmaps
+//! after all caches, so a stale copy of a frame never reaches a client. `sets` has the bitmaps that readers use,
+//! `state` applies the records, `shared` holds the state of a running bucket, and `file` saves that state for the next
+//! startup.
 //!
 //! # Invariants
-//! - Notes are applied in order, and only committed ones. All replicas with the same notes hide the same events.
-//! - An erased event stays erased, and a final trim stays final.
+//! - Only committed records are applied, in order. All replicas with the same records hide the same events.
+//! - An erasure can never be undone, nor can a trim whose grace period has ended.
 
 pub(crate) mod file;
 pub(crate) mod frames;

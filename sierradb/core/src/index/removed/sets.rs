@@ -42,7 +42,8 @@ impl EventSet {
         self.0.iter().flat_map(|(partition, set)| std::iter::repeat(*partition).zip(set))
     }
 
-    /// Splits the set into target lists for removal notes, each with at most `capacity` events of one partition.
+    /// Splits the set into lists of at most `capacity` events of one partition, so that each list fits in one removal
+    /// log record.
     pub(crate) fn targets(&self, capacity: usize) -> impl Iterator<Item = Targets> {
         self.0.iter().flat_map(move |(partition, set)| {
             let (partition, mut left) = (PartitionId::new(*partition), set.iter());
@@ -77,7 +78,8 @@ pub(crate) struct Removed {
     pub(crate) trimmed: RoaringTreemap,
     /// The trimmed events that can still be restored.
     pub(crate) undoable: RoaringTreemap,
-    /// Whether a stream may have visible events before trimmed ones, which can happen after a removal note was lost.
+    /// Whether a stream's trimmed events might not form a prefix of the stream. That can happen after a removal log
+    /// record was lost.
     pub(crate) is_scattered: bool,
 }
 
@@ -124,7 +126,7 @@ impl Removed {
     }
 }
 
-/// Returns the largest `len` up to `max` for which all of `0..len` is covered, in a logarithmic number of steps.
+/// Returns the largest `len <= max` for which `is_covered` is true over all of `0..len`, using an exponential search.
 fn longest(max: u64, is_covered: impl Fn(Range<u64>) -> bool) -> u64 {
     let (mut len, mut step, mut is_growing) = (0, 1, true);
     while step > 0 {

@@ -18,21 +18,21 @@ use crate::base::removal::Removal;
 #[derive(Debug)]
 pub(crate) struct Removals {
     state: RwLock<RemovalState>,
-    /// A copy of `state` that also includes removal notes which other replicas have committed, but which this replica
-    /// has no disk space to store. Only compaction uses it.
+    /// A copy of `state` that also includes removal records which other replicas have committed, but which this replica
+    /// has no disk space to store. Only compaction uses this copy.
     preview: Mutex<Option<RemovalState>>,
-    /// The partition of the bucket's notes, if the database has one.
+    /// The hidden partition that stores the bucket's internal log records, if the database has one.
     pub(crate) hidden: Option<PartitionId>,
-    /// The watermark of the `hidden` partition just before the notes were last loaded.
+    /// The watermark of the `hidden` partition just before removal records were last loaded from it.
     pub(crate) loaded_at: AtomicU64,
-    /// The monotonic time at which the last `elapsed` note advanced the trim grace period, or else at which the bucket
-    /// was opened.
+    /// The monotonic time at which the last `elapsed` log record advanced the trim grace period, or else at which the
+    /// bucket was opened.
     aged_at: AtomicU64,
-    /// All events erased by the first `redacted_notes` removal notes have been redacted on disk.
+    /// A count of removal log records, from the start of the log, whose erased events have all been redacted on disk.
     redacted_notes: AtomicU64,
-    /// The number of finished rounds of redaction.
+    /// The number of redaction batches that have finished since the bucket was opened.
     rounds: AtomicU64,
-    /// Notified when notes were applied or events were redacted.
+    /// Notified when removal records have been applied or events have been redacted.
     pub(crate) changed: Notify,
     bugs: Bugs,
 }
@@ -52,7 +52,7 @@ impl Removals {
         }
     }
 
-    /// Read-locks the removal state, which reflects the removal notes loaded so far.
+    /// Read-locks the removal state, which reflects the removal log records loaded so far.
     pub(crate) fn state(&self) -> RwLockReadGuard<'_, RemovalState> {
         self.state.read().unwrap_or_else(PoisonError::into_inner)
     }
@@ -66,8 +66,8 @@ impl Removals {
         self.state().partitions.get(&partition).cloned()
     }
 
-    /// Applies a committed removal note. Does nothing unless it is the next in order, since a concurrent reader may
-    /// already have applied it.
+    /// Applies a committed removal log record. Does nothing unless the record is the next in order, since a concurrent
+    /// reader may already have applied it.
     pub(crate) fn apply(&self, note: &EventRecord, now: Mono) {
         let removal = Removal::decode(&note.event_name, &note.payload);
         let mut state = self.state_mut();
@@ -89,20 +89,20 @@ impl Removals {
         self.changed.notify_waiters();
     }
 
-    /// Locks `preview`, and clears it if `state` has caught up with it.
+    /// Locks `preview`, and resets it to `None` if the local `state` has applied at least as many removal records.
     fn lock_preview(&self) -> MutexGuard<'_, Option<RemovalState>> {
         let mut preview = self.preview.lock().unwrap_or_else(PoisonError::into_inner);
         preview.take_if(|it| it.notes <= self.state().notes);
         preview
     }
 
-    /// The number of notes that [`Self::with_preview`] reflects.
+    /// Returns the number of removal log records that the result of [`Self::with_preview`] includes.
     pub(crate) fn previewed_notes(&self) -> u64 {
         self.lock_preview().as_ref().map_or_else(|| self.state().notes, |it| it.notes)
     }
 
-    /// Applies removal notes that are committed but not yet stored locally to the `preview` state. Skips any note that
-    /// is not the next in order.
+    /// Applies removal log records that are committed but not yet stored locally to the `preview` state. Skips any
+    /// record that is not the next in order.
     pub(crate) fn preview(&self, notes: &[EventRecord]) {
         let mut preview = self.lock_preview();
         let state = preview.get_or_insert_with(|| self.state().clone());
@@ -121,13 +121,14 @@ impl Removals {
         previewed.unwrap_or_else(|| self.state().partitions.clone())
     }
 
-    /// Returns a lower bound on the time since the last `elapsed` note in `_state`.
+    /// Returns a lower bound on the time since an `elapsed` log record last advanced the trim grace period. `_state`
+    /// proves that the caller holds the state lock.
     pub(crate) fn elapsed(&self, _state: &RemovalState, now: Mono) -> Duration {
         now.since(Mono(self.aged_at.load(Ordering::Acquire)))
     }
 
-    /// Records a finished redaction round: `events`, and all other events erased by the first `notes` removal notes, no
-    /// longer have content on disk.
+    /// Records that a redaction batch has removed the content of `events` from disk, and that the erasures in the first
+    /// `notes` removal log records are now fully redacted.
     pub(crate) fn record_redacted(&self, events: &EventSet, notes: u64) {
         self.rounds.fetch_add(1, Ordering::AcqRel);
         self.state_mut().unredacted.subtract(events);
@@ -135,14 +136,15 @@ impl Removals {
         self.changed.notify_waiters();
     }
 
-    /// Whether all events erased by the first `notes` removal notes have been redacted on disk.
+    /// Returns true if all events erased by the first `notes` removal log records have been redacted on disk.
     pub(crate) fn is_redacted(&self, notes: u64) -> bool {
         let state = self.state();
         (state.notes >= notes && state.unredacted.is_empty())
             || self.redacted_notes.load(Ordering::Acquire) >= notes
     }
 
-    /// Returns the number of redaction rounds. It is incremented before a round is reported as done.
+    /// Returns the number of finished redaction batches. The counter is incremented before a batch's events are
+    /// reported as redacted.
     pub(crate) fn rounds(&self) -> u64 {
         self.rounds.load(Ordering::Acquire)
     }

@@ -1,4 +1,4 @@
-//! Applies removal notes to the bitmaps of a bucket. This needs no clock and no I/O.
+//! Applies erasure and trim log records to a bucket's bitmaps of removed events. This needs no clock and no I/O.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -10,11 +10,11 @@ use super::sets::{EventSet, Removed};
 use crate::base::limits::{GRACE_SAVE_INTERVAL, GRACE_STEPS, MAX_TRIM_BATCHES};
 use crate::base::removal::{Removal, RemovalStatus, Targets};
 
-/// The erased and trimmed events of a bucket after applying its first `notes` removal notes.
+/// The erased and trimmed events of a bucket. `notes` is the number of removal log records that have been applied.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct RemovalState {
     pub(crate) notes: u64,
-    /// The sequence, in the hidden partition, that follows the last applied removal note.
+    /// The partition sequence that follows the last applied removal log record.
     pub(crate) next_sequence: u64,
     /// The removed sequences by partition. A reader holds its partition's `Arc` for the whole read.
     pub(crate) partitions: BTreeMap<u16, Arc<Removed>>,
@@ -22,9 +22,9 @@ pub(crate) struct RemovalState {
     pub(crate) unredacted: EventSet,
     /// The undoable trims in their grace period, oldest first, each batch with its age in milliseconds.
     pub(super) batches: VecDeque<(u64, EventSet)>,
-    /// The trimmed events whose grace period has not started yet. The next `elapsed` note starts it.
+    /// The trimmed events whose grace period has not started yet. It starts with the next `elapsed` log record.
     pub(super) newest: EventSet,
-    /// Whether a removal note was lost to corruption, and replaced with a placeholder by a repair.
+    /// Whether a removal log record was lost to corruption, and replaced with a placeholder by a repair.
     pub(super) has_lost_note: bool,
 }
 
@@ -47,7 +47,8 @@ impl Bugs {
 }
 
 impl RemovalState {
-    /// Applies the next removal note, which is at `sequence` in the hidden partition. `note` is `None` if it was lost.
+    /// Applies `note`, the next removal log record, whose partition sequence is `sequence`. `note` is `None` if the
+    /// record was lost.
     pub(crate) fn apply(&mut self, note: Option<&Removal>, sequence: u64, bugs: Bugs) {
         (self.notes, self.next_sequence) = (self.notes + 1, sequence + 1);
         let mut restored = EventSet::default();
@@ -61,8 +62,7 @@ impl RemovalState {
             Some(Removal::Elapsed { elapsed_ms, grace_ms }) => {
                 self.age(*elapsed_ms, *grace_ms, bugs)
             }
-            // The lost note might have restored any trimmed event, so restore all trims that are still in their grace
-            // period.
+            // The lost record might have undone any trim, so undo all trims that are still in their grace period.
             None => {
                 self.has_lost_note = true;
                 restored.unite(self.newest.clone());
@@ -123,14 +123,15 @@ impl RemovalState {
         }
     }
 
-    /// Whether a new `elapsed` note is due, given the time since the last one.
+    /// Returns true if it is time to write another `elapsed` log record, which advances the trim grace period. The
+    /// `elapsed` argument is the time since the previous such record.
     pub(crate) fn is_grace_note_due(&self, elapsed: Duration, grace: Duration) -> bool {
         let left = self
             .batches
             .front()
             .map(|(age_ms, _)| grace.saturating_sub(Duration::from_millis(*age_ms)));
-        // A crash loses the grace period's progress since the last `elapsed` note, so write one at every step while any
-        // trim can still be undone.
+        // A crash loses the grace period's progress since the last `elapsed` record. So while any trim can still be
+        // undone, write such a record at least every `grace / GRACE_STEPS`.
         let step = grace / GRACE_STEPS;
         left.is_some_and(|left| elapsed >= left.min(step).min(GRACE_SAVE_INTERVAL))
             || (!self.newest.is_empty() && elapsed >= step)

@@ -13,8 +13,8 @@ use crate::index::file::run::Span;
 /// The work in progress on the secondary indexes of one bucket.
 #[derive(Debug, Default)]
 pub(crate) struct Builds {
-    /// The running index builds and the pauses, by claim id, each with its segment range. Only builds have a
-    /// cancellation token.
+    /// The running index builds and the active pauses that block builds, keyed by `Claim::key`. Each entry has a
+    /// segment range. The cancellation token is `Some` for a build and `None` for a pause.
     claims: Mutex<BTreeMap<u64, (Span, Option<Shutdown>)>>,
     ended: Notify,
 }
@@ -44,7 +44,8 @@ impl Builds {
         })
     }
 
-    /// Ends the builds that cover a segment and prevents new ones. `wake` is notified when the pause ends.
+    /// Cancels the index builds that cover `segment`, waits for them to stop, and blocks new builds until the returned
+    /// guard is dropped. Dropping the guard notifies `wake`.
     pub(super) async fn pause<'a>(&'a self, segment: u64, wake: &'a Notify) -> Claim<'a> {
         let key = add(&mut self.claims(), (Span::single(segment), None));
         let pause = Claim { builds: self, key, wake: Some(wake) };

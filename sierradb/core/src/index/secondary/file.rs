@@ -1,6 +1,8 @@
-//! Reads an `.sdx` file: pages of postings, pages of rows, the directory and the footer.
+//! Reads a secondary index (`.sdx`) file. It consists of postings (the sequences of each tag and partition key), rows
+//! (each event's name and category codes), a directory and a footer.
 //!
-//! `0000000007.sdx` indexes one segment. `0000000001-0000000016.sdx` has the merged postings of several, and no rows.
+//! `0000000007.sdx` indexes one segment. `0000000001-0000000016.sdx` has the merged postings of several segments, and
+//! no rows.
 
 use std::ops::Range;
 use std::path::Path;

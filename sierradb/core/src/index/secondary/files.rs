@@ -46,8 +46,8 @@ struct FileCacheState {
     open: BTreeMap<Span, (Arc<SecondaryFile>, u64)>,
     uses: u64,
     missing: BTreeSet<Span>,
-    /// By segment: index files that a redaction deleted but that are still open, so that the replacement can be derived
-    /// from them without scanning the segment.
+    /// Index files that a redaction has deleted, keyed by segment. Each is kept open so that its replacement can be
+    /// derived from it without scanning the segment.
     outdated: BTreeMap<u64, Outdated>,
     /// The segment ranges that have an index file on disk, whether or not that file is usable.
     stored: BTreeSet<Span>,

@@ -13,8 +13,8 @@ pub(crate) struct LiveSecondary {
     /// The in-memory index. Checkpoints do not include it, so after startup it is `None` until a background task has
     /// restored it.
     index: Option<Arc<MemoryIndex>>,
-    /// Transactions that were committed while the index was being restored or saved, and are added afterwards. The
-    /// segment size bounds their number.
+    /// Transactions that were committed while the index was being restored or saved, queued until `resume` indexes
+    /// them. The segment size bounds the queue's length.
     deferred: Option<Vec<(u16, u64, Terms)>>,
     /// The length of the segment when the index was last saved.
     saved_len: u64,
@@ -62,7 +62,7 @@ impl LiveSecondary {
         self.deferred.get_or_insert_default();
     }
 
-    /// Adds the deferred commits to the index, if there is one.
+    /// Stops queueing index updates, and applies the queued transactions if the index is loaded.
     pub(crate) fn resume(&mut self) {
         for (partition, first_sequence, terms) in self.deferred.take().unwrap_or_default() {
             self.push(partition, first_sequence, &terms);

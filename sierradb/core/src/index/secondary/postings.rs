@@ -25,7 +25,7 @@ impl PostingKey {
         Self((bits >> 64) as u32, (bits >> 32) as u32, bits as u32)
     }
 
-    /// The key that `bytes` begin with.
+    /// Decodes a posting key from the start of `bytes`.
     pub(crate) fn decode(bytes: &[u8]) -> Self {
         let mut words = bytes.as_chunks().0.iter().copied().map(u32::from_be_bytes);
         let mut word = || words.next().unwrap_or(0);
@@ -45,8 +45,8 @@ impl PostingKey {
     }
 }
 
-/// Clamps `posting`, the first posting that does not end before `wanted`, to the `wanted` sequences. Without a posting,
-/// returns an empty range at `wanted.end`.
+/// Returns the sequence range `posting` clamped to `wanted`, or an empty range at `wanted.end` if `posting` is `None`.
+/// `posting` should be the searched term's first range that ends after `wanted.start`.
 pub(crate) fn candidates(posting: Option<Range<u64>>, wanted: Range<u64>) -> Range<u64> {
     let Range { start, end } = posting.unwrap_or(wanted.end..wanted.end);
     start.clamp(wanted.start, wanted.end)..end.clamp(wanted.start + 1, wanted.end)

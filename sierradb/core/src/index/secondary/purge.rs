@@ -1,7 +1,9 @@
-//! Deletes the secondary indexes of a segment before tags are removed from it, because they hold hashes of those tags.
+//! Deletes a segment's secondary index files before event tags are erased from the segment, because the files contain
+//! hashes of those tags.
 //!
-//! Searches and conditions read a whole segment while it has no index. An erasure therefore lists the tags that it has
-//! removed, and the new index is made from the old one instead of by a scan.
+//! Without an index, searches and append conditions must read the whole segment. To restore the index quickly, an
+//! erasure lists the tags that it removed, and the new index is derived from the old index instead of by scanning the
+//! segment.
 
 use std::path::Path;
 

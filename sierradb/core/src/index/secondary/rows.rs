@@ -62,7 +62,7 @@ impl<const CODES: u32> Dictionary<CODES> {
         })
     }
 
-    /// The codes of `hashes`, or all codes if there are no hashes.
+    /// Returns the set of dictionary codes for `hashes`. An empty `hashes` means no restriction, and gives all codes.
     fn codes(&self, hashes: &[u32]) -> CodeSet {
         let mut set = CodeSet([if hashes.is_empty() { u64::MAX } else { 0 }; 4]);
         for code in hashes.iter().filter_map(|hash| self.find(*hash).ok()) {

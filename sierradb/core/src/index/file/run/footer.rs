@@ -25,13 +25,13 @@ const HEAD: [u8; 10] = *b"SIERRRUN\x01\0";
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct RunFooter {
     pub(super) offset_bits: u8,
-    /// The hash of the index files that the run was built from; see [`origin`].
+    /// A hash of the segment index files that were merged into this file; see [`origin`].
     pub(super) origin: u64,
     pub(super) events: Sections,
     pub(super) streams: Sections,
 }
 
-/// The extents of a run's sections for one kind of key: events or streams.
+/// The page ranges of a merged index file's sections for one kind of key: events or streams.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Sections {
     pub(super) entries: Extent,

@@ -1,10 +1,10 @@
-//! Merges segment indexes or smaller runs into one run.
+//! Merges segment indexes, or smaller merged indexes, into one merged index file (a run).
 //!
-//! Keys are hashes, so a key range holds a predictable share of all entries. The merge reads one range at a time from
-//! all inputs, sorts it and writes it. Filters are then built range by range from the output. Apart from the fences,
-//! memory use does not depend on the size of the run.
+//! Keys are hashes, so a key range contains a predictable share of all entries. The merge reads one range at a time
+//! from all inputs, sorts it and writes it. Filters are then built range by range from the output. Apart from the
+//! fences (each page's first key prefix), memory use does not depend on the size of the run.
 //!
-//! The bytes depend only on the segments, not on intermediate runs, so a run can be verified by rebuilding it.
+//! The output depends only on the segments, not on intermediate runs, so a run can be verified by rebuilding it.
 
 use bytes::Bytes;
 use sierradb_io::{DiskError, File, Io, mutant};
@@ -56,7 +56,7 @@ pub(crate) enum MergeError {
     GivenUp { why: &'static str },
 }
 
-/// Merges the index files and runs of `sealed` that make up `span`.
+/// Merges the index files in `sealed` that cover the segments in `span`, and writes the result to `output`.
 ///
 /// # Errors
 /// Fails with [`MergeError`], after which the output must be discarded.
@@ -68,8 +68,8 @@ pub(crate) async fn merge(
 ) -> Result<(), MergeError> {
     let found = sealed.sources_of(span).zip(sealed.segments_of(span));
     let (inputs, segments) = found.ok_or(MergeError::GivenUp { why: "its inputs have changed" })?;
-    // Use the largest offset width of all inputs. The index of a segment with corrupt frames stores fewer hash bits,
-    // and the merged file cannot store more than any input has.
+    // Use the widest offset field of all inputs. A wider offset leaves fewer hash bits, and the merged file can keep
+    // only the hash bits that every input has. Widths differ if a segment was indexed with corrupt frames.
     let offset_bits = inputs.iter().map(|input| input.index.offset_bits()).max().unwrap_or(0);
     let writer = PageWriter::new(span.page_owner());
     let mut merge = Merge { io, inputs, span, offset_bits, writer, output };
@@ -100,7 +100,7 @@ impl<O: Output> Merge<'_, O> {
         Ok(Sections { entries, fingerprints, shapes, fences })
     }
 
-    /// Writes the merged entries, and returns their extent and the fences.
+    /// Writes the merged entries. Returns their page range and their fences (the first key prefix of each page).
     async fn put_entries<const N: usize>(
         &mut self,
         keys: Keys,
@@ -137,7 +137,8 @@ impl<O: Output> Merge<'_, O> {
         Ok((extent, fences))
     }
 
-    /// Writes the filter's fingerprints, and returns their extent and the encoded shapes of its parts.
+    /// Builds a filter over `entries` and writes its fingerprints. Returns their page range and the encoded parameters
+    /// of each sub-filter.
     async fn put_filter(
         &mut self,
         keys: Keys,
@@ -179,7 +180,7 @@ impl<O: Output> Merge<'_, O> {
 
 /// Converts the entries of one input index to the layout of the merged index.
 struct Change {
-    /// The number of the run's segments that precede this input.
+    /// The number of segments in the merged index that come before this input's first segment.
     segments_before: u16,
     /// The key bits to clear: those that are hash bits in the input index, but part of the wider offset field in the
     /// merged index.
@@ -228,7 +229,8 @@ impl Cursor {
         Self { reader, read: Vec::new(), taken: 0 }
     }
 
-    /// Calls `each` for the remaining entries up to the end of the `nth` of `count` key ranges.
+    /// Divides the key space into `count` equal ranges, and calls `each` for every unconsumed entry up to the end of
+    /// range `nth`.
     async fn take(
         &mut self,
         file: &dyn File,

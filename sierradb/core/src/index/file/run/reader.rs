@@ -26,7 +26,7 @@ use crate::index::lookup::segments::SealedSegment;
 #[derive(Debug)]
 pub(crate) struct Run {
     pub(crate) span: Span,
-    /// The timestamp ranges of the UUIDv7 event ids in all segments that this run covers.
+    /// The timestamp ranges of the UUIDv7 event ids in all segments that this merged index covers.
     pub(crate) id_times: IdTimes,
     pages: Pages,
     footer: RunFooter,
@@ -78,12 +78,14 @@ impl Run {
         self.footer.origin == origin(segments)
     }
 
-    /// Marks the run as unusable. Returns `false` if it was already marked.
+    /// Marks this merged index as unusable. Returns `false` if it was already marked.
     pub(crate) fn fail(&self) -> bool {
         !self.has_failed.swap(true, Ordering::Relaxed)
     }
 
-    /// Calls [`fail`](Self::fail) and returns its result, unless `error` is a disk error that may still be transient.
+    /// Handles a read `error` by marking this merged index as unusable with [`fail`](Self::fail). Disk errors may be
+    /// transient, so they do this only after `RUN_READ_ATTEMPTS` occurrences. Returns whether this call marked the
+    /// index.
     pub(crate) fn fail_for(&self, error: &IndexError) -> bool {
         let may_pass = matches!(error, IndexError::Disk(_))
             && self.disk_errors.fetch_add(1, Ordering::Relaxed) < RUN_READ_ATTEMPTS - 1;
@@ -98,12 +100,12 @@ impl Run {
         u64::from(self.pages.count()) * PAGE_LEN as u64
     }
 
-    /// Returns the memory that the run uses outside the block cache.
+    /// Returns the memory that this merged index uses outside the block cache.
     pub(crate) fn pinned_bytes(&self) -> usize {
         size_of::<Self>() + size_of_val(&*self.event_fences) + size_of_val(&*self.stream_fences)
     }
 
-    /// Low bits of an event's entry that hold the offset / 8.
+    /// Returns the number of low bits of an event entry's key that store the frame offset, in 8-byte units.
     pub(crate) fn offset_bits(&self) -> u8 {
         self.footer.offset_bits
     }

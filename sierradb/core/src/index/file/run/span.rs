@@ -1,4 +1,4 @@
-//! The range of segments that a run covers, and its file name.
+//! The range of segments that a merged index file covers, and the file name derived from that range.
 
 use std::fmt;
 
@@ -35,8 +35,8 @@ impl Span {
         self.last - self.first + 1
     }
 
-    /// Returns the value that a run's page checksums use instead of a segment number. It differs from every segment
-    /// number.
+    /// Returns the value that identifies this span in the page checksums of a merged index file, where a segment's
+    /// index would use its segment number. The value never equals a segment number.
     pub(crate) fn page_owner(self) -> u64 {
         self.count() << 40 | self.first
     }

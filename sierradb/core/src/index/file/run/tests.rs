@@ -36,8 +36,8 @@ impl Output for MemFile {
     }
 }
 
-/// Builds segments 1 to `count`. The second has format 1, and with an odd `seed` the third stores only 32-bit id
-/// hashes.
+/// Builds sample segments 1 to `count` with their indexes. Segment 2's index has format 1. If `seed` is odd, segment
+/// 3's index stores only 32-bit id hashes.
 fn segments(seed: u64, count: u64, shape: Shape) -> (Vec<Sample>, Sealed) {
     let made = (1..=count).map(|number| {
         let mut sample = Sample::new(seed.wrapping_mul(1_000).wrapping_add(number), shape);
@@ -62,7 +62,7 @@ fn merged(sealed: &Sealed, span: Span) -> Vec<u8> {
     file.content()
 }
 
-/// Opens `bytes` as a run, loads its readable filters, and adds it to `sealed`.
+/// Opens `bytes` as a merged index file, loads its readable filters, and adds it to `sealed`.
 fn add(sealed: &mut Sealed, span: Span, bytes: Vec<u8>) -> Result<(), IndexError> {
     let disk = MemDisk::default();
     disk.put(format!("/b/{}", span.file_name()), bytes);
@@ -82,7 +82,8 @@ fn in_turn<T>(step: impl Future<Output = T>) -> T {
     step.as_mut().now_or_never().unwrap_or_else(|| now(step))
 }
 
-/// Lookup results by hash: the entries of each stream and the frames of each id, newest first and with their segment.
+/// Lookup results in two maps: from stream hash to (segment, stream entry) pairs, and from event id hash to (segment,
+/// frame offset) pairs.
 type Answers = (BTreeMap<u64, Vec<(u64, StreamEntry)>>, BTreeMap<u64, Vec<(u64, u64)>>);
 
 fn answers(samples: &[Sample], sealed: &Sealed, step: usize) -> Answers {

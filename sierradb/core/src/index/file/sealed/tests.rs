@@ -165,7 +165,7 @@ proptest! {
         body[..4].copy_from_slice(&crc.to_le_bytes());
         let (_, index) = open(bytes, None);
         let Ok(index) = index else { return Ok(()) };
-        // Results from a forged page may be wrong. The lookups only have to return.
+        // Results from a forged page may be wrong, so ignore them. This test only checks that the lookups do not panic.
         drop(now(index.check()));
         for hash in sample.hashes().into_keys() {
             drop(now(index.event_offsets(hash)));
@@ -337,7 +337,7 @@ fn read_failures_and_truncation_after_opening_give_errors() {
 }
 
 #[test]
-fn one_bad_page_leaves_its_neighbours_readable() {
+fn corrupt_index_page_does_not_affect_lookups_on_other_pages() {
     let sample = Sample::new(1, LARGE);
     let mut bytes = sample.build();
     bytes[100] ^= 1;

@@ -9,7 +9,7 @@ use super::*;
 /// A generated frame: its partition, and for each event the stream number and whether it has an idempotency key.
 type Drawn = (u16, Vec<(u8, bool)>);
 
-/// Id hash, stream, version, key hash.
+/// An event in the reference model: (event id hash, stream id, version, idempotency key hash).
 type Event = (u32, String, u64, Option<u32>);
 
 /// A reference model of the index, built from plain maps.
@@ -208,8 +208,8 @@ fn an_empty_index_finds_nothing_and_uses_little_memory() {
     assert!(index.memory_bytes() < 1_000, "{}", index.memory_bytes());
 }
 
-/// Indexes 200,000 events of 350 B, about ten per stream, in eight partitions. This is a fifth of the workload for
-/// which the index's memory target is defined.
+/// Builds an index of 200,000 events of 350 B, about ten per stream, in eight partitions. This is a scaled-down version
+/// of the million-event workload for which the index's memory target is defined.
 fn usual_load(has_chosen_keys: bool) -> LiveIndex {
     let mut index = LiveIndex::new(1);
     let mut prng = Prng::new(1);
@@ -243,8 +243,8 @@ fn usual_load(has_chosen_keys: bool) -> LiveIndex {
 
 #[test]
 fn live_index_uses_at_most_25_bytes_per_event_with_default_partition_keys() {
-    // `per_event` is in hundredths of a byte. With a million events, each uses 23.6 B, or 25.2 B with explicit
-    // partition keys.
+    // `per_event` is in hundredths of a byte, so the limits are 25 B and 27 B. For comparison, an index of a million
+    // events uses 23.6 B per event, or 25.2 B with explicit partition keys.
     let per_event = usual_load(false).memory_bytes() / 2_000;
     assert!(per_event <= 2_500, "{per_event}");
     let per_event = usual_load(true).memory_bytes() / 2_000;
